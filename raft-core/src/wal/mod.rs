@@ -460,12 +460,13 @@ fn no_retry(error: DiskError) -> DiskError {
     }
 }
 
-/// Returns the error for a damaged segment.
+/// Returns the error for a segment without a file.
 fn missing_segment(segment: u64) -> RecoveryError {
     let found = "no file; if it was moved, put it back";
     damaged(segment, 0, "a segment", found)
 }
 
+/// Returns the error for a damaged segment.
 fn damaged(
     segment: u64,
     offset: u64,

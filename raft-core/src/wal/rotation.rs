@@ -57,9 +57,13 @@ impl<D: Disk> Wal<D> {
 
     /// Returns an error if a file of the log was deleted or moved: no start would accept what is written afterwards.
     fn check_files(&mut self) -> Result<(), DiskError> {
-        let names = self.disk.list()?;
+        // A failed listing, for example with too many open files, says nothing about the log.
+        let Ok(mut names) = self.disk.list() else {
+            return Ok(());
+        };
+        names.sort_unstable();
         let mut expected = self.segments.keys().map(|number| segment_name(*number));
-        let missing = expected.find(|name| !names.contains(name));
+        let missing = expected.find(|name| names.binary_search(name).is_err());
         missing.map_or(Ok(()), |name| Err(DiskError::NotFound { name }))
     }
 

@@ -1,10 +1,13 @@
 //! Errors of the system that are not damage: too many open files, or a disk that reports late that it is full.
 
+use std::sync::atomic::Ordering;
+
 use raft_core::wal::{Disk, DiskError, RecoveryError, Wal};
 use raft_core::{Index, LogReadOutcome, ReadLog, ReadTicket};
 use raft_sim::MemoryDisk;
 
 use super::model::{Model, entries, new_store, open, options, persist};
+use super::watched_disk::WatchedDisk;
 
 /// Returns a log of twelve entries in several segments.
 fn log() -> (MemoryDisk, Wal<MemoryDisk>) {
@@ -15,7 +18,7 @@ fn log() -> (MemoryDisk, Wal<MemoryDisk>) {
 }
 
 fn append(
-    wal: &mut Wal<MemoryDisk>,
+    wal: &mut Wal<impl Disk>,
     mut indices: core::ops::RangeInclusive<u64>,
 ) -> Result<(), DiskError> {
     indices.try_for_each(|index| {
@@ -84,6 +87,17 @@ fn a_log_continues_after_a_new_file_was_refused() {
     drop(wal);
     disk.set_refusing(None);
     check_entries(&disk, 40);
+}
+
+/// Listing a directory needs a file descriptor, too.
+#[test]
+fn a_log_continues_while_its_directory_cannot_be_listed() {
+    let watched = WatchedDisk::new(new_store());
+    let (mut wal, _) = Wal::recover(watched.clone(), options()).unwrap();
+    watched.refuses_lists.store(true, Ordering::Relaxed);
+    append(&mut wal, 1..=40).unwrap();
+    drop(wal);
+    check_entries(&watched.disk, 40);
 }
 
 /// Many file systems become read-only after a device error.

@@ -1,5 +1,6 @@
 //! A disk that records the operations of a log.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use raft_core::wal::{Disk, DiskError};
@@ -9,6 +10,8 @@ use raft_sim::MemoryDisk;
 #[derive(Clone, Debug)]
 pub(crate) struct WatchedDisk {
     pub(crate) disk: MemoryDisk,
+    /// Whether listing the directory fails.
+    pub(crate) refuses_lists: Arc<AtomicBool>,
     seen: Arc<Mutex<Seen>>,
 }
 
@@ -27,6 +30,7 @@ impl WatchedDisk {
     pub(crate) fn new(disk: MemoryDisk) -> Self {
         Self {
             disk,
+            refuses_lists: Arc::default(),
             seen: Arc::default(),
         }
     }
@@ -103,6 +107,13 @@ impl Disk for WatchedDisk {
     }
 
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
+        if self.refuses_lists.load(Ordering::Relaxed) {
+            return Err(DiskError::Failed {
+                operation: "listing",
+                name: "the directory".to_string(),
+                message: "too many open files".to_string(),
+            });
+        }
         self.disk.list()
     }
 
