@@ -49,35 +49,29 @@ pub(super) fn start(filter: Option<&str>, format: Option<LogFormat>) -> Result<L
     Ok(Log)
 }
 
-/// Returns a filter in the spelling that the library reads. It takes any other word for the name of a module, which then
-/// matches nothing, so that nothing would be logged.
+/// Returns a filter in the spelling that the library reads. The library takes any unknown word for the name of a module, so
+/// after a typing error nothing would be logged.
 fn read(filter: &str) -> Result<String, String> {
-    let parts: Result<Vec<String>, String> = filter.split(',').map(read_part).collect();
-    parts.map(|parts| parts.join(","))
+    let parts: Vec<String> = filter.split(',').map(read_part).collect();
+    if parts.iter().all(|part| is_unknown_word(part)) {
+        let expected = "error, warn, info or debug, or a filter such as raft_threaded=debug";
+        return Err(format!("expected {expected}, found {}", trimmed(filter)));
+    }
+    Ok(parts.join(","))
 }
 
-fn read_part(part: &str) -> Result<String, String> {
-    const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
-    const PACKAGES: [&str; 3] = ["raft_core", "raft_kv", "raft_threaded"];
-    let part = trimmed(part);
-    let (name, level) = part.split_once('=').unzip();
-    let module = trimmed(name.unwrap_or(part)).replace('-', "_");
-    let is_own = PACKAGES.iter().any(|package| module.starts_with(package));
-    if let Some(level) = level
-        && (is_own || !module.starts_with("raft"))
-    {
-        return Ok(format!("{module}={}", level_of(trimmed(level))));
+fn read_part(part: &str) -> String {
+    let part = trimmed(part).replace("raft-", "raft_");
+    match part.rsplit_once('=') {
+        Some((module, level)) => format!("{}={}", trimmed(module), level_of(trimmed(level))),
+        None => level_of(&part).to_string(),
     }
-    let word = level_of(part);
-    let is_level = LEVELS.contains(&word.to_ascii_lowercase().as_str());
-    if part.is_empty() || part.parse::<usize>().is_ok() || is_level {
-        Ok(word.to_string())
-    } else if is_own || part.starts_with('[') {
-        Ok(module)
-    } else {
-        let expected = "error, warn, info or debug, or a filter such as raft_threaded=debug";
-        Err(format!("expected {expected}, found {part}"))
-    }
+}
+
+/// Returns whether a part of a filter is a single word that is neither a level nor a module of this program.
+fn is_unknown_word(part: &str) -> bool {
+    let is_level = part.parse::<tracing::level_filters::LevelFilter>().is_ok();
+    !is_level && !part.starts_with("raft") && !part.contains(['=', '['])
 }
 
 /// Returns the name that the library has for a level.
@@ -133,7 +127,18 @@ mod tests {
         for (typed, expected) in [(" debug ", "debug"), ("Warning", "warn"), ("none", "off")] {
             assert_eq!(read(typed).unwrap(), expected);
         }
-        for typed in ["inof", "warn,foo", "raft_thread=debug"] {
+        // Names of modules are prefixes, and other parts may name those of other programs.
+        for typed in [
+            "raft",
+            "raft=debug",
+            "warn,other",
+            "[span{a=b}]=debug",
+            "3",
+            "",
+        ] {
+            assert_eq!(read(typed).unwrap(), typed);
+        }
+        for typed in ["inof", "verbose,all"] {
             let error = read(typed).unwrap_err();
             assert!(error.starts_with("expected error, warn"), "{error}");
         }
