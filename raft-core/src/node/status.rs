@@ -9,7 +9,7 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Observation, Refusal, RoleKind};
-use crate::configuration::Configuration;
+use crate::configuration::{Configuration, Configurations};
 use crate::message::{Body, DiskHealth, Envelope, Session};
 use crate::options::Options;
 use crate::progress::{Progress, ProgressState};
@@ -80,6 +80,7 @@ pub struct Status<'a> {
     /// catch up.
     pub change_to: Option<&'a Configuration>,
     now: Time,
+    configurations: &'a Configurations,
     full_disks: &'a [(Member, Time)],
     role_state: &'a Role,
 }
@@ -102,6 +103,15 @@ impl<'a> Status<'a> {
     pub fn contacts(&self) -> impl Iterator<Item = (Member, Time, DiskHealth)> + 'a {
         self.progress()
             .map(|(member, peer)| (member, peer.last_contact, peer.disk))
+    }
+
+    /// Returns whether the log has a configuration with this node. If the latest one is without it, the node was removed;
+    /// otherwise it has not received the entry yet that adds it.
+    #[must_use]
+    pub fn was_member(&self) -> bool {
+        let own = self.identity.member;
+        let mut known = self.configurations.since(Index(0));
+        known.any(|configuration| configuration.contains(own))
     }
 
     /// Returns the other members whose disk is full, as far as this node knows. A leader knows it of all that answer it;
@@ -287,6 +297,7 @@ impl Node {
             change_requested_at: self.change_requested_at(),
             change_to: self.change_leads_to(),
             now: self.now,
+            configurations: &self.configurations,
             full_disks: &reports.full_disks,
             role_state: &self.role,
         }

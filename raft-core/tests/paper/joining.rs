@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use raft_core::{
-    Action, AppendOutcome, Body, Boot, Cause, ClusterId, Configuration, Envelope, HardState,
-    Identity, Index, Input, MembershipChange, Options, RequestId, Restored, Round, Session,
-    SnapshotMark, SnapshotTicket, Span, StorageId, Term,
+    Action, AppendOutcome, Body, Boot, Cause, ClusterId, Configuration, Entry, Envelope, HardState,
+    Identity, Index, Input, MembershipChange, Options, Payload, RequestId, Restored, Round,
+    Session, SnapshotMark, SnapshotTicket, Span, StorageId, Term,
 };
 
 use super::group::add_learner;
@@ -286,4 +286,31 @@ fn a_blank_store_promises_nothing() {
         ),
         "{said:?}"
     );
+}
+
+/// Regression: a node behind a slow link was called removed while it received the log.
+#[test]
+fn a_store_that_receives_its_cluster_was_no_member_before() {
+    // The subject is node 1.
+    let others = Configuration::of_voters([2, 3].map(member));
+    let all = Configuration::of_voters([1, 2, 3].map(member));
+    let mut subject = Subject::from_store(
+        3,
+        Restored::new(empty(0).identity, others.clone()),
+        Options::default(),
+    );
+    assert!(!subject.node.status().was_member());
+    for (index, configuration) in [(1, all), (2, others)] {
+        let entry = Entry {
+            id: id(1, index),
+            payload: Payload::Configuration(configuration.into()),
+        };
+        let previous = if index == 1 {
+            id(0, 0)
+        } else {
+            id(1, index - 1)
+        };
+        subject.receive(2, 1, session(1), append(previous, 0, vec![entry]));
+        assert!(subject.node.status().was_member());
+    }
 }
