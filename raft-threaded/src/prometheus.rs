@@ -175,8 +175,9 @@ fn conditions(status: &ServerStatus) -> [(&'static str, &'static str, bool); 9] 
         ),
         (
             "writes_fail",
-            "Whether writes fail although there is a leader, as far as this node knows",
-            status.writes_fail.is_some(),
+            "Whether writes through this node fail although there is a leader, as far as it knows",
+            // A node answers a write only when the entry is on its own disk.
+            status.writes_fail.is_some() || (status.leader.is_some() && status.disk != "healthy"),
         ),
         (
             "states_differ",

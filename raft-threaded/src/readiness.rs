@@ -28,12 +28,10 @@ const READ_MAX: Span = Span::from_millis(1_000);
 pub(crate) fn why_not_ready(status: &ServerStatus, reads: bool) -> Option<String> {
     match (status.standing, &status.halted) {
         (_, Some(why)) => return Some(why.clone()),
-        ("waiting", None) => {
-            let waits = || "the node waits to be attached to a cluster".to_string();
+        ("waiting" | "joining", None) => {
             let why = why_disk(status).or_else(|| why_receiving(status));
-            return Some(why.unwrap_or_else(waits));
+            return Some(why.unwrap_or_else(|| why_new(status)));
         }
-        ("joining", None) => return Some(why_joining(status)),
         ("removed", None) => return Some("the node is not a member of its cluster".to_string()),
         (_, None) => {}
     }
@@ -50,7 +48,10 @@ pub(crate) fn why_not_ready(status: &ServerStatus, reads: bool) -> Option<String
         .or_else(|| why_refusing(status))
 }
 
-fn why_joining(status: &ServerStatus) -> String {
+fn why_new(status: &ServerStatus) -> String {
+    if status.standing == "waiting" {
+        return "the node waits to be attached to a cluster".to_string();
+    }
     let (applied, awaited) = (status.applied_index, status.awaited_index);
     let awaited = awaited.unwrap_or(applied);
     format!("the node is being attached, and receives the log: entry {applied} of {awaited}")

@@ -43,7 +43,11 @@ impl fmt::Display for Busy {
                 call.applied
             ),
             // For example, a stale query, or a callback of `Client::submit`.
-            None => write!(f, "requests and replies took {} ms", millis(self.took)),
+            None => write!(
+                f,
+                "requests and replies took {} ms, or the process was paused meanwhile",
+                millis(self.took)
+            ),
         }
     }
 }
@@ -83,7 +87,7 @@ impl<S: StateMachine, F> ReplicaThread<S, F> {
         if took >= long {
             let busy = Busy { until, took, call };
             warn!(
-                "{busy}, which is longer than the election timeout; a leader loses its leadership by that"
+                "{busy}; that is longer than the election timeout, and a leader loses its leadership by that"
             );
             self.state.busy = Some(busy);
         } else if let Some(call) = call

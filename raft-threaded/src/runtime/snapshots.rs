@@ -240,6 +240,8 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             SnapshotEvent::Received(id, end) => replica.chunk_written(at, id, end),
             SnapshotEvent::ReceivedAll(snapshot) => {
                 self.snapshots.failures.end();
+                // It replaces the log, so no other attempt is due.
+                self.snapshots.untaken = None;
                 replica.received(at, snapshot);
             }
             SnapshotEvent::NotReceived { id, is_full } => {

@@ -24,6 +24,17 @@ fn answering(nodes: u64) -> (Cluster, u16) {
     (cluster, port)
 }
 
+/// Returns the status of a node without any trouble.
+fn healthy() -> ServerStatus {
+    let network = Network::new().unwrap();
+    let disk = Network::init(&[NodeId(1)]).unwrap().remove(0);
+    let server = network.start(NetworkOptions::default(), disk, Counter::default());
+    let server = server.unwrap();
+    eventually("a leader", || {
+        server.status().filter(ServerStatus::is_leader)
+    })
+}
+
 #[test]
 fn a_node_serves_metrics_health_and_readiness() {
     let (mut cluster, port) = answering(2);
@@ -63,13 +74,7 @@ fn a_node_serves_metrics_health_and_readiness() {
 /// Regression: a load balancer sent clients to a node with a full disk, which refused every command.
 #[test]
 fn a_node_that_cannot_serve_its_clients_is_not_ready() {
-    let network = Network::new().unwrap();
-    let disk = Network::init(&[NodeId(1)]).unwrap().remove(0);
-    let server = network.start(NetworkOptions::default(), disk, Counter::default());
-    let server = server.unwrap();
-    let well = eventually("a leader", || {
-        server.status().filter(ServerStatus::is_leader)
-    });
+    let well = healthy();
     let ready = |status: &ServerStatus| {
         let status = status.clone();
         let listening = serve_metrics(([127, 0, 0, 1], 0).into(), move || Some(status.clone()));
@@ -95,7 +100,10 @@ fn a_node_that_cannot_serve_its_clients_is_not_ready() {
     // Regression: an operator who followed the advice for a removed node would have deleted what it had received.
     (joining.standing, joining.applied_index) = ("joining", 5);
     joining.awaited_index = Some(9);
+    let mut cramped = joining.clone();
+    cramped.disk = "full";
     for (status, reason) in [
+        (cramped, "the disk is full"),
         (lagging, "receiving a snapshot: 1 of 3 bytes"),
         (full, "the disk is full"),
         (stalled, "takes too long"),
@@ -107,6 +115,22 @@ fn a_node_that_cannot_serve_its_clients_is_not_ready() {
             answer.contains("503") && why.contains(reason),
             "{answer}: {why}"
         );
+    }
+}
+
+/// Regression: every write through a follower with a stalled disk timed out, and the metric was 0.
+#[test]
+fn writes_fail_through_a_node_whose_own_disk_is_unusable() {
+    let well = healthy();
+    for (disk, expected) in [("healthy", 0), ("full", 1), ("stalled", 1)] {
+        let status = ServerStatus {
+            disk,
+            ..well.clone()
+        };
+        let listening = serve_metrics(([127, 0, 0, 1], 0).into(), move || Some(status.clone()));
+        let (_, metrics) = get(listening.unwrap().port(), "/metrics").unwrap();
+        let line = format!("\nraft_writes_fail {expected}\n");
+        assert!(metrics.contains(&line), "{disk}: {metrics}");
     }
 }
 
@@ -143,13 +167,7 @@ fn a_node_that_refuses_all_new_clients_is_not_ready() {
 /// Regression: the disks of a majority were full. A load balancer sent no clients to these nodes, although they answered reads.
 #[test]
 fn a_read_only_node_is_ready_while_all_writes_fail() {
-    let network = Network::new().unwrap();
-    let disk = Network::init(&[NodeId(1)]).unwrap().remove(0);
-    let server = network.start(NetworkOptions::default(), disk, Counter::default());
-    let server = server.unwrap();
-    let mut full = eventually("a leader", || {
-        server.status().filter(ServerStatus::is_leader)
-    });
+    let mut full = healthy();
     full.disk = "full";
     let ready = |status: &ServerStatus, read: Result<(), ClientError>| {
         let status = status.clone();
