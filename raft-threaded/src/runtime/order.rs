@@ -215,10 +215,10 @@ pub(crate) enum Carried {
     Set,
 }
 
-/// What is certain after nodes have told their identity, or why the request fails.
+/// The result of asking nodes for their identity.
 pub(crate) type Asked = Result<Certain, ClientError>;
 
-/// What is certain after nodes have told their identity.
+/// A request that the identities of the nodes have confirmed.
 #[derive(Debug)]
 pub(crate) enum Certain {
     /// These changes of membership are right. The versions are those that new members know.
