@@ -145,7 +145,7 @@ fn leader_change(change: &Value) -> Option<String> {
     let (seconds, reason) = (change["seconds_ago"].as_u64()?, change["reason"].as_str()?);
     let to = match change["to"].as_u64() {
         Some(node) => format!(" to node {node}"),
-        None => ", no new leader yet".to_string(),
+        None => ", no leader known since".to_string(),
     };
     Some(format!(
         "{} ago from node {}{to}: {reason}",
@@ -341,9 +341,7 @@ fn disk_trouble(status: &Value) -> Option<String> {
             let space = space.map_or("space".to_string(), |size| format!("up to {size}"));
             format!("free {space} at --data; until then the node refuses writes")
         }
-        _ => {
-            "writes take too long; check the device, or transfer leadership to another node: `raft-kv transfer`".to_string()
-        }
+        _ => "writes through this node take too long; check the device".to_string(),
     };
     Some(format!("{disk}: {helps}"))
 }
@@ -497,7 +495,7 @@ mod tests {
             said(&status),
             [
                 "no leader: node 2 cannot be reached",
-                "leader change: 1 s ago from node 1, no new leader yet: it was silent",
+                "leader change: 1 s ago from node 1, no leader known since: it was silent",
             ]
         );
         // Regression: a removed node was still waiting for a leader.
@@ -519,7 +517,7 @@ mod tests {
         };
         assert_eq!(
             change(119, None),
-            "leader change: 119 s ago from node 2, no new leader yet: its disk is full"
+            "leader change: 119 s ago from node 2, no leader known since: its disk is full"
         );
         assert_eq!(
             change(7_199, Some(3)),
