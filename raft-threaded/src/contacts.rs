@@ -154,7 +154,7 @@ pub(crate) fn list<'a>(troubles: impl Iterator<Item = (NodeId, &'a str)>) -> Opt
 }
 
 /// Returns the names of nodes, joined by "and".
-fn names(nodes: &[NodeId]) -> String {
+pub(crate) fn names(nodes: &[NodeId]) -> String {
     let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
     nodes.join(" and ")
 }

@@ -364,6 +364,17 @@ pub enum ClientError {
         /// The leader.
         node: NodeId,
     },
+    /// Too few of the voters that would remain after a change answer this node; nothing was changed.
+    #[error(
+        "the remaining voters would have no majority, because this node has no contact with {}; nothing was changed: start \
+         the missing nodes, or remove them first with {}",
+        crate::contacts::names(missing),
+        Advised::Detach
+    )]
+    NoMajorityLeft {
+        /// The remaining voters that do not answer, or have lost their data.
+        missing: Vec<NodeId>,
+    },
     /// A member was not found at its new address; nothing was changed.
     #[error(transparent)]
     Move(#[from] MoveError),
@@ -454,6 +465,7 @@ impl ClientError {
             | Self::Address { .. }
             | Self::Joiner(_)
             | Self::NoAddress { .. }
+            | Self::NoMajorityLeft { .. }
             | Self::Move(_)
             | Self::OtherNode { .. }
             | Self::Occupied { .. }
@@ -489,6 +501,7 @@ impl ClientError {
             | Self::Snapshot(_)
             | Self::Address { .. }
             | Self::NoAddress { .. }
+            | Self::NoMajorityLeft { .. }
             | Self::Joiner(_)
             | Self::NoRandomness => false,
         }

@@ -58,6 +58,7 @@ impl Effect {
             | ClientError::StillAMember { .. }
             | ClientError::Address { .. }
             | ClientError::NoAddress { .. }
+            | ClientError::NoMajorityLeft { .. }
             | ClientError::Joiner(_)
             | ClientError::Move(_)
             | ClientError::Snapshot(_)

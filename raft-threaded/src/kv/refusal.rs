@@ -83,6 +83,7 @@ pub(super) fn refuse(error: &ClientError) -> Reply {
         | ClientError::StillAMember { .. }
         | ClientError::Address { .. }
         | ClientError::NoAddress { .. }
+        | ClientError::NoMajorityLeft { .. }
         | ClientError::Joiner(_)
         | ClientError::Move(_)
         | ClientError::Snapshot(_)

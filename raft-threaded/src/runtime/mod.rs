@@ -26,6 +26,7 @@ pub(crate) mod order;
 mod read_ahead;
 mod receive_failures;
 mod relay;
+mod removal;
 pub(crate) mod replica_thread;
 mod request;
 pub(crate) mod snapshot_thread;

@@ -225,6 +225,8 @@ pub(crate) enum Certain {
     Changes(Vec<(MemberChange, Versions)>),
     /// No other node answers at the address at which this one is to create a cluster.
     Place(Move),
+    /// A majority of the voters that remain after this change answers.
+    Removal(MembershipChange),
 }
 
 impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
@@ -272,7 +274,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                 self.replica.snapshot(self.state.now, request);
                 return;
             }
-            Order::Change(change) => Ok(Input::ChangeMembership { request, change }),
+            Order::Change(change) => return self.change_with_majority(request, change),
             Order::Transfer(to) => Ok(Input::TransferLeadership { request, to }),
             Order::Retire => {
                 self.retire(request);
@@ -467,6 +469,9 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                 self.failed(request, RequestError::Rejected(Rejection::Identity(left)));
             }
             Ok(Certain::Place(place)) => self.create_cluster(request, place, Checked::Yes),
+            Ok(Certain::Removal(change)) => {
+                self.hand_over(request, Input::ChangeMembership { request, change });
+            }
             Ok(Certain::Changes(changes)) => {
                 for (change, versions) in &changes {
                     if let Some((member, _)) = joiner(change) {

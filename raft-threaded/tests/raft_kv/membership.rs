@@ -32,6 +32,32 @@ fn an_attached_node_receives_all_data_and_votes() {
     }
 }
 
+/// Regression: one of three nodes had lost its disk, and another one was removed by mistake. No leader was elected again.
+#[test]
+fn voters_are_not_removed_if_the_rest_would_have_no_majority() {
+    let mut cluster = Cluster::started(3);
+    set(&cluster, 0, "before");
+    cluster.nodes[2].kill();
+    for has_new_disk in [false, true] {
+        if has_new_disk {
+            std::fs::remove_dir_all(&cluster.nodes[2].data).unwrap();
+            let flags = ["--join", "--id=3"].map(String::from);
+            cluster.nodes[2].flags.extend(flags);
+            cluster.nodes[2].start();
+            eventually("the empty node", || cluster.nodes[2].status("id"));
+        }
+        // One of them leads, and the other one follows.
+        for (node, verb) in [(0, "detach"), (0, "demote"), (1, "detach"), (1, "demote")] {
+            set(&cluster, node, verb);
+            let said = refused(&[verb, "--to", &cluster.nodes[node].to(), "2"]);
+            assert!(said.contains("no contact with node 3;"), "{said}");
+        }
+    }
+    done(&["detach", "--to", &cluster.nodes[0].to(), "3"]);
+    set(&cluster, 0, "after");
+    assert_eq!(cluster.nodes[0].status("voters").unwrap(), "[1,2]");
+}
+
 /// Waits until a node replies to a command with the expected error.
 fn expect_error(cluster: &Cluster, node: usize, words: &[&str], expected: &str) {
     ask(cluster, node, words, |reply| match reply {
