@@ -27,7 +27,7 @@ fn write(client: &mut Client, writes: usize) {
         let mut pipeline = Vec::new();
         for place in 0..PIPELINE {
             let key = format!("key:{}", (acknowledged + place) % KEYS);
-            pipeline.extend(request(&[b"SET", key.as_bytes(), &value]));
+            pipeline.extend(request(&[&b"SET"[..], key.as_bytes(), &value]));
         }
         client.send(&pipeline).unwrap();
         for _ in 0..PIPELINE {

@@ -185,7 +185,7 @@ fn a_follower_far_behind_catches_up() {
     // More than the leader keeps in memory, so it has to read its log.
     for key in 0..24 {
         let key = format!("big:{key}");
-        let reply = client.call(&[b"SET", key.as_bytes(), &value]).unwrap();
+        let reply = client.call(&[&b"SET"[..], key.as_bytes(), &value]).unwrap();
         assert_eq!(reply, Value::ok());
     }
     cluster.nodes[behind].start();

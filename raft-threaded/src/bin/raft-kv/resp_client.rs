@@ -80,7 +80,7 @@ pub(super) fn connect(address: &str, patience: Duration) -> Result<Link, CallErr
     let connected = Link::connect(address, ca.as_deref(), CONNECT_PATIENCE.min(patience));
     let mut link = connected.map_err(CallError::NotAsked)?;
     if let Some(password) = variable(PASSWORD) {
-        let shown = shown(link.call(&[b"AUTH", password.as_bytes()], patience));
+        let shown = shown(link.call(&[&b"AUTH"[..], password.as_bytes()], patience));
         shown.map_err(|error| match error {
             // The request itself was not sent.
             CallError::NotAnswered(error) => CallError::NotAsked(error),
@@ -116,7 +116,7 @@ pub(super) fn show_password(mut stream: &TcpStream) -> Result<(), CallError> {
         return Ok(());
     };
     let mut request = Vec::new();
-    write_request(&[b"AUTH", password.as_bytes()], &mut request);
+    write_request(&[&b"AUTH"[..], password.as_bytes()], &mut request);
     let sent = stream
         .set_read_timeout(Some(CONNECT_PATIENCE))
         .and_then(|()| stream.write_all(&request));

@@ -253,8 +253,10 @@ fn cause(member: &Value) -> Option<String> {
         replication["behind"].as_u64()?,
         replication["silent_ms"].as_u64()?,
     );
+    if let Some(trouble) = member["trouble"].as_str() {
+        return Some(format!("it {trouble}"));
+    }
     let cause = match (replication["state"].as_str(), replication["disk"].as_str()) {
-        _ if let Some(trouble) = member["trouble"].as_str() => format!("it {trouble}"),
         _ if silent >= SILENCE_MS => format!("no message from it for {} s", silent / 1_000),
         (_, Some(disk @ ("full" | "stalled"))) => format!("its disk is {disk}"),
         (Some("snapshot"), _) => "it needs a snapshot, which the leader offers".to_string(),

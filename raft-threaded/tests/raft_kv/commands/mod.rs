@@ -372,7 +372,7 @@ fn a_pipeline_larger_than_any_buffer_is_answered_completely() {
         assert!(matches!(client.receive().unwrap(), Value::Array(_)));
     }
     let value = vec![b'v'; 1 << 20];
-    client.call(&[b"SET", &b"big"[..], &value]).unwrap();
+    client.call(&[&b"SET"[..], &b"big"[..], &value]).unwrap();
     client.send(&request(&["GET", "big"]).repeat(100)).unwrap();
     for _ in 0..100 {
         assert_eq!(client.receive().unwrap(), Value::Bulk(Some(value.clone())));
@@ -416,7 +416,7 @@ fn values_above_the_size_limit_are_refused() {
         let key = format!("big:{}", node.id);
         let value = vec![b'v'; 8 << 20];
         let reply = eventually("a leader for this node", || {
-            match client.call(&[b"SET", key.as_bytes(), &value]).unwrap() {
+            match client.call(&[&b"SET"[..], key.as_bytes(), &value]).unwrap() {
                 Value::Error(_) => None,
                 reply => Some(reply),
             }
@@ -427,11 +427,11 @@ fn values_above_the_size_limit_are_refused() {
             Value::Bulk(Some(value))
         );
         let value = vec![b'v'; (8 << 20) + 1];
-        let refused = client.call(&[b"SET", key.as_bytes(), &value]).unwrap();
+        let refused = client.call(&[&b"SET"[..], key.as_bytes(), &value]).unwrap();
         let expected = "(error) ERR a value of 8388609 bytes exceeds the limit of 8388608 bytes";
         assert_eq!(shown(&refused), expected);
         let half = &value[..8 << 20];
-        let refused = client.call(&[b"MSET", &b"a"[..], half, b"b", half]);
+        let refused = client.call(&[&b"MSET"[..], &b"a"[..], half, b"b", half]);
         let expected =
             "(error) ERR a command of 16777222 bytes exceeds the limit of 16777216 bytes";
         assert_eq!(shown(&refused.unwrap()), expected);
