@@ -1,5 +1,6 @@
 //! Whole clusters in one process: replicas with real logs on a virtual network.
 
+mod api;
 mod faults;
 mod journals;
 mod operators;

@@ -4,6 +4,7 @@
 
 mod embedded;
 mod futures;
+mod handoff;
 mod leadership;
 mod network;
 mod remote;

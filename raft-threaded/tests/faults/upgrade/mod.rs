@@ -3,25 +3,16 @@
 //! `.ci/compat/upgrade` runs this test with the released `raft-kv` in `RAFT_RELEASED`. Without that variable, all nodes
 //! run the current version, and each is restarted once. No request may fail.
 
-#![cfg(feature = "raft-kv")]
-#![expect(
-    clippy::unwrap_used,
-    clippy::wildcard_enum_match_arm,
-    reason = "a test may panic, and handles only the cases that it checks"
-)]
-
-#[path = "../torture/clients.rs"]
-mod clients;
-#[path = "../support/mod.rs"]
-mod support;
 mod versions;
 mod writer;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use clients::Clients;
-use support::{Cluster, Node, Promise, RAFT_KV, Value, ask, done, eventually, let_lead, shown};
+use crate::clients::Clients;
+use crate::support::{
+    Cluster, Node, Promise, RAFT_KV, Value, ask, done, eventually, let_lead, shown,
+};
 use writer::Writer;
 
 /// Returns the initial program of all nodes and its replacements: this version and the released one in turn,

@@ -127,7 +127,7 @@ fn nemesis_lines_are_skipped_and_counted() {
 
 #[test]
 fn a_jepsen_edn_file_is_parsed() {
-    let text = include_str!("histories/jepsen.edn");
+    let text = include_str!("../histories/jepsen.edn");
     let history = History::parse(text.as_bytes(), ModelKind::Register).expect("it parses");
     let cas = Call::Cas {
         old: 4.into(),

@@ -1,9 +1,7 @@
 //! The queue between other threads and the replica's thread, tested in thousands of random schedules. Deadlocks are
 //! found too. A failure prints how to repeat the schedule.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
-#[path = "../../src/runtime/inbox.rs"]
+#[path = "../../../src/runtime/inbox.rs"]
 #[expect(dead_code, reason = "the server uses all of it")]
 mod inbox;
 mod sync;

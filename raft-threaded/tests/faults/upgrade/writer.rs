@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
-use super::support::{Client, Value, eventually, shown};
+use crate::support::{Client, Value, eventually, shown};
 
 /// Commands of the writer `{w}` in its round `{n}`, with their replies. A round may be repeated from the beginning with
 /// the same replies: `ONCE` is replaced by `RAFT.ONCE` with a session and a sequence.

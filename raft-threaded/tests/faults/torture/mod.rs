@@ -1,28 +1,18 @@
 //! Fault injection into clusters of real processes. Clients may only notice delays.
 //!
 //! Takes 20 seconds by default, and half an hour with `RAFT_TORTURE_SECONDS=1800 cargo test --release -p raft-threaded
-//! --test torture -- --nocapture`. The history of the clients is checked for linearizability. If the check fails, the
+//! --test faults torture:: -- --nocapture`. The history of the clients is checked for linearizability. If the check fails, the
 //! history is saved for `raft-sim check`.
 
-#![cfg(feature = "raft-kv")]
-#![expect(
-    clippy::unwrap_used,
-    clippy::wildcard_enum_match_arm,
-    reason = "a test may panic, and handles only the cases that it checks"
-)]
-
-mod clients;
 mod disks;
 mod faults;
 mod links;
 mod rolled_back;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::fmt::Write;
 use std::time::Duration;
 
-use clients::{Clients, Seen};
+use crate::clients::{Clients, Seen};
 use faults::{Fault, Stage};
 
 /// Returns the duration of the test, for all clusters together.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::disks::{Failing, Refusing};
 use super::links::{Link, Links};
-use super::support::{Cluster, Node, eventually, order};
+use crate::support::{Cluster, Node, eventually, order};
 
 /// A fault of nodes, disks or links, or a change by an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use raft_sim::history::{Call, ModelKind, Operation, Value, Verdict, check, to_js
 use raft_threaded::kv::{KvClient, KvClientError, KvClientOptions};
 use raft_threaded::resp::Reply;
 
-use super::support::eventually;
+use crate::support::eventually;
 
 const CLIENTS: u64 = 6;
 /// Keys that the clients share at a time.

@@ -6,8 +6,8 @@ use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
 use raft_core::{Bytes, ChangeRefusal, NodeId, Rejection};
 use raft_threaded::{ClientError, Server, ServerOptions};
 
-use super::support::{Client, Cluster, RAFT_KV, Value, eventually, run};
 use super::{ask, let_lead, programs, replace, write};
+use crate::support::{Client, Cluster, RAFT_KV, Value, eventually, run};
 
 /// Accepts every command, and has a version that no `raft-kv` knows.
 struct Opaque;

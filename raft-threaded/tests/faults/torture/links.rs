@@ -10,7 +10,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_threaded::{Opening, Seat};
 
-use super::support::{Cluster, HEADER_BYTES, Node, PREFIX_BYTES, first_frame};
+use crate::support::{Cluster, HEADER_BYTES, Node, PREFIX_BYTES, first_frame};
 
 /// A fault of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::fs;
 
 use super::disks::{Failing, Refusing};
 use super::links::{Link, Links};
-use super::support::{Cluster, check, copy, eventually, free_port, get, let_lead, set};
+use crate::support::{Cluster, check, copy, eventually, free_port, get, let_lead, set};
 
 /// Makes the first of three nodes the leader, stops the last one, and replaces its data folder by a copy from several
 /// boots earlier. It lacks entries that it has acknowledged since.

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::support::eventually;
+use crate::support::eventually;
 
 /// Operation that fails.
 #[derive(Clone, Copy, Debug)]

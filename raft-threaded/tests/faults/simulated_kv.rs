@@ -1,7 +1,6 @@
 //! The key-value store in the simulator, with crashes, power loss, partitions and full disks. Every reply is compared
 //! with a store that never fails.
 
-#![cfg(feature = "raft-kv")]
 use bytes::Bytes;
 use raft_core::{Index, Span};
 use raft_sim::{Draw, Profile, Request, Simulation, Workload};

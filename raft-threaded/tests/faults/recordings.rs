@@ -1,19 +1,14 @@
 //! Recordings of running servers.
 
-#![cfg(feature = "raft-kv")]
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
-
 use std::net::Ipv4Addr;
 use std::path::Path;
 
+use crate::support::{Cluster, done, eventually, free_port, refused, set};
 use raft_core::record::Recording;
 use raft_core::replica::{Applied, Command, Serde, StateMachine, command_of};
 use raft_core::{Action, NodeId, Payload, Term};
 use raft_sim::incident::Incident;
 use raft_threaded::{Seat, Server, ServerOptions, init};
-use support::{Cluster, done, eventually, free_port, refused, set};
 
 fn read(file: &Path) -> Recording {
     Recording::read(&std::fs::read(file).unwrap().into()).unwrap()

@@ -1,0 +1,4 @@
+//! The memory of nodes, measured by an allocator that counts.
+
+mod idle;
+mod memory;

@@ -1,0 +1,6 @@
+//! The log and the snapshots on simulated disks, and the bytes of all formats.
+
+mod folder;
+mod golden;
+mod wal;
+mod wal_changes;

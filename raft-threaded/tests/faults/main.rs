@@ -1,0 +1,16 @@
+//! `raft-kv` under faults and upgrades, checked with the tools of `raft-sim`.
+
+#![cfg(feature = "raft-kv")]
+#![expect(
+    clippy::unwrap_used,
+    clippy::wildcard_enum_match_arm,
+    reason = "a test may panic, and handles only the cases that it checks"
+)]
+
+mod clients;
+mod recordings;
+mod simulated_kv;
+#[path = "../support/mod.rs"]
+mod support;
+mod torture;
+mod upgrade;
