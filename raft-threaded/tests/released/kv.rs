@@ -93,7 +93,7 @@ fn members(server: &KvServer) -> Members {
     [status.voters, status.outgoing, status.learners]
 }
 
-fn start(server: ServerOptions) -> (KvServer, Client) {
+pub(super) fn start(server: ServerOptions) -> (KvServer, Client) {
     let port = free_port();
     let server = KvServer::start(KvOptions {
         server,
@@ -105,13 +105,13 @@ fn start(server: ServerOptions) -> (KvServer, Client) {
 }
 
 /// Asks until there is a leader who has time for it.
-fn ask(client: &mut Client, line: &str) -> String {
+pub(super) fn ask(client: &mut Client, line: &str) -> String {
     let answer = || client.typed(line).ok().filter(|reply| !reply.says_again());
     shown(&eventually(line, answer))
 }
 
 /// Carries out a script in a new session, and returns the commands of that session with their answers.
-fn carry_out(client: &mut Client, script: &str) -> String {
+pub(super) fn carry_out(client: &mut Client, script: &str) -> String {
     let session = ask(client, "RAFT.SESSION").replace('"', "");
     let mut once = String::new();
     for line in script.trim().lines() {

@@ -1,6 +1,6 @@
 //! Released versions: every later one opens their data whole, and knows their names of flags, metrics and commands.
 //!
-//! Each folder in `data` is named after the commit that wrote it. `.ci/compat/make-data` adds one at a release.
+//! Each folder in `data` is named after the commit that wrote it. `.ci/compat/record` adds one at a release.
 
 #![cfg(feature = "raft-kv")]
 #![expect(
@@ -9,6 +9,8 @@
     reason = "a test that cannot go on has failed, and looks only at what it is about"
 )]
 
+mod agreed;
+mod backups;
 mod bytes;
 mod kv;
 mod names;
@@ -83,6 +85,12 @@ fn check(folder: &Path) {
     kv::check(&folder.join("kv"));
     program::check(&folder.join("program"));
     processors::check(&folder.join("processors"));
+    // The first release had neither agreements nor backups.
+    if !folder.ends_with("56d1120") {
+        bytes::check(&folder.join("agreed"));
+        agreed::check(&folder.join("agreed"));
+        backups::check(&folder.join("backups"));
+    }
 }
 
 #[test]
@@ -97,8 +105,9 @@ fn data_written_by_every_released_version_opens_whole() {
              what {name} can read. This change needs a migration, or must keep the bytes."
         ));
         let folder = tempfile::tempdir().unwrap();
-        copy(&version.path(), folder.path());
-        check(folder.path());
+        let folder = folder.path().join(name);
+        copy(&version.path(), &folder);
+        check(&folder);
         versions += 1;
     }
     assert!(versions > 0, "no data of any released version");
@@ -112,6 +121,8 @@ fn data_written_by_this_version_opens_whole() {
     kv::write(&written.join("kv"));
     program::write(&written.join("program"));
     processors::write(&written.join("processors"));
+    agreed::write(&written.join("agreed"));
+    backups::write(&written.join("backups"));
     if let Some(data) = std::env::var_os("RAFT_DATA") {
         copy(&written, Path::new(&data));
     }

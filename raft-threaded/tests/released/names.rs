@@ -1,24 +1,31 @@
-//! Command lines, settings, metrics and RESP commands of the released version keep working.
+//! Command lines, settings, metrics and RESP commands of the released versions keep working.
 //!
-//! `.ci/compat/lists` generated the lists beside this file. Never edit them to make a test pass.
+//! `.ci/compat/record` adds the names of each release to the lists beside this file. Never edit them to make a test pass.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
-use super::support::{Client, Cluster, Value, eventually, free_port, metrics_as, run};
+use raft_threaded::resp::Reply;
+use serde_json::Value as Json;
+
+use super::support::{
+    Authority, Client, Cluster, Promise, Value, ask, eventually, free_port, get, metrics_as,
+    raft_kv, run, shown,
+};
 
 /// Fails if a line of the list no longer holds.
 fn check(promise: &str, list: &str, holds: impl Fn(&str) -> bool) {
     let broken: Vec<&str> = list.lines().filter(|line| !holds(line)).collect();
     assert!(
         broken.is_empty(),
-        "promise broken: {promise} of the released version must keep working: {}\n\
+        "promise broken: {promise} of the released versions must keep working: {}\n\
          Keep the old name as an alias of the new one.",
         broken.join(", ")
     );
 }
 
 #[test]
-fn command_lines_of_the_released_version_are_understood() {
+fn command_lines_of_the_released_versions_are_understood() {
     let lines = include_str!("command-lines");
     check("command lines", lines, |line| {
         let words: Vec<&str> = line.split(' ').collect();
@@ -35,14 +42,14 @@ fn command_lines_of_the_released_version_are_understood() {
 }
 
 #[test]
-fn settings_files_of_the_released_version_are_understood() {
+fn settings_files_of_the_released_versions_are_understood() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("node.toml");
     let flags = include_str!("command-lines").lines();
     let settings = flags.filter_map(|line| line.strip_prefix("serve --")?.split(' ').next());
     let settings: BTreeSet<String> = settings
         .filter(|flag| !["join", "config"].contains(flag))
-        .map(|flag| flag.replace('-', "_"))
+        .flat_map(|flag| [flag.to_string(), flag.replace('-', "_")])
         .collect();
     check(
         "settings",
@@ -56,9 +63,26 @@ fn settings_files_of_the_released_version_are_understood() {
     );
 }
 
+/// Returns the names and arities that `COMMAND` lists. A negative arity is a minimum, as in Redis.
+fn described_commands(cluster: &Cluster) -> BTreeSet<String> {
+    let Value::Array(commands) = ask(cluster, 0, &["COMMAND"], Some) else {
+        panic!("COMMAND answers with an array");
+    };
+    let describe = |command: &Value| {
+        if let Value::Array(parts) = command
+            && let [name, Value::Integer(arity), ..] = &parts[..]
+        {
+            return format!("{} {arity}", shown(name).replace('"', "").to_uppercase());
+        }
+        panic!("expected a name and an arity, found {command:?}");
+    };
+    commands.iter().map(describe).collect()
+}
+
 #[test]
-fn resp_commands_of_the_released_version_are_answered() {
+fn resp_commands_of_the_released_versions_are_answered() {
     let cluster = Cluster::started(1);
+    record("commands", &described_commands(&cluster));
     let commands = include_str!("commands");
     check("RESP commands", commands, |command| {
         let (name, arity) = command.split_once(' ').unwrap();
@@ -78,47 +102,127 @@ fn resp_commands_of_the_released_version_are_answered() {
     });
 }
 
-#[test]
-fn metrics_of_the_released_version_are_exported() {
-    let (mut cluster, port) = (Cluster::new(1), free_port());
-    let flag = format!("--metrics-addr=127.0.0.1:{port}");
-    cluster.nodes[0].flags.push(flag);
-    cluster.start_all();
-    for (accept, is_open_metrics) in [
-        ("application/openmetrics-text;version=1.0.0", true),
-        ("text/plain;version=0.0.4", false),
-    ] {
-        let (_, text) = metrics_as(port, accept).unwrap();
-        assert_eq!(text.ends_with("# EOF\n"), is_open_metrics, "{text}");
-        check_metrics(&text);
+/// Adds names to a list if `RAFT_LISTS` names its folder: a new release is being recorded.
+fn record(list: &str, names: &BTreeSet<String>) {
+    if let Some(folder) = std::env::var_os("RAFT_LISTS") {
+        let file = Path::new(&folder).join(list);
+        let earlier = std::fs::read_to_string(&file).unwrap();
+        let all = earlier.lines().chain(names.iter().map(String::as_str));
+        let lines: BTreeSet<String> = all.map(|name| format!("{name}\n")).collect();
+        std::fs::write(file, String::from_iter(lines)).unwrap();
     }
 }
 
-fn check_metrics(text: &str) {
-    let (mut kind, mut found) = ("", Vec::new());
-    for line in text.lines() {
-        if let Some(described) = line.strip_prefix("# TYPE ") {
-            kind = described.split_once(' ').unwrap().1;
-        } else if !line.starts_with('#') {
-            // Label values are in quotes; leave them out.
-            let name = line.rsplit_once(' ').unwrap().0;
-            let name: String = name.split('"').step_by(2).collect();
-            found.push(format!("{} {kind}", name.replace('=', "")));
+/// A cluster that shows its optional metrics and fields: it is encrypted, and its nodes have compared their states.
+struct Observed {
+    cluster: Cluster,
+    authority: Authority,
+    leader: usize,
+    /// The leader's port for metrics.
+    metrics: u16,
+}
+
+impl Observed {
+    fn start() -> Self {
+        let _promise = Promise("the metrics of the released versions keep working".to_string());
+        let mut cluster = Cluster::new(3);
+        let authority = Authority::new(cluster.folder.path(), "ca");
+        let ports = [(); 3].map(|()| free_port());
+        for (node, port) in cluster.nodes.iter_mut().zip(ports) {
+            authority.equip(node, node.id);
+            node.flags.push(format!("--metrics-addr=127.0.0.1:{port}"));
+            node.flags.push("--compare-ms=100".to_string());
+            // The leader stays, also on a busy machine.
+            node.flags.push("--election-timeout-ms=2000".to_string());
+            node.start();
+        }
+        let mut client = authority.client(&cluster.nodes);
+        let has_compared = |port: &u16| {
+            let (_, text) = get(*port, "/metrics").unwrap_or_default();
+            text.contains("\nraft_leader 1") && text.contains("\nraft_compared_index ")
+        };
+        let leader = eventually("raft_leader and raft_compared_index", || {
+            client.call(&["INCR", "key"]).ok()?;
+            ports.iter().position(has_compared)
+        });
+        Self {
+            cluster,
+            authority,
+            leader,
+            metrics: ports[leader],
         }
     }
-    check("metrics", include_str!("metrics"), |metric| {
-        found.iter().any(|line| line == metric)
-    });
+
+    /// Returns the metrics in a format, each with the names of its labels and its type.
+    fn metrics(&self, format: &str) -> BTreeSet<String> {
+        let (_, text) = metrics_as(self.metrics, format).unwrap();
+        let is_open_metrics = format.contains("openmetrics");
+        assert_eq!(text.ends_with("# EOF\n"), is_open_metrics, "{text}");
+        let (mut kind, mut found) = ("", BTreeSet::new());
+        for line in text.lines() {
+            if let Some(described) = line.strip_prefix("# TYPE ") {
+                kind = described.split_once(' ').unwrap().1;
+            } else if !line.starts_with('#') {
+                // Label values are in quotes; leave them out.
+                let name = line.rsplit_once(' ').unwrap().0;
+                let name: String = name.split('"').step_by(2).collect();
+                found.insert(format!("{} {kind}", name.replace('=', "")));
+            }
+        }
+        found
+    }
+
+    /// Returns the fields of `status --json`, `members --json` and `INFO`, each after its command.
+    fn fields(&self) -> BTreeSet<String> {
+        let leader = &self.cluster.nodes[self.leader..=self.leader];
+        let mut found = BTreeSet::new();
+        for verb in ["status", "members"] {
+            let output = raft_kv()
+                .args([verb, "--json", "--to", &leader[0].to()])
+                .env("RAFT_KV_TLS_CA", &self.authority.file)
+                .output();
+            let json = serde_json::from_slice(&output.unwrap().stdout).unwrap_or_default();
+            found.extend(paths(&format!("{verb} "), &json));
+        }
+        if let Ok(Reply::Bulk(info)) = self.authority.client(leader).call(&["INFO"]) {
+            let info = String::from_utf8_lossy(&info);
+            let fields = info.lines().filter_map(|line| line.split_once(':'));
+            found.extend(fields.map(|(field, _)| format!("INFO {field}")));
+        }
+        found
+    }
+}
+
+/// Returns the paths of all values below `path`, as `jq` writes them.
+fn paths(path: &str, json: &Json) -> Vec<String> {
+    let field = |(name, value)| {
+        let path = format!("{path}.{name}");
+        [paths(&path, value), vec![path]].concat()
+    };
+    let item = |item| paths(&format!("{path}[]"), item);
+    match json {
+        Json::Object(fields) => fields.iter().flat_map(field).collect(),
+        Json::Array(items) => items.iter().flat_map(item).collect(),
+        _ => Vec::new(),
+    }
 }
 
 #[test]
-fn json_has_the_fields_of_the_released_version() {
-    let cluster = Cluster::started(1);
-    let said = |verb| run(&[verb, "--json", "--to", &cluster.nodes[0].to()]).out;
-    let (status, members) = (said("status"), said("members"));
-    check("JSON fields", include_str!("fields"), |line| {
-        let (verb, field) = line.split_once(' ').unwrap();
-        let said = if verb == "status" { &status } else { &members };
-        said.contains(&format!("\"{field}\":"))
+fn metrics_and_fields_of_the_released_versions_are_shown() {
+    let observed = Observed::start();
+    for format in [
+        "application/openmetrics-text;version=1.0.0",
+        "text/plain;version=0.0.4",
+    ] {
+        let metrics = observed.metrics(format);
+        record("metrics", &metrics);
+        check("metrics", include_str!("metrics"), |metric| {
+            metrics.contains(metric)
+        });
+    }
+    let fields = observed.fields();
+    record("fields", &fields);
+    check("fields", include_str!("fields"), |field| {
+        fields.contains(field)
     });
 }

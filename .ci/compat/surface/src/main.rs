@@ -13,17 +13,22 @@ use rustdoc_types::{Crate, Id, ItemEnum, StructKind};
 
 /// Structs that may gain fields: options, which programs build from a default or `new`, and statuses and reports, which
 /// they only read.
-const GROWING_STRUCTS: [&str; 11] = [
+const GROWING_STRUCTS: [&str; 16] = [
     "raft_core::Options",
     "raft_core::Status",
     "raft_core::wal::Salvaged",
     "raft_core::wal::WalOptions",
+    "raft_threaded::CertificateStatus",
+    "raft_threaded::FormatsStatus",
     "raft_threaded::Introduction",
+    "raft_threaded::LeaderChangeStatus",
     "raft_threaded::MemberStatus",
     "raft_threaded::NetworkOptions",
     "raft_threaded::ReceivingStatus",
+    "raft_threaded::ReplicationStatus",
     "raft_threaded::ServerOptions",
     "raft_threaded::ServerStatus",
+    "raft_threaded::SpaceStatus",
     "raft_threaded::kv::KvClientOptions",
 ];
 /// Enums that may gain variants although they are neither errors, alerts nor `non_exhaustive`: messages between nodes,

@@ -1,13 +1,16 @@
 //! Rolling upgrades and downgrades of a cluster under load.
 //!
-//! `.ci/compat/upgrade` runs this test with the released `raft-kv` in `RAFT_RELEASED`. Without that variable, all nodes
-//! run the current version, and each is restarted once. No request may fail.
+//! `.ci/compat/upgrade` runs this test with the folder of a released version in `RAFT_RELEASED`. Without that variable,
+//! all nodes run the current version, and each is restarted once. No request may fail.
 
+mod commands;
+mod remote;
 mod versions;
 mod writer;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use crate::clients::Clients;
 use crate::support::{
@@ -15,14 +18,24 @@ use crate::support::{
 };
 use writer::Writer;
 
+/// Returns the folder with the programs of a released version, which is named after its commit.
+fn released() -> Option<PathBuf> {
+    std::env::var_os("RAFT_RELEASED").map(PathBuf::from)
+}
+
+/// Returns whether a version of `raft-kv` has a command.
+fn has_command(program: &Path, command: &str) -> bool {
+    let help = Command::new(program).args([command, "--help"]).output();
+    help.unwrap().status.success()
+}
+
 /// Returns the initial program of all nodes and its replacements: this version and the released one in turn,
 /// `RAFT_UPGRADES` times.
 fn programs() -> Vec<PathBuf> {
     let today = PathBuf::from(RAFT_KV);
-    let Some(released) = std::env::var_os("RAFT_RELEASED") else {
+    let Some(released) = released().map(|folder| folder.join("raft-kv")) else {
         return vec![today.clone(), today];
     };
-    let released = PathBuf::from(released);
     let times = std::env::var("RAFT_UPGRADES").map_or(1, |times| times.parse().unwrap());
     let mut programs = vec![released.clone()];
     for _ in 0..times {

@@ -1,4 +1,4 @@
-//! The question for the versions that a program knows, which the released program does not understand.
+//! Agreements on a version of the commands, in clusters with released nodes. The oldest ones do not know agreements.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
 use raft_core::{Bytes, ChangeRefusal, NodeId, Rejection};
 use raft_threaded::{ClientError, Server, ServerOptions};
 
-use super::{ask, let_lead, programs, replace, write};
+use super::{ask, has_command, let_lead, programs, replace, write};
 use crate::support::{Client, Cluster, RAFT_KV, Value, eventually, run};
 
 /// Accepts every command, and has a version that no `raft-kv` knows.
@@ -63,12 +63,13 @@ fn released_nodes_ignore_a_version_agreement_and_continue() {
     assert!(server.status().is_some_and(|status| status.is_leader()));
 }
 
-/// The operator's command changes nothing as long as one node runs the released version.
+/// The operator's command changes nothing as long as one node does not know the new features.
 #[test]
 fn released_nodes_take_part_until_the_operator_enables_new_features() {
     const TIME: &str = "4102444800123";
     let mut cluster = Cluster::new(3);
     let released = &programs()[0];
+    let is_outdated = !has_command(released, "agree");
     for (place, node) in cluster.nodes.iter_mut().enumerate() {
         if place > 0 {
             node.program.clone_from(released);
@@ -77,7 +78,7 @@ fn released_nodes_take_part_until_the_operator_enables_new_features() {
     }
     let agree = ["agree", "--to", &cluster.nodes[0].to()].map(str::to_string);
     let agree = agree.each_ref().map(String::as_str);
-    if released != Path::new(RAFT_KV) {
+    if is_outdated {
         // A leader of the released version would not answer.
         let_lead(&cluster, 0, 0);
         let refused = eventually("a refusal", || {
@@ -109,17 +110,20 @@ fn released_nodes_take_part_until_the_operator_enables_new_features() {
         write(&cluster, node, &["SET", "after", ""]);
         assert!(!cluster.nodes[node].has_ended());
     }
-    for place in 1..3 {
-        replace(&mut cluster, place, Path::new(RAFT_KV));
+    if is_outdated {
+        for place in 1..3 {
+            replace(&mut cluster, place, Path::new(RAFT_KV));
+        }
     }
     eventually("the agreement", || run(&agree).success.then_some(()));
     write(&cluster, 0, &["SET", "a", "3", "PXAT", TIME]);
-    for node in 0..3 {
-        ask(&cluster, node, &["PEXPIRETIME", "a"], |reply| {
+    let knows_the_time = |cluster: &Cluster, node| {
+        ask(cluster, node, &["PEXPIRETIME", "a"], |reply| {
             (reply == Value::Integer(TIME.parse().unwrap())).then_some(())
         });
-    }
-    if released != Path::new(RAFT_KV) {
+    };
+    (0..3).for_each(|node| knows_the_time(&cluster, node));
+    if is_outdated {
         // It is too late to go back, but nothing is lost.
         let node = &mut cluster.nodes[2];
         node.stop();
@@ -131,5 +135,11 @@ fn released_nodes_take_part_until_the_operator_enables_new_features() {
         ask(&cluster, 2, &["GET", "a"], |reply| {
             (reply == Value::bulk("3")).then_some(())
         });
+    } else {
+        // Each version opens the data folder that the other wrote after the agreement.
+        for (node, program) in [(0, released.as_path()), (1, Path::new(RAFT_KV))] {
+            replace(&mut cluster, node, program);
+            knows_the_time(&cluster, node);
+        }
     }
 }

@@ -1,0 +1,70 @@
+//! `RemoteClient` of one version with the servers of another.
+
+mod program;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use super::released;
+use crate::support::{Authority, Promise, free_port};
+
+/// Returns the released build of [`program`]. Versions without `RemoteClient` have none.
+fn released_program() -> Option<PathBuf> {
+    let folder = released()?;
+    (!folder.ends_with("56d1120")).then(|| folder.join("remote"))
+}
+
+/// Runs a check without and with encryption, each time with a new folder and a free address.
+fn with_and_without_tls(check: impl Fn(&Path, SocketAddr)) {
+    let _promise = Promise(
+        "`RemoteClient` of a released version works with the servers of this one, and the other way round. New kinds of \
+         requests and answers need a new minor version of the protocol."
+            .to_string(),
+    );
+    for is_encrypted in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        if is_encrypted {
+            let (data, names) = (folder.path().join("node-1"), ["raft-node-1", "127.0.0.1"]);
+            Authority::new(folder.path(), "ca").certify(&data, &names);
+        }
+        check(folder.path(), ([127, 0, 0, 1], free_port()).into());
+    }
+}
+
+fn command(program: &Path, verb: &str, folder: &Path, address: SocketAddr) -> Command {
+    let mut command = Command::new(program);
+    command.arg(verb).arg(folder).arg(address.to_string());
+    command
+}
+
+#[test]
+fn a_released_remote_client_works_with_this_server() {
+    with_and_without_tls(|folder, address| {
+        let _server = program::serve(folder, address);
+        match released_program() {
+            Some(released) => {
+                let status = command(&released, "check", folder, address).status();
+                assert!(status.unwrap().success(), "the released client has failed");
+            }
+            None => program::check(folder, address),
+        }
+    });
+}
+
+#[test]
+fn this_remote_client_works_with_a_released_server() {
+    with_and_without_tls(|folder, address| match released_program() {
+        Some(released) => {
+            let mut server = command(&released, "serve", folder, address);
+            let mut server = server.stdin(Stdio::piped()).spawn().unwrap();
+            program::check(folder, address);
+            // This closes its standard input.
+            assert!(server.wait().unwrap().success());
+        }
+        None => {
+            let _server = program::serve(folder, address);
+            program::check(folder, address);
+        }
+    });
+}
