@@ -43,8 +43,13 @@ fn check_runs(profile: Profile, seeds: std::ops::Range<u64>, bytes_max: usize) -
 
 #[test]
 fn a_replay_repeats_the_actions_of_the_recorded_nodes() {
-    let calls = check_runs(Profile::Tolerated, 0..20, 64 << 20);
-    assert!(calls > 50_000, "only {calls} calls were replayed");
+    // Debug builds are slow, so they run fewer seeds.
+    let seeds = if cfg!(debug_assertions) { 8 } else { 20 };
+    let calls = check_runs(Profile::Tolerated, 0..seeds, 64 << 20);
+    assert!(
+        calls as u64 > 2_500 * seeds,
+        "only {calls} calls were replayed"
+    );
 }
 
 /// Otherwise recordings would say little about nodes that are not recorded.

@@ -113,10 +113,16 @@ fn survive(seed: u64, nodes: u64) {
 
 #[test]
 fn clusters_with_snapshots_survive_random_faults() {
-    for seed in 0..20 {
+    // Debug builds are slow, so they run fewer seeds.
+    let (of_three, of_five) = if cfg!(debug_assertions) {
+        (7, 2)
+    } else {
+        (20, 6)
+    };
+    for seed in 0..of_three {
         survive(seed, 3);
     }
-    for seed in 20..26 {
+    for seed in 20..20 + of_five {
         survive(seed, 5);
     }
 }

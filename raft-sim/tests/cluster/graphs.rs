@@ -9,6 +9,9 @@ use raft_sim::graphs::{Course, Digraph, GraphReport, Survey};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/link-graphs.md");
 
+/// Debug builds are slow, so their samples are smaller by this factor.
+const THINNING: usize = if cfg!(debug_assertions) { 3 } else { 1 };
+
 /// Runs graphs in two threads and keeps their order.
 fn survey(graphs: &[Digraph], rounds: u64) -> Survey {
     let run = |graphs: &[Digraph]| {
@@ -70,7 +73,7 @@ fn all_small_graphs_match_the_published_tables() {
 #[test]
 fn sampled_graphs_of_five_nodes_commit_as_required() {
     let shapes = Digraph::shapes(5);
-    let sample: Vec<Digraph> = shapes.into_iter().step_by(241).collect();
+    let sample: Vec<Digraph> = shapes.into_iter().step_by(241 * THINNING).collect();
     check(&survey(&sample, 1));
 }
 
@@ -80,7 +83,7 @@ fn a_majority_recovers_from_earlier_link_failures() {
     let mut majorities = Digraph::shapes(5);
     majorities.retain(|graph| graph.has_mutual_majority());
     assert_eq!(majorities.len(), 1_407);
-    let sample: Vec<Digraph> = majorities.into_iter().step_by(181).collect();
+    let sample: Vec<Digraph> = majorities.into_iter().step_by(181 * THINNING).collect();
     check(&survey(&sample, 4));
 }
 

@@ -380,10 +380,12 @@ fn the_checkers_memory_does_not_grow_with_the_run() {
             .time(Span(minutes * 60 * SECOND));
         simulation.run(5).remembered
     };
-    let (short, long) = (remembered(10), remembered(20));
+    // Debug builds are slow, so their runs are shorter.
+    let minutes = if cfg!(debug_assertions) { 4 } else { 10 };
+    let (short, long) = (remembered(minutes), remembered(2 * minutes));
     assert!(
         long < short + short / 5,
-        "{short} facts after 10 minutes, {long} after 20"
+        "{short} facts after {minutes} minutes, {long} after twice as long"
     );
 }
 

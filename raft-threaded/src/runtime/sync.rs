@@ -1,4 +1,4 @@
-//! Synchronization primitives for [`super::inbox`]. `tests/server/handoff` compiles that module with replacements that
+//! Synchronization primitives for [`super::inbox`]. `tests/handoff` compiles that module with replacements that
 //! explore different interleavings.
 
 pub(super) use std::sync::Arc;

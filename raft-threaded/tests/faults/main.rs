@@ -8,6 +8,7 @@
 )]
 
 mod clients;
+mod logged;
 mod recordings;
 mod simulated_kv;
 #[path = "../support/mod.rs"]

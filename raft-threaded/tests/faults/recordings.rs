@@ -108,7 +108,7 @@ fn a_panic_leaves_a_recording_that_the_next_start_reports() {
 
     let server = Server::start(
         ServerOptions::new(&data, listen()),
-        support::Counter::default(),
+        crate::support::Counter::default(),
     );
     let server = server.unwrap();
     let files = server.status().unwrap().recordings;

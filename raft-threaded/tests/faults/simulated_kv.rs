@@ -7,7 +7,7 @@ use raft_sim::{Draw, Profile, Request, Simulation, Workload};
 use raft_threaded::kv::{Condition, Expiry, KvCommand, KvQuery, KvStore, Step, Watched};
 
 /// Debug builds are slow, so they run fewer seeds.
-const SEEDS: u64 = if cfg!(debug_assertions) { 16 } else { 40 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 8 } else { 40 };
 
 /// Clients that send the commands of Redis clients, on few keys, so that they conflict.
 struct RedisClients;

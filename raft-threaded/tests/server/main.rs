@@ -4,7 +4,6 @@
 
 mod embedded;
 mod futures;
-mod handoff;
 mod leadership;
 mod network;
 mod remote;

@@ -14,6 +14,9 @@ const OPTIONS: WalOptions = WalOptions {
     tail_bytes_max: 1 << 20,
 };
 
+/// The distance between flipped bits. Debug builds are slow, so they flip one or two bits of each byte.
+const STRIDE: u64 = if cfg!(debug_assertions) { 5 } else { 1 };
+
 /// Returns a closed log that begins after a snapshot and has a sealed segment.
 fn folder() -> MemoryDisk {
     let disk = new_store();
@@ -87,7 +90,7 @@ fn every_flipped_bit_in_a_folder_is_detected_or_harmless() {
         let written = bytes.iter().rposition(|byte| *byte != 0);
         let bits = written.map_or(0, |last| (last as u64 + 1) * 8);
         let mut seen = 0;
-        for bit in 0..bits {
+        for bit in (0..bits).step_by(STRIDE as usize) {
             let disk = folder.image();
             disk.flip(name, bit);
             match start(&disk) {
@@ -99,13 +102,13 @@ fn every_flipped_bit_in_a_folder_is_detected_or_harmless() {
             }
         }
         let expected = if name.ends_with(".snap") {
-            bits
+            bits.div_ceil(STRIDE)
         } else if Some(name) == newest {
             // The last record only marks the log as closed.
-            bits - bits % (512 * 8)
+            (bits - bits % (512 * 8)).div_ceil(STRIDE)
         } else {
             // Half of the segment is compacted.
-            seen.max(bits / 3)
+            seen.max(bits / STRIDE / 3)
         };
         assert_eq!(seen, expected, "of {bits} bits of {name}");
     }

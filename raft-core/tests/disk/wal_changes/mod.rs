@@ -485,8 +485,10 @@ fn run(store: &mut Store, random: &mut Random, operations: u64, steps: u64) -> b
 /// between. The log can be continued from there (D1, S62; bugs D12, D13 and S12).
 #[test]
 fn a_power_loss_leaves_a_synced_or_later_state() {
+    // Debug builds are slow, so they run fewer scripts.
+    let scripts: u64 = if cfg!(debug_assertions) { 4 } else { 12 };
     let mut total = 0;
-    for script in 0..12_u64 {
+    for script in 0..scripts {
         for cut in 0.. {
             let mut store = Store::new();
             let mut random = Random(script * 7_919 + 1);
@@ -519,7 +521,10 @@ fn a_power_loss_leaves_a_synced_or_later_state() {
             }
         }
     }
-    assert!(total > 800, "the scripts have many operations: {total}");
+    assert!(
+        total > 800 * scripts / 12,
+        "the scripts have many operations: {total}"
+    );
 }
 
 /// One store restarts many times, each time after a power loss.

@@ -1,8 +1,8 @@
 //! Fault injection into clusters of real processes. Clients may only notice delays.
 //!
-//! Takes 20 seconds by default, and half an hour with `RAFT_TORTURE_SECONDS=1800 cargo test --release -p raft-threaded
-//! --test faults torture:: -- --nocapture`. The history of the clients is checked for linearizability. If the check fails, the
-//! history is saved for `raft-sim check`.
+//! Takes 10 seconds by default, and half an hour with `RAFT_TORTURE_SECONDS=1800 cargo test --release -p raft-threaded
+//! --test faults torture:: -- --nocapture`. The history of the clients is checked for linearizability. If the check fails,
+//! the history is saved for `raft-sim check`.
 
 mod disks;
 mod faults;
@@ -15,10 +15,10 @@ use std::time::Duration;
 use crate::clients::{Clients, Seen};
 use faults::{Fault, Stage};
 
-/// Returns the duration of the test, for all clusters together.
-fn seconds() -> u64 {
+/// Returns the time for which each cluster suffers faults.
+fn duration() -> Duration {
     let seconds = std::env::var("RAFT_TORTURE_SECONDS").ok();
-    seconds.map_or(20, |seconds| seconds.parse().expect("a number of seconds"))
+    Duration::from_secs(seconds.map_or(10, |seconds| seconds.parse().expect("a number of seconds")))
 }
 
 /// Summarizes the number of operations, and the longest time without a reply for each kind of fault.
@@ -59,11 +59,11 @@ fn summary(seen: &Seen, faults: &[(Fault, Duration)]) -> String {
     text
 }
 
-fn inject_faults(nodes: usize, time: Duration) {
+fn inject_faults(nodes: usize) {
     let mut stage = Stage::new(nodes as u64);
     let clients = Clients::start(&stage.client_addresses());
     let mut faults = Vec::new();
-    let end = clients.now() + time;
+    let end = clients.now() + duration();
     // In a short run, the clusters get different faults.
     let possible = Fault::ALL.iter().filter(|fault| stage.can_suffer(**fault));
     let possible: Vec<Fault> = possible.copied().collect();
@@ -82,8 +82,11 @@ fn inject_faults(nodes: usize, time: Duration) {
 }
 
 #[test]
-fn a_cluster_loses_no_data_when_its_processes_fail() {
-    let half = Duration::from_secs(seconds()) / 2;
-    inject_faults(3, half);
-    inject_faults(5, half);
+fn three_nodes_lose_no_data_when_their_processes_fail() {
+    inject_faults(3);
+}
+
+#[test]
+fn five_nodes_lose_no_data_when_their_processes_fail() {
+    inject_faults(5);
 }

@@ -1,7 +1,11 @@
 //! The queue between other threads and the replica's thread, tested in thousands of random schedules. Deadlocks are
 //! found too. A failure prints how to repeat the schedule.
+//!
+//! This is a test program of its own, because `shuttle` replaces the panic hook of the process.
 
-#[path = "../../../src/runtime/inbox.rs"]
+#![expect(clippy::unwrap_used, reason = "a test may panic")]
+
+#[path = "../../src/runtime/inbox.rs"]
 #[expect(dead_code, reason = "the server uses all of it")]
 mod inbox;
 mod sync;

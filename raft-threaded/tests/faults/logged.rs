@@ -1,15 +1,12 @@
 //! Log lines about the state of the cluster.
-
-#![cfg(feature = "raft-kv")]
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
-mod support;
+//!
+//! The log belongs to the whole process, so no other test of this program may fill the disk of a server in it.
 
 use raft_core::NodeId;
 use raft_core::replica::Serde;
 use raft_threaded::Network;
 
-use support::{eventually, log, lose_follower, scarce_cluster};
+use crate::support::{eventually, log, lose_follower, scarce_cluster};
 
 const THREE: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
