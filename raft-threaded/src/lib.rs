@@ -1,8 +1,7 @@
 //! Raft on operating-system threads: a TCP transport and a write-ahead log in files, without an async runtime.
 //!
 //! A [`Server`] is one node of a cluster and runs your state machine; [`init`] creates the data folders of a new
-//! cluster. Two threads do the work: one owns the replica and all sockets, the other the log. Two more threads write
-//! and read snapshots.
+//! cluster.
 //!
 //! ```
 //! use raft_core::NodeId;
@@ -72,6 +71,30 @@
 //! The folder `examples` has a replicated counter, an async service, a periodic job, a lock service, a job queue with
 //! workers in other processes, state that is larger than memory, the script of the Python library *consensual*, and a
 //! custom transport over HTTP. The [`guide`] covers embedding and operations.
+//!
+//! # Threads
+//!
+//! A server starts six threads. Optional parts such as metrics, a client port or name lookups add their own.
+//!
+//! | thread | work |
+//! | --- | --- |
+//! | `raft-replica`, `raft-standby` | one of them owns the replica and all sockets; the other takes over during a slow call of the state machine |
+//! | `raft-log` | writes and syncs the log |
+//! | `raft-snapshots`, `raft-chunks` | write snapshots, and read them for other nodes |
+//! | `raft-resources` | measures disk space and memory, and watches the expiry of certificates |
+//!
+//! # Code map
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `server` `network` | starting and stopping servers, with sockets and files or in one process |
+//! | `client` `async_client` `session` `queue` `enqueue` `manage` `leadership` | calls to a server in the same process |
+//! | `remote/` | clients in other processes, and their port |
+//! | `runtime/` | the threads that drive a replica, its log and its snapshots |
+//! | `transport/` `tls/` `wire` `names` | messages between nodes; encryption, connections and name lookup |
+//! | `disk` `memory` `folder` `backup` `salvage` `stopped` `recording` | data folders, and the files that are made from them |
+//! | `status` `metrics` `prometheus` `readiness` `resources` | the status of a server, and its reports over HTTP |
+//! | `kv/` `resp/` `bin/raft-kv` | the key-value server, the protocol of Redis, and the program |
 //!
 //! # Deliberately absent
 //!

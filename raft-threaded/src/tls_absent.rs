@@ -1,4 +1,4 @@
-//! Replacement for `tls.rs` without the feature `tls`. Its types are uninhabited, so connections are never encrypted.
+//! Replacement for `tls/mod.rs` without the feature `tls`. Its types are uninhabited, so connections are never encrypted.
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::path::Path;

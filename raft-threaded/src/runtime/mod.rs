@@ -1,4 +1,4 @@
-//! The threads of a server: one of two owns the replica and all sockets, one the log, and two work on snapshots.
+//! The threads that drive a replica, its log and its snapshots. The first page of the crate lists them.
 
 mod address_changes;
 pub(crate) mod answers;

@@ -30,10 +30,8 @@ const CONNECT_PATIENCE: Duration = Duration::from_secs(10);
 /// Time limit of the load, in addition to its planned duration.
 const LOAD_PATIENCE: Duration = Duration::from_secs(60);
 
-/// Limits of a client connection, from `kv/connection.rs`.
-const CLIENT_INPUT_BYTES: u64 = 256 << 10;
-const CLIENT_OUTPUT_BYTES: u64 = MIB;
-const CLIENT_REPLIES_BYTES: u64 = 16 * MIB;
+/// Default of `serve --client-memory-mib`.
+const CLIENT_MEMORY_BYTES: u64 = 256 * MIB;
 /// Largest size of a frame without its entries, from `server.rs`.
 const FRAME_REST_BYTES: u64 = 8 * MIB;
 /// Frames that may wait for a peer, from `transport/tcp.rs`.
@@ -153,10 +151,10 @@ fn print_peaks(before: &[u64], peaks: &[u64], leader: usize, paused: usize) {
 }
 
 /// Returns the memory limits of a leader, from the defaults of `Options` and the constants of raft-kv.
-fn limits() -> [Limit; 11] {
+fn limits() -> [Limit; 9] {
     let options = Options::default();
     let frame = options.append_bytes_max.max(options.command_bytes_max) + FRAME_REST_BYTES;
-    let (peers, clients) = (NODES as u64 - 1, CLIENTS + SLOW_READERS);
+    let peers = NODES as u64 - 1;
     let parts = u64::from(options.snapshot_chunks_max);
     [
         ("the state: keys with their values", VALUE_BYTES, KEYS),
@@ -196,19 +194,9 @@ fn limits() -> [Limit; 11] {
             parts,
         ),
         (
-            "input of a client that is not parsed yet",
-            CLIENT_INPUT_BYTES,
-            clients,
-        ),
-        (
-            "replies to a client that are not sent yet",
-            CLIENT_OUTPUT_BYTES,
-            clients,
-        ),
-        (
-            "replies to a client that wait for earlier ones",
-            CLIENT_REPLIES_BYTES,
-            clients,
+            "waiting commands and unsent replies of all clients",
+            CLIENT_MEMORY_BYTES,
+            1,
         ),
     ]
 }
