@@ -10,15 +10,14 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use crate::support::{Client, Value, done, eventually, raft_kv, run};
+use crate::support::{Client, Value, done, eventually, is_free, raft_kv, run};
 
 /// Returns a base port whose ports were free a moment ago. They are above those of `free_port`, and below the ephemeral
 /// ones.
 fn free_base_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let own = u16::try_from(std::process::id() % 50).unwrap();
-    let free = |port: u16| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    let fits = |base: &u16| (1..=4).all(|node| free(base + node) && free(base + 100 + node));
+    let fits = |base: &u16| (1..=4).all(|node| is_free(base + node) && is_free(base + 100 + node));
     let next = || 32_000 + (own + NEXT.fetch_add(1, Ordering::Relaxed)) % 50 * 10;
     std::iter::repeat_with(next).find(fits).unwrap()
 }
