@@ -1,21 +1,9 @@
 //! The commands of one version of `raft-kv` with the nodes and backups of another.
 
 use std::path::Path;
-use std::process::Command;
 
-use super::{has_command, programs};
-use crate::support::{Cluster, Promise, RAFT_KV, check, set};
-
-/// Runs a command that has to succeed, and returns its output.
-fn done(program: &Path, arguments: &[&str]) -> String {
-    let output = Command::new(program).args(arguments).output().unwrap();
-    let error = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        output.status.success(),
-        "{program:?} {arguments:?}: {error}"
-    );
-    String::from_utf8(output.stdout).unwrap()
-}
+use super::{has_command, programs, released};
+use crate::support::{Cluster, Promise, RAFT_KV, check, done_with, set};
 
 /// The program `operator` inspects a node of the program `server`, and makes a new cluster from its backup.
 fn operate(operator: &Path, server: &Path) {
@@ -24,20 +12,20 @@ fn operate(operator: &Path, server: &Path) {
     cluster.start_all();
     set(&cluster, 0, "saved");
     let to = cluster.nodes[0].to();
-    assert!(done(operator, &["status", "--to", &to]).contains("leader"));
-    assert!(done(operator, &["members", "--to", &to]).contains("voter"));
-    done(operator, &["snapshot", "--to", &to]);
-    if !has_command(operator, "backup") || !has_command(server, "backup") {
+    assert!(done_with(operator, &["status", "--to", &to]).contains("leader"));
+    assert!(done_with(operator, &["members", "--to", &to]).contains("voter"));
+    done_with(operator, &["snapshot", "--to", &to]);
+    if released().is_some_and(|folder| !has_command(&folder.join("raft-kv"), "backup")) {
         return;
     }
 
     let backup = cluster.folder.path().join("backup").display().to_string();
-    done(operator, &["backup", "--to", &to, &backup]);
+    done_with(operator, &["backup", "--to", &to, &backup]);
     let node = &mut cluster.nodes[0];
     node.stop();
     node.data = cluster.folder.path().join("restored");
     let data = format!("--data={}", node.data.display());
-    done(operator, &["restore", &data, &node.place(), &backup]);
+    done_with(operator, &["restore", &data, &node.place(), &backup]);
     node.program = operator.to_path_buf();
     node.start();
     check(&cluster, 0, "saved");

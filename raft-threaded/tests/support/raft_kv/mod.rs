@@ -34,7 +34,11 @@ pub struct Ran {
 }
 
 pub fn run(arguments: &[&str]) -> Ran {
-    let output = raft_kv().args(arguments).output().unwrap();
+    run_with(Path::new(RAFT_KV), arguments)
+}
+
+fn run_with(program: &Path, arguments: &[&str]) -> Ran {
+    let output = Command::new(program).args(arguments).output().unwrap();
     Ran {
         success: output.status.success(),
         code: output.status.code(),
@@ -45,8 +49,12 @@ pub fn run(arguments: &[&str]) -> Ran {
 
 /// Runs a command, and repeats it as long as the error is temporary.
 pub fn order(arguments: &[&str]) -> Ran {
+    order_with(Path::new(RAFT_KV), arguments)
+}
+
+fn order_with(program: &Path, arguments: &[&str]) -> Ran {
     eventually("an order to be taken", || {
-        let ran = run(arguments);
+        let ran = run_with(program, arguments);
         let later = ["BUSY ", "CLUSTERDOWN ", "NOTLEADER "];
         let later = later.iter().any(|kind| ran.err.contains(kind));
         (!later).then_some(ran)
@@ -55,7 +63,12 @@ pub fn order(arguments: &[&str]) -> Ran {
 
 /// Runs a command that has to succeed, and returns its output.
 pub fn done(arguments: &[&str]) -> String {
-    let ran = order(arguments);
+    done_with(Path::new(RAFT_KV), arguments)
+}
+
+/// [`done`] with any version of `raft-kv`.
+pub fn done_with(program: &Path, arguments: &[&str]) -> String {
+    let ran = order_with(program, arguments);
     assert!(ran.success, "{arguments:?}: {}{}", ran.out, ran.err);
     ran.out
 }

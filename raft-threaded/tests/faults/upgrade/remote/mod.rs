@@ -12,7 +12,7 @@ use crate::support::{Authority, Promise, free_port};
 /// Returns the released build of [`program`]. Versions without `RemoteClient` have none.
 fn released_program() -> Option<PathBuf> {
     let folder = released()?;
-    (!folder.ends_with("56d1120")).then(|| folder.join("remote"))
+    (!folder.join("no-remote").exists()).then(|| folder.join("remote"))
 }
 
 /// Runs a check without and with encryption, each time with a new folder and a free address.
@@ -38,33 +38,25 @@ fn command(program: &Path, verb: &str, folder: &Path, address: SocketAddr) -> Co
     command
 }
 
+/// Without a released program, this checks that [`program`] itself works.
 #[test]
-fn a_released_remote_client_works_with_this_server() {
-    with_and_without_tls(|folder, address| {
-        let _server = program::serve(folder, address);
-        match released_program() {
-            Some(released) => {
-                let status = command(&released, "check", folder, address).status();
-                assert!(status.unwrap().success(), "the released client has failed");
-            }
-            None => program::check(folder, address),
-        }
-    });
-}
-
-#[test]
-fn this_remote_client_works_with_a_released_server() {
-    with_and_without_tls(|folder, address| match released_program() {
-        Some(released) => {
-            let mut server = command(&released, "serve", folder, address);
-            let mut server = server.stdin(Stdio::piped()).spawn().unwrap();
-            program::check(folder, address);
-            // This closes its standard input.
-            assert!(server.wait().unwrap().success());
-        }
-        None => {
+fn remote_clients_work_with_the_servers_of_the_other_version() {
+    let Some(released) = released_program() else {
+        return with_and_without_tls(|folder, address| {
             let _server = program::serve(folder, address);
             program::check(folder, address);
-        }
+        });
+    };
+    with_and_without_tls(|folder, address| {
+        let _server = program::serve(folder, address);
+        let status = command(&released, "check", folder, address).status();
+        assert!(status.unwrap().success(), "the released client has failed");
+    });
+    with_and_without_tls(|folder, address| {
+        let mut server = command(&released, "serve", folder, address);
+        let mut server = server.stdin(Stdio::piped()).spawn().unwrap();
+        program::check(folder, address);
+        // This closes its standard input.
+        assert!(server.wait().unwrap().success());
     });
 }
