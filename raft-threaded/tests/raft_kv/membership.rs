@@ -401,7 +401,14 @@ fn a_node_rejoins_after_all_other_members_were_replaced() {
 /// Regression: the log said that the order had failed, and the node was removed later.
 #[test]
 fn an_order_without_an_answer_in_time_has_an_unknown_outcome() {
-    let mut cluster = Cluster::started(2);
+    let mut cluster = Cluster::new(2);
+    for node in &mut cluster.nodes {
+        // The order must arrive before the leader misses its majority.
+        node.flags = vec!["--election-timeout-ms=3000".to_string()];
+    }
+    cluster.start_all();
+    // A leader refuses changes until it has committed an entry.
+    set(&cluster, 0, "before");
     let leader = cluster.wait_for_leader();
     let other = 1 - leader;
     cluster.nodes[other].kill();
