@@ -34,7 +34,7 @@ pub enum Action {
         entries: Arc<[Entry]>,
     },
     /// State lane: take a snapshot as soon as possible and report `Input::SnapshotTaken`. A peer needs entries that
-    /// are no longer in the log.
+    /// are no longer in the log, or it is a new member, which always begins with a snapshot.
     TakeSnapshot,
     /// State lane: replace the state machine by this snapshot, which is on this node's disk, then report
     /// `Input::SnapshotRestored`.
@@ -200,6 +200,21 @@ pub enum Rejection {
     /// The node cannot create a cluster, become a cluster of one, or be reset, in its current state.
     #[error(transparent)]
     Identity(#[from] IdentityRefusal),
+    /// The proposal is bound to a term, and the node is in another one.
+    #[error(
+        "the command is for term {expected}, and the node is in term {found}; compute it again on the leader"
+    )]
+    OtherTerm {
+        /// The term of the proposal.
+        expected: Term,
+        /// The term of the node.
+        found: Term,
+    },
+    /// The state of this node differs from that of a majority of the voters.
+    #[error(
+        "the data of this node differs from that of the majority; ask another node, and replace this one"
+    )]
+    WrongState,
 }
 
 /// The reason why leadership was not transferred.
@@ -214,8 +229,8 @@ pub enum TransferRefusal {
     /// The target is the leader already.
     #[error("node {0} leads already")]
     LeadsAlready(NodeId),
-    /// No other voter can take over: none has responded recently.
-    #[error("no other voter has responded recently")]
+    /// No other voter can take over: each is silent, or has a disk or a state machine that is not healthy.
+    #[error("no other voter has responded recently and is fit to lead")]
     NobodyElse,
     /// The target's disk is full, and the leader's is not.
     #[error("the disk of node {0} is full; free space there, or name another node")]
@@ -444,8 +459,8 @@ pub enum Alert {
     #[error("a write to the log takes longer than disk_stall_timeout; the disk stalls")]
     DiskStalled,
     /// A node lacks an entry that it had acknowledged as durable: its disk was rolled back, or ignored a sync. Both
-    /// the leader and the node itself issue this alert. The node neither votes nor campaigns until it has the entries
-    /// again.
+    /// the leader and the node itself issue this alert. Until the node has the entries again, it does not campaign, and
+    /// votes only for candidates that have them.
     #[error(
         "node {} acknowledged entry {acknowledged} and now lacks entry {lacks}; its disk lost durable data",
         peer.node
@@ -472,6 +487,16 @@ pub enum Alert {
         /// The last entry after which they were equal, as far as this replica knows. All states begin equal, so it is 0
         /// at first.
         equal: Index,
+    },
+    /// A peer needs a snapshot, and the driver has not answered `Action::TakeSnapshot` within `Options::catch_up_timeout`.
+    #[error(
+        "node {} needs a snapshot, as every new member does, and this leader has not taken one yet; its driver has to answer \
+         TakeSnapshot with SnapshotTaken",
+        peer.node
+    )]
+    SnapshotOverdue {
+        /// The peer that waits.
+        peer: Member,
     },
 }
 

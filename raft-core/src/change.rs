@@ -18,7 +18,8 @@ use crate::types::{EntryId, Member, NodeId};
 /// A membership change. It is atomic.
 ///
 /// New voters join as learners and are promoted once they have caught up (dissertation §4.2.1). If one does not catch
-/// up, the change fails and they are removed again.
+/// up, the change fails and they are removed again. It also fails unless the new voters, and a majority of all resulting
+/// ones, answer the leader and can store entries right before they take over.
 ///
 /// ```
 /// use raft_core::{Member, MemberChange, MembershipChange, NodeId, StorageId};
@@ -139,7 +140,8 @@ pub enum ChangeRefusal {
         /// The number of voters that differ.
         voters: u64,
     },
-    /// A new voter did not catch up with the leader in time. It was removed again.
+    /// A new voter did not catch up with the leader in time; or the change needs a voter for its majority that does not
+    /// answer or cannot store entries. New members were removed again.
     #[error("node {0} did not catch up with the leader; nothing was changed")]
     NotCaughtUp(NodeId),
     /// The new address of a member is the address of another one.
@@ -243,6 +245,10 @@ impl Configuration {
         let mut new = self.clone();
         for change in changes {
             new.change(change)?;
+            // Each step searches the members, so a long request must not add any number of them.
+            if new.voters.len() + new.learners.len() > 2 * MEMBERS_MAX {
+                return Err(ChangeRefusal::TooManyMembers);
+            }
         }
         if new.voters.is_empty() {
             return Err(ChangeRefusal::NoVoters);

@@ -13,7 +13,7 @@ use crate::message::Envelope;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{
     Boot, ClusterId, EntryId, Index, Member, NodeId, PersistId, ReadTicket, RequestId,
-    SnapshotTicket, StorageId, Time,
+    SnapshotTicket, StorageId, Term, Time,
 };
 
 /// An input, and the time at which the driver took it.
@@ -62,7 +62,7 @@ pub enum Input {
     TransferLeadership {
         /// The caller's id for the request.
         request: RequestId,
-        /// The new leader; `None` for the most caught-up voter.
+        /// The new leader; `None` for the caught-up voter of the highest priority whose disk and state machine are healthy.
         to: Option<NodeId>,
     },
     /// Make the leader step down. It transfers leadership if another voter can take over, and steps down in any case.
@@ -190,12 +190,29 @@ pub enum Input {
     StorageFull,
     /// The disk has space again.
     StorageAvailable,
+    /// Replicate a command that is valid only in one term, for example because the leader computed it from its own state.
+    /// It is appended in that term or not at all, so only the leader of the term accepts it. Resolved exactly once.
+    ProposeInTerm {
+        /// The caller's id for the request.
+        request: RequestId,
+        /// The term, usually the [token](crate::Leadership::token) under which the command was computed.
+        term: Term,
+        /// The command, as for `Propose`.
+        command: Bytes,
+    },
+    /// The state of the state machine was found to be wrong, or right again. A node with a wrong state still stores entries
+    /// and votes, but leads only if no other voter can. A replica reports this itself.
+    StateJudged {
+        /// Whether the state is wrong.
+        is_wrong: bool,
+    },
 }
 
 impl Input {
     /// Returns the id of the request, or `None` for an event.
     pub(crate) const fn request(&self) -> Option<RequestId> {
         if let Self::Propose { request, .. }
+        | Self::ProposeInTerm { request, .. }
         | Self::Read { request, .. }
         | Self::ChangeMembership { request, .. }
         | Self::TransferLeadership { request, .. }

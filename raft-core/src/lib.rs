@@ -97,7 +97,7 @@
 //! | `event` `action` `options` `error` | inputs, outputs, tunables, errors |
 //! | `node/` | consensus, with one submodule for each section of the paper or each task |
 //! | `log/` `configuration` `quorum` `progress` `promise` `writes` | parts of consensus: the log in memory, membership, majorities, the leader's view of a peer, lease promises, writes that are not durable yet |
-//! | `members` `by_member` `inflight` `freshness` `read_queue` `proposal_queue` `forward_window` | collections that do not depend on `Node` |
+//! | `members` `by_member` `backoff` `inflight` `freshness` `read_queue` `proposal_queue` `forward_window` | collections that do not depend on `Node` |
 //! | `replica/` | the host of a `StateMachine` |
 //! | `wal/` | the log files: records, segments, recovery; the snapshot files |
 //! | `record/` | recordings of a node, and their replay |
@@ -120,6 +120,7 @@ extern crate std;
 
 mod action;
 mod agreement;
+mod backoff;
 mod by_member;
 mod change;
 pub mod codec;

@@ -38,7 +38,8 @@ pub struct Envelope {
 /// - Replication: the leader's term, the index of the configuration that added the peer, and the number of restarts of
 ///   the exchange.
 /// - Votes and pre-votes: the requested term and the attempt.
-/// - Forwarded requests: the leader's term and the sender's sequence number.
+/// - Forwarded requests: the leader's term, how often the sender has used 2^32 numbers in its boot, and its sequence
+///   number.
 ///
 /// Attempts and sequence numbers start at a value that depends on the boot of the node, so that none is used twice.
 #[derive(
@@ -217,7 +218,8 @@ pub enum Body {
         /// The latest versions that the program knows.
         versions: Versions,
     },
-    /// Asks a replica to hash its state after an entry. Since minor version 1 of the format.
+    /// Asks a replica to hash its state after an entry. Since minor version 1 of the format. To the leader, it is a request
+    /// for an early comparison.
     CompareStates {
         /// The entry.
         index: Index,
@@ -230,6 +232,20 @@ pub enum Body {
         encoding: u32,
         /// The hash.
         hash: u64,
+    },
+    /// Tells the leader how suitable the sender is as its successor. Without this message, the leader assumes a healthy
+    /// state machine and its own priority. Echoes the session of a heartbeat. Since minor version 2 of the format.
+    Fitness {
+        /// The priority of the sender, but no more than the leader's or 1.
+        priority: u32,
+        /// Whether its state machine keeps up with the log, and is not known to be wrong.
+        is_healthy: bool,
+    },
+    /// Tells a replica that its state was found to be wrong, because it may have restarted since. Since minor version 2 of
+    /// the format.
+    StateWrong {
+        /// The entry after which its state differed from that of a majority of the voters.
+        index: Index,
     },
 }
 
@@ -253,6 +269,7 @@ impl Body {
             Self::AppendReply(_)
                 | Self::HeartbeatReply { .. }
                 | Self::RequestLeadership { .. }
+                | Self::Fitness { .. }
                 | Self::KnownVersions { .. }
         )
     }
@@ -268,6 +285,7 @@ impl Body {
                 | Self::NoSnapshot
                 | Self::CompareStates { .. }
                 | Self::StateHash { .. }
+                | Self::StateWrong { .. }
         )
     }
 

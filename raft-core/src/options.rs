@@ -41,7 +41,7 @@ pub struct Options {
     ///
     /// In the driver's unit; default 5 s; at least `election_timeout`.
     pub request_timeout: Span,
-    /// The seed of the election jitter, which also depends on node, term and attempt.
+    /// The seed of the election jitter, which also depends on group, node, term and attempt.
     ///
     /// Default 0; any value; may differ between nodes.
     pub seed: u64,

@@ -105,9 +105,10 @@ impl Hash for PersistId {
 }
 
 impl Boot {
-    /// Returns the first number for counters of this boot. Counters of earlier boots stay below it.
+    /// Returns the first number for counters of this boot. It leaves room for 2^63 numbers, of which the first 2^32 are
+    /// below those of the next boot.
     pub(crate) const fn first_number(self) -> u64 {
-        self.0.wrapping_shl(32)
+        (self.0 % (1 << 31)) << 32
     }
 }
 
@@ -234,7 +235,8 @@ pub struct HardState {
     /// The longest lease promise ever given, in the driver's unit. After a restart, the voter refuses to vote for that
     /// long (dissertation §6.4.1).
     pub promised: Span,
-    /// The commit index at the time of the write. It only shortens a restart, and may be out of date.
+    /// The commit index at the time of the write, which may be out of date. An index above the last entry means that the
+    /// store has lost acknowledged entries, so restore it as it was written.
     pub commit: Index,
 }
 

@@ -271,6 +271,11 @@ impl Persistence {
         Some(self.handed)
     }
 
+    /// Returns the last entry of the log on disk once all issued writes are durable.
+    pub(crate) const fn last_issued(&self) -> Index {
+        self.next.previous()
+    }
+
     /// Returns the time at which the oldest pending write was issued.
     pub(crate) fn waits_since(&self) -> Option<Time> {
         let oldest = self.under_way.as_ref()?.pending.front();

@@ -1,6 +1,6 @@
 //! Wraps a user's state machine, to record what it executes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 
 use raft_core::replica::{
@@ -121,6 +121,8 @@ pub(crate) struct Watched<S: StateMachine> {
     pub(crate) program: Option<u32>,
     /// Whether every third command needs version 1, in addition to what the machine declares.
     pub(crate) has_versions: bool,
+    /// Whether the state is wrong. Only its image shows that.
+    pub(crate) is_damaged: Cell<bool>,
 }
 
 impl<S: StateMachine> Watched<S> {
@@ -133,6 +135,7 @@ impl<S: StateMachine> Watched<S> {
             agreed: 0,
             program: None,
             has_versions: false,
+            is_damaged: Cell::new(false),
         }
     }
 }
@@ -249,6 +252,7 @@ impl<S: Machine> StateMachine for Watched<S> {
         WatchedImage {
             at: self.at,
             agreed: self.agreed,
+            is_damaged: self.is_damaged.get(),
             image: self.machine.image(),
         }
     }
@@ -260,6 +264,7 @@ impl<S: Machine> StateMachine for Watched<S> {
     fn restore(&mut self, image: Self::Image) {
         self.at = image.at;
         self.agreed = image.agreed;
+        self.is_damaged.set(image.is_damaged);
         self.machine.restore(image.image);
     }
 
@@ -285,16 +290,20 @@ impl<S: Machine> StateMachine for Watched<S> {
 pub(crate) struct WatchedImage<I> {
     at: Index,
     agreed: u32,
+    is_damaged: bool,
     image: I,
 }
 
 /// Marks an image with an agreed version, in the highest bit of the index.
 const AGREED: u64 = 1 << 63;
+/// Marks the image of a wrong state.
+const DAMAGED: u64 = 1 << 62;
 
 impl<I: Image> Image for WatchedImage<I> {
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
         let marked = if self.agreed > 0 { AGREED } else { 0 };
-        sink.write(&(self.at.0 | marked).to_le_bytes())?;
+        let damaged = if self.is_damaged { DAMAGED } else { 0 };
+        sink.write(&(self.at.0 | marked | damaged).to_le_bytes())?;
         if self.agreed > 0 {
             sink.write(&self.agreed.to_le_bytes())?;
         }
@@ -310,7 +319,8 @@ impl<I: Image> Image for WatchedImage<I> {
             read_exact(source, &mut agreed)?;
         }
         Ok(Self {
-            at: Index(at & !AGREED),
+            at: Index(at & !(AGREED | DAMAGED)),
+            is_damaged: at & DAMAGED > 0,
             agreed: u32::from_le_bytes(agreed),
             image: I::read(source)?,
         })

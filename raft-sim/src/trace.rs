@@ -326,6 +326,8 @@ pub(crate) const fn message_name(body: &Body) -> &'static str {
         Body::KnownVersions { .. } => "KnownVersions",
         Body::CompareStates { .. } => "CompareStates",
         Body::StateHash { .. } => "StateHash",
+        Body::StateWrong { .. } => "StateWrong",
+        Body::Fitness { .. } => "Fitness",
     }
 }
 
@@ -406,7 +408,11 @@ pub(crate) fn message_text(envelope: &Envelope) -> String {
         ),
         Body::NoSnapshot => String::new(),
         Body::KnownVersions { versions } => format!("term={term} {versions}"),
-        Body::CompareStates { index } => format!("after={index}"),
+        Body::CompareStates { index } | Body::StateWrong { index } => format!("after={index}"),
+        Body::Fitness {
+            priority,
+            is_healthy,
+        } => format!("priority={priority} healthy={is_healthy}"),
         Body::StateHash { index, hash, .. } => format!("after={index} hash={hash:016x}"),
     }
 }

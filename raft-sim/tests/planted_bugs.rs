@@ -32,7 +32,7 @@ fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
 
 /// Returns the profile that can show a bug: some matter only if disks fail or return to an older image.
 fn profile(bug: Bug) -> Profile {
-    if bug == Bug::L24 {
+    if matches!(bug, Bug::L24 | Bug::L25 | Bug::L26 | Bug::E26 | Bug::E27) {
         return Profile::Outside;
     }
     if matches!(bug, Bug::E04 | Bug::D02 | Bug::D03 | Bug::D06) {

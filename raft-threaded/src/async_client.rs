@@ -70,6 +70,11 @@ impl<S: StateMachine> AsyncClient<S> {
         self.send(|answer| Call::Propose(command, answer))
     }
 
+    /// Replicates a command in one term, as [`Client::propose_in_term`](crate::Client::propose_in_term).
+    pub fn propose_in_term(&self, term: Term, command: S::Command) -> Pending<S::Reply> {
+        self.send(|answer| Call::ProposeInTerm(term, command, answer))
+    }
+
     /// Opens a session, as [`Client::register`](crate::Client::register).
     pub fn register(&self) -> Pending<SessionId> {
         self.send(Call::Register)

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use raft_core::Consistency;
 use raft_core::replica::{Serial, SessionId, Stale, StateMachine};
+use raft_core::{Consistency, Term};
 
 use crate::async_client::AsyncClient;
 use crate::error::ClientError;
@@ -57,6 +57,20 @@ impl<S: StateMachine> Client<S> {
     /// A rejected or superseded command had no effect. After `Unknown`, `ReplyLost` or `Stopped` it may have had one.
     pub fn propose(&self, command: S::Command) -> Result<S::Reply, ClientError> {
         self.requests.propose(command).wait()
+    }
+
+    /// Replicates a command that is appended in `term` or not at all, so only the leader of that term accepts it. Use it for a
+    /// command that the leader computed from its own state, with the [token](raft_core::Leadership::token) that it had then.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::propose`]. After `OtherTerm`, compute the command again on the present leader.
+    pub fn propose_in_term(
+        &self,
+        term: Term,
+        command: S::Command,
+    ) -> Result<S::Reply, ClientError> {
+        self.requests.propose_in_term(term, command).wait()
     }
 
     /// Replicates a command without waiting. Calls `done` exactly once, with the state machine's reply or an error.
@@ -172,7 +186,7 @@ impl<S: StateMachine> Client<S> {
     ///
     /// # Errors
     ///
-    /// If the server has stopped, is overloaded, or belongs to no cluster.
+    /// If the server has stopped, is overloaded, belongs to no cluster, or has a state that is known to be wrong.
     pub fn query_stale(&self, query: S::Query) -> Result<Stale<S::Reply>, ClientError> {
         self.requests.query_stale(query).wait()
     }

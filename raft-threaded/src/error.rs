@@ -364,15 +364,15 @@ pub enum ClientError {
         /// The leader.
         node: NodeId,
     },
-    /// Too few of the voters that would remain after a change answer this node; nothing was changed.
+    /// Too few of the voters that would remain after a change answer the leader and can store entries; nothing was changed.
     #[error(
-        "the remaining voters would have no majority, because this node has no contact with {}; nothing was changed: start \
+        "the remaining voters would have no majority, because the leader has no contact with {}; nothing was changed: start \
          the missing nodes, or remove them first with {}",
         crate::contacts::names(missing),
         Advised::Detach
     )]
     NoMajorityLeft {
-        /// The remaining voters that do not answer, or have lost their data.
+        /// The remaining voters that do not answer, have lost their data, or lack committed entries.
         missing: Vec<NodeId>,
     },
     /// A member was not found at its new address; nothing was changed.
@@ -445,7 +445,10 @@ impl ClientError {
     pub(crate) const fn failure(&self) -> Failure {
         match self {
             Self::Request(error) => match error {
-                RequestError::Rejected(Rejection::TooLarge { .. })
+                RequestError::Rejected(Rejection::WrongState) => Failure::NotHere,
+                RequestError::Rejected(
+                    Rejection::TooLarge { .. } | Rejection::OtherTerm { .. },
+                )
                 | RequestError::Unreadable
                 | RequestError::VersionNotAgreed { .. }
                 | RequestError::SequencePassed { .. } => Failure::Refused,

@@ -10,16 +10,16 @@ use alloc::vec::Vec;
 
 use crate::action::{Action, Outcome, Quota, Refusal, Rejection};
 use crate::message::{Body, Control, ControlOutcome, Envelope, Session};
-use crate::types::{Index, Member, RequestId};
+use crate::types::{Member, RequestId};
 
 use super::outgoing::{Kind, Sent};
 use super::requests::{Asker, Standing, Ticket};
 use super::{Node, Role};
 
-/// Value of [`Session::added`] in a repeated control request, where the field names no configuration.
-pub(super) const AGAIN: Index = Index(1);
-/// The same in a reply: the request is still in progress.
-const UNDER_WAY: Index = Index(2);
+/// Mark in the session of a repeated control request.
+const AGAIN: u64 = 1;
+/// Mark in the session of a reply: the request is still in progress.
+const UNDER_WAY: u64 = 2;
 
 impl Node {
     pub(super) fn on_control(&mut self, request: RequestId, control: Control) {
@@ -81,12 +81,7 @@ impl Node {
             commands: Vec::new(),
             control: Some((control.clone(), again)),
         };
-        let counted = self.counted();
-        counted.controls += 1;
-        let number = counted.controls;
-        let outgoing = &mut self.rare.get_or_insert_default().outgoing;
-        let session = outgoing.send(Kind::Control, number, sent);
-        self.send(leader, session, Body::ForwardControl { control });
+        self.send_numbered(Kind::Control, sent, Body::ForwardControl { control });
     }
 
     /// Repeats control requests that the leader has not answered.
@@ -96,7 +91,8 @@ impl Node {
         let Some(rare) = &mut self.rare else {
             return;
         };
-        for (leader, session, control) in rare.outgoing.repetitions(leader, now, next) {
+        for (leader, number, control) in rare.outgoing.repetitions(leader, now, next) {
+            let session = self.session_of(number).marked(AGAIN);
             self.send(leader, session, Body::ForwardControl { control });
         }
     }
@@ -127,14 +123,11 @@ impl Node {
     /// Replies to a message that arrived before. The sender has missed a reply only if the message is marked as
     /// repeated, because the network may duplicate messages, too.
     fn answer_again(&mut self, origin: Member, session: Session) {
-        if session.added != AGAIN {
+        if session.mark() != AGAIN {
             return;
         }
         if self.works_for(origin, session) {
-            let session = Session {
-                added: UNDER_WAY,
-                ..session
-            };
+            let session = session.marked(UNDER_WAY);
             let outcome = ControlOutcome::Busy;
             self.send(origin, session, Body::ForwardControlReply { outcome });
             return;
@@ -221,7 +214,7 @@ impl Node {
             self.refuse(from, Refusal::StaleSession);
             return;
         };
-        if session.added == UNDER_WAY {
+        if session.mark() == UNDER_WAY {
             self.renew(ticket);
             return;
         }

@@ -16,14 +16,14 @@ use crate::action::{HaltReason, Refusal};
 use crate::by_member::ByMember;
 use crate::message::{Body, Cause, DiskHealth, Envelope, Session};
 use crate::quorum::Tally;
-use crate::types::{EntryId, Index, Member, NodeId, Span, Term, Time};
+use crate::types::{EntryId, Identity, Index, Member, Span, Term, Time};
 
 use super::follower::Follower;
 use super::leader_change::LeaderChangeReason;
 use super::replication::Leader;
 use super::{Node, Role};
 
-/// Election timeouts that a node of priority 0, or one whose disk is full, skips before it campaigns.
+/// Election timeouts that a node which is the last choice as a leader skips before it campaigns.
 const YIELDED_MAX: u32 = 3;
 
 /// One attempt to become leader.
@@ -33,16 +33,21 @@ pub(super) struct Campaign {
     /// Echoed by the replies that count.
     session: Session,
     ballots: ByMember<bool>,
+    /// Whether a leader gave up its leadership for it.
+    is_transfer: bool,
 }
 
 /// Returns the random part of an election timeout. A pure function, so that no generator state has to be kept, compared
 /// or restored.
-fn jitter(seed: u64, node: NodeId, term: Term, attempt: u64, below: Span) -> Span {
-    let mut key = [0; 32];
+fn jitter(seed: u64, identity: Identity, term: Term, attempt: u64, below: Span) -> Span {
+    let (node, mut key) = (identity.member.node, [0; 32]);
     for (slot, word) in key.chunks_exact_mut(8).zip([seed, node.0, term.0, attempt]) {
         slot.copy_from_slice(&word.to_le_bytes());
     }
-    Span(ChaCha8Rng::from_seed(key).next_u64() % below.0.max(1))
+    let mut random = ChaCha8Rng::from_seed(key);
+    // Otherwise one host would win the elections of all groups that share their options.
+    random.set_stream(identity.group.0);
+    Span(random.next_u64() % below.0.max(1))
 }
 
 impl Node {
@@ -52,7 +57,7 @@ impl Node {
         let shortest = self.options.election_timeout;
         let chance = jitter(
             self.options.seed,
-            self.me().node,
+            self.identity,
             self.hard_state.term,
             self.attempt,
             shortest,
@@ -70,6 +75,10 @@ impl Node {
             ),
             "a leader steps down before it campaigns"
         );
+        let is_transfer = matches!(&self.role, Role::Candidate(campaign) if campaign.is_transfer);
+        if is_transfer && !matches!(role, Role::Leader(_)) {
+            self.note_trouble();
+        }
         self.remember_told();
         core::mem::replace(&mut self.role, role)
     }
@@ -157,14 +166,15 @@ impl Node {
         let me = self.me();
         let mut possible = self.configurations.since(self.commit_index);
         self.restoring().is_none()
-            && !self.is_recovering()
+            && self.loss().is_none()
             && possible.any(|configuration| configuration.is_voter(me))
     }
 
-    /// Returns whether this node leaves the election to the other voters. A node of priority 0, or one whose disk is
-    /// full, does so a few times, and then campaigns, because it may be the only one with every committed entry.
+    /// Returns whether this node leaves the election to the other voters. A node of priority 0, or one with a full disk
+    /// or a wrong state, does so a few times. Then it campaigns, because it may be the only one with every committed entry.
     fn yields(&mut self) -> bool {
-        let is_last_choice = self.options.priority == 0 || self.storage_full;
+        let is_last_choice =
+            self.options.priority == 0 || self.storage_full || self.rare().is_wrong;
         let yields = is_last_choice && self.yielded < YIELDED_MAX;
         self.yielded += u32::from(yields);
         yields
@@ -228,6 +238,7 @@ impl Node {
             deadline,
             session,
             ballots,
+            is_transfer: false,
         }));
         let last = self.log.last();
         for voter in self.other_voters() {
@@ -266,6 +277,7 @@ impl Node {
             deadline,
             session,
             ballots: ByMember::default(),
+            is_transfer: cause != Cause::Timeout,
         }));
         let last = self.log.last();
         for voter in self.other_voters() {
@@ -350,7 +362,7 @@ impl Node {
     pub(super) fn on_request_pre_vote(&mut self, envelope: &Envelope, last: EntryId) {
         let granted = envelope.session.term > self.hard_state.term
             && self.can_store_vote()
-            && !self.is_recovering()
+            && self.covers_loss(envelope.session.term, last)
             && self.is_up_to_date(last)
             && !self.keeps_leader(Cause::Timeout);
         // A pre-vote changes no term, vote or timer (S13).
@@ -391,7 +403,7 @@ impl Node {
         // §4.1).
         let granted = envelope.term == self.hard_state.term
             && open
-            && !self.is_recovering()
+            && self.covers_loss(envelope.term, last)
             && self.is_up_to_date(last);
         if !granted {
             self.send(

@@ -15,6 +15,7 @@ use crate::entry::{Entry, Payload, check_run};
 use crate::message::{AppendOutcome, Body, Envelope, Session};
 use crate::types::{EntryId, Index, Member, Round, Span, Time};
 
+use super::fitness::Fitness;
 use super::leader_change::LeaderChangeReason;
 use super::{Node, Role};
 
@@ -45,6 +46,22 @@ pub(super) struct Aside {
     /// Time of the last heartbeat, if this node has a higher priority; 0 if there was none.
     pub(super) heard: Time,
     offer: Option<Offer>,
+    /// The first entry that is known to differ from the leader's, until it is replaced.
+    pub(super) conflict: Option<Index>,
+    /// An entry that the state machine could have applied since this time, and has not.
+    pub(super) unapplied: Option<(Index, Time)>,
+    /// The last report to the leader and its time, unless it said what the leader assumes anyway.
+    pub(super) reported: Option<(Fitness, Time)>,
+}
+
+impl Aside {
+    const fn is_empty(&self) -> bool {
+        self.ask_after.is_none()
+            && self.offer.is_none()
+            && self.conflict.is_none()
+            && self.unapplied.is_none()
+            && self.reported.is_none()
+    }
 }
 
 /// An append that needs a reply: its leader and session.
@@ -95,8 +112,7 @@ impl Follower {
     /// Frees memory that no pending reply or offer needs.
     pub(super) fn give_back(&mut self) {
         self.owed.take_if(|owed| !owed.waits);
-        self.aside
-            .take_if(|aside| aside.ask_after.is_none() && aside.offer.is_none());
+        self.aside.take_if(|aside| aside.is_empty());
     }
 
     /// Records that the leader offers a snapshot up to `index`.
@@ -124,6 +140,9 @@ impl Follower {
     pub(super) fn truncated(&mut self, from: Index) {
         self.acked = self.acked.min(from.previous());
         self.verified = self.verified.min(from.previous());
+        if let Some(aside) = &mut self.aside {
+            aside.conflict = None;
+        }
     }
 }
 
@@ -212,15 +231,7 @@ impl Node {
         match self.agrees_at(previous) {
             Ok(true) => {}
             Ok(false) => {
-                let hint = self.log.terms().best_match(EntryId {
-                    term: previous.term,
-                    index: previous.index.previous(),
-                });
-                let conflict = AppendOutcome::Conflict {
-                    previous: previous.index,
-                    hint,
-                };
-                self.send(leader, envelope.session, Body::AppendReply(conflict));
+                self.reject_append(envelope, previous);
                 return;
             }
             Err(reason) => {
@@ -244,6 +255,27 @@ impl Node {
         }
         let verified = follower.verified;
         self.commit_to(commit.min(verified));
+    }
+
+    /// Tells the leader that the log lacks the entry before an append, and where it may agree.
+    #[cold]
+    fn reject_append(&mut self, envelope: &Envelope, previous: EntryId) {
+        if previous.index <= self.log.last().index
+            && let Role::Follower(follower) = &mut self.role
+        {
+            let known = &mut follower.aside.get_or_insert_default().conflict;
+            *known = Some(known.map_or(previous.index, |known| known.min(previous.index)));
+        }
+        let hint = self.log.terms().best_match(EntryId {
+            term: previous.term,
+            index: previous.index.previous(),
+        });
+        let conflict = AppendOutcome::Conflict {
+            previous: previous.index,
+            hint,
+        };
+        let leader = envelope.from.member;
+        self.send(leader, envelope.session, Body::AppendReply(conflict));
     }
 
     /// Returns whether the log contains the entry that precedes an append.

@@ -185,10 +185,7 @@ impl Node {
 
     fn forward(&mut self, leader: Member, tickets: Vec<Ticket>, commands: Vec<Bytes>) {
         let term = self.hard_state.term;
-        let counted = self.counted();
-        counted.handed_in = term;
-        counted.proposals += 1;
-        let number = counted.proposals;
+        self.counted().handed_in = term;
         let kept = self.rare().outgoing.kept_bytes() + bytes_of(&commands);
         let sent = Sent {
             leader,
@@ -201,9 +198,7 @@ impl Node {
                 Vec::new()
             },
         };
-        let outgoing = &mut self.rare.get_or_insert_default().outgoing;
-        let session = outgoing.send(Kind::Proposals, number, sent);
-        self.send(leader, session, Body::ForwardProposals { commands });
+        self.send_numbered(Kind::Proposals, sent, Body::ForwardProposals { commands });
     }
 
     pub(super) fn on_forward_proposals(&mut self, envelope: &Envelope, commands: &[Bytes]) {
@@ -292,6 +287,8 @@ impl Node {
                 | Rejection::Change(_)
                 | Rejection::Transfer(_)
                 | Rejection::Identity(_)
+                | Rejection::OtherTerm { .. }
+                | Rejection::WrongState
                 | Rejection::Halted,
             ) => ForwardOutcome::Busy,
         }

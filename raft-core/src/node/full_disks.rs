@@ -23,7 +23,7 @@ impl Node {
         self.storage_full = true;
         self.make_room();
         self.tell_full_disk();
-        self.check_disk();
+        self.check_fitness();
     }
 
     pub(super) fn on_storage_available(&mut self) {

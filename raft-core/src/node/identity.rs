@@ -117,13 +117,14 @@ impl Node {
         self.now >= joining.heard + patience
     }
 
-    /// Starts to listen to a cluster. Drops the parts of a snapshot that another cluster may have sent, and the term,
-    /// possibly from an earlier boot, because a later one than the new leader's would depose it.
+    /// Starts to listen to a cluster. Drops the parts of a snapshot that another cluster may have sent, a loss that it
+    /// reported, and the term, possibly from an earlier boot, because a later one than the new leader's would depose it.
     fn begin_joining(&mut self) {
         self.forget_receiving();
         self.lose_leader(LeaderChangeReason::Left);
         self.remember_told();
         self.hard_state = HardState::default();
+        self.rare.get_or_insert_default().loss = None;
         self.persistence.hard_state_changed();
         let deadline = self.draw_election_deadline();
         self.change_role(Role::Follower(Follower::new(deadline)));
@@ -216,7 +217,7 @@ impl Node {
         if let Some(rare) = &mut self.rare {
             rare.told_outside = None;
             // Entries that the old cluster committed do not matter any more.
-            rare.lacks = None;
+            rare.loss = None;
         }
         self.forget_receiving();
         // The promises were made to leaders of the old cluster.

@@ -73,6 +73,8 @@ pub enum TransferCause {
     Removed,
     /// Only the former leader knows the cause.
     Unknown,
+    /// The leader's state differs from that of the majority.
+    WrongState,
 }
 
 /// Not part of a node's hash, because it does not affect its behavior.

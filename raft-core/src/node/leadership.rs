@@ -23,7 +23,7 @@ pub struct Leadership {
     /// The leader of that term, if the node knows it. It may be the node itself.
     pub leader: Option<Member>,
     /// The fencing token, if the node leads and its state machine has applied everything that earlier leaders
-    /// acknowledged. It is the term: each leader has a greater one than all leaders before it.
+    /// acknowledged, and is not known to be wrong. It is the term: each leader has a greater one than all leaders before it.
     pub token: Option<Term>,
 }
 
@@ -69,7 +69,10 @@ impl Node {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        if self.apply.applied < leader.noop || !leader.rounds.may_ask(self.commit_index) {
+        if self.apply.applied < leader.noop
+            || self.rare().is_wrong
+            || !leader.rounds.may_ask(self.commit_index)
+        {
             None
         } else if self.options.lease_promise == Span(0) {
             Some(Time(u64::MAX))

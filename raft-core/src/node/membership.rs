@@ -2,8 +2,8 @@
 //!
 //! A configuration takes effect when its entry is appended, committed or not, until the entry is truncated (S25). A
 //! change appends several of them: the old one with the new voters as learners, the joint one, and the new one. If the
-//! new voters do not catch up, the old one is appended again. At most one of them is uncommitted at any time (S26). The
-//! leader ends a joint phase automatically, even if an earlier leader began it (S28).
+//! new voters do not catch up, or `quorum_check` fails, the old one is appended again. At most one of them is uncommitted
+//! at any time (S26). The leader ends a joint phase automatically, even if an earlier leader began it (S28).
 //!
 //! Invariant: every majority of a new configuration overlaps with every majority of the one before it. The two have the
 //! same voters, or voters that differ by one (§4.1), or one of them is the joint configuration of both.
@@ -26,6 +26,7 @@ use crate::progress::Progress;
 use crate::types::{EntryId, Index, Member, NodeId, Span, Time};
 
 use super::outgoing::Kind;
+use super::quorum_check::{Checked, QuorumCheck};
 use super::requests::Ticket;
 use super::upgrade::Survey;
 use super::{Node, Role};
@@ -62,9 +63,17 @@ impl Change {
             Stage::CatchUp(_)
             | Stage::Joint
             | Stage::Last
-            | Stage::GivenUp(_)
+            | Stage::GivenUp(..)
             | Stage::Agreement(..) => None,
         }
+    }
+
+    /// Returns the check of the new voters, if it is in progress.
+    pub(super) const fn quorum_check_mut(&mut self) -> Option<&mut QuorumCheck> {
+        let Stage::CatchUp(catch_up) = &mut self.stage else {
+            return None;
+        };
+        catch_up.check.as_mut()
     }
 }
 
@@ -76,8 +85,8 @@ pub(super) enum Stage {
     Joint,
     /// The final configuration of the change was appended.
     Last,
-    /// The new voters did not catch up. They stay learners until the configuration that added them is committed.
-    GivenUp(Arc<Configuration>),
+    /// The change has failed because of this node. It is refused once this earlier configuration is committed again.
+    GivenUp(Arc<Configuration>, NodeId),
     /// All members are asked for the versions that they know.
     Survey(Survey),
     /// The agreement on these versions was appended.
@@ -92,6 +101,8 @@ pub(super) struct CatchUp {
     new: Configuration,
     way: ChangeWay,
     rounds: BTreeMap<Member, CatchUpRound>,
+    /// Begins once all of them have caught up.
+    check: Option<QuorumCheck>,
 }
 
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
@@ -282,6 +293,9 @@ impl Node {
                 .peers
                 .get_or_insert(member, Progress::new(session, next, now));
         }
+        leader
+            .successors
+            .retain(|member, _| configuration.contains(member));
         self.count_full_disks();
     }
 
@@ -448,6 +462,7 @@ impl Node {
             new,
             way,
             rounds,
+            check: None,
         });
         self.set_change(Some(asker), stage);
     }
@@ -485,14 +500,9 @@ impl Node {
                 self.change_done(asker);
                 true
             }
-            Stage::GivenUp(old) => {
-                // If the new voters were learners before, there is nothing to revert.
-                let added = *self.configuration() != old;
-                if added {
-                    self.append_configuration((*old).clone());
-                    self.set_change(asker, Stage::Last);
-                }
-                added
+            Stage::GivenUp(old, node) => {
+                self.revert_change(asker, old, node);
+                true
             }
             Stage::Survey(survey) => self.drive_survey(asker, survey),
             Stage::Agreement(id, versions) => self.drive_agreement(asker, id, versions),
@@ -531,6 +541,18 @@ impl Node {
         self.set_change(asker, Stage::Last);
     }
 
+    /// Removes the members that a failed change has added. Reports the failure once that is committed.
+    #[cold]
+    fn revert_change(&mut self, asker: Option<Ticket>, old: Arc<Configuration>, node: NodeId) {
+        if *self.configuration() == old {
+            let refusal = ChangeRefusal::NotCaughtUp(node);
+            self.finish_asked(asker, ControlOutcome::ChangeRefused(refusal));
+        } else {
+            self.append_configuration((*old).clone());
+            self.set_change(asker, Stage::GivenUp(old, node));
+        }
+    }
+
     #[cold]
     fn drive_catch_up(&mut self, asker: Option<Ticket>, mut catch_up: CatchUp) -> bool {
         let (now, last) = (self.now, self.log.last().index);
@@ -542,16 +564,25 @@ impl Node {
                 }
             }
         }
-        if let Some(node) = self.given_up(&catch_up) {
-            let refusal = ChangeRefusal::NotCaughtUp(node);
-            self.finish_asked(asker, ControlOutcome::ChangeRefused(refusal));
-            self.set_change(None, Stage::GivenUp(catch_up.old));
-            return true;
+        let checked = if catch_up.rounds.values().all(|round| round.done) {
+            self.check_quorum(&mut catch_up.check, &catch_up.new)
+        } else {
+            let late = self.given_up(&catch_up);
+            late.map_or(Checked::Pending, Checked::Failed)
+        };
+        match checked {
+            Checked::Passed => self.change_voters(asker, catch_up),
+            Checked::Failed(node) => self.revert_change(asker, catch_up.old, node),
+            Checked::Pending => {
+                self.set_change(asker, Stage::CatchUp(catch_up));
+                return false;
+            }
         }
-        if !catch_up.rounds.values().all(|round| round.done) {
-            self.set_change(asker, Stage::CatchUp(catch_up));
-            return false;
-        }
+        true
+    }
+
+    /// Appends the new configuration, or the joint one that leads to it.
+    fn change_voters(&mut self, asker: Option<Ticket>, catch_up: CatchUp) {
         let CatchUp { new, way, .. } = catch_up;
         let present = self.configuration().clone();
         let single = way == ChangeWay::Single || present.voters == new.voters;
@@ -562,7 +593,6 @@ impl Node {
             self.append_configuration(present.joint_with(&new));
             self.set_change(asker, Stage::Joint);
         }
-        true
     }
 
     /// Returns the first new voter that does not catch up, because it makes no progress, is too slow, or has a full disk.

@@ -7,6 +7,7 @@ mod apply;
 mod checkpoint;
 mod control;
 mod election;
+mod fitness;
 mod follower;
 mod forwarding;
 mod full_disks;
@@ -16,14 +17,17 @@ mod leader_change;
 mod leadership;
 mod leases;
 mod membership;
+mod numbers;
 mod outgoing;
 mod persist;
 mod proposals;
+mod quorum_check;
 mod rare;
 mod reads;
 mod reasons;
 mod replication;
 mod requests;
+mod rollback;
 mod snapshot;
 mod status;
 mod step;
@@ -55,9 +59,9 @@ use self::election::Campaign;
 use self::follower::Follower;
 pub use self::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
 pub use self::leadership::Leadership;
+use self::numbers::Counted;
 use self::rare::Rare;
 use self::replication::Leader;
-use self::requests::Counted;
 use self::snapshot::Snapshots;
 use self::status::Reports;
 pub use self::status::{Refused, Status};
@@ -248,6 +252,11 @@ impl Node {
             // The state machine starts empty and is restored from the snapshot.
             node.rare.get_or_insert_default().restore = Some(snapshot);
         }
+        let (term, index) = (restored.hard_state.term, restored.hard_state.commit);
+        if index > last.index {
+            // The term in which the loss was reported is not stored, and may be an earlier one.
+            node.rare.get_or_insert_default().loss = Some(EntryId { term, index });
+        }
         let deadline = node.draw_election_deadline();
         node.role = Role::Follower(Follower::new(deadline));
         Ok(node)
@@ -292,7 +301,7 @@ impl Node {
             Role::Leader(_) => self.on_leader_tick(),
         }
         self.expire_transfer();
-        self.check_disk();
+        self.check_fitness();
         self.tell_full_disk();
         self.expire_requests();
         self.repeat_controls();

@@ -12,7 +12,7 @@ use crate::codec::outline;
 use crate::entry::OVERHEAD_BYTES;
 use crate::event::Consistency;
 use crate::message::{Control, Session};
-use crate::types::{Index, Member, Term, Time};
+use crate::types::{Member, Term, Time};
 
 use super::requests::Ticket;
 
@@ -133,27 +133,22 @@ impl Outgoing {
     /// Queues returned proposals before all others, but after those returned earlier.
     pub(super) fn put_back(&mut self, message: u64, unsent: Vec<Unsent>) {
         self.returned_in = message;
-        for unsent in unsent {
-            self.proposals_bytes += unsent.bytes();
-            self.proposals.insert(self.returned, unsent);
-            self.returned += 1;
-        }
+        self.proposals_bytes += unsent.iter().map(Unsent::bytes).sum::<u64>();
+        // One insertion after the other would move the same proposals again and again.
+        self.proposals.rotate_left(self.returned);
+        self.returned += unsent.len();
+        self.proposals.extend(unsent);
+        self.proposals.rotate_right(self.returned);
     }
 
     pub(super) const fn kept_bytes(&self) -> u64 {
         self.kept_bytes
     }
 
-    /// Records a message with the next number of its kind, and returns the session that identifies it.
-    pub(super) fn send(&mut self, kind: Kind, number: u64, sent: Sent) -> Session {
+    /// Records a message with the next number of its kind.
+    pub(super) fn send(&mut self, kind: Kind, number: u64, sent: Sent) {
         self.kept_bytes += bytes_of(&sent.commands);
-        let session = Session {
-            term: sent.term,
-            added: Index(0),
-            counter: number,
-        };
         self.sent.insert((kind, number), sent);
-        session
     }
 
     /// Returns the message that a reply belongs to, if the reply comes from the leader that received the message.
@@ -281,7 +276,7 @@ impl Outgoing {
         (leader, term): (Option<Member>, Term),
         now: Time,
         next: Time,
-    ) -> Vec<(Member, Session, Control)> {
+    ) -> Vec<(Member, u64, Control)> {
         let mut due = Vec::new();
         for ((_, number), sent) in self.sent.range_mut((Kind::Control, 0)..) {
             let Some((control, again)) = &mut sent.control else {
@@ -292,12 +287,7 @@ impl Outgoing {
             }
             *again = next;
             if leader == Some(sent.leader) && term == sent.term {
-                let session = Session {
-                    term,
-                    added: super::control::AGAIN,
-                    counter: *number,
-                };
-                due.push((sent.leader, session, control.clone()));
+                due.push((sent.leader, *number, control.clone()));
             }
         }
         due

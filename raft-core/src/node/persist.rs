@@ -1,25 +1,17 @@
 //! The log lane: writes to the disk and their completions (§5.1, "persistent state"). `writes` holds back votes until
 //! they are durable.
 //!
-//! A disk may lose data that it reported as durable, because a virtual machine or backup was restored, or because it
-//! lied about a sync. Heartbeats detect this. A leader sends each peer no commit index above what that peer
-//! acknowledged, so a peer whose log ends before that index has lost entries. The leader knows of the loss when a reply
-//! in a new session lacks entries that were acknowledged before that session began, because such a reply cannot be a
-//! late one.
-//!
-//! Invariant: a driver cannot send a promise before it is durable. A node that lacks committed entries which it
-//! acknowledged neither votes nor campaigns until they are durable again, because it may have been the only other node
-//! with a copy.
+//! Invariant: a driver cannot send a promise before it is durable.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 
-use crate::action::{Action, Alert, Persist};
+use crate::action::{Action, Persist};
 use crate::entry::Entry;
 use crate::message::{Body, DiskHealth, Session};
 use crate::types::{Boot, Index, Member, PersistId, StorageId, Time};
 
-use super::{Node, Role};
+use super::Node;
 
 impl Node {
     pub(super) fn on_persisted(&mut self, store: StorageId, boot: Boot, id: PersistId) {
@@ -67,7 +59,7 @@ impl Node {
         let to = entries.last().map_or(last, |entry| entry.id.index);
         let write = self.persistence.begin(self.me().store, to, self.now);
         let hard_state = write.with_hard_state.then(|| {
-            self.hard_state.commit = self.commit_index;
+            self.hard_state.commit = self.commit_to_write(to);
             Box::new(self.hard_state)
         });
         self.outbox.push(Action::Persist(Persist {
@@ -90,7 +82,7 @@ impl Node {
         };
         let mut hard_state = self.hard_state;
         // Earlier writes may still be under way, so more entries than the durable ones will be on the disk.
-        hard_state.commit = self.commit_index;
+        hard_state.commit = self.commit_to_write(self.persistence.last_issued());
         self.outbox.push(Action::Persist(Persist {
             id,
             store: self.me().store,
@@ -149,66 +141,6 @@ impl Node {
             DiskHealth::Stalled
         } else {
             DiskHealth::Healthy
-        }
-    }
-
-    /// Returns whether this node's disk lacks committed entries that the node acknowledged.
-    pub(super) fn is_recovering(&self) -> bool {
-        let lacks = self.rare().lacks;
-        lacks.is_some_and(|index| self.log.durable() < index)
-    }
-
-    /// Compares the log with `committed`: the leader reports that the entries up to there are committed and were
-    /// acknowledged by this node.
-    pub(super) fn compare_with_acknowledged(&mut self, committed: Index) {
-        let last = self.log.last().index;
-        if committed > last && !self.is_blank() {
-            if self.rare().lacks.is_none() {
-                self.counted().skip_lost(committed);
-            }
-            let rare = self.rare.get_or_insert_default();
-            if rare.lacks.is_none() {
-                self.outbox.push(Action::Alert(Alert::Forgot {
-                    peer: self.identity.member,
-                    acknowledged: committed,
-                    lacks: last.next(),
-                }));
-            }
-            rare.lacks = rare.lacks.max(Some(committed));
-        } else if !self.is_recovering()
-            && let Some(rare) = self.rare.as_mut()
-        {
-            rare.lacks = None;
-        }
-    }
-
-    /// Handles a report that a peer lacks the entry `lacks`; its log may agree just before `next`. In the current
-    /// session, the report proves the loss of entries that were acknowledged before the session began. For entries
-    /// acknowledged since, it may be a late reply, so only a new session can prove the loss.
-    pub(super) fn peer_lacks(&mut self, member: Member, lacks: Index, next: Index) {
-        let Role::Leader(leader) = &mut self.role else {
-            return;
-        };
-        let Some(peer) = leader.peers.get_mut(member) else {
-            return;
-        };
-        let acknowledged = peer.match_index;
-        let is_lost = lacks > Index(0) && peer.has_lost(lacks);
-        let is_suspect = lacks <= acknowledged && peer.next_index == lacks.next();
-        if (is_lost || is_suspect) && !peer.forgot {
-            peer.forgot = true;
-            // The peer's log usually ends just before `next`.
-            let lacks = lacks.min(next);
-            self.outbox.push(Action::Alert(Alert::Forgot {
-                peer: member,
-                acknowledged,
-                lacks,
-            }));
-        }
-        if is_lost {
-            peer.lost(next);
-        } else {
-            peer.rejected(lacks, next);
         }
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::action::{Outcome, Quota, Rejection};
 use crate::entry::{OVERHEAD_BYTES, Payload};
-use crate::types::{EntryId, RequestId, Time};
+use crate::types::{EntryId, RequestId, Term, Time};
 
 use super::outgoing::{Kind, Unsent};
 use super::requests::Standing;
@@ -30,6 +30,28 @@ impl Node {
         } else if let Some(ticket) = self.admit(request, Standing::Waiting) {
             let outgoing = &mut self.rare.get_or_insert_default().outgoing;
             outgoing.push(Unsent { ticket, command });
+        }
+    }
+
+    /// Appends a proposal now or refuses it: one that waits could reach the leader of another term.
+    pub(super) fn on_propose_in_term(&mut self, request: RequestId, term: Term, command: Bytes) {
+        if !self.has_room_for(request) {
+            return;
+        }
+        let (expected, found) = (term, self.hard_state.term);
+        if let Some(rejection) = self.command_too_large(&command) {
+            self.tell(request, Outcome::Rejected(rejection));
+        } else if expected != found {
+            self.tell(
+                request,
+                Outcome::Rejected(Rejection::OtherTerm { expected, found }),
+            );
+        } else if self.leads().is_none() {
+            self.tell(request, self.not_leader());
+        } else {
+            // Earlier proposals come first.
+            self.flush_forwards();
+            self.append_proposal(request, command, self.request_deadline());
         }
     }
 

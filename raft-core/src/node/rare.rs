@@ -8,8 +8,9 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::action::HaltReason;
+use crate::backoff::Backoff;
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, Index, ReadTicket, Time};
+use crate::types::{EntryId, ReadTicket, Time};
 
 use super::identity::{Emptying, Joining, Solo};
 use super::outgoing::Outgoing;
@@ -44,10 +45,12 @@ pub(super) struct Rare {
     pub(super) emptying: Option<Emptying>,
     /// Latest configuration without this node that another node reported.
     pub(super) told_outside: Option<EntryId>,
-    /// Last committed entry that this node acknowledged, while its disk lacks some of the entries up to there.
-    pub(super) lacks: Option<Index>,
-    /// Until when this node asks nobody for leadership, because it had trouble: its process may pause again and again.
-    pub(super) unwell_until: Option<Time>,
+    /// Committed entries that this node acknowledged and its disk has lost: see [`Node::loss`].
+    pub(super) loss: Option<EntryId>,
+    /// The pause in which this node asks nobody for leadership, because it had trouble that may happen again.
+    pub(super) unwell: Backoff,
+    /// Whether the state machine is known to have a wrong state.
+    pub(super) is_wrong: bool,
     /// When to tell the other members again that the disk is full; `None` while it is not.
     pub(super) tell_full_at: Option<Time>,
     /// Versions of commands, if the state machine has them.
@@ -76,9 +79,10 @@ impl Rare {
             solo: Vec::new(),
             emptying: None,
             told_outside: None,
-            lacks: None,
+            loss: None,
             tell_full_at: None,
-            unwell_until: None,
+            unwell: Backoff::NONE,
+            is_wrong: false,
             upgrade: None,
             halted: None,
         }
@@ -96,9 +100,10 @@ impl Rare {
             && self.solo.is_empty()
             && self.emptying.is_none()
             && self.told_outside.is_none()
-            && self.lacks.is_none()
+            && self.loss.is_none()
             && self.tell_full_at.is_none()
-            && self.unwell_until.is_none_or(|until| until <= now)
+            && self.unwell.is_over(now)
+            && !self.is_wrong
             && self.upgrade.is_none()
             && self.halted.is_none()
     }
@@ -156,7 +161,10 @@ impl Node {
         self.log.give_back();
         self.persistence.give_back();
         let now = self.now;
-        self.rare.take_if(|rare| rare.is_nothing(now));
+        // The next table would use the numbers of tickets again. A leader may still have some, even of closed requests.
+        let has_tickets = matches!(&self.role, Role::Leader(leader) if leader.has_tickets());
+        self.rare
+            .take_if(|rare| !has_tickets && rare.is_nothing(now));
         self.reports.take_if(|reports| reports.is_over(now));
         match &mut self.role {
             Role::Follower(follower) => follower.give_back(),

@@ -95,14 +95,9 @@ impl Node {
             commands: Vec::new(),
             control: None,
         };
-        let counted = self.counted();
-        counted.reads += 1;
-        let number = counted.reads;
         let look_at = self.now + self.options.election_timeout;
-        let outgoing = &mut self.rare.get_or_insert_default().outgoing;
-        outgoing.look_at(look_at);
-        let session = outgoing.send(Kind::Reads, number, sent);
-        self.send(leader, session, Body::ForwardRead { consistency });
+        self.rare.get_or_insert_default().outgoing.look_at(look_at);
+        self.send_numbered(Kind::Reads, sent, Body::ForwardRead { consistency });
     }
 
     /// Starts a round of heartbeats if reads wait for one, and answers the reads that a majority has confirmed.

@@ -58,6 +58,9 @@ fn transferred(cause: TransferCause, from: NodeId) -> String {
         }
         TransferCause::HandOver(reason) => reason.explain(from),
         TransferCause::Removed => format!("node {from} was removed from the voters"),
+        TransferCause::WrongState => {
+            format!("the state of node {from} differs from that of the majority")
+        }
         TransferCause::Unknown => {
             format!("node {from} transferred leadership; its log gives the cause")
         }

@@ -20,9 +20,11 @@ use crate::promise::Rounds;
 use crate::read_queue::ReadQueue;
 use crate::types::{EntryId, Index, Member, Round, Span, Time};
 
+use super::fitness::Successor;
 use super::forwarding::HeldForwards;
 use super::membership::{Change, Departures};
 use super::outgoing::Kind;
+use super::quorum_check::QuorumCheck;
 use super::requests::Ticket;
 use super::transfer::{Leaving, Transfer};
 use super::{LogReader, Node, Role};
@@ -45,6 +47,8 @@ pub(super) struct Leader {
     pub(super) settled: (Index, Index),
     /// Earliest time of the next leadership transfer that the leader starts without a request.
     pub(super) hand_over_after: Time,
+    /// Members that are more or less suitable as the next leader than their progress shows.
+    pub(super) successors: ByMember<Successor>,
     /// Bytes of uncommitted entries of this leadership (S56).
     pub(super) uncommitted_bytes: u64,
     /// Forwarded proposals that wait for the end of a leadership transfer.
@@ -73,6 +77,7 @@ impl Leader {
             rounds: Rounds::new(),
             settled: (Index(0), Index(0)),
             hand_over_after: now,
+            successors: ByMember::default(),
             uncommitted_bytes: 0,
             held: HeldForwards::default(),
             departures: Departures::default(),
@@ -81,6 +86,14 @@ impl Leader {
             lacks_space: false,
             leaving: None,
         }
+    }
+
+    pub(super) fn has_tickets(&self) -> bool {
+        !self.reads.is_empty() || self.change.is_some() || self.transfer.is_some()
+    }
+
+    fn quorum_check(&mut self) -> Option<&mut QuorumCheck> {
+        self.change.as_mut()?.quorum_check_mut()
     }
 
     /// Frees memory that no pending read, proposal or append needs.
@@ -174,12 +187,12 @@ impl Node {
         }
     }
 
-    /// Starts a round of heartbeats. It confirms every read requested so far once a majority has replied.
-    pub(super) fn broadcast_heartbeat(&mut self) {
+    /// Starts a round of heartbeats and returns it. It confirms every read requested so far once a majority has replied.
+    pub(super) fn broadcast_heartbeat(&mut self) -> Round {
         let commit = self.commit_index;
         let (promise, priority) = (self.wanted_promise(), self.options.priority);
         let Role::Leader(leader) = &mut self.role else {
-            return;
+            unreachable!("only a leader sends heartbeats");
         };
         leader.round = leader.round.next();
         let round = leader.round;
@@ -202,6 +215,7 @@ impl Node {
             self.send(member, peer.session, heartbeat);
         }
         self.restore_peers(peers);
+        round
     }
 
     fn restore_peers(&mut self, peers: ByMember<Progress>) {
@@ -363,6 +377,9 @@ impl Node {
             self.refuse(member, Refusal::Malformed);
             return;
         }
+        if let Some(check) = leader.quorum_check() {
+            check.answered((member, self.now), round, matched, disk);
+        }
         if let Some(peer) = leader.peers.get_mut(member) {
             if matched > peer.match_index {
                 peer.acknowledged(matched);
@@ -375,11 +392,15 @@ impl Node {
     }
 
     pub(super) fn on_peer_unreachable(&mut self, member: Member) {
-        if let Role::Leader(leader) = &mut self.role
-            && let Some(peer) = leader.peers.get_mut(member)
-            && peer.state == ProgressState::Replicate
-        {
-            peer.probe_from(peer.match_index.next());
+        if let Role::Leader(leader) = &mut self.role {
+            if let Some(peer) = leader.peers.get_mut(member)
+                && peer.state == ProgressState::Replicate
+            {
+                peer.probe_from(peer.match_index.next());
+            }
+            if let Some(check) = leader.quorum_check() {
+                check.forget(member);
+            }
         }
         self.forget_versions(member);
         if self.leader() == Some(member) {

@@ -5,8 +5,7 @@
 //! a leader longer than an election timeout after the last one was lost, because its caller can ask another node.
 
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
-use alloc::vec::Vec;
+use alloc::collections::{BTreeSet, VecDeque};
 use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
@@ -14,9 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, Outcome, Quota, Rejection};
 use crate::message::{ControlOutcome, Session};
 use crate::proposal_queue::{Decided, ProposalQueue};
-use crate::types::{Boot, EntryId, Index, Member, NodeId, RequestId, Term, Time};
+use crate::types::{EntryId, Member, NodeId, RequestId, Term, Time};
 
-use super::forwarding::ForwardWindows;
 use super::{Node, Role};
 
 /// Handle of an admitted request until it has an outcome.
@@ -81,8 +79,10 @@ pub(super) struct Table {
     /// Open requests in `admitted` from this node's own callers, and from other nodes.
     own: u32,
     others: u32,
-    /// Whether a deadline was changed, so that the first one may not be the earliest.
-    unordered: bool,
+    /// Number of the first open request from which on the deadlines ascend, because none of them was changed.
+    ascending: u64,
+    /// Deadlines and numbers of the open requests before `ascending`.
+    unordered: BTreeSet<(Time, u64)>,
 }
 
 impl Hash for Table {
@@ -100,7 +100,8 @@ impl Table {
             first: 0,
             own: 0,
             others: 0,
-            unordered: false,
+            ascending: 0,
+            unordered: BTreeSet::new(),
         }
     }
 
@@ -111,6 +112,11 @@ impl Table {
     /// Returns how many requests of this node's own callers are pending.
     pub(super) fn own(&self) -> u32 {
         u32::try_from(self.placed.len()).map_or(u32::MAX, |placed| placed + self.own)
+    }
+
+    /// Returns the number of the next request.
+    fn end(&self) -> u64 {
+        self.first + self.admitted.len() as u64
     }
 
     fn admit(&mut self, asker: Asker, standing: Standing, deadline: Time) -> Ticket {
@@ -124,7 +130,7 @@ impl Table {
                 exchange.1.counter
             }
         };
-        let number = self.first + self.admitted.len() as u64;
+        let number = self.end();
         self.admitted.push_back(Some(Admitted {
             asker,
             standing,
@@ -133,16 +139,20 @@ impl Table {
         Ticket { name, number }
     }
 
-    fn place(&self, ticket: Ticket) -> Option<usize> {
-        usize::try_from(ticket.number.checked_sub(self.first)?).ok()
+    fn place(&self, number: u64) -> Option<usize> {
+        usize::try_from(number.checked_sub(self.first)?).ok()
+    }
+
+    fn slot(&self, number: u64) -> Option<&Option<Admitted>> {
+        self.admitted.get(self.place(number)?)
     }
 
     fn get(&self, ticket: Ticket) -> Option<&Admitted> {
-        self.admitted.get(self.place(ticket)?)?.as_ref()
+        self.slot(ticket.number)?.as_ref()
     }
 
     fn get_mut(&mut self, ticket: Ticket) -> Option<&mut Admitted> {
-        let place = self.place(ticket)?;
+        let place = self.place(ticket.number)?;
         self.admitted.get_mut(place)?.as_mut()
     }
 
@@ -152,36 +162,59 @@ impl Table {
 
     /// Removes a request that has an outcome or a log position.
     fn close(&mut self, ticket: Ticket) -> Option<Admitted> {
-        let place = self.place(ticket)?;
+        let place = self.place(ticket.number)?;
         let closed = self.admitted.get_mut(place)?.take()?;
         match closed.asker {
             Asker::Here(_) => self.own -= 1,
             Asker::There(_) => self.others -= 1,
         }
+        if ticket.number < self.ascending {
+            self.unordered.remove(&(closed.deadline, ticket.number));
+        }
+        self.ascend_from(self.ascending);
         while let Some(None) = self.admitted.front() {
             self.admitted.pop_front();
             self.first += 1;
         }
-        if self.admitted.is_empty() {
-            self.unordered = false;
-        }
         Some(closed)
+    }
+
+    /// Moves `ascending` to the first open request from `number` on.
+    fn ascend_from(&mut self, number: u64) {
+        while let Some(slot) = self.slot(self.ascending) {
+            match slot {
+                Some(_) if self.ascending >= number => return,
+                Some(open) => _ = self.unordered.insert((open.deadline, self.ascending)),
+                None => {}
+            }
+            self.ascending += 1;
+        }
+    }
+
+    fn set_deadline(&mut self, ticket: Ticket, deadline: impl FnOnce(Time) -> Time) {
+        self.ascend_from(ticket.number + 1);
+        if let Some(admitted) = self.get_mut(ticket) {
+            let (old, new) = (admitted.deadline, deadline(admitted.deadline));
+            admitted.deadline = new;
+            self.unordered.remove(&(old, ticket.number));
+            self.unordered.insert((new, ticket.number));
+        }
     }
 
     /// Returns the earliest deadline. Deadlines of proposals follow the order of their log positions, except after late
     /// replies of earlier leaders. Those proposals expire slightly late.
     fn next_deadline(&self) -> Option<Time> {
         let placed = self.placed.first().map(|(_, (_, deadline))| deadline);
-        placed.into_iter().chain(self.next_admitted()).min()
+        let admitted = self.next_admitted().map(|(deadline, _)| deadline);
+        placed.into_iter().chain(admitted).min()
     }
 
-    fn next_admitted(&self) -> Option<Time> {
-        let mut deadlines = self.admitted.iter().flatten().map(|it| it.deadline);
-        if self.unordered {
-            deadlines.min()
-        } else {
-            deadlines.next()
-        }
+    /// Returns the earliest deadline in `admitted`, and the number of its request.
+    fn next_admitted(&self) -> Option<(Time, u64)> {
+        let ascending = self.slot(self.ascending).and_then(Option::as_ref);
+        let ascending = ascending.map(|open| (open.deadline, self.ascending));
+        let unordered = self.unordered.first().copied();
+        ascending.into_iter().chain(unordered).min()
     }
 
     /// Removes and returns the next expired request.
@@ -192,67 +225,9 @@ impl Table {
             self.placed.pop();
             return Some((Asker::Here(request), Standing::Handed));
         }
-        if self.next_admitted().is_none_or(|next| next > now) {
-            return None;
-        }
-        let mut admitted = self.admitted.iter().zip(self.first..);
-        let (number, standing) = admitted.find_map(|(it, number)| {
-            let it = it.as_ref().filter(|it| it.deadline <= now)?;
-            Some((number, it.standing))
-        })?;
-        let asker = self.close(Ticket { name: 0, number })?.asker;
-        Some((asker, standing))
-    }
-}
-
-/// Counters and windows for requests that this node forwarded, or received from others. Once allocated, they are kept,
-/// so that no number is used twice and no forwarded message is accepted twice.
-#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
-pub(super) struct Counted {
-    /// Number of the last message with proposals.
-    pub(super) proposals: u64,
-    /// Number of the last message with reads.
-    pub(super) reads: u64,
-    /// Number of the last control request to the leader.
-    pub(super) controls: u64,
-    /// Number of the last ticket, for a log read or a snapshot.
-    pub(super) ticket: u64,
-    /// Term of the leader that received the latest proposal of this node; it may be this node.
-    pub(super) handed_in: Term,
-    /// Last term that this node led in this boot; `None` while it leads.
-    pub(super) led: Option<Term>,
-    /// Numbers of the forwarded proposals and control requests that this node has accepted.
-    pub(super) proposals_seen: ForwardWindows,
-    pub(super) controls_seen: ForwardWindows,
-    /// The latest reply to a control request of each node, kept in case it is lost.
-    pub(super) controls_answered: Vec<(Member, Session, ControlOutcome)>,
-}
-
-impl Counted {
-    fn new(boot: Boot) -> Self {
-        let first = boot.first_number();
-        Self {
-            proposals: first,
-            reads: first,
-            controls: first,
-            ticket: first,
-            handed_in: Term(0),
-            led: None,
-            proposals_seen: ForwardWindows::default(),
-            controls_seen: ForwardWindows::default(),
-            controls_answered: Vec::new(),
-        }
-    }
-
-    /// Skips the numbers that this boot may have used before the disk lost entries, because the leader ignores repeated
-    /// ones. Each message that a leader accepted appended an entry, so there were no more of them than committed entries
-    /// and those under way.
-    pub(super) fn skip_lost(&mut self, committed: Index) {
-        const UNDER_WAY: u64 = 1 << 16;
-        let used = (committed.0 + UNDER_WAY) % (1 << 31);
-        for number in [&mut self.proposals, &mut self.reads, &mut self.controls] {
-            *number += used;
-        }
+        let (_, number) = self.next_admitted().filter(|(next, _)| *next <= now)?;
+        let expired = self.close(Ticket { name: 0, number })?;
+        Some((expired.asker, expired.standing))
     }
 }
 
@@ -284,12 +259,6 @@ impl Vacancy {
 }
 
 impl Node {
-    pub(super) fn counted(&mut self) -> &mut Counted {
-        let boot = self.boot;
-        self.counted
-            .get_or_insert_with(|| Box::new(Counted::new(boot)))
-    }
-
     pub(super) fn request_deadline(&self) -> Time {
         self.now + self.options.request_timeout
     }
@@ -313,10 +282,14 @@ impl Node {
 
     /// Admits a request of this node's own caller, or refuses it if too many are pending.
     pub(super) fn admit(&mut self, request: RequestId, standing: Standing) -> Option<Ticket> {
-        let deadline = self.request_deadline();
         let room = self.has_room_for(request);
+        room.then(|| self.issue_ticket(Asker::Here(request), standing))
+    }
+
+    fn issue_ticket(&mut self, asker: Asker, standing: Standing) -> Ticket {
+        let deadline = self.request_deadline();
         let table = &mut self.rare.get_or_insert_default().table;
-        room.then(|| table.admit(Asker::Here(request), standing, deadline))
+        table.admit(asker, standing, deadline)
     }
 
     /// Records the log position of a proposal of this node's own caller.
@@ -367,14 +340,16 @@ impl Node {
         session: Session,
         standing: Standing,
     ) -> Option<Ticket> {
-        let deadline = self.request_deadline();
-        let table = &mut self.rare.get_or_insert_default().table;
-        let asker = Asker::There(Box::new((member, session)));
-        (table.others < self.options.requests_max).then(|| table.admit(asker, standing, deadline))
+        let room = self.rare().table.others < self.options.requests_max;
+        room.then(|| self.issue_ticket(Asker::There(Box::new((member, session))), standing))
     }
 
     /// Closes a request and returns its requester; `None` if the request has expired.
     pub(super) fn close(&mut self, ticket: Ticket) -> Option<Asker> {
+        assert!(
+            ticket.number < self.rare().table.end(),
+            "no later request gets the number of a ticket"
+        );
         let closed = self.rare.as_mut()?.table.close(ticket)?;
         Some(closed.asker)
     }
@@ -423,12 +398,8 @@ impl Node {
 
     /// Changes the deadline of a request.
     pub(super) fn set_deadline(&mut self, ticket: Ticket, deadline: impl FnOnce(Time) -> Time) {
-        let Some(rare) = &mut self.rare else {
-            return;
-        };
-        if let Some(admitted) = rare.table.get_mut(ticket) {
-            admitted.deadline = deadline(admitted.deadline);
-            rare.table.unordered = true;
+        if let Some(rare) = &mut self.rare {
+            rare.table.set_deadline(ticket, deadline);
         }
     }
 

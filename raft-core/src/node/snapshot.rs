@@ -11,13 +11,13 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use crate::action::{Action, CompactLog, HaltReason, Refusal};
+use crate::action::{Action, Alert, CompactLog, HaltReason, Refusal};
 use crate::configuration::Configurations;
 use crate::entry::OVERHEAD_BYTES;
 use crate::message::{Body, Envelope};
 use crate::progress::{Offer, ProgressState};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, Index, Member, NodeId, ReadTicket, SnapshotTicket};
+use crate::types::{EntryId, Index, Member, NodeId, ReadTicket, SnapshotTicket, Time};
 
 use super::leader_change::LeaderChangeReason;
 use super::replication::Leader;
@@ -46,8 +46,8 @@ pub(super) struct Snapshots {
     receiving: Option<Receiving>,
     /// The node from which the last fetch failed.
     failed: Option<NodeId>,
-    /// Whether the replica was asked to take a snapshot, and has not reported one since.
-    asked: bool,
+    /// When the snapshot that the driver was asked to take is overdue; the end of time after the alert about that.
+    overdue: Option<Time>,
     /// Size of the last snapshot file that was transferred.
     pub(super) bytes: u64,
     /// The last applied entry when the disk had no space for more of the log. Until the log is compacted up to there,
@@ -143,17 +143,31 @@ impl Node {
         }
         let snapshots = self.snapshots.get_or_insert_default();
         snapshots.latest = Some(snapshot.id);
-        snapshots.asked = false;
+        snapshots.overdue = None;
         self.persistence.snapshot_taken(snapshot);
     }
 
-    /// Asks the replica for a snapshot, once, if a peer needs one and there is none.
-    pub(super) fn ask_for_snapshot(&mut self) {
-        let Snapshots { latest, asked, .. } = self.snapshots();
-        if latest.is_none() && !asked && self.snapshot_meta(self.apply.applied).is_some() {
-            self.snapshots.get_or_insert_default().asked = true;
-            self.outbox.push(Action::TakeSnapshot);
+    /// Asks the driver once for a snapshot, because a peer needs one and there is none. Raises an alert if it takes long.
+    fn ask_for_snapshot(&mut self, peer: Member) {
+        let Snapshots {
+            latest, overdue, ..
+        } = self.snapshots();
+        if latest.is_some() || self.snapshot_meta(self.apply.applied).is_none() {
+            return;
         }
+        let (overdue, action) = match overdue {
+            None => (
+                self.now + self.options.catch_up_timeout,
+                Action::TakeSnapshot,
+            ),
+            Some(due) if due <= self.now => (
+                Time(u64::MAX),
+                Action::Alert(Alert::SnapshotOverdue { peer }),
+            ),
+            Some(_) => return,
+        };
+        self.snapshots.get_or_insert_default().overdue = Some(overdue);
+        self.outbox.push(action);
     }
 
     /// Handles the leader's offer of a snapshot. Its log starts after the end of this node's log.
@@ -291,7 +305,7 @@ impl Node {
             .snapshot_installed(snapshot.clone(), committed);
         let snapshots = self.snapshots.get_or_insert_default();
         snapshots.latest = Some(id);
-        snapshots.asked = false;
+        snapshots.overdue = None;
         self.join();
         self.commit_index = id.index;
         assert!(
@@ -327,9 +341,17 @@ impl Node {
 
     /// Handles the reply of a peer with a blank store, which cannot append entries.
     pub(super) fn on_blank(&mut self, member: Member) {
+        // A peer with acknowledged entries is probed only if it may have lost them.
+        if let Role::Leader(leader) = &self.role
+            && let Some(peer) = leader.peers.get(member)
+            && peer.state == ProgressState::Paused
+            && peer.match_index > Index(0)
+        {
+            self.peer_lacks(member, peer.match_index, Index(1));
+        }
         if let Role::Leader(leader) = &mut self.role
             && let Some(peer) = leader.peers.get_mut(member)
-            // Otherwise the reply is late, because the peer has entries.
+            // Otherwise the reply may be late, because the peer has entries.
             && peer.match_index == Index(0)
             && peer.state != ProgressState::Snapshot
         {
@@ -360,7 +382,9 @@ impl Node {
             .map(|(member, peer)| (member, peer.offer.as_deref().copied()))
             .collect();
         let Some(latest) = self.snapshots().durable else {
-            self.ask_for_snapshot();
+            if let Some((peer, _)) = waiting.first() {
+                self.ask_for_snapshot(*peer);
+            }
             return;
         };
         for (member, offer) in waiting {

@@ -60,7 +60,7 @@ pub struct Status<'a> {
     /// Bytes that the entries in memory take.
     pub tail_bytes: u64,
     /// Last of the committed entries that this node had acknowledged and its disk has lost. Until all of them are
-    /// durable again, the node neither votes nor campaigns.
+    /// durable again, the node does not campaign, and votes only for candidates that have them.
     pub recovering: Option<Index>,
     /// The last entry that the leader had committed at its latest heartbeat, if this node has not applied it yet.
     pub awaits: Option<Index>,
@@ -286,7 +286,7 @@ impl Node {
                 .unwrap_or(const { &Refused::none() }),
             pending_requests: self.rare().table.own(),
             tail_bytes: self.log.tail_bytes(),
-            recovering: self.rare().lacks.filter(|_| self.is_recovering()),
+            recovering: self.loss().map(|loss| loss.index),
             awaits: self.freshness.awaits(),
             disk: self.disk_health(),
             halted: self.rare().halted,

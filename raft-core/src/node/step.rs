@@ -11,16 +11,14 @@ use alloc::vec::Vec;
 use crate::action::{Action, Alert, HaltReason, Outcome, Refusal, Rejection};
 use crate::event::{Event, Input};
 use crate::message::{Body, Control, Envelope, Session};
-use crate::types::{Boot, Identity, Member, Round, Term};
+use crate::types::{Boot, Identity, Member, Term};
 
 use super::{Node, Role};
 
 /// Largest accepted jump of the term. No correct node misses so many terms, and larger jumps could exhaust them.
 const TERMS_MISSED_MAX: u64 = 1 << 32;
-/// Limit of boot numbers. Messages are numbered separately in each boot, with 32 bits for the boot number.
-const LIVES_MAX: u64 = 1 << 32;
-/// Highest accepted heartbeat round. No leadership has so many.
-const ROUND_MAX: Round = Round(u64::MAX >> 1);
+/// Limit of all numbers in messages: boots, terms, rounds, and messages of one boot. No correct node counts so far.
+const NUMBER_MAX: u64 = 1 << 62;
 
 impl Node {
     /// Handles one event and returns the resulting actions: `handle`, then `drain`.
@@ -57,6 +55,12 @@ impl Node {
             Input::Persisted { store, boot, id } => self.on_persisted(store, boot, id),
             Input::Applied { index } => self.on_applied(index),
             Input::Propose { request, command } => self.on_propose(request, command),
+            Input::ProposeInTerm {
+                request,
+                term,
+                command,
+            } => self.on_propose_in_term(request, term, command),
+            Input::StateJudged { is_wrong } => self.on_state_judged(is_wrong),
             Input::Tick => self.on_tick(),
             Input::Read {
                 request,
@@ -137,6 +141,7 @@ impl Node {
         if self.rare.is_some() {
             self.resolve_decided();
             self.resolve_solo();
+            self.remember_loss();
             self.note_vacancy();
             self.flush_forwards();
             self.flush_reads();
@@ -196,7 +201,7 @@ impl Node {
         if known == Some(envelope.boot) {
             return Ok(());
         }
-        if envelope.boot.0 >= LIVES_MAX {
+        if envelope.boot.0 > NUMBER_MAX {
             return Err(Refusal::Malformed);
         }
         let earlier = known.is_some_and(|known| envelope.boot < known);
@@ -215,9 +220,11 @@ impl Node {
 
     /// Returns whether a message with an earlier boot number is newer than the latest boot seen. This happens when the
     /// sender's disk was rolled back, and its boot numbers with it. The proof is a term that is new here, or a reply to
-    /// a round that began after the last message of the other boot: only a running process can send either.
+    /// a round that began after the last message of the other boot: only a running process can send either. A
+    /// term has only one leader in one boot, so a node without a leader also follows the leader of its term.
     fn is_alive_after_all(&self, envelope: &Envelope) -> bool {
-        if envelope.term > self.hard_state.term {
+        let leads = envelope.body.is_from_leader() && envelope.term == self.hard_state.term;
+        if envelope.term > self.hard_state.term || (leads && self.leader().is_none()) {
             return true;
         }
         let (Body::HeartbeatReply { round, .. }, Role::Leader(leader)) =
@@ -231,27 +238,41 @@ impl Node {
         peer.is_some_and(|peer| begun.is_some_and(|begun| begun > peer.last_contact))
     }
 
-    /// Checks that the numbers in a message leave enough of their range to count on from them.
+    /// Checks that the numbers in a message leave enough of their range to count on from them, and that a reply is not for
+    /// an earlier boot of this node.
     fn check_numbers(&self, envelope: &Envelope) -> Result<(), Refusal> {
         let body = &envelope.body;
         let last_round = matches!(
             body,
-            Body::Heartbeat { round, .. } | Body::TimeoutNow { round, .. } if *round > ROUND_MAX
+            Body::Heartbeat { round, .. } | Body::TimeoutNow { round, .. } if round.0 > NUMBER_MAX
         );
         let numbered = matches!(
             body,
             Body::ForwardProposals { .. } | Body::ForwardControl { .. }
         );
-        let of_later_life = numbered && envelope.session.counter >> 32 > envelope.boot.0;
-        if last_round || of_later_life || self.leaps_to(envelope.term) {
+        let first = envelope.boot.first_number();
+        let last_number = numbered && envelope.session.counter.saturating_sub(first) > NUMBER_MAX;
+        if last_round || last_number || self.leaps_to(envelope.term) {
             return Err(Refusal::Malformed);
+        }
+        let replies = matches!(
+            body,
+            Body::ForwardProposalsReply { .. }
+                | Body::ForwardReadReply { .. }
+                | Body::ForwardControlReply { .. }
+        );
+        if replies && !self.is_of_this_boot(envelope.session) {
+            return Err(Refusal::StaleSession);
         }
         Ok(())
     }
 
-    /// Returns whether a term is further ahead than that of any correct node.
+    /// Returns whether a term is further ahead than that of any correct node. A new store has missed all terms.
     pub(super) const fn leaps_to(&self, term: Term) -> bool {
-        term.0.saturating_sub(self.hard_state.term.0) > TERMS_MISSED_MAX
+        match self.hard_state.term {
+            Term(0) => term.0 > NUMBER_MAX,
+            own => term.0.saturating_sub(own.0) > TERMS_MISSED_MAX,
+        }
     }
 
     fn dispatch(&mut self, envelope: &Envelope) {
@@ -274,6 +295,7 @@ impl Node {
                 priority,
             } => {
                 let promised = self.promise(envelope, *round, *promise);
+                self.report_fitness(envelope, *priority);
                 self.on_heartbeat(envelope, *commit, *round, promised);
                 self.note_read_index(*round, *read_index);
                 self.maybe_request_leadership(envelope, *priority);
@@ -292,6 +314,10 @@ impl Node {
             Body::RequestLeadership { priority } => {
                 self.on_request_leadership(envelope.from.member, *priority);
             }
+            Body::Fitness {
+                priority,
+                is_healthy,
+            } => self.on_fitness(envelope.from.member, *priority, *is_healthy),
             // The term in the envelope was its only content.
             Body::StaleTerm => {}
             Body::ForwardProposals { commands } => self.on_forward_proposals(envelope, commands),
@@ -321,7 +347,8 @@ impl Node {
             | Body::SnapshotChunk { .. }
             | Body::NoSnapshot
             | Body::CompareStates { .. }
-            | Body::StateHash { .. } => {}
+            | Body::StateHash { .. }
+            | Body::StateWrong { .. } => {}
         }
     }
 

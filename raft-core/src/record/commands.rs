@@ -55,7 +55,7 @@ pub(super) fn commands_of(input: &Input) -> Vec<Bytes> {
 }
 
 fn each_command(input: &mut Input, visit: &mut dyn FnMut(&mut Bytes)) {
-    if let Input::Propose { command, .. } = input {
+    if let Input::Propose { command, .. } | Input::ProposeInTerm { command, .. } = input {
         visit(command);
     } else if let Input::LogRead { outcome, .. } = input {
         if let LogReadOutcome::Entries(entries) = outcome {

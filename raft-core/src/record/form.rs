@@ -17,7 +17,7 @@ use crate::message::{AppendOutcome, Body, Envelope, ForwardOutcome};
 use crate::snapshot::SnapshotMeta;
 use crate::types::{
     Boot, ClusterId, EntryId, Index, Member, NodeId, PersistId, ReadTicket, RequestId,
-    SnapshotTicket, StorageId,
+    SnapshotTicket, StorageId, Term,
 };
 
 /// A number that is written as the difference from the one before. Differences of either sign are short.
@@ -220,6 +220,15 @@ enum InputForm {
     StorageFailed,
     StorageFull,
     StorageAvailable,
+    ProposeInTerm {
+        request: RequestId,
+        term: Term,
+        #[serde(with = "outline::command")]
+        command: Bytes,
+    },
+    StateJudged {
+        is_wrong: bool,
+    },
 }
 
 /// The form of [`LogReadOutcome`].

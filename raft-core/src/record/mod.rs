@@ -137,6 +137,12 @@ impl RecordedNode {
         }
     }
 
+    /// Ends the recording, which has no form for this call.
+    pub(crate) fn skip_numbers(&mut self, count: u64) {
+        self.ring = None;
+        self.node.skip_numbers(count);
+    }
+
     pub(crate) fn append_unasked(&mut self, at: Time, command: Bytes) -> Option<EntryId> {
         if let Some(ring) = &mut self.ring {
             ring.put(|context, out| context.put_append(at, &command, out));

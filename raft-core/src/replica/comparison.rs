@@ -10,15 +10,16 @@
 //! cause an alert.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use core::cmp::Reverse;
 use core::fmt;
 
 use crate::action::{Action, Alert};
 use crate::change::Laggards;
+use crate::configuration::Configuration;
 use crate::message::{Body, Session};
-use crate::types::{ClusterId, Index, Member, NodeId, Span, Time};
+use crate::quorum::Tally;
+use crate::types::{Boot, ClusterId, Index, Member, NodeId, Span, Time};
 
 use super::frozen::{FrozenState, StateHash};
 use super::{Output, Replica, StateMachine};
@@ -41,8 +42,18 @@ pub struct Divergence {
     pub equal: Index,
     /// The members whose states differ from that of the majority, or all of them if no state has a majority.
     pub differ: Vec<Member>,
-    /// The members with the state of the majority, if there is one.
+    /// The members with the state of a majority of the voters, if there is one. The others are then wrong.
     pub majority: Vec<Member>,
+}
+
+/// The finding that a member's state is wrong. It lasts until that state is replaced or found equal.
+#[derive(Clone, Debug)]
+pub(super) struct Verdict {
+    pub(super) divergence: Divergence,
+    /// The boot of the member that was reminded last.
+    pub(super) boot: Boot,
+    /// When to remind the member again; if it is this replica, when to ask for a comparison again.
+    pub(super) again: Time,
 }
 
 /// Formats members as `node 3` or `nodes 1 and 2`.
@@ -95,6 +106,8 @@ pub(super) struct Comparison {
     encoding: u32,
     /// When this replica begins the next comparison if it leads.
     due: Time,
+    /// The end of the pause after the last hash, before which no comparison begins early.
+    rested: Time,
     /// The entry that the leader named, until the state machine is at hand.
     wanted: Option<Index>,
     /// The entry after which the state is being hashed, and since when.
@@ -106,6 +119,9 @@ pub(super) struct Comparison {
     /// The last entry after which each member's state was equal to that of others.
     equal: BTreeMap<Member, Index>,
     divergence: Option<Divergence>,
+    pub(super) verdicts: BTreeMap<Member, Verdict>,
+    /// The end of the last snapshot that replaced this replica's state. Comparisons before it concern the old state.
+    replaced: Index,
 }
 
 impl Comparison {
@@ -114,12 +130,15 @@ impl Comparison {
             interval,
             encoding,
             due,
+            rested: Time(0),
             wanted: None,
             hashing: None,
             rounds: BTreeMap::new(),
             open: None,
             equal: BTreeMap::new(),
             divergence: None,
+            verdicts: BTreeMap::new(),
+            replaced: Index(0),
         }
     }
 
@@ -130,9 +149,24 @@ impl Comparison {
         begins.into_iter().chain(self.open.map(|open| open.1)).min()
     }
 
+    /// Begins the next comparison as early as the cost of hashing allows.
+    pub(super) fn hasten(&mut self) {
+        self.due = self.due.min(self.rested);
+    }
+
+    /// Forgets what is known of this replica's state, which a snapshot up to `index` replaces.
+    pub(super) fn replace(&mut self, own: Member, index: Index) {
+        self.replaced = index;
+        self.rounds.clear();
+        self.verdicts.remove(&own);
+        self.divergence.take_if(|known| known.differ.contains(&own));
+    }
+
     /// Records the hash of a member's state.
     fn add(&mut self, index: Index, member: Member, hash: u64) {
-        self.rounds.entry(index).or_default().insert(member, hash);
+        if index >= self.replaced {
+            self.rounds.entry(index).or_default().insert(member, hash);
+        }
         while self.rounds.len() > ROUNDS_MAX {
             self.rounds.pop_first();
         }
@@ -144,9 +178,10 @@ impl Comparison {
         &mut self,
         index: Index,
         now: Time,
-        members: &BTreeSet<Member>,
+        configuration: &Configuration,
         patience: Span,
     ) -> Option<Alert> {
+        let members = configuration.members();
         self.equal.retain(|member, _| members.contains(member));
         let hashes = self.rounds.get(&index);
         let hashes = hashes
@@ -157,25 +192,41 @@ impl Comparison {
         for (member, hash) in hashes {
             groups.entry(*hash).or_default().push(*member);
         }
-        let mut groups: Vec<Vec<Member>> = groups.into_values().collect();
-        groups.sort_by_key(|group| Reverse(group.len()));
-        let compared = groups.iter().map(Vec::len).sum();
-        let most = groups.first().filter(|most| 2 * most.len() > compared);
-        let majority = most.filter(|most| most.len() > 1).cloned();
-        let majority = majority.unwrap_or_default();
+        let groups: Vec<Vec<Member>> = groups.into_values().collect();
+        let compared: usize = groups.iter().map(Vec::len).sum();
         if groups.len() > 1 && compared < members.len() && !self.has_waited(index, now, patience) {
             return None;
         }
         self.open.take_if(|(open, _)| *open == index);
-        for member in &majority {
+        let decides = |group: &&Vec<Member>| {
+            let tally = configuration.tally(|member| Some(group.contains(&member)));
+            tally == Tally::Won
+        };
+        let mut agreeing = groups.iter().filter(|group| group.len() > 1);
+        let majority = agreeing.clone().find(decides).cloned().unwrap_or_default();
+        self.verdicts.retain(|member, verdict| {
+            !majority.contains(member) || verdict.divergence.index > index
+        });
+        let agreeing = agreeing.find(|group| groups.len() == 1 || **group == majority);
+        let agreeing = agreeing.map_or(&[][..], Vec::as_slice);
+        for member in agreeing {
             let equal = self.equal.entry(*member).or_default();
             *equal = index.max(*equal);
         }
         if groups.len() < 2 {
             let is_over = |known: &mut Divergence| {
-                known.index <= index && known.differ.iter().all(|member| majority.contains(member))
+                known.index <= index && known.differ.iter().all(|member| agreeing.contains(member))
             };
             self.divergence.take_if(is_over);
+            return None;
+        }
+        let is_unjudged = |group: &&Vec<Member>| {
+            group
+                .iter()
+                .any(|member| !self.verdicts.contains_key(member))
+        };
+        if majority.is_empty() && groups.iter().filter(is_unjudged).count() < 2 {
+            // Too few members took part, and earlier verdicts explain the difference.
             return None;
         }
         let mut differ = groups.concat();
@@ -213,12 +264,30 @@ impl Comparison {
         }
         let is_new = known.is_none_or(|known| known.differ != differ);
         let nodes = Nodes(&differ).laggards()?;
-        self.divergence = Some(Divergence {
+        let divergence = Divergence {
             index,
             equal,
             differ,
             majority,
-        });
+        };
+        for member in divergence
+            .differ
+            .iter()
+            .filter(|_| !divergence.majority.is_empty())
+        {
+            let known = self.verdicts.get(member);
+            let (boot, again) = known.map_or((Boot(0), Time(0)), |known| (known.boot, known.again));
+            let divergence = divergence.clone();
+            self.verdicts.insert(
+                *member,
+                Verdict {
+                    divergence,
+                    boot,
+                    again,
+                },
+            );
+        }
+        self.divergence = Some(divergence);
         is_new.then_some(Alert::StatesDiffer {
             nodes,
             index,
@@ -229,7 +298,8 @@ impl Comparison {
 
 impl<S: StateMachine> Replica<S> {
     /// Compares the state of this replica with those of the other members, if the state machine has a
-    /// [canonical image](StateMachine::canonical_image). A difference causes [`Alert::StatesDiffer`].
+    /// [canonical image](StateMachine::canonical_image). A difference causes [`Alert::StatesDiffer`], and a replica
+    /// whose state [is wrong](Replica::is_wrong) keeps it to itself.
     ///
     /// A leader begins a comparison after each `interval`, or later if hashing takes long; 0 disables comparisons on this
     /// replica. After each [`Replica::drain`], the driver has to call [`Replica::take_frozen`]:
@@ -249,8 +319,14 @@ impl<S: StateMachine> Replica<S> {
     pub fn compare_states(&mut self, interval: Span) {
         let encoding = self.canonical.filter(|_| interval > Span(0));
         let due = self.now + interval;
-        self.comparison =
-            encoding.map(|encoding| Box::new(Comparison::new(interval, encoding, due)));
+        self.comparison = encoding.map(|encoding| {
+            let known = self.comparison.take();
+            let mut comparison =
+                known.unwrap_or_else(|| Box::new(Comparison::new(interval, encoding, due)));
+            (comparison.interval, comparison.due) = (interval, due);
+            comparison
+        });
+        self.follow_verdict();
     }
 
     /// Returns a state to hash, if there is one. Pass the result to [`Replica::hashed`].
@@ -273,7 +349,8 @@ impl<S: StateMachine> Replica<S> {
         };
         let took = self.now - since;
         let pause = Span(took.0.saturating_mul(PAUSE));
-        comparison.due = comparison.due.max(self.now + pause);
+        comparison.rested = self.now + pause;
+        comparison.due = comparison.due.max(comparison.rested);
         let encoding = comparison.encoding;
         if let Some(hash) = hash {
             self.tell_members(&Body::StateHash {
@@ -286,10 +363,14 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Returns which states differ, as of the latest comparison. It ends when they are equal again, or when the members
-    /// with other states have been removed or replaced.
+    /// with other states have been removed or replaced. While this replica is wrong, it is the comparison that found that.
     #[must_use]
     pub fn divergence(&self) -> Option<&Divergence> {
-        let divergence = self.comparison.as_ref()?.divergence.as_ref()?;
+        let comparison = self.comparison.as_ref()?;
+        if let Some(verdict) = comparison.verdicts.get(&self.node.identity().member) {
+            return Some(&verdict.divergence);
+        }
+        let divergence = comparison.divergence.as_ref()?;
         let configuration = self.node.status().configuration;
         let present = |members: &[Member]| {
             let present = members
@@ -315,15 +396,19 @@ impl<S: StateMachine> Replica<S> {
 
     /// Handles a message about the states of replicas.
     pub(super) fn receive_comparison(&mut self, from: Member, body: &Body) {
-        let is_from_leader = self.node.leader() == Some(from);
+        let status = self.node.status();
+        let (own, leader) = (status.identity.member, status.leader);
+        let is_member = status.configuration.contains(from);
         let Some(comparison) = &mut self.comparison else {
             return;
         };
-        if let Body::CompareStates { index } = *body
-            && is_from_leader
-        {
-            comparison.wanted = Some(index);
-            comparison.due = comparison.due.max(self.now + comparison.interval);
+        if let Body::CompareStates { index } = *body {
+            if leader == Some(from) {
+                comparison.wanted = Some(index);
+                comparison.due = comparison.due.max(self.now + comparison.interval);
+            } else if leader == Some(own) && is_member {
+                comparison.hasten();
+            }
         } else if let Body::StateHash {
             index,
             encoding,
@@ -332,6 +417,14 @@ impl<S: StateMachine> Replica<S> {
             && encoding == comparison.encoding
         {
             self.add_hash(index, from, hash);
+        } else if let Body::StateWrong { index } = *body
+            && is_member
+            && !self.is_wrong
+            && index >= comparison.replaced
+            && comparison.equal.get(&own) < Some(&index)
+        {
+            let alert = comparison.differ(index, Vec::from([own]), Vec::from([from]));
+            self.judged(alert);
         }
     }
 
@@ -346,18 +439,27 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn judge_states(&mut self, index: Index) {
-        let members = self.node.status().configuration.members();
+        let status = self.node.status();
+        let (own, configuration) = (status.identity.member, status.configuration);
         let comparison = self.comparison.as_mut();
         let alert = comparison.and_then(|comparison| {
+            comparison
+                .verdicts
+                .retain(|member, _| *member == own || configuration.contains(*member));
             // The next comparison ends the wait.
             let patience = self
                 .options
                 .request_timeout
                 .min(Span(comparison.interval.0 / 2));
-            comparison.judge(index, self.now, &members, patience)
+            comparison.judge(index, self.now, configuration, patience)
         });
+        self.judged(alert);
+    }
+
+    fn judged(&mut self, alert: Option<Alert>) {
         let alert = alert.map(|alert| Output::Action(Action::Alert(alert)));
         self.begun.extend(alert);
+        self.follow_verdict();
     }
 
     fn tell_members(&mut self, body: &Body) {
@@ -372,6 +474,9 @@ impl<S: StateMachine> Replica<S> {
 
     /// Begins a comparison if one is due, and requests the state that it needs.
     pub(super) fn drive_comparison(&mut self) {
+        if self.is_wrong {
+            self.ask_for_comparison();
+        }
         let (now, leads) = (self.now, self.node.leads().is_some());
         let Some(comparison) = &mut self.comparison else {
             return;
@@ -410,6 +515,7 @@ impl<S: StateMachine> Replica<S> {
         if let Some(comparison) = &mut self.comparison {
             let (interval, encoding) = (comparison.interval, comparison.encoding);
             **comparison = Comparison::new(interval, encoding, self.now + interval);
+            self.follow_verdict();
         }
     }
 }
@@ -429,14 +535,14 @@ mod tests {
     /// The comparisons of a cluster, which wait for missing hashes until time 10.
     struct Subject {
         comparison: Comparison,
-        members: BTreeSet<Member>,
+        members: Configuration,
     }
 
     impl Subject {
         fn new(members: u64) -> Self {
             Self {
                 comparison: Comparison::new(Span(100), 1, Time(100)),
-                members: (1..=members).map(member).collect(),
+                members: Configuration::of_voters((1..=members).map(member)),
             }
         }
 

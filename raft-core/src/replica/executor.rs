@@ -58,7 +58,7 @@ pub(super) struct Progress {
     pub(super) unknown: Option<Index>,
     /// The agreement in that entry, if it is one.
     pub(super) outdated: Option<Versions>,
-    /// The last entry that was applied.
+    /// The last entry that was applied, until it is settled.
     last: Option<EntryId>,
 }
 
@@ -100,12 +100,13 @@ impl<S: StateMachine> Executor<S> {
             let (now, later) = rest.split_at(self.freeze(rest.len()));
             self.apply_all(now, &mut progress, waiting, outputs);
             rest = later;
+            // Also before the state is frozen for a comparison: an image may lack what is not settled.
+            self.stopwatch.ended(Method::Apply, self.applied);
+            if let Some(last) = progress.last.take() {
+                self.settle(last);
+            }
         }
         self.freeze(0);
-        self.stopwatch.ended(Method::Apply, self.applied);
-        if let Some(last) = progress.last {
-            self.settle(last);
-        }
         self.look_at_deadline();
         progress
     }

@@ -20,7 +20,6 @@ use super::StateMachine;
 use super::executor::Executor;
 use super::image::{Image, ImageError, Sink};
 use super::replica_image::ReplicaImage;
-use super::stopwatch::Method;
 
 /// The state of a replica after an entry, to be hashed by the driver: see [`Replica::take_frozen`].
 ///
@@ -149,7 +148,6 @@ impl<S: StateMachine> Executor<S> {
         self.freezer.after = None;
         // A state machine with its own store may be ahead of the entries applied since this boot.
         if after == self.applied && after >= self.durable.holds() {
-            self.stopwatch.ended(Method::Apply, self.applied);
             let (index, image) = (after, self.image());
             self.freezer.frozen = Some(Box::new(FrozenState { index, image }));
         }

@@ -14,7 +14,7 @@ use crate::message::{Body, Envelope};
 use crate::options::Options;
 use crate::types::{RequestId, Time};
 
-use super::serial::Serial;
+use super::in_session::Bound;
 use super::{Output, Replica, RequestError, StateMachine};
 
 /// The reason for which commands are refused that cannot wait, or waited too long.
@@ -36,7 +36,7 @@ pub(super) struct Held {
 struct Own {
     request: RequestId,
     command: Bytes,
-    serial: Option<Serial>,
+    bound: Bound,
     deadline: Time,
 }
 
@@ -65,13 +65,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Holds the command of a client.
-    pub(super) fn hold(
-        &mut self,
-        at: Time,
-        request: RequestId,
-        command: Bytes,
-        serial: Option<Serial>,
-    ) {
+    pub(super) fn hold(&mut self, at: Time, request: RequestId, command: Bytes, bound: Bound) {
         self.now = self.now.max(at);
         if self.node.is_halted() {
             self.refuse(at, request, RequestError::Rejected(Rejection::Halted));
@@ -80,7 +74,7 @@ impl<S: StateMachine> Replica<S> {
             self.held.own.push_back(Own {
                 request,
                 command,
-                serial,
+                bound,
                 deadline,
             });
         } else {
@@ -111,7 +105,7 @@ impl<S: StateMachine> Replica<S> {
         for held in own {
             match self.held_refusal(&held.command) {
                 Some(error) => self.refuse(now, held.request, error),
-                None => self.propose_encoded(now, held.request, held.command, held.serial),
+                None => self.propose_encoded(now, held.request, held.command, held.bound),
             }
         }
         for envelope in forwarded {

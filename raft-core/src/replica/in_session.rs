@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::event::{Event, Input};
-use crate::types::{EntryId, RequestId, Span, Time};
+use crate::types::{EntryId, RequestId, Span, Term, Time};
 
 use super::executor::Executor;
 use super::request::{
@@ -23,6 +23,24 @@ use super::{Applied, Command, CommandError, Output, Replica, RequestError, State
 pub(super) enum SessionRequest {
     Register,
     Command(Serial),
+}
+
+/// The session or term to which a command is bound.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Bound {
+    Nowhere,
+    Session(Serial),
+    Term(Term),
+}
+
+impl Bound {
+    /// Returns the size of the header before the command in its request.
+    pub(super) const fn header_bytes(self) -> usize {
+        match self {
+            Self::Session(_) => PLAIN_BYTES + IN_SESSION_BYTES,
+            Self::Nowhere | Self::Term(_) => PLAIN_BYTES,
+        }
+    }
 }
 
 /// The effect of an entry, or the reason why the client gets no reply.
@@ -97,16 +115,7 @@ impl<S: StateMachine> Replica<S> {
             return;
         }
         let encoded = (self.arena).bytes(|out| put_in_session(serial, command, out));
-        if self.holds() {
-            self.hold(at, request, encoded, Some(serial));
-            return;
-        }
-        let plain = encoded.slice(PLAIN_BYTES + IN_SESSION_BYTES..);
-        if let Some(error) = self.refusal(command, &plain) {
-            self.refuse(at, request, error);
-            return;
-        }
-        self.propose_encoded(at, request, encoded, Some(serial));
+        self.submit(at, request, command, encoded, Bound::Session(serial));
     }
 
     /// Passes a command to the node that replicas can apply.
@@ -115,13 +124,20 @@ impl<S: StateMachine> Replica<S> {
         at: Time,
         request: RequestId,
         command: Bytes,
-        serial: Option<Serial>,
+        bound: Bound,
     ) {
-        if let Some(serial) = serial {
+        if let Bound::Session(serial) = bound {
             self.session_requests
                 .insert(request, SessionRequest::Command(serial));
         }
-        let input = Input::Propose { request, command };
+        let input = match bound {
+            Bound::Term(term) => Input::ProposeInTerm {
+                request,
+                term,
+                command,
+            },
+            Bound::Nowhere | Bound::Session(_) => Input::Propose { request, command },
+        };
         self.handle(Event { at, input });
     }
 

@@ -9,6 +9,7 @@
 mod arena;
 mod command;
 mod comparison;
+mod containment;
 mod deadlines;
 mod durable;
 mod elapsed;
@@ -57,7 +58,7 @@ pub use self::fetch::Receiving;
 pub use self::frozen::{FrozenState, StateHash};
 use self::held::Held;
 pub use self::image::{Image, ImageError, Sink, Source, read_exact, read_part, write_part};
-use self::in_session::SessionRequest;
+use self::in_session::{Bound, SessionRequest};
 pub use self::machine::{Applied, StateMachine};
 pub use self::moving::ReadChunk;
 use self::moving::Transfer;
@@ -66,7 +67,7 @@ pub use self::output::{Output, RequestError};
 pub use self::processors::{Call, EnqueueError, Failure, ProcessorReply, Processors, ReplyError};
 pub use self::replica_image::ReplicaImage;
 pub(crate) use self::replica_image::copy_without_sessions;
-use self::request::{PLAIN_BYTES, put_plain};
+use self::request::put_plain;
 pub use self::request::{ReplicatedRequest, command_of};
 pub use self::serial::{ClientSession, SESSION_WINDOW, Sequence, Serial, SessionId};
 pub use self::sessions::Sessions;
@@ -86,7 +87,7 @@ use crate::event::{Consistency, Event, Input};
 use crate::node::{Leadership, Node, Restored, Status};
 use crate::options::Options;
 use crate::record::{Occasion, RecordedNode};
-use crate::types::{EntryId, Identity, Index, RequestId, Time};
+use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 
 /// A node and its state machine.
 #[derive(Debug)]
@@ -133,6 +134,8 @@ pub struct Replica<S: StateMachine> {
     canonical: Option<u32>,
     /// The comparison of states, if there is any.
     comparison: Option<Box<Comparison>>,
+    /// Whether the comparison has a verdict about this replica.
+    is_wrong: bool,
     /// The calls of the state machine before the present task.
     machine_calls: MachineCalls,
 }
@@ -186,8 +189,15 @@ impl<S: StateMachine> Replica<S> {
             transfer: Transfer::default(),
             canonical,
             comparison: None,
+            is_wrong: false,
             machine_calls: MachineCalls::default(),
         })
+    }
+
+    /// Lets a new replica number its messages as if it had forwarded so many, to simulate a long uptime.
+    #[doc(hidden)]
+    pub fn skip_numbers(&mut self, count: u64) {
+        self.node.skip_numbers(count);
     }
 
     /// Returns the state machine in its current state; for a linearizable answer use [`Replica::query`].
@@ -317,12 +327,40 @@ impl<S: StateMachine> Replica<S> {
     /// Replicates a command. A later [`Replica::drain`] returns its reply.
     pub fn propose(&mut self, at: Time, request: RequestId, command: &S::Command) {
         let encoded = self.arena.bytes(|out| put_plain(command, out));
-        if self.holds() {
-            self.hold(at, request, encoded, None);
-        } else if let Some(error) = self.refusal(command, &encoded.slice(PLAIN_BYTES..)) {
+        self.submit(at, request, command, encoded, Bound::Nowhere);
+    }
+
+    /// Replicates a command that is appended in `term` or not at all, as [`Input::ProposeInTerm`]. Use it for a command that
+    /// the leader computed from its own state, with the [token](Leadership::token) that it had then.
+    pub fn propose_in_term(
+        &mut self,
+        at: Time,
+        request: RequestId,
+        term: Term,
+        command: &S::Command,
+    ) {
+        let encoded = self.arena.bytes(|out| put_plain(command, out));
+        self.submit(at, request, command, encoded, Bound::Term(term));
+    }
+
+    /// Proposes a command with its encoded request, unless it has to wait or is refused.
+    #[inline]
+    fn submit(
+        &mut self,
+        at: Time,
+        request: RequestId,
+        command: &S::Command,
+        encoded: Bytes,
+        bound: Bound,
+    ) {
+        if self.is_wrong {
+            self.refuse(at, request, Rejection::WrongState.into());
+        } else if self.holds() {
+            self.hold(at, request, encoded, bound);
+        } else if let Some(error) = self.refusal(command, &encoded.slice(bound.header_bytes()..)) {
             self.refuse(at, request, error);
         } else {
-            self.propose_encoded(at, request, encoded, None);
+            self.propose_encoded(at, request, encoded, bound);
         }
     }
 
@@ -345,6 +383,10 @@ impl<S: StateMachine> Replica<S> {
         consistency: Consistency,
         query: S::Query,
     ) {
+        if self.is_wrong {
+            self.refuse(at, request, Rejection::WrongState.into());
+            return;
+        }
         if self.queries >= self.options.requests_max as usize {
             let busy = RequestError::Rejected(Rejection::Busy(Quota::Requests));
             self.refuse(at, request, busy);
@@ -361,6 +403,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Applies committed entries, then appends all pending work for the driver to `outputs`.
     pub fn drain(&mut self, outputs: &mut Vec<Output<S>>) {
+        let first = outputs.len();
         self.arena.end_batch();
         self.drive_comparison();
         self.answer_refused(outputs);
@@ -419,6 +462,9 @@ impl<S: StateMachine> Replica<S> {
         self.answer_agreed(outputs);
         self.begin_snapshot(outputs);
         self.settle_snapshots(outputs);
+        if self.is_wrong {
+            Self::withhold_replies(&mut outputs[first..]);
+        }
     }
 
     fn apply(&mut self, entries: Arc<[Entry]>, outputs: &mut Vec<Output<S>>) {

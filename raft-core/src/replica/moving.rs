@@ -89,6 +89,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Handles a message between replicas, and returns any other message, which is for the node.
     pub(super) fn receive(&mut self, envelope: Box<Envelope>) -> Option<Box<Envelope>> {
+        self.remind(&envelope);
         let (from, exchange) = (envelope.from.member, envelope.session);
         // For proposals sent in another term, the node knows the outcome.
         let leads = self.node.leads() == Some(exchange.term);
@@ -102,7 +103,7 @@ impl<S: StateMachine> Replica<S> {
         }
         let compares = matches!(
             envelope.body,
-            Body::CompareStates { .. } | Body::StateHash { .. }
+            Body::CompareStates { .. } | Body::StateHash { .. } | Body::StateWrong { .. }
         );
         if (compares && !self.compares()) || !self.node.admits(&envelope) {
             return None;
@@ -165,6 +166,10 @@ impl<S: StateMachine> Replica<S> {
             self.node.say(asked.from, session, Body::NoSnapshot);
             return;
         }
+        if self.is_wrong {
+            self.node.say(asked.from, session, Body::NoSnapshot);
+            return;
+        }
         let serving = &mut self.transfer.serving;
         match serving.ask(self.now, asked, latest, &self.options) {
             Served::Read(id) => {
@@ -213,7 +218,7 @@ impl<S: StateMachine> Replica<S> {
         if !self.transfer.serving.read(read.to) {
             return;
         }
-        let body = match chunk {
+        let body = match chunk.filter(|_| !self.is_wrong) {
             // The request was for an offset after the end.
             Some(Chunk { bytes, .. }) if bytes.is_empty() => return,
             Some(Chunk { total, bytes }) => {

@@ -15,7 +15,8 @@ pub struct Stale<R> {
 }
 
 impl<S: StateMachine> Replica<S> {
-    /// Answers a query immediately from the entries that this node has applied, and returns the age of that state.
+    /// Answers a query immediately from the entries that this node has applied, and returns the age of that state. Do
+    /// not pass the reply on while the state [is wrong](Replica::is_wrong).
     ///
     /// ```
     /// # use raft_core::replica::{Replica, Serde, StateMachine};

@@ -8,6 +8,7 @@
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
+use crate::action::Rejection;
 use crate::event::{Event, Input};
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, NodeId, RequestId, Span, Time};
@@ -31,6 +32,9 @@ pub enum SnapshotRefusal {
     /// The node has halted.
     #[error("the node has halted")]
     Halted,
+    /// The state of this node differs from that of a majority of the voters.
+    #[error("{}", Rejection::WrongState)]
+    WrongState,
 }
 
 /// The state of a replica's own snapshots.
@@ -112,9 +116,13 @@ impl Snapshots {
     fn failed(&mut self, at: Time) {
         self.taking = None;
         self.retry = Some(at);
-        let failed = self.callers.drain(..);
-        let failed = failed.map(|(_, request)| (request, SnapshotRefusal::Failed));
-        self.refused.extend(failed);
+        self.refuse_callers(SnapshotRefusal::Failed);
+    }
+
+    pub(super) fn refuse_callers(&mut self, refusal: SnapshotRefusal) {
+        let callers = self.callers.drain(..);
+        self.refused
+            .extend(callers.map(|(_, request)| (request, refusal)));
     }
 
     pub(super) fn halted(&mut self) {
@@ -122,9 +130,7 @@ impl Snapshots {
         self.restoring = None;
         self.retry = None;
         self.wanted = false;
-        let halted = self.callers.drain(..);
-        let halted = halted.map(|(_, request)| (request, SnapshotRefusal::Halted));
-        self.refused.extend(halted);
+        self.refuse_callers(SnapshotRefusal::Halted);
     }
 }
 
@@ -143,6 +149,8 @@ impl<S: StateMachine> Replica<S> {
         let snapshots = &mut self.snapshots;
         let refusal = if self.node.is_halted() {
             Some(SnapshotRefusal::Halted)
+        } else if self.is_wrong {
+            Some(SnapshotRefusal::WrongState)
         } else if snapshots.callers.len() >= self.options.requests_max as usize {
             Some(SnapshotRefusal::Busy)
         } else if self.applied == Index(0) && self.node.latest_snapshot().is_none() {
@@ -281,6 +289,10 @@ impl<S: StateMachine> Replica<S> {
 
     /// Records that the state machine has the contents of a snapshot.
     pub(super) fn restored_to(&mut self, id: EntryId) {
+        // The first snapshot of a boot may be this node's own.
+        if self.applied > Index(0) {
+            self.state_replaced(id.index);
+        }
         let restoring = &mut self.snapshots.restoring;
         if restoring.take_if(|restoring| *restoring == id).is_some() {
             self.snapshots.bytes = 0;
@@ -300,7 +312,7 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn begin_snapshot(&mut self, outputs: &mut Vec<Output<S>>) {
         let log_bytes = self.options.snapshot_log_bytes;
         // A state machine with its own store may be ahead of the entries applied since this boot.
-        let whole = self.applied >= self.durable.holds();
+        let whole = self.applied >= self.durable.holds() && !self.is_wrong;
         if !self.snapshots.is_due(self.now, log_bytes) || !whole || self.is_calling() {
             return;
         }

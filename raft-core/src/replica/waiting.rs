@@ -2,7 +2,7 @@
 //!
 //! Invariant: no request waits longer than the request timeout, except for a call of the state machine that has begun.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use super::in_session::SessionRequest;
@@ -187,10 +187,15 @@ impl<S: StateMachine> Replica<S> {
     /// Fails the requests whose deadline has passed. The state machine did not reach their index because the disk is
     /// full, the node or the state machine is slow, or no messages arrive.
     pub(super) fn expire_waiting(&mut self, outputs: &mut Vec<Output<S>>) {
+        // Each index once, because all requests that wait for it are searched.
+        let mut indexes = BTreeSet::new();
         while let Some((deadline, index)) = self.deadlines.front().copied()
             && deadline <= self.now
         {
             self.deadlines.pop_front();
+            indexes.insert(index);
+        }
+        while let Some(index) = indexes.pop_first() {
             self.expire_queries(index, outputs);
             self.expire_commands(index, outputs);
         }

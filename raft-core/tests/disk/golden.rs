@@ -287,6 +287,21 @@ fn state_comparison_messages_keep_their_bytes() {
     check("states", STATES, &without_envelopes(states));
 }
 
+/// Both released versions ignore these messages.
+#[test]
+fn messages_of_minor_version_2_keep_their_bytes() {
+    let fitness = Body::Fitness {
+        priority: 0,
+        is_healthy: true,
+    };
+    let wrong = Body::StateWrong { index: Index(9) };
+    check(
+        "fitness",
+        "1b0001 1c09",
+        &without_envelopes([fitness, wrong]),
+    );
+}
+
 #[test]
 fn a_segment_keeps_its_bytes() {
     let mut disk = MemoryDisk::new();

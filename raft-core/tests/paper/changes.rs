@@ -47,7 +47,8 @@ fn a_joint_configuration_needs_a_majority_of_the_old_voters() {
     (2..=5).for_each(|peer| drop(subject.matched(peer, 1)));
     let promote = [4, 5].map(|node| MemberChange::Promote { node: NodeId(node) });
     let (request, change) = (RequestId(1), MembershipChange::new(promote));
-    subject.settle(Input::ChangeMembership { request, change });
+    let asked = subject.settle(Input::ChangeMembership { request, change });
+    subject.confirm(&asked, &[4, 5]);
     assert!(subject.node.status().configuration.is_joint());
     subject.matched(4, 2);
     subject.matched(5, 2);
@@ -92,6 +93,17 @@ fn catching_up(options: Options) -> Subject {
     subject
 }
 
+/// Checks that the leader of [`catching_up`] has removed node 4 again, and refuses the change once that is committed.
+#[track_caller]
+fn assert_given_up(subject: &mut Subject) {
+    assert!(!subject.node.status().configuration.contains(member(4)));
+    let last = subject.last().index.0;
+    let mut said = subject.matched(2, last);
+    said.extend(subject.matched(3, last));
+    let expected = refused(ChangeRefusal::NotCaughtUp(NodeId(4)));
+    assert!(outcomes(&said).contains(&(7, expected)));
+}
+
 /// A round ends at the entry that was last when the round began. After a slow round, as much remains to be sent as
 /// before.
 #[test]
@@ -106,9 +118,9 @@ fn a_new_voter_is_given_up_after_too_many_slow_rounds() {
     assert_eq!(outcomes(&subject.matched_since(4, 2, 2)), []);
     subject.propose(2);
     subject.now = subject.now + slow;
-    let given_up = outcomes(&subject.matched_since(4, 2, 3));
-    let expected = refused(ChangeRefusal::NotCaughtUp(NodeId(4)));
-    assert_eq!(given_up, [(7, expected)]);
+    assert!(subject.node.status().configuration.contains(member(4)));
+    assert_eq!(outcomes(&subject.matched_since(4, 2, 3)), []);
+    assert_given_up(&mut subject);
 }
 
 /// Receiving a snapshot takes long, but leaves no more to send than any other round.
@@ -132,19 +144,21 @@ fn a_snapshot_gives_a_new_voter_one_more_round() {
     subject.now = subject.now + slow;
     assert_eq!(outcomes(&subject.matched_since(4, 2, 2)), []);
     subject.now = subject.now + slow;
-    let given_up = outcomes(&subject.matched_since(4, 2, 3));
-    let expected = refused(ChangeRefusal::NotCaughtUp(NodeId(4)));
-    assert_eq!(given_up, [(7, expected)]);
+    assert!(subject.node.status().configuration.contains(member(4)));
+    assert_eq!(outcomes(&subject.matched_since(4, 2, 3)), []);
+    assert_given_up(&mut subject);
 }
 
 /// Regression: after a new node was attached, it answered for some milliseconds that it was not a member.
 #[test]
 fn a_new_voter_has_caught_up_once_it_knows_its_configuration() {
     let mut subject = catching_up(Options::default());
-    subject.matched_since(4, 2, 1);
+    let early = subject.matched_since(4, 2, 1);
+    subject.confirm(&early, &[2, 4]);
     let is_done = |subject: &Subject| subject.node.status().configuration.is_joint();
     assert!(!is_done(&subject));
-    subject.matched_since(4, 2, 2);
+    let asked = subject.matched_since(4, 2, 2);
+    subject.confirm(&asked, &[2, 4]);
     assert!(is_done(&subject));
 }
 
@@ -153,12 +167,11 @@ fn any_event_after_the_timeout_gives_up_a_silent_new_voter() {
     let options = Options::default();
     let mut subject = catching_up(options);
     subject.now = subject.now + options.catch_up_timeout;
-    let said = subject.step(Input::Propose {
+    subject.step(Input::Propose {
         request: RequestId(2),
         command: raft_core::Bytes::from_static(b"x"),
     });
-    let expected = refused(ChangeRefusal::NotCaughtUp(NodeId(4)));
-    assert!(outcomes(&said).contains(&(7, expected)));
+    assert_given_up(&mut subject);
 }
 
 /// Regression: the disk was too small for the snapshot. The new node asked for its first part again and again, which passed
@@ -188,8 +201,9 @@ fn a_new_voter_whose_disk_stays_full_is_given_up() {
     }
     assert_eq!(reply(&mut subject, DiskHealth::Full), []);
     subject.now = subject.now + Span(1);
-    let expected = refused(ChangeRefusal::NotCaughtUp(NodeId(4)));
-    assert_eq!(reply(&mut subject, DiskHealth::Full), [(7, expected)]);
+    assert!(subject.node.status().configuration.contains(member(4)));
+    assert_eq!(reply(&mut subject, DiskHealth::Full), []);
+    assert_given_up(&mut subject);
 }
 
 /// The joint configuration is known to be committed, but a later one may exist (S26, S28).
@@ -230,7 +244,8 @@ fn a_pending_change_appends_nothing_during_a_leadership_transfer() {
     subject.matched_since(4, 2, 3);
     assert_eq!(subject.last(), id(1, 3), "the new voter has caught up");
     subject.now = subject.now + Options::default().election_timeout;
-    subject.step(Input::Tick);
+    let asked = subject.step(Input::Tick);
+    subject.confirm(&asked, &[2, 4]);
     assert_eq!(subject.last(), id(1, 4));
     assert!(subject.node.status().configuration.is_voter(member(4)));
 }

@@ -43,6 +43,7 @@ mod solo;
 mod staleness;
 mod stall;
 mod steady;
+mod stories;
 mod storms;
 mod subject;
 mod transfer;

@@ -33,6 +33,7 @@ fn ends_unknown(change: MemberChange) {
         request,
         change: MembershipChange::new([change]),
     });
+    subject.confirm(&all, &[2]);
     while subject.now < begin + Span(10 * SECOND.0) && outcomes(&all).is_empty() {
         let ticked = subject.time_out();
         let round = latest_round(&ticked);
@@ -195,6 +196,7 @@ fn a_duplicate_request_is_answered_only_if_marked_as_repeated() {
         "a duplicate from the network"
     );
     assert_eq!(ask(&mut subject, again), [2], "the change is under way");
+    subject.heartbeat_reply(2, 1, 1);
     subject.matched(2, 2);
     subject.matched(2, 3);
     assert_eq!(ask(&mut subject, question), [0; 0]);
@@ -211,7 +213,8 @@ fn a_repeated_request_is_answered_during_work_for_another_node() {
     let (mut subject, question) = asked_leader();
     let change = MembershipChange::new([remove(2)]);
     let change = forwarded(Control::ChangeMembership(change));
-    subject.receive(3, 1, question, change);
+    let asked = subject.receive(3, 1, question, change);
+    subject.confirm(&asked, &[3]);
     assert_eq!(subject.last(), id(1, 2), "the change is in progress");
     let to = Some(NodeId(9));
     let transfer = || forwarded(Control::TransferLeadership { to });
@@ -242,7 +245,8 @@ fn a_leader_answers_expired_forwarded_changes_but_not_expired_reads() {
     let begin = subject.now;
     let change = MembershipChange::new([remove(3)]);
     let change = forwarded(Control::ChangeMembership(change));
-    subject.receive(2, 1, numbered(7), change);
+    let asked = subject.receive(2, 1, numbered(7), change);
+    subject.confirm(&asked, &[2]);
     let consistency = Consistency::Linearizable;
     subject.receive(2, 1, numbered(8), Body::ForwardRead { consistency });
     let mut answers = Vec::new();

@@ -15,13 +15,14 @@ pub(super) fn removing() -> Subject {
     subject.elect();
     subject.matched(2, 1);
     subject.matched(3, 1);
-    subject.settle(Input::ChangeMembership {
+    let asked = subject.settle(Input::ChangeMembership {
         request: RequestId(1),
         change: MembershipChange {
             way: ChangeWay::Single,
             ..MembershipChange::new([remove(3)])
         },
     });
+    subject.confirm(&asked, &[2]);
     assert_eq!(subject.node.status().configuration, &of(&[1, 2]));
     subject
 }

@@ -141,7 +141,7 @@ fn asks_for_votes(actions: &[Action]) -> bool {
 /// The node may have had the only other copy of a committed entry. With its vote, a leader without that entry could
 /// win.
 #[test]
-fn a_node_that_lost_acknowledged_entries_neither_votes_nor_campaigns() {
+fn a_node_that_lost_acknowledged_entries_helps_to_elect_nobody_without_them() {
     let (mut subject, told) = recovering();
     let alert = Alert::Forgot {
         peer: member(1),
@@ -158,10 +158,15 @@ fn a_node_that_lost_acknowledged_entries_neither_votes_nor_campaigns() {
         term: Term(term),
         ..Session::default()
     };
-    let last = id(1, 9);
-    let said = subject.receive(3, 1, later(2), Body::RequestPreVote { last });
-    assert_eq!(bodies(&said), [Body::PreVoteReply { granted: false }]);
-    let asked = subject.envelope(3, 2, later(2), request_vote(last));
+    let last = id(1, 5);
+    for (last, granted) in [(id(1, 4), false), (last, true)] {
+        let said = subject.receive(3, 1, later(2), Body::RequestPreVote { last });
+        assert_eq!(bodies(&said), [Body::PreVoteReply { granted }]);
+    }
+    // It may have voted in the term of the loss.
+    let said = subject.receive(3, 1, later(1), request_vote(last));
+    assert_eq!(bodies(&said), [Body::VoteReply { granted: false }]);
+    let asked = subject.envelope(3, 2, later(2), request_vote(id(1, 4)));
     let said = bodies(&subject.settle(Input::Receive(asked)));
     assert_eq!(said, [Body::VoteReply { granted: false }]);
     // The missing entries arrive, but count only once they are durable.

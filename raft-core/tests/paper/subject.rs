@@ -172,10 +172,11 @@ impl Subject {
         }
         let promote = [4, 5].map(|node| MemberChange::Promote { node: NodeId(node) });
         let remove = [2, 3].map(|node| MemberChange::Remove { node: NodeId(node) });
-        subject.settle(Input::ChangeMembership {
+        let asked = subject.settle(Input::ChangeMembership {
             request: RequestId(99),
             change: MembershipChange::new(promote.into_iter().chain(remove)),
         });
+        subject.confirm(&asked, &[4, 5]);
         assert!(subject.node.status().configuration.is_joint());
         subject
     }
@@ -347,6 +348,24 @@ impl Subject {
         };
         let reply = self.envelope(from, self.term(), session, Body::AppendReply(reply));
         self.settle(Input::Receive(reply))
+    }
+
+    /// Lets peers that have the committed entries answer the heartbeats in these actions.
+    pub(crate) fn confirm(&mut self, actions: &[Action], peers: &[u64]) {
+        for beat in sent(actions).filter(|beat| peers.contains(&beat.to.node.0)) {
+            if let Body::Heartbeat { round, .. } = beat.body {
+                let got = Index(self.commit());
+                let body = Body::HeartbeatReply {
+                    round,
+                    received: got,
+                    matched: got,
+                    promised: Span(0),
+                    disk: raft_core::DiskHealth::Healthy,
+                };
+                let reply = self.envelope(beat.to.node.0, self.term(), beat.session, body);
+                self.settle(Input::Receive(reply));
+            }
+        }
     }
 
     pub(crate) fn heartbeat_reply(&mut self, from: u64, round: u64, got: u64) -> Vec<Action> {

@@ -180,7 +180,7 @@ fn only_other_voters_can_be_transfer_targets() {
 #[test]
 fn a_voter_being_removed_cannot_be_a_transfer_target() {
     let mut group = Group::led(3);
-    group.cut.extend([2, 3]);
+    group.lose = |envelope| matches!(envelope.body, Body::AppendEntries { .. });
     let change = group.changes(1, &[remove(3)]);
     // In the joint configuration, node 3 is only an outgoing voter.
     let transfer = group.transfer(1, Some(3));
@@ -188,7 +188,7 @@ fn a_voter_being_removed_cannot_be_a_transfer_target() {
         group.outcome(transfer),
         refused(TransferRefusal::NotAVoter(NodeId(3)))
     );
-    group.cut.clear();
+    group.lose = |_| false;
     group.pass(SECOND);
     assert!(matches!(group.outcome(change), Some(Outcome::Changed(_))));
 }

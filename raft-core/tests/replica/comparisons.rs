@@ -2,8 +2,8 @@
 
 use core::sync::atomic::{AtomicU64, Ordering};
 
-use raft_core::replica::StateHash;
-use raft_core::{Body, Input, Options, Session, Span, Time};
+use raft_core::replica::{Applied, Durable, Serde, StateHash, StateMachine};
+use raft_core::{Body, Bytes, Input, Options, Session, Span, Time};
 
 use super::journal::Journal;
 use super::subject::{LEADS, Subject, append, command, id, sent};
@@ -161,4 +161,80 @@ fn a_leader_begins_a_comparison_after_each_interval() {
         }
     }
     assert_eq!(asked, [(2, 1), (3, 1), (2, 2), (3, 2), (2, 3), (3, 3)]);
+}
+
+/// Counts commands. As in a database, an image has only what was settled.
+#[derive(Default)]
+struct Transactions {
+    open: u64,
+    settled: u64,
+}
+
+impl StateMachine for Transactions {
+    type Command = Bytes;
+    type Query = ();
+    type Reply = ();
+    type Image = Serde<u64>;
+
+    fn apply(&mut self, _entry: Applied<Bytes>) {
+        self.open += 1;
+    }
+
+    fn query(&self, (): &()) {}
+
+    fn durable(&self) -> Option<Durable> {
+        Some(Durable::default())
+    }
+
+    fn settle(&mut self, _durable: &Durable) {
+        self.settled = self.open;
+    }
+
+    fn canonical_image(&self) -> Option<u32> {
+        Some(1)
+    }
+
+    fn image(&self) -> Serde<u64> {
+        assert_eq!(
+            self.settled, self.open,
+            "an image is taken only after `settle`"
+        );
+        Serde(self.settled)
+    }
+
+    fn restore(&mut self, image: Serde<u64>) {
+        (self.open, self.settled) = (image.0, image.0);
+    }
+}
+
+/// Regression: images lacked the open transaction, so equal states were reported to differ.
+#[test]
+fn a_state_is_settled_before_it_is_compared() {
+    let mut subject = Subject::follower(Options::default(), Transactions::default());
+    subject.replica.compare_states(Span(1_000_000_000));
+    let index = id(1, 4).index;
+    subject.receive(2, Session::default(), Body::CompareStates { index });
+    let previous = subject.replica.status().last;
+    let entries = (previous.index.0 + 1..=9).map(command).collect();
+    subject.receive(2, LEADS, append(previous, 9, entries));
+    assert!(subject.replica.take_frozen().is_some());
+}
+
+/// A restart forgets the verdict, and may restore the wrong state from a snapshot.
+#[test]
+fn a_replica_that_is_reminded_of_a_verdict_is_wrong_until_it_is_found_equal() {
+    let mut subject = follower();
+    receive(&mut subject, 5);
+    let index = id(1, 5).index;
+    let said = sent(&subject.receive(3, Session::default(), Body::StateWrong { index }));
+    assert!(subject.replica.is_wrong());
+    assert!(matches!(said[..], [(2, _, Body::CompareStates { .. })]));
+    compare(&mut subject, 5);
+    let own = hash(&mut subject).unwrap();
+    let (.., equal) = sent(&subject.act(|replica, at| replica.hashed(at, own))).remove(0);
+    assert!(subject.replica.is_wrong());
+    subject.receive(2, Session::default(), equal);
+    assert!(!subject.replica.is_wrong());
+    subject.receive(3, Session::default(), Body::StateWrong { index });
+    assert!(!subject.replica.is_wrong(), "the reminder is outdated");
 }

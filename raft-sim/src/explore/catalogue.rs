@@ -65,6 +65,8 @@ pub(super) struct Message {
 pub(super) struct Step {
     pub(super) to: Arc<Local>,
     pub(super) sent: Vec<Arc<Message>>,
+    /// The voters before the step, if the node may have committed entries before it replaced them.
+    pub(super) replaced: Option<[Vec<usize>; 2]>,
     /// The rejected request, or 0.
     pub(super) refused: u8,
     /// Index of an answered read.
@@ -336,6 +338,8 @@ impl Catalogue {
             writes: to.log != from.log,
             cuts: !to.log.starts_with(&from.log),
             commits: to.commit > from.commit,
+            replaced: (to.voters != from.voters && to.commit <= from.log.len())
+                .then(|| from.voters.clone()),
             read: said.read,
             installed: said.installed,
             to,

@@ -555,7 +555,7 @@ impl<'a> Walker<'a> {
                 return broken(Invariant::StateMachineSafety, text);
             }
             if to.commit > known {
-                self.judge_commit(ghost, to)?;
+                self.judge_commit(ghost, done)?;
             }
         }
         if to.leads {
@@ -609,22 +609,30 @@ impl<'a> Walker<'a> {
         Ok(())
     }
 
-    fn judge_commit(&self, ghost: &mut Ghost, to: &Local) -> Result<(), Violation> {
+    fn judge_commit(&self, ghost: &mut Ghost, done: &Step) -> Result<(), Violation> {
+        let to = &done.to;
         let last = to.log[to.commit - 1];
         let has = |log: &[super::catalogue::Link]| log.get(to.commit - 1) == Some(&last);
-        for voters in &to.voters {
-            let have = voters
-                .iter()
-                .filter(|place| has(&self.here[**place].durable))
-                .count();
-            if !voters.is_empty() && have <= voters.len() / 2 {
-                let text = format!(
-                    "entry {} is committed, but durable on only {have} of {} voters",
-                    to.commit,
-                    voters.len()
-                );
-                return Err(to.host.broken(Invariant::QuorumCommits, text));
-            }
+        let lacking = |sets: &[Vec<usize>; 2]| {
+            sets.iter().find_map(|voters| {
+                let have = voters
+                    .iter()
+                    .filter(|place| has(&self.here[**place].durable));
+                let (have, all) = (have.count(), voters.len());
+                (all > 0 && have <= all / 2).then_some((have, all))
+            })
+        };
+        let lacked_before = || {
+            done.replaced
+                .as_ref()
+                .is_none_or(|sets| lacking(sets).is_some())
+        };
+        if let Some((have, all)) = lacking(&to.voters).filter(|_| lacked_before()) {
+            let text = format!(
+                "entry {} is committed, but durable on only {have} of {all} voters",
+                to.commit
+            );
+            return Err(to.host.broken(Invariant::QuorumCommits, text));
         }
         let refused = to.log[..to.commit]
             .iter()

@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use raft_core::{Configuration, Index, Member, NodeId, Status};
+use raft_core::{
+    Body, Configuration, EntryId, Index, Input, Member, NodeId, RoleKind, Status, Time,
+};
 
 use super::Judge;
 use super::chain::Link;
@@ -86,6 +88,56 @@ impl<S: Machine> Judge<S> {
     /// Records that a node has committed the configuration that removed it as a voter, and that this is durable.
     pub(crate) fn votes_no_more(&mut self, node: NodeId, since: Index) {
         self.ghost_mut(node).removed_at = Some(since);
+    }
+
+    /// Records an input of a node, at a time on its clock.
+    pub(crate) fn given(&mut self, node: NodeId, at: Time, input: &Input) {
+        let ghost = self.ghost_mut(node);
+        ghost.clock = at;
+        if let Input::Receive(envelope) = input
+            && let Body::HeartbeatReply { .. } = envelope.body
+        {
+            ghost.answers.insert(envelope.from.member, at);
+        }
+    }
+
+    /// Checks that a leader changes the voters only if the promoted ones, and a majority of all, have answered recently.
+    pub(crate) fn check_voters(&mut self, id: EntryId, new: &Configuration, status: &Status<'_>) {
+        let own = status.identity.member;
+        let (ghost, recent) = (self.ghost(own.node), self.limits.recent);
+        let leads =
+            status.role == RoleKind::Leader && ghost.leading == Some(id.term) && !ghost.stranger;
+        let Some(old) = ghost
+            .shown
+            .as_ref()
+            .filter(|old| leads && old.voters != new.voters && old.contains(own))
+        else {
+            return;
+        };
+        let answers = |member: &Member| {
+            *member == own
+                || ghost
+                    .answers
+                    .get(member)
+                    .is_some_and(|at| ghost.clock - *at <= recent)
+        };
+        let majority =
+            2 * new.voters.iter().filter(|voter| answers(voter)).count() > new.voters.len();
+        if !majority || !new.voters.difference(&old.voters).all(answers) {
+            let text = format!(
+                "appends {new} as entry {}, although some of them are silent",
+                id.index
+            );
+            self.report(Some(own.node), Invariant::MembershipChanges, text);
+        }
+    }
+
+    /// Checks that a leader which reports a change as failed has committed the configuration without it.
+    pub(crate) fn check_undone(&mut self, node: NodeId, status: &Status<'_>) {
+        if status.role == RoleKind::Leader && status.configured.index > status.commit_index {
+            let text = "reports that a change has failed, before it is undone".to_string();
+            self.report(Some(node), Invariant::RefusedHasNoEffect, text);
+        }
     }
 
     /// Checks that a campaigning node is a voter in a configuration that may be in effect.

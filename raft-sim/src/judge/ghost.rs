@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use raft_core::{
-    Configuration, EntryId, HardState, Index, Member, NodeId, PersistId, Restored, Term,
+    Configuration, EntryId, HardState, Index, Member, NodeId, PersistId, Restored, Term, Time,
 };
 
 use super::chain::{Chain, Link};
@@ -74,6 +74,9 @@ pub(super) struct Ghost {
     pub(super) shown_before: Option<Arc<Configuration>>,
     /// The entry that removed the node as a voter, if its commitment is durable on the node.
     pub(super) removed_at: Option<Index>,
+    /// The node's clock at its last input, and when each member last answered one of its heartbeats.
+    pub(super) clock: Time,
+    pub(super) answers: BTreeMap<Member, Time>,
     /// Match indexes that the node counted for its followers, in this leadership.
     pub(super) matches: Vec<(Member, Index)>,
 }

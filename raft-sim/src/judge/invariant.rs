@@ -93,12 +93,13 @@ rules! {
     V2 CommitsProposals
     /// Every request gets an outcome in time.
     V3 OutcomesInTime
-    /// Terms increase only with a cause.
+    /// Terms increase only with a cause, and changes of leader die down if the cause stays the same.
     V4 NoNeedlessTerms
     /// A leader commits and keeps its role if a majority of nodes is fully linked in both directions, regardless of
     /// the other links. The same holds if one node is linked with a majority whose logs are not longer than its own.
     V5 LinkedMajorityGoesOn
-    /// Membership changes complete, and joint phases end.
+    /// Membership changes complete, and joint phases end. Voters change only if the promoted ones, and a majority of the new
+    /// ones, have answered recently.
     V6 MembershipChanges
     /// A slow follower catches up.
     V7 FollowersCatchUp

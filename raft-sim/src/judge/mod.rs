@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, VecDeque};
 use raft_core::replica::RequestError;
 use raft_core::{
     Consistency, Index, Member, NodeId, Options, Payload, Persist, PersistId, Restored, RoleKind,
-    Status, Term, Time,
+    Span, Status, Term, Time,
 };
 
 pub(crate) use self::chain::mix;
@@ -74,6 +74,8 @@ pub(crate) struct Judge<S: Machine> {
 struct Limits {
     requests: u32,
     tail_bytes: u64,
+    /// The age up to which an answer is recent.
+    recent: Span,
     /// The limit for each input.
     actions: usize,
 }
@@ -96,6 +98,7 @@ impl<S: Machine> Judge<S> {
         let largest = options.command_bytes_max.min(1 << 20) + 4_096;
         let limits = Limits {
             requests: options.requests_max,
+            recent: options.election_timeout,
             tail_bytes: options
                 .tail_bytes_max
                 .saturating_add(options.undurable_bytes_max)
@@ -159,6 +162,11 @@ impl<S: Machine> Judge<S> {
     /// Stops excusing violations.
     pub(crate) const fn insist(&mut self) {
         self.lenient = false;
+    }
+
+    /// Forgets the excused violations, which a check has caused on purpose.
+    pub(crate) fn forget_excused(&mut self) {
+        self.excused = None;
     }
 
     /// Whether violations are excused.

@@ -64,7 +64,9 @@ impl<S: Machine> Judge<S> {
             | Body::AskVersions
             | Body::KnownVersions { .. }
             | Body::CompareStates { .. }
-            | Body::StateHash { .. } => {}
+            | Body::StateHash { .. }
+            | Body::StateWrong { .. }
+            | Body::Fitness { .. } => {}
         }
     }
 

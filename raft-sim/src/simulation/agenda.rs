@@ -18,6 +18,8 @@ pub(super) enum Act {
     Hasten(NodeId),
     /// Lets the members agree on the versions of the state machine.
     Agree,
+    /// Copies all disks, so that a disk can go back to this moment after the faults.
+    CopyDisks,
 }
 
 /// All pending actions, and the time of the next one.

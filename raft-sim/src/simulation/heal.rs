@@ -139,7 +139,7 @@ impl<W: Workload> Run<'_, W> {
     }
 
     /// Whether a new proposal to these nodes commits. It is repeated while it is refused.
-    fn commits_something(&mut self, nodes: &[NodeId]) -> bool {
+    pub(super) fn commits_something(&mut self, nodes: &[NodeId]) -> bool {
         let end = self.cluster.now() + self.patience();
         let written = self.cluster.world.judge.written_by_clients();
         let mut next = self.cluster.now();
@@ -224,6 +224,7 @@ impl<W: Workload> Run<'_, W> {
             | Act::Again(_)
             | Act::Restart(_)
             | Act::Hasten(_)
+            | Act::CopyDisks
             | Act::Agree => true,
         });
         for node in nodes {
@@ -275,9 +276,20 @@ impl<W: Workload> Run<'_, W> {
         {
             self.keep_still(&whole, &others[..1]);
         }
+        if let Some((_, follower, _)) = self.cast()
+            && !self.commits_something(&[follower])
+        {
+            let text = "a healed cluster does not commit the proposals of a follower";
+            self.report(Invariant::CommitsProposals, text);
+        }
+        self.prefer_in_vain();
         self.catch_up_under_load();
         self.hand_over_in_time();
-        self.leave_while_receiving();
+        if self.plan.has_long_transfers() {
+            self.leave_while_receiving();
+        } else {
+            self.damage_state();
+        }
     }
 
     /// Checks that the leader refills disks that returned to an earlier state, unless this caused conflicting
@@ -288,33 +300,12 @@ impl<W: Workload> Run<'_, W> {
         self.cluster.links.mend_all();
         self.heal(&self.cluster.nodes());
         self.fill_older_disks(|run| run.has_converged() || run.met_two_histories());
-        if self.is_over() || self.met_two_histories() {
-            return;
-        }
-        let Some(Electorate { leader, others, .. }) = self.electorate() else {
-            return;
-        };
-        let Some(node) = others.first().copied() else {
-            return;
-        };
-        let image = self.cluster.disk(node).image();
-        let end = self.cluster.now() + self.patience();
-        let is_whole =
-            self.commits_something(&[leader]) && self.run_until(end, Self::has_converged);
-        // A pending membership change may have left the node as the only voter. Then no other node has the data that
-        // it loses.
-        let electorate = self.electorate();
-        if is_whole && electorate.is_some_and(|electorate| !electorate.others.is_empty()) {
-            self.note("a disk returns to an earlier state");
-            self.cluster.kill(node);
-            self.cluster.disk(node).become_image(&image);
-            self.excuse();
-            self.start(node);
-            self.fill_older_disks(Self::has_converged);
+        if !self.met_two_histories() {
+            self.lose_entries();
         }
     }
 
-    fn fill_older_disks(&mut self, is_done: impl FnMut(&mut Self) -> bool) {
+    pub(super) fn fill_older_disks(&mut self, is_done: impl FnMut(&mut Self) -> bool) {
         // A slow call of a state machine may have begun before.
         let end = self.cluster.now() + self.patience() + self.plan.slow_calls();
         if !self.run_until(end, is_done) && !self.is_over() {
@@ -351,7 +342,8 @@ impl<W: Workload> Run<'_, W> {
                             && status.term == term
                             && status.commit_index == last.index
                             && status.last_applied == last.index
-                            && world.judge.has_all(node)
+                            // The checker cannot follow a disk back to entries that it has forgotten.
+                            && (world.judge.has_all(node) || (world.judge.is_lenient() && status.durable == last.index))
                     })
                 })
     }
@@ -421,8 +413,8 @@ impl<W: Workload> Run<'_, W> {
         if self.plan.priorities.is_empty() || self.is_over() {
             return;
         }
-        // A node that had trouble as leader waits for this long before it asks for leadership again.
-        let rest = Span(50 * self.plan.options.election_timeout.0);
+        // A node that had trouble again and again waits for up to this long before it asks for leadership again.
+        let rest = Span(650 * self.plan.options.election_timeout.0);
         let end = self.cluster.now() + self.patience() + rest;
         if !self.run_until(end, Self::is_led_by_the_most_willing) && !self.is_over() {
             let text = "a healed cluster is not led by a node of the highest priority";
@@ -453,9 +445,7 @@ impl<W: Workload> Run<'_, W> {
         }
         self.run_until(settled + Span(8 * timeout.0), |_| false);
         for node in away {
-            for (from, to) in self.links_of(*node, &AWAY) {
-                self.cluster.links.mend(from, to);
-            }
+            self.reconnect(*node);
         }
         self.run_until(settled + Span(16 * timeout.0), |_| false);
         let later = nodes

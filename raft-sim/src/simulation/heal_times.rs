@@ -21,7 +21,7 @@ const ENTRIES: u64 = 3;
 
 impl<W: Workload> Run<'_, W> {
     /// Returns the leader, a follower of the smallest majority, and the followers that this majority does not need.
-    fn cast(&self) -> Option<(NodeId, NodeId, Vec<NodeId>)> {
+    pub(super) fn cast(&self) -> Option<(NodeId, NodeId, Vec<NodeId>)> {
         let electorate = self.electorate().filter(|_| !self.is_over())?;
         let (leader, mut others) = (electorate.leader, electorate.others);
         let needed = electorate.voters / 2;
@@ -82,9 +82,7 @@ impl<W: Workload> Run<'_, W> {
             let status = run.cluster.world.status(leader);
             status.is_some_and(|status| status.first > lacks)
         });
-        for (from, to) in self.links_of(follower, &AWAY) {
-            self.cluster.links.mend(from, to);
-        }
+        self.reconnect(follower);
         let is_sent_one = is_written_past
             && self.write_every(pause, leader, end, |run| {
                 run.cluster.world.receiving(follower).is_some()

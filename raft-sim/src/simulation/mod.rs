@@ -5,6 +5,7 @@ mod aim;
 mod clients;
 mod fault;
 mod heal;
+mod heal_faults;
 mod heal_members;
 mod heal_times;
 mod majority;

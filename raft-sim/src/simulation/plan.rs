@@ -94,6 +94,9 @@ const AIMS: u64 = u64::MAX - 13;
 const DISKS: u64 = u64::MAX - 14;
 const CALLS: u64 = u64::MAX - 15;
 pub(super) const UPGRADE: u64 = u64::MAX - 16;
+pub(super) const PATTERNS: u64 = u64::MAX - 17;
+pub(super) const IDLE: u64 = u64::MAX - 18;
+pub(super) const IMAGES: u64 = u64::MAX - 19;
 
 pub(super) const MILLI: u64 = 1_000_000;
 pub(super) const SECOND: u64 = 1_000 * MILLI;
@@ -172,6 +175,7 @@ impl Plan {
         plan.draw_leading();
         plan.draw_solo();
         plan.draw_upgrades();
+        plan.draw_idleness();
         if plan.faults.iter().any(|f| f.kind == FaultKind::Clone) {
             plan.spares = plan.spares.max(1);
         }

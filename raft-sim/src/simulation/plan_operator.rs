@@ -6,7 +6,7 @@
 use raft_core::{NodeId, Span, Time};
 
 use super::fault::{Fault, FaultKind, few, pattern};
-use super::plan::{LEADING, LEAVING, MILLI, Plan, REPLACING, SECOND, SOLO, STOPPED, Target};
+use super::plan::{IDLE, LEADING, LEAVING, MILLI, Plan, REPLACING, SECOND, SOLO, STOPPED, Target};
 use super::profile::Profile;
 use crate::order::Order;
 use crate::workload::Draw;
@@ -48,6 +48,16 @@ impl Plan {
             at += draw.below(2 * gap) + 1;
         }
         self.end_orders();
+    }
+
+    /// In some runs with commands of operators, lets clients pause for a long time. Nothing then shows that a node is down.
+    pub(super) fn draw_idleness(&mut self) {
+        let mut draw = Draw::new(self.seed, IDLE);
+        if self.has_orders() && draw.percent(20) {
+            let from = draw.below(self.time.0 / 2 + 1);
+            let idle = from..from + self.time.0 / 2;
+            self.requests.retain(|asked| !idle.contains(&asked.at.0));
+        }
     }
 
     fn push_order(&mut self, at: u64, target: Target, order: Order) {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft_core::wal::RecoveryError;
-use raft_core::{Alert, Bytes, HaltReason, Index, NodeId, Span, Time};
+use raft_core::{Alert, Bytes, HaltReason, Index, Member, NodeId, Span, Time};
 
 use crate::answers::{Answers, RequestOf};
 use crate::judge::Invariant;
@@ -18,7 +18,7 @@ use crate::world::{Cluster, MemoryDisk, Setup};
 use super::agenda::{Act, Agenda};
 use super::aim::Aim;
 use super::clients::Clients;
-use super::plan::{Plan, Target};
+use super::plan::{IMAGES, Plan, Target};
 use super::profile::Profile;
 use super::report::{Report, Verdict};
 
@@ -53,6 +53,8 @@ pub(super) struct Run<'a, W: Workload> {
     pub(super) places: BTreeMap<usize, NodeId>,
     /// Images of disks that will be restored.
     pub(super) images: BTreeMap<usize, MemoryDisk>,
+    /// Images of all disks at one moment of the run.
+    pub(super) earlier_images: BTreeMap<Member, MemoryDisk>,
     /// Stores whose files were damaged while their nodes were stopped.
     pub(super) harmed: BTreeSet<NodeId>,
     /// Lost stores, which do not take part any more.
@@ -96,6 +98,7 @@ pub(crate) fn run<W: Workload>(
         agenda: Agenda::default(),
         places: BTreeMap::new(),
         images: BTreeMap::new(),
+        earlier_images: BTreeMap::new(),
         harmed: BTreeSet::new(),
         lost: BTreeSet::new(),
         hits: BTreeMap::new(),
@@ -128,6 +131,12 @@ impl<W: Workload> Run<'_, W> {
         }
         for (place, asked) in self.plan.requests.iter().enumerate() {
             self.agenda.insert(asked.at, Act::Ask(place));
+        }
+        if self.plan.profile == Profile::Outside {
+            let mut draw = Draw::new(self.plan.seed, IMAGES);
+            let at = draw.below(2) * draw.below(self.plan.time.0 + 1);
+            self.agenda
+                .insert(Time(at).max(self.cluster.now()), Act::CopyDisks);
         }
         self.agree_early();
         self.run_until(Time(self.plan.time.0), |_| false);
@@ -310,6 +319,10 @@ impl<W: Workload> Run<'_, W> {
             Act::Hasten(node) => self.cluster.set_slow_disk(node, 1),
             Act::Again(first) => self.send_again(first),
             Act::Agree => self.agree_early(),
+            Act::CopyDisks => {
+                let servers = self.cluster.world.servers().iter();
+                self.earlier_images = servers.map(|it| (it.member, it.disk.image())).collect();
+            }
         }
     }
 

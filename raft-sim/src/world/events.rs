@@ -29,6 +29,8 @@ pub(super) struct Seat {
     pub(super) paused_until: Time,
     /// The factor by which the disk is slower than others.
     pub(super) slow: u64,
+    /// The time that each operation of the log takes in addition.
+    pub(super) lag: Span,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,6 +82,7 @@ impl Seat {
             call: None,
             paused_until: Time(0),
             slow: 1,
+            lag: Span(0),
         }
     }
 
@@ -380,7 +383,7 @@ impl<S: Machine> Cluster<S> {
                 READ_MAX.0
             };
             let takes = 1 + self.rng.next_u64() % longest;
-            Span(takes * self.seat(node).slow)
+            Span(takes * self.seat(node).slow + self.seat(node).lag.0)
         };
         self.schedule(self.now() + takes, What::Lane(node, boot));
     }

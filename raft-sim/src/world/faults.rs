@@ -125,6 +125,10 @@ impl<S: Machine> Cluster<S> {
         self.world.server_mut(node).death = None;
     }
 
+    pub(crate) fn set_disk_lag(&mut self, node: NodeId, lag: Span) {
+        self.seat_mut(node).lag = lag;
+    }
+
     pub(crate) fn set_slow_disk(&mut self, node: NodeId, times: u64) {
         self.seat_mut(node).slow = times;
     }

@@ -169,6 +169,9 @@ impl<S: Machine> Setup<S> {
 /// The number of unneeded log files that are kept for reuse, in every other run.
 const FILES_KEPT: usize = 2;
 
+/// The messages that nodes have forwarded before they start, in every eighth run: almost those of a whole boot.
+const NUMBERS_USED: u64 = (1 << 32) - 20;
+
 /// Options of simulated logs: small segments, so that they change often.
 pub(crate) const WAL_OPTIONS: WalOptions = WalOptions {
     segment_bytes: 64 << 10,
@@ -337,6 +340,9 @@ impl<S: Machine> World<S> {
                 if self.slow_calls > Span(0) {
                     replica.defer_calls();
                 }
+                if self.options.seed % 8 == 5 {
+                    replica.skip_numbers(NUMBERS_USED);
+                }
                 replica.record(self.recordings.bytes_max);
                 replica.compare_states(self.compare_interval);
                 let server = self.server_mut(node);
@@ -441,6 +447,7 @@ impl<S: Machine> World<S> {
     /// Passes an input to a node. Its actions follow with the next drain.
     pub(crate) fn handle(&mut self, at: Time, node: NodeId, input: Input) {
         let leases = self.options.lease_promise > Span(0);
+        self.judge.given(node, at, &input);
         if let Some(replica) = self.given(node) {
             replica.handle(Event { at, input });
             if leases && let Some(token) = replica.leadership(at).token {
@@ -563,10 +570,14 @@ impl<S: Machine> World<S> {
         self.judge.written(node, &persist);
     }
 
+    /// Returns the replica of a running node.
+    pub(crate) fn replica(&self, node: NodeId) -> Option<&Replica<Watched<S>>> {
+        Some(&self.server(node).process.as_ref()?.replica)
+    }
+
     /// Returns the status of a running node.
     pub(crate) fn status(&self, node: NodeId) -> Option<Status<'_>> {
-        let process = self.server(node).process.as_ref()?;
-        Some(process.replica.status())
+        Some(self.replica(node)?.status())
     }
 
     /// Returns the running leader of the highest term, if there is one.

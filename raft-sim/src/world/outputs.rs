@@ -4,7 +4,10 @@
 
 use raft_core::replica::{Output, RequestError};
 use raft_core::wal::LogTask;
-use raft_core::{Action, Alert, ClusterId, HaltReason, NodeId, Observation, Persist, RoleKind};
+use raft_core::{
+    Action, Alert, ChangeRefusal, ClusterId, HaltReason, NodeId, Observation, Persist, Rejection,
+    RoleKind,
+};
 
 use super::mechanism::{ORDERS, World};
 use crate::judge::mix;
@@ -62,6 +65,19 @@ impl<S: Machine> World<S> {
                 && *role == RoleKind::Leader
             {
                 judge.became_leader(node, *term, &status);
+            } else if let Output::Action(Action::Observed(Observation::Configuration {
+                id,
+                configuration,
+            })) = output
+            {
+                judge.check_voters(*id, configuration, &status);
+            } else if let Output::Reply {
+                result: Err(RequestError::Rejected(rejection)),
+                ..
+            } = output
+                && let Rejection::Change(ChangeRefusal::NotCaughtUp(_)) = rejection
+            {
+                judge.check_undone(node, &status);
             }
         }
         for output in outputs {

@@ -2,9 +2,9 @@
 
 use std::cell::Cell;
 
-use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_core::{Alert, Index, NodeId, Options, Span};
-use raft_sim::{Cluster, Network, Profile, RegisterWorkload, Simulation};
+use raft_core::replica::{Applied, Serde, SnapshotRefusal, StateMachine};
+use raft_core::{Alert, Index, NodeId, Options, Rejection, Span};
+use raft_sim::{Cluster, Network, Order, Profile, RegisterWorkload, Simulation};
 
 const SECOND: Span = Span(1_000_000_000);
 
@@ -179,4 +179,62 @@ fn equal_states_are_never_reported() {
         }
         assert!(hashed > 100, "{profile}: only {hashed} states were hashed");
     }
+}
+
+/// Regression: a leader that knew its state to be wrong sent it to a new node, and the wrong state had the majority.
+#[test]
+fn a_wrong_leader_hands_over_and_keeps_its_state_to_itself() {
+    let mut cluster = Cluster::<Sums>::with_spares(3, 1, Network::default(), Options::default());
+    cluster.compare_states(SECOND);
+    write_for(&mut cluster, 2);
+    let wrong = cluster.elect();
+    cluster.machine(wrong).hidden.set(7);
+    cluster.run_for(Span(2 * SECOND.0));
+    let leader = cluster.elect();
+    assert_ne!(leader, wrong);
+    let requests = [cluster.propose(wrong, Serde(1)), cluster.query(wrong, ())];
+    let snapshot = cluster.snapshot(wrong);
+    cluster.order(leader, Order::Add { node: NodeId(4) });
+    write_for(&mut cluster, 3);
+    for request in requests {
+        assert_eq!(
+            cluster.reply(request),
+            Some(&Err(Rejection::WrongState.into()))
+        );
+    }
+    assert_eq!(
+        cluster.snapshotted(snapshot),
+        Some(Err(SnapshotRefusal::WrongState))
+    );
+    cluster.run_for(SECOND);
+    assert_eq!(
+        cluster.machine(NodeId(4)).hidden,
+        cluster.machine(leader).hidden
+    );
+    // A restart builds the state again from the log.
+    cluster.kill(wrong);
+    cluster.start(wrong).unwrap();
+    cluster.run_for(SECOND);
+    let query = cluster.query(wrong, ());
+    cluster.run_for(SECOND);
+    assert!(matches!(cluster.reply(query), Some(Ok(_))));
+}
+
+/// Two of five voters may be the damaged ones.
+#[test]
+fn a_verdict_needs_a_majority_of_the_voters() {
+    let mut cluster = cluster(5, 1);
+    write_for(&mut cluster, 2);
+    let leader = cluster.elect();
+    let mut others = cluster.nodes();
+    others.retain(|node| *node != leader);
+    cluster.kill(others[0]);
+    cluster.kill(others[1]);
+    cluster.machine(others[2]).hidden.set(7);
+    cluster.machine(others[3]).hidden.set(7);
+    cluster.run_for(Span(3 * SECOND.0));
+    assert!(!differences(&cluster).is_empty());
+    let query = cluster.query(leader, ());
+    cluster.run_for(SECOND);
+    assert!(matches!(cluster.reply(query), Some(Ok(_))));
 }

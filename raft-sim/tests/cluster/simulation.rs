@@ -36,10 +36,10 @@ fn a_seed_gives_the_same_run_everywhere() {
 }
 
 const COURSES: [&str; 5] = [
-    "quiet 86ec04212d76e088",
-    "tolerated 9ea10623bd5efc67",
-    "detected 4fb12af54ec54cbf",
-    "outside 68cca351ffd91729",
+    "quiet 7bb7399a2d6ccd47",
+    "tolerated 7d2a1112e9e83fe3",
+    "detected 3e4b27464fba2f16",
+    "outside d28de80d8311dadd",
     "reference c1cff380ad3be6fd",
 ];
 

@@ -369,6 +369,7 @@ impl World {
             }
             (
                 Request::Propose(id, _)
+                | Request::ProposeInTerm(id, ..)
                 | Request::ProposeIn(id, ..)
                 | Request::Query(id, ..)
                 | Request::QueryStale(id, _)

@@ -24,7 +24,10 @@ fn explain(error: &RequestError) -> Reply {
     let kind = match error {
         RequestError::Rejected(rejection) => match rejection {
             // Clients of Redis Cluster know this word: they can repeat the command.
-            Rejection::NotLeader { .. } | Rejection::NoQuorum | Rejection::Halted => "CLUSTERDOWN",
+            Rejection::NotLeader { .. }
+            | Rejection::NoQuorum
+            | Rejection::Halted
+            | Rejection::WrongState => "CLUSTERDOWN",
             Rejection::Busy(_)
             | Rejection::Transferring
             | Rejection::Change(ChangeRefusal::InProgress | ChangeRefusal::TooEarly)
@@ -36,6 +39,7 @@ fn explain(error: &RequestError) -> Reply {
             | Rejection::Change(_)
             | Rejection::Transfer(_)
             | Rejection::CommandUnknown
+            | Rejection::OtherTerm { .. }
             | Rejection::Identity(_) => "ERR",
         },
         // The entry was replaced by another leader's, so it has certainly had no effect.

@@ -202,6 +202,8 @@ const fn is_temporary(rejection: &Rejection) -> bool {
         | Rejection::OwnStorageFull
         | Rejection::CommandUnknown
         | Rejection::Halted
+        | Rejection::OtherTerm { .. }
+        | Rejection::WrongState
         | Rejection::Change(_)
         | Rejection::Transfer(_)
         | Rejection::Identity(_) => false,

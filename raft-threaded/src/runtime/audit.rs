@@ -5,7 +5,10 @@
 use std::collections::BTreeMap;
 
 use raft_core::replica::{RequestError, StateMachine};
-use raft_core::{ChangeRefusal, EntryId, MemberChange, Outcome, Rejection, RequestId, Span, Time};
+use raft_core::{
+    ChangeRefusal, Configuration, EntryId, Member, MemberChange, Outcome, Rejection, RequestId,
+    Span, Time,
+};
 use tracing::info;
 
 use crate::advice::Advised;
@@ -29,6 +32,8 @@ struct Ordered {
     by: String,
     what: String,
     changes_members: bool,
+    /// The voters that the order leaves, if it removes or demotes some.
+    remaining: Vec<Member>,
 }
 
 impl Ordered {
@@ -89,6 +94,7 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
             by,
             what,
             changes_members: order.changes_members(),
+            remaining: remaining(order, self.replica.status().configuration).unwrap_or_default(),
         };
         if self
             .state
@@ -105,6 +111,27 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
             let configuration = configuration(carried).map(tracing::field::display);
             info!(by, configuration, "done: {what}");
         }
+    }
+
+    /// Returns the error for a removal that the leader refused because it has no contact with a remaining voter. The
+    /// leader names one; this node adds those that it misses itself.
+    pub(super) fn no_majority_left(
+        &self,
+        request: RequestId,
+        error: &RequestError,
+    ) -> Option<ClientError> {
+        let RequestError::Rejected(Rejection::Change(ChangeRefusal::NotCaughtUp(named))) = *error
+        else {
+            return None;
+        };
+        let status = self.replica.status();
+        let troubles = troubles(&status, &*self.transport, self.state.now);
+        let remaining = self.state.audit.open.get(&request)?.remaining.iter();
+        let missing = remaining.filter(|voter| voter.node == named || troubles.contains_key(voter));
+        let missing: Vec<_> = missing.map(|voter| voter.node).collect();
+        let answers = named == status.identity.member.node
+            || status.full_disks().any(|full| full.node == named);
+        (missing.contains(&named) && !answers).then_some(ClientError::NoMajorityLeft { missing })
     }
 
     /// Explains why a change of membership failed, if this node knows more than the error says.
@@ -180,6 +207,17 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
             info!(by, %error, "{outcome}: {what}");
         }
     }
+}
+
+/// Returns the present voters that a change leaves; `None` if it leaves all, or is invalid.
+fn remaining(order: &Order, old: &Configuration) -> Option<Vec<Member>> {
+    let Order::Change(change) = order else {
+        return None;
+    };
+    let new = old.changed(&change.changes).ok()?;
+    old.voters.difference(&new.voters).next()?;
+    let voters = new.voters.iter().copied();
+    Some(voters.filter(|voter| old.is_voter(*voter)).collect())
 }
 
 /// Returns the entry with the configuration that resulted from a change of membership.
@@ -260,6 +298,7 @@ mod tests {
                 by: format!("client 10.0.0.7:{port}"),
                 what: "remove node 4".to_string(),
                 changes_members: true,
+                remaining: Vec::new(),
             };
             if audit.add(request, ordered, now) {
                 lines.push("ordered");

@@ -3,7 +3,7 @@
 use std::thread;
 
 use raft_core::replica::{Serial, SessionId, Stale, StateMachine};
-use raft_core::{ClusterId, Consistency, EntryId, Member, RequestId};
+use raft_core::{ClusterId, Consistency, EntryId, Member, RequestId, Term};
 use tracing::warn;
 
 use crate::leadership::Reporter;
@@ -20,6 +20,8 @@ use crate::status::ServerStatus;
 pub(crate) enum Call<S: StateMachine> {
     /// Replicate a command.
     Propose(S::Command, Completion<S::Reply>),
+    /// Replicate a command in this term or not at all.
+    ProposeInTerm(Term, S::Command, Completion<S::Reply>),
     /// Open a session.
     Register(Completion<SessionId>),
     /// Replicate a command of a session.
@@ -57,6 +59,7 @@ impl<S: StateMachine> Call<S> {
     pub(crate) fn forget(self) {
         match self {
             Self::Propose(_, answer)
+            | Self::ProposeInTerm(_, _, answer)
             | Self::ProposeIn(_, _, answer)
             | Self::Query(_, _, answer) => {
                 answer.forget();
@@ -81,6 +84,10 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             Call::Propose(command, answer) => {
                 let id = self.wait_for(Waiter::Reply(answer));
                 self.on_request(Request::Propose(id, command));
+            }
+            Call::ProposeInTerm(term, command, answer) => {
+                let id = self.wait_for(Waiter::Reply(answer));
+                self.on_request(Request::ProposeInTerm(id, term, command));
             }
             Call::Register(answer) => {
                 let id = self.wait_for(Waiter::Session(answer));

@@ -6,7 +6,7 @@ use std::io;
 use mio::Registry;
 use mio::event::Event;
 use raft_core::replica::{Replica, Serial, SessionId, Stale, StateMachine};
-use raft_core::{Consistency, RequestId, Time};
+use raft_core::{Consistency, RequestId, Term, Time};
 
 use crate::error::ClientError;
 use crate::runtime::order::{Carried, Order};
@@ -18,6 +18,8 @@ use crate::wire::Security;
 pub(crate) enum Request<S: StateMachine> {
     /// Replicate a command.
     Propose(RequestId, S::Command),
+    /// Replicate a command in this term or not at all.
+    ProposeInTerm(RequestId, Term, S::Command),
     /// Open a session.
     Register(RequestId),
     /// Replicate a command of a session.

@@ -328,6 +328,7 @@ const fn kind(reason: &LeaderChangeReason) -> &'static str {
                 HandOverReason::DiskFull => "disk_full",
             },
             TransferCause::Removed => "removed",
+            TransferCause::WrongState => "wrong_state",
             TransferCause::Unknown => "transferred",
             _ => "other",
         },

@@ -26,7 +26,6 @@ pub(crate) mod order;
 mod read_ahead;
 mod receive_failures;
 mod relay;
-mod removal;
 pub(crate) mod replica_thread;
 mod request;
 pub(crate) mod snapshot_thread;

@@ -149,7 +149,7 @@ fn urgency(alert: &Alert) -> Level {
         Alert::Removed { .. } | Alert::TwoLeaders { .. } | Alert::StatesDiffer { .. } => {
             Level::ERROR
         }
-        Alert::DiskStalled | Alert::Forgot { .. } => Level::WARN,
+        Alert::DiskStalled | Alert::Forgot { .. } | Alert::SnapshotOverdue { .. } => Level::WARN,
         Alert::Refused { refusal, .. } => match refusal {
             // Messages of earlier boots and sessions arrive after a restart, a pause or a change of leader. Appends are
             // refused because of the state of the disk, which is logged separately.
@@ -188,13 +188,17 @@ fn words(alert: &Alert, own: Member, disk: DiskHealth) -> String {
             own.node
         ),
         Alert::Forgot { peer, .. } if *peer == own => format!(
-            "{alert}; this node neither votes nor leads until the leader has sent the entries again; unless its data \
-             folder was restored from a backup, replace the disk"
+            "{alert}; until the leader has sent the entries again, this node does not lead, and votes only for nodes that \
+             have them; unless its data folder was restored from a backup, replace the disk"
         ),
         Alert::Forgot { .. } => {
             format!("{alert}; this leader sends the entries again; check the disk of that node")
         }
         Alert::StatesDiffer { .. } => alert.to_string(),
+        Alert::SnapshotOverdue { peer } => format!(
+            "node {} waits for a snapshot, which this node has not taken yet; its state is large, or its disk is slow or full",
+            peer.node
+        ),
         Alert::Refused {
             refusal: Refusal::Malformed,
             ..
@@ -211,7 +215,7 @@ fn advise(divergence: &Divergence, own: Member) -> String {
     let advice = if divergence.majority.is_empty() {
         "nothing shows which state is right: compare the data"
     } else if divergence.differ.contains(&own) {
-        "this node returns wrong data: replace it"
+        "this node has wrong data, and answers no clients: replace it"
     } else {
         "replace the nodes that differ"
     };
@@ -276,7 +280,7 @@ mod tests {
         };
         let own = said(&forgot(1), DiskHealth::Healthy);
         let other = said(&forgot(2), DiskHealth::Healthy);
-        assert!(own.contains("neither votes nor leads"), "{own}");
+        assert!(own.contains("this node does not lead"), "{own}");
         assert!(other.contains("check the disk of that node"), "{other}");
     }
 

@@ -3,7 +3,7 @@
 use std::thread;
 
 use bytes::Bytes;
-use raft_core::replica::RequestError;
+use raft_core::replica::{RequestError, SnapshotRefusal};
 use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{
     ChangeRefusal, ClusterId, Configuration, EntryId, Identity, IdentityRefusal, Input, Member,
@@ -42,7 +42,7 @@ pub(crate) enum Order {
     },
     /// Change the membership.
     Change(MembershipChange),
-    /// Transfer leadership to the given voter, or to the most up-to-date one.
+    /// Transfer leadership to the given voter, or to the most suitable one.
     Transfer(Option<NodeId>),
     /// Transfer leadership because this node, which leads, is stopping.
     Retire,
@@ -225,8 +225,6 @@ pub(crate) enum Certain {
     Changes(Vec<(MemberChange, Versions)>),
     /// No other node answers at the address at which this one is to create a cluster.
     Place(Move),
-    /// A majority of the voters that remain after this change answers.
-    Removal(MembershipChange),
 }
 
 impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
@@ -252,6 +250,10 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                 self.set_address(request, to, expect, force);
                 return;
             }
+            // The snapshot may have been taken before the verdict.
+            Order::ReadSnapshot(..) if self.replica.is_wrong() => {
+                Err(SnapshotRefusal::WrongState.into())
+            }
             Order::ReadSnapshot(id, offset) => {
                 self.copy_snapshot(request, id, offset);
                 return;
@@ -274,7 +276,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                 self.replica.snapshot(self.state.now, request);
                 return;
             }
-            Order::Change(change) => return self.change_with_majority(request, change),
+            Order::Change(change) => Ok(Input::ChangeMembership { request, change }),
             Order::Transfer(to) => Ok(Input::TransferLeadership { request, to }),
             Order::Retire => {
                 self.retire(request);
@@ -469,9 +471,6 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                 self.failed(request, RequestError::Rejected(Rejection::Identity(left)));
             }
             Ok(Certain::Place(place)) => self.create_cluster(request, place, Checked::Yes),
-            Ok(Certain::Removal(change)) => {
-                self.hand_over(request, Input::ChangeMembership { request, change });
-            }
             Ok(Certain::Changes(changes)) => {
                 for (change, versions) in &changes {
                     if let Some((member, _)) = joiner(change) {

@@ -17,6 +17,9 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         let now = self.state.now;
         match request {
             Request::Propose(id, command) => self.replica.propose(now, id, &command),
+            Request::ProposeInTerm(id, term, command) => {
+                self.replica.propose_in_term(now, id, term, &command)
+            }
             Request::Register(id) => self.replica.register(now, id),
             Request::ProposeIn(id, serial, command) => {
                 self.replica.propose_in(now, id, serial, &command);
@@ -44,7 +47,10 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         let outside = Standing::of(&status).refusal(&status);
         match request {
             // If a write is lost on the way to the leader, its outcome stays unknown, so reject it instead.
-            Request::Propose(..) | Request::Register(_) | Request::ProposeIn(..) => {
+            Request::Propose(..)
+            | Request::ProposeInTerm(..)
+            | Request::Register(_)
+            | Request::ProposeIn(..) => {
                 let lost = || self.out_of_reach().map(RequestError::Rejected);
                 let refusal = outside.or_else(|| lost().map(ClientError::from));
                 self.state.takes_writes = refusal.is_none();
@@ -61,6 +67,7 @@ impl<S: StateMachine> Request<S> {
     const fn id(&self) -> RequestId {
         match self {
             Self::Propose(id, _)
+            | Self::ProposeInTerm(id, ..)
             | Self::Register(id)
             | Self::ProposeIn(id, ..)
             | Self::Query(id, ..)

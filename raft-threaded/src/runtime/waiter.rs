@@ -4,8 +4,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crossbeam_channel::Sender;
-use raft_core::RequestId;
 use raft_core::replica::{RequestError, SessionId, Stale, StateMachine};
+use raft_core::{Rejection, RequestId};
 use tracing::error;
 
 use crate::error::ClientError;
@@ -141,6 +141,9 @@ impl<R> Waiter<R> {
 impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
     pub(super) fn reply(&mut self, request: RequestId, result: Result<S::Reply, RequestError>) {
         if let Err(error) = &result {
+            if let Some(error) = self.no_majority_left(request, error) {
+                return self.fail(request, error);
+            }
             self.note_failed(request, &ClientError::Request(*error));
         }
         match (self.state.answers.remove(request), result) {
@@ -165,6 +168,12 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
 
     /// Answers a stale query.
     pub(super) fn reply_stale(&mut self, request: RequestId, stale: Stale<S::Reply>) {
+        if self.replica.is_wrong() {
+            return self.fail(
+                request,
+                RequestError::Rejected(Rejection::WrongState).into(),
+            );
+        }
         match self.state.answers.remove(request) {
             Some(waiter) => waiter.stale(stale),
             None => self.front.reply_stale(request, stale),

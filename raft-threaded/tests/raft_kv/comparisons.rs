@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use crate::support::{Cluster, check, done, eventually, free_port, get, set, wait_for_log};
+use crate::support::{
+    Cluster, Value, ask, check, done, eventually, free_port, get, run, set, wait_for_log,
+};
 use raft_core::record::Recording;
 use raft_core::replica::{Image, ImageError, Sink, Source};
 use raft_core::wal::SnapshotStore;
@@ -91,6 +93,32 @@ fn a_flipped_bit_is_reported_until_its_node_is_replaced() {
         let reason = &recording.occasion().reason;
         assert!(reason.contains("see node 2"), "{reason}");
     }
+
+    // The wrong data reaches nobody, even after a restart.
+    cluster.nodes[1].stop();
+    cluster.nodes[1].start();
+    let is_refusal = |reply| matches!(reply, Value::Error(error) if error.contains("differs from that of the majority"));
+    for words in [
+        &["GET", "valuable"][..],
+        &["RAFT.STALE", "GET", "valuable"],
+        &["SET", "a", "b"],
+    ] {
+        ask(&cluster, 1, words, |reply| is_refusal(reply).then_some(()));
+    }
+    let backup = cluster.folder.path().join("backup");
+    let ran = run(&[
+        "backup",
+        "--timeout=1",
+        "--to",
+        &cluster.nodes[1].to(),
+        backup.to_str().unwrap(),
+    ]);
+    assert!(
+        ran.err.contains("differs from that of the majority"),
+        "{}",
+        ran.err
+    );
+    assert!(!backup.exists());
 
     let to = cluster.nodes[0].to();
     done(&["detach", "--to", &to, "2"]);

@@ -36,8 +36,12 @@ const GROWING_STRUCTS: [&str; 16] = [
 const GROWING_ENUMS: [&str; 2] = ["raft_core::Body", "raft_core::Control"];
 /// Enums that may not gain variants although they are `non_exhaustive`: a program must handle every action of a node.
 const CLOSED_ENUMS: [&str; 2] = ["raft_core::Action", "raft_core::Input"];
-/// Inputs that were added although the enum is closed: requests, which a program need not make.
-const NEW_REQUESTS: [&str; 1] = ["raft_core::Input::Init"];
+/// Inputs that were added although the enum is closed, because no driver has to give them.
+const OPTIONAL_INPUTS: [&str; 3] = [
+    "raft_core::Input::Init",
+    "raft_core::Input::ProposeInTerm",
+    "raft_core::Input::StateJudged",
+];
 
 /// Types with a new path. The old one must still exist, and name the same type.
 const MOVED_TYPES: [(&str, &str); 2] = [
@@ -115,7 +119,7 @@ fn breaks(old: &Version, new: &Version) -> Vec<String> {
         }
     }
     for (part, whole) in new.parts.difference(&old.parts) {
-        if old.closed.contains(whole) && !NEW_REQUESTS.contains(&part.as_str()) {
+        if old.closed.contains(whole) && !OPTIONAL_INPUTS.contains(&part.as_str()) {
             lines.push(format!(
                 "{part} was added, but programs name or implement all parts of {whole}"
             ));

@@ -70,7 +70,14 @@ fn sent(term: u64) -> Sent {
 /// Returns messages to the leaders of terms 1 to 3.
 fn three() -> (Outgoing, [Session; 3]) {
     let mut outgoing = Outgoing::new();
-    let sessions = [1, 2, 3].map(|term| outgoing.send(Kind::Proposals, term, sent(term)));
+    let sessions = [1, 2, 3].map(|term| {
+        outgoing.send(Kind::Proposals, term, sent(term));
+        Session {
+            term: Term(term),
+            counter: term,
+            ..Session::default()
+        }
+    });
     (outgoing, sessions)
 }
 

@@ -52,9 +52,7 @@ quickcheck! {
                 3 if !list.is_empty() => {
                     let deadline = Time(now.0 + u64::from(chance % 50));
                     list[place].1 = deadline;
-                    let ticket = list[place].0;
-                    table.get_mut(ticket).expect("the request is open").deadline = deadline;
-                    table.unordered = true;
+                    table.set_deadline(list[place].0, |_| deadline);
                 }
                 _ => {
                     while let Some((asker, _)) = table.expired(now) {

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 use mio::Token;
 use raft_core::replica::{Replica, Stale};
-use raft_core::{Consistency, RequestId, Span, Time};
+use raft_core::{Consistency, Rejection, RequestId, Span, Time};
 
 use crate::error::ClientError;
 use crate::resp::Reply;
@@ -401,6 +401,17 @@ impl Programs {
         }
         #[cfg(feature = "scripts")]
         self.begin_long(replica.machine(), replica.clock(clock::now()), age);
+        if replica.is_wrong() {
+            // Programs that read stale data need no request that the replica could refuse. Others may have written.
+            let refusal = refuse(&ClientError::Request(Rejection::WrongState.into()));
+            for (.., reply) in self
+                .replies
+                .iter_mut()
+                .filter(|(.., reply)| *reply != refusal)
+            {
+                *reply = Reply::Error(format!("UNKNOWN {}", Rejection::WrongState));
+            }
+        }
         core::mem::take(&mut self.replies)
     }
 

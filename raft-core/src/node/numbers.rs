@@ -1,0 +1,124 @@
+//! The numbers of forwarded messages, by which leaders recognize repetitions and senders recognize replies.
+//!
+//! The numbers of a boot begin 2^32 above those of the boot before. A long boot reaches the numbers of later ones, so
+//! [`Session::added`] counts how often it has used 2^32 of them. Its lowest two bits are the marks of `control`.
+//!
+//! Invariant: no two messages of one kind have the same session, even across boots.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::message::{Body, ControlOutcome, Session};
+use crate::types::{Boot, Index, Member, Term};
+
+use super::Node;
+use super::forwarding::ForwardWindows;
+use super::outgoing::{Kind, Sent};
+
+/// The number of marks that fit into [`Session::added`].
+const MARKS: u64 = 4;
+/// The most numbers that are skipped at once: more than a century needs, and few enough to leave room.
+const SKIPPED_MAX: u64 = 1 << 52;
+
+impl Session {
+    pub(super) const fn mark(self) -> u64 {
+        self.added.0 % MARKS
+    }
+
+    pub(super) const fn marked(self, mark: u64) -> Self {
+        let added = Index(self.added.0 - self.mark() + mark);
+        Self { added, ..self }
+    }
+}
+
+/// Counters and windows for requests that this node forwarded, or received from others. Once allocated, they are kept,
+/// so that no number is used twice and no forwarded message is accepted twice.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(super) struct Counted {
+    /// Number of the last message with proposals.
+    pub(super) proposals: u64,
+    /// Number of the last message with reads.
+    pub(super) reads: u64,
+    /// Number of the last control request to the leader.
+    pub(super) controls: u64,
+    /// Number of the last ticket, for a log read or a snapshot.
+    pub(super) ticket: u64,
+    /// Term of the leader that received the latest proposal of this node; it may be this node.
+    pub(super) handed_in: Term,
+    /// Last term that this node led in this boot; `None` while it leads.
+    pub(super) led: Option<Term>,
+    /// Numbers of the forwarded proposals and control requests that this node has accepted.
+    pub(super) proposals_seen: ForwardWindows,
+    pub(super) controls_seen: ForwardWindows,
+    /// The latest reply to a control request of each node, kept in case it is lost.
+    pub(super) controls_answered: Vec<(Member, Session, ControlOutcome)>,
+}
+
+impl Counted {
+    fn new(boot: Boot) -> Self {
+        let first = boot.first_number();
+        Self {
+            proposals: first,
+            reads: first,
+            controls: first,
+            ticket: first,
+            handed_in: Term(0),
+            led: None,
+            proposals_seen: ForwardWindows::default(),
+            controls_seen: ForwardWindows::default(),
+            controls_answered: Vec::new(),
+        }
+    }
+}
+
+impl Node {
+    pub(super) fn counted(&mut self) -> &mut Counted {
+        let boot = self.boot;
+        self.counted
+            .get_or_insert_with(|| Box::new(Counted::new(boot)))
+    }
+
+    /// Sends a message with the next number of its kind to a leader, and remembers it for the reply.
+    pub(super) fn send_numbered(&mut self, kind: Kind, sent: Sent, body: Body) {
+        let counted = self.counted();
+        let last = match kind {
+            Kind::Proposals => &mut counted.proposals,
+            Kind::Reads => &mut counted.reads,
+            Kind::Control => &mut counted.controls,
+        };
+        *last += 1;
+        let number = *last;
+        self.send(sent.leader, self.session_of(number), body);
+        let outgoing = &mut self.rare.get_or_insert_default().outgoing;
+        outgoing.send(kind, number, sent);
+    }
+
+    /// Returns the session of this node's message with this number, in the current term.
+    pub(super) const fn session_of(&self, number: u64) -> Session {
+        let used = number.saturating_sub(self.boot.first_number());
+        Session {
+            term: self.hard_state.term,
+            added: Index((used >> 32) * MARKS),
+            counter: number,
+        }
+    }
+
+    /// Returns whether a reply has the session of a message of this boot.
+    pub(super) fn is_of_this_boot(&self, session: Session) -> bool {
+        session.marked(0).added == self.session_of(session.counter).added
+    }
+
+    /// Skips numbers, as if this node had forwarded so many messages of each kind.
+    pub(crate) fn skip_numbers(&mut self, count: u64) {
+        let counted = self.counted();
+        for number in [
+            &mut counted.proposals,
+            &mut counted.reads,
+            &mut counted.controls,
+        ] {
+            *number += count.min(SKIPPED_MAX);
+        }
+    }
+}

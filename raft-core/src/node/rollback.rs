@@ -1,0 +1,123 @@
+//! Recovery from a disk that lost data which it had reported as durable, because a virtual machine or backup was restored,
+//! or because it lied about a sync.
+//!
+//! A leader sends each peer no commit index above what that peer acknowledged, so a peer whose log lacks that entry has
+//! lost it. The leader knows of the loss when a reply in a new session lacks entries that were acknowledged before that
+//! session began, because such a reply cannot be a late one.
+//!
+//! A commit index above the last entry marks the loss on the disk. Every version then takes the whole log for committed,
+//! so the mark is written only once that is true. Until then, a restart forgets the loss.
+//!
+//! Invariant: a node that knows of a loss does not campaign, and votes only for candidates that have the lost entries,
+//! because it may have been the only other node with a copy.
+
+use crate::action::{Action, Alert};
+use crate::types::{EntryId, Index, Member, Term};
+
+use super::{Node, Role};
+
+/// A bound on the forwarded messages whose entries were not committed when the disk went back.
+const MESSAGES_UNDER_WAY: u64 = 1 << 16;
+
+impl Node {
+    /// Returns the loss that is not repaired yet: the last lost index, and the term of the leader that reported it. That
+    /// leader and all later ones have the entries, so every log has them whose last entry is at least this one.
+    pub(super) fn loss(&self) -> Option<EntryId> {
+        self.rare().loss.filter(|loss| {
+            let index = self.log.durable();
+            let term = self.log.term(index).unwrap_or_default();
+            EntryId { term, index } < *loss && index.min(self.commit_index) < loss.index
+        })
+    }
+
+    /// Returns whether a candidate in `term` whose log ends with `last` has all entries that this node lost. The node may
+    /// also have lost its vote in the term of the loss.
+    pub(super) fn covers_loss(&self, term: Term, last: EntryId) -> bool {
+        let loss = self.loss();
+        loss.is_none_or(|loss| term > loss.term && last >= loss)
+    }
+
+    /// Compares the log with `committed`: the leader reports that the entries up to there are committed and were
+    /// acknowledged by this node.
+    pub(super) fn compare_with_acknowledged(&mut self, committed: Index) {
+        let Role::Follower(follower) = &self.role else {
+            return;
+        };
+        let (term, last) = (self.hard_state.term, self.log.last());
+        let conflict = follower.aside.as_ref().and_then(|aside| aside.conflict);
+        let lacks = conflict.unwrap_or(last.index.next());
+        if committed < lacks {
+            return;
+        }
+        let known = self.loss();
+        if known.is_none() {
+            // The boot may have run before, and its leader ignores repeated numbers. Each accepted message appended an entry.
+            self.skip_numbers(committed.0.saturating_add(MESSAGES_UNDER_WAY));
+            self.outbox.push(Action::Alert(Alert::Forgot {
+                peer: self.identity.member,
+                acknowledged: committed,
+                lacks,
+            }));
+        }
+        let index = known.map_or(committed, |known| known.index.max(committed));
+        self.rare.get_or_insert_default().loss = Some(EntryId { term, index });
+        if last.term == term {
+            // This leader created the last entry, so the log is a prefix of the leader's (§5.3).
+            self.commit_to(last.index);
+        }
+    }
+
+    /// Writes the mark of a loss as soon as the whole log is committed, and removes it after the repair.
+    pub(super) fn remember_loss(&mut self) {
+        if self.rare().loss.is_none() {
+            return;
+        }
+        let Some(loss) = self.loss() else {
+            self.rare.get_or_insert_default().loss = None;
+            if self.hard_state.commit > self.commit_index {
+                self.persistence.hard_state_changed();
+            }
+            return;
+        };
+        if self.commit_index == self.log.last().index && self.hard_state.commit < loss.index {
+            self.hard_state.commit = loss.index;
+            self.persistence.hard_state_changed();
+        }
+    }
+
+    /// Returns the commit index for a write after which the log on disk ends at `last`. Only a mark lies above that.
+    pub(super) fn commit_to_write(&self, last: Index) -> Index {
+        let mark = self.loss().map(|_| self.hard_state.commit);
+        self.commit_index.min(last).max(mark.unwrap_or_default())
+    }
+
+    /// Handles a report that a peer lacks the entry `lacks`; its log may agree just before `next`. In the current
+    /// session, the report proves the loss of entries that were acknowledged before the session began. For entries
+    /// acknowledged since, it may be a late reply, so only a new session can prove the loss.
+    pub(super) fn peer_lacks(&mut self, member: Member, lacks: Index, next: Index) {
+        let Role::Leader(leader) = &mut self.role else {
+            return;
+        };
+        let Some(peer) = leader.peers.get_mut(member) else {
+            return;
+        };
+        let acknowledged = peer.match_index;
+        let is_lost = lacks > Index(0) && peer.has_lost(lacks);
+        let is_suspect = lacks <= acknowledged && peer.next_index == lacks.next();
+        if (is_lost || is_suspect) && !peer.forgot {
+            peer.forgot = true;
+            // The peer's log usually ends just before `next`.
+            let lacks = lacks.min(next);
+            self.outbox.push(Action::Alert(Alert::Forgot {
+                peer: member,
+                acknowledged,
+                lacks,
+            }));
+        }
+        if is_lost {
+            peer.lost(next);
+        } else {
+            peer.rejected(lacks, next);
+        }
+    }
+}

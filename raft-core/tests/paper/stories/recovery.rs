@@ -1,0 +1,184 @@
+//! Recovery from a disk that went back in time.
+
+use raft_core::{Body, EntryId, Outcome};
+
+use super::net::{Net, ms, voter};
+
+/// Three voters. Node 3 acknowledged a write, was down for five seconds, and runs on an earlier image of its disk. It was
+/// told of its loss, and is fetching a snapshot, which takes time. If `lags`, node 2 does not have the write yet. Returns
+/// the write.
+fn recovering(lags: bool) -> (Net, EntryId) {
+    let mut net = Net::compacting(3);
+    net.write(1);
+    let image = net.disks[&3].clone();
+    net.lose(move |_, to, body| lags && to == 2 && matches!(body, Body::AppendEntries { .. }));
+    net.slow_fetch.extend([2, 3]);
+    for _ in 0..5 {
+        net.write(1);
+    }
+    let written = net.write(1);
+    net.snapshot(1);
+    net.stop(3);
+    net.pass(ms(5_000));
+    net.start_from(3, &image);
+    net.pass(ms(1_000));
+    assert_eq!(net.leader(), Some(1));
+    assert_eq!(net.status(3).recovering, Some(written.index));
+    (net, written)
+}
+
+/// Regression: the leader took the reply of the blank store for a late one, and never filled it.
+#[test]
+fn a_voter_that_went_back_to_before_it_joined_is_filled_again() {
+    let mut net = Net::led(2);
+    net.start_blank(3);
+    let image = net.disks[&3].clone();
+    net.changed(1, [voter(3)]);
+    net.write(1);
+    net.start_from(3, &image);
+    net.pass(ms(60_000));
+    let (last, alerts) = (net.status(3).last, net.alerts.clone());
+    net.stop(2);
+    net.pass(ms(30_000));
+    let outcome = net.try_write(1);
+    assert!(
+        matches!(outcome, Outcome::Committed(_)),
+        "two of three run, led by {:?}, and a write ends as {outcome:?}; after a minute, node 3 had {last:?}; alerts {alerts:?}",
+        net.leader()
+    );
+}
+
+/// Regression: the node refused every vote, so the cluster had no leader.
+#[test]
+fn a_recovering_node_lets_a_node_with_all_entries_lead() {
+    let (mut net, written) = recovering(false);
+    assert!(net.has(2, written));
+    net.stop(1);
+    net.pass(ms(600_000));
+    assert_eq!(
+        net.leader(),
+        Some(2),
+        "two of three run for ten minutes, and node 2 has every entry"
+    );
+}
+
+/// Regression: a restart forgot the loss, and an acknowledged write was lost.
+#[test]
+fn a_recovering_node_does_not_vote_after_a_restart() {
+    let (mut net, written) = recovering(true);
+    net.stop(1);
+    net.heal();
+    net.pass(ms(5_000));
+    assert_eq!(net.leader(), None, "the guard holds");
+    net.start(3);
+    net.pass(ms(5_000));
+    if let Some(leader) = net.leader() {
+        assert!(
+            net.has(leader, written),
+            "node {leader} leads without the acknowledged entry {written:?}"
+        );
+    }
+}
+
+/// Regression: a follower that had learned the term from another node refused the leader for the whole term.
+#[test]
+fn a_node_that_went_back_by_some_boots_is_followed_by_all() {
+    let mut net = Net::led(3);
+    let image = net.disks[&3].clone();
+    net.start(3);
+    net.start(3);
+    net.pass(ms(200));
+    net.transfer(1, Some(3));
+    net.pass(ms(200));
+    net.transfer(3, Some(1));
+    net.pass(ms(200));
+    net.start_from(3, &image);
+    net.pass(ms(5_000));
+    assert_eq!(
+        (net.leader(), net.status(3).last),
+        (Some(1), net.status(1).last),
+        "it has recovered"
+    );
+    // The link between 2 and 3 is down for a second, during which node 3 becomes the leader.
+    net.lose(|from, to, _| from + to == 5);
+    net.transfer(1, Some(3));
+    net.pass(ms(1_000));
+    net.heal();
+    net.pass(ms(60_000));
+    assert_eq!(net.leader(), Some(3));
+    let outcome = net.try_write(2);
+    let refused = net.status(2).refused.earlier_boot;
+    assert!(
+        matches!(outcome, Outcome::Committed(_)),
+        "{outcome:?}; node 2 refused {refused} messages of its leader"
+    );
+}
+
+#[test]
+fn a_restarted_node_still_votes_for_all_entries_and_then_leads_itself() {
+    let (mut net, written) = recovering(false);
+    net.stop(1);
+    net.start(3);
+    assert_eq!(net.status(3).recovering, Some(written.index));
+    net.pass(ms(5_000));
+    assert_eq!(net.leader(), Some(2));
+    net.snapshot(2);
+    net.end_fetches();
+    net.pass(ms(1_000));
+    net.start(3);
+    net.pass(ms(200));
+    assert_eq!(net.status(3).recovering, None);
+    net.transfer(2, Some(3));
+    net.write(3);
+    assert_eq!(net.leader(), Some(3));
+}
+
+/// Released versions take every entry up to the stored commit index for committed, also one that a leader replaced.
+#[test]
+fn a_loss_is_not_marked_on_a_disk_with_a_conflicting_tail() {
+    for tail in [2, 20] {
+        let mut net = Net::compacting(3);
+        let agreed = net.write(1);
+        net.isolate(1);
+        for _ in 0..tail {
+            net.propose(1);
+        }
+        let image = net.disks[&1].clone();
+        net.pass(ms(2_000));
+        net.heal();
+        let leader = net.leader().unwrap();
+        let written = (0..6).map(|_| net.write(leader)).last().unwrap();
+        net.pass(ms(500));
+        net.snapshot(leader);
+        net.slow_fetch.insert(1);
+        net.start_from(1, &image);
+        net.pass(ms(1_000));
+        assert_eq!(net.status(1).recovering, Some(written.index), "{tail}");
+        assert!(net.disks[&1].hard_state.commit <= agreed.index, "{tail}");
+        net.end_fetches();
+        net.pass(ms(500));
+        assert_eq!(net.status(1).recovering, None);
+    }
+}
+
+/// A write that holds only a part of the committed entries must not look like the mark of a loss.
+#[test]
+fn a_crash_between_two_writes_is_no_loss() {
+    let mut net = Net::led(3);
+    net.stop(3);
+    net.transfer(1, Some(2));
+    for _ in 0..20 {
+        net.write(2);
+    }
+    let options = net.options.get_mut(&3).unwrap();
+    (options.append_bytes_max, options.inflight_persists_max) = (1, 1);
+    net.write_time.insert(3, ms(60));
+    net.start(3);
+    net.pass(ms(100));
+    // The next term is written while most entries still wait.
+    net.transfer(2, Some(1));
+    net.pass(ms(300));
+    assert!(net.status(3).durable < net.status(3).commit_index);
+    net.start(3);
+    assert_eq!(net.status(3).recovering, None);
+}

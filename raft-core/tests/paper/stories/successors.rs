@@ -1,0 +1,81 @@
+//! The choice of the next leader, and transfers that fail again and again.
+
+use raft_core::{Body, Input, Outcome, Rejection, TransferRefusal};
+
+use super::net::{Net, ms, remove};
+
+/// Regression: a node whose writes take longer than an election deposed the leader 80 times a minute.
+#[test]
+fn a_preferred_node_that_cannot_win_tries_less_and_less_often() {
+    let mut net = Net::with_priorities(&[1, 1, 2]);
+    net.write_time.insert(3, ms(600));
+    for (seconds, most) in [(60, 8), (120, 4), (160, 2)] {
+        let before = net.status(1).term.0;
+        net.pass(ms(seconds * 1_000));
+        let terms = net.status(1).term.0 - before;
+        assert!(terms <= most, "{terms} terms in {seconds} s");
+    }
+    net.write_time.clear();
+    net.pass(ms(165_000));
+    assert_eq!(net.leader(), Some(3));
+}
+
+/// Proposals wait during each attempt, which appends an entry when it ends.
+#[test]
+fn a_leader_repeats_a_failed_transfer_less_and_less_often() {
+    let mut net = Net::with_priorities(&[1, 1, 2]);
+    net.lose(|_, _, body| matches!(body, Body::TimeoutNow { .. }));
+    net.pass(ms(60_000));
+    let attempts = net.status(1).last.index.0 - 1;
+    assert!((3..=8).contains(&attempts), "{attempts}");
+}
+
+/// Regression: the first of the nodes with the longest log was chosen.
+#[test]
+fn a_leader_that_leaves_avoids_a_node_of_priority_zero() {
+    let ways: [fn(&mut Net); 4] = [
+        |net| _ = net.transfer(1, None),
+        |net| _ = net.ask(1, |request| Input::StepDown { request }),
+        |net| _ = net.change(1, [remove(1)]),
+        |net| net.input(1, Input::StorageFull),
+    ];
+    for leave in ways {
+        for (priorities, next) in [([1, 0, 1], 3), ([1, 1, 0], 2), ([1, 0, 0], 2)] {
+            let mut net = Net::with_priorities(&priorities);
+            net.write(1);
+            leave(&mut net);
+            net.pass(ms(100));
+            assert_eq!(net.leader(), Some(next), "{priorities:?}");
+        }
+    }
+}
+
+/// Regression: nodes whose state machines hung on the same command handed leadership back and forth.
+#[test]
+fn a_transfer_without_a_target_avoids_nodes_whose_state_machines_hang() {
+    let mut net = Net::led(3);
+    net.hung.extend([1, 2]);
+    net.write(1);
+    net.pass(ms(500));
+    net.transfer(1, None);
+    assert_eq!(net.leader(), Some(3));
+    net.pass(ms(500));
+    let request = net.transfer(3, None);
+    let refusal = Rejection::Transfer(TransferRefusal::NobodyElse);
+    assert_eq!(net.outcome(request), Outcome::Rejected(refusal));
+}
+
+#[test]
+fn a_node_with_a_wrong_state_hands_over_but_still_votes_and_stores() {
+    let mut net = Net::with_priorities(&[2, 1, 1]);
+    net.input(1, Input::StateJudged { is_wrong: true });
+    net.pass(ms(60_000));
+    assert_eq!(net.leader(), Some(2));
+    net.stop(2);
+    net.pass(ms(2_000));
+    net.write(3);
+    assert_eq!(net.leader(), Some(3));
+    net.input(1, Input::StateJudged { is_wrong: false });
+    net.pass(ms(2_000));
+    assert_eq!(net.leader(), Some(1));
+}
