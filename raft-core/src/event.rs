@@ -62,7 +62,8 @@ pub enum Input {
     TransferLeadership {
         /// The caller's id for the request.
         request: RequestId,
-        /// The new leader; `None` for the caught-up voter of the highest priority whose disk and state machine are healthy.
+        /// The new leader; `None` for a caught-up voter whose disk and state machine are healthy. One with a lower priority
+        /// than the leader's, or with priority 0, is the last choice.
         to: Option<NodeId>,
     },
     /// Make the leader step down. It transfers leadership if another voter can take over, and steps down in any case.

@@ -255,7 +255,7 @@ impl Node {
         let (term, index) = (restored.hard_state.term, restored.hard_state.commit);
         if index > last.index {
             // The term in which the loss was reported is not stored, and may be an earlier one.
-            node.rare.get_or_insert_default().loss = Some(EntryId { term, index });
+            node.note_loss(EntryId { term, index });
         }
         let deadline = node.draw_election_deadline();
         node.role = Role::Follower(Follower::new(deadline));

@@ -51,8 +51,6 @@ impl Node {
         }
         let known = self.loss();
         if known.is_none() {
-            // The boot may have run before, and its leader ignores repeated numbers. Each accepted message appended an entry.
-            self.skip_numbers(committed.0.saturating_add(MESSAGES_UNDER_WAY));
             self.outbox.push(Action::Alert(Alert::Forgot {
                 peer: self.identity.member,
                 acknowledged: committed,
@@ -60,11 +58,20 @@ impl Node {
             }));
         }
         let index = known.map_or(committed, |known| known.index.max(committed));
-        self.rare.get_or_insert_default().loss = Some(EntryId { term, index });
+        self.note_loss(EntryId { term, index });
         if last.term == term {
             // This leader created the last entry, so the log is a prefix of the leader's (§5.3).
             self.commit_to(last.index);
         }
+    }
+
+    /// Records a loss that a leader has reported, or that is marked on the disk.
+    pub(super) fn note_loss(&mut self, loss: EntryId) {
+        if self.loss().is_none() {
+            // The boot may have run before, and its leader ignores repeated numbers. Each accepted message appended an entry.
+            self.skip_numbers(loss.index.0.saturating_add(MESSAGES_UNDER_WAY));
+        }
+        self.rare.get_or_insert_default().loss = Some(loss);
     }
 
     /// Writes the mark of a loss as soon as the whole log is committed, and removes it after the repair.

@@ -129,8 +129,12 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
         let remaining = self.state.audit.open.get(&request)?.remaining.iter();
         let missing = remaining.filter(|voter| voter.node == named || troubles.contains_key(voter));
         let missing: Vec<_> = missing.map(|voter| voter.node).collect();
-        let answers = named == status.identity.member.node
-            || status.full_disks().any(|full| full.node == named);
+        let runs = [Some(status.identity.member), status.leader]
+            .into_iter()
+            .flatten();
+        let answers = runs
+            .chain(status.full_disks())
+            .any(|member| member.node == named);
         (missing.contains(&named) && !answers).then_some(ClientError::NoMajorityLeft { missing })
     }
 

@@ -182,3 +182,26 @@ fn a_crash_between_two_writes_is_no_loss() {
     net.start(3);
     assert_eq!(net.status(3).recovering, None);
 }
+
+/// The boot after the restart has run before, and the leader knows its numbers.
+#[test]
+fn a_node_that_restarts_during_its_recovery_forwards_writes() {
+    let mut net = Net::compacting(3);
+    net.write(1);
+    let image = net.disks[&3].clone();
+    net.start(3);
+    net.start(3);
+    net.pass(ms(200));
+    for _ in 0..5 {
+        net.write(3);
+    }
+    net.snapshot(1);
+    net.slow_fetch.insert(3);
+    net.start_from(3, &image);
+    net.pass(ms(1_000));
+    net.start(3);
+    assert!(net.status(3).recovering.is_some());
+    net.end_fetches();
+    net.pass(ms(1_000));
+    net.write(3);
+}
