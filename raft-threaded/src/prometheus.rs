@@ -98,176 +98,68 @@ fn text_of(open_metrics: &str) -> String {
     text
 }
 
-type Named = (&'static str, &'static str, u64);
+/// A metric without labels: its name, its description, and its value if the server has one.
+type Plain = (&'static str, &'static str, Option<u64>);
 
-fn gauges(status: &ServerStatus) -> [Named; 13] {
-    let receiving = status.receiving.as_ref();
+#[rustfmt::skip]
+fn gauges(status: &ServerStatus) -> [Plain; 34] {
+    let flag = |holds: bool| Some(u64::from(holds));
+    let (space, certificates) = (status.space.as_ref(), status.certificates.as_ref());
+    let (received, expected) = status.receiving.as_ref().map_or((0, 0), |it| (it.received_bytes, it.total_bytes));
+    // A node answers a write only when the entry is on its own disk.
+    let writes_fail = status.writes_fail.is_some() || (status.leader.is_some() && status.disk != "healthy");
     [
-        ("term", "Current term", status.term),
-        (
-            "commit_index",
-            "Last entry known to be committed",
-            status.commit_index,
-        ),
-        (
-            "applied_index",
-            "Last entry applied to the state machine",
-            status.applied_index,
-        ),
-        (
-            "durable_index",
-            "Last entry durable on this node's disk",
-            status.durable_index,
-        ),
-        (
-            "first_index",
-            "First entry of the log; earlier entries are in a snapshot",
-            status.first_index,
-        ),
-        ("last_index", "Last entry of the log", status.last_index),
-        (
-            "pending_requests",
-            "Requests without an outcome",
-            status.pending_requests.into(),
-        ),
-        ("clients", "Connected clients", status.clients),
-        ("voters", "Members that vote", status.voters.len() as u64),
-        (
-            "learners",
-            "Members that do not vote",
-            status.learners.len() as u64,
-        ),
-        (
-            "snapshot_received_bytes",
-            "Bytes received of the snapshot that the leader is sending",
-            receiving.map_or(0, |receiving| receiving.received_bytes),
-        ),
-        (
-            "snapshot_expected_bytes",
-            "Length of that snapshot; 0 if none is being received",
-            receiving.map_or(0, |receiving| receiving.total_bytes),
-        ),
-        (
-            "boot",
-            "Number of times that the store was opened",
-            status.boot,
-        ),
-    ]
-}
-
-/// Gauges that are 1 if a condition holds, and 0 otherwise.
-fn conditions(status: &ServerStatus) -> [(&'static str, &'static str, bool); 9] {
-    [
-        (
-            "leader",
-            "Whether this node is the leader",
-            status.is_leader(),
-        ),
-        (
-            "has_leader",
-            "Whether this node knows a leader",
-            status.leader.is_some(),
-        ),
-        (
-            "password_file_unused",
-            "Whether the changed password file cannot be used, and the previous passwords stay valid",
-            status.unused_passwords.is_some(),
-        ),
-        (
-            "writes_fail",
-            "Whether writes through this node fail although there is a leader, as far as it knows",
-            // A node answers a write only when the entry is on its own disk.
-            status.writes_fail.is_some() || (status.leader.is_some() && status.disk != "healthy"),
-        ),
-        (
-            "states_differ",
-            "Whether members have different states although they applied the same entries",
-            status.divergence.is_some(),
-        ),
-        (
-            "disk_full",
-            "Whether the log's disk is full",
-            status.disk == "full",
-        ),
-        (
-            "disk_stalled",
-            "Whether a write of the log exceeds the disk stall timeout",
-            status.disk == "stalled",
-        ),
-        (
-            "snapshots_fail",
-            "Whether this node could not take its latest snapshot",
-            status.snapshot_failure.is_some(),
-        ),
-        (
-            "recovering",
-            "Whether this node lacks entries that it had acknowledged",
-            status.recovering.is_some(),
-        ),
-    ]
-}
-
-/// Gauges that some servers do not have.
-fn optional_gauges(status: &ServerStatus) -> [(&'static str, &'static str, Option<u64>); 12] {
-    let space = status.space.as_ref();
-    let certificates = status.certificates.as_ref();
-    [
-        (
-            "disk_free_bytes",
-            "Free space on the disk of the data folder",
-            space.map(|space| space.free_bytes),
-        ),
-        (
-            "disk_total_bytes",
-            "Size of the disk of the data folder",
-            space.map(|space| space.total_bytes),
-        ),
-        (
-            "log_disk_bytes",
-            "Disk space that the log takes",
-            space.map(|space| space.log_bytes),
-        ),
-        (
-            "snapshot_disk_bytes",
-            "Disk space that snapshots take",
-            space.map(|space| space.snapshot_bytes),
-        ),
-        (
-            "resident_memory_bytes",
-            "Memory of the process",
-            status.memory_bytes,
-        ),
-        (
-            "memory_limit_bytes",
-            "Memory that the process may use",
-            status.memory_limit_bytes,
-        ),
-        (
-            "client_memory_bytes",
-            "Memory for waiting commands and unread replies of all clients",
-            status.client_memory_bytes,
-        ),
-        (
-            "client_memory_limit_bytes",
-            "Limit of that memory",
-            status.client_memory_limit_bytes,
-        ),
+        ("term", "Current term", Some(status.term)),
+        ("commit_index", "Last entry known to be committed", Some(status.commit_index)),
+        ("applied_index", "Last entry applied to the state machine", Some(status.applied_index)),
+        ("durable_index", "Last entry durable on this node's disk", Some(status.durable_index)),
+        ("first_index", "First entry of the log; earlier entries are in a snapshot", Some(status.first_index)),
+        ("last_index", "Last entry of the log", Some(status.last_index)),
+        ("pending_requests", "Requests without an outcome", Some(status.pending_requests.into())),
+        ("clients", "Connected clients", Some(status.clients)),
+        ("voters", "Members that vote", Some(status.voters.len() as u64)),
+        ("learners", "Members that do not vote", Some(status.learners.len() as u64)),
+        ("snapshot_received_bytes", "Bytes received of the snapshot that the leader is sending", Some(received)),
+        ("snapshot_expected_bytes", "Length of that snapshot; 0 if none is being received", Some(expected)),
+        ("boot", "Number of times that the store was opened", Some(status.boot)),
+        ("leader", "Whether this node is the leader", flag(status.is_leader())),
+        ("has_leader", "Whether this node knows a leader", flag(status.leader.is_some())),
+        ("password_file_unused", "Whether the changed password file cannot be used, and the previous passwords stay valid",
+            flag(status.unused_passwords.is_some())),
+        ("writes_fail", "Whether writes through this node fail although there is a leader, as far as it knows", flag(writes_fail)),
+        ("states_differ", "Whether members have different states although they applied the same entries",
+            flag(status.divergence.is_some())),
+        ("disk_full", "Whether the log's disk is full", flag(status.disk == "full")),
+        ("disk_stalled", "Whether a write of the log exceeds the disk stall timeout", flag(status.disk == "stalled")),
+        ("snapshots_fail", "Whether this node could not take its latest snapshot", flag(status.snapshot_failure.is_some())),
+        ("recovering", "Whether this node lacks entries that it had acknowledged", flag(status.recovering.is_some())),
+        ("disk_free_bytes", "Free space on the disk of the data folder", space.map(|space| space.free_bytes)),
+        ("disk_total_bytes", "Size of the disk of the data folder", space.map(|space| space.total_bytes)),
+        ("log_disk_bytes", "Disk space that the log takes", space.map(|space| space.log_bytes)),
+        ("snapshot_disk_bytes", "Disk space that snapshots take", space.map(|space| space.snapshot_bytes)),
+        ("resident_memory_bytes", "Memory of the process", status.memory_bytes),
+        ("memory_limit_bytes", "Memory that the process may use", status.memory_limit_bytes),
+        ("client_memory_bytes", "Memory for waiting commands and unread replies of all clients", status.client_memory_bytes),
+        ("client_memory_limit_bytes", "Limit of that memory", status.client_memory_limit_bytes),
         ("keys", "Keys in the state", status.keys),
-        (
-            "compared_index",
-            "Last entry after which the state of this node was equal to that of other members",
-            status.compared_index,
-        ),
-        (
-            "certificate_refused",
-            "Whether other nodes refuse the certificate of this node",
-            certificates.map(|certificates| is_refused(certificates, status).into()),
-        ),
-        (
-            "certificate_files_unused",
-            "Whether changed TLS files cannot be used, and the previous ones stay in use",
-            certificates.map(|certificates| certificates.unused.is_some().into()),
-        ),
+        ("compared_index", "Last entry after which the state of this node was equal to that of other members",
+            status.compared_index),
+        ("certificate_refused", "Whether other nodes refuse the certificate of this node",
+            certificates.map(|certificates| is_refused(certificates, status).into())),
+        ("certificate_files_unused", "Whether changed TLS files cannot be used, and the previous ones stay in use",
+            certificates.map(|certificates| certificates.unused.is_some().into())),
+    ]
+}
+
+#[rustfmt::skip]
+const fn counters(status: &ServerStatus) -> [Plain; 6] {
+    [
+        ("disk_losses", "How often the disk had lost acknowledged entries", Some(status.disk_losses)),
+        ("commands", "Client commands received since the start", Some(status.commands)),
+        ("log_writes", "Writes of the log since the start", Some(status.log_writes)),
+        ("log_bytes", "Bytes of records in the log since the start", Some(status.log_bytes)),
+        ("refused_messages", "Messages from peers that were rejected", Some(status.refused_messages)),
+        ("refused_clients", "Clients that were refused", status.refused_clients),
     ]
 }
 
@@ -291,53 +183,13 @@ fn expiries(status: &ServerStatus) -> impl Iterator<Item = (&'static str, u64)> 
     certificates.filter_map(|(certificate, expires)| Some((certificate, expires?)))
 }
 
-fn counters(status: &ServerStatus) -> impl Iterator<Item = Named> {
-    let refused_clients = status.refused_clients.map(|refused| {
-        let help = "Clients that were refused";
-        ("refused_clients", help, refused)
-    });
-    let all = [
-        (
-            "disk_losses",
-            "How often the disk had lost acknowledged entries",
-            status.disk_losses,
-        ),
-        (
-            "commands",
-            "Client commands received since the start",
-            status.commands,
-        ),
-        (
-            "log_writes",
-            "Writes of the log since the start",
-            status.log_writes,
-        ),
-        (
-            "log_bytes",
-            "Bytes of records in the log since the start",
-            status.log_bytes,
-        ),
-        (
-            "refused_messages",
-            "Messages from peers that were rejected",
-            status.refused_messages,
-        ),
-    ];
-    all.into_iter().chain(refused_clients)
-}
-
 #[derive(Debug)]
 struct Metrics(ServerStatus);
 
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let status = &self.0;
-        let conditions = conditions(status).map(|(name, help, holds)| (name, help, holds.into()));
-        for (name, help, value) in gauges(status).into_iter().chain(conditions) {
-            let to = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-            ConstGauge::new(value).encode(to)?;
-        }
-        for (name, help, value) in optional_gauges(status) {
+        for (name, help, value) in gauges(status) {
             if let Some(value) = value {
                 let to = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
                 ConstGauge::new(value).encode(to)?;
@@ -364,8 +216,10 @@ impl Collector for Metrics {
         ];
         to.encode_family(&labels)?.encode_gauge(&1_u64)?;
         for (name, help, value) in counters(status) {
-            let to = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            ConstCounter::new(value).encode(to)?;
+            if let Some(value) = value {
+                let to = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+                ConstCounter::new(value).encode(to)?;
+            }
         }
         let help = "Changes of leader that this node has seen";
         let mut to =
