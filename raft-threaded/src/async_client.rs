@@ -18,8 +18,9 @@ use crate::pending::Pending;
 use crate::remote::Counts;
 use crate::runtime::around::Doors;
 use crate::runtime::calls::Call;
-use crate::runtime::order::{Carried, Order, Setting};
-use crate::runtime::waiter::Completion;
+use crate::runtime::front::Request;
+use crate::runtime::order::{Carried, LeaderOrder, LocalOrder, MembersOrder, Order, Setting};
+use crate::runtime::waiter::{Completion, Waiter};
 use crate::slot::Slot;
 use crate::status::ServerStatus;
 
@@ -67,22 +68,22 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Replicates a command, as [`Client::propose`](crate::Client::propose).
     pub fn propose(&self, command: S::Command) -> Pending<S::Reply> {
-        self.send(|answer| Call::Propose(command, answer))
+        self.request(Request::Propose(command), Waiter::Reply)
     }
 
     /// Replicates a command in one term, as [`Client::propose_in_term`](crate::Client::propose_in_term).
     pub fn propose_in_term(&self, term: Term, command: S::Command) -> Pending<S::Reply> {
-        self.send(|answer| Call::ProposeInTerm(term, command, answer))
+        self.request(Request::ProposeInTerm(term, command), Waiter::Reply)
     }
 
     /// Opens a session, as [`Client::register`](crate::Client::register).
     pub fn register(&self) -> Pending<SessionId> {
-        self.send(Call::Register)
+        self.request(Request::Register, Waiter::Session)
     }
 
     /// Replicates a command of a session, as [`Client::propose_in`](crate::Client::propose_in).
     pub fn propose_in(&self, serial: Serial, command: S::Command) -> Pending<S::Reply> {
-        self.send(|answer| Call::ProposeIn(serial, command, answer))
+        self.request(Request::ProposeIn(serial, command), Waiter::Reply)
     }
 
     /// Answers a linearizable query, as [`Client::query`](crate::Client::query).
@@ -92,12 +93,12 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Answers a query with the given consistency, as [`Client::query_with`](crate::Client::query_with).
     pub fn query_with(&self, consistency: Consistency, query: S::Query) -> Pending<S::Reply> {
-        self.send(|answer| Call::Query(consistency, query, answer))
+        self.request(Request::Query(consistency, query), Waiter::Reply)
     }
 
     /// Answers a query from the state of this server, as [`Client::query_stale`](crate::Client::query_stale).
     pub fn query_stale(&self, query: S::Query) -> Pending<Stale<S::Reply>> {
-        self.send(|answer| Call::QueryStale(query, answer))
+        self.request(Request::QueryStale(query), Waiter::Stale)
     }
 
     /// Returns the status of the server, or an error once it has stopped.
@@ -118,13 +119,16 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Changes the membership, as [`Client::change_membership`](crate::Client::change_membership).
     pub fn change_membership(&self, change: MembershipChange) -> Pending<EntryId> {
-        self.order(Order::Change(change), changed)
+        self.order(Order::Members(MembersOrder::Change(change)), changed)
     }
 
     /// Adds nodes, as [`Client::attach`](crate::Client::attach).
     pub fn attach(&self, joiners: Vec<Joiner>) -> Pending<EntryId> {
         let expect = None;
-        self.order(Order::Attach { joiners, expect }, changed)
+        self.order(
+            Order::Members(MembersOrder::Attach { joiners, expect }),
+            changed,
+        )
     }
 
     /// Removes nodes from the cluster, as [`Client::detach`](crate::Client::detach).
@@ -152,11 +156,11 @@ impl<S: StateMachine> AsyncClient<S> {
         force: Force,
     ) -> Pending<EntryId> {
         let address = address.into();
-        let order = Order::Move {
+        let order = Order::Members(MembersOrder::Move {
             to: Move { node, address },
             expect: None,
             force,
-        };
+        });
         self.order(order, changed)
     }
 
@@ -168,57 +172,63 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Transfers leadership, as [`Client::transfer_leadership`](crate::Client::transfer_leadership).
     pub fn transfer_leadership(&self, to: Option<NodeId>) -> Pending<Term> {
-        self.order(Order::Transfer(to), transferred)
+        self.order(Order::Leader(LeaderOrder::Transfer(to)), transferred)
     }
 
     /// Transfers leadership because this server is stopping.
     pub(crate) fn retire(&self) -> Pending<Term> {
-        self.order(Order::Retire, transferred)
+        self.order(Order::Leader(LeaderOrder::Retire), transferred)
     }
 
     /// Makes the leader step down, as [`Client::step_down`](crate::Client::step_down).
     pub fn step_down(&self) -> Pending<Term> {
-        self.order(Order::StepDown, transferred)
+        self.order(Order::Leader(LeaderOrder::StepDown), transferred)
     }
 
     /// Makes this node the leader, as [`Client::campaign`](crate::Client::campaign).
     pub fn campaign(&self) -> Pending<Term> {
-        self.order(Order::Campaign, transferred)
+        self.order(Order::Leader(LeaderOrder::Campaign), transferred)
     }
 
     /// Creates a cluster with this node as its only voter, as [`Client::init`](crate::Client::init).
     pub fn init(&self, node: NodeId, address: impl Into<String>) -> Pending<bool> {
         let address = address.into();
-        self.order(Order::Init { node, address }, |carried| match carried {
-            Carried::Out(Outcome::Alone { .. }) => true,
-            Carried::Existed => false,
-            Carried::Out(_)
-            | Carried::Snapshot(_)
-            | Carried::Part(_)
-            | Carried::Recorded(_)
-            | Carried::Set => {
-                unreachable!("expected a new cluster, got {carried:?}")
-            }
-        })
+        self.order(
+            Order::Local(LocalOrder::Init { node, address }),
+            |carried| match carried {
+                Carried::Out(Outcome::Alone { .. }) => true,
+                Carried::Existed => false,
+                Carried::Out(_)
+                | Carried::Snapshot(_)
+                | Carried::Part(_)
+                | Carried::Recorded(_)
+                | Carried::Set => {
+                    unreachable!("expected a new cluster, got {carried:?}")
+                }
+            },
+        )
     }
 
     /// Makes this node a single-node cluster, as [`Client::solo`](crate::Client::solo).
     pub fn solo(&self, expect: ClusterId, force: Force) -> Pending<Alone> {
         let expect = Some(expect);
-        self.order(Order::Solo { expect, force }, |carried| {
-            let Carried::Out(Outcome::Alone { committed, last }) = carried else {
-                unreachable!("expected `Alone`, got {carried:?}");
-            };
-            Alone {
-                committed: committed.0,
-                last: last.0,
-            }
-        })
+        self.order(
+            Order::Local(LocalOrder::Solo { expect, force }),
+            |carried| {
+                let Carried::Out(Outcome::Alone { committed, last }) = carried else {
+                    unreachable!("expected `Alone`, got {carried:?}");
+                };
+                Alone {
+                    committed: committed.0,
+                    last: last.0,
+                }
+            },
+        )
     }
 
     /// Deletes all data of this node, as [`Client::reset`](crate::Client::reset).
     pub fn reset(&self, force: Force) -> Pending<()> {
-        self.order(Order::Reset(force), |carried| {
+        self.order(Order::Local(LocalOrder::Reset(force)), |carried| {
             assert!(
                 matches!(carried, Carried::Out(Outcome::Emptied)),
                 "expected `Emptied`, got {carried:?}"
@@ -228,7 +238,7 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Takes a snapshot, as [`Client::snapshot`](crate::Client::snapshot).
     pub fn snapshot(&self) -> Pending<EntryId> {
-        self.order(Order::Snapshot, |carried| {
+        self.order(Order::Local(LocalOrder::Snapshot), |carried| {
             let Carried::Snapshot(id) = carried else {
                 unreachable!("expected a snapshot, got {carried:?}");
             };
@@ -242,17 +252,20 @@ impl<S: StateMachine> AsyncClient<S> {
         id: EntryId,
         offset: u64,
     ) -> Pending<Result<Chunk, SnapshotError>> {
-        self.order(Order::ReadSnapshot(id, offset), |carried| {
-            let Carried::Part(part) = carried else {
-                unreachable!("expected a part of a snapshot, got {carried:?}");
-            };
-            part
-        })
+        self.order(
+            Order::Local(LocalOrder::ReadSnapshot(id, offset)),
+            |carried| {
+                let Carried::Part(part) = carried else {
+                    unreachable!("expected a part of a snapshot, got {carried:?}");
+                };
+                part
+            },
+        )
     }
 
     /// Returns the latest calls of the node, as the pieces of a recording.
     pub(crate) fn record(&self) -> Pending<Vec<Bytes>> {
-        self.order(Order::Record, |carried| {
+        self.order(Order::Local(LocalOrder::Record), |carried| {
             let Carried::Recorded(pieces) = carried else {
                 unreachable!("expected a recording, got {carried:?}");
             };
@@ -262,19 +275,32 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Records the content of commands from now on.
     pub(crate) fn record_commands(&self) -> Pending<()> {
-        self.order(Order::Set(Setting::WholeCommands), |_| ())
+        self.order(
+            Order::Local(LocalOrder::Set(Setting::WholeCommands)),
+            |_| (),
+        )
     }
 
     /// Sets the interval at which the members compare their states.
     pub(crate) fn compare_states(&self, interval: Span) -> Pending<()> {
-        self.order(Order::Set(Setting::CompareInterval(interval)), |_| ())
+        self.order(
+            Order::Local(LocalOrder::Set(Setting::CompareInterval(interval))),
+            |_| (),
+        )
     }
 
     fn order<T: Send + 'static>(&self, order: Order, read: fn(Carried) -> T) -> Pending<T> {
-        self.send(|answer: Completion<T>| {
-            let answer = Completion::call(move |result| answer.end(result.map(read)));
-            Call::Order(order, answer)
+        self.request(Request::Order(order), |answer| {
+            Waiter::Order(Completion::call(move |result| answer.end(result.map(read))))
         })
+    }
+
+    fn request<T>(
+        &self,
+        request: Request<S>,
+        waiter: impl FnOnce(Completion<T>) -> Waiter<S::Reply>,
+    ) -> Pending<T> {
+        self.send(|answer| Call::Request(request, waiter(answer)))
     }
 
     /// Sends a call to the server.
@@ -295,6 +321,18 @@ impl<S: StateMachine> AsyncClient<S> {
         Pending::new(outcome, host)
     }
 
+    /// Queues a command without waking the server.
+    pub(crate) fn put_command(
+        &self,
+        command: S::Command,
+        done: Completion<S::Reply>,
+    ) -> Result<(), ClientError> {
+        self.put(Call::Request(
+            Request::Propose(command),
+            Waiter::Reply(done),
+        ))
+    }
+
     /// Queues a call without waking the server.
     pub(crate) fn put(&self, call: Call<S>) -> Result<(), ClientError> {
         let (call, error) = match self.doors.calls.put(call) {
@@ -306,7 +344,9 @@ impl<S: StateMachine> AsyncClient<S> {
             }
             Err(TrySendError::Disconnected(call)) => (call, ClientError::Stopped),
         };
-        call.forget();
+        if let Call::Request(_, waiter) = call {
+            waiter.forget();
+        }
         Err(error)
     }
 

@@ -10,7 +10,6 @@ use crate::async_client::AsyncClient;
 use crate::error::ClientError;
 use crate::queue::Queue;
 use crate::runtime::around::Doors;
-use crate::runtime::calls::Call;
 use crate::runtime::waiter::Completion;
 use crate::session::Session;
 use crate::status::ServerStatus;
@@ -64,7 +63,7 @@ impl<S: StateMachine> Client<S> {
     ///
     /// # Errors
     ///
-    /// As [`Client::propose`]. After `OtherTerm`, compute the command again on the present leader.
+    /// As [`Client::propose`]. After `OtherTerm`, `NotLeader` or `Transferring`, compute the command again on the present leader.
     pub fn propose_in_term(
         &self,
         term: Term,
@@ -113,8 +112,7 @@ impl<S: StateMachine> Client<S> {
     where
         F: FnOnce(Result<S::Reply, ClientError>) + Send + 'static,
     {
-        self.requests
-            .put(Call::Propose(command, Completion::call(done)))?;
+        self.requests.put_command(command, Completion::call(done))?;
         self.requests.ring();
         Ok(())
     }

@@ -8,7 +8,6 @@ use raft_core::replica::StateMachine;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::runtime::calls::Call;
 use crate::runtime::waiter::{Completion, Replies};
 
 /// Number of submitted commands after which the server is woken even if the caller does not wait. It is below the
@@ -82,9 +81,7 @@ impl<S: StateMachine> Queue<S> {
     /// accepted command gets one; its errors mean the same as those of [`Client::propose`].
     pub fn submit(&mut self, token: u64, command: S::Command) -> Result<(), ClientError> {
         let completion = Completion::queued(token, Arc::clone(&self.replies));
-        self.client
-            .requests
-            .put(Call::Propose(command, completion))?;
+        self.client.requests.put_command(command, completion)?;
         self.under_way += 1;
         self.untold += 1;
         if self.untold >= UNTOLD_MAX {
@@ -132,6 +129,7 @@ mod tests {
 
     use super::*;
     use crate::runtime::around::Doors;
+    use crate::runtime::calls::Call;
     use crate::runtime::inbox::{self, Bell, Inbox};
 
     struct Nothing;

@@ -8,7 +8,7 @@ use raft_core::{ChangeRefusal, ClusterId, EntryId, MemberChange, NodeId, Outcome
 use crate::membership::{Joiner, Part};
 use crate::moves::Move;
 use crate::resp::Reply;
-use crate::runtime::order::{Carried, Order};
+use crate::runtime::order::{Carried, LeaderOrder, LocalOrder, MembersOrder, Order};
 use crate::status::ServerStatus;
 use crate::text::trimmed;
 
@@ -39,10 +39,10 @@ pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
         part,
     });
     let joiners = joiners.collect();
-    Ok(Parsed::Order(Order::Attach {
+    Ok(Parsed::Order(Order::Members(MembersOrder::Attach {
         joiners,
         expect: words.expected()?,
-    }))
+    })))
 }
 
 /// Parses `RAFT.DETACH id [id …] [EXPECT term.index]`.
@@ -89,11 +89,11 @@ pub(super) fn set_address(arguments: &[Bytes]) -> Result<Parsed, String> {
     let Ok([(node, address)]) = <[_; 1]>::try_from(nodes) else {
         return Err(words.wrong());
     };
-    Ok(Parsed::Order(Order::Move {
+    Ok(Parsed::Order(Order::Members(MembersOrder::Move {
         to: Move { node, address },
         expect: words.expected()?,
         force: words.force,
-    }))
+    })))
 }
 
 /// Parses `RAFT.TRANSFER [id]`.
@@ -103,19 +103,19 @@ pub(super) fn transfer(arguments: &[Bytes]) -> Result<Parsed, String> {
         [] => None,
         [_, ..] => Some(words.one_node()?),
     };
-    Ok(Parsed::Order(Order::Transfer(to)))
+    Ok(Parsed::Order(Order::Leader(LeaderOrder::Transfer(to))))
 }
 
 /// Parses `RAFT.STEPDOWN`.
 pub(super) fn step_down(arguments: &[Bytes]) -> Result<Parsed, String> {
     Words::new(arguments, &[], "RAFT.STEPDOWN").nothing_more()?;
-    Ok(Parsed::Order(Order::StepDown))
+    Ok(Parsed::Order(Order::Leader(LeaderOrder::StepDown)))
 }
 
 /// Parses `RAFT.CAMPAIGN`.
 pub(super) fn campaign(arguments: &[Bytes]) -> Result<Parsed, String> {
     Words::new(arguments, &[], "RAFT.CAMPAIGN").nothing_more()?;
-    Ok(Parsed::Order(Order::Campaign))
+    Ok(Parsed::Order(Order::Leader(LeaderOrder::Campaign)))
 }
 
 /// Parses `RAFT.INIT id host:port`.
@@ -125,7 +125,10 @@ pub(super) fn init(arguments: &[Bytes]) -> Result<Parsed, String> {
     let Ok([(node, address)]) = <[_; 1]>::try_from(nodes) else {
         return Err(words.wrong());
     };
-    Ok(Parsed::Order(Order::Init { node, address }))
+    Ok(Parsed::Order(Order::Local(LocalOrder::Init {
+        node,
+        address,
+    })))
 }
 
 /// Parses `RAFT.SOLO [FORCE] [EXPECT cluster]`.
@@ -142,27 +145,27 @@ pub(super) fn solo(arguments: &[Bytes]) -> Result<Parsed, String> {
         let expected = "ERR EXPECT takes a cluster's id, as RAFT.STATUS shows it";
         id.and_then(Result::ok).ok_or_else(|| expected.to_string())
     };
-    Ok(Parsed::Order(Order::Solo {
+    Ok(Parsed::Order(Order::Local(LocalOrder::Solo {
         expect: words.expect.map(cluster).transpose()?,
         force: words.force,
-    }))
+    })))
 }
 
 /// Parses `RAFT.RESET [FORCE]`.
 pub(super) fn reset(arguments: &[Bytes]) -> Result<Parsed, String> {
     let words = Words::new(arguments, &["FORCE"], "RAFT.RESET [FORCE]");
     words.nothing_more()?;
-    Ok(Parsed::Order(Order::Reset(words.force)))
+    Ok(Parsed::Order(Order::Local(LocalOrder::Reset(words.force))))
 }
 
 /// Parses `RAFT.SNAPSHOT [READ term.index offset]`.
 pub(super) fn snapshot(arguments: &[Bytes]) -> Result<Parsed, String> {
     let words = Words::new(arguments, &[], "RAFT.SNAPSHOT [READ term.index offset]");
     let order = match words.rest {
-        [] => Some(Order::Snapshot),
+        [] => Some(Order::Local(LocalOrder::Snapshot)),
         [verb, id, offset] if is(verb, "READ") => entry_id(id)
             .zip(number(offset))
-            .map(|(id, offset)| Order::ReadSnapshot(id, offset)),
+            .map(|(id, offset)| Order::Local(LocalOrder::ReadSnapshot(id, offset))),
         [_, ..] => None,
     };
     order.map(Parsed::Order).ok_or_else(|| words.wrong())
@@ -171,7 +174,7 @@ pub(super) fn snapshot(arguments: &[Bytes]) -> Result<Parsed, String> {
 /// Parses `RAFT.RECORD`.
 pub(super) fn record(arguments: &[Bytes]) -> Result<Parsed, String> {
     Words::new(arguments, &[], "RAFT.RECORD").nothing_more()?;
-    Ok(Parsed::Order(Order::Record))
+    Ok(Parsed::Order(Order::Local(LocalOrder::Record)))
 }
 
 /// Parses `RAFT.AGREE`.

@@ -9,7 +9,7 @@ use std::net::{Shutdown, SocketAddr};
 
 use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
-use raft_core::Time;
+use raft_core::{RequestId, Time};
 
 use crate::budget::Use;
 use crate::resp::{Limits, Parser, Protocol, Reply, Request as Words};
@@ -514,7 +514,7 @@ impl Connection {
 
     /// Makes way for a write: converts the reads before it, which were not sent yet, so that all travel through the log.
     /// Returns false if other requests are pending, or these are not only such reads.
-    pub(super) fn let_write(&mut self, unsent: &mut [Request<KvStore>]) -> bool {
+    pub(super) fn let_write(&mut self, unsent: &mut [(RequestId, Request<KvStore>)]) -> bool {
         if !self.is_waiting_for(Waiting::Reads) || self.pending != unsent.len() {
             return false;
         }

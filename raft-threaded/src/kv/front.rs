@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use mio::event::Event;
 use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
-use raft_core::replica::{Replica, SessionId, Stale};
+use raft_core::replica::Replica;
 use raft_core::{Consistency, Index, RequestId, Span, Time};
 use tracing::warn;
 
@@ -16,8 +16,7 @@ use crate::error::ClientError;
 use crate::resp::{Limits, Reply};
 use crate::runtime::answers::Answers;
 use crate::runtime::clock::{self, span};
-use crate::runtime::front::{FRONT_TOKENS, Front, Request, RequestIds, Served};
-use crate::runtime::order::Carried;
+use crate::runtime::front::{Answer, FRONT_TOKENS, Front, Request, RequestIds, Served};
 use crate::runtime::socket::prepare_client;
 use crate::status::ServerStatus;
 use crate::transport::Refusals;
@@ -218,7 +217,7 @@ impl RespFront {
     }
 
     /// Passes on the reply to a request.
-    fn answer(&mut self, request: RequestId, effect: Effect, reply: impl FnOnce(Asked) -> Reply) {
+    fn deliver(&mut self, request: RequestId, effect: Effect, reply: impl FnOnce(Asked) -> Reply) {
         let Some(asked) = self.asked.remove(request) else {
             return;
         };
@@ -289,7 +288,7 @@ impl RespFront {
         token: Token,
         ids: &mut RequestIds,
         status: &dyn Fn() -> ServerStatus,
-        requests: &mut Vec<Request<KvStore>>,
+        requests: &mut Vec<(RequestId, Request<KvStore>)>,
     ) {
         let Some(mut connection) = self.connections.get_mut(&token) else {
             return;
@@ -303,7 +302,7 @@ impl RespFront {
                 about: About::Nothing,
             };
             self.asked.insert(id, asked);
-            requests.push(Request::Query(id, Consistency::Linearizable, query));
+            requests.push((id, Request::Query(Consistency::Linearizable, query)));
         }
         connection.read(&mut self.scratch, self.due.now);
         let unsent = requests.len();
@@ -338,7 +337,7 @@ impl RespFront {
                 continue;
             }
             let id = ids.next();
-            match send(id, parsed, connection) {
+            match send(parsed, connection) {
                 Ok((slot, about, request)) => {
                     let connection = token;
                     let asked = Asked {
@@ -347,7 +346,7 @@ impl RespFront {
                         about,
                     };
                     self.asked.insert(id, asked);
-                    requests.push(request);
+                    requests.push((id, request));
                 }
                 Err(reply) => connection.answer(reply),
             }
@@ -469,7 +468,7 @@ impl Front<KvStore> for RespFront {
         &mut self,
         ids: &mut RequestIds,
         status: &dyn Fn() -> ServerStatus,
-        requests: &mut Vec<Request<KvStore>>,
+        requests: &mut Vec<(RequestId, Request<KvStore>)>,
     ) {
         self.due.now = clock::now();
         self.slow.now = self.due.now;
@@ -532,32 +531,18 @@ impl Front<KvStore> for RespFront {
         !self.due.ready.is_empty() || self.programs.has_work()
     }
 
-    fn reply(&mut self, request: RequestId, result: Result<KvReply, ClientError>) {
+    fn answer(&mut self, request: RequestId, result: Result<Answer<KvReply>, ClientError>) {
         let Some(result) = self.programs.reply(request, result) else {
             return;
         };
         let effect = result.as_ref().map_or_else(Effect::of, |_| Effect::Done);
-        self.answer(request, effect, |asked| asked.about.reply(result));
+        self.deliver(request, effect, |asked| asked.about.reply(result));
     }
 
     fn refuse_change(&mut self, request: RequestId, error: ClientError, explained: &str) {
-        self.answer(request, Effect::of(&error), |_| {
+        self.deliver(request, Effect::of(&error), |_| {
             refuse_with(&error, explained)
         });
-    }
-
-    fn reply_stale(&mut self, request: RequestId, stale: Stale<KvReply>) {
-        self.answer(request, Effect::Done, |asked| {
-            asked.about.reply_stale(stale)
-        });
-    }
-
-    fn registered(&mut self, request: RequestId, session: SessionId) {
-        self.answer(request, Effect::Done, |_| Reply::text(session.to_string()));
-    }
-
-    fn done(&mut self, request: RequestId, result: Result<Carried, ClientError>) {
-        self.answer(request, Effect::Done, |asked| asked.about.done(result));
     }
 
     fn settled(&mut self, replica: &Replica<KvStore>) {

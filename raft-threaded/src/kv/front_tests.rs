@@ -1,16 +1,11 @@
 //! Tests of the RESP server over real sockets, without a replica.
 
-#![expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a test handles only the cases that it checks"
-)]
-
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
 use mio::{Events, Poll};
-use raft_core::replica::RequestError;
+use raft_core::replica::{RequestError, Stale};
 use raft_core::{Consistency, Rejection};
 
 use super::*;
@@ -62,7 +57,7 @@ impl Door {
     }
 
     /// Sends commands, one per line, and runs the server until it has issued this many requests.
-    fn requests_for(&mut self, commands: &str, count: usize) -> Vec<Request<KvStore>> {
+    fn requests_for(&mut self, commands: &str, count: usize) -> Vec<(RequestId, Request<KvStore>)> {
         self.client
             .get_mut()
             .write_all(commands.as_bytes())
@@ -89,7 +84,7 @@ impl Door {
     }
 
     /// Returns the requests that the server issues for input that it has already received.
-    fn take_requests(&mut self) -> Vec<Request<KvStore>> {
+    fn take_requests(&mut self) -> Vec<(RequestId, Request<KvStore>)> {
         let mut requests = Vec::new();
         self.front
             .take_requests(&mut self.ids, &no_status, &mut requests);
@@ -151,15 +146,15 @@ impl Door {
 }
 
 /// Returns a reply without a digest.
-const fn kept(reply: Reply) -> KvReply {
-    KvReply { reply, of: None }
+const fn kept(reply: Reply) -> Answer<KvReply> {
+    Answer::Reply(KvReply { reply, of: None })
 }
 
 /// Returns the id and the consistency of a `GET` request.
-fn shown(request: &Request<KvStore>) -> (RequestId, String) {
+fn shown(request: &(RequestId, Request<KvStore>)) -> (RequestId, String) {
     match request {
-        Request::Query(id, consistency, KvQuery::Get(_)) => (*id, format!("{consistency:?}")),
-        Request::QueryStale(id, KvQuery::Get(_)) => (*id, "Stale".to_string()),
+        (id, Request::Query(consistency, KvQuery::Get(_))) => (*id, format!("{consistency:?}")),
+        (id, Request::QueryStale(KvQuery::Get(_))) => (*id, "Stale".to_string()),
         other => panic!("{other:?} is not a GET"),
     }
 }
@@ -185,14 +180,16 @@ fn each_read_uses_the_consistency_selected_before_it() {
     // A reply that is ready waits for the replies to earlier commands.
     let stale = |id, door: &mut Door| {
         let age = Some(Span::from_millis(10));
-        let reply = kept(Reply::Integer(7));
-        door.front.reply_stale(id, Stale { reply, age });
+        let (reply, of) = (Reply::Integer(7), None);
+        let reply = KvReply { reply, of };
+        door.front
+            .answer(id, Ok(Answer::Stale(Stale { reply, age })));
     };
     for id in [ids[4], ids[3], ids[2]] {
         stale(id, &mut door);
     }
     for id in [ids[5], ids[1], ids[0]] {
-        door.front.reply(id, Ok(kept(Reply::Integer(1))));
+        door.front.answer(id, Ok(kept(Reply::Integer(1))));
     }
     let told = ":1 +OK :1 +OK :7 +OK $7 STALE";
     for expected in told.split(' ') {
@@ -213,18 +210,18 @@ fn each_read_uses_the_consistency_selected_before_it() {
 fn a_stale_read_waits_for_earlier_writes() {
     let mut door = Door::open();
     let first = door.requests_for("READONLY\r\nSET a 1\r\nGET a\r\n", 1);
-    let [Request::Propose(id, _)] = &first[..] else {
+    let [(id, Request::Propose(_))] = &first[..] else {
         panic!("expected only the write, found {first:?}");
     };
-    door.front.reply(*id, Ok(kept(Reply::OK)));
+    door.front.answer(*id, Ok(kept(Reply::OK)));
     assert!(matches!(
         door.take_requests()[..],
-        [Request::QueryStale(..)]
+        [(_, Request::QueryStale(..))]
     ));
 }
 
 /// Returns a reply that fills the output buffer until part of it is written.
-fn large() -> KvReply {
+fn large() -> Answer<KvReply> {
     kept(Reply::Bulk(vec![b'x'; 2 << 20].into()))
 }
 
@@ -234,7 +231,7 @@ fn large() -> KvReply {
 fn a_write_delayed_by_a_large_reply_is_executed() {
     let mut door = Door::open();
     let first = door.requests_for("SCAN 0\r\nSET x 1\r\n", 1);
-    door.front.reply(id_of(&first[0]), Ok(large()));
+    door.front.answer(id_of(&first[0]), Ok(large()));
     let early = door.take_requests();
     assert!(
         early.is_empty(),
@@ -242,7 +239,10 @@ fn a_write_delayed_by_a_large_reply_is_executed() {
     );
     door.write_all();
     assert!(door.front.has_work(), "the write can be executed");
-    assert!(matches!(door.take_requests()[..], [Request::Propose(..)]));
+    assert!(matches!(
+        door.take_requests()[..],
+        [(_, Request::Propose(..))]
+    ));
 }
 
 /// The same bug, where the last reply was not encoded because the output buffer was full.
@@ -251,7 +251,7 @@ fn a_hello_delayed_by_large_replies_is_executed() {
     let mut door = Door::open();
     let first = door.requests_for("GET big\r\nGET big\r\nHELLO 3\r\nGET x\r\n", 2);
     for request in &first {
-        door.front.reply(shown(request).0, Ok(large()));
+        door.front.answer(shown(request).0, Ok(large()));
     }
     let early = door.take_requests();
     assert!(
@@ -261,7 +261,7 @@ fn a_hello_delayed_by_large_replies_is_executed() {
     door.write_all();
     assert!(door.front.has_work(), "HELLO can be executed");
     let asked = door.take_requests();
-    assert!(matches!(asked[..], [Request::Query(..)]), "{asked:?}");
+    assert!(matches!(asked[..], [(_, Request::Query(..))]), "{asked:?}");
 }
 
 /// The end of a client that was noticed while the output buffer was full was not handled, and its connection stayed
@@ -270,11 +270,11 @@ fn a_hello_delayed_by_large_replies_is_executed() {
 fn a_disconnect_noticed_with_a_full_buffer_closes_the_connection() {
     let mut door = Door::open();
     let asked = door.requests_for("GET big\r\nGET big\r\n", 2);
-    door.front.reply(shown(&asked[0]).0, Ok(large()));
+    door.front.answer(shown(&asked[0]).0, Ok(large()));
     door.disconnect();
     door.write_all();
     assert!(door.front.has_work(), "there is capacity to handle the end");
-    door.front.reply(shown(&asked[1]).0, Ok(large()));
+    door.front.answer(shown(&asked[1]).0, Ok(large()));
     assert!(door.take_requests().is_empty(), "nothing more was sent");
     door.write_all();
     assert!(door.take_requests().is_empty(), "nothing more was sent");
@@ -297,7 +297,7 @@ fn commands_before_authentication_are_refused() {
         ),
         1,
     );
-    assert!(matches!(asked[..], [Request::Query(..)]), "{asked:?}");
+    assert!(matches!(asked[..], [(_, Request::Query(..))]), "{asked:?}");
     for expected in [
         "-NOAUTH ",
         "-NOAUTH ",
@@ -344,7 +344,7 @@ fn too_many_watched_keys_are_refused() {
     let keys = "k ".repeat(1_025);
     let commands = format!("watch {keys}\r\nmulti\r\nexec\r\nget a\r\n");
     let asked = door.requests_for(&commands, 1);
-    assert!(matches!(asked[..], [Request::Query(..)]), "{asked:?}");
+    assert!(matches!(asked[..], [(_, Request::Query(..))]), "{asked:?}");
     for expected in ["-ERR more than 1024 keys", "+OK", "-EXECABORT "] {
         let line = door.line();
         assert!(line.starts_with(expected), "{line}, expected {expected}");
@@ -361,7 +361,7 @@ fn commands_are_refused_while_another_database_is_selected() {
     );
     let asked = door.requests_for(&commands, 1);
     assert!(
-        matches!(&asked[..], [Request::Query(_, _, KvQuery::Get(key))] if key == "b"),
+        matches!(&asked[..], [(_, Request::Query(_, KvQuery::Get(key)))] if key == "b"),
         "{asked:?}"
     );
     assert!(door.line().starts_with("-ERR DB index is out of range"));
@@ -396,7 +396,7 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
     let first = door.requests_for("GET big\r\n", 1);
     let value = vec![b'x'; 32 << 20].into();
     door.front
-        .reply(shown(&first[0]).0, Ok(kept(Reply::Bulk(value))));
+        .answer(shown(&first[0]).0, Ok(kept(Reply::Bulk(value))));
     door.front.flush(door.poll.registry());
     let deadline = door.front.next_deadline().expect("the server checks again");
     assert!(door.front.due.budget.share() < MEMORY);
@@ -435,12 +435,12 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
 }
 
 /// Returns the request as text: `R` for a read, `W` for a write, `L` for a read in the log, each with its key.
-fn short(request: &Request<KvStore>) -> String {
+fn short(request: &(RequestId, Request<KvStore>)) -> String {
     let key = |key: &bytes::Bytes| String::from_utf8_lossy(key).into_owned();
     match request {
-        Request::Query(_, _, KvQuery::Get(read)) => format!("R{}", key(read)),
-        Request::Propose(_, KvCommand::Set { key: written, .. }) => format!("W{}", key(written)),
-        Request::Propose(_, KvCommand::All { steps, .. }) => match &steps[..] {
+        (_, Request::Query(_, KvQuery::Get(read))) => format!("R{}", key(read)),
+        (_, Request::Propose(KvCommand::Set { key: written, .. })) => format!("W{}", key(written)),
+        (_, Request::Propose(KvCommand::All { steps, .. })) => match &steps[..] {
             [Step::Read(KvQuery::Get(read))] => format!("L{}", key(read)),
             other => panic!("{other:?} is not a read"),
         },
@@ -448,14 +448,14 @@ fn short(request: &Request<KvStore>) -> String {
     }
 }
 
-fn id_of(request: &Request<KvStore>) -> RequestId {
+fn id_of(request: &(RequestId, Request<KvStore>)) -> RequestId {
     match request {
-        Request::Query(id, ..) | Request::Propose(id, _) => *id,
+        (id, Request::Query(..)) | (id, Request::Propose(_)) => *id,
         other => panic!("{other:?} is neither a GET nor a SET"),
     }
 }
 
-fn asked(requests: &[Request<KvStore>]) -> String {
+fn asked(requests: &[(RequestId, Request<KvStore>)]) -> String {
     let shown: Vec<String> = requests.iter().map(short).collect();
     shown.join(" ")
 }
@@ -472,7 +472,7 @@ fn reads_between_writes_go_through_the_log_in_order() {
             true => Reply::Array(vec![Reply::number(place)]),
             false => Reply::OK,
         };
-        door.front.reply(id_of(request), Ok(kept(reply)));
+        door.front.answer(id_of(request), Ok(kept(reply)));
     }
     for expected in [":0", "+OK", ":2", ":3", "+OK", ":5"] {
         assert_eq!(door.line(), expected);
@@ -487,7 +487,7 @@ fn reads_between_writes_go_through_the_log_in_order() {
         door.front.on_ready(event, door.poll.registry());
     }
     assert_eq!(asked(&door.take_requests()), "");
-    door.front.reply(id_of(&alone[0]), Ok(kept(Reply::Null)));
+    door.front.answer(id_of(&alone[0]), Ok(kept(Reply::Null)));
     assert_eq!(asked(&door.take_requests()), "Wa");
 }
 
@@ -504,13 +504,13 @@ fn reads_that_fail_in_the_log_are_retried_without_it() {
     assert_eq!(asked(&first), "Wa Lb Wc Ld");
     for request in &first {
         assert_eq!(asked(&door.take_requests()), "", "requests are pending");
-        door.front.reply(id_of(request), refused());
+        door.front.answer(id_of(request), refused());
     }
     let again = door.take_requests();
     assert_eq!(asked(&again), "Rb Rd");
     for request in &again {
         door.front
-            .reply(id_of(request), Ok(kept(Reply::Integer(1))));
+            .answer(id_of(request), Ok(kept(Reply::Integer(1))));
     }
     for expected in ["-MISCONF ", ":1", "-MISCONF ", ":1"] {
         let line = door.line();
@@ -524,12 +524,12 @@ fn reads_that_fail_in_the_log_are_retried_without_it() {
         } else {
             unknown
         };
-        door.front.reply(id_of(request), reply);
+        door.front.answer(id_of(request), reply);
     }
     let again = door.take_requests();
     assert_eq!(asked(&again), "Rd");
     door.front
-        .reply(id_of(&again[0]), Ok(kept(Reply::Integer(1))));
+        .answer(id_of(&again[0]), Ok(kept(Reply::Integer(1))));
     for expected in ["-UNKNOWN ", "-UNKNOWN ", "+OK", ":1"] {
         let line = door.line();
         assert!(line.starts_with(expected), "{line}, expected {expected}");
@@ -582,10 +582,10 @@ fn slow_commands_are_listed_with_client_and_shortened_values() {
     );
     door.front.slow.now = door.front.slow.now + Span::from_millis(99);
     door.front
-        .reply(id_of(&asked[1]), Ok(kept(Reply::Array(vec![Reply::Null]))));
+        .answer(id_of(&asked[1]), Ok(kept(Reply::Array(vec![Reply::Null]))));
     door.front.slow.now = door.front.slow.now + Span::from_millis(1);
     for request in [&asked[0], &asked[2]] {
-        door.front.reply(id_of(request), Ok(kept(Reply::OK)));
+        door.front.answer(id_of(request), Ok(kept(Reply::OK)));
     }
     for expected in ["+OK", "+OK", "$-1", "+OK"] {
         assert_eq!(door.line(), expected);

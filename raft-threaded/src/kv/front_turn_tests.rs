@@ -18,7 +18,7 @@ use bytes::Bytes;
 use mio::net::TcpStream;
 use mio::{Events, Poll};
 use quickcheck::{Arbitrary, Gen};
-use raft_core::replica::RequestError;
+use raft_core::replica::{RequestError, SessionId, Stale};
 use raft_core::{
     ClusterId, Configuration, EntryId, GroupId, Identity, Member, NodeId, Options, Rejection,
     Restored, StorageId,
@@ -64,7 +64,7 @@ struct World {
     ids: RequestIds,
     replica: Replica<KvStore>,
     /// The requests without a reply.
-    requests: Vec<Request<KvStore>>,
+    requests: Vec<(RequestId, Request<KvStore>)>,
     clients: Vec<Client>,
     commands: u64,
 }
@@ -321,15 +321,15 @@ impl World {
     }
 
     /// Returns the reply to a command, or to a query.
-    fn outcome(&mut self, request: &Request<KvStore>) -> Reply {
+    fn outcome(&mut self, request: &(RequestId, Request<KvStore>)) -> Reply {
         match request {
-            Request::Query(_, _, query) | Request::QueryStale(_, query) => match query {
+            (_, Request::Query(_, query)) | (_, Request::QueryStale(query)) => match query {
                 KvQuery::Get(key) => self.value(key),
                 KvQuery::Versions(keys) => Reply::Array(vec![Reply::Integer(0); keys.len()]),
                 _ => Reply::Integer(0),
             },
-            Request::Propose(_, KvCommand::Set { key, .. }) => self.value(key),
-            Request::Propose(_, KvCommand::All { watched, steps }) => {
+            (_, Request::Propose(KvCommand::Set { key, .. })) => self.value(key),
+            (_, Request::Propose(KvCommand::All { watched, steps })) => {
                 // The keys may have changed.
                 if !watched.0.is_empty() && self.below(3) == 0 {
                     return Reply::NullArray;
@@ -352,28 +352,30 @@ impl World {
     }
 
     /// Answers a request.
-    fn answer(&mut self, request: &Request<KvStore>) {
+    fn answer(&mut self, request: &(RequestId, Request<KvStore>)) {
         let error = (self.below(4) == 0).then(|| self.error());
         match (request, error) {
-            (Request::Order(id, _), _) => {
+            ((id, Request::Order(_)), _) => {
                 let error = self.error();
-                self.front.done(*id, Err(error));
+                self.front.answer(*id, Err(error));
             }
-            (Request::QueryStale(id, _), None) => {
+            ((id, Request::QueryStale(_)), None) => {
                 let (reply, of) = (self.outcome(request), None);
                 let reply = KvReply { reply, of };
-                self.front.reply_stale(*id, Stale { reply, age: None });
+                self.front
+                    .answer(*id, Ok(Answer::Stale(Stale { reply, age: None })));
             }
-            (Request::Register(id), None) => {
-                self.front.registered(*id, SessionId(EntryId::default()));
+            ((id, Request::Register), None) => {
+                self.front
+                    .answer(*id, Ok(Answer::Session(SessionId(EntryId::default()))));
             }
             (
-                Request::Propose(id, _)
-                | Request::ProposeInTerm(id, ..)
-                | Request::ProposeIn(id, ..)
-                | Request::Query(id, ..)
-                | Request::QueryStale(id, _)
-                | Request::Register(id),
+                (id, Request::Propose(_))
+                | (id, Request::ProposeInTerm(..))
+                | (id, Request::ProposeIn(..))
+                | (id, Request::Query(..))
+                | (id, Request::QueryStale(_))
+                | (id, Request::Register),
                 error,
             ) => {
                 let result = match error {
@@ -383,7 +385,7 @@ impl World {
                         of: None,
                     }),
                 };
-                self.front.reply(*id, result);
+                self.front.answer(*id, result.map(Answer::Reply));
             }
         }
     }

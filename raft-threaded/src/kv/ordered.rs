@@ -4,10 +4,12 @@
 //! A read that nothing is pending before needs no log entry. While a write is pending, waiting for it would cost a
 //! round trip for each change between reads and writes. The read is proposed instead, as a transaction with one step.
 
+use raft_core::RequestId;
 use raft_core::replica::RequestError;
 
 use crate::error::ClientError;
 use crate::resp::Reply;
+use crate::retry::Failure;
 use crate::runtime::front::Request;
 
 use super::command::{KvCommand, KvQuery};
@@ -32,37 +34,18 @@ pub(super) enum Effect {
 
 impl Effect {
     pub(super) const fn of(error: &ClientError) -> Self {
-        match error {
-            ClientError::Request(
-                RequestError::Rejected(_)
-                | RequestError::Superseded(_)
-                | RequestError::Unreadable
-                | RequestError::VersionNotAgreed { .. },
-            )
-            | ClientError::NoCluster { .. }
-            | ClientError::NotAMember { .. }
-            | ClientError::Removed { .. }
-            | ClientError::Overloaded => Self::None,
-            ClientError::Request(
-                RequestError::Unknown
-                | RequestError::ReplyLost(_)
-                | RequestError::SessionExpired
-                | RequestError::SequencePassed { .. }
-                | RequestError::WindowFull { .. },
-            )
-            | ClientError::Stopped
-            | ClientError::OtherNode { .. }
-            | ClientError::Occupied { .. }
-            | ClientError::Wanted { .. }
-            | ClientError::OtherVoters { .. }
-            | ClientError::StillAMember { .. }
-            | ClientError::Address { .. }
-            | ClientError::NoAddress { .. }
-            | ClientError::NoMajorityLeft { .. }
-            | ClientError::Joiner(_)
-            | ClientError::Move(_)
-            | ClientError::Snapshot(_)
-            | ClientError::NoRandomness => Self::Unknown,
+        // An earlier attempt of a command in a session may have been executed.
+        if let ClientError::Request(
+            RequestError::SequencePassed { .. } | RequestError::WindowFull { .. },
+        ) = error
+        {
+            return Self::Unknown;
+        }
+        match error.failure() {
+            Failure::NotDone | Failure::NotHere | Failure::Refused => Self::None,
+            Failure::Unknown | Failure::Stopped | Failure::ReplyLost | Failure::SessionEnded => {
+                Self::Unknown
+            }
         }
     }
 }
@@ -109,18 +92,18 @@ pub(super) fn unpack(mut reply: Reply) -> Result<Reply, Reply> {
 
 /// Converts reads that were not sent yet. Returns false if one of the requests is something else.
 pub(super) fn convert(
-    requests: &mut [Request<KvStore>],
+    requests: &mut [(RequestId, Request<KvStore>)],
     mut keep: impl FnMut(usize, KvQuery),
 ) -> bool {
     let is_possible =
-        |request: &Request<KvStore>| matches!(request, Request::Query(_, _, query) if fits(query));
-    if !requests.iter().all(is_possible) {
+        |request: &Request<KvStore>| matches!(request, Request::Query(_, query) if fits(query));
+    if !requests.iter().all(|(_, request)| is_possible(request)) {
         return false;
     }
-    for (place, request) in requests.iter_mut().enumerate() {
-        if let Request::Query(id, _, query) = request {
+    for (place, (_, request)) in requests.iter_mut().enumerate() {
+        if let Request::Query(_, query) = request {
             keep(place, query.clone());
-            *request = Request::Propose(*id, logged(query.clone()));
+            *request = Request::Propose(logged(query.clone()));
         }
     }
     true

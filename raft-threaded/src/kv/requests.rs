@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use mio::Token;
 use raft_core::replica::{Serial, Stale};
-use raft_core::{Consistency, EntryId, RequestId, Time};
+use raft_core::{Consistency, EntryId, Time};
 
 use crate::error::ClientError;
 use crate::resp::{Reply, Request as Words};
-use crate::runtime::front::Request;
-use crate::runtime::order::{Carried, Order};
+use crate::runtime::front::{Answer, Request};
+use crate::runtime::order::{LocalOrder, Order};
 
 use super::admin;
 use super::command::KvCommand;
@@ -49,45 +49,37 @@ pub(super) enum About {
 }
 
 impl About {
-    /// Returns the reply for the result of a command or query.
-    pub(super) fn reply(self, result: Result<KvReply, ClientError>) -> Reply {
-        let error = match (self, result) {
-            (Self::Session(serial, digest), Ok(found)) => {
-                return once::reply(found, serial, digest);
+    /// Returns the reply for the result of a request.
+    pub(super) fn reply(self, result: Result<Answer<KvReply>, ClientError>) -> Reply {
+        match (self, result) {
+            (Self::Session(serial, digest), Ok(Answer::Reply(found))) => {
+                once::reply(found, serial, digest)
             }
-            (_, Ok(found)) => return found.reply,
-            (_, Err(error)) => error,
-        };
-        let explained = match (self, &error) {
+            (_, Ok(Answer::Reply(found))) => found.reply,
+            (_, Ok(Answer::Stale(Stale { reply, age }))) => {
+                let reply = reply.reply;
+                if let Self::Stale(age_max) = self {
+                    reads::within(age_max, Stale { reply, age })
+                } else {
+                    reads::told(Stale { reply, age })
+                }
+            }
+            (_, Ok(Answer::Session(session))) => Reply::text(session.to_string()),
+            (Self::Init, Ok(Answer::Order(carried))) => admin::created(carried),
+            (_, Ok(Answer::Order(carried))) => admin::outcome(carried),
+            (_, Err(error)) => self.refusal(&error),
+        }
+    }
+
+    fn refusal(self, error: &ClientError) -> Reply {
+        let explained = match (self, error) {
             (Self::Session(serial, _), ClientError::Request(error)) => once::explain(error, serial),
             (Self::Expecting(expected), ClientError::Request(error)) => {
                 admin::explain(error, expected)
             }
             _ => None,
         };
-        explained.map_or_else(|| refuse(&error), Reply::Error)
-    }
-
-    /// Returns the reply to a stale read.
-    pub(super) fn reply_stale(self, stale: Stale<KvReply>) -> Reply {
-        let (reply, age) = (stale.reply.reply, stale.age);
-        let stale = Stale { reply, age };
-        match self {
-            Self::Stale(age_max) => reads::within(age_max, stale),
-            Self::StaleTold => reads::told(stale),
-            Self::Nothing | Self::Session(..) | Self::Expecting(_) | Self::Init | Self::Watched => {
-                unreachable!("only stale reads have such replies")
-            }
-        }
-    }
-
-    /// Returns the reply to an administrative request.
-    pub(super) fn done(self, result: Result<Carried, ClientError>) -> Reply {
-        match (self, result) {
-            (Self::Init, Ok(carried)) => admin::created(carried),
-            (_, Ok(carried)) => admin::outcome(carried),
-            (_, Err(error)) => refuse(&error),
-        }
+        explained.map_or_else(|| refuse(error), Reply::Error)
     }
 }
 
@@ -141,14 +133,13 @@ pub(super) fn next(
 
 /// Returns the request to the replica with the position and the context of its reply, or an immediate reply.
 pub(super) fn send(
-    id: RequestId,
     parsed: Parsed,
     connection: &mut Connection,
 ) -> Result<(Slot, About, Request<KvStore>), Reply> {
     if connection.goes_through_log(&parsed)
         && let Parsed::Read(query) = parsed
     {
-        let request = Request::Propose(id, ordered::logged(query.clone()));
+        let request = Request::Propose(ordered::logged(query.clone()));
         return Ok((connection.asked_log(query), About::Nothing, request));
     }
     let kind = Waiting::of(&parsed);
@@ -156,46 +147,45 @@ pub(super) fn send(
         // The log of the node has its start and its end.
         connection.take_your_time();
     }
-    let (about, request) = request(id, parsed, connection)?;
+    let (about, request) = request(parsed, connection)?;
     let kind = kind.unwrap_or_else(|| unreachable!("requests to the replica have a kind"));
     Ok((connection.asked(kind), about, request))
 }
 
 /// Returns the request to the replica with its context, or an immediate reply.
 fn request(
-    id: RequestId,
     parsed: Parsed,
     connection: &mut Connection,
 ) -> Result<(About, Request<KvStore>), Reply> {
     Ok(match parsed {
-        Parsed::Write(command) => (About::Nothing, Request::Propose(id, command)),
+        Parsed::Write(command) => (About::Nothing, Request::Propose(command)),
         Parsed::Exec => {
             let (watched, steps) = connection.transaction.exec().map_err(Reply::Error)?;
             let all = KvCommand::All { watched, steps };
-            (About::Nothing, Request::Propose(id, all))
+            (About::Nothing, Request::Propose(all))
         }
         Parsed::Watch(keys) => {
             let query = connection.transaction.ask(keys)?;
             let consistency = Consistency::Linearizable;
-            (About::Watched, Request::Query(id, consistency, query))
+            (About::Watched, Request::Query(consistency, query))
         }
-        Parsed::Session => (About::Nothing, Request::Register(id)),
+        Parsed::Session => (About::Nothing, Request::Register),
         Parsed::Once(serial, command) => {
             let about = About::Session(serial, command.digest());
-            (about, Request::ProposeIn(id, serial, command))
+            (about, Request::ProposeIn(serial, command))
         }
         Parsed::Read(query) => match connection.reads {
-            Reads::Fresh(consistency) => (About::Nothing, Request::Query(id, consistency, query)),
-            Reads::Stale(age_max) => (About::Stale(age_max), Request::QueryStale(id, query)),
+            Reads::Fresh(consistency) => (About::Nothing, Request::Query(consistency, query)),
+            Reads::Stale(age_max) => (About::Stale(age_max), Request::QueryStale(query)),
         },
-        Parsed::StaleRead(query) => (About::StaleTold, Request::QueryStale(id, query)),
+        Parsed::StaleRead(query) => (About::StaleTold, Request::QueryStale(query)),
         Parsed::Order(order) => {
-            let about = if matches!(order, Order::Init { .. }) {
-                About::Init
-            } else {
-                order.expected().map_or(About::Nothing, About::Expecting)
+            let about = match &order {
+                Order::Local(LocalOrder::Init { .. }) => About::Init,
+                Order::Members(order) => order.expected().map_or(About::Nothing, About::Expecting),
+                Order::Leader(_) | Order::AgreeVersion(_) | Order::Local(_) => About::Nothing,
             };
-            (about, Request::Order(id, order))
+            (about, Request::Order(order))
         }
         Parsed::Local(_) | Parsed::Wait(_) | Parsed::Program(_) => {
             unreachable!("the replica does not receive local commands")

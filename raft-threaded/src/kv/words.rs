@@ -8,7 +8,7 @@ use raft_core::{EntryId, Index, MemberChange, MembershipChange, NodeId, Term};
 
 use crate::membership::Force;
 use crate::place::{InvalidNode, listed, parse_address, parse_node_id, parse_nodes};
-use crate::runtime::order::Order;
+use crate::runtime::order::{MembersOrder, Order};
 use crate::text;
 
 use super::table::{Parsed, is, shown};
@@ -66,7 +66,7 @@ impl<'a> Words<'a> {
             expect: self.expected()?,
             ..MembershipChange::new(changes)
         };
-        Ok(Parsed::Order(Order::Change(change)))
+        Ok(Parsed::Order(Order::Members(MembersOrder::Change(change))))
     }
 
     pub(super) fn one_node(&self) -> Result<NodeId, String> {

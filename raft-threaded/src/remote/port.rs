@@ -32,9 +32,10 @@ use crate::error::{ClientError, StartError};
 use crate::retry::Failure;
 use crate::runtime::calls::Call;
 use crate::runtime::clock;
+use crate::runtime::front;
 use crate::runtime::inbox::Bell;
 use crate::runtime::socket::prepare_client;
-use crate::runtime::waiter::Completion;
+use crate::runtime::waiter::{Completion, Waiter};
 use crate::server::listen;
 use crate::transport::Refusals;
 use crate::wire::Security;
@@ -381,14 +382,18 @@ where
         let (call, bytes) = match request {
             Request::Register => {
                 let done = self.completion(token, id, 0, Outcome::Registered);
-                (Call::Register(done), 0)
+                (
+                    Call::Request(front::Request::Register, Waiter::Session(done)),
+                    0,
+                )
             }
             Request::Command(serial, command) => {
                 let bytes = command.len();
                 match guarded(|| S::Command::decode(&command)) {
                     Some(Ok(command)) => {
                         let done = self.completion(token, id, bytes, Outcome::Executed);
-                        (Call::ProposeIn(serial, command, done), bytes)
+                        let request = front::Request::ProposeIn(serial, command);
+                        (Call::Request(request, Waiter::Reply(done)), bytes)
                     }
                     Some(Err(error)) => {
                         return connection.answer(id, &unreadable("command", &error));
@@ -401,7 +406,8 @@ where
                 match guarded(|| decode_reply::<S::Query>(&query)) {
                     Some(Some(query)) => {
                         let done = self.completion(token, id, bytes, Outcome::Answered);
-                        (Call::Query(consistency, query, done), bytes)
+                        let request = front::Request::Query(consistency, query);
+                        (Call::Request(request, Waiter::Reply(done)), bytes)
                     }
                     Some(None) => {
                         let other = "it is of another type";

@@ -17,7 +17,7 @@ use crate::error::ClientError;
 use crate::membership::Part;
 use crate::retry::Failure;
 use crate::runtime::front::Front;
-use crate::runtime::order::{Carried, Order};
+use crate::runtime::order::{Carried, LeaderOrder, LocalOrder, MembersOrder, Order};
 use crate::runtime::replica_thread::ReplicaThread;
 use crate::status::membership_change;
 
@@ -93,7 +93,7 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
         let ordered = Ordered {
             by,
             what,
-            changes_members: order.changes_members(),
+            changes_members: matches!(order, Order::Members(_)),
             remaining: remaining(order, self.replica.status().configuration).unwrap_or_default(),
         };
         if self
@@ -118,10 +118,9 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
     pub(super) fn no_majority_left(
         &self,
         request: RequestId,
-        error: &RequestError,
+        error: &ClientError,
     ) -> Option<ClientError> {
-        let RequestError::Rejected(Rejection::Change(ChangeRefusal::NotCaughtUp(named))) = *error
-        else {
+        let ChangeRefusal::NotCaughtUp(named) = *change_refusal(error)? else {
             return None;
         };
         let status = self.replica.status();
@@ -139,10 +138,8 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
     }
 
     /// Explains why a change of membership failed, if this node knows more than the error says.
-    pub(super) fn explain_change(&self, error: &RequestError) -> Option<String> {
-        let RequestError::Rejected(Rejection::Change(refusal)) = error else {
-            return None;
-        };
+    pub(super) fn explain_change(&self, error: &ClientError) -> Option<String> {
+        let refusal = change_refusal(error)?;
         if *refusal == ChangeRefusal::InProgress {
             let change = self.change_in_progress();
             return Some(format!(
@@ -213,9 +210,16 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
     }
 }
 
+const fn change_refusal(error: &ClientError) -> Option<&ChangeRefusal> {
+    let ClientError::Request(RequestError::Rejected(Rejection::Change(refusal))) = error else {
+        return None;
+    };
+    Some(refusal)
+}
+
 /// Returns the present voters that a change leaves; `None` if it leaves all, or is invalid.
 fn remaining(order: &Order, old: &Configuration) -> Option<Vec<Member>> {
-    let Order::Change(change) = order else {
+    let Order::Members(MembersOrder::Change(change)) = order else {
         return None;
     };
     let new = old.changed(&change.changes).ok()?;
@@ -241,7 +245,7 @@ const fn configuration(carried: &Carried) -> Option<EntryId> {
 /// times.
 fn describe(order: &Order) -> Option<String> {
     Some(match order {
-        Order::Attach { joiners, .. } => {
+        Order::Members(MembersOrder::Attach { joiners, .. }) => {
             let joiners = joiners.iter().map(|joiner| {
                 let (node, address) = (joiner.node, &joiner.address);
                 match joiner.part {
@@ -251,20 +255,28 @@ fn describe(order: &Order) -> Option<String> {
             });
             list(joiners)
         }
-        Order::Move { to, .. } => format!("move node {} to {}", to.node, to.address),
-        Order::Change(change) => list(change.changes.iter().map(describe_change)),
-        Order::Transfer(Some(node)) => format!("transfer leadership to node {node}"),
-        Order::Transfer(None) => "transfer leadership".to_string(),
-        Order::StepDown => "make the leader step down".to_string(),
-        Order::Campaign => "make this node the leader".to_string(),
+        Order::Members(MembersOrder::Move { to, .. }) => {
+            format!("move node {} to {}", to.node, to.address)
+        }
+        Order::Members(MembersOrder::Change(change)) => {
+            list(change.changes.iter().map(describe_change))
+        }
+        Order::Leader(LeaderOrder::Transfer(Some(node))) => {
+            format!("transfer leadership to node {node}")
+        }
+        Order::Leader(LeaderOrder::Transfer(None)) => "transfer leadership".to_string(),
+        Order::Leader(LeaderOrder::StepDown) => "make the leader step down".to_string(),
+        Order::Leader(LeaderOrder::Campaign) => "make this node the leader".to_string(),
         Order::AgreeVersion(version) => format!("agree on version {version} of the commands"),
-        Order::Init { .. } => "create a cluster".to_string(),
-        Order::Solo { .. } => "make this node a cluster of its own".to_string(),
-        Order::Reset(_) => "delete the data of this node".to_string(),
-        Order::Snapshot => "take a snapshot".to_string(),
+        Order::Local(LocalOrder::Init { .. }) => "create a cluster".to_string(),
+        Order::Local(LocalOrder::Solo { .. }) => "make this node a cluster of its own".to_string(),
+        Order::Local(LocalOrder::Reset(_)) => "delete the data of this node".to_string(),
+        Order::Local(LocalOrder::Snapshot) => "take a snapshot".to_string(),
         // `Server::stopper` logs it.
-        Order::Retire => return None,
-        Order::ReadSnapshot(..) | Order::Record | Order::Set(_) => return None,
+        Order::Leader(LeaderOrder::Retire) => return None,
+        Order::Local(LocalOrder::ReadSnapshot(..))
+        | Order::Local(LocalOrder::Record)
+        | Order::Local(LocalOrder::Set(_)) => return None,
     })
 }
 

@@ -2,8 +2,8 @@
 
 use std::thread;
 
-use raft_core::replica::{Serial, SessionId, Stale, StateMachine};
-use raft_core::{ClusterId, Consistency, EntryId, Member, RequestId, Term};
+use raft_core::replica::StateMachine;
+use raft_core::{ClusterId, EntryId, Member, RequestId};
 use tracing::warn;
 
 use crate::leadership::Reporter;
@@ -11,29 +11,17 @@ use crate::membership::PATIENCE;
 use crate::names::{Found, Names};
 use crate::runtime::front::{Front, Request};
 use crate::runtime::machine_job::Look;
-use crate::runtime::order::{Asked, Carried, Order};
+use crate::runtime::order::Asked;
 use crate::runtime::replica_thread::{Hosted, ReplicaThread};
 use crate::runtime::waiter::{Completion, Waiter};
 use crate::status::ServerStatus;
 
 /// Calls from other threads to the replica thread.
 pub(crate) enum Call<S: StateMachine> {
-    /// Replicate a command.
-    Propose(S::Command, Completion<S::Reply>),
-    /// Replicate a command in this term or not at all.
-    ProposeInTerm(Term, S::Command, Completion<S::Reply>),
-    /// Open a session.
-    Register(Completion<SessionId>),
-    /// Replicate a command of a session.
-    ProposeIn(Serial, S::Command, Completion<S::Reply>),
-    /// Answer a query with the given consistency.
-    Query(Consistency, S::Query, Completion<S::Reply>),
-    /// Answer a query immediately from the state of this node, which may be stale.
-    QueryStale(S::Query, Completion<Stale<S::Reply>>),
+    /// A request of a client in this process.
+    Request(Request<S>, Waiter<S::Reply>),
     /// Call a function with the state machine.
     Look(Look<S>),
-    /// Carry out an administrative request.
-    Order(Order, Completion<Carried>),
     /// Continue with an administrative request after other nodes were asked for their identity.
     Asked {
         request: RequestId,
@@ -54,62 +42,14 @@ pub(crate) enum Call<S: StateMachine> {
     Shutdown,
 }
 
-impl<S: StateMachine> Call<S> {
-    /// Drops a call that was not accepted, without running a completion: the caller receives an error instead.
-    pub(crate) fn forget(self) {
-        match self {
-            Self::Propose(_, answer)
-            | Self::ProposeInTerm(_, _, answer)
-            | Self::ProposeIn(_, _, answer)
-            | Self::Query(_, _, answer) => {
-                answer.forget();
-            }
-            Self::Register(answer) => answer.forget(),
-            Self::QueryStale(..)
-            | Self::Look(_)
-            | Self::Order(..)
-            | Self::Asked { .. }
-            | Self::Status(_)
-            | Self::ReportLeadership(_)
-            | Self::Resolved(..)
-            | Self::Identified(..)
-            | Self::Shutdown => {}
-        }
-    }
-}
-
 impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
     pub(super) fn on_call(&mut self, call: Call<S>) {
         match call {
-            Call::Propose(command, answer) => {
-                let id = self.wait_for(Waiter::Reply(answer));
-                self.on_request(Request::Propose(id, command));
-            }
-            Call::ProposeInTerm(term, command, answer) => {
-                let id = self.wait_for(Waiter::Reply(answer));
-                self.on_request(Request::ProposeInTerm(id, term, command));
-            }
-            Call::Register(answer) => {
-                let id = self.wait_for(Waiter::Session(answer));
-                self.on_request(Request::Register(id));
-            }
-            Call::ProposeIn(serial, command, answer) => {
-                let id = self.wait_for(Waiter::Reply(answer));
-                self.on_request(Request::ProposeIn(id, serial, command));
-            }
-            Call::Query(consistency, query, answer) => {
-                let id = self.wait_for(Waiter::Reply(answer));
-                self.on_request(Request::Query(id, consistency, query));
-            }
-            Call::QueryStale(query, answer) => {
-                let id = self.wait_for(Waiter::Stale(answer));
-                self.on_request(Request::QueryStale(id, query));
+            Call::Request(request, waiter) => {
+                let id = self.wait_for(waiter);
+                self.on_request(id, request);
             }
             Call::Look(look) => self.state.visits.looks.push(look),
-            Call::Order(order, answer) => {
-                let id = self.wait_for(Waiter::Order(answer));
-                self.on_request(Request::Order(id, order));
-            }
             Call::Asked {
                 request,
                 cluster,

@@ -45,7 +45,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             Err(error) => Err(error),
         };
         match input {
-            Ok(input) => self.hand_over(request, input),
+            Ok(input) => self.input(input),
             Err(error) => self.answer_order(request, Err(error)),
         }
     }

@@ -17,19 +17,29 @@ use crate::wire::Security;
 #[derive(Debug)]
 pub(crate) enum Request<S: StateMachine> {
     /// Replicate a command.
-    Propose(RequestId, S::Command),
+    Propose(S::Command),
     /// Replicate a command in this term or not at all.
-    ProposeInTerm(RequestId, Term, S::Command),
+    ProposeInTerm(Term, S::Command),
     /// Open a session.
-    Register(RequestId),
+    Register,
     /// Replicate a command of a session.
-    ProposeIn(RequestId, Serial, S::Command),
+    ProposeIn(Serial, S::Command),
     /// Answer a query with the given consistency.
-    Query(RequestId, Consistency, S::Query),
+    Query(Consistency, S::Query),
     /// Answer a query immediately from the state of this node, which may be stale.
-    QueryStale(RequestId, S::Query),
+    QueryStale(S::Query),
     /// Carry out an administrative request.
-    Order(RequestId, Order),
+    Order(Order),
+}
+
+/// The result of a request that has succeeded.
+#[derive(Debug)]
+pub(crate) enum Answer<R> {
+    /// The reply to a command or a query.
+    Reply(R),
+    Stale(Stale<R>),
+    Session(SessionId),
+    Order(Carried),
 }
 
 /// A generator of unique request ids.
@@ -83,7 +93,7 @@ pub(crate) trait Front<S: StateMachine>: Send {
         &mut self,
         ids: &mut RequestIds,
         status: &dyn Fn() -> ServerStatus,
-        requests: &mut Vec<Request<S>>,
+        requests: &mut Vec<(RequestId, Request<S>)>,
     );
 
     /// Returns the address and the name of the client that sent one of its requests.
@@ -100,21 +110,12 @@ pub(crate) trait Front<S: StateMachine>: Send {
     fn has_work(&self) -> bool;
 
     /// Answers one of its requests.
-    fn reply(&mut self, request: RequestId, result: Result<S::Reply, ClientError>);
+    fn answer(&mut self, request: RequestId, result: Result<Answer<S::Reply>, ClientError>);
 
     /// Refuses one of its changes of membership, with a sentence that says more than the error.
     fn refuse_change(&mut self, request: RequestId, error: ClientError, _explained: &str) {
-        self.reply(request, Err(error));
+        self.answer(request, Err(error));
     }
-
-    /// Answers one of its stale queries.
-    fn reply_stale(&mut self, request: RequestId, stale: Stale<S::Reply>);
-
-    /// Returns a new session that it requested.
-    fn registered(&mut self, request: RequestId, session: SessionId);
-
-    /// Answers one of its administrative requests. Errors may also arrive through [`Front::reply`].
-    fn done(&mut self, request: RequestId, result: Result<Carried, ClientError>);
 
     /// Called after all pending input was processed, to answer clients that wait for progress of the node.
     fn settled(&mut self, _replica: &Replica<S>) {}
@@ -148,7 +149,7 @@ impl<S: StateMachine> Front<S> for NoFront {
         &mut self,
         _ids: &mut RequestIds,
         _status: &dyn Fn() -> ServerStatus,
-        _requests: &mut Vec<Request<S>>,
+        _requests: &mut Vec<(RequestId, Request<S>)>,
     ) {
     }
 
@@ -156,13 +157,7 @@ impl<S: StateMachine> Front<S> for NoFront {
         false
     }
 
-    fn reply(&mut self, _request: RequestId, _result: Result<S::Reply, ClientError>) {}
-
-    fn reply_stale(&mut self, _request: RequestId, _stale: Stale<S::Reply>) {}
-
-    fn registered(&mut self, _request: RequestId, _session: SessionId) {}
-
-    fn done(&mut self, _request: RequestId, _result: Result<Carried, ClientError>) {}
+    fn answer(&mut self, _request: RequestId, _result: Result<Answer<S::Reply>, ClientError>) {}
 
     fn flush(&mut self, _registry: &Registry) {}
 }

@@ -1,10 +1,10 @@
 //! Calls of the program's state machine. They run apart from the state of the server, which can go on meanwhile.
 
-use raft_core::RequestId;
 use raft_core::replica::{Done, Stale, StateMachine, Task};
+use raft_core::{Rejection, RequestId};
 
 use crate::runtime::clock;
-use crate::runtime::front::Front;
+use crate::runtime::front::{Answer, Front};
 use crate::runtime::replica_thread::{Hosted, ReplicaThread};
 
 /// Calls that may wait for the state machine beside those of the replica.
@@ -85,7 +85,11 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         }
         let age = self.replica.staleness(self.state.now);
         for (request, reply) in job.stale {
-            self.reply_stale(request, Stale { reply, age });
+            if self.replica.is_wrong() {
+                self.reply(request, Err(Rejection::WrongState.into()));
+            } else {
+                self.answer(request, Answer::Stale(Stale { reply, age }));
+            }
         }
     }
 }

@@ -29,6 +29,16 @@ const ASKING_MAX: usize = 8;
 /// An administrative request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
+    Members(MembersOrder),
+    Leader(LeaderOrder),
+    /// Let the members agree on a version of the commands.
+    AgreeVersion(u32),
+    Local(LocalOrder),
+}
+
+/// A change of the members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MembersOrder {
     /// Ask these nodes for the ids of their stores, then add them.
     Attach {
         joiners: Vec<Joiner>,
@@ -42,6 +52,11 @@ pub(crate) enum Order {
     },
     /// Change the membership.
     Change(MembershipChange),
+}
+
+/// A change of the leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LeaderOrder {
     /// Transfer leadership to the given voter, or to the most suitable one.
     Transfer(Option<NodeId>),
     /// Transfer leadership because this node, which leads, is stopping.
@@ -50,6 +65,11 @@ pub(crate) enum Order {
     StepDown,
     /// Make this node the leader.
     Campaign,
+}
+
+/// A request that this node carries out without others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LocalOrder {
     /// Create a cluster with this node as its only voter.
     Init {
         /// The node that was meant.
@@ -65,8 +85,6 @@ pub(crate) enum Order {
     },
     /// Delete all data of this node.
     Reset(Force),
-    /// Let the members agree on a version of the commands.
-    AgreeVersion(u32),
     /// Take a snapshot of the applied state.
     Snapshot,
     /// Read a snapshot from an offset on, for a backup.
@@ -86,25 +104,13 @@ pub(crate) enum Setting {
     CompareInterval(Span),
 }
 
-impl Order {
+impl MembersOrder {
     /// Returns the entry that must have created the current configuration, if the request requires one.
     #[cfg(feature = "raft-kv")]
     pub(crate) const fn expected(&self) -> Option<EntryId> {
         match self {
             Self::Attach { expect, .. } | Self::Move { expect, .. } => *expect,
             Self::Change(change) => change.expect,
-            Self::Transfer(_)
-            | Self::Retire
-            | Self::StepDown
-            | Self::Campaign
-            | Self::AgreeVersion(_)
-            | Self::Init { .. }
-            | Self::Solo { .. }
-            | Self::Reset(_)
-            | Self::Snapshot
-            | Self::ReadSnapshot(..)
-            | Self::Record
-            | Self::Set(_) => None,
         }
     }
 
@@ -113,22 +119,7 @@ impl Order {
         match self {
             Self::Attach { joiners, .. } => joiners.iter_mut().map(|j| &mut j.address).collect(),
             Self::Move { to, .. } => vec![&mut to.address],
-            Self::Init { address, .. } => vec![address],
-            Self::Change(change) => {
-                let changes = change.changes.iter_mut();
-                changes.filter_map(address_mut).collect()
-            }
-            Self::Transfer(_)
-            | Self::Retire
-            | Self::StepDown
-            | Self::Campaign
-            | Self::AgreeVersion(_)
-            | Self::Solo { .. }
-            | Self::Reset(_)
-            | Self::Snapshot
-            | Self::ReadSnapshot(..)
-            | Self::Record
-            | Self::Set(_) => Vec::new(),
+            Self::Change(change) => change.changes.iter_mut().filter_map(address_mut).collect(),
         }
     }
 
@@ -136,53 +127,8 @@ impl Order {
     fn adds_nodes(&self) -> bool {
         match self {
             Self::Attach { .. } => true,
-            Self::Change(change) => change.changes.iter().any(|change| {
-                matches!(
-                    change,
-                    MemberChange::AddVoter { .. } | MemberChange::AddLearner { .. }
-                )
-            }),
-            Self::Move { .. }
-            | Self::Transfer(_)
-            | Self::Retire
-            | Self::StepDown
-            | Self::Campaign
-            | Self::AgreeVersion(_)
-            | Self::Init { .. }
-            | Self::Solo { .. }
-            | Self::Reset(_)
-            | Self::Snapshot
-            | Self::ReadSnapshot(..)
-            | Self::Record
-            | Self::Set(_) => false,
-        }
-    }
-
-    pub(super) const fn changes_members(&self) -> bool {
-        matches!(
-            self,
-            Self::Attach { .. } | Self::Move { .. } | Self::Change(_)
-        )
-    }
-
-    /// Returns whether this node can carry out the request without others.
-    pub(crate) const fn is_of_the_node_alone(&self) -> bool {
-        match self {
-            Self::Init { .. }
-            | Self::Solo { .. }
-            | Self::Reset(_)
-            | Self::Snapshot
-            | Self::ReadSnapshot(..)
-            | Self::Record
-            | Self::Set(_) => true,
-            Self::Attach { .. }
-            | Self::Move { .. }
-            | Self::Change(_)
-            | Self::Transfer(_)
-            | Self::Retire
-            | Self::StepDown
-            | Self::AgreeVersion(_)
-            | Self::Campaign => false,
+            Self::Move { .. } => false,
+            Self::Change(change) => change.changes.iter().any(|change| joiner(change).is_some()),
         }
     }
 }
@@ -228,15 +174,33 @@ pub(crate) enum Certain {
 }
 
 impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
-    pub(super) fn on_order(&mut self, request: RequestId, mut order: Order) {
+    pub(super) fn on_order(&mut self, request: RequestId, order: Order) {
         self.note_order(request, &order);
-        let checked = self.parse_addresses(&mut order);
-        if let Err(error) = checked.and_then(|()| self.check_leader_address(&order)) {
+        let begun = match order {
+            Order::Members(order) => self.change_members(request, order),
+            Order::Leader(order) => {
+                self.change_leader(request, &order);
+                Ok(())
+            }
+            Order::AgreeVersion(version) => self.agree(request, version),
+            Order::Local(order) => self.work_alone(request, order),
+        };
+        if let Err(error) = begun {
             self.answer_order(request, Err(error));
-            return;
         }
-        let input = match order {
-            Order::Attach { joiners, expect } => {
+    }
+
+    fn change_members(
+        &mut self,
+        request: RequestId,
+        mut order: MembersOrder,
+    ) -> Result<(), ClientError> {
+        for address in order.addresses_mut() {
+            *address = self.parse_address(address)?;
+        }
+        self.check_leader_address(&order)?;
+        match order {
+            MembersOrder::Attach { joiners, expect } => {
                 let own = self.transport.identity().cluster;
                 let inquiry = self.transport.inquiry();
                 self.ask_first(request, expect, move || {
@@ -244,66 +208,63 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                     let changes = asked.collect::<Result<_, JoinerError>>()?;
                     Ok(Certain::Changes(changes))
                 });
-                return;
             }
-            Order::Move { to, expect, force } => {
-                self.set_address(request, to, expect, force);
-                return;
+            MembersOrder::Move { to, expect, force } => {
+                self.set_address(request, to, expect, force)
             }
+            MembersOrder::Change(change) => {
+                self.hand_over(request, Input::ChangeMembership { request, change })
+            }
+        }
+        Ok(())
+    }
+
+    fn change_leader(&mut self, request: RequestId, order: &LeaderOrder) {
+        let status = self.replica.status();
+        let (own, term) = (status.identity.member.node, status.term);
+        let to = match (order, status.role == RoleKind::Leader) {
+            (LeaderOrder::StepDown, _) => {
+                return self.hand_over(request, Input::StepDown { request });
+            }
+            (LeaderOrder::Retire, false) | (LeaderOrder::Campaign, true) => {
+                return self.answer_order(request, Ok(Carried::Out(Outcome::Transferred(term))));
+            }
+            (LeaderOrder::Retire, true) => {
+                // Tell the other nodes that this one is stopping.
+                self.state.leader_changes.is_stopping = true;
+                self.transport.say_goodbye();
+                None
+            }
+            (LeaderOrder::Campaign, false) => Some(own),
+            (LeaderOrder::Transfer(to), _) => *to,
+        };
+        self.hand_over(request, Input::TransferLeadership { request, to });
+    }
+
+    fn work_alone(&mut self, request: RequestId, order: LocalOrder) -> Result<(), ClientError> {
+        match order {
+            LocalOrder::Init { node, address } => {
+                let address = self.parse_address(&address)?;
+                self.create_cluster(request, Move { node, address }, Checked::No);
+            }
+            LocalOrder::Solo { expect, force } => self.input(self.solo(request, expect, force)?),
+            LocalOrder::Reset(force) => self.input(self.reset(request, force)?),
+            LocalOrder::Snapshot => self.replica.snapshot(self.state.now, request),
             // The snapshot may have been taken before the verdict.
-            Order::ReadSnapshot(..) if self.replica.is_wrong() => {
-                Err(SnapshotRefusal::WrongState.into())
+            LocalOrder::ReadSnapshot(..) if self.replica.is_wrong() => {
+                return Err(SnapshotRefusal::WrongState.into());
             }
-            Order::ReadSnapshot(id, offset) => {
-                self.copy_snapshot(request, id, offset);
-                return;
-            }
-            Order::AgreeVersion(version) => {
-                self.agree(request, version);
-                return;
-            }
-            Order::Record => {
+            LocalOrder::ReadSnapshot(id, offset) => self.copy_snapshot(request, id, offset),
+            LocalOrder::Record => {
                 let pieces = self.recording("an operator asked for it");
                 self.answer_order(request, Ok(Carried::Recorded(pieces)));
-                return;
             }
-            Order::Set(setting) => {
+            LocalOrder::Set(setting) => {
                 self.set(setting);
                 self.answer_order(request, Ok(Carried::Set));
-                return;
             }
-            Order::Snapshot => {
-                self.replica.snapshot(self.state.now, request);
-                return;
-            }
-            Order::Change(change) => Ok(Input::ChangeMembership { request, change }),
-            Order::Transfer(to) => Ok(Input::TransferLeadership { request, to }),
-            Order::Retire => {
-                self.retire(request);
-                return;
-            }
-            Order::StepDown => Ok(Input::StepDown { request }),
-            Order::Campaign => {
-                let status = self.replica.status();
-                if status.role == RoleKind::Leader {
-                    let leads = Outcome::Transferred(status.term);
-                    self.answer_order(request, Ok(Carried::Out(leads)));
-                    return;
-                }
-                let to = Some(status.identity.member.node);
-                Ok(Input::TransferLeadership { request, to })
-            }
-            Order::Init { node, address } => {
-                self.create_cluster(request, Move { node, address }, Checked::No);
-                return;
-            }
-            Order::Solo { expect, force } => self.solo(request, expect, force),
-            Order::Reset(force) => self.reset(request, force),
-        };
-        match input {
-            Ok(input) => self.hand_over(request, input),
-            Err(error) => self.answer_order(request, Err(error)),
         }
+        Ok(())
     }
 
     fn set(&mut self, setting: Setting) {
@@ -313,41 +274,26 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         }
     }
 
-    fn agree(&mut self, request: RequestId, version: u32) {
-        match self.out_of_reach() {
-            Some(rejection) => self.failed(request, RequestError::Rejected(rejection)),
-            None => self.replica.agree_version(self.state.now, request, version),
+    fn agree(&mut self, request: RequestId, version: u32) -> Result<(), ClientError> {
+        if let Some(rejection) = self.out_of_reach() {
+            return Err(RequestError::Rejected(rejection).into());
         }
-    }
-
-    /// Transfers leadership, and tells the other nodes that this one is stopping.
-    fn retire(&mut self, request: RequestId) {
-        let status = self.replica.status();
-        if status.role != RoleKind::Leader {
-            let ended = Outcome::Transferred(status.term);
-            self.answer_order(request, Ok(Carried::Out(ended)));
-            return;
-        }
-        self.state.leader_changes.is_stopping = true;
-        self.transport.say_goodbye();
-        self.hand_over(request, Input::TransferLeadership { request, to: None });
-    }
-
-    /// Replaces new addresses by the form in which the cluster keeps them.
-    fn parse_addresses(&self, order: &mut Order) -> Result<(), ClientError> {
-        for address in order.addresses_mut() {
-            let parsed = self.transport.parse_address(address);
-            *address = parsed.map_err(|error| ClientError::Address {
-                address: address.clone(),
-                error,
-            })?;
-        }
+        self.replica.agree_version(self.state.now, request, version);
         Ok(())
+    }
+
+    /// Returns a new address in the form in which the cluster keeps it.
+    fn parse_address(&self, address: &str) -> Result<String, ClientError> {
+        let parsed = self.transport.parse_address(address);
+        parsed.map_err(|error| ClientError::Address {
+            address: address.to_string(),
+            error,
+        })
     }
 
     /// Refuses to add nodes if the transport needs the leader's address and the configuration has none: the new nodes
     /// could not reply to the leader.
-    fn check_leader_address(&self, order: &Order) -> Result<(), ClientError> {
+    fn check_leader_address(&self, order: &MembersOrder) -> Result<(), ClientError> {
         let status = self.replica.status();
         let Some(leader) = status.leader.filter(|_| order.adds_nodes()) else {
             return Ok(());
@@ -360,20 +306,12 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         Ok(())
     }
 
-    /// Passes a request to the node. A request for the leader is rejected if the leader is known but not connected:
+    /// Passes a request for the leader to the node. It is rejected if the leader is known but not connected:
     /// its answer might not arrive for minutes, and the outcome would then be unknown.
     pub(super) fn hand_over(&mut self, request: RequestId, input: Input) {
-        let for_the_leader = matches!(
-            input,
-            Input::ChangeMembership { .. }
-                | Input::TransferLeadership { .. }
-                | Input::StepDown { .. }
-        );
         match self.out_of_reach() {
-            Some(rejection) if for_the_leader => {
-                self.failed(request, RequestError::Rejected(rejection));
-            }
-            Some(_) | None => self.input(input),
+            Some(rejection) => self.failed(request, RequestError::Rejected(rejection)),
+            None => self.input(input),
         }
     }
 

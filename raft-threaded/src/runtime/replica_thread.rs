@@ -9,7 +9,7 @@ use std::time::Duration;
 use mio::{Events, Registry, Token};
 use raft_core::replica::{Output, Replica, StateMachine};
 use raft_core::wal::{DiskError, LogTask};
-use raft_core::{Action, Event, Input, RoleKind, Span, Time};
+use raft_core::{Action, Event, Input, RequestId, RoleKind, Span, Time};
 use tracing::error;
 
 use crate::error::{ClientError, StopError};
@@ -22,7 +22,7 @@ use crate::runtime::audit::Audit;
 use crate::runtime::busy::Busy;
 use crate::runtime::calls::Call;
 use crate::runtime::clock;
-use crate::runtime::front::{FRONT_TOKENS, Front, Request, RequestIds};
+use crate::runtime::front::{Answer, FRONT_TOKENS, Front, Request, RequestIds};
 use crate::runtime::inbox::{Inbox, Outlet};
 use crate::runtime::lane::Lane;
 use crate::runtime::leader_changes::{Flapping, LeaderChanges, Vacancy};
@@ -139,7 +139,7 @@ pub(crate) struct State<S: StateMachine> {
     rounds: usize,
     outputs: Vec<Output<S>>,
     transport_events: Vec<TransportEvent>,
-    requests: Vec<Request<S>>,
+    requests: Vec<(RequestId, Request<S>)>,
     /// Jobs for the log thread, passed on after messages were sent.
     jobs: Vec<LogJob>,
     pub(super) log_stats: LogStats,
@@ -348,8 +348,8 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         };
         self.front
             .take_requests(&mut self.state.ids, &status, &mut requests);
-        for request in requests.drain(..) {
-            self.on_request(request);
+        for (id, request) in requests.drain(..) {
+            self.on_request(id, request);
         }
         self.state.requests = requests;
     }
@@ -426,7 +426,9 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                     | Output::WriteChunk { .. }
                     | Output::FinishReceive { .. }
                     | Output::RetainSnapshots { .. }) => self.move_snapshot(output),
-                    Output::Registered { request, session } => self.registered(request, session),
+                    Output::Registered { request, session } => {
+                        self.answer(request, Answer::Session(session))
+                    }
                 }
             }
             self.state.outputs = outputs;

@@ -1,40 +1,41 @@
 //! Client requests, and the checks before they are passed to the replica.
 
-use raft_core::replica::{RequestError, StateMachine};
+use raft_core::replica::RequestError;
 use raft_core::{Quota, Rejection, RequestId};
 
 use crate::error::ClientError;
 use crate::runtime::front::{Front, Request};
+use crate::runtime::order::Order;
 use crate::runtime::replica_thread::{Hosted, ReplicaThread};
 use crate::standing::Standing;
 
 impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
-    pub(super) fn on_request(&mut self, request: Request<S>) {
+    pub(super) fn on_request(&mut self, id: RequestId, request: Request<S>) {
         if let Some(error) = self.refusal(&request) {
-            self.fail(request.id(), error);
+            self.fail(id, error);
             return;
         }
         let now = self.state.now;
         match request {
-            Request::Propose(id, command) => self.replica.propose(now, id, &command),
-            Request::ProposeInTerm(id, term, command) => {
+            Request::Propose(command) => self.replica.propose(now, id, &command),
+            Request::ProposeInTerm(term, command) => {
                 self.replica.propose_in_term(now, id, term, &command)
             }
-            Request::Register(id) => self.replica.register(now, id),
-            Request::ProposeIn(id, serial, command) => {
+            Request::Register => self.replica.register(now, id),
+            Request::ProposeIn(serial, command) => {
                 self.replica.propose_in(now, id, serial, &command);
             }
-            Request::Query(id, consistency, query) => {
+            Request::Query(consistency, query) => {
                 self.replica.query_with(now, id, consistency, query);
             }
-            Request::QueryStale(id, query) if self.state.visits.has_room() => {
+            Request::QueryStale(query) if self.state.visits.has_room() => {
                 self.state.visits.stale.push((id, query));
             }
-            Request::QueryStale(id, _) => {
+            Request::QueryStale(_) => {
                 let busy = Rejection::Busy(Quota::StateMachine);
                 self.fail(id, RequestError::Rejected(busy).into());
             }
-            Request::Order(id, order) => self.on_order(id, order),
+            Request::Order(order) => self.on_order(id, order),
         }
     }
 
@@ -49,7 +50,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             // If a write is lost on the way to the leader, its outcome stays unknown, so reject it instead.
             Request::Propose(..)
             | Request::ProposeInTerm(..)
-            | Request::Register(_)
+            | Request::Register
             | Request::ProposeIn(..) => {
                 let lost = || self.out_of_reach().map(RequestError::Rejected);
                 let refusal = outside.or_else(|| lost().map(ClientError::from));
@@ -58,21 +59,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             }
             // Lost queries can be repeated.
             Request::Query(..) | Request::QueryStale(..) => outside,
-            Request::Order(_, order) => outside.filter(|_| !order.is_of_the_node_alone()),
-        }
-    }
-}
-
-impl<S: StateMachine> Request<S> {
-    const fn id(&self) -> RequestId {
-        match self {
-            Self::Propose(id, _)
-            | Self::ProposeInTerm(id, ..)
-            | Self::Register(id)
-            | Self::ProposeIn(id, ..)
-            | Self::Query(id, ..)
-            | Self::QueryStale(id, _)
-            | Self::Order(id, _) => *id,
+            Request::Order(order) => outside.filter(|_| !matches!(order, Order::Local(_))),
         }
     }
 }

@@ -4,13 +4,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crossbeam_channel::Sender;
+use raft_core::RequestId;
 use raft_core::replica::{RequestError, SessionId, Stale, StateMachine};
-use raft_core::{Rejection, RequestId};
 use tracing::error;
 
 use crate::error::ClientError;
 use crate::pending::Outcome;
-use crate::runtime::front::Front;
+use crate::runtime::front::{Answer, Front};
 use crate::runtime::order::Carried;
 use crate::runtime::replica_thread::ReplicaThread;
 
@@ -57,9 +57,7 @@ impl<R> Completion<R> {
         Self(Some(Complete::Pending(outcome)))
     }
 
-    /// Drops the completion without running it: the command was not accepted, and the caller receives an error
-    /// instead.
-    pub(crate) fn forget(mut self) {
+    fn forget(mut self) {
         self.0 = None;
     }
 
@@ -92,98 +90,58 @@ pub(crate) enum Waiter<R> {
 }
 
 impl<R> Waiter<R> {
-    fn fail(self, error: ClientError) {
+    /// Drops the waiter without a result: the request was not accepted, and the caller receives an error instead.
+    pub(crate) fn forget(self) {
         match self {
-            Self::Reply(answer) => answer.end(Err(error)),
-            Self::Stale(answer) => answer.end(Err(error)),
-            Self::Session(answer) => answer.end(Err(error)),
-            Self::Order(answer) => answer.end(Err(error)),
+            Self::Reply(client) => client.forget(),
+            Self::Stale(client) => client.forget(),
+            Self::Session(client) => client.forget(),
+            Self::Order(client) => client.forget(),
         }
     }
 
-    fn reply(self, reply: R) {
-        match self {
-            Self::Reply(answer) => answer.end(Ok(reply)),
-            Self::Stale(_) | Self::Session(_) | Self::Order(_) => {
-                unreachable!("the request was not a command or query")
-            }
-        }
-    }
-
-    fn stale(self, stale: Stale<R>) {
-        match self {
-            Self::Stale(answer) => answer.end(Ok(stale)),
-            Self::Reply(_) | Self::Session(_) | Self::Order(_) => {
-                unreachable!("the request was not a stale query")
-            }
-        }
-    }
-
-    fn session(self, session: SessionId) {
-        match self {
-            Self::Session(answer) => answer.end(Ok(session)),
-            Self::Reply(_) | Self::Stale(_) | Self::Order(_) => {
-                unreachable!("the request did not open a session")
-            }
-        }
-    }
-
-    fn carried(self, carried: Carried) {
-        match self {
-            Self::Order(answer) => answer.end(Ok(carried)),
-            Self::Reply(_) | Self::Stale(_) | Self::Session(_) => {
-                unreachable!("the request was not an administrative one")
-            }
+    fn end(self, result: Result<Answer<R>, ClientError>) {
+        match (self, result) {
+            (Self::Reply(client), Ok(Answer::Reply(reply))) => client.end(Ok(reply)),
+            (Self::Stale(client), Ok(Answer::Stale(stale))) => client.end(Ok(stale)),
+            (Self::Session(client), Ok(Answer::Session(session))) => client.end(Ok(session)),
+            (Self::Order(client), Ok(Answer::Order(carried))) => client.end(Ok(carried)),
+            (_, Ok(_)) => unreachable!("an answer has the type of its request"),
+            (Self::Reply(client), Err(error)) => client.end(Err(error)),
+            (Self::Stale(client), Err(error)) => client.end(Err(error)),
+            (Self::Session(client), Err(error)) => client.end(Err(error)),
+            (Self::Order(client), Err(error)) => client.end(Err(error)),
         }
     }
 }
 
 impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
-    pub(super) fn reply(&mut self, request: RequestId, result: Result<S::Reply, RequestError>) {
-        if let Err(error) = &result {
-            if let Some(error) = self.no_majority_left(request, error) {
-                return self.fail(request, error);
-            }
-            self.note_failed(request, &ClientError::Request(*error));
-        }
-        match (self.state.answers.remove(request), result) {
-            (Some(waiter), Ok(reply)) => waiter.reply(reply),
-            (Some(waiter), Err(error)) => waiter.fail(error.into()),
-            (None, Err(error)) => match self.explain_change(&error) {
-                Some(explained) => self.front.refuse_change(request, error.into(), &explained),
-                None => self.front.reply(request, Err(error.into())),
-            },
-            (None, Ok(reply)) => self.front.reply(request, Ok(reply)),
+    /// Sends the result of a request that has succeeded.
+    pub(super) fn answer(&mut self, request: RequestId, answer: Answer<S::Reply>) {
+        match self.state.answers.remove(request) {
+            Some(waiter) => waiter.end(Ok(answer)),
+            None => self.front.answer(request, Ok(answer)),
         }
     }
 
     /// Sends an error to the client, for any type of request.
     pub(super) fn fail(&mut self, request: RequestId, error: ClientError) {
+        let error = self.no_majority_left(request, &error).unwrap_or(error);
         self.note_failed(request, &error);
-        match self.state.answers.remove(request) {
-            Some(waiter) => waiter.fail(error),
-            None => self.front.reply(request, Err(error)),
+        if let Some(waiter) = self.state.answers.remove(request) {
+            waiter.end(Err(error));
+        } else if let Some(explained) = self.explain_change(&error) {
+            self.front.refuse_change(request, error, &explained);
+        } else {
+            self.front.answer(request, Err(error));
         }
     }
 
-    /// Answers a stale query.
-    pub(super) fn reply_stale(&mut self, request: RequestId, stale: Stale<S::Reply>) {
-        if self.replica.is_wrong() {
-            return self.fail(
-                request,
-                RequestError::Rejected(Rejection::WrongState).into(),
-            );
-        }
-        match self.state.answers.remove(request) {
-            Some(waiter) => waiter.stale(stale),
-            None => self.front.reply_stale(request, stale),
-        }
-    }
-
-    pub(super) fn registered(&mut self, request: RequestId, session: SessionId) {
-        match self.state.answers.remove(request) {
-            Some(waiter) => waiter.session(session),
-            None => self.front.registered(request, session),
+    /// Sends the result of a command or query.
+    pub(super) fn reply(&mut self, request: RequestId, result: Result<S::Reply, RequestError>) {
+        match result {
+            Ok(reply) => self.answer(request, Answer::Reply(reply)),
+            Err(error) => self.fail(request, error.into()),
         }
     }
 
@@ -194,14 +152,12 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
         result: Result<Carried, ClientError>,
     ) {
         self.state.address_changes.remove(&request);
-        match &result {
-            Ok(carried) => self.note_done(request, carried),
-            Err(error) => self.note_failed(request, error),
-        }
-        match (self.state.answers.remove(request), result) {
-            (Some(waiter), Ok(carried)) => waiter.carried(carried),
-            (Some(waiter), Err(error)) => waiter.fail(error),
-            (None, result) => self.front.done(request, result),
+        match result {
+            Ok(carried) => {
+                self.note_done(request, &carried);
+                self.answer(request, Answer::Order(carried));
+            }
+            Err(error) => self.fail(request, error),
         }
     }
 }

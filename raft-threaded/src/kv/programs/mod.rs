@@ -24,7 +24,7 @@ use raft_core::{Consistency, Rejection, RequestId, Span, Time};
 use crate::error::ClientError;
 use crate::resp::Reply;
 use crate::runtime::clock;
-use crate::runtime::front::{Request, RequestIds};
+use crate::runtime::front::{Answer, Request, RequestIds};
 
 use super::command::{KvCommand, KvQuery};
 use super::computed::Computed;
@@ -251,26 +251,27 @@ impl Programs {
     pub(super) fn take_requests(
         &mut self,
         ids: &mut RequestIds,
-        requests: &mut Vec<Request<KvStore>>,
+        requests: &mut Vec<(RequestId, Request<KvStore>)>,
     ) {
         // Any query confirms the state.
         let query = || KvQuery::Exists(Vec::new());
         for (asked, steps) in self.requests.drain(..) {
             let id = ids.next();
-            requests.push(match &asked {
+            let request = match &asked {
                 Asked::Transaction(group) => {
                     let watched = group.watched.clone();
-                    Request::Propose(id, KvCommand::All { watched, steps })
+                    Request::Propose(KvCommand::All { watched, steps })
                 }
-                Asked::Fresh(..) => Request::Query(id, Consistency::Linearizable, query()),
+                Asked::Fresh(..) => Request::Query(Consistency::Linearizable, query()),
                 Asked::Reading(reading) => {
                     let consistency = match reading.reads {
                         Reads::Fresh(consistency) => consistency,
                         Reads::Stale(_) => Consistency::Linearizable,
                     };
-                    Request::Query(id, consistency, query())
+                    Request::Query(consistency, query())
                 }
-            });
+            };
+            requests.push((id, request));
             self.asked.insert(id, asked);
         }
     }
@@ -306,8 +307,8 @@ impl Programs {
     pub(super) fn reply(
         &mut self,
         request: RequestId,
-        result: Result<KvReply, ClientError>,
-    ) -> Option<Result<KvReply, ClientError>> {
+        result: Result<Answer<KvReply>, ClientError>,
+    ) -> Option<Result<Answer<KvReply>, ClientError>> {
         match (self.asked.remove(&request), result) {
             (None, result) => return Some(result),
             (Some(Asked::Reading(reading)), Ok(_)) => self.readings.push_back(reading),
@@ -321,12 +322,12 @@ impl Programs {
             (Some(Asked::Transaction(mut group)), result) => {
                 self.under_way.remove(&group.lane);
                 match result {
-                    Ok(found) if found.reply == Reply::NullArray => self.failed.push(group),
-                    Ok(found) => {
+                    Ok(Answer::Reply(found)) if found.reply != Reply::NullArray => {
                         let runs = group.runs.iter_mut();
                         runs.for_each(|run| run.complete(&found.reply));
                         self.answer(group.runs, None);
                     }
+                    Ok(_) => self.failed.push(group),
                     Err(error) => self.answer(group.runs, Some(&refuse(&error))),
                 }
             }
@@ -387,6 +388,7 @@ impl Programs {
 
     /// Runs programs against the state of this node; returns the replies of those that are complete.
     pub(super) fn settled(&mut self, replica: &Replica<KvStore>) -> Vec<(Token, Slot, Reply)> {
+        let from_replica = self.replies.len();
         #[cfg(feature = "scripts")]
         self.end_long();
         let age = || replica.query_stale(clock::now(), &KvQuery::DbSize).age;
@@ -402,14 +404,9 @@ impl Programs {
         #[cfg(feature = "scripts")]
         self.begin_long(replica.machine(), replica.clock(clock::now()), age);
         if replica.is_wrong() {
-            // Programs that read stale data need no request that the replica could refuse. Others may have written.
-            let refusal = refuse(&ClientError::Request(Rejection::WrongState.into()));
-            for (.., reply) in self
-                .replies
-                .iter_mut()
-                .filter(|(.., reply)| *reply != refusal)
-            {
-                *reply = Reply::Error(format!("UNKNOWN {}", Rejection::WrongState));
+            // The other replies come from the state of this node alone, and their programs wrote nothing.
+            for (.., reply) in &mut self.replies[from_replica..] {
+                *reply = refuse(&ClientError::Request(Rejection::WrongState.into()));
             }
         }
         core::mem::take(&mut self.replies)

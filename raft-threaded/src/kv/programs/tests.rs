@@ -1,10 +1,5 @@
 //! Programs of several clients against one store.
 
-#![expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a test handles only the cases that it checks"
-)]
-
 use raft_core::replica::{Applied, StateMachine};
 use raft_core::{EntryId, Index, Term};
 
@@ -50,7 +45,7 @@ impl Node {
     }
 
     /// Runs programs, and returns the requests that they send.
-    fn requests(&mut self) -> Vec<Request<KvStore>> {
+    fn requests(&mut self) -> Vec<(RequestId, Request<KvStore>)> {
         #[cfg(feature = "scripts")]
         self.programs.end_long();
         self.programs.run(&self.store, Span(0), clock::now());
@@ -62,14 +57,14 @@ impl Node {
     }
 
     /// Carries out requests.
-    fn carry_out(&mut self, requests: Vec<Request<KvStore>>) {
+    fn carry_out(&mut self, requests: Vec<(RequestId, Request<KvStore>)>) {
         for request in requests {
             let (id, reply) = match request {
-                Request::Propose(id, command) => (id, self.apply(command)),
-                Request::Query(id, _, query) => (id, self.store.query(&query)),
+                (id, Request::Propose(command)) => (id, self.apply(command)),
+                (id, Request::Query(_, query)) => (id, self.store.query(&query)),
                 other => panic!("{other:?} is not expected"),
             };
-            assert_eq!(self.programs.reply(id, Ok(reply)), None);
+            assert!(self.programs.reply(id, Ok(Answer::Reply(reply))).is_none());
         }
     }
 
@@ -134,7 +129,7 @@ fn a_program_is_retried_after_conflicts_without_delaying_others() {
 #[cfg(feature = "scripts")]
 #[test]
 fn a_long_script_delays_no_others_and_is_repeated_after_a_conflict() {
-    fn later(node: &mut Node) -> Vec<Request<KvStore>> {
+    fn later(node: &mut Node) -> Vec<(RequestId, Request<KvStore>)> {
         loop {
             let requests = node.requests();
             if !requests.is_empty() {
@@ -151,7 +146,7 @@ fn a_long_script_delays_no_others_and_is_repeated_after_a_conflict() {
     );
     node.receive(1, "incrbyfloat n 1");
     let fresh = node.requests();
-    assert!(matches!(fresh[..], [Request::Query(..)]), "{fresh:?}");
+    assert!(matches!(fresh[..], [(_, Request::Query(..))]), "{fresh:?}");
     node.carry_out(fresh);
     assert!(node.requests().is_empty());
     node.receive(2, "incrbyfloat other 1");
@@ -181,7 +176,10 @@ fn a_result_without_writes_is_confirmed_by_a_read() {
     node.set("a", "1".to_string());
     node.receive(1, "msetnx a 2 b 2");
     let requests = node.requests();
-    assert!(matches!(requests[..], [Request::Query(..)]), "{requests:?}");
+    assert!(
+        matches!(requests[..], [(_, Request::Query(..))]),
+        "{requests:?}"
+    );
     assert_eq!(node.replies(), []);
     // The entry that removes the key was committed before, and arrives only now.
     node.apply(KvCommand::FlushAll);
@@ -197,10 +195,14 @@ fn an_error_of_the_cluster_reaches_all_clients_of_a_transaction() {
     node.receive(1, "incrbyfloat a 1");
     node.receive(2, "incrbyfloat b 1");
     let requests = node.requests();
-    let [Request::Propose(id, _)] = &requests[..] else {
+    let [(id, Request::Propose(_))] = &requests[..] else {
         panic!("expected one transaction, found {requests:?}");
     };
-    assert_eq!(node.programs.reply(*id, Err(ClientError::Stopped)), None);
+    assert!(
+        node.programs
+            .reply(*id, Err(ClientError::Stopped))
+            .is_none()
+    );
     let replies = node.replies();
     assert_eq!(replies.len(), 2);
     for (_, reply) in replies {
