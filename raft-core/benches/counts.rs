@@ -3,11 +3,15 @@
 //! Counts, unlike times, do not depend on the load of the machine, so they can fail a build: `cargo bench -p raft-core
 //! --bench counts` exits with 1 if a count grew by more than a tenth. `UPDATE_EXPECT=1` updates the table. This needs
 //! valgrind. A count is the difference of two runs of this program under callgrind, which excludes the startup.
+//!
+//! It also fails if the work of a failover grows faster than the number of pending requests.
 
 mod callgrind;
 #[path = "cluster/case.rs"]
 mod case;
 mod cluster;
+#[path = "cluster/failover.rs"]
+mod failover;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -143,13 +147,32 @@ fn main() -> ExitCode {
         run(case, rounds);
         return ExitCode::SUCCESS;
     }
-    match check() {
+    if let [requests] = numbers[..] {
+        failover::run(requests);
+        return ExitCode::SUCCESS;
+    }
+    match check().and_then(|()| check_failover()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(said) => {
             eprintln!("{said}");
             ExitCode::FAILURE
         }
     }
+}
+
+/// Checks that a forwarded request costs about the same in a failover, however many are pending.
+fn check_failover() -> Result<(), String> {
+    let count = |requests: u64| instructions(&profile(&[requests.to_string()])?);
+    let start = count(0)?;
+    let (few, many) = ((count(500)? - start) / 500, (count(8_000)? - start) / 8_000);
+    let found = format!(
+        "instructions per forwarded request in a failover: {few} with 500 pending, {many} with 8,000"
+    );
+    if many > 2 * few {
+        return Err(format!("{found}; expected at most twice as many"));
+    }
+    println!("{found}");
+    Ok(())
 }
 
 fn check() -> Result<(), String> {
