@@ -6,7 +6,7 @@
 
 mod disks;
 mod faults;
-mod links;
+pub(crate) mod links;
 mod rolled_back;
 
 use std::fmt::Write;

@@ -5,6 +5,7 @@
 
 mod commands;
 mod remote;
+mod rolled_back;
 mod versions;
 mod writer;
 
