@@ -127,7 +127,7 @@ pub enum Outcome {
     Committed(EntryId),
     /// The new configuration is committed as this entry.
     Changed(EntryId),
-    /// The leadership of this term ended, as requested.
+    /// The leadership has ended. The term is the one that the former leader was in afterwards, usually that of its successor.
     Transferred(Term),
     /// The node is a cluster of one. It was not known whether the entries after `committed` were committed; they are
     /// now.
@@ -184,8 +184,8 @@ pub enum Rejection {
     /// The node has halted.
     #[error("the node has halted")]
     Halted,
-    /// A leadership transfer is in progress, and the request cannot wait for the next leader: the queue for it or the
-    /// leader's disk is full. Try again in a moment.
+    /// A leadership transfer is in progress, and the request cannot wait for the next leader: it is bound to a term,
+    /// or the queue for it or the leader's disk is full. Try again in a moment.
     #[error("the leader is transferring leadership to another node; try again in a moment")]
     Transferring,
     /// The leader's program cannot decode the command, and would halt if it applied it.
@@ -338,7 +338,7 @@ pub enum Observation {
         /// The members.
         configuration: Arc<Configuration>,
     },
-    /// This leader starts a leadership transfer that no operator requested.
+    /// This leader starts a leadership transfer because of its disk or a priority.
     HandsOver {
         /// The target.
         to: Member,

@@ -391,7 +391,7 @@ pub enum Control {
     ChangeMembership(MembershipChange),
     /// Transfer leadership to another voter.
     TransferLeadership {
-        /// The new leader; `None` for the most caught-up voter.
+        /// The new leader; `None` for the most suitable voter.
         to: Option<NodeId>,
     },
     /// Make the leader step down.

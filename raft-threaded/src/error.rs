@@ -367,7 +367,7 @@ pub enum ClientError {
     /// Too few of the voters that would remain after a change answer the leader and can store entries; nothing was changed.
     #[error(
         "the remaining voters would have no majority, because the leader has no contact with {}; nothing was changed: start \
-         the missing nodes, or remove them first with {}",
+         the missing nodes and let them catch up, or remove them first with {}",
         crate::contacts::names(missing),
         Advised::Detach
     )]

@@ -93,7 +93,8 @@ impl<S: StateMachine> Client<S> {
         self.requests.agree_version(version).wait()
     }
 
-    /// Transfers leadership to the given voter, or to the most up-to-date one; returns the term that ended.
+    /// Transfers leadership to the given voter, or to a healthy one that is up to date. Returns the former leader's
+    /// term afterwards, which is no fencing token.
     ///
     /// # Errors
     ///
@@ -102,7 +103,7 @@ impl<S: StateMachine> Client<S> {
         self.requests.transfer_leadership(to).wait()
     }
 
-    /// Makes the leader step down; returns the term that ended.
+    /// Makes the leader step down. Returns its term afterwards.
     ///
     /// # Errors
     ///
@@ -112,7 +113,7 @@ impl<S: StateMachine> Client<S> {
     }
 
     /// Makes this node the leader: the current leader transfers leadership to it, or it campaigns if there is none.
-    /// Returns the term that ended, or the new term if there was no leader to wait for.
+    /// Returns the term of the election.
     ///
     /// # Errors
     ///

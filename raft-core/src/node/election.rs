@@ -130,7 +130,7 @@ impl Node {
             self.end_reads(leader.reads);
             self.give_back(leader.held);
             self.end_change(leader.change);
-            self.end_transfer(leader.transfer);
+            self.end_transfer(leader.transfer, newer);
         }
     }
 

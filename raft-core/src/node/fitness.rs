@@ -8,8 +8,9 @@
 //!   leads to a higher priority, and nodes of equal priority never ask each other.
 //! - A node asks only while its own disk is healthy and its state is up to date, for the first time after [`PACE`]
 //!   election timeouts under the leader, and then once in as many. So a node that can win elections but cannot lead
-//!   takes over at most that often, and a leader starts a transfer at most that often, regardless of its reason and
-//!   result. It waits twice as long after each transfer to the same voter that has failed.
+//!   takes over at most that often.
+//! - A node starts a transfer at most that often, regardless of its reason and result. It waits twice as long whenever the
+//!   next one follows soon, also in a later term, and whenever one to the same voter has failed.
 //! - A node that led badly, lost the election of a transfer, or heard nothing from its leader for an election timeout,
 //!   asks only after [`WELL_TIMEOUTS`] without such trouble, and after twice as long each time that it recurs. Otherwise a
 //!   process that pauses again and again, or has a slow disk, would depose every leader.
@@ -54,10 +55,9 @@ pub(super) struct Fitness {
 impl Fitness {
     /// Returns what a leader of this priority assumes without a report.
     const fn assumed(priority: u32) -> Self {
-        let is_healthy = true;
         Self {
             priority,
-            is_healthy,
+            is_healthy: true,
         }
     }
 }
@@ -114,7 +114,7 @@ impl Node {
         let Role::Leader(leader) = &self.role else {
             return None;
         };
-        let peer = leader.peers.get(member).filter(|peer| self.is_live(peer))?;
+        let peer = self.peer(member).filter(|peer| self.is_live(peer))?;
         let successor = leader.successors.get(member).unwrap_or(&Successor::UNKNOWN);
         let reported = successor.reported.filter(|(_, until)| self.now < *until);
         let fitness = reported.map_or(Fitness::assumed(self.options.priority), |(it, _)| it);
@@ -132,26 +132,20 @@ impl Node {
 
     fn successor(&mut self, member: Member) -> Option<&mut Successor> {
         let is_member = self.configuration().contains(member);
-        match &mut self.role {
-            Role::Leader(leader) if is_member => {
-                Some(leader.successors.get_or_insert(member, Successor::UNKNOWN))
-            }
-            Role::Leader(_) | Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
-                None
-            }
-        }
+        let Role::Leader(leader) = &mut self.role else {
+            return None;
+        };
+        is_member.then(|| leader.successors.get_or_insert(member, Successor::UNKNOWN))
     }
 
     pub(super) fn on_fitness(&mut self, member: Member, priority: u32, is_healthy: bool) {
         let until = self.now + self.options.election_timeout.times(REPORT_TIMEOUTS);
+        let fitness = Fitness {
+            priority,
+            is_healthy,
+        };
         if let Some(successor) = self.successor(member) {
-            successor.reported = Some((
-                Fitness {
-                    priority,
-                    is_healthy,
-                },
-                until,
-            ));
+            successor.reported = Some((fitness, until));
         }
     }
 
@@ -165,41 +159,46 @@ impl Node {
     }
 
     /// Tells the leader, which has this priority, the fitness of this follower unless it knows or assumes it.
-    pub(super) fn report_fitness(&mut self, heartbeat: &Envelope, priority: u32) {
+    pub(super) fn report_fitness(&mut self, from_leader: &Envelope, priority: u32) {
         let (now, timeout) = (self.now, self.options.election_timeout);
-        let (applied, due) = (
-            self.apply.applied,
-            self.commit_index.min(self.log.durable()),
-        );
-        let (is_wrong, assumed) = (self.rare().is_wrong, Fitness::assumed(priority));
+        let is_healthy = self.keeps_up() && !self.rare().is_wrong;
+        let assumed = Fitness::assumed(priority);
         // A node of a higher priority asks for leadership anyway, so it only has to stand out from those of priority 0.
         let priority = self.options.priority.min(priority.max(1));
         let Role::Follower(follower) = &mut self.role else {
             return;
         };
-        if follower.aside.is_none() && applied >= due && !is_wrong && priority == assumed.priority {
-            return;
-        }
-        let aside = follower.aside.get_or_insert_default();
-        let waiting = aside.unapplied.filter(|(index, _)| applied < *index);
-        aside.unapplied = waiting.or((applied < due).then_some((due, now)));
-        let is_healthy = !is_wrong && waiting.is_none_or(|(_, since)| now < since + timeout);
         let own = Fitness {
             priority,
             is_healthy,
         };
-        let is_known = match aside.reported {
+        let is_known = match follower.aside.as_ref().and_then(|aside| aside.reported) {
             Some((reported, at)) => reported == own && now < at + timeout,
             None => own == assumed,
         };
         if !is_known {
-            aside.reported = (own != assumed).then_some((own, now));
+            follower.aside.get_or_insert_default().reported =
+                (own != assumed).then_some((own, now));
             let body = Body::Fitness {
                 priority,
                 is_healthy,
             };
-            self.send(heartbeat.from.member, heartbeat.session, body);
+            self.send(from_leader.from.member, from_leader.session, body);
         }
+    }
+
+    /// Returns whether the state machine has applied everything that it could have applied an election timeout ago.
+    fn keeps_up(&mut self) -> bool {
+        let (applied, due) = (
+            self.apply.applied,
+            self.commit_index.min(self.log.durable()),
+        );
+        let waiting = self.rare().unapplied.filter(|(index, _)| applied < *index);
+        let next = waiting.or((applied < due).then_some((due, self.now)));
+        if next != self.rare().unapplied {
+            self.rare.get_or_insert_default().unapplied = next;
+        }
+        waiting.is_none_or(|(_, since)| self.now < since + self.options.election_timeout)
     }
 
     pub(super) fn on_state_judged(&mut self, is_wrong: bool) {
@@ -254,7 +253,7 @@ impl Node {
             && self.configuration().tally(|member| Some(is_able(member))) == Tally::Won
     }
 
-    fn peer(&self, member: Member) -> Option<&Progress> {
+    pub(super) fn peer(&self, member: Member) -> Option<&Progress> {
         match &self.role {
             Role::Leader(leader) => leader.peers.get(member),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
@@ -262,7 +261,7 @@ impl Node {
     }
 
     /// Returns whether a message of the peer arrived within the last election timeout.
-    fn is_live(&self, peer: &Progress) -> bool {
+    pub(super) fn is_live(&self, peer: &Progress) -> bool {
         peer.boot.is_some() && self.now < peer.last_contact + self.options.election_timeout
     }
 
@@ -330,13 +329,11 @@ impl Node {
     /// Starts a transfer to a voter that is caught up, unless the last one was started too recently.
     fn hand_over_to(&mut self, to: Member, cause: TransferCause) {
         let (now, pause) = (self.now, self.hand_over_pause());
-        let Role::Leader(leader) = &mut self.role else {
-            return;
-        };
-        if now < leader.hand_over_after {
+        let handed_over = &mut self.rare.get_or_insert_default().handed_over;
+        if !handed_over.allows(now) {
             return;
         }
-        leader.hand_over_after = now + pause;
+        handed_over.fail(now, pause);
         if let TransferCause::HandOver(reason) = cause {
             let begins = Observation::HandsOver { to, reason };
             self.outbox.push(Action::Observed(begins));

@@ -48,8 +48,6 @@ pub(super) struct Aside {
     offer: Option<Offer>,
     /// The first entry that is known to differ from the leader's, until it is replaced.
     pub(super) conflict: Option<Index>,
-    /// An entry that the state machine could have applied since this time, and has not.
-    pub(super) unapplied: Option<(Index, Time)>,
     /// The last report to the leader and its time, unless it said what the leader assumes anyway.
     pub(super) reported: Option<(Fitness, Time)>,
 }
@@ -59,7 +57,6 @@ impl Aside {
         self.ask_after.is_none()
             && self.offer.is_none()
             && self.conflict.is_none()
-            && self.unapplied.is_none()
             && self.reported.is_none()
     }
 }
@@ -150,7 +147,8 @@ impl Node {
     /// Follows the sender of a message from the leader of the current term, and restarts the election timer.
     ///
     /// Returns false if another node is known to lead this term, which is impossible in a correct cluster.
-    pub(super) fn hear_leader(&mut self, leader: Member) -> bool {
+    pub(super) fn hear_leader(&mut self, envelope: &Envelope) -> bool {
+        let leader = envelope.from.member;
         if !matches!(&self.role, Role::Follower(follower) if follower.leader == Some(leader)) {
             if let Some(known) = self.leader() {
                 self.refuse_second_leader(known, leader);
@@ -161,6 +159,8 @@ impl Node {
             // possibly the longest.
             self.draw_election_deadline();
             self.redirect_requests();
+            // The leader may choose a successor before its first heartbeat, which has its priority.
+            self.report_fitness(envelope, self.options.priority.max(1));
         }
         self.end_vacancy();
         self.yielded = 0;

@@ -36,10 +36,14 @@ impl ForwardWindows {
         self.seen.clear();
     }
 
+    pub(super) fn forget(&mut self, origin: Member) {
+        self.seen.retain(|(member, _), _| *member != origin);
+    }
+
     /// Records a message, and returns whether it is new.
     pub(super) fn accept(&mut self, origin: Member, boot: Boot, number: u64) -> bool {
         if !self.seen.contains_key(&(origin, boot)) {
-            self.seen.retain(|(member, _), _| *member != origin);
+            self.forget(origin);
         }
         let window = self.seen.entry((origin, boot)).or_default();
         window.accept(number)

@@ -146,9 +146,9 @@ impl Node {
         let Some(ticket) = self.admit(request, Standing::Handed) else {
             return;
         };
-        if let Some(refusal) = self.refuses_solo(expect) {
-            let refused = Outcome::Rejected(Rejection::Identity(refusal));
-            self.resolve(ticket, refused);
+        let wrong = self.rare().is_wrong.then_some(Rejection::WrongState);
+        if let Some(rejection) = wrong.or(self.refuses_solo(expect).map(Rejection::Identity)) {
+            self.resolve(ticket, Outcome::Rejected(rejection));
             return;
         }
         let address = self.address().cloned();

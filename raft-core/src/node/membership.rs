@@ -67,14 +67,6 @@ impl Change {
             | Stage::Agreement(..) => None,
         }
     }
-
-    /// Returns the check of the new voters, if it is in progress.
-    pub(super) const fn quorum_check_mut(&mut self) -> Option<&mut QuorumCheck> {
-        let Stage::CatchUp(catch_up) = &mut self.stage else {
-            return None;
-        };
-        catch_up.check.as_mut()
-    }
 }
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]

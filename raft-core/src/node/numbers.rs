@@ -71,6 +71,14 @@ impl Counted {
             controls_answered: Vec::new(),
         }
     }
+
+    /// Forgets the messages of a member whose disk went back in time, because it will use their boots and numbers again.
+    pub(super) fn forget(&mut self, member: Member) {
+        self.proposals_seen.forget(member);
+        self.controls_seen.forget(member);
+        self.controls_answered
+            .retain(|(other, ..)| *other != member);
+    }
 }
 
 impl Node {

@@ -1,18 +1,19 @@
 //! The check before the voters change: the new ones must be able to commit.
 //!
 //! A configuration takes effect before it is committed. If its voters have no majority, the leader steps down, and no
-//! other one can revert the change. So the leader starts a round of heartbeats right before it appends the configuration.
+//! other one can revert the change. So the leader first appends a no-op entry as a probe. A round of heartbeats would not be
+//! enough: a disk that hangs shows only when something is written.
 //!
-//! Invariant: only replies to that round or a later one count, and each only for an election timeout.
-
-use alloc::collections::BTreeMap;
+//! Invariant: a member counts only if the probe is on its disk, and the leader still has contact with it.
 
 use serde::{Deserialize, Serialize};
 
 use crate::configuration::Configuration;
+use crate::entry::Payload;
 use crate::message::DiskHealth;
+use crate::progress::ProgressState;
 use crate::quorum::Tally;
-use crate::types::{Index, Member, NodeId, Round, Time};
+use crate::types::{Index, Member, NodeId, Time};
 
 use super::Node;
 
@@ -20,14 +21,10 @@ use super::Node;
 const PATIENCE: u64 = 4;
 
 /// A check in progress.
-#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 pub(super) struct QuorumCheck {
-    round: Round,
-    /// The commit index when the round began. A member that lacks these entries would delay commits.
-    committed: Index,
+    probe: Index,
     until: Time,
-    /// The members whose latest reply shows that they can store entries, with its time.
-    able: BTreeMap<Member, Time>,
 }
 
 /// The state of a check.
@@ -38,28 +35,6 @@ pub(super) enum Checked {
     Failed(NodeId),
 }
 
-impl QuorumCheck {
-    /// Records the reply to a heartbeat.
-    pub(super) fn answered(
-        &mut self,
-        (member, now): (Member, Time),
-        round: Round,
-        matched: Index,
-        disk: DiskHealth,
-    ) {
-        if round >= self.round && matched >= self.committed && disk == DiskHealth::Healthy {
-            self.able.insert(member, now);
-        } else if round >= self.round {
-            self.forget(member);
-        }
-    }
-
-    /// Forgets the reply of a member that may have stopped.
-    pub(super) fn forget(&mut self, member: Member) {
-        self.able.remove(&member);
-    }
-}
-
 impl Node {
     /// Begins or continues the check of the configuration that is to follow the present one.
     pub(super) fn check_quorum(
@@ -67,14 +42,16 @@ impl Node {
         check: &mut Option<QuorumCheck>,
         new: &Configuration,
     ) -> Checked {
-        let missing = self.missing_voter(check.as_ref(), new);
-        let is_late = check.as_ref().map(|check| self.now >= check.until);
-        match (missing, is_late) {
-            (None, None | Some(false)) => Checked::Passed,
-            (Some(_), Some(false)) => Checked::Pending,
-            (Some(member), Some(true)) => Checked::Failed(member.node),
+        if self.configuration().voters == new.voters {
+            return Checked::Passed;
+        }
+        let found = check.map(|it| (self.missing_voter(it.probe, new), self.now >= it.until));
+        match found {
+            Some((None, false)) => Checked::Passed,
+            Some((Some(_), false)) => Checked::Pending,
+            Some((Some(member), true)) => Checked::Failed(member.node),
             // After a pause of this leader, the replies may be much older than their arrival.
-            (Some(_), None) | (None, Some(true)) => {
+            None | Some((None, true)) => {
                 *check = Some(self.begin_quorum_check(new));
                 Checked::Pending
             }
@@ -82,35 +59,31 @@ impl Node {
     }
 
     fn begin_quorum_check(&mut self, new: &Configuration) -> QuorumCheck {
-        let mut promoted = new.voters.difference(&self.configuration().voters);
-        let patience = match promoted.next() {
-            Some(_) => self.options.catch_up_timeout,
-            None => self.options.election_timeout.times(PATIENCE),
+        let present = &self.configuration().voters;
+        let patience = if new.voters.difference(present).next().is_none() {
+            self.options.election_timeout.times(PATIENCE)
+        } else {
+            self.options.catch_up_timeout
         };
-        drop(promoted);
         QuorumCheck {
-            round: self.broadcast_heartbeat(),
-            committed: self.commit_index,
+            probe: self.append_own(Payload::Noop).index,
             until: self.now + patience,
-            able: BTreeMap::new(),
         }
     }
 
     /// Returns a promoted member that is not known to be able to store entries; or such a voter, if the others are no
     /// majority.
-    fn missing_voter(&self, check: Option<&QuorumCheck>, new: &Configuration) -> Option<Member> {
-        let present = &self.configuration().voters;
-        let is_able = |member: Member| {
-            if member == self.me() {
-                return self.disk_health() == DiskHealth::Healthy;
+    fn missing_voter(&self, probe: Index, new: &Configuration) -> Option<Member> {
+        let is_able = |member: Member| match self.peer(member) {
+            Some(peer) => {
+                let is_reached = self.is_live(peer) && peer.state == ProgressState::Replicate;
+                is_reached && peer.match_index >= probe && peer.disk == DiskHealth::Healthy
             }
-            let answered = check.and_then(|check| check.able.get(&member));
-            answered.is_some_and(|at| self.now < *at + self.options.election_timeout)
+            None => self.log.durable() >= probe && self.disk_health() == DiskHealth::Healthy,
         };
-        let has_majority =
-            *present == new.voters || new.tally(|member| Some(is_able(member))) == Tally::Won;
-        let needed = new.voters.iter().filter(|_| !has_majority);
-        let mut needed = new.voters.difference(present).chain(needed).copied();
-        needed.find(|member| !is_able(*member))
+        let has_majority = new.tally(|member| Some(is_able(member))) == Tally::Won;
+        let promoted = new.voters.difference(&self.configuration().voters);
+        let needed = promoted.chain(new.voters.iter().filter(|_| !has_majority));
+        needed.copied().find(|member| !is_able(*member))
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::action::HaltReason;
 use crate::backoff::Backoff;
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, ReadTicket, Time};
+use crate::types::{EntryId, Index, ReadTicket, Time};
 
 use super::identity::{Emptying, Joining, Solo};
 use super::outgoing::Outgoing;
@@ -49,6 +49,10 @@ pub(super) struct Rare {
     pub(super) loss: Option<EntryId>,
     /// The pause in which this node asks nobody for leadership, because it had trouble that may happen again.
     pub(super) unwell: Backoff,
+    /// The pause in which this node starts no transfer without a request.
+    pub(super) handed_over: Backoff,
+    /// An entry that the state machine could have applied since this time, and has not.
+    pub(super) unapplied: Option<(Index, Time)>,
     /// Whether the state machine is known to have a wrong state.
     pub(super) is_wrong: bool,
     /// When to tell the other members again that the disk is full; `None` while it is not.
@@ -82,6 +86,8 @@ impl Rare {
             loss: None,
             tell_full_at: None,
             unwell: Backoff::NONE,
+            handed_over: Backoff::NONE,
+            unapplied: None,
             is_wrong: false,
             upgrade: None,
             halted: None,
@@ -103,6 +109,8 @@ impl Rare {
             && self.loss.is_none()
             && self.tell_full_at.is_none()
             && self.unwell.is_over(now)
+            && self.handed_over.is_over(now)
+            && self.unapplied.is_none()
             && !self.is_wrong
             && self.upgrade.is_none()
             && self.halted.is_none()

@@ -24,7 +24,6 @@ use super::fitness::Successor;
 use super::forwarding::HeldForwards;
 use super::membership::{Change, Departures};
 use super::outgoing::Kind;
-use super::quorum_check::QuorumCheck;
 use super::requests::Ticket;
 use super::transfer::{Leaving, Transfer};
 use super::{LogReader, Node, Role};
@@ -45,8 +44,6 @@ pub(super) struct Leader {
     pub(super) rounds: Rounds,
     /// Commit indexes at the last two regular heartbeats, the older one first.
     pub(super) settled: (Index, Index),
-    /// Earliest time of the next leadership transfer that the leader starts without a request.
-    pub(super) hand_over_after: Time,
     /// Members that are more or less suitable as the next leader than their progress shows.
     pub(super) successors: ByMember<Successor>,
     /// Bytes of uncommitted entries of this leadership (S56).
@@ -76,7 +73,6 @@ impl Leader {
             noop,
             rounds: Rounds::new(),
             settled: (Index(0), Index(0)),
-            hand_over_after: now,
             successors: ByMember::default(),
             uncommitted_bytes: 0,
             held: HeldForwards::default(),
@@ -90,10 +86,6 @@ impl Leader {
 
     pub(super) fn has_tickets(&self) -> bool {
         !self.reads.is_empty() || self.change.is_some() || self.transfer.is_some()
-    }
-
-    fn quorum_check(&mut self) -> Option<&mut QuorumCheck> {
-        self.change.as_mut()?.quorum_check_mut()
     }
 
     /// Frees memory that no pending read, proposal or append needs.
@@ -377,9 +369,6 @@ impl Node {
             self.refuse(member, Refusal::Malformed);
             return;
         }
-        if let Some(check) = leader.quorum_check() {
-            check.answered((member, self.now), round, matched, disk);
-        }
         if let Some(peer) = leader.peers.get_mut(member) {
             if matched > peer.match_index {
                 peer.acknowledged(matched);
@@ -392,15 +381,11 @@ impl Node {
     }
 
     pub(super) fn on_peer_unreachable(&mut self, member: Member) {
-        if let Role::Leader(leader) = &mut self.role {
-            if let Some(peer) = leader.peers.get_mut(member)
-                && peer.state == ProgressState::Replicate
-            {
-                peer.probe_from(peer.match_index.next());
-            }
-            if let Some(check) = leader.quorum_check() {
-                check.forget(member);
-            }
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(peer) = leader.peers.get_mut(member)
+            && peer.state == ProgressState::Replicate
+        {
+            peer.probe_from(peer.match_index.next());
         }
         self.forget_versions(member);
         if self.leader() == Some(member) {

@@ -46,7 +46,7 @@ pub(super) struct Snapshots {
     receiving: Option<Receiving>,
     /// The node from which the last fetch failed.
     failed: Option<NodeId>,
-    /// When the snapshot that the driver was asked to take is overdue; the end of time after the alert about that.
+    /// When the snapshot that the driver was asked to take is overdue, or the alert about that is repeated.
     overdue: Option<Time>,
     /// Size of the last snapshot file that was transferred.
     pub(super) bytes: u64,
@@ -147,7 +147,7 @@ impl Node {
         self.persistence.snapshot_taken(snapshot);
     }
 
-    /// Asks the driver once for a snapshot, because a peer needs one and there is none. Raises an alert if it takes long.
+    /// Asks the driver once for a snapshot, because a peer needs one and there is none. Raises alerts while it takes long.
     fn ask_for_snapshot(&mut self, peer: Member) {
         let Snapshots {
             latest, overdue, ..
@@ -155,17 +155,12 @@ impl Node {
         if latest.is_some() || self.snapshot_meta(self.apply.applied).is_none() {
             return;
         }
-        let (overdue, action) = match overdue {
-            None => (
-                self.now + self.options.catch_up_timeout,
-                Action::TakeSnapshot,
-            ),
-            Some(due) if due <= self.now => (
-                Time(u64::MAX),
-                Action::Alert(Alert::SnapshotOverdue { peer }),
-            ),
+        let action = match overdue {
+            None => Action::TakeSnapshot,
+            Some(due) if due <= self.now => Action::Alert(Alert::SnapshotOverdue { peer }),
             Some(_) => return,
         };
+        let overdue = self.now + self.options.catch_up_timeout;
         self.snapshots.get_or_insert_default().overdue = Some(overdue);
         self.outbox.push(action);
     }

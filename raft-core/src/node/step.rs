@@ -211,6 +211,9 @@ impl Node {
         if earlier && !self.is_alive_after_all(envelope) {
             return Err(Refusal::EarlierBoot);
         }
+        if earlier && let Some(counted) = &mut self.counted {
+            counted.forget(from.member);
+        }
         // Record the boots of members only: any node may ask for a vote (S21), but memory is bounded.
         if self.configuration().contains(from.member) {
             *self.boots.get_or_insert(from.member, Boot(0)) = envelope.boot;
@@ -363,7 +366,7 @@ impl Node {
             self.send(leader, envelope.session, Body::StaleTerm);
             return false;
         }
-        self.hear_leader(leader)
+        self.hear_leader(envelope)
     }
 
     /// Returns whether a follower's reply belongs to a session of this leadership.

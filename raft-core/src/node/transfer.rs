@@ -231,10 +231,17 @@ impl Node {
         }
     }
 
-    /// Resolves a transfer when leadership has ended, for any reason.
-    pub(super) fn end_transfer(&mut self, transfer: Option<Box<Transfer>>) {
-        let asker = transfer.and_then(|transfer| transfer.asker);
-        self.finish_asked(asker, ControlOutcome::Transferred(self.hard_state.term));
+    /// Resolves a transfer when leadership has ended. Without a newer term, the leader has merely lost its majority.
+    pub(super) fn end_transfer(&mut self, transfer: Option<Box<Transfer>>, has_newer_term: bool) {
+        let Some(transfer) = transfer else {
+            return;
+        };
+        let outcome = if has_newer_term || transfer.otherwise == Otherwise::StepDown {
+            ControlOutcome::Transferred(self.hard_state.term)
+        } else {
+            ControlOutcome::Unknown
+        };
+        self.finish_asked(transfer.asker, outcome);
     }
 
     /// Handles `TimeoutNow`, which asks this node to campaign in the next term.

@@ -423,6 +423,8 @@ impl<S: StateMachine> Replica<S> {
             && index >= comparison.replaced
             && comparison.equal.get(&own) < Some(&index)
         {
+            // A later comparison without a majority has not ended the verdict.
+            comparison.divergence.take_if(|known| known.index > index);
             let alert = comparison.differ(index, Vec::from([own]), Vec::from([from]));
             self.judged(alert);
         }
@@ -474,9 +476,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Begins a comparison if one is due, and requests the state that it needs.
     pub(super) fn drive_comparison(&mut self) {
-        if self.is_wrong {
-            self.ask_for_comparison();
-        }
+        self.repeat_verdicts();
         let (now, leads) = (self.now, self.node.leads().is_some());
         let Some(comparison) = &mut self.comparison else {
             return;

@@ -8,7 +8,7 @@
 
 use crate::event::Input;
 use crate::message::{Body, Envelope, Session};
-use crate::types::Index;
+use crate::types::{Index, Member};
 
 use super::{Output, Replica, RequestError, StateMachine};
 
@@ -26,16 +26,13 @@ impl<S: StateMachine> Replica<S> {
 
     /// Acts on a change of the verdict about this replica.
     pub(super) fn follow_verdict(&mut self) {
-        let own = self.node.identity().member;
-        let comparison = self.comparison.as_ref();
-        let is_wrong = comparison.is_some_and(|comparison| comparison.verdicts.contains_key(&own));
+        let is_wrong = self.has_verdict(self.node.identity().member);
         if core::mem::replace(&mut self.is_wrong, is_wrong) == is_wrong {
             return;
         }
         self.tell(Input::StateJudged { is_wrong });
         if is_wrong {
-            self.snapshots
-                .refuse_callers(super::SnapshotRefusal::WrongState);
+            self.snapshots.discard();
         } else if let Some(id) = self
             .node
             .latest_snapshot()
@@ -54,36 +51,55 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Reminds the sender of a message that its state is wrong: after each restart, and then once in an election timeout.
+    /// Returns whether the state of a member is known to be wrong.
+    pub(super) fn has_verdict(&self, member: Member) -> bool {
+        let comparison = self.comparison.as_ref();
+        comparison.is_some_and(|comparison| comparison.verdicts.contains_key(&member))
+    }
+
+    /// Notes the boot of the sender of a message: a wrong member that has restarted is reminded at once.
     #[inline]
-    pub(super) fn remind(&mut self, envelope: &Envelope) {
-        let (from, now) = (envelope.from.member, self.now);
+    pub(super) fn note_boot(&mut self, envelope: &Envelope) {
         if let Some(comparison) = &mut self.comparison
-            && let Some(verdict) = comparison.verdicts.get_mut(&from)
-            && (verdict.boot != envelope.boot || verdict.again <= now)
+            && let Some(verdict) = comparison.verdicts.get_mut(&envelope.from.member)
+            && verdict.boot != envelope.boot
         {
-            (verdict.boot, verdict.again) = (envelope.boot, now + self.options.election_timeout);
-            let index = verdict.divergence.index;
-            self.node
-                .say(from, Session::default(), Body::StateWrong { index });
+            (verdict.boot, verdict.again) = (envelope.boot, self.now);
         }
     }
 
-    /// Asks the leader for an early comparison, once in a request timeout. The state may be right again.
-    pub(super) fn ask_for_comparison(&mut self) {
+    /// Reminds wrong members of their verdict, once in an election timeout. If this replica is wrong, asks the leader for an
+    /// early comparison once in a request timeout, because its state may be right again.
+    pub(super) fn repeat_verdicts(&mut self) {
+        let Some(comparison) = self
+            .comparison
+            .as_mut()
+            .filter(|it| !it.verdicts.is_empty())
+        else {
+            return;
+        };
         let (own, now) = (self.node.identity().member, self.now);
-        if let Some(comparison) = &mut self.comparison
-            && let Some(verdict) = comparison.verdicts.get_mut(&own)
-            && let Some(leader) = self.node.leader().filter(|_| verdict.again <= now)
+        let mut hastens = false;
+        for (member, verdict) in comparison
+            .verdicts
+            .iter_mut()
+            .filter(|(_, it)| it.again <= now)
         {
-            verdict.again = now + self.options.request_timeout;
-            let index = verdict.divergence.index;
-            if leader == own {
-                comparison.hasten();
-            } else {
-                self.node
-                    .say(leader, Session::default(), Body::CompareStates { index });
+            let (index, session) = (verdict.divergence.index, Session::default());
+            if *member != own {
+                verdict.again = now + self.options.election_timeout;
+                self.node.say(*member, session, Body::StateWrong { index });
+            } else if let Some(leader) = self.node.leader() {
+                verdict.again = now + self.options.request_timeout;
+                hastens = leader == own;
+                if !hastens {
+                    self.node
+                        .say(leader, session, Body::CompareStates { index });
+                }
             }
+        }
+        if hastens {
+            comparison.hasten();
         }
     }
 
@@ -91,7 +107,7 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn withhold_replies(outputs: &mut [Output<S>]) {
         for output in outputs {
             if let Output::Reply {
-                result: result @ Ok(_),
+                result: result @ (Ok(_) | Err(RequestError::SessionExpired)),
                 ..
             } = output
             {

@@ -89,7 +89,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Handles a message between replicas, and returns any other message, which is for the node.
     pub(super) fn receive(&mut self, envelope: Box<Envelope>) -> Option<Box<Envelope>> {
-        self.remind(&envelope);
+        self.note_boot(&envelope);
         let (from, exchange) = (envelope.from.member, envelope.session);
         // For proposals sent in another term, the node knows the outcome.
         let leads = self.node.leads() == Some(exchange.term);
@@ -136,6 +136,8 @@ impl<S: StateMachine> Replica<S> {
             total,
             bytes,
         } = &envelope.body
+            // A source that has restarted may not know its verdict yet.
+            && !self.has_verdict(from)
         {
             self.take_chunk(from, *id, (*offset, *total), bytes);
         } else {
@@ -158,15 +160,12 @@ impl<S: StateMachine> Replica<S> {
     fn serve(&mut self, asked: Asked, session: Session, offset: u64) {
         self.end_foreign_transfers();
         let latest = self.node.durable_snapshot();
-        if let Some(id) = asked.id.or(latest)
-            && self.is_damaged(id)
-        {
+        let damaged = asked.id.or(latest).filter(|id| self.is_damaged(*id));
+        if let Some(id) = damaged {
             // Another node may have it, and this one will soon have another one.
             self.snapshot_damaged(self.now, id);
-            self.node.say(asked.from, session, Body::NoSnapshot);
-            return;
         }
-        if self.is_wrong {
+        if damaged.is_some() || self.is_wrong {
             self.node.say(asked.from, session, Body::NoSnapshot);
             return;
         }

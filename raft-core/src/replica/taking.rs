@@ -66,6 +66,8 @@ struct Taking {
     id: EntryId,
     /// Value of `Snapshots::bytes` when the snapshot was frozen.
     bytes: u64,
+    /// Whether the state has been found to be wrong since.
+    is_wrong: bool,
 }
 
 impl Snapshots {
@@ -119,7 +121,15 @@ impl Snapshots {
         self.refuse_callers(SnapshotRefusal::Failed);
     }
 
-    pub(super) fn refuse_callers(&mut self, refusal: SnapshotRefusal) {
+    /// Gives up the snapshots that are requested or being written, because the state is wrong.
+    pub(super) fn discard(&mut self) {
+        if let Some(taking) = &mut self.taking {
+            taking.is_wrong = true;
+        }
+        self.refuse_callers(SnapshotRefusal::WrongState);
+    }
+
+    fn refuse_callers(&mut self, refusal: SnapshotRefusal) {
         let callers = self.callers.drain(..);
         self.refused
             .extend(callers.map(|(_, request)| (request, refusal)));
@@ -215,6 +225,9 @@ impl<S: StateMachine> Replica<S> {
     pub(super) fn snapshot_taken(&mut self, snapshot: SnapshotMeta) {
         let id = snapshot.id;
         if let Some(taking) = self.snapshots.taking.take_if(|taking| taking.id == id) {
+            if taking.is_wrong {
+                return;
+            }
             self.snapshots.bytes -= taking.bytes.min(self.snapshots.bytes);
             self.snapshots.wanted = false;
             if self.snapshots.damaged.take().is_some() {
@@ -289,13 +302,13 @@ impl<S: StateMachine> Replica<S> {
 
     /// Records that the state machine has the contents of a snapshot.
     pub(super) fn restored_to(&mut self, id: EntryId) {
-        // The first snapshot of a boot may be this node's own.
-        if self.applied > Index(0) {
-            self.state_replaced(id.index);
-        }
-        let restoring = &mut self.snapshots.restoring;
-        if restoring.take_if(|restoring| *restoring == id).is_some() {
-            self.snapshots.bytes = 0;
+        // Otherwise the machine's own store had the entries, and nothing was replaced.
+        if self.snapshots.restoring == Some(id) {
+            // The first snapshot of a boot may be this node's own.
+            if self.applied > Index(0) {
+                self.state_replaced(id.index);
+            }
+            (self.snapshots.restoring, self.snapshots.bytes) = (None, 0);
         }
         self.applied = id.index;
         self.note_agreed(None);
@@ -325,6 +338,7 @@ impl<S: StateMachine> Replica<S> {
         self.snapshots.taking = Some(Taking {
             id: snapshot.id,
             bytes: self.snapshots.bytes,
+            is_wrong: false,
         });
         self.snapshots.storing(snapshot.id);
         if let Some(executor) = self.at_hand() {

@@ -47,23 +47,23 @@ fn a_joint_configuration_needs_a_majority_of_the_old_voters() {
     (2..=5).for_each(|peer| drop(subject.matched(peer, 1)));
     let promote = [4, 5].map(|node| MemberChange::Promote { node: NodeId(node) });
     let (request, change) = (RequestId(1), MembershipChange::new(promote));
-    let asked = subject.settle(Input::ChangeMembership { request, change });
-    subject.confirm(&asked, &[4, 5]);
+    subject.settle(Input::ChangeMembership { request, change });
+    subject.confirm(&[4, 5]);
     assert!(subject.node.status().configuration.is_joint());
-    subject.matched(4, 2);
-    subject.matched(5, 2);
+    subject.matched(4, 3);
+    subject.matched(5, 3);
     assert_eq!(subject.commit(), 1, "on three of five nodes");
-    subject.matched(2, 2);
-    assert!(subject.commit() >= 2);
+    subject.matched(2, 3);
+    assert!(subject.commit() >= 3);
 }
 
 #[test]
 fn a_voter_being_removed_does_not_count_towards_commits() {
     let mut subject = removing();
-    subject.matched(3, 2);
-    assert_eq!(subject.commit(), 1);
-    subject.matched(2, 2);
+    subject.matched(3, 3);
     assert_eq!(subject.commit(), 2);
+    subject.matched(2, 3);
+    assert_eq!(subject.commit(), 3);
 }
 
 // Rule S26.
@@ -153,13 +153,13 @@ fn a_snapshot_gives_a_new_voter_one_more_round() {
 #[test]
 fn a_new_voter_has_caught_up_once_it_knows_its_configuration() {
     let mut subject = catching_up(Options::default());
-    let early = subject.matched_since(4, 2, 1);
-    subject.confirm(&early, &[2, 4]);
-    let is_done = |subject: &Subject| subject.node.status().configuration.is_joint();
-    assert!(!is_done(&subject));
-    let asked = subject.matched_since(4, 2, 2);
-    subject.confirm(&asked, &[2, 4]);
-    assert!(is_done(&subject));
+    let before = subject.last();
+    subject.matched_since(4, 2, 1);
+    assert_eq!(subject.last(), before);
+    subject.matched_since(4, 2, 2);
+    subject.confirm(&[2]);
+    subject.matched_since(4, 2, before.index.0 + 1);
+    assert!(subject.node.status().configuration.is_joint());
 }
 
 #[test]
@@ -244,8 +244,9 @@ fn a_pending_change_appends_nothing_during_a_leadership_transfer() {
     subject.matched_since(4, 2, 3);
     assert_eq!(subject.last(), id(1, 3), "the new voter has caught up");
     subject.now = subject.now + Options::default().election_timeout;
-    let asked = subject.step(Input::Tick);
-    subject.confirm(&asked, &[2, 4]);
+    subject.settle(Input::Tick);
     assert_eq!(subject.last(), id(1, 4));
+    subject.confirm(&[2]);
+    subject.matched_since(4, 2, 4);
     assert!(subject.node.status().configuration.is_voter(member(4)));
 }

@@ -17,11 +17,11 @@ const SECOND: Span = Span(1_000_000_000);
 /// Regression: a change that could not commit left its caller waiting for as long as the disks were full.
 #[test]
 fn an_uncommitted_membership_change_ends_unknown_after_the_request_timeout() {
-    ends_unknown(remove(3));
-    ends_unknown(add_voter(4));
+    ends_unknown(remove(3), &[2]);
+    ends_unknown(add_voter(4), &[]);
 }
 
-fn ends_unknown(change: MemberChange) {
+fn ends_unknown(change: MemberChange, confirming: &[u64]) {
     let mut subject = Subject::new(3);
     subject.elect();
     for peer in [2, 3] {
@@ -33,7 +33,7 @@ fn ends_unknown(change: MemberChange) {
         request,
         change: MembershipChange::new([change]),
     });
-    subject.confirm(&all, &[2]);
+    subject.confirm(confirming);
     while subject.now < begin + Span(10 * SECOND.0) && outcomes(&all).is_empty() {
         let ticked = subject.time_out();
         let round = latest_round(&ticked);
@@ -196,9 +196,9 @@ fn a_duplicate_request_is_answered_only_if_marked_as_repeated() {
         "a duplicate from the network"
     );
     assert_eq!(ask(&mut subject, again), [2], "the change is under way");
-    subject.heartbeat_reply(2, 1, 1);
-    subject.matched(2, 2);
+    subject.confirm(&[2]);
     subject.matched(2, 3);
+    subject.matched(2, 4);
     assert_eq!(ask(&mut subject, question), [0; 0]);
     assert_eq!(ask(&mut subject, again), [1], "it is done");
 }
@@ -213,8 +213,7 @@ fn a_repeated_request_is_answered_during_work_for_another_node() {
     let (mut subject, question) = asked_leader();
     let change = MembershipChange::new([remove(2)]);
     let change = forwarded(Control::ChangeMembership(change));
-    let asked = subject.receive(3, 1, question, change);
-    subject.confirm(&asked, &[3]);
+    subject.receive(3, 1, question, change);
     assert_eq!(subject.last(), id(1, 2), "the change is in progress");
     let to = Some(NodeId(9));
     let transfer = || forwarded(Control::TransferLeadership { to });
@@ -246,7 +245,8 @@ fn a_leader_answers_expired_forwarded_changes_but_not_expired_reads() {
     let change = MembershipChange::new([remove(3)]);
     let change = forwarded(Control::ChangeMembership(change));
     let asked = subject.receive(2, 1, numbered(7), change);
-    subject.confirm(&asked, &[2]);
+    subject.persisted(&asked);
+    subject.confirm(&[2]);
     let consistency = Consistency::Linearizable;
     subject.receive(2, 1, numbered(8), Body::ForwardRead { consistency });
     let mut answers = Vec::new();

@@ -9,20 +9,20 @@ use super::group::remove;
 use super::membership::{configuration_entry, of};
 use super::subject::{Subject, append, bodies, empty, id, member, session};
 
-/// Returns node 1 as the leader of nodes 2 and 3, which have its first entry. Its entry 2 removes node 3.
+/// Returns node 1 as the leader of nodes 2 and 3, which have its first entry. Its entry 3 removes node 3.
 pub(super) fn removing() -> Subject {
     let mut subject = Subject::new(3);
     subject.elect();
     subject.matched(2, 1);
     subject.matched(3, 1);
-    let asked = subject.settle(Input::ChangeMembership {
+    subject.settle(Input::ChangeMembership {
         request: RequestId(1),
         change: MembershipChange {
             way: ChangeWay::Single,
             ..MembershipChange::new([remove(3)])
         },
     });
-    subject.confirm(&asked, &[2]);
+    subject.confirm(&[2]);
     assert_eq!(subject.node.status().configuration, &of(&[1, 2]));
     subject
 }
@@ -35,14 +35,14 @@ fn is_served(subject: &Subject, node: u64) -> bool {
 #[test]
 fn a_removed_member_is_served_until_it_has_the_removal_entry() {
     let mut subject = removing();
-    let committed = subject.matched(2, 2);
-    assert_eq!(subject.commit(), 2);
+    let committed = subject.matched(2, 3);
+    assert_eq!(subject.commit(), 3);
     let told = bodies(&committed)
         .into_iter()
-        .any(|body| matches!(body, Body::AppendEntries { commit, .. } if commit == Index(2)));
+        .any(|body| matches!(body, Body::AppendEntries { commit, .. } if commit == Index(3)));
     assert!(told, "node 3 learns that the entry is committed");
     assert!(is_served(&subject, 3), "but may still lack the entry");
-    subject.matched(3, 2);
+    subject.matched(3, 3);
     assert!(!is_served(&subject, 3));
 }
 
@@ -52,10 +52,10 @@ fn a_silent_removed_member_is_served_for_four_election_timeouts() {
     let farewell = Span(4 * Options::default().election_timeout.0);
     let end = subject.now + farewell;
     subject.now = subject.now + Span(farewell.0 - 1);
-    subject.matched(2, 2);
+    subject.matched(2, 3);
     assert!(is_served(&subject, 3));
     subject.now = end;
-    subject.matched(2, 2);
+    subject.matched(2, 3);
     assert!(!is_served(&subject, 3));
 }
 

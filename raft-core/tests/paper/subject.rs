@@ -172,11 +172,11 @@ impl Subject {
         }
         let promote = [4, 5].map(|node| MemberChange::Promote { node: NodeId(node) });
         let remove = [2, 3].map(|node| MemberChange::Remove { node: NodeId(node) });
-        let asked = subject.settle(Input::ChangeMembership {
+        subject.settle(Input::ChangeMembership {
             request: RequestId(99),
             change: MembershipChange::new(promote.into_iter().chain(remove)),
         });
-        subject.confirm(&asked, &[4, 5]);
+        subject.confirm(&[4, 5]);
         assert!(subject.node.status().configuration.is_joint());
         subject
     }
@@ -350,21 +350,11 @@ impl Subject {
         self.settle(Input::Receive(reply))
     }
 
-    /// Lets peers that have the committed entries answer the heartbeats in these actions.
-    pub(crate) fn confirm(&mut self, actions: &[Action], peers: &[u64]) {
-        for beat in sent(actions).filter(|beat| peers.contains(&beat.to.node.0)) {
-            if let Body::Heartbeat { round, .. } = beat.body {
-                let got = Index(self.commit());
-                let body = Body::HeartbeatReply {
-                    round,
-                    received: got,
-                    matched: got,
-                    promised: Span(0),
-                    disk: raft_core::DiskHealth::Healthy,
-                };
-                let reply = self.envelope(beat.to.node.0, self.term(), beat.session, body);
-                self.settle(Input::Receive(reply));
-            }
+    /// Lets peers acknowledge the last entry, with which the leader checks them before it changes the voters.
+    pub(crate) fn confirm(&mut self, peers: &[u64]) {
+        let probe = self.last().index.0;
+        for peer in peers {
+            self.matched(*peer, probe);
         }
     }
 

@@ -180,7 +180,8 @@ fn only_other_voters_can_be_transfer_targets() {
 #[test]
 fn a_voter_being_removed_cannot_be_a_transfer_target() {
     let mut group = Group::led(3);
-    group.lose = |envelope| matches!(envelope.body, Body::AppendEntries { .. });
+    // The followers get the probe, and not the configuration.
+    group.lose = |envelope| matches!(envelope.body, Body::AppendEntries { previous, .. } if previous.index.0 > 1);
     let change = group.changes(1, &[remove(3)]);
     // In the joint configuration, node 3 is only an outgoing voter.
     let transfer = group.transfer(1, Some(3));

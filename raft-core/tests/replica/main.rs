@@ -8,6 +8,7 @@
 
 mod catching_up;
 mod comparisons;
+mod containment;
 mod durable_machine;
 mod fetching;
 mod journal;

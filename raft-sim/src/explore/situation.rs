@@ -622,12 +622,10 @@ impl<'a> Walker<'a> {
                 (all > 0 && have <= all / 2).then_some((have, all))
             })
         };
-        let lacked_before = || {
-            done.replaced
-                .as_ref()
-                .is_none_or(|sets| lacking(sets).is_some())
-        };
-        if let Some((have, all)) = lacking(&to.voters).filter(|_| lacked_before()) {
+        let replaced = done.replaced.as_ref();
+        if let Some((have, all)) = lacking(&to.voters)
+            && replaced.is_none_or(|sets| lacking(sets).is_some())
+        {
             let text = format!(
                 "entry {} is committed, but durable on only {have} of {all} voters",
                 to.commit

@@ -7,7 +7,6 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
 
 use raft_core::{Input, NodeId, Options, RequestId, RoleKind, Span, Term, Time};
 
@@ -16,7 +15,7 @@ use crate::judge::{Invariant, Violation, mix};
 use crate::registers::{RegisterCommand, Registers};
 use crate::trace::{Happening, Trace};
 use crate::workload::Draw;
-use crate::world::{Cluster, DiskTraits, Network, Setup, WAL_OPTIONS};
+use crate::world::{Cluster, Network, Setup};
 
 /// Time limit for the first new commit after the cut, in election timeouts. The cluster is observed for the same
 /// time again after that.
@@ -129,23 +128,11 @@ impl Run {
         let graph = course.graph;
         let seed = [graph.bits().into(), course.leader.0, course.round];
         let seed = seed.into_iter().fold(graph.nodes().into(), mix);
-        let setup = Setup {
-            nodes: graph.nodes().into(),
-            spares: 0,
-            priorities: Vec::new(),
-            keeps_state: false,
-            slow_calls: Span(0),
-            compare_interval: Span(0),
-            program: None,
-            disk_traits: DiskTraits::default(),
-            options: Options {
-                seed,
-                ..Options::default()
-            },
-            wal_options: WAL_OPTIONS,
-            fresh: Arc::new(Registers::default),
-            reference: Box::new(Registers::default()),
+        let options = Options {
+            seed,
+            ..Options::default()
         };
+        let setup = Setup::plain(graph.nodes().into(), 0, options);
         Self {
             cluster: Cluster::stopped(setup, Network::default()),
             command: "a+=1".parse().expect("a command"),

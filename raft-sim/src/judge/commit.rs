@@ -4,7 +4,8 @@
 
 use raft_core::replica::command_of;
 use raft_core::{
-    Configuration, EntryId, Index, Member, NodeId, Payload, RoleKind, Status, Term, Versions,
+    Configuration, EntryId, Index, Member, Members, NodeId, Payload, RoleKind, Status, Term,
+    Versions,
 };
 
 use super::chain::Link;
@@ -231,5 +232,9 @@ pub(super) fn quorum_has(configuration: &Configuration, has: impl Fn(&Member) ->
     [&configuration.voters, &configuration.outgoing]
         .into_iter()
         .filter(|voters| !voters.is_empty())
-        .all(|voters| 2 * voters.iter().filter(|member| has(member)).count() > voters.len())
+        .all(|voters| is_majority(voters, &has))
+}
+
+pub(super) fn is_majority(voters: &Members, has: impl Fn(&Member) -> bool) -> bool {
+    2 * voters.iter().filter(|member| has(member)).count() > voters.len()
 }

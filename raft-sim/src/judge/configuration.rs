@@ -5,12 +5,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use raft_core::{
-    Body, Configuration, EntryId, Index, Input, Member, NodeId, RoleKind, Status, Time,
-};
+use raft_core::{Configuration, EntryId, Index, Input, Member, NodeId, RoleKind, Status, Time};
 
 use super::Judge;
 use super::chain::Link;
+use super::commit::is_majority;
 use super::ghost::{Configured, Ghost};
 use super::invariant::Invariant;
 use crate::machine::Machine;
@@ -95,7 +94,7 @@ impl<S: Machine> Judge<S> {
         let ghost = self.ghost_mut(node);
         ghost.clock = at;
         if let Input::Receive(envelope) = input
-            && let Body::HeartbeatReply { .. } = envelope.body
+            && ghost.leading.is_some()
         {
             ghost.answers.insert(envelope.from.member, at);
         }
@@ -114,15 +113,10 @@ impl<S: Machine> Judge<S> {
         else {
             return;
         };
-        let answers = |member: &Member| {
-            *member == own
-                || ghost
-                    .answers
-                    .get(member)
-                    .is_some_and(|at| ghost.clock - *at <= recent)
-        };
-        let majority =
-            2 * new.voters.iter().filter(|voter| answers(voter)).count() > new.voters.len();
+        let is_recent = |at: &Time| ghost.clock - *at <= recent;
+        let answers =
+            |member: &Member| *member == own || ghost.answers.get(member).is_some_and(is_recent);
+        let majority = is_majority(&new.voters, answers);
         if !majority || !new.voters.difference(&old.voters).all(answers) {
             let text = format!(
                 "appends {new} as entry {}, although some of them are silent",

@@ -74,7 +74,7 @@ pub(super) struct Ghost {
     pub(super) shown_before: Option<Arc<Configuration>>,
     /// The entry that removed the node as a voter, if its commitment is durable on the node.
     pub(super) removed_at: Option<Index>,
-    /// The node's clock at its last input, and when each member last answered one of its heartbeats.
+    /// The node's clock at its last input, and when each member last sent it a message while it led.
     pub(super) clock: Time,
     pub(super) answers: BTreeMap<Member, Time>,
     /// Match indexes that the node counted for its followers, in this leadership.
@@ -197,15 +197,10 @@ impl Ghost {
         Ok(())
     }
 
-    /// Starts a new boot from a disk that lost durable data. Continues with the entries that it still has.
-    pub(super) fn rolled_back(&mut self, restored: &Restored) {
+    /// Starts a new boot from a disk that lost durable data, and has this log.
+    pub(super) fn rolled_back(&mut self, log: Chain) {
         self.lane.clear();
-        let mut kept = self.handed.clone();
-        kept.truncate(restored.terms.last().index.next());
-        if kept.last_id() == restored.terms.last() {
-            self.durable = kept.clone();
-            self.handed = kept;
-        }
+        (self.durable, self.handed) = (log.clone(), log);
     }
 
     fn check_contents(&self, restored: &Restored) -> Result<(), String> {

@@ -4,10 +4,11 @@
 
 use raft_core::{
     Entry, HardState, Index, NodeId, Payload, Persist, RoleKind, SnapshotMark, Status, Term,
+    TermRuns,
 };
 
 use super::Judge;
-use super::chain::Link;
+use super::chain::{Chain, Link};
 use super::ghost::Pending;
 use super::invariant::Invariant;
 use crate::machine::Machine;
@@ -123,6 +124,20 @@ impl<S: Machine> Judge<S> {
                 self.report(Some(node), Invariant::CommittedStays, text);
             }
         }
+    }
+
+    /// Returns the log with these terms, as far as nodes have written its entries before.
+    pub(super) fn written_before(&self, terms: &TermRuns) -> Chain {
+        let mut log = self.committed.clone();
+        log.truncate(terms.base().index.next());
+        for (known, index) in self.known.iter().zip(self.known_base.0 + 1..) {
+            let term = terms.term(Index(index));
+            let found = known.iter().find(|(link, _)| Some(link.term) == term);
+            if let Some((link, _)) = found.filter(|_| log.last_index().next() == Index(index)) {
+                log.push(*link);
+            }
+        }
+        log
     }
 
     /// Checks that a new hard state keeps earlier promises: the term does not decrease, and the vote of a term does

@@ -61,6 +61,8 @@ pub(crate) struct Judge<S: Machine> {
     /// An injected fault broke a promise that the protocol relies on: later violations are recorded as excused.
     lenient: bool,
     excused: Option<Violation>,
+    /// The node whose state was damaged on purpose.
+    pub(crate) damaged: Option<NodeId>,
     /// Number of comparisons. A run with few of them proves little.
     pub(crate) checks: u64,
     until_pruned: u32,
@@ -124,6 +126,7 @@ impl<S: Machine> Judge<S> {
             violation: None,
             lenient: false,
             excused: None,
+            damaged: None,
             checks: 0,
             until_pruned: PRUNE_EVERY,
             fills_newcomers: true,
@@ -164,9 +167,9 @@ impl<S: Machine> Judge<S> {
         self.lenient = false;
     }
 
-    /// Forgets the excused violations, which a check has caused on purpose.
-    pub(crate) fn forget_excused(&mut self) {
-        self.excused = None;
+    /// Keeps all entries, because a disk may go back to any of them.
+    pub(crate) const fn forget_nothing(&mut self) {
+        self.until_pruned = u32::MAX;
     }
 
     /// Whether violations are excused.
@@ -295,7 +298,8 @@ impl<S: Machine> Judge<S> {
         if let Err(text) = self.ghost_mut(node).recovered(restored) {
             self.report(Some(node), Invariant::RecoversWhatWasSynced, text);
             // Nodes whose disks lose data on purpose are excused, and go on.
-            self.ghost_mut(node).rolled_back(restored);
+            let log = self.written_before(&restored.terms);
+            self.ghost_mut(node).rolled_back(log);
         }
     }
 

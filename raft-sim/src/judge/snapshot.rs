@@ -44,6 +44,9 @@ impl<S: Machine> Judge<S> {
         self.checks += 1;
         self.check_place(node, meta);
         self.check_configured(node, meta);
+        if self.damaged == Some(node) {
+            return;
+        }
         let (contents, machine) = (image_hash(image), image_hash(image.machine()));
         if let Some(state) = self.state.hash_at(meta.id.index)
             && state != machine

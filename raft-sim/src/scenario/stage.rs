@@ -1,7 +1,6 @@
 //! The cluster of a scenario. It uses no randomness, and time passes only on command.
 
 use std::fmt::Write as _;
-use std::sync::Arc;
 
 use raft_core::{Input, NodeId, Options, Span, Term, Time};
 
@@ -10,7 +9,7 @@ use crate::registers::{RegisterCommand, RegisterQuery, Registers};
 use crate::schedule_file::set_option;
 use crate::schedule_line::{Line, STEPS, Step};
 use crate::trace::{Fate, Happening, Trace};
-use crate::world::{DiskTraits, Setup, WAL_OPTIONS, World};
+use crate::world::{Setup, World};
 
 use super::traffic::{Block, Flight, Link, Stop, Traffic};
 
@@ -83,20 +82,7 @@ impl Stage {
         options
             .validate()
             .map_err(|error| wrong("options within their limits", &error.to_string()))?;
-        let setup = Setup {
-            nodes,
-            spares,
-            options,
-            priorities: Vec::new(),
-            keeps_state: false,
-            slow_calls: Span(0),
-            compare_interval: Span(0),
-            program: None,
-            disk_traits: DiskTraits::default(),
-            wal_options: WAL_OPTIONS,
-            fresh: Arc::new(Registers::default),
-            reference: Box::new(Registers::default()),
-        };
+        let setup = Setup::plain(nodes, spares, options);
         Ok(Self {
             world: World::new(setup),
             now: Time(1),

@@ -7,6 +7,7 @@ use raft_core::{Member, NodeId, Span, Term, Time};
 use super::agenda::Act;
 use super::fault::FaultKind;
 use super::run::Run;
+use crate::answers::RequestOf;
 use crate::judge::Invariant;
 use crate::machine::place;
 use crate::trace::Happening;
@@ -47,8 +48,7 @@ impl<W: Workload> Run<'_, W> {
         let mut cut = self.plan.cut.clone();
         cut.retain(|(from, to)| !(core.contains(from) && core.contains(to)));
         self.cut(&cut);
-        let end = self.cluster.now() + Span(ELECTION_TIMEOUTS * self.longest_timeout().0);
-        let elected = self.run_until(end, |run| {
+        let elected = self.wait(ELECTION_TIMEOUTS, |run| {
             let leader = run.cluster.world.leader();
             leader.is_some_and(|(node, term)| run.is_followed(node, term))
         });
@@ -159,9 +159,13 @@ impl<W: Workload> Run<'_, W> {
 
     /// Returns the next request number that stands for a command.
     pub(super) fn next_command(&mut self) -> u64 {
+        self.next_request(|request| matches!(request, Request::Command(_)))
+    }
+
+    pub(super) fn next_request(&mut self, fits: impl Fn(&RequestOf<W::Machine>) -> bool) -> u64 {
         for _ in 0..1_000 {
             self.last_op += 1;
-            if matches!(self.request(self.last_op), Request::Command(_)) {
+            if fits(&self.request(self.last_op)) {
                 break;
             }
         }
@@ -288,7 +292,7 @@ impl<W: Workload> Run<'_, W> {
         if self.plan.has_long_transfers() {
             self.leave_while_receiving();
         } else {
-            self.damage_state();
+            self.end_with_a_fault();
         }
     }
 
@@ -310,8 +314,7 @@ impl<W: Workload> Run<'_, W> {
         let end = self.cluster.now() + self.patience() + self.plan.slow_calls();
         if !self.run_until(end, is_done) && !self.is_over() {
             let text = "nodes whose disks returned to an earlier state do not catch up";
-            self.cluster.world.judge.insist();
-            self.report(Invariant::FollowersCatchUp, text);
+            self.insist(Invariant::FollowersCatchUp, text);
         }
     }
 
@@ -342,8 +345,7 @@ impl<W: Workload> Run<'_, W> {
                             && status.term == term
                             && status.commit_index == last.index
                             && status.last_applied == last.index
-                            // The checker cannot follow a disk back to entries that it has forgotten.
-                            && (world.judge.has_all(node) || (world.judge.is_lenient() && status.durable == last.index))
+                            && world.judge.has_all(node)
                     })
                 })
     }
@@ -413,8 +415,9 @@ impl<W: Workload> Run<'_, W> {
         if self.plan.priorities.is_empty() || self.is_over() {
             return;
         }
-        // A node that had trouble again and again waits for up to this long before it asks for leadership again.
-        let rest = Span(650 * self.plan.options.election_timeout.0);
+        // A node that had trouble waits before it asks for leadership again. Each repetition of the trouble adds all
+        // earlier pauses, which have passed during the faults.
+        let rest = Span(50 * self.plan.options.election_timeout.0 + self.plan.time.0);
         let end = self.cluster.now() + self.patience() + rest;
         if !self.run_until(end, Self::is_led_by_the_most_willing) && !self.is_over() {
             let text = "a healed cluster is not led by a node of the highest priority";
@@ -432,22 +435,20 @@ impl<W: Workload> Run<'_, W> {
 
     /// Checks that a healthy cluster keeps its leader and its term, even while some nodes are disconnected.
     fn keep_still(&mut self, nodes: &[NodeId], away: &[NodeId]) {
-        let timeout = self.longest_timeout();
-        self.run_until(self.cluster.now() + timeout, Self::has_converged);
+        self.wait(1, Self::has_converged);
         self.let_the_willing_lead();
-        let settled = self.cluster.now() + Span(4 * timeout.0);
-        self.run_until(settled, |_| false);
+        self.wait(4, |_| false);
         let Some((_, term)) = self.cluster.world.leader() else {
             return;
         };
         for node in away {
             self.cut(&self.links_of(*node, &AWAY));
         }
-        self.run_until(settled + Span(8 * timeout.0), |_| false);
+        self.wait(8, |_| false);
         for node in away {
             self.reconnect(*node);
         }
-        self.run_until(settled + Span(16 * timeout.0), |_| false);
+        self.wait(8, |_| false);
         let later = nodes
             .iter()
             .filter_map(|node| self.cluster.world.status(*node));

@@ -1,7 +1,7 @@
 //! Single faults in a healed cluster, each in a fixed pattern whose outcome is known: a disk that goes back in time, a
-//! slow disk of the preferred node, and a wrong state.
+//! slow disk of the preferred node, a failover after a repeated read, and a wrong state.
 //!
-//! Invariant: the checker excuses what such a fault breaks, so each check states what must hold all the same.
+//! Invariant: the checker excuses what a disk breaks by going back, so these checks state what must hold all the same.
 
 use raft_core::replica::{Replica, StateMachine};
 use raft_core::{NodeId, Span};
@@ -12,7 +12,7 @@ use super::run::Run;
 use crate::judge::Invariant;
 use crate::machine::place;
 use crate::order::Order;
-use crate::workload::{Draw, Workload};
+use crate::workload::{Draw, Request, Workload};
 use crate::world::MemoryDisk;
 
 /// The longest election timeouts for which the preferred node's disk is slow, and the terms that this may cost.
@@ -20,13 +20,8 @@ const SLOW_TIMEOUTS: u64 = 80;
 const SLOW_TERMS: u64 = 16;
 
 impl<W: Workload> Run<'_, W> {
-    fn wait(&mut self, timeouts: u64, holds: impl FnMut(&mut Self) -> bool) -> bool {
-        let end = self.cluster.now() + Span(timeouts * self.longest_timeout().0);
-        self.run_until(end, holds)
-    }
-
     /// Reports a violation that no fault excuses.
-    fn insist(&mut self, invariant: Invariant, text: &str) {
+    pub(super) fn insist(&mut self, invariant: Invariant, text: &str) {
         self.cluster.world.judge.insist();
         self.report(invariant, text);
     }
@@ -62,7 +57,9 @@ impl<W: Workload> Run<'_, W> {
         let node = spared.last().copied().unwrap_or(follower);
         let image = self.cluster.disk(node).image();
         let member = self.cluster.world.server(node).member;
-        let earlier = self.earlier_images.remove(&member).unwrap_or(image);
+        // A store from before the node joined cannot vote, so the others must be able to elect a leader without it.
+        let earlier = self.earlier_images.remove(&member);
+        let earlier = earlier.filter(|_| !spared.is_empty()).unwrap_or(image);
         let pattern = draw.below(3);
         if pattern == 0 {
             // The others get to know boots that the disk will forget.
@@ -190,50 +187,86 @@ impl<W: Workload> Run<'_, W> {
         }
     }
 
-    /// In some runs, damages the state of the leader and replaces another voter. Once the damage is known, the leader must
-    /// hand over, and its state must reach no other node (I19).
-    pub(super) fn damage_state(&mut self) {
-        let is_drawn = self.plan.has_orders() && Draw::new(self.plan.seed, PATTERNS).percent(20);
-        let cast = self.cast().filter(|(leader, _, spared)| {
-            is_drawn && !spared.is_empty() && !self.cluster.world.is_calling(*leader)
-        });
-        let Some((wrong, node, _)) =
-            cast.filter(|_| self.workload.machine().canonical_image().is_some())
+    /// In some runs, adds a last fault to a cluster that can spare a node.
+    pub(super) fn end_with_a_fault(&mut self) {
+        self.cluster.links.mend_all();
+        self.wait(8, Self::has_converged);
+        let Some((leader, follower, _)) = self.cast().filter(|(.., spared)| !spared.is_empty())
         else {
             return;
         };
+        match Draw::new(self.plan.seed, PATTERNS).below(5) {
+            0 if self.plan.has_orders() => self.damage_state(leader, follower),
+            1 => self.fail_after_a_repeated_read(leader, follower),
+            _ => {}
+        }
+    }
+
+    /// Loses the first reply to a read of a follower, and kills the leader right after the second one. The follower is
+    /// elected late, and pauses until its first heartbeat is due. It then still has the ticket of the read (I15, I20).
+    fn fail_after_a_repeated_read(&mut self, leader: NodeId, follower: NodeId) {
+        let heartbeat = self.plan.options.heartbeat_interval;
+        self.cluster.healthy_delay = Span(heartbeat.0 / 100);
+        // A node that remembers earlier trouble keeps its table of requests.
+        self.restart(follower, None);
+        self.wait(2, |_| false);
+        self.cut(&[(leader, follower)]);
+        let read = self.next_request(|request| matches!(request, Request::Query(_)));
+        self.ask(follower, read);
+        self.run_until(self.cluster.now() + heartbeat, |_| false);
+        self.reconnect(follower);
+        self.wait(2, |run| {
+            run.cluster.world.judge.open_requests().count() == 0
+        });
+        self.cluster.kill(leader);
+        for node in self.cluster.nodes() {
+            self.cut(&self.links_of(node, &AWAY));
+        }
+        self.wait(2, |_| false);
+        self.cluster.links.mend_all();
+        self.cluster.healthy_delay = Span(heartbeat.0 * 3 / 5);
+        self.cluster
+            .order(follower, Order::Transfer { to: Some(follower) });
+        self.wait(2, |run| run.cluster.leader() == Some(follower));
+        self.cluster.pause(follower, self.cluster.now() + heartbeat);
+        self.wait(2, |_| false);
+    }
+
+    /// Damages the state of the leader and replaces another voter. Once the damage is known, the leader must hand over
+    /// (I19), and its state must reach no other node (I14).
+    fn damage_state(&mut self, wrong: NodeId, node: NodeId) {
+        if self.cluster.world.is_calling(wrong)
+            || self.workload.machine().canonical_image().is_none()
+        {
+            return;
+        }
         self.note("the state of the leader is damaged");
-        self.excuse();
+        self.cluster.world.judge.damaged = Some(wrong);
         self.cluster.compare_states(self.longest_timeout());
-        let world = &self.cluster.world;
-        world
-            .replica(wrong)
-            .inspect(|replica| replica.machine().is_damaged.set(true));
-        if self.wait(8, |run| {
+        if let Some(replica) = self.cluster.world.replica(wrong) {
+            replica.machine().is_damaged.set(true);
+        }
+        let is_known = |run: &mut Self| {
             run.cluster
                 .world
                 .replica(wrong)
                 .is_some_and(Replica::is_wrong)
-        }) {
-            self.hit("wrong-state");
-            self.wait(8, |run| {
-                run.cluster.leader().is_some_and(|next| next != wrong)
-            });
-            if self.cluster.leader() != Some(node) {
-                self.carry_out(Order::Remove { node });
-                self.reset(node);
-                self.wait(2, |_| false);
-                self.carry_out(Order::Add { node });
-            }
-            let world = &self.cluster.world;
-            let replica = world.replica(node).filter(|replica| !replica.is_calling());
-            if replica.is_some_and(|replica| replica.machine().is_damaged.get()) {
-                self.insist(
-                    Invariant::EqualLogsEqualStates,
-                    "a state that is known to be wrong reaches a new member",
-                );
-            }
+        };
+        if !self.wait(8, is_known) {
+            return;
         }
-        self.cluster.world.judge.forget_excused();
+        self.hit("wrong-state");
+        if !self.wait(8, |run| {
+            run.cluster.leader().is_some_and(|next| next != wrong)
+        }) {
+            let text = "a node whose state is known to be wrong goes on leading";
+            self.report(Invariant::EqualLogsEqualStates, text);
+        } else if self.cluster.leader() != Some(node) {
+            // The checker compares the state that the new member restores with the committed log.
+            self.carry_out(Order::Remove { node });
+            self.reset(node);
+            self.wait(2, |_| false);
+            self.carry_out(Order::Add { node });
+        }
     }
 }

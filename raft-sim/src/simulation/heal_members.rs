@@ -68,8 +68,7 @@ impl<W: Workload> Run<'_, W> {
 
     /// Checks that removed nodes know about their removal, or are notified (V6).
     fn tell_outsiders(&mut self) {
-        let end = self.cluster.now() + Span(8 * self.longest_timeout().0);
-        let told = self.run_until(end, |run| run.uninformed().is_none());
+        let told = self.wait(8, |run| run.uninformed().is_none());
         if !told && let Some(node) = self.uninformed() {
             let text = format!("node {node} was removed, but not notified");
             self.report(Invariant::MembershipChanges, &text);

@@ -49,8 +49,7 @@ impl<W: Workload> Run<'_, W> {
             self.cut(&self.links_of(*node, &AWAY));
         }
         self.cluster.healthy_delay = Span(way);
-        let settled = self.cluster.now() + Span(4 * self.longest_timeout().0);
-        self.run_until(settled, |_| false);
+        self.wait(4, |_| false);
         let before = self.cluster.world.leader();
         if before.map(|(node, _)| node) != Some(leader) || !self.leader_has_committed_all() {
             return;
@@ -127,8 +126,7 @@ impl<W: Workload> Run<'_, W> {
         let is_whole = self.run_until(end, |run| run.cluster.world.verifies(follower));
         if is_whole && self.cluster.world.may_leave(follower) {
             self.cluster.order(follower, Order::Solo);
-            let end = self.cluster.now() + self.longest_timeout();
-            self.run_until(end, |_| false);
+            self.wait(1, |_| false);
         }
     }
 

@@ -133,6 +133,7 @@ impl<W: Workload> Run<'_, W> {
             self.agenda.insert(asked.at, Act::Ask(place));
         }
         if self.plan.profile == Profile::Outside {
+            self.cluster.world.judge.forget_nothing();
             let mut draw = Draw::new(self.plan.seed, IMAGES);
             let at = draw.below(2) * draw.below(self.plan.time.0 + 1);
             self.agenda
@@ -155,6 +156,12 @@ impl<W: Workload> Run<'_, W> {
     /// Whether an invariant was broken, which ends the run.
     pub(super) fn is_over(&self) -> bool {
         self.cluster.violation().is_some()
+    }
+
+    /// Executes events for this many of the longest election timeouts, or until a condition holds. Returns whether it holds.
+    pub(super) fn wait(&mut self, timeouts: u64, holds: impl FnMut(&mut Self) -> bool) -> bool {
+        let end = self.cluster.now() + Span(timeouts * self.longest_timeout().0);
+        self.run_until(end, holds)
     }
 
     /// Executes events until a time, or until a condition holds. Returns whether it holds.
@@ -198,7 +205,8 @@ impl<W: Workload> Run<'_, W> {
     /// Checks that no replica reports different states.
     fn check_differences(&mut self) {
         let world = &mut self.cluster.world;
-        if world.counts.differences == 0 || world.judge.is_lenient() {
+        let is_expected = world.judge.is_lenient() || world.judge.damaged.is_some();
+        if world.counts.differences == 0 || is_expected {
             return;
         }
         let is_difference = |alert: &Alert| matches!(alert, Alert::StatesDiffer { .. });

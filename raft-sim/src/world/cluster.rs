@@ -5,7 +5,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt;
-use std::sync::Arc;
 
 use raft_core::replica::{RequestError, SessionId, SnapshotRefusal};
 use raft_core::wal::RecoveryError;
@@ -16,9 +15,9 @@ use raft_core::{
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
-use super::disk::{DiskTraits, MemoryDisk};
+use super::disk::MemoryDisk;
 use super::events::{Scheduled, Seat};
-use super::mechanism::{Setup, WAL_OPTIONS, World};
+use super::mechanism::{Setup, World};
 use super::network::{Links, Network};
 use super::sessions::Heard;
 use crate::judge::Violation;
@@ -123,20 +122,7 @@ impl<S: Machine + Default + 'static> Cluster<S> {
     /// If the options are invalid.
     #[must_use]
     pub fn with_spares(nodes: u64, spares: u64, network: Network, options: Options) -> Self {
-        let setup = Setup {
-            nodes,
-            spares,
-            options,
-            priorities: Vec::new(),
-            keeps_state: false,
-            slow_calls: Span(0),
-            compare_interval: Span(0),
-            program: None,
-            disk_traits: DiskTraits::default(),
-            wal_options: WAL_OPTIONS,
-            fresh: Arc::new(S::default),
-            reference: Box::new(S::default()),
-        };
+        let setup = Setup::plain(nodes, spares, options);
         let mut cluster = Self::stopped(setup, network);
         for node in cluster.nodes() {
             cluster.start(node).expect("a new log opens");

@@ -160,6 +160,27 @@ pub(crate) struct Setup<S: Machine> {
 }
 
 impl<S: Machine> Setup<S> {
+    /// Returns equal servers with ordinary disks, whose state machines take no time.
+    pub(crate) fn plain(nodes: u64, spares: u64, options: Options) -> Self
+    where
+        S: Default + 'static,
+    {
+        Self {
+            nodes,
+            spares,
+            options,
+            priorities: Vec::new(),
+            keeps_state: false,
+            slow_calls: Span(0),
+            compare_interval: Span(0),
+            program: None,
+            disk_traits: DiskTraits::default(),
+            wal_options: WAL_OPTIONS,
+            fresh: Arc::new(S::default),
+            reference: Box::new(S::default()),
+        }
+    }
+
     /// Returns the number of servers, members or not.
     pub(crate) const fn servers(&self) -> u64 {
         self.nodes + self.spares

@@ -37,9 +37,9 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet 7bb7399a2d6ccd47",
-    "tolerated 7d2a1112e9e83fe3",
-    "detected 3e4b27464fba2f16",
-    "outside d28de80d8311dadd",
+    "tolerated 73620c3281b5b666",
+    "detected 9fbd4bb0c3cb8e87",
+    "outside 8642f3f02e12184b",
     "reference c1cff380ad3be6fd",
 ];
 

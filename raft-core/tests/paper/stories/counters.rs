@@ -5,7 +5,7 @@ use raft_core::{
     Term, Time,
 };
 
-use super::net::{Fate, Net, id, member, ms, remove, voter};
+use super::net::{Fate, Net, add_voter, id, member, ms, remove};
 
 /// Three voters. Node 2 has used almost 2^32 numbers for messages to its leader. To get there in a moment, two altered
 /// heartbeats let it skip 2^31 numbers each, as it does after a rollback.
@@ -86,12 +86,11 @@ fn boots_and_terms_pass_four_billion() {
             net.write(2);
         }
         net.start_blank(4);
-        net.changed(2, [voter(4)]);
+        net.changed(2, [add_voter(4)]);
     }
 }
 
-/// Regression: this took quadratic time, a minute for a full table. `benches/counts` has no such event, so a return of
-/// that shows as a slow test.
+/// Regression: this took quadratic time, a minute for a full table. `benches/counts` checks the growth.
 #[test]
 fn a_full_table_of_forwarded_writes_ends_when_the_leader_is_down() {
     let mut net = Net::led(3);

@@ -5,49 +5,20 @@ use std::sync::Arc;
 
 use raft_core::{
     Action, Alert, Body, Boot, Bytes, ClusterId, Configuration, Consistency, Entry, EntryId,
-    Envelope, Event, GroupId, HardState, Identity, Index, Input, LogReadOutcome, Member,
-    MemberChange, MembershipChange, Node, NodeId, Options, Outcome, Payload, Persist, RequestId,
-    Restored, RoleKind, SnapshotMark, SnapshotMeta, Span, StorageId, Term, TermRuns, Time,
+    Envelope, Event, GroupId, HardState, Identity, Input, LogReadOutcome, MemberChange,
+    MembershipChange, Node, NodeId, Options, Outcome, Payload, Persist, RequestId, Restored,
+    RoleKind, SnapshotMark, SnapshotMeta, Span, TermRuns, Time,
 };
+
+pub(crate) use crate::group::{add_learner, add_voter, remove};
+pub(crate) use crate::subject::{id, member};
 
 pub(crate) const fn ms(millis: u64) -> Span {
     Span(millis * 1_000_000)
 }
 
-pub(crate) fn member(node: u64) -> Member {
-    Member {
-        node: NodeId(node),
-        store: StorageId(u128::from(node) + 100),
-    }
-}
-
-pub(crate) fn id(term: u64, index: u64) -> EntryId {
-    EntryId {
-        term: Term(term),
-        index: Index(index),
-    }
-}
-
-pub(crate) fn voter(node: u64) -> MemberChange {
-    MemberChange::AddVoter {
-        member: member(node),
-        address: format!("host{node}:1"),
-    }
-}
-
-pub(crate) fn learner(node: u64) -> MemberChange {
-    MemberChange::AddLearner {
-        member: member(node),
-        address: format!("host{node}:1"),
-    }
-}
-
 pub(crate) fn promote(node: u64) -> MemberChange {
     MemberChange::Promote { node: NodeId(node) }
-}
-
-pub(crate) fn remove(node: u64) -> MemberChange {
-    MemberChange::Remove { node: NodeId(node) }
 }
 
 /// The store of a node. A clone is an image of the disk.

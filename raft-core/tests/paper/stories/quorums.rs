@@ -2,7 +2,7 @@
 
 use raft_core::{Alert, Body, ChangeRefusal, Input, NodeId, Outcome, Rejection};
 
-use super::net::{Net, learner, member, ms, promote, remove, voter};
+use super::net::{Net, add_learner, add_voter, member, ms, promote, remove};
 
 /// Checks that a change is refused because of a node, and leaves a cluster with the same members that commits.
 #[track_caller]
@@ -18,7 +18,7 @@ fn assert_refused(net: &mut Net, request: u64, node: u64, members: &str) {
 fn a_learner_that_is_down_is_not_promoted() {
     let mut net = Net::led(3);
     net.start_blank(4);
-    net.changed(1, [learner(4)]);
+    net.changed(1, [add_learner(4)]);
     net.stop(3);
     net.stop(4);
     net.pass(ms(60_000));
@@ -58,7 +58,7 @@ fn a_voter_that_fails_while_another_catches_up_is_missed() {
     let mut net = Net::led(3);
     net.start_blank(4);
     net.slow_fetch.insert(4);
-    let request = net.change(1, [voter(4), remove(1), remove(2)]);
+    let request = net.change(1, [add_voter(4), remove(1), remove(2)]);
     net.pass(ms(2_000));
     net.stop(3);
     net.pass(ms(2_000));
@@ -80,7 +80,7 @@ fn a_voter_that_restarts_in_time_counts() {
 #[test]
 fn a_change_that_was_refused_leaves_no_member_behind() {
     let mut net = Net::led(3);
-    let request = net.change(1, [voter(4)]);
+    let request = net.change(1, [add_voter(4)]);
     net.pass(ms(1_000));
     // The leader fails right after its answer, before the others have its next entry.
     net.lose(|from, _, body| from == 1 && matches!(body, Body::AppendEntries { .. }));
@@ -101,10 +101,29 @@ fn a_driver_without_snapshots_is_told_why_no_member_can_join() {
     let mut net = Net::led(1);
     net.takes_no_snapshots = true;
     net.start_blank(2);
-    let request = net.change(1, [voter(2)]);
-    assert_refused(&mut net, request, 2, "voters=1");
-    assert_eq!(
-        net.alerts,
-        [(1, Alert::SnapshotOverdue { peer: member(2) })]
-    );
+    for _ in 0..2 {
+        let request = net.change(1, [add_voter(2)]);
+        assert_refused(&mut net, request, 2, "voters=1");
+        assert!(net.alerts.len() <= 10, "one in each catch-up timeout");
+        net.alerts.dedup();
+        let overdue = Alert::SnapshotOverdue { peer: member(2) };
+        assert_eq!(std::mem::take(&mut net.alerts), [(1, overdue)]);
+    }
+}
+
+/// Regression: a disk reports a stall only while it writes, so an idle cluster counted on one that hung, and stopped.
+#[test]
+fn a_disk_that_hangs_in_an_idle_cluster_does_not_count() {
+    for (hangs, change) in [(4, promote(4)), (3, remove(2)), (1, remove(2))] {
+        let mut net = Net::led(3);
+        net.start_blank(4);
+        net.changed(1, [add_learner(4)]);
+        net.write_time.insert(hangs, ms(36_000_000));
+        net.pass(ms(60_000));
+        let request = net.change(2, [change]);
+        assert!(!matches!(net.outcome(request), Outcome::Changed(_)));
+        net.pass(ms(30_000));
+        assert_eq!(net.voters(2), [1, 2, 3]);
+        net.write(2);
+    }
 }

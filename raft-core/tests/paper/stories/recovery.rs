@@ -2,7 +2,7 @@
 
 use raft_core::{Body, EntryId, Outcome};
 
-use super::net::{Net, ms, voter};
+use super::net::{Net, add_learner, add_voter, ms, remove};
 
 /// Three voters. Node 3 acknowledged a write, was down for five seconds, and runs on an earlier image of its disk. It was
 /// told of its loss, and is fetching a snapshot, which takes time. If `lags`, node 2 does not have the write yet. Returns
@@ -33,7 +33,7 @@ fn a_voter_that_went_back_to_before_it_joined_is_filled_again() {
     let mut net = Net::led(2);
     net.start_blank(3);
     let image = net.disks[&3].clone();
-    net.changed(1, [voter(3)]);
+    net.changed(1, [add_voter(3)]);
     net.write(1);
     net.start_from(3, &image);
     net.pass(ms(60_000));
@@ -204,4 +204,56 @@ fn a_node_that_restarts_during_its_recovery_forwards_writes() {
     net.end_fetches();
     net.pass(ms(1_000));
     net.write(3);
+}
+
+/// Node 3 acts in boot 3, goes back to boot 2, is repaired, and restarts into boot 3 again.
+fn in_a_repeated_boot(before: fn(&mut Net), between: fn(&mut Net)) -> Net {
+    let mut net = Net::led(3);
+    net.write(1);
+    let image = net.disks[&3].clone();
+    net.start(3);
+    net.start(3);
+    net.pass(ms(200));
+    before(&mut net);
+    net.pass(ms(200));
+    net.start_from(3, &image);
+    net.pass(ms(5_000));
+    assert_eq!(net.status(3).recovering, None);
+    assert_eq!(net.status(3).last, net.status(1).last);
+    between(&mut net);
+    net.start(3);
+    net.pass(ms(1_000));
+    net
+}
+
+/// Regression: the leader took them for repetitions, and they ended as unknown.
+#[test]
+fn a_node_that_restarts_after_its_recovery_forwards_writes() {
+    let mut net = in_a_repeated_boot(|net| (0..20).for_each(|_| _ = net.write(3)), |_| {});
+    let outcomes: Vec<_> = (0..20).map(|_| net.try_write(3)).collect();
+    let unknown = outcomes
+        .iter()
+        .filter(|it| **it == Outcome::Unknown)
+        .count();
+    assert_eq!(unknown, 0, "writes of 20 that end as unknown");
+}
+
+/// Regression: the change was reported as done, and was not made.
+#[test]
+fn a_change_after_a_recovery_does_not_get_the_outcome_of_an_earlier_one() {
+    let mut net = in_a_repeated_boot(
+        |net| {
+            net.start_blank(4);
+            net.changed(3, [add_learner(4)]);
+        },
+        |net| _ = net.write(3),
+    );
+    let request = net.change(3, [remove(2)]);
+    let outcome = net.outcome(request);
+    net.pass(ms(5_000));
+    assert!(
+        !matches!(outcome, Outcome::Changed(_)) || net.voters(1) == [1, 3],
+        "the removal of node 2 ends as {outcome:?}, and the voters are {:?}",
+        net.voters(1)
+    );
 }

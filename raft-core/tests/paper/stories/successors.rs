@@ -1,6 +1,6 @@
 //! The choice of the next leader, and transfers that fail again and again.
 
-use raft_core::{Body, Input, Outcome, Rejection, TransferRefusal};
+use raft_core::{Body, Input, Options, Outcome, Rejection, TransferRefusal};
 
 use super::net::{Net, ms, remove};
 
@@ -78,4 +78,86 @@ fn a_node_with_a_wrong_state_hands_over_but_still_votes_and_stores() {
     net.input(1, Input::StateJudged { is_wrong: false });
     net.pass(ms(2_000));
     assert_eq!(net.leader(), Some(1));
+}
+
+/// Three of five run, and the link between 2 and 3 is down. So only node 1 can win.
+#[test]
+fn a_wrong_leader_whose_successors_cannot_win_tries_less_and_less_often() {
+    let mut net = Net::led(5);
+    net.stop(4);
+    net.stop(5);
+    net.lose(|from, to, _| from + to == 5 && from.min(to) == 2);
+    net.write(2);
+    net.input(1, Input::StateJudged { is_wrong: true });
+    net.pass(ms(540_000));
+    let before = net.status(1).term.0;
+    let mut led = 0;
+    for _ in 0..6_000 {
+        net.pass(ms(10));
+        led += u32::from(net.leader().is_some());
+    }
+    let terms = net.status(1).term.0 - before;
+    assert!(
+        terms <= 8,
+        "{terms} terms in the tenth minute, with a leader for {} % of it",
+        led / 60
+    );
+}
+
+#[test]
+fn a_new_leader_avoids_a_node_of_priority_zero() {
+    let mut net = Net::with_priorities(&[0, 1, 1]);
+    net.transfer(1, Some(2));
+    net.pass(ms(1_000));
+    net.transfer(2, Some(3));
+    net.pass(ms(20));
+    assert_eq!(net.leader(), Some(3));
+    net.transfer(3, None);
+    net.pass(ms(100));
+    assert_eq!(net.leader(), Some(2));
+}
+
+#[test]
+fn a_new_leader_avoids_a_node_that_has_hung_for_a_minute() {
+    let mut net = Net::led(3);
+    net.hung.insert(1);
+    net.write(2);
+    net.transfer(1, Some(2));
+    net.pass(ms(60_000));
+    net.transfer(2, Some(3));
+    net.pass(ms(250));
+    assert_eq!(net.leader(), Some(3));
+    net.transfer(3, None);
+    net.pass(ms(100));
+    assert_eq!(net.leader(), Some(2));
+}
+
+/// The first tick of a leader comes before the replies to its first heartbeat.
+#[test]
+fn a_leader_that_is_elected_with_a_full_disk_avoids_priority_zero() {
+    let mut net = Net::stopped(3, Options::default());
+    net.options.get_mut(&2).unwrap().priority = 0;
+    net.latency = ms(1);
+    for node in 1..=3 {
+        net.start(node);
+    }
+    net.input(1, Input::StorageFull);
+    net.input(1, Input::Campaign);
+    net.pass(ms(200));
+    assert_eq!(net.leader(), Some(3));
+}
+
+#[test]
+fn a_transfer_to_a_dead_node_does_not_succeed() {
+    let mut net = Net::led(3);
+    net.stop(2);
+    net.stop(3);
+    net.pass(ms(150));
+    let request = net.transfer(1, Some(3));
+    let outcome = net.outcome(request);
+    assert!(
+        !matches!(outcome, Outcome::Transferred(_)),
+        "{outcome:?}; leader {:?}",
+        net.leader()
+    );
 }

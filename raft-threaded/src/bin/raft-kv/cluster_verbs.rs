@@ -107,7 +107,7 @@ Examples:
 pub(super) struct Transfer {
     #[command(flatten)]
     to: Target,
-    /// The new leader [default: the most up-to-date voter].
+    /// The new leader [default: a healthy voter that is up to date].
     #[arg(long, value_name = "ID", value_parser = values::node_id)]
     node: Option<u64>,
 }

@@ -123,7 +123,7 @@ Example:
     Transfer(cluster_verbs::Transfer),
     /// Make the leader step down.
     #[command(after_help = "\
-The leader transfers leadership to the most up-to-date voter, like `transfer`. If there is no such voter, or it does
+The leader transfers leadership to the most suitable voter, like `transfer`. If no voter answers, or it does
 not take over, the leader steps down anyway; writes then wait until the other nodes have elected a leader. --to may be
 any node.
 

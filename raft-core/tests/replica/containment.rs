@@ -1,0 +1,157 @@
+//! A state that is known to be wrong reaches nobody.
+
+use raft_core::replica::{Output, Serde};
+use raft_core::{
+    Body, Boot, Bytes, ClusterId, Index, Input, Options, RequestId, Session, Span, StorageId, Term,
+};
+
+use super::journal::Journal;
+use super::subject::{LEADS, Subject, append, command, id, member, sent, taken};
+
+const SECOND: Span = Span(1_000_000_000);
+
+fn follower() -> Subject<Journal> {
+    let mut subject = Subject::follower(Options::default(), Journal::default());
+    subject.replica.compare_states(SECOND);
+    subject
+}
+
+fn receive(subject: &mut Subject<Journal>, last: u64) {
+    let previous = subject.replica.status().last;
+    let entries = (previous.index.0 + 1..=last).map(command).collect();
+    subject.receive(2, LEADS, append(previous, last, entries));
+}
+
+/// Compares the states after an entry. The hashes of nodes 2 and 3 differ from the subject's by these numbers.
+fn compare(subject: &mut Subject<Journal>, index: u64, differences: [u64; 2]) {
+    let index = Index(index);
+    subject.receive(2, Session::default(), Body::CompareStates { index });
+    let own = subject.replica.take_frozen().unwrap().hash();
+    let said = sent(&subject.act(|replica, at| replica.hashed(at, own)));
+    let own = said.iter().find_map(|(.., body)| match body {
+        Body::StateHash { hash, .. } => Some(*hash),
+        _ => None,
+    });
+    for (from, difference) in (2..).zip(differences) {
+        let (encoding, hash) = (1, own.unwrap() ^ difference);
+        let body = Body::StateHash {
+            index,
+            encoding,
+            hash,
+        };
+        subject.receive(from, Session::default(), body);
+    }
+}
+
+#[test]
+fn a_snapshot_of_a_wrong_state_that_is_finished_late_is_not_served() {
+    let mut subject = follower();
+    receive(&mut subject, 5);
+    let snapshot = taken(&subject.act(|replica, at| replica.snapshot(at, RequestId(1)))).remove(0);
+    compare(&mut subject, 5, [1, 1]);
+    assert!(subject.replica.is_wrong());
+    receive(&mut subject, 9);
+    compare(&mut subject, 9, [0, 0]);
+    assert!(!subject.replica.is_wrong());
+    subject.tell(Input::SnapshotTaken { snapshot });
+    let question = Body::FetchSnapshot {
+        id: None,
+        at_least: Index(1),
+        offset: 0,
+    };
+    let outputs = subject.receive(3, Session::default(), question);
+    let served = outputs.iter().find_map(|output| match output {
+        Output::ReadChunk(read) => Some(read.id),
+        _ => None,
+    });
+    assert_ne!(served, Some(id(1, 5)), "the state after entry 5 was wrong");
+}
+
+#[test]
+fn no_snapshot_is_fetched_from_a_node_that_is_known_to_be_wrong() {
+    let mut subject = follower();
+    receive(&mut subject, 5);
+    compare(&mut subject, 5, [0, 1]);
+    assert_eq!(subject.replica.divergence().unwrap().differ, [member(3)]);
+    let (id, source) = (id(1, 9), member(3));
+    let said = sent(&subject.receive(2, LEADS, Body::InstallSnapshot { id, source }));
+    let mut requests = said
+        .iter()
+        .filter(|(.., body)| matches!(body, Body::FetchSnapshot { .. }));
+    let (_, session, _) = requests.next().unwrap();
+    // Node 3 has restarted, and does not know of the verdict.
+    let part = Body::SnapshotChunk {
+        id,
+        offset: 0,
+        total: 4,
+        bytes: Bytes::from_static(b"part"),
+    };
+    subject.receive_of(Boot(2), 3, *session, part);
+    let outputs = subject.act(|replica, at| replica.receive_begun(at, id, 0));
+    let writes = |output: &Output<Journal>| matches!(output, Output::WriteChunk { .. });
+    assert!(
+        !outputs.iter().any(writes),
+        "the snapshot of node 3 is stored"
+    );
+}
+
+#[test]
+fn a_verdict_outlasts_solo() {
+    let mut subject = follower();
+    receive(&mut subject, 5);
+    compare(&mut subject, 5, [1, 1]);
+    assert!(subject.replica.is_wrong());
+    let outputs = subject.tell(Input::Solo {
+        request: RequestId(1),
+        expect: ClusterId(1),
+        cluster: ClusterId(2),
+        store: StorageId(9),
+    });
+    let is_done = outputs.iter().any(|it| matches!(it, Output::Done { .. }));
+    assert!(
+        !is_done || subject.replica.is_wrong(),
+        "solo succeeds, and the same state is no longer wrong; token {:?}",
+        subject.replica.leadership(subject.now).token
+    );
+}
+
+#[test]
+fn a_held_command_that_was_computed_from_a_wrong_state_is_not_appended() {
+    let mut subject = Subject::leader(Options::default(), Journal::default());
+    subject.replica.compare_states(SECOND);
+    subject.replica.defer_calls();
+    subject.write(3);
+    let done = subject.replica.take_task().unwrap().run();
+    subject.act(|replica, at| replica.propose_in_term(at, RequestId(4), Term(1), &Serde(4)));
+    subject.receive(2, Session::default(), Body::StateWrong { index: Index(1) });
+    assert!(subject.replica.is_wrong());
+    let last = subject.replica.status().last;
+    subject.act(|replica, at| replica.put_back(at, done));
+    assert_eq!(
+        subject.replica.status().last,
+        last,
+        "appended after the verdict"
+    );
+}
+
+#[test]
+fn a_reminder_counts_after_a_comparison_without_a_majority() {
+    let mut subject = follower();
+    receive(&mut subject, 9);
+    compare(&mut subject, 9, [1, 2]);
+    assert!(!subject.replica.is_wrong());
+    subject.receive(2, Session::default(), Body::StateWrong { index: Index(5) });
+    assert!(subject.replica.is_wrong(), "the reminder is ignored");
+}
+
+/// Regression: only the leader reminded a node that had restarted, and the leader may have restarted, too.
+#[test]
+fn a_follower_reminds_a_wrong_member_that_sends_it_nothing() {
+    let mut subject = follower();
+    receive(&mut subject, 5);
+    compare(&mut subject, 5, [0, 1]);
+    let reminder = (3, Session::default(), Body::StateWrong { index: Index(5) });
+    assert!(!sent(&subject.tell(Input::Tick)).contains(&reminder));
+    subject.now = subject.now + Options::default().election_timeout;
+    assert!(sent(&subject.tell(Input::Tick)).contains(&reminder));
+}
