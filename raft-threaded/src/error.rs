@@ -182,6 +182,11 @@ pub enum StartError {
 }
 
 impl StartError {
+    /// Returns the conversion of an error of the operating system.
+    pub(crate) fn system(what: &'static str) -> impl Fn(io::Error) -> Self + Copy {
+        move |error| Self::System { what, error }
+    }
+
     pub(crate) fn data(directory: &Path, error: io::Error) -> Self {
         let directory = directory.to_path_buf();
         Self::Data { directory, error }

@@ -113,10 +113,9 @@ fn serve(
         }
     };
     let thread = thread::Builder::new().name("raft-metrics".to_string());
-    thread.spawn(work).map_err(|error| StartError::System {
-        what: "cannot start the metrics thread",
-        error,
-    })?;
+    thread
+        .spawn(work)
+        .map_err(StartError::system("cannot start the metrics thread"))?;
     Ok(address)
 }
 

@@ -137,10 +137,7 @@ impl Network {
         thread::Builder::new()
             .name("raft-network".to_string())
             .spawn(move || driven.run(poll))
-            .map_err(|error| StartError::System {
-                what: "cannot start the network thread",
-                error,
-            })?;
+            .map_err(StartError::system("cannot start the network thread"))?;
         Ok(Self {
             exchange: Exchange::default(),
             host,
@@ -223,27 +220,21 @@ impl Network {
         // Mix in randomness, so that nodes with the same seed do not time out in step.
         options.node.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
 
-        let system = |what| move |error| StartError::System { what, error };
         let registry = self
             .registry
             .try_clone()
-            .map_err(system("cannot create a poller"))?;
+            .map_err(StartError::system("cannot create a poller"))?;
         report(&restored);
-        let (
-            snapshots,
-            SnapshotThreads {
-                threads,
-                ended: idle,
-            },
-        ) = Snapshots::start(snapshots, self.host.bell())
-            .map_err(system("cannot start the snapshot threads"))?;
+        let (snapshots, snapshot_threads) = Snapshots::start(snapshots, self.host.bell())
+            .map_err(StartError::system("cannot start the snapshot threads"))?;
+        let SnapshotThreads { threads, ended } = snapshot_threads;
         let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);
         let around = Around {
             registry,
             bell: Arc::clone(self.host.bell()),
             transport: Box::new(port),
             front: NoFront,
-            log: Box::new(AtOnce::new(wal, log_outlet, idle)),
+            log: Box::new(AtOnce::new(wal, log_outlet, ended)),
             log_events,
             snapshots,
             resources: Resources::default(),

@@ -162,10 +162,9 @@ impl Reads {
         // A change of leader can interrupt a read, but not the next one.
         let read = move || read().or_else(|_| read());
         let work = move || while asks.recv().is_ok() && answer.send(read()).is_ok() {};
-        thread.spawn(work).map_err(|error| StartError::System {
-            what: "cannot start the thread for probes",
-            error,
-        })?;
+        thread
+            .spawn(work)
+            .map_err(StartError::system("cannot start the thread for probes"))?;
         Ok(Self {
             asked,
             answers,

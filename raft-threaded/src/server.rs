@@ -155,10 +155,7 @@ where
         let security = Security::default();
         Self::start_over(options, machine, NoFront, security, |own, _, bell| {
             let post = Post::open(own, letter_bytes_max, bell, connect);
-            let post = post.map_err(|error| StartError::System {
-                what: "cannot set up the transport",
-                error,
-            })?;
+            let post = post.map_err(StartError::system("cannot set up the transport"))?;
             Ok(Box::new(post))
         })
     }
@@ -178,10 +175,7 @@ where
         Self::start_over(options, machine, front, security, |own, registry, _| {
             let listener = (listener, keys);
             let tcp = Tcp::new(own, listener, TCP_TOKENS, frame_bytes_max, registry);
-            let tcp = tcp.map_err(|error| StartError::System {
-                what: "cannot poll the peer port",
-                error,
-            })?;
+            let tcp = tcp.map_err(StartError::system("cannot poll the peer port"))?;
             Ok(Box::new(tcp))
         })
     }
@@ -210,7 +204,6 @@ where
         // Mix in randomness, so that nodes with the same seed do not time out in step.
         options.node.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
 
-        let system = |what| move |error| StartError::System { what, error };
         let (poll, registry, bell) = poller()?;
         let own = Introduction {
             identity,
@@ -223,13 +216,13 @@ where
         transport.set_members(&members, clock::now());
         front
             .register(&registry)
-            .map_err(system("cannot poll the client port"))?;
+            .map_err(StartError::system("cannot poll the client port"))?;
 
         report(&restored);
         let snapshots =
             Stored::open(snapshots).map_err(|error| recovery(&options.data, error.into()))?;
         let (snapshots, snapshot_threads) = Snapshots::start(snapshots, &bell)
-            .map_err(system("cannot start the snapshot threads"))?;
+            .map_err(StartError::system("cannot start the snapshot threads"))?;
         let SnapshotThreads { threads, ended } = snapshot_threads;
         let (log_outlet, log_events) = inbox::inbox(LOG_EVENTS_WAITING, &bell);
         let jobs_waiting = options.node.inflight_persists_max as usize + 1_024;
@@ -256,9 +249,9 @@ where
         let log = thread::Builder::new()
             .name("raft-log".to_string())
             .spawn(move || log_thread::run(wal, &jobs_taken, log_outlet, ended))
-            .map_err(system("cannot start the log thread"))?;
+            .map_err(StartError::system("cannot start the log thread"))?;
         let (ended, driving) = driver::start(thread, poll, bell, &options.node, locked)
-            .map_err(system("cannot start the replica thread"))?;
+            .map_err(StartError::system("cannot start the replica thread"))?;
         let replica = Driver {
             ended,
             threads: Some(driving),

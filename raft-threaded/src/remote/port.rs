@@ -112,10 +112,7 @@ where
         counts: Arc<Counts>,
     ) -> Result<Self, StartError> {
         let mut listener = listen(options.listen, "clients")?;
-        let system = |error| StartError::System {
-            what: "cannot poll the client port",
-            error,
-        };
+        let system = StartError::system("cannot poll the client port");
         let poll = Poll::new().map_err(system)?;
         let registry = poll.registry().try_clone().map_err(system)?;
         let bell = Bell::new(&registry, WAKER).map_err(system)?;

@@ -193,14 +193,17 @@ where
         let counts = client.counts();
         counts.exist.store(true, Ordering::Relaxed);
         let port = Port::open(port, client, ports.security.clone(), counts)?;
-        let system = |what| move |error| StartError::System { what, error };
-        let address = port.address().map_err(system("cannot read an address"))?;
+        let address = port
+            .address()
+            .map_err(StartError::system("cannot read an address"))?;
         let stopping = Arc::new(AtomicBool::new(false));
         let (bell, flag) = (Arc::clone(port.bell()), Arc::clone(&stopping));
         let thread = thread::Builder::new()
             .name("raft-clients".to_string())
             .spawn(move || port.run(&flag))
-            .map_err(system("cannot start the thread of the client port"))?;
+            .map_err(StartError::system(
+                "cannot start the thread of the client port",
+            ))?;
         ports.open().push(Open {
             stopping,
             bell,

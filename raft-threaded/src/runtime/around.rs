@@ -29,13 +29,12 @@ const CALLS_WAITING: usize = 8_192;
 
 /// Creates a poller, its registry for sockets, and its waker.
 pub(crate) fn poller() -> Result<(Poll, Registry, Arc<Bell>), StartError> {
-    let system = |what| move |error| StartError::System { what, error };
-    let poll = Poll::new().map_err(system("cannot create a poller"))?;
+    let poll = Poll::new().map_err(StartError::system("cannot create a poller"))?;
     let registry = poll
         .registry()
         .try_clone()
-        .map_err(system("cannot create a poller"))?;
-    let bell = Bell::new(&registry, WAKER).map_err(system("cannot create a waker"))?;
+        .map_err(StartError::system("cannot create a poller"))?;
+    let bell = Bell::new(&registry, WAKER).map_err(StartError::system("cannot create a waker"))?;
     Ok((poll, registry, bell))
 }
 
