@@ -9,7 +9,7 @@
 //! - A node asks only while its own disk is healthy and its state is up to date, for the first time after [`PACE`]
 //!   election timeouts under the leader, and then once in as many. So a node that can win elections but cannot lead
 //!   takes over at most that often.
-//! - A node starts a transfer at most that often, regardless of its reason and result. It waits twice as long whenever the
+//! - A node starts transfers for one cause at most that often, regardless of their result. It waits twice as long whenever the
 //!   next one follows soon, also in a later term, and whenever one to the same voter has failed.
 //! - A node that led badly, lost the election of a transfer, or heard nothing from its leader for an election timeout,
 //!   asks only after [`WELL_TIMEOUTS`] without such trouble, and after twice as long each time that it recurs. Otherwise a
@@ -329,8 +329,10 @@ impl Node {
     /// Starts a transfer to a voter that is caught up, unless the last one was started too recently.
     fn hand_over_to(&mut self, to: Member, cause: TransferCause) {
         let (now, pause) = (self.now, self.hand_over_pause());
-        let handed_over = &mut self.rare.get_or_insert_default().handed_over;
-        if !handed_over.allows(now) {
+        let (last, handed_over) = &mut self.rare.get_or_insert_default().handed_over;
+        if core::mem::replace(last, cause) != cause {
+            *handed_over = Backoff::NONE;
+        } else if !handed_over.allows(now) {
             return;
         }
         handed_over.fail(now, pause);

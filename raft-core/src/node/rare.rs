@@ -17,7 +17,7 @@ use super::outgoing::Outgoing;
 use super::requests::{Table, Vacancy};
 use super::status::Told;
 use super::upgrade::Upgrade;
-use super::{LogRead, Node, Role};
+use super::{LogRead, Node, Role, TransferCause};
 
 /// Rarely used state, boxed to keep idle nodes small.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -49,8 +49,8 @@ pub(super) struct Rare {
     pub(super) loss: Option<EntryId>,
     /// The pause in which this node asks nobody for leadership, because it had trouble that may happen again.
     pub(super) unwell: Backoff,
-    /// The pause in which this node starts no transfer without a request.
-    pub(super) handed_over: Backoff,
+    /// The cause of the last transfer that this node started without a request, and the pause before the next such one.
+    pub(super) handed_over: (TransferCause, Backoff),
     /// An entry that the state machine could have applied since this time, and has not.
     pub(super) unapplied: Option<(Index, Time)>,
     /// Whether the state machine is known to have a wrong state.
@@ -86,7 +86,7 @@ impl Rare {
             loss: None,
             tell_full_at: None,
             unwell: Backoff::NONE,
-            handed_over: Backoff::NONE,
+            handed_over: (TransferCause::Unknown, Backoff::NONE),
             unapplied: None,
             is_wrong: false,
             upgrade: None,
@@ -109,7 +109,7 @@ impl Rare {
             && self.loss.is_none()
             && self.tell_full_at.is_none()
             && self.unwell.is_over(now)
-            && self.handed_over.is_over(now)
+            && self.handed_over.1.is_over(now)
             && self.unapplied.is_none()
             && !self.is_wrong
             && self.upgrade.is_none()

@@ -203,6 +203,15 @@ impl Ghost {
         (self.durable, self.handed) = (log.clone(), log);
     }
 
+    /// Forgets the links below a committed index, and the configurations there that were truncated.
+    pub(super) fn forget_below(&mut self, floor: Index) {
+        let (log, forgotten) = (&self.handed, self.handed.base()..floor);
+        self.configurations
+            .retain(|it| !forgotten.contains(&it.index) || log.get(it.index) == Some(it.link));
+        self.durable.forget_below(floor);
+        self.handed.forget_below(floor);
+    }
+
     fn check_contents(&self, restored: &Restored) -> Result<(), String> {
         for run in restored.terms.runs() {
             let known = self.durable.get(run.index);

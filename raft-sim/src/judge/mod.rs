@@ -509,8 +509,7 @@ impl<S: Machine> Judge<S> {
         }
         self.committed.forget_below(floor);
         for ghost in &mut self.ghosts {
-            ghost.durable.forget_below(floor);
-            ghost.handed.forget_below(floor);
+            ghost.forget_below(floor);
         }
         for chain in self.graves.values_mut() {
             chain.forget_below(floor);

@@ -280,6 +280,7 @@ impl<W: Workload> Run<'_, W> {
         {
             self.keep_still(&whole, &others[..1]);
         }
+        self.run_until(self.cluster.now() + self.patience(), Self::has_converged);
         if let Some((_, follower, _)) = self.cast()
             && !self.commits_something(&[follower])
         {
@@ -335,6 +336,7 @@ impl<W: Workload> Run<'_, W> {
         // Lost stores are ignored. Their logs may end anywhere.
         let members = configuration.members();
         !configuration.is_joint()
+            && configuration.is_voter(status.identity.member)
             && members
                 .iter()
                 .filter(|member| self.takes_part(**member))

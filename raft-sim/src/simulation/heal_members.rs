@@ -15,6 +15,8 @@ impl<W: Workload> Run<'_, W> {
     pub(super) fn change_something(&mut self) {
         let ordered = self.plan.has_orders();
         if ordered {
+            // The last command may have removed the leader.
+            self.wait(8, Self::has_converged);
             self.replace_emptied();
             self.add_newcomer();
         }

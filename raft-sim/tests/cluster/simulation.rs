@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use raft_core::Span;
 use raft_core::replica::{Applied, Serde, StateMachine};
+use raft_core::{Options, Span};
 use raft_sim::{
-    Answers, Draw, Happening, Invariant, Profile, RegisterWorkload, Request, Simulation, Verdict,
-    Workload,
+    Answers, Cluster, Draw, Happening, Invariant, Network, Order, Profile, RegisterWorkload,
+    Registers, Request, Simulation, Verdict, Workload,
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -36,9 +36,9 @@ fn a_seed_gives_the_same_run_everywhere() {
 }
 
 const COURSES: [&str; 5] = [
-    "quiet 7bb7399a2d6ccd47",
-    "tolerated 73620c3281b5b666",
-    "detected 9fbd4bb0c3cb8e87",
+    "quiet 7e342d623016ae6a",
+    "tolerated cd3d0b0efea0fd47",
+    "detected 1cd922975fff2b60",
     "outside 8642f3f02e12184b",
     "reference c1cff380ad3be6fd",
 ];
@@ -387,6 +387,34 @@ fn the_checkers_memory_does_not_grow_with_the_run() {
         long < short + short / 5,
         "{short} facts after {minutes} minutes, {long} after twice as long"
     );
+}
+
+/// Regression: once the checker had forgotten its index, it took a truncated configuration for the latest one (I10).
+#[test]
+fn the_checker_forgets_a_configuration_that_was_truncated() {
+    let options = Options {
+        snapshot_log_bytes: 4_096,
+        ..Options::default()
+    };
+    let mut cluster: Cluster<Registers> = Cluster::with_options(3, Network::default(), options);
+    let old = cluster.elect();
+    cluster.run_for(Span(SECOND));
+    let mut others = cluster.nodes();
+    others.retain(|node| *node != old);
+    let probe = cluster.status(old).last.index.next();
+    cluster.order(old, Order::RemoveAtOnce { node: others[0] });
+    cluster.run_until(|cluster| cluster.status(others[1]).last.index == probe);
+    others.iter().for_each(|node| cluster.cut(old, *node));
+    cluster.run_until(|cluster| cluster.status(old).configuration.voters.len() == 2);
+    cluster.run_for(Span(2 * SECOND));
+    cluster.heal();
+    let leader = cluster.elect();
+    for _ in 0..2_000 {
+        let request = cluster.propose(leader, "a+=1".parse().unwrap());
+        cluster.run_until(|cluster| cluster.reply(request).is_some());
+    }
+    assert_eq!(cluster.status(old).configuration.voters.len(), 3);
+    assert_eq!(cluster.violation(), None);
 }
 
 #[test]

@@ -161,3 +161,18 @@ fn a_transfer_to_a_dead_node_does_not_succeed() {
         net.leader()
     );
 }
+
+/// Regression: the back-off of failed transfers to a preferred node kept a wrong leader in office.
+#[test]
+fn a_transfer_for_another_cause_does_not_wait() {
+    let mut net = Net::with_priorities(&[1, 1, 2]);
+    net.lose(|_, to, body| to == 3 && matches!(body, Body::TimeoutNow { .. }));
+    net.pass(ms(60_000));
+    net.hung.insert(3);
+    net.write(1);
+    net.pass(ms(500));
+    assert_eq!(net.leader(), Some(1));
+    net.input(1, Input::StateJudged { is_wrong: true });
+    net.pass(ms(100));
+    assert_eq!(net.leader(), Some(2));
+}
