@@ -8,6 +8,7 @@ use raft_core::{NodeId, Span};
 
 use super::heal::AWAY;
 use super::plan::PATTERNS;
+use super::profile::Profile;
 use super::run::Run;
 use crate::judge::Invariant;
 use crate::machine::place;
@@ -197,7 +198,9 @@ impl<W: Workload> Run<'_, W> {
         };
         match Draw::new(self.plan.seed, PATTERNS).below(5) {
             0 if self.plan.has_orders() => self.damage_state(leader, follower),
-            1 => self.fail_after_a_repeated_read(leader, follower),
+            1 if self.plan.profile != Profile::Quiet => {
+                self.fail_after_a_repeated_read(leader, follower);
+            }
             _ => {}
         }
     }
