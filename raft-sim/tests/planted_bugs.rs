@@ -78,6 +78,7 @@ fn scenario_for(bug: Bug) -> Option<&'static str> {
         (Bug::R16, "lease-given-back"),
         (Bug::R19, "lease-from-its-asking"),
         (Bug::R17, "promise-outlives-restart"),
+        (Bug::R20, "change-that-never-commits"),
         (Bug::U04, "member-with-an-old-program"),
     ];
     let found = scenarios.into_iter().find(|(known, _)| *known == bug);
@@ -92,6 +93,9 @@ fn broken_by(name: &str) -> String {
         // The checker reports forbidden states. The scenario's expected output shows the required ones.
         Err(ScenarioError::Differs { .. }) if name == "member-with-an-old-program" => {
             Invariant::DamageIsReported.code().to_string()
+        }
+        Err(ScenarioError::Differs { .. }) if name == "change-that-never-commits" => {
+            Invariant::OutcomesInTime.code().to_string()
         }
         Err(ScenarioError::Differs { .. }) => Invariant::ElectsLeader.code().to_string(),
         other => panic!("scenario {name} breaks no rule: {other:?}"),
