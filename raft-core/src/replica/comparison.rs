@@ -262,7 +262,8 @@ impl Comparison {
             // A slow replica answered an earlier comparison.
             return None;
         }
-        let is_new = known.is_none_or(|known| known.differ != differ);
+        // A reminder names only its sender, so the comparison that follows it has news.
+        let is_new = known.is_none_or(|known| known.differ != differ || known.majority.len() == 1);
         let nodes = Nodes(&differ).laggards()?;
         let divergence = Divergence {
             index,

@@ -2,7 +2,8 @@
 
 use raft_core::replica::{Output, Serde};
 use raft_core::{
-    Body, Boot, Bytes, ClusterId, Index, Input, Options, RequestId, Session, Span, StorageId, Term,
+    Action, Body, Boot, Bytes, ClusterId, Index, Input, Options, RequestId, Session, Span,
+    StorageId, Term,
 };
 
 use super::journal::Journal;
@@ -23,7 +24,11 @@ fn receive(subject: &mut Subject<Journal>, last: u64) {
 }
 
 /// Compares the states after an entry. The hashes of nodes 2 and 3 differ from the subject's by these numbers.
-fn compare(subject: &mut Subject<Journal>, index: u64, differences: [u64; 2]) {
+fn compare(
+    subject: &mut Subject<Journal>,
+    index: u64,
+    differences: [u64; 2],
+) -> Vec<Output<Journal>> {
     let index = Index(index);
     subject.receive(2, Session::default(), Body::CompareStates { index });
     let own = subject.replica.take_frozen().unwrap().hash();
@@ -32,6 +37,7 @@ fn compare(subject: &mut Subject<Journal>, index: u64, differences: [u64; 2]) {
         Body::StateHash { hash, .. } => Some(*hash),
         _ => None,
     });
+    let mut outputs = Vec::new();
     for (from, difference) in (2..).zip(differences) {
         let (encoding, hash) = (1, own.unwrap() ^ difference);
         let body = Body::StateHash {
@@ -39,8 +45,9 @@ fn compare(subject: &mut Subject<Journal>, index: u64, differences: [u64; 2]) {
             encoding,
             hash,
         };
-        subject.receive(from, Session::default(), body);
+        outputs.extend(subject.receive(from, Session::default(), body));
     }
+    outputs
 }
 
 #[test]
@@ -154,4 +161,16 @@ fn a_follower_reminds_a_wrong_member_that_sends_it_nothing() {
     assert!(!sent(&subject.tell(Input::Tick)).contains(&reminder));
     subject.now = subject.now + Options::default().election_timeout;
     assert!(sent(&subject.tell(Input::Tick)).contains(&reminder));
+}
+
+/// Regression: a reminder overtook the last hash, and the alert named only one node of the majority.
+#[test]
+fn a_comparison_after_a_reminder_raises_an_alert() {
+    let mut subject = follower();
+    receive(&mut subject, 5);
+    subject.receive(2, Session::default(), Body::StateWrong { index: Index(5) });
+    let outputs = compare(&mut subject, 5, [1, 1]);
+    let is_alert = |output: &Output<Journal>| matches!(output, Output::Action(Action::Alert(_)));
+    assert!(outputs.iter().any(is_alert));
+    assert!(!compare(&mut subject, 5, [1, 1]).iter().any(is_alert));
 }
