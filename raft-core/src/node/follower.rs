@@ -154,13 +154,7 @@ impl Node {
                 self.refuse_second_leader(known, leader);
                 return false;
             }
-            self.become_follower(self.hard_state.term, Some(leader));
-            // Draw a new timeout for each leader. A node that never campaigns would otherwise keep one draw forever,
-            // possibly the longest.
-            self.draw_election_deadline();
-            self.redirect_requests();
-            // The leader may choose a successor before its first heartbeat, which has its priority.
-            self.report_fitness(envelope, self.options.priority.max(1));
+            self.follow(envelope);
         }
         self.end_vacancy();
         self.yielded = 0;
@@ -170,6 +164,17 @@ impl Node {
             follower.deadline = now + timeout;
         }
         true
+    }
+
+    #[cold]
+    fn follow(&mut self, envelope: &Envelope) {
+        self.become_follower(self.hard_state.term, Some(envelope.from.member));
+        // Draw a new timeout for each leader. A node that never campaigns would otherwise keep one draw forever,
+        // possibly the longest.
+        self.draw_election_deadline();
+        self.redirect_requests();
+        // The leader may choose a successor before its first heartbeat, which has its priority.
+        self.report_fitness(envelope, self.options.priority.max(1));
     }
 
     #[cold]

@@ -73,6 +73,7 @@ impl Counted {
     }
 
     /// Forgets the messages of a member whose disk went back in time, because it will use their boots and numbers again.
+    #[cold]
     pub(super) fn forget(&mut self, member: Member) {
         self.proposals_seen.forget(member);
         self.controls_seen.forget(member);

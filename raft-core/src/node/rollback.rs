@@ -75,10 +75,8 @@ impl Node {
     }
 
     /// Writes the mark of a loss as soon as the whole log is committed, and removes it after the repair.
+    #[cold]
     pub(super) fn remember_loss(&mut self) {
-        if self.rare().loss.is_none() {
-            return;
-        }
         let Some(loss) = self.loss() else {
             self.rare.get_or_insert_default().loss = None;
             if self.hard_state.commit > self.commit_index {

@@ -141,7 +141,9 @@ impl Node {
         if self.rare.is_some() {
             self.resolve_decided();
             self.resolve_solo();
-            self.remember_loss();
+            if self.rare().loss.is_some() {
+                self.remember_loss();
+            }
             self.note_vacancy();
             self.flush_forwards();
             self.flush_reads();
@@ -272,10 +274,8 @@ impl Node {
 
     /// Returns whether a term is further ahead than that of any correct node. A new store has missed all terms.
     pub(super) const fn leaps_to(&self, term: Term) -> bool {
-        match self.hard_state.term {
-            Term(0) => term.0 > NUMBER_MAX,
-            own => term.0.saturating_sub(own.0) > TERMS_MISSED_MAX,
-        }
+        let own = self.hard_state.term.0;
+        term.0.saturating_sub(own) > TERMS_MISSED_MAX && (own > 0 || term.0 > NUMBER_MAX)
     }
 
     fn dispatch(&mut self, envelope: &Envelope) {

@@ -70,9 +70,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             }
             Call::ReportLeadership(reporter) => self.state.leadership.add(reporter),
             Call::Resolved(member, name, addresses) => self.resolved(member, &name, &addresses),
-            Call::Identified(member, address) => {
-                self.transport.found(member, &address, self.state.now);
-            }
+            Call::Identified(member, at) => self.transport.found(member, &at, self.state.now),
             Call::Shutdown => self.state.stopping = Some(Ok(())),
         }
     }

@@ -178,11 +178,8 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         self.note_order(request, &order);
         let begun = match order {
             Order::Members(order) => self.change_members(request, order),
-            Order::Leader(order) => {
-                self.change_leader(request, &order);
-                Ok(())
-            }
-            Order::AgreeVersion(version) => self.agree(request, version),
+            Order::Leader(order) => return self.change_leader(request, &order),
+            Order::AgreeVersion(version) => return self.agree(request, version),
             Order::Local(order) => self.work_alone(request, order),
         };
         if let Err(error) = begun {
@@ -274,12 +271,11 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         }
     }
 
-    fn agree(&mut self, request: RequestId, version: u32) -> Result<(), ClientError> {
-        if let Some(rejection) = self.out_of_reach() {
-            return Err(RequestError::Rejected(rejection).into());
+    fn agree(&mut self, request: RequestId, version: u32) {
+        match self.out_of_reach() {
+            Some(rejection) => self.failed(request, RequestError::Rejected(rejection)),
+            None => self.replica.agree_version(self.state.now, request, version),
         }
-        self.replica.agree_version(self.state.now, request, version);
-        Ok(())
     }
 
     /// Returns a new address in the form in which the cluster keeps it.
