@@ -133,7 +133,9 @@ fn a_dropped_future_does_not_cancel_its_request() {
     // Polled once, as by a timeout that has already expired.
     let mut polled = Box::pin(client.propose(Serde(1)));
     let mut context = Context::from_waker(Waker::noop());
-    assert_eq!(polled.as_mut().poll(&mut context), Poll::Pending);
+    // The thread of the network may have answered already.
+    let first = polled.as_mut().poll(&mut context);
+    assert!(matches!(first, Poll::Pending | Poll::Ready(Ok(_))));
     drop(polled);
     let applied = || (sum(&blocking).0 == 2).then_some(());
     eventually("both commands", applied);
