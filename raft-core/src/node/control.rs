@@ -132,11 +132,9 @@ impl Node {
             self.send(origin, session, Body::ForwardControlReply { outcome });
             return;
         }
-        let mut answered = self.counted().controls_answered.iter().copied();
-        let answer = answered.find(|(member, asked, _)| {
-            *member == origin && (asked.term, asked.counter) == (session.term, session.counter)
-        });
-        if let Some((.., outcome)) = answer {
+        if let Some(&(asked, outcome)) = self.counted().controls_answered.get(&origin)
+            && (asked.term, asked.counter) == (session.term, session.counter)
+        {
             self.send(origin, session, Body::ForwardControlReply { outcome });
         }
     }
@@ -183,8 +181,7 @@ impl Node {
         outcome: ControlOutcome,
     ) {
         let answered = &mut self.counted().controls_answered;
-        answered.retain(|(other, ..)| *other != member);
-        answered.push((member, session, outcome));
+        answered.insert(member, (session, outcome));
         self.send(member, session, Body::ForwardControlReply { outcome });
     }
 

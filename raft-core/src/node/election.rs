@@ -339,6 +339,9 @@ impl Node {
         );
         self.change_role(Role::Leader(Box::new(leader)));
         self.end_vacancy();
+        if let Some(rare) = &mut self.rare {
+            rare.unapplied = None;
+        }
         if let Some(counted) = &mut self.counted {
             counted.led = None;
             counted.proposals_seen.clear();

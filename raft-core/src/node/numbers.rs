@@ -6,7 +6,7 @@
 //! Invariant: no two messages of one kind have the same session, even across boots.
 
 use alloc::boxed::Box;
-use alloc::vec::Vec;
+use alloc::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +53,7 @@ pub(super) struct Counted {
     pub(super) proposals_seen: ForwardWindows,
     pub(super) controls_seen: ForwardWindows,
     /// The latest reply to a control request of each node, kept in case it is lost.
-    pub(super) controls_answered: Vec<(Member, Session, ControlOutcome)>,
+    pub(super) controls_answered: BTreeMap<Member, (Session, ControlOutcome)>,
 }
 
 impl Counted {
@@ -68,7 +68,7 @@ impl Counted {
             led: None,
             proposals_seen: ForwardWindows::default(),
             controls_seen: ForwardWindows::default(),
-            controls_answered: Vec::new(),
+            controls_answered: BTreeMap::new(),
         }
     }
 
@@ -77,8 +77,7 @@ impl Counted {
     pub(super) fn forget(&mut self, member: Member) {
         self.proposals_seen.forget(member);
         self.controls_seen.forget(member);
-        self.controls_answered
-            .retain(|(other, ..)| *other != member);
+        self.controls_answered.remove(&member);
     }
 }
 

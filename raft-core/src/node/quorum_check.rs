@@ -74,12 +74,13 @@ impl Node {
     /// Returns a promoted member that is not known to be able to store entries; or such a voter, if the others are no
     /// majority.
     fn missing_voter(&self, probe: Index, new: &Configuration) -> Option<Member> {
+        let is_stored = self.log.durable() >= probe && self.disk_health() == DiskHealth::Healthy;
         let is_able = |member: Member| match self.peer(member) {
             Some(peer) => {
                 let is_reached = self.is_live(peer) && peer.state == ProgressState::Replicate;
                 is_reached && peer.match_index >= probe && peer.disk == DiskHealth::Healthy
             }
-            None => self.log.durable() >= probe && self.disk_health() == DiskHealth::Healthy,
+            None => member == self.me() && is_stored,
         };
         let has_majority = new.tally(|member| Some(is_able(member))) == Tally::Won;
         let promoted = new.voters.difference(&self.configuration().voters);

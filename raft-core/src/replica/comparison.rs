@@ -442,13 +442,9 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn judge_states(&mut self, index: Index) {
-        let status = self.node.status();
-        let (own, configuration) = (status.identity.member, status.configuration);
+        let configuration = self.node.status().configuration;
         let comparison = self.comparison.as_mut();
         let alert = comparison.and_then(|comparison| {
-            comparison
-                .verdicts
-                .retain(|member, _| *member == own || configuration.contains(*member));
             // The next comparison ends the wait.
             let patience = self
                 .options

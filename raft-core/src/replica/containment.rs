@@ -79,12 +79,11 @@ impl<S: StateMachine> Replica<S> {
             return;
         };
         let (own, now) = (self.node.identity().member, self.now);
+        let (verdicts, configuration) =
+            (&mut comparison.verdicts, self.node.status().configuration);
+        verdicts.retain(|member, _| *member == own || configuration.contains(*member));
         let mut hastens = false;
-        for (member, verdict) in comparison
-            .verdicts
-            .iter_mut()
-            .filter(|(_, it)| it.again <= now)
-        {
+        for (member, verdict) in verdicts.iter_mut().filter(|(_, it)| it.again <= now) {
             let (index, session) = (verdict.divergence.index, Session::default());
             if *member != own {
                 verdict.again = now + self.options.election_timeout;

@@ -103,8 +103,7 @@ impl<S: StateMachine> Replica<S> {
         let Held { own, forwarded, .. } = core::mem::take(&mut self.held);
         let now = self.now;
         for held in own {
-            let wrong = self.is_wrong.then(|| Rejection::WrongState.into());
-            match wrong.or_else(|| self.held_refusal(&held.command)) {
+            match self.held_refusal(&held.command) {
                 Some(error) => self.refuse(now, held.request, error),
                 None => self.propose_encoded(now, held.request, held.command, held.bound),
             }

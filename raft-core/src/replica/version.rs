@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::action::Outcome;
+use crate::action::{Outcome, Rejection};
 use crate::agreement::Versions;
 use crate::error::RestoreError;
 use crate::node::Node;
@@ -105,6 +105,9 @@ impl<S: StateMachine> Replica<S> {
 
     /// Returns why a command that waited for the state machine must not be replicated, if so.
     pub(super) fn held_refusal(&self, request: &Bytes) -> Option<RequestError> {
+        if self.is_wrong {
+            return Some(Rejection::WrongState.into());
+        }
         let Ok(request) = ReplicatedRequest::decode(request) else {
             return Some(RequestError::Unreadable);
         };

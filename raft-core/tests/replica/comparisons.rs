@@ -8,14 +8,14 @@ use raft_core::{Body, Bytes, Input, Options, Session, Span, Time};
 use super::journal::Journal;
 use super::subject::{LEADS, Subject, append, command, id, sent};
 
-fn follower() -> Subject<Journal> {
+pub(super) fn follower() -> Subject<Journal> {
     let mut subject = Subject::follower(Options::default(), Journal::default());
     subject.replica.compare_states(Span(1_000_000_000));
     subject
 }
 
 /// Receives committed entries up to `last` from the leader.
-fn receive(subject: &mut Subject<Journal>, last: u64) {
+pub(super) fn receive(subject: &mut Subject<Journal>, last: u64) {
     let previous = subject.replica.status().last;
     let entries = (previous.index.0 + 1..=last).map(command).collect();
     subject.receive(2, LEADS, append(previous, last, entries));

@@ -2,26 +2,15 @@
 
 use raft_core::replica::{Output, Serde};
 use raft_core::{
-    Action, Body, Boot, Bytes, ClusterId, Index, Input, Options, RequestId, Session, Span,
-    StorageId, Term,
+    Action, Body, Boot, Bytes, ClusterId, Configuration, Entry, Index, Input, Options, Payload,
+    RequestId, Session, Span, StorageId, Term,
 };
 
+use super::comparisons::{follower, receive};
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, append, command, id, member, sent, taken};
+use super::subject::{LEADS, Subject, append, id, member, sent, taken};
 
 const SECOND: Span = Span(1_000_000_000);
-
-fn follower() -> Subject<Journal> {
-    let mut subject = Subject::follower(Options::default(), Journal::default());
-    subject.replica.compare_states(SECOND);
-    subject
-}
-
-fn receive(subject: &mut Subject<Journal>, last: u64) {
-    let previous = subject.replica.status().last;
-    let entries = (previous.index.0 + 1..=last).map(command).collect();
-    subject.receive(2, LEADS, append(previous, last, entries));
-}
 
 /// Compares the states after an entry. The hashes of nodes 2 and 3 differ from the subject's by these numbers.
 fn compare(
@@ -100,6 +89,27 @@ fn no_snapshot_is_fetched_from_a_node_that_is_known_to_be_wrong() {
         !outputs.iter().any(writes),
         "the snapshot of node 3 is stored"
     );
+}
+
+/// The others sent reminders to a removed member until the next comparison, and a cluster of one never compares.
+#[test]
+fn a_wrong_member_is_reminded_until_it_is_removed() {
+    let reminds = |subject: &mut Subject<Journal>| {
+        let said = sent(&subject.follow_for(SECOND.times(5)));
+        said.iter()
+            .any(|(to, _, body)| *to == 3 && matches!(body, Body::StateWrong { .. }))
+    };
+    let mut subject = follower();
+    receive(&mut subject, 5);
+    compare(&mut subject, 5, [0, 1]);
+    assert!(reminds(&mut subject));
+    let others = Configuration::of_voters([1, 2].map(member));
+    let removal = Entry {
+        id: id(1, 6),
+        payload: Payload::Configuration(others.into()),
+    };
+    subject.receive(2, LEADS, append(id(1, 5), 6, vec![removal]));
+    assert!(!reminds(&mut subject));
 }
 
 #[test]

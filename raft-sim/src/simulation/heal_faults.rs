@@ -227,7 +227,7 @@ impl<W: Workload> Run<'_, W> {
         }
         self.wait(2, |_| false);
         self.cluster.links.mend_all();
-        self.cluster.healthy_delay = Span(heartbeat.0 * 3 / 5);
+        self.cluster.healthy_delay = self.slow_delay();
         self.cluster
             .order(follower, Order::Transfer { to: Some(follower) });
         self.wait(2, |run| run.cluster.leader() == Some(follower));

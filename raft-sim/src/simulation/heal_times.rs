@@ -30,12 +30,16 @@ impl<W: Workload> Run<'_, W> {
         (others.len() == needed).then_some((leader, follower, spared))
     }
 
-    /// Checks that a leadership transfer completes in time if it needs every vote of the smallest majority, including
-    /// the old leader's. Messages are so slow that a heartbeat becomes due between the request to take over and the
-    /// vote request.
+    /// Returns a delay so long that a heartbeat becomes due between a request to take over and the vote request.
+    pub(super) const fn slow_delay(&self) -> Span {
+        Span(self.plan.options.heartbeat_interval.0 * 3 / 5)
+    }
+
+    /// Checks that a leadership transfer with slow messages completes in time if it needs every vote of the smallest
+    /// majority, including the old leader's.
     pub(super) fn hand_over_in_time(&mut self) {
         let options = &self.plan.options;
-        let way = options.heartbeat_interval.0 * 3 / 5;
+        let way = self.slow_delay().0;
         let network = &self.plan.network;
         let sync = 2 * (network.sync_max + network.batch_max);
         let allowed = Span(WAYS * (way + sync));
