@@ -8,16 +8,16 @@ use alloc::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::agreement::Versions;
-use crate::change::{ChangeRefusal, Laggards};
-use crate::configuration::Configuration;
 use crate::entry::Entry;
+use crate::membership::change::{ChangeRefusal, Laggards};
+use crate::membership::configuration::Configuration;
 use crate::message::Envelope;
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
 use crate::types::{
     Boot, ClusterId, EntryId, HardState, Identity, Index, Member, NodeId, PersistId, ReadTicket,
     RequestId, SnapshotTicket, StorageId, Term,
 };
+use crate::versions::Versions;
 
 /// An operation for the driver.
 #[derive(Clone, Debug, Hash, PartialEq, Eq)]

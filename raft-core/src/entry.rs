@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::configuration::Configuration;
+use crate::membership::configuration::Configuration;
 use crate::types::{EntryId, Index, Term};
 
 /// One entry of the replicated log (§5.3).

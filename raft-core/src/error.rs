@@ -1,7 +1,7 @@
 //! Errors, grouped by who has to act.
 
-use crate::agreement::Versions;
 use crate::types::{EntryId, Index, Term};
+use crate::versions::Versions;
 
 /// An option is out of its range. The author of the configuration has to correct it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::change::MembershipChange;
 use crate::entry::Entry;
+use crate::membership::change::MembershipChange;
 use crate::message::Envelope;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{

@@ -119,38 +119,25 @@ extern crate alloc;
 extern crate std;
 
 mod action;
-mod agreement;
-mod backoff;
-mod by_member;
-mod change;
 pub mod codec;
-mod configuration;
 mod entry;
 mod error;
 mod event;
-mod forward_window;
-mod freshness;
 #[cfg(any(doc, doctest))]
 pub mod guide;
 mod hashing;
-mod inflight;
-
 mod log;
-mod members;
+mod membership;
 mod message;
 mod node;
 mod options;
-mod progress;
-mod promise;
-mod proposal_queue;
 pub mod quorum;
-mod read_queue;
 pub mod record;
 pub mod replica;
 mod snapshot;
 mod types;
+mod versions;
 pub mod wal;
-mod writes;
 
 pub use bytes::Bytes;
 
@@ -158,29 +145,29 @@ pub use self::action::{
     Action, Alert, CompactLog, HaltReason, HandOverReason, IdentityRefusal, Observation, Outcome,
     Persist, Quota, ReadLog, Refusal, Rejection, RoleKind, TransferRefusal,
 };
-pub use self::agreement::Versions;
-pub use self::change::{
-    ADDRESS_BYTES_MAX, ChangeRefusal, ChangeWay, Laggards, MEMBERS_MAX, MemberChange,
-    MembershipChange,
-};
-pub use self::configuration::{Configuration, Configurations};
 pub use self::entry::{Entry, Payload, RunError, check_run};
 pub use self::error::{IdentityError, OptionsError, RestoreError};
 pub use self::event::{Consistency, Event, Input, LogReadOutcome};
-pub use self::inflight::Inflight;
 pub use self::log::TermRuns;
-pub use self::members::Members;
+pub use self::membership::change::{
+    ADDRESS_BYTES_MAX, ChangeRefusal, ChangeWay, Laggards, MEMBERS_MAX, MemberChange,
+    MembershipChange,
+};
+pub use self::membership::configuration::{Configuration, Configurations};
+pub use self::membership::members::Members;
 pub use self::message::{
     AppendOutcome, Body, Cause, Control, ControlOutcome, DiskHealth, Envelope, ForwardOutcome,
     LeaderRound, Session,
 };
+pub use self::node::parts::inflight::Inflight;
+pub use self::node::parts::progress::ProgressState;
 pub use self::node::{
     LeaderChange, LeaderChangeReason, Leadership, Node, Refused, Restored, Status, TransferCause,
 };
 pub use self::options::Options;
-pub use self::progress::ProgressState;
 pub use self::snapshot::{SnapshotMark, SnapshotMeta};
 pub use self::types::{
     Boot, ClusterId, EntryId, GroupId, HardState, Identity, Index, Member, NodeId, PersistId,
     ReadTicket, RequestId, Round, SnapshotTicket, Span, StorageId, Term, Time,
 };
+pub use self::versions::Versions;

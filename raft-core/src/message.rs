@@ -10,11 +10,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::action::TransferRefusal;
-use crate::agreement::Versions;
-use crate::change::{ChangeRefusal, MembershipChange};
 use crate::entry::Entry;
 use crate::event::Consistency;
+use crate::membership::change::{ChangeRefusal, MembershipChange};
 use crate::types::{Boot, EntryId, Identity, Index, Member, NodeId, Round, Span, Term};
+use crate::versions::Versions;
 
 /// A message with its sender, receiver and session, so that the receiver can refuse misdirected or outdated ones.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use alloc::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::configuration::Configuration;
+use crate::membership::configuration::Configuration;
 use crate::types::{EntryId, Term};
 
 /// The metadata of a snapshot.

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::configuration::Configuration;
 use crate::entry::{Entry, Payload};
+use crate::membership::configuration::Configuration;
 use crate::types::EntryId;
 
 use super::{DecodeError, encode_number, encode_value, take_value};

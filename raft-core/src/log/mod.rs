@@ -9,6 +9,9 @@ mod run;
 mod sizes;
 mod slices;
 mod terms;
+#[cfg(test)]
+#[expect(clippy::cast_possible_truncation, reason = "small numbers")]
+mod tests;
 
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
@@ -352,7 +355,3 @@ impl Log {
         }
     }
 }
-
-#[cfg(test)]
-#[expect(clippy::cast_possible_truncation, reason = "small numbers")]
-mod tests;

@@ -13,8 +13,8 @@ use rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 use crate::action::{HaltReason, Refusal};
-use crate::by_member::ByMember;
 use crate::message::{Body, Cause, DiskHealth, Envelope, Session};
+use crate::node::parts::by_member::ByMember;
 use crate::quorum::Tally;
 use crate::types::{EntryId, Identity, Index, Member, Span, Term, Time};
 

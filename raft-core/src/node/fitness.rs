@@ -27,9 +27,9 @@ use core::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert, HandOverReason, Observation};
-use crate::backoff::Backoff;
 use crate::message::{Body, DiskHealth, Envelope};
-use crate::progress::{Progress, ProgressState};
+use crate::node::parts::backoff::Backoff;
+use crate::node::parts::progress::{Progress, ProgressState};
 use crate::quorum::Tally;
 use crate::types::{Index, Member, Span, Time};
 

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Outcome, Quota, Refusal, Rejection};
 use crate::codec::outline;
 use crate::entry::{OVERHEAD_BYTES, Payload};
-use crate::forward_window::ForwardWindow;
 use crate::message::{Body, Envelope, ForwardOutcome, Session};
+use crate::node::parts::forward_window::ForwardWindow;
 use crate::options::Options;
 use crate::types::{Boot, EntryId, Index, Member, Span, Term};
 

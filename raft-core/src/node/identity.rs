@@ -20,10 +20,10 @@ use alloc::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, HaltReason, IdentityRefusal, Outcome, Refusal, Rejection};
-use crate::configuration::Configuration;
 use crate::entry::{Entry, Payload};
+use crate::membership::configuration::Configuration;
 use crate::message::{AppendOutcome, Body, Cause, Envelope};
-use crate::promise::Promise;
+use crate::node::parts::lease_promise::Promise;
 use crate::types::{
     ClusterId, EntryId, HardState, Identity, Index, Member, RequestId, Span, StorageId, Time,
 };

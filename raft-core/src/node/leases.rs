@@ -31,7 +31,7 @@
 //! Invariant: a promise is kept across changes of term, role and leader.
 
 use crate::message::{Cause, Envelope, LeaderRound};
-use crate::promise::worth;
+use crate::node::parts::lease_promise::worth;
 use crate::types::{Index, Member, Round, Span, Time};
 
 use super::leader_change::{LeaderChangeReason, TransferCause};

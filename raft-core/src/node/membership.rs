@@ -16,14 +16,14 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert, Observation};
-use crate::agreement::Versions;
-use crate::by_member::ByMember;
-use crate::change::{ChangeRefusal, ChangeWay, MembershipChange};
-use crate::configuration::{Configuration, Configurations};
 use crate::entry::Payload;
+use crate::membership::change::{ChangeRefusal, ChangeWay, MembershipChange};
+use crate::membership::configuration::{Configuration, Configurations};
 use crate::message::{Body, ControlOutcome, DiskHealth, Session};
-use crate::progress::Progress;
+use crate::node::parts::by_member::ByMember;
+use crate::node::parts::progress::Progress;
 use crate::types::{EntryId, Index, Member, NodeId, Span, Time};
+use crate::versions::Versions;
 
 use super::outgoing::Kind;
 use super::quorum_check::{Checked, QuorumCheck};

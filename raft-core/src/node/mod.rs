@@ -19,6 +19,7 @@ mod leases;
 mod membership;
 mod numbers;
 mod outgoing;
+pub(crate) mod parts;
 mod persist;
 mod proposals;
 mod quorum_check;
@@ -31,6 +32,8 @@ mod rollback;
 mod snapshot;
 mod status;
 mod step;
+#[cfg(test)]
+pub(crate) mod tests;
 mod transfer;
 mod upgrade;
 
@@ -42,17 +45,17 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, HaltReason, Outcome, Rejection, RoleKind};
-use crate::by_member::ByMember;
-use crate::configuration::{Configuration, Configurations};
 use crate::entry::Entry;
 use crate::error::RestoreError;
-use crate::freshness::Freshness;
 use crate::log::{Log, TermRuns};
+use crate::membership::configuration::{Configuration, Configurations};
+use crate::node::parts::by_member::ByMember;
+use crate::node::parts::freshness::Freshness;
+use crate::node::parts::lease_promise::Promise;
+use crate::node::parts::pending_writes::Persistence;
 use crate::options::Options;
-use crate::promise::Promise;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{Boot, EntryId, HardState, Identity, Index, Member, Span, Time};
-use crate::writes::Persistence;
 
 use self::apply::ApplyLane;
 use self::election::Campaign;
@@ -411,6 +414,3 @@ fn check_tail(terms: &TermRuns, tail: &[Entry]) -> Result<(), RestoreError> {
     }
     Ok(())
 }
-
-#[cfg(test)]
-pub(crate) mod tests;

@@ -8,10 +8,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::configuration::Configuration;
 use crate::entry::Payload;
+use crate::membership::configuration::Configuration;
 use crate::message::DiskHealth;
-use crate::progress::ProgressState;
+use crate::node::parts::progress::ProgressState;
 use crate::quorum::Tally;
 use crate::types::{Index, Member, NodeId, Time};
 

@@ -8,7 +8,7 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::action::HaltReason;
-use crate::backoff::Backoff;
+use crate::node::parts::backoff::Backoff;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, ReadTicket, Time};
 

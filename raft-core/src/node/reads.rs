@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use crate::action::{Action, Outcome, Refusal};
 use crate::event::Consistency;
 use crate::message::{Body, Envelope, Session};
-use crate::read_queue::ReadQueue;
+use crate::node::parts::read_queue::ReadQueue;
 use crate::types::{Index, Member, RequestId, Term};
 
 use super::outgoing::{Kind, Sent};

@@ -12,12 +12,12 @@ use alloc::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Refusal};
-use crate::by_member::ByMember;
 use crate::entry::{Entry, Payload, check_run};
 use crate::message::{AppendOutcome, Body, DiskHealth, Envelope};
-use crate::progress::{Progress, ProgressState};
-use crate::promise::Rounds;
-use crate::read_queue::ReadQueue;
+use crate::node::parts::by_member::ByMember;
+use crate::node::parts::lease_promise::Rounds;
+use crate::node::parts::progress::{Progress, ProgressState};
+use crate::node::parts::read_queue::ReadQueue;
 use crate::types::{EntryId, Index, Member, Round, Span, Time};
 
 use super::fitness::Successor;

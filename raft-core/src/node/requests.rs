@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Outcome, Quota, Rejection};
 use crate::message::{ControlOutcome, Session};
-use crate::proposal_queue::{Decided, ProposalQueue};
+use crate::node::parts::proposal_queue::{Decided, ProposalQueue};
 use crate::types::{EntryId, Member, NodeId, RequestId, Term, Time};
 
 use super::{Node, Role};

@@ -12,10 +12,10 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert, CompactLog, HaltReason, Refusal};
-use crate::configuration::Configurations;
 use crate::entry::OVERHEAD_BYTES;
+use crate::membership::configuration::Configurations;
 use crate::message::{Body, Envelope};
-use crate::progress::{Offer, ProgressState};
+use crate::node::parts::progress::{Offer, ProgressState};
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, Member, NodeId, ReadTicket, SnapshotTicket, Time};
 

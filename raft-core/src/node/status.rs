@@ -9,10 +9,10 @@ use core::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Observation, Refusal, RoleKind};
-use crate::configuration::{Configuration, Configurations};
+use crate::membership::configuration::{Configuration, Configurations};
 use crate::message::{Body, DiskHealth, Envelope, Session};
+use crate::node::parts::progress::{Progress, ProgressState};
 use crate::options::Options;
-use crate::progress::{Progress, ProgressState};
 use crate::types::{
     Boot, ClusterId, EntryId, Identity, Index, Member, NodeId, Span, StorageId, Term, Time,
 };

@@ -15,12 +15,12 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{HaltReason, Outcome, Rejection};
-use crate::agreement::Versions;
-use crate::change::{ChangeRefusal, Laggards, MEMBERS_MAX, MembershipChange};
-use crate::configuration::Configuration;
 use crate::entry::Payload;
+use crate::membership::change::{ChangeRefusal, Laggards, MEMBERS_MAX, MembershipChange};
+use crate::membership::configuration::Configuration;
 use crate::message::{Body, Control, ControlOutcome, Envelope};
 use crate::types::{Boot, EntryId, Member, RequestId, Time};
+use crate::versions::Versions;
 
 use super::membership::Stage;
 use super::requests::Ticket;

@@ -9,10 +9,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::change::MembershipChange;
 use crate::codec::{DecodeError, encode_number, encode_value, outline, take_value};
 use crate::entry::Entry;
 use crate::event::{Consistency, Input, LogReadOutcome};
+use crate::membership::change::MembershipChange;
 use crate::message::{AppendOutcome, Body, Envelope, ForwardOutcome};
 use crate::snapshot::SnapshotMeta;
 use crate::types::{

@@ -53,11 +53,11 @@ pub use self::replay::{Replay, Step};
 use self::ring::Ring;
 
 use crate::action::{Action, Refusal};
-use crate::agreement::Versions;
 use crate::event::Event;
 use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
 use crate::types::{EntryId, Member, RequestId, Time};
+use crate::versions::Versions;
 
 /// A node whose calls can be recorded. It dereferences to [`Node`] for reading.
 #[derive(Clone, Debug)]

@@ -6,38 +6,13 @@
 //! Invariant: every request ends in exactly one reply, and a linearizable query sees every write that was acknowledged
 //! before the query was made.
 
-mod arena;
-mod command;
+mod apply;
 mod comparison;
-mod containment;
-mod deadlines;
-mod durable;
-mod elapsed;
-mod executor;
-mod fetch;
-mod flow;
-mod frozen;
-mod held;
-mod image;
-mod in_session;
 mod machine;
-mod moving;
 mod output;
-mod pace;
-#[cfg(feature = "processors")]
-mod processors;
-mod replica_image;
-mod request;
-mod serial;
-mod serving;
+mod requests;
 mod sessions;
-mod sessions_image;
-mod stale;
-mod stopwatch;
-mod taking;
-mod task;
-mod version;
-mod waiting;
+mod snapshots;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -46,39 +21,43 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use self::arena::Arena;
-pub use self::command::{Command, CommandError, Serde, decode_reply, encode_reply};
+use self::apply::agreed_version::Agreed;
+use self::apply::executor::Executor;
+pub use self::apply::stopwatch::{MachineCall, MachineCalls, MethodCalls};
+use self::apply::task::Calls;
+pub use self::apply::task::{Done, Task};
 use self::comparison::Comparison;
 pub use self::comparison::Divergence;
-pub use self::deadlines::{Deadline, DeadlineQueue, Deadlines};
-pub use self::durable::Durable;
-use self::durable::Store;
-use self::executor::Executor;
-pub use self::fetch::Receiving;
-pub use self::frozen::{FrozenState, StateHash};
-use self::held::Held;
-pub use self::image::{Image, ImageError, Sink, Source, read_exact, read_part, write_part};
-use self::in_session::{Bound, SessionRequest};
-pub use self::machine::{Applied, StateMachine};
-pub use self::moving::ReadChunk;
-use self::moving::Transfer;
-pub use self::output::{Output, RequestError};
+pub use self::comparison::frozen::{FrozenState, StateHash};
+pub use self::machine::command::{Command, CommandError, Serde, decode_reply, encode_reply};
+pub use self::machine::deadlines::{Deadline, DeadlineQueue, Deadlines};
+pub use self::machine::durable::Durable;
+use self::machine::durable::{self, Store};
+pub use self::machine::image::{
+    Image, ImageError, Sink, Source, read_exact, read_part, write_part,
+};
 #[cfg(feature = "processors")]
-pub use self::processors::{Call, EnqueueError, Failure, ProcessorReply, Processors, ReplyError};
-pub use self::replica_image::ReplicaImage;
-pub(crate) use self::replica_image::copy_without_sessions;
-use self::request::put_plain;
-pub use self::request::{ReplicatedRequest, command_of};
-pub use self::serial::{ClientSession, SESSION_WINDOW, Sequence, Serial, SessionId};
-pub use self::sessions::Sessions;
-pub use self::stale::Stale;
-pub use self::stopwatch::{MachineCall, MachineCalls, MethodCalls};
-pub use self::taking::SnapshotRefusal;
-use self::taking::Snapshots;
-use self::task::Calls;
-pub use self::task::{Done, Task};
-use self::version::Agreed;
-use self::waiting::{Committed, Waiting};
+pub use self::machine::processors::{
+    Call, EnqueueError, Failure, ProcessorReply, Processors, ReplyError,
+};
+pub use self::machine::{Applied, StateMachine};
+pub use self::output::{Output, RequestError};
+use self::requests::arena::Arena;
+use self::requests::encoding::put_plain;
+pub use self::requests::encoding::{ReplicatedRequest, command_of};
+use self::requests::held_commands::Held;
+pub use self::requests::stale_reads::Stale;
+use self::requests::waiting::{Committed, Waiting};
+pub use self::sessions::client::{ClientSession, SESSION_WINDOW, Sequence, Serial, SessionId};
+pub use self::sessions::table::Sessions;
+use self::sessions::{Bound, SessionRequest};
+pub use self::snapshots::SnapshotRefusal;
+use self::snapshots::Snapshots;
+pub use self::snapshots::fetch::Receiving;
+pub use self::snapshots::image::ReplicaImage;
+pub(crate) use self::snapshots::image::copy_without_sessions;
+pub use self::snapshots::transfer::ReadChunk;
+use self::snapshots::transfer::Transfer;
 
 use crate::action::{Action, Outcome, Quota, Refusal, Rejection};
 use crate::entry::Entry;

@@ -12,10 +12,10 @@ use crate::types::{EntryId, RequestId};
 #[cfg(doc)]
 use super::Replica;
 use super::machine::StateMachine;
-use super::moving::ReadChunk;
-use super::replica_image::ReplicaImage;
-use super::serial::{SESSION_WINDOW, Sequence, SessionId};
-use super::taking::SnapshotRefusal;
+use super::sessions::client::{SESSION_WINDOW, Sequence, SessionId};
+use super::snapshots::SnapshotRefusal;
+use super::snapshots::image::ReplicaImage;
+use super::snapshots::transfer::ReadChunk;
 
 /// Work for the driver of a replica.
 pub enum Output<S: StateMachine> {

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 
-use crate::configuration::Configuration;
+use crate::membership::configuration::Configuration;
 use crate::replica::copy_without_sessions;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Identity};

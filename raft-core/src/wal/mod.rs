@@ -41,8 +41,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use crate::action::Persist;
-use crate::configuration::Configuration;
 use crate::entry::Entry;
+use crate::membership::configuration::Configuration;
 use crate::types::{ClusterId, HardState, Identity, Index};
 
 pub use self::backup::{restore_backup, verify_backup};

@@ -5,9 +5,9 @@ use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use crate::configuration::Configuration;
 use crate::entry::Entry;
 use crate::log::TermRuns;
+use crate::membership::configuration::Configuration;
 use crate::node::Restored;
 use crate::types::{EntryId, Identity, Index};
 

@@ -11,8 +11,8 @@ use crc32fast::Hasher;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{self, DecodeError};
-use crate::configuration::Configuration;
 use crate::entry::Entry;
+use crate::membership::configuration::Configuration;
 use crate::types::{EntryId, HardState, Index};
 
 use super::range_crc::RangeCrc;

@@ -8,7 +8,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use crate::configuration::Configuration;
+use crate::membership::configuration::Configuration;
 use crate::node::Restored;
 use crate::types::{Boot, ClusterId, EntryId, Identity, Index, StorageId};
 

@@ -8,9 +8,9 @@ use alloc::vec::Vec;
 use bytes::Buf;
 
 use crate::codec::CODEC_ID;
-use crate::configuration::Configuration;
 use crate::entry::{Entry, Payload};
 use crate::log::TermRuns;
+use crate::membership::configuration::Configuration;
 use crate::types::{ClusterId, EntryId, GroupId, Identity, Index, Member, NodeId, StorageId, Term};
 
 use super::RecoveryError;

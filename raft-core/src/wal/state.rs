@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::{CompactLog, Persist};
 use crate::codec;
-use crate::configuration::Configuration;
+use crate::membership::configuration::Configuration;
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
 use crate::types::{Boot, EntryId, HardState, Identity};
 

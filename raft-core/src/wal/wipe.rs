@@ -4,7 +4,7 @@
 //! Naming the new store's first segment is the switch. Its header names the former store, whose files are removed
 //! afterwards, at the latest by the next start.
 
-use crate::configuration::Configuration;
+use crate::membership::configuration::Configuration;
 use crate::types::{ClusterId, Identity, Index, Member, StorageId};
 
 use super::disk::{Disk, DiskError};

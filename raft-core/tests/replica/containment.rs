@@ -95,7 +95,7 @@ fn no_snapshot_is_fetched_from_a_node_that_is_known_to_be_wrong() {
 #[test]
 fn a_wrong_member_is_reminded_until_it_is_removed() {
     let reminds = |subject: &mut Subject<Journal>| {
-        let said = sent(&subject.follow_for(SECOND.times(5)));
+        let said = sent(&subject.follow_for(Span(5 * SECOND.0)));
         said.iter()
             .any(|(to, _, body)| *to == 3 && matches!(body, Body::StateWrong { .. }))
     };

@@ -5,10 +5,10 @@ use alloc::vec;
 use bytes::Bytes;
 
 use super::{Node, Restored};
-use crate::configuration::Configuration;
 use crate::entry::{Entry, Payload};
 use crate::event::{Event, Input};
 use crate::log::TermRuns;
+use crate::membership::configuration::Configuration;
 use crate::message::{Body, Envelope, Session};
 use crate::options::Options;
 use crate::snapshot::SnapshotMeta;

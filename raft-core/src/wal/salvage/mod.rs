@@ -15,9 +15,9 @@ mod store;
 
 use alloc::vec::Vec;
 
-use crate::configuration::Configuration;
 use crate::log::TermRuns;
-use crate::members::Members;
+use crate::membership::configuration::Configuration;
+use crate::membership::members::Members;
 use crate::quorum::{self, Tally};
 use crate::snapshot::SnapshotMeta;
 use crate::types::{ClusterId, EntryId, Identity, Member};

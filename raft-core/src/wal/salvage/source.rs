@@ -9,9 +9,9 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::configuration::Configuration;
 use crate::entry::Entry;
 use crate::log::TermRuns;
+use crate::membership::configuration::Configuration;
 use crate::types::{EntryId, Identity, Index, Term};
 use crate::wal::chain::{Segment, check_length, segment_of};
 use crate::wal::disk::{Disk, DiskError};

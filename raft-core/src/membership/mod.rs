@@ -1,0 +1,5 @@
+//! The members of a cluster, and changes to them.
+
+pub(crate) mod change;
+pub(crate) mod configuration;
+pub(crate) mod members;

@@ -1,0 +1,14 @@
+//! Data structures of the node.
+//!
+//! Invariant: none of them names `Node`.
+
+pub(crate) mod backoff;
+pub(crate) mod by_member;
+pub(crate) mod forward_window;
+pub(crate) mod freshness;
+pub(crate) mod inflight;
+pub(crate) mod lease_promise;
+pub(crate) mod pending_writes;
+pub(crate) mod progress;
+pub(crate) mod proposal_queue;
+pub(crate) mod read_queue;

@@ -1,0 +1,436 @@
+//! The leader's view of one peer's log (Figure 2, "volatile state on leaders"), and where the next append begins after
+//! a mismatch.
+//!
+//! Invariant: `next_index` lies above `match_index` (S52), and `match_index` never decreases within a session (S50).
+
+use alloc::boxed::Box;
+
+use serde::{Deserialize, Serialize};
+
+use crate::message::{DiskHealth, Session};
+use crate::node::parts::inflight::Inflight;
+use crate::types::{Boot, EntryId, Index, ReadTicket, Round, Time};
+
+/// The mode in which a leader sends to a peer.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProgressState {
+    /// The leader does not know where the logs agree. It sends one append to find out.
+    Probe,
+    /// The probe was sent. The leader sends nothing until it is answered or lost.
+    Paused,
+    /// The logs agree up to the last entry sent. Appends are pipelined.
+    Replicate,
+    /// The leader's log no longer has the entries that the peer needs. The leader offers a snapshot until the peer has
+    /// it.
+    Snapshot,
+}
+
+/// A snapshot that was offered to a peer.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    /// The last entry in the snapshot. The log after it is kept for the peer.
+    pub(crate) id: EntryId,
+    /// The time of the last offer.
+    pub(crate) at: Time,
+    /// The number of offers.
+    pub(crate) times: u64,
+    /// The last time at which the peer requested a new part from this leader.
+    pub(crate) fetched: Time,
+}
+
+/// Acknowledgements of a peer in earlier sessions with the same leader.
+#[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq, Serialize, Deserialize)]
+struct Earlier {
+    /// The last acknowledged entry when this session began. If the peer reports in this session that it lacks the
+    /// entry, its disk lost durable data.
+    matched: Index,
+    /// The last entry that the peer acknowledged and lost.
+    lost: Index,
+}
+
+/// The leader's view of one peer.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    /// The session that replies must have.
+    pub(crate) session: Session,
+    pub(crate) state: ProgressState,
+    pub(crate) match_index: Index,
+    pub(crate) next_index: Index,
+    pub(crate) inflight: Inflight,
+    /// The last entry in the outstanding probe, and the probe's size.
+    probe: (Index, u64),
+    /// The time of the last message from the peer in this leadership.
+    pub(crate) last_contact: Time,
+    /// The boot of the peer in its last answer.
+    pub(crate) boot: Option<Boot>,
+    /// The latest round that the peer answered.
+    pub(crate) round: Round,
+    /// The start of that round.
+    pub(crate) confirmed: Option<Time>,
+    /// The end of the peer's lease promise, by this leader's clock.
+    pub(crate) promised_until: Time,
+    /// The first unanswered heartbeat, and the last entry sent before it.
+    asked: Option<(Round, Index)>,
+    /// The latest commit index sent to the peer.
+    pub(crate) commit_sent: Index,
+    /// The commit index that the peer waits for, because of a request that it forwarded.
+    pub(crate) commit_wanted: Index,
+    /// The state of the peer's disk in its last answer to a heartbeat.
+    pub(crate) disk: DiskHealth,
+    /// The acknowledgements of earlier sessions, if there were any.
+    earlier: Option<Box<Earlier>>,
+    /// An alert was issued because the peer lacks entries that it had acknowledged. Reset if a late answer caused it.
+    pub(crate) forgot: bool,
+    /// The pending read of entries for the peer from disk.
+    pub(crate) reading: Option<ReadTicket>,
+    /// The offered snapshot, in the state `Snapshot`.
+    pub(crate) offer: Option<Box<Offer>>,
+}
+
+impl Progress {
+    pub(crate) fn new(session: Session, next_index: Index, now: Time) -> Self {
+        assert!(next_index > Index(0), "the first entry has index 1");
+        Self {
+            session,
+            state: ProgressState::Probe,
+            match_index: Index(0),
+            next_index,
+            inflight: Inflight::default(),
+            probe: (Index(0), 0),
+            last_contact: now,
+            boot: None,
+            round: Round(0),
+            confirmed: None,
+            promised_until: Time(0),
+            asked: None,
+            disk: DiskHealth::Healthy,
+            earlier: None,
+            forgot: false,
+            commit_sent: Index(0),
+            commit_wanted: Index(0),
+            reading: None,
+            offer: None,
+        }
+    }
+
+    /// Returns whether an append with entries may be sent now.
+    pub(crate) fn may_send(&self, appends_max: u32, bytes_max: u64) -> bool {
+        match self.state {
+            ProgressState::Probe => true,
+            ProgressState::Paused | ProgressState::Snapshot => false,
+            ProgressState::Replicate => !self.inflight.is_full(appends_max, bytes_max),
+        }
+    }
+
+    /// Returns whether there is nothing to send: the peer was sent the whole log, and the commit index that it waits
+    /// for, as far as it is committed.
+    pub(crate) fn has_all(&self, last: Index, commit: Index) -> bool {
+        self.state == ProgressState::Replicate
+            && self.next_index > last
+            && self.commit_sent >= self.commit_wanted.min(commit)
+    }
+
+    /// Records an append whose last entry is `last`. `bytes` is zero if the append has no entries.
+    #[inline(always)]
+    pub(crate) fn sent(&mut self, last: Index, bytes: u64, commit: Index) {
+        self.commit_sent = self.commit_sent.max(commit);
+        match self.state {
+            ProgressState::Probe => {
+                self.state = ProgressState::Paused;
+                self.probe = (last, bytes);
+                self.asked = None;
+            }
+            ProgressState::Paused | ProgressState::Snapshot => {}
+            ProgressState::Replicate => {
+                if bytes > 0 {
+                    self.inflight.sent(last, bytes);
+                    self.next_index = last.next();
+                }
+            }
+        }
+        self.check();
+    }
+
+    /// Records that the peer's log is durable and agrees with the leader's up to `matched`.
+    #[inline(always)]
+    pub(crate) fn acknowledged(&mut self, matched: Index) {
+        if matched > self.match_index {
+            self.match_index = matched;
+            self.next_index = self.next_index.max(matched.next());
+            self.inflight.acknowledged(matched);
+        }
+        // An answer below `match_index` may be a late one, and proves nothing.
+        let goes_on = match self.state {
+            ProgressState::Probe | ProgressState::Paused => true,
+            ProgressState::Replicate => false,
+            // Entries before the end of the offered snapshot may no longer be in the log.
+            ProgressState::Snapshot => self
+                .offer
+                .as_ref()
+                .is_some_and(|offer| matched >= offer.id.index),
+        };
+        if matched >= self.match_index && goes_on {
+            self.forgot = false;
+            let (last, bytes) = self.probe;
+            let accepted = self.state == ProgressState::Paused && last > matched;
+            self.replicate_from(matched.next());
+            if accepted {
+                // The rest of the probe is not durable at the peer yet. If it was lost, the answer to the next
+                // heartbeat shows it.
+                self.sent(last, bytes, self.commit_sent);
+            }
+        }
+        self.check();
+    }
+
+    /// Records that the peer lacks the entry at `previous`. The logs may agree just before `next`. Late answers are
+    /// ignored.
+    pub(crate) fn rejected(&mut self, previous: Index, next: Index) {
+        let probing = match self.state {
+            ProgressState::Probe | ProgressState::Paused => true,
+            ProgressState::Replicate => false,
+            // This is the answer to an earlier append.
+            ProgressState::Snapshot => return,
+        };
+        // The peer acknowledged this entry. So the answer is late, or the peer's disk lost durable data (S50).
+        let stale = previous <= self.match_index || (probing && previous.next() != self.next_index);
+        if !stale {
+            self.probe_from(next.min(previous));
+        }
+    }
+
+    /// Records the answer to a heartbeat: the peer's log agrees with the leader's up to `received`, durable or not.
+    pub(crate) fn heard(&mut self, round: Round, received: Index) {
+        self.round = self.round.max(round);
+        let answered = self.asked.filter(|(asked, _)| round >= *asked);
+        if answered.is_some() {
+            self.asked = None;
+        }
+        let verified = received > Index(0) && received >= self.match_index;
+        match (self.state, answered) {
+            // Everything sent before that heartbeat has arrived or is lost.
+            (ProgressState::Replicate, Some((_, sent))) if received < sent => {
+                self.probe_from(received.next());
+            }
+            (ProgressState::Replicate | ProgressState::Snapshot, _) => {}
+            (ProgressState::Paused, _) if verified && received >= self.probe.0 => {
+                self.replicate_from(received.next());
+            }
+            // The heartbeat was sent after the probe, and the peer lacks the probe's entries.
+            (ProgressState::Paused, Some(_)) if verified => self.probe_from(received.next()),
+            (ProgressState::Paused, Some(_)) => self.state = ProgressState::Probe,
+            (ProgressState::Paused, None) => {}
+            // Keep a pending read from disk, unless the answer shows that other entries are needed.
+            (ProgressState::Probe, _) if verified && self.next_index != received.next() => {
+                self.probe_from(received.next());
+            }
+            (ProgressState::Probe, _) => {}
+        }
+        self.check();
+    }
+
+    /// Records a regular heartbeat. The earliest unanswered one is kept, so that lost messages are detected even if
+    /// answers take longer than the heartbeat interval.
+    pub(crate) fn ask(&mut self, round: Round) {
+        self.asked
+            .get_or_insert((round, self.next_index.previous()));
+    }
+
+    /// Switches to snapshots: the log no longer has the entries that the peer needs, or the peer's store is empty.
+    pub(crate) fn needs_snapshot(&mut self) {
+        self.go_on_from(self.next_index);
+        self.state = ProgressState::Snapshot;
+        self.reading = None;
+        self.offer = None;
+    }
+
+    /// Records that a snapshot was offered to the peer.
+    pub(crate) fn offered(&mut self, id: EntryId, now: Time) {
+        assert!(
+            self.state == ProgressState::Snapshot,
+            "a snapshot is offered to a peer that needs one"
+        );
+        let before = self.offer.as_deref();
+        self.offer = Some(Box::new(Offer {
+            id,
+            at: now,
+            times: before.map_or(0, |offer| offer.times) + 1,
+            fetched: before.map_or(Time(0), |offer| offer.fetched),
+        }));
+    }
+
+    /// Restarts with a probe at `next`, or after the last acknowledged entry if that is later.
+    pub(crate) fn probe_from(&mut self, next: Index) {
+        self.state = ProgressState::Probe;
+        self.go_on_from(next);
+        self.check();
+    }
+
+    /// Starts pipelining at `next`, because the logs agree before it.
+    fn replicate_from(&mut self, next: Index) {
+        self.state = ProgressState::Replicate;
+        self.go_on_from(next);
+    }
+
+    fn go_on_from(&mut self, next: Index) {
+        let next = next.max(self.match_index.next());
+        if next != self.next_index {
+            // The entries being read from disk are no longer needed.
+            self.reading = None;
+        }
+        self.next_index = next;
+        self.inflight.reset();
+        self.asked = None;
+        self.offer = None;
+    }
+
+    /// Records an answer of the peer. If the peer has restarted, it lost all entries that were not durable, and late
+    /// answers of its earlier boot prove nothing.
+    pub(crate) fn heard_at(&mut self, now: Time, boot: Boot) {
+        self.last_contact = now;
+        let before = self.boot.replace(boot);
+        if before.is_some_and(|before| before != boot) {
+            self.begin_session();
+        }
+    }
+
+    /// Begins a new session, so that answers to earlier messages are ignored.
+    pub(crate) fn begin_session(&mut self) {
+        self.session.counter += 1;
+        self.earlier.get_or_insert_default().matched = self.match_index;
+        self.probe_from(self.match_index.next());
+    }
+
+    /// Returns whether a new session is needed, to distinguish lost entries from a late answer.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.forgot && !self.has_lost(self.match_index)
+    }
+
+    /// Returns whether the peer certainly lost the entry at `lacks`, if it reported in this session that it lacks it.
+    pub(crate) fn has_lost(&self, lacks: Index) -> bool {
+        let before = self.earlier.as_ref().map_or(Index(0), |it| it.matched);
+        lacks <= before
+    }
+
+    /// Returns the last entry that the peer ever acknowledged to this leader.
+    pub(crate) fn acknowledged_ever(&self) -> Index {
+        let lost = self.earlier.as_ref().map_or(Index(0), |it| it.lost);
+        self.match_index.max(lost)
+    }
+
+    /// Records that the peer lost entries that it had acknowledged before this session. The logs may agree just before
+    /// `next`.
+    pub(crate) fn lost(&mut self, next: Index) {
+        let lost = self.acknowledged_ever();
+        self.earlier = Some(Box::new(Earlier {
+            matched: Index(0),
+            lost,
+        }));
+        self.match_index = Index(0);
+        self.probe_from(next);
+    }
+
+    fn check(&self) {
+        assert!(
+            self.next_index > self.match_index,
+            "the next entry to send lies above what the peer has"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Progress, ProgressState};
+    use crate::message::Session;
+    use crate::types::{EntryId, Index, Round, Term, Time};
+    use alloc::vec::Vec;
+    use quickcheck::quickcheck;
+
+    quickcheck! {
+        /// S50, S52: for every sequence of events, `match_index` never decreases, and `next_index` stays above it. The
+        /// assertions in `Progress` check the rest.
+        fn match_index_never_decreases_and_next_index_stays_above_it(steps: Vec<(u8, u8, u8)>) -> bool {
+            let last = Index(40);
+            let mut peer = Progress::new(Session::default(), Index(20), Time(0));
+            let mut round = 0;
+            for (kind, one, other) in steps {
+                let before = peer.match_index;
+                let (one, other) = (Index((one % 41).into()), Index((other % 41).into()));
+                match kind % 8 {
+                    0 if peer.may_send(4, 1_000) && peer.next_index <= last => {
+                        let end = last.min(Index(peer.next_index.0 + 3));
+                        peer.sent(end, 100, Index(0));
+                    }
+                    1 => peer.acknowledged(one),
+                    2 => peer.rejected(one, other),
+                    3 => { round += 1; peer.ask(Round(round)); }
+                    4 => peer.heard(Round(other.0.min(round)), one.max(other)),
+                    5 => peer.needs_snapshot(),
+                    6 if peer.state == ProgressState::Snapshot => {
+                        peer.offered(EntryId { term: Term(1), index: one }, Time(0));
+                    }
+                    _ => peer.probe_from(one.next()),
+                }
+                if peer.match_index < before || peer.next_index <= peer.match_index {
+                    return false;
+                }
+            }
+            peer.state != ProgressState::Replicate || peer.inflight.appends() <= 40
+        }
+    }
+
+    fn probed(next: u64) -> Progress {
+        Progress::new(Session::default(), Index(next), Time(0))
+    }
+
+    #[test]
+    fn has_all_requires_the_last_entry_and_the_wanted_commit_index() {
+        let (last, commit) = (Index(9), Index(8));
+        let mut peer = probed(10);
+        assert!(
+            !peer.has_all(last, commit),
+            "where the logs agree is not known"
+        );
+        peer.acknowledged(Index(8));
+        assert!(!peer.has_all(last, commit), "it lacks an entry");
+        peer.sent(last, 100, Index(7));
+        assert!(peer.has_all(last, commit));
+        peer.commit_wanted = Index(8);
+        assert!(!peer.has_all(last, commit), "it waits for a commit");
+        peer.sent(last, 0, commit);
+        assert!(peer.has_all(last, commit));
+        peer.commit_wanted = Index(20);
+        assert!(
+            peer.has_all(last, commit),
+            "what it waits for is not committed"
+        );
+    }
+
+    /// S52: the answer to a heartbeat shows from where on to send.
+    #[test]
+    fn a_probe_continues_where_a_heartbeat_reply_shows_agreement() {
+        for sent in [false, true] {
+            for (received, next) in [(0, 20), (10, 11)] {
+                let mut peer = probed(20);
+                if sent {
+                    peer.sent(Index(24), 100, Index(0));
+                }
+                peer.ask(Round(1));
+                peer.heard(Round(1), Index(received));
+                assert_eq!(
+                    (peer.state, peer.next_index),
+                    (ProgressState::Probe, Index(next)),
+                    "a probe was sent: {sent}, received up to {received}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    #[should_panic(expected = "the next entry to send lies above what the peer has")]
+    fn sending_entries_that_the_peer_has_panics() {
+        let mut peer = probed(20);
+        peer.match_index = Index(20);
+        peer.sent(Index(24), 100, Index(0));
+    }
+}

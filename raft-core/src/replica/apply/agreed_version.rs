@@ -1,0 +1,224 @@
+//! The version of commands on which the members have agreed.
+//!
+//! Consensus makes the agreement, see `node::upgrade`. The replica keeps it beside the sessions and in snapshots,
+//! reports it to the state machine, and refuses commands of later versions.
+//!
+//! Invariant: every replica adopts an agreement at the same entry, or halts before it.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::action::{Outcome, Rejection};
+use crate::error::RestoreError;
+use crate::node::Node;
+use crate::types::{EntryId, Member, RequestId, Time};
+use crate::versions::Versions;
+
+use super::executor::Executor;
+use crate::replica::requests::encoding::ReplicatedRequest;
+use crate::replica::sessions::Executed;
+use crate::replica::{Command, CommandError, Output, Replica, RequestError, StateMachine};
+
+/// The agreement in force as far as the node knows, and the requests for later ones.
+#[derive(Debug)]
+pub(crate) struct Agreed {
+    versions: Versions,
+    /// The latest versions that this program knows.
+    known: Versions,
+    /// Requests without a reply. For those with an outcome, the entry that the state machine has to reach first, and the
+    /// deadline for that. Otherwise the caller's next command could be refused here.
+    requests: BTreeMap<RequestId, Option<(EntryId, Time)>>,
+}
+
+impl Agreed {
+    /// Starts with the agreement in the state machine's own store, if it has one. The store is at entry `at`.
+    pub(crate) fn restored<S: StateMachine>(
+        versions: Versions,
+        at: EntryId,
+        machine: &mut S,
+        node: &mut Node,
+    ) -> Result<Self, RestoreError> {
+        let known = Versions::of_program(machine.commands_version());
+        if !known.cover(versions) {
+            let agreed = versions;
+            return Err(RestoreError::ProgramOutdated { agreed, known });
+        }
+        if known.commands > 0 {
+            node.set_known_versions(known);
+        }
+        if versions.commands > 0 {
+            node.note_agreement(versions);
+            machine.version_agreed(at, versions.commands);
+        }
+        Ok(Self {
+            versions,
+            known,
+            requests: BTreeMap::new(),
+        })
+    }
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Lets the members agree on a version of the commands, which all of them must know. From then on, commands up to
+    /// this version are accepted, and programs that do not know it cannot take part any more.
+    ///
+    /// A later [`Replica::drain`] returns `Output::Done` once this replica has applied the agreement. If the members have
+    /// agreed on this version or a later one before, nothing changes. If some members do not know the version or do not
+    /// answer, nothing is logged, and the error is
+    /// [`ChangeRefusal::MembersOutdated`](crate::ChangeRefusal::MembersOutdated).
+    ///
+    /// Repeat the call after an upgrade of this crate on all nodes: it also makes new kinds of log records available.
+    pub fn agree_version(&mut self, at: Time, request: RequestId, version: u32) {
+        self.now = self.now.max(at);
+        self.agreed.requests.insert(request, None);
+        self.node.agree(at, request, version);
+    }
+
+    /// Returns the version of the commands on which the members have agreed, as of the last applied entry.
+    pub const fn agreed_version(&self) -> u32 {
+        self.agreed.versions.commands
+    }
+
+    /// Returns the latest versions that this program knows.
+    pub const fn known_versions(&self) -> Versions {
+        self.agreed.known
+    }
+
+    /// Records which versions the program of a node knows that is to become a member: the result of its
+    /// [`Replica::known_versions`].
+    ///
+    /// Once the members have agreed on a version, call this before each `Input::ChangeMembership` that adds a node.
+    /// Otherwise the change is refused, because that node might not be able to apply the log.
+    pub fn introduce(&mut self, member: Member, versions: Versions) {
+        self.node.introduce(member, versions);
+    }
+
+    /// Returns why a command must not be replicated, if so.
+    #[inline]
+    pub(crate) fn refusal(&self, command: &S::Command, encoded: &Bytes) -> Option<RequestError> {
+        let readable = command.is_readable(encoded);
+        let unreadable = (!readable).then_some(RequestError::Unreadable);
+        self.executor().refusal(command).or(unreadable)
+    }
+
+    /// Returns why a command that waited for the state machine must not be replicated, if so.
+    pub(crate) fn held_refusal(&self, request: &Bytes) -> Option<RequestError> {
+        if self.is_wrong {
+            return Some(Rejection::WrongState.into());
+        }
+        let Ok(request) = ReplicatedRequest::decode(request) else {
+            return Some(RequestError::Unreadable);
+        };
+        match S::Command::decode(request.command()?) {
+            Ok(command) => self.executor().refusal(&command),
+            Err(_) => Some(RequestError::Unreadable),
+        }
+    }
+
+    /// Records the agreement that the state machine has reached, and halts before one that this program does not know.
+    pub(crate) fn note_agreed(&mut self, outdated: Option<Versions>) {
+        if let Some(executor) = &self.executor
+            && executor.agreed != self.agreed.versions
+        {
+            self.agreed.versions = executor.agreed;
+            self.node.note_agreement(executor.agreed);
+        }
+        if let Some(versions) = outdated {
+            self.node.halt_as_outdated(versions);
+        }
+    }
+
+    /// Returns whether this program does not know these versions. The node has halted then.
+    pub(crate) fn is_outdated(&mut self, versions: Versions) -> bool {
+        let outdated = !self.agreed.known.cover(versions);
+        if outdated {
+            self.node.halt_as_outdated(versions);
+        }
+        outdated
+    }
+
+    /// Returns whether the reply to a request has to wait until the state machine has reached the agreement.
+    pub(crate) fn waits_for_agreement(&mut self, request: RequestId, id: EntryId) -> bool {
+        if self.agreed.requests.remove(&request).is_none() || id.index <= self.applied {
+            return false;
+        }
+        let deadline = self.wait_for(id.index);
+        self.agreed.requests.insert(request, Some((id, deadline)));
+        true
+    }
+
+    /// Forgets a request that failed.
+    pub(crate) fn forget_agreement(&mut self, request: RequestId) {
+        self.agreed.requests.remove(&request);
+    }
+
+    /// Answers requests for an agreement that the state machine has reached, or did not reach in time.
+    pub(crate) fn answer_agreed(&mut self, outputs: &mut Vec<Output<S>>) {
+        if self.agreed.requests.is_empty() {
+            return;
+        }
+        let (now, applied) = (self.now, self.applied);
+        let over = self.node.is_halted();
+        self.agreed.requests.retain(|request, reached| {
+            let Some((id, deadline)) = *reached else {
+                return true;
+            };
+            if id.index > applied && deadline > now && !over {
+                return true;
+            }
+            let request = *request;
+            outputs.push(if id.index <= applied {
+                let outcome = Outcome::Changed(id);
+                Output::Done { request, outcome }
+            } else {
+                let result = Err(RequestError::ReplyLost(id));
+                Output::Reply { request, result }
+            });
+            false
+        });
+    }
+}
+
+impl<S: StateMachine> Executor<S> {
+    /// Returns why the cluster cannot apply a command now, if so.
+    #[inline]
+    fn refusal(&self, command: &S::Command) -> Option<RequestError> {
+        let (needed, agreed) = (self.machine.version_of(command), self.agreed.commands);
+        if needed > agreed {
+            return Some(RequestError::VersionNotAgreed { needed, agreed });
+        }
+        (!self.machine.knows(command)).then_some(RequestError::Unreadable)
+    }
+
+    /// Executes an entry that is no request to the sessions or the state machine: an agreement, or an entry that only
+    /// later programs know.
+    #[cold]
+    pub(crate) fn execute_agreement(
+        &mut self,
+        id: EntryId,
+        command: &Bytes,
+        unknown: CommandError,
+    ) -> Result<Executed<S::Reply>, CommandError> {
+        let versions = Versions::of_command(command).ok_or(unknown)?;
+        if !Versions::of_program(self.machine.commands_version()).cover(versions) {
+            self.outdated = Some(versions);
+            return Err(CommandError(alloc::format!("{versions}")));
+        }
+        let before = core::mem::replace(&mut self.agreed, versions);
+        if versions.commands != before.commands {
+            self.machine.version_agreed(id, versions.commands);
+        }
+        // No client waits for this entry.
+        Ok(Err(RequestError::ReplyLost(id)))
+    }
+
+    /// Adopts the agreement in a snapshot, which has replaced the state machine.
+    pub(super) fn adopt(&mut self, id: EntryId, versions: Versions) {
+        self.agreed = versions;
+        if versions.commands > 0 {
+            self.machine.version_agreed(id, versions.commands);
+        }
+    }
+}

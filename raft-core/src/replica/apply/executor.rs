@@ -1,0 +1,242 @@
+//! The state machine with the replicated state beside it, which only committed entries and snapshots change.
+//!
+//! The node is not part of it, so a driver can call a slow state machine while the node goes on: see
+//! [`Task`](crate::replica::Task).
+//!
+//! Invariant: entries are applied once and in order.
+
+use alloc::vec::Vec;
+
+use crate::entry::{Entry, Payload};
+use crate::types::{EntryId, Index, Span, Time};
+use crate::versions::Versions;
+
+use super::replicated_clock::Elapsed;
+use super::stopwatch::{Method, Stopwatch};
+use crate::replica::comparison::frozen::Freezer;
+use crate::replica::machine::command::CommandError;
+use crate::replica::machine::durable::Store;
+use crate::replica::requests::encoding::commands_of;
+use crate::replica::requests::waiting::Waiting;
+use crate::replica::sessions::Executed;
+use crate::replica::sessions::table::Sessions;
+use crate::replica::snapshots::image::ReplicaImage;
+use crate::replica::{Output, RequestError, StateMachine};
+
+/// Number of entries passed to [`StateMachine::prepare`] together. The data that they use has to stay in a small cache
+/// until they are applied.
+const PREPARED_MAX: usize = 32;
+
+/// Calls the state machine.
+#[derive(Debug)]
+pub(crate) struct Executor<S: StateMachine> {
+    pub(crate) machine: S,
+    /// The time of the replica when the present calls began.
+    pub(crate) now: Time,
+    /// Index of the last entry applied to the state machine.
+    pub(crate) applied: Index,
+    /// Client sessions: replicated state beside the state machine.
+    pub(crate) sessions: Sessions,
+    /// The versions on which the members have agreed.
+    pub(crate) agreed: Versions,
+    /// Versions in the next entry that this program does not know.
+    pub(super) outdated: Option<Versions>,
+    pub(crate) elapsed: Elapsed,
+    pub(crate) durable: Store,
+    pub(crate) stopwatch: Stopwatch,
+    /// The result of [`StateMachine::next_deadline`] in the present state.
+    pub(crate) deadline: Option<Span>,
+    pub(crate) freezer: Freezer<S>,
+}
+
+/// The effects of calls of the state machine that concern the node.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Progress {
+    /// Bytes of the entries that were applied.
+    pub(crate) bytes: u64,
+    /// Index of the next entry, if this program cannot apply it.
+    pub(crate) unknown: Option<Index>,
+    /// The agreement in that entry, if it is one.
+    pub(super) outdated: Option<Versions>,
+    /// The last entry that was applied, until it is settled.
+    last: Option<EntryId>,
+}
+
+impl<S: StateMachine> Executor<S> {
+    pub(crate) fn new(
+        now: Time,
+        machine: S,
+        sessions: Sessions,
+        agreed: Versions,
+        durable: Store,
+    ) -> Self {
+        let deadline = machine.next_deadline();
+        Self {
+            machine,
+            now,
+            applied: Index(0),
+            sessions,
+            agreed,
+            outdated: None,
+            elapsed: Elapsed::new(now),
+            durable,
+            stopwatch: Stopwatch::default(),
+            deadline,
+            freezer: Freezer::default(),
+        }
+    }
+
+    /// Applies the next entries, and answers the requests that wait for them.
+    pub(crate) fn apply(
+        &mut self,
+        entries: &[Entry],
+        waiting: &mut Waiting<S>,
+        outputs: &mut Vec<Output<S>>,
+    ) -> Progress {
+        self.stopwatch.start();
+        let mut progress = Progress::default();
+        let mut rest = entries;
+        while !rest.is_empty() && progress.unknown.is_none() {
+            let (now, later) = rest.split_at(self.freeze(rest.len()));
+            self.apply_all(now, &mut progress, waiting, outputs);
+            rest = later;
+            // Also before the state is frozen for a comparison: an image may lack what is not settled.
+            self.stopwatch.ended(Method::Apply, self.applied);
+            if let Some(last) = progress.last.take() {
+                self.settle(last);
+            }
+        }
+        self.freeze(0);
+        self.look_at_deadline();
+        progress
+    }
+
+    /// Applies entries up to one that this program does not know.
+    fn apply_all(
+        &mut self,
+        entries: &[Entry],
+        progress: &mut Progress,
+        waiting: &mut Waiting<S>,
+        outputs: &mut Vec<Output<S>>,
+    ) {
+        for entries in entries.chunks(PREPARED_MAX) {
+            self.machine.prepare(commands_of(entries));
+            for entry in entries {
+                assert!(
+                    entry.id.index == self.applied.next(),
+                    "entries are applied once and in order"
+                );
+                let Ok(result) = self.execute_entry(entry) else {
+                    progress.unknown = Some(entry.id.index);
+                    progress.outdated = self.outdated.take();
+                    return;
+                };
+                self.applied = entry.id.index;
+                progress.last = Some(entry.id);
+                progress.bytes = progress.bytes.saturating_add(entry.memory_bytes());
+                self.answer_applied(Some((entry.id, result)), waiting, outputs);
+            }
+        }
+    }
+
+    fn execute_entry(&mut self, entry: &Entry) -> Result<Executed<S::Reply>, CommandError> {
+        match &entry.payload {
+            // A machine with its own store may have the entry, and its part of the sessions, since an earlier boot.
+            Payload::Command(command) if entry.id.index > self.durable.holds() => {
+                self.execute(entry.id, command)
+            }
+            Payload::Command(_) | Payload::Noop | Payload::Configuration(_) => {
+                Ok(Err(RequestError::ReplyLost(entry.id)))
+            }
+        }
+    }
+
+    /// Replaces the state by that of a snapshot, or keeps it if it already contains the snapshot's entries.
+    pub(crate) fn restore(&mut self, id: EntryId, image: Option<ReplicaImage<S::Image>>) {
+        self.applied = id.index;
+        let Some(image) = image else {
+            return;
+        };
+        self.stopwatch.start();
+        self.stopwatch.count(Method::Restore);
+        self.machine.restore(image.machine);
+        self.stopwatch.ended(Method::Restore, id.index);
+        self.sessions = image.sessions;
+        self.adopt(id, image.agreed);
+        self.elapsed.restored(self.now);
+        self.settle(id);
+        self.look_at_deadline();
+    }
+
+    /// Freezes the state for a snapshot.
+    pub(crate) fn image(&mut self) -> ReplicaImage<S::Image> {
+        self.stopwatch.start();
+        self.stopwatch.count(Method::Image);
+        let image = ReplicaImage {
+            agreed: self.agreed,
+            sessions: self.sessions.clone(),
+            machine: self.machine.image(),
+        };
+        self.stopwatch.ended(Method::Image, self.applied);
+        image
+    }
+
+    /// Answers requests whose entry has been applied.
+    ///
+    /// `own` is the result of the entry that was just applied; it answers one request only. For entries contained in a
+    /// restored snapshot, only the sessions may know the answer.
+    pub(crate) fn answer_applied(
+        &mut self,
+        mut own: Option<(EntryId, Executed<S::Reply>)>,
+        waiting: &mut Waiting<S>,
+        outputs: &mut Vec<Output<S>>,
+    ) {
+        while let Some(committed) = waiting.next_committed(self.applied) {
+            let result = match own.take_if(|(at, _)| *at == committed.id) {
+                Some((_, result)) => result,
+                None => self.late_answer(committed.id, committed.known),
+            };
+            outputs.push(Output::of(committed.request, result));
+        }
+        if waiting.has_query(self.applied) {
+            self.stopwatch.ended(Method::Apply, self.applied);
+            self.answer_queries(waiting, outputs);
+        }
+    }
+
+    /// Answers the queries whose index the state machine has reached.
+    fn answer_queries(&mut self, waiting: &mut Waiting<S>, outputs: &mut Vec<Output<S>>) {
+        while let Some(queries) = waiting.next_queries(self.applied) {
+            for (request, query, _) in queries {
+                let result = Ok(self.answer(&query));
+                outputs.push(Output::Reply { request, result });
+                waiting.answered += 1;
+            }
+        }
+        self.query_ended();
+    }
+
+    /// Answers a query from the current state.
+    pub(crate) fn answer(&mut self, query: &S::Query) -> S::Reply {
+        self.stopwatch.count(Method::Query);
+        self.machine.query_at(query, self.clock(self.now))
+    }
+
+    /// Records the end of answers to queries.
+    pub(crate) fn query_ended(&mut self) {
+        self.stopwatch.ended(Method::Query, self.applied);
+    }
+
+    /// Returns the replicated clock, as [`Replica::clock`](crate::replica::Replica::clock).
+    pub(crate) fn clock(&self, at: Time) -> Span {
+        let since = self.elapsed.since(self.now.max(at));
+        Span(self.sessions.clock().0.saturating_add(since.0))
+    }
+
+    /// Asks a changed state machine for its next deadline.
+    fn look_at_deadline(&mut self) {
+        self.stopwatch.count(Method::NextDeadline);
+        self.deadline = self.machine.next_deadline();
+        self.stopwatch.ended(Method::NextDeadline, self.applied);
+    }
+}

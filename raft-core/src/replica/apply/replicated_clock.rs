@@ -1,0 +1,151 @@
+//! The replicated clock, by which client sessions end and state machines expire data.
+//!
+//! While a replica leads and time matters to a session or to the state machine, it measures time on its own monotonic
+//! clock and replicates the measured spans. The spans of one leader do not overlap. Neither do those of two leaders,
+//! even if both believe that they lead: a span that the earlier one measured after the election of the later
+//! one is not in the later one's log, so it is never committed once an entry of the later one is (§5.4.3). So the
+//! replicated clock is never ahead of real time, except for differences in clock rates.
+//!
+//! Invariant: a span is not replicated again before it is known that the first attempt did not count.
+
+use crate::types::{EntryId, Span, Term, Time};
+
+/// Measures the time while this replica leads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Elapsed {
+    measuring: Option<Measuring>,
+    /// When the last span was applied, or when this replica started or was restored.
+    heard: Time,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Measuring {
+    /// The term in which this replica leads.
+    term: Term,
+    /// Time up to here is replicated and applied.
+    told: Time,
+    /// When to replicate the next span even if the state machine does not need it earlier.
+    due: Time,
+    /// No entry is appended before this time, because the last attempt was refused.
+    not_before: Time,
+    /// The entry with the latest span, and the end of that span, until the entry is applied.
+    telling: Option<(EntryId, Time)>,
+}
+
+impl Elapsed {
+    /// Creates the clock of a replica that starts now.
+    pub(crate) const fn new(now: Time) -> Self {
+        Self {
+            measuring: None,
+            heard: now,
+        }
+    }
+
+    /// Handles the restoring of a snapshot, whose clock has an unknown age.
+    pub(crate) fn restored(&mut self, now: Time) {
+        self.heard = now;
+    }
+
+    /// Starts or stops measuring. `leads` is the term in which this replica leads, or `None` if it does not lead or
+    /// time does not matter.
+    pub(crate) fn observe(&mut self, leads: Option<Term>, now: Time, interval: Span) {
+        let Some(term) = leads else {
+            self.measuring = None;
+            return;
+        };
+        if self
+            .measuring
+            .is_none_or(|measuring| measuring.term != term)
+        {
+            self.measuring = Some(Measuring {
+                term,
+                told: now,
+                due: now + interval,
+                not_before: now,
+                telling: None,
+            });
+        }
+    }
+
+    /// Returns when to replicate the next span. The state machine needs it once `needed` has passed since the last
+    /// one.
+    pub(crate) fn next_deadline(&self, needed: Option<Span>) -> Option<Time> {
+        let measuring = self.measuring?;
+        let needed = needed.map(|after| measuring.told + after);
+        let due = needed.into_iter().fold(measuring.due, Time::min);
+        let waits = measuring.telling.is_none();
+        waits.then_some(due.max(measuring.not_before))
+    }
+
+    /// Returns the span to replicate now, if it is due.
+    pub(crate) fn due(&self, now: Time, needed: Option<Span>) -> Option<Span> {
+        let due = self.next_deadline(needed)? <= now;
+        let told = self.measuring?.told;
+        due.then(|| now - told)
+    }
+
+    /// Returns whether the regular interval has passed, whether or not the state machine needs the time earlier.
+    pub(crate) fn is_regular(&self, now: Time) -> bool {
+        self.measuring.is_some_and(|measuring| measuring.due <= now)
+    }
+
+    /// Records that the time up to now is in this entry. The next regular span follows after `interval`.
+    pub(crate) fn told(&mut self, now: Time, entry: EntryId, interval: Span) {
+        if let Some(measuring) = &mut self.measuring {
+            measuring.telling = Some((entry, now));
+            if measuring.due <= now {
+                measuring.due = now + interval;
+            }
+        }
+    }
+
+    /// Delays the next span, because no entry could be appended.
+    pub(crate) fn put_off(&mut self, until: Time) {
+        if let Some(measuring) = &mut self.measuring {
+            measuring.not_before = until;
+        }
+    }
+
+    /// Records that an entry with a span was applied.
+    pub(crate) fn applied(&mut self, entry: EntryId, now: Time) {
+        self.heard = now;
+        if let Some(measuring) = &mut self.measuring
+            && let Some((id, until)) = measuring.telling
+            && id == entry
+        {
+            measuring.told = until;
+            measuring.telling = None;
+        }
+    }
+
+    /// Returns the time that has passed since the last replicated span, as far as this replica knows.
+    pub(crate) fn since(&self, now: Time) -> Span {
+        now - self
+            .measuring
+            .map_or(self.heard, |measuring| measuring.told)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// If an entry is refused now, one a moment later would be refused, too.
+    #[test]
+    fn a_refused_clock_entry_is_tried_again_later() {
+        let mut elapsed = Elapsed::new(Time(0));
+        elapsed.observe(Some(Term(1)), Time(0), Span(10));
+        assert_eq!(elapsed.next_deadline(Some(Span(3))), Some(Time(3)));
+        elapsed.put_off(Time(7));
+        assert_eq!(elapsed.next_deadline(Some(Span(3))), Some(Time(7)));
+    }
+
+    /// Otherwise a follower that was filled by a snapshot would consider keys older than they are.
+    #[test]
+    fn a_clock_restored_from_a_snapshot_is_not_ahead() {
+        let mut elapsed = Elapsed::new(Time(5));
+        assert_eq!(elapsed.since(Time(9)), Span(4));
+        elapsed.restored(Time(9));
+        assert_eq!(elapsed.since(Time(10)), Span(1));
+    }
+}

@@ -1,0 +1,117 @@
+//! Containment of a state that differs from that of a majority of the voters.
+//!
+//! The node still stores entries and votes, because its log is right. It takes no snapshots, so that a restart can
+//! rebuild the state from an earlier one. A restart also forgets the verdict, so the other members remind the node of it,
+//! and the node asks for comparisons until one finds its state equal.
+//!
+//! Invariant: a state that is known to be wrong reaches nobody, neither by a reply nor by a snapshot.
+
+use crate::event::Input;
+use crate::message::{Body, Envelope, Session};
+use crate::types::{Index, Member};
+
+use crate::replica::{Output, Replica, RequestError, StateMachine};
+
+impl<S: StateMachine> Replica<S> {
+    /// Returns whether the state of this replica is known to be wrong: a [comparison](Replica::compare_states) found that
+    /// it differs from that of a majority of the voters. This lasts until the state is replaced by the snapshot of another
+    /// node, or is found equal again.
+    ///
+    /// The replica then refuses commands, queries and snapshots, and hands leadership over. The driver must not pass on
+    /// what it reads itself, with [`Replica::query_stale`] or [`Replica::machine`].
+    #[must_use]
+    pub const fn is_wrong(&self) -> bool {
+        self.is_wrong
+    }
+
+    /// Acts on a change of the verdict about this replica.
+    pub(super) fn follow_verdict(&mut self) {
+        let is_wrong = self.has_verdict(self.node.identity().member);
+        if core::mem::replace(&mut self.is_wrong, is_wrong) == is_wrong {
+            return;
+        }
+        self.tell(Input::StateJudged { is_wrong });
+        if is_wrong {
+            self.snapshots.discard();
+        } else if let Some(id) = self
+            .node
+            .latest_snapshot()
+            .filter(|_| self.snapshots.restoring.is_none())
+        {
+            // It may have been taken while the state was wrong, before that was known.
+            self.snapshot_damaged(self.now, id);
+        }
+    }
+
+    /// Ends the verdict about this replica, because the snapshot of another node replaces its state.
+    pub(crate) fn state_replaced(&mut self, index: Index) {
+        if let Some(comparison) = &mut self.comparison {
+            comparison.replace(self.node.identity().member, index);
+            self.follow_verdict();
+        }
+    }
+
+    /// Returns whether the state of a member is known to be wrong.
+    pub(crate) fn has_verdict(&self, member: Member) -> bool {
+        let comparison = self.comparison.as_ref();
+        comparison.is_some_and(|comparison| comparison.verdicts.contains_key(&member))
+    }
+
+    /// Notes the boot of the sender of a message: a wrong member that has restarted is reminded at once.
+    #[inline]
+    pub(crate) fn note_boot(&mut self, envelope: &Envelope) {
+        if let Some(comparison) = &mut self.comparison
+            && let Some(verdict) = comparison.verdicts.get_mut(&envelope.from.member)
+            && verdict.boot != envelope.boot
+        {
+            (verdict.boot, verdict.again) = (envelope.boot, self.now);
+        }
+    }
+
+    /// Reminds wrong members of their verdict, once in an election timeout. If this replica is wrong, asks the leader for an
+    /// early comparison once in a request timeout, because its state may be right again.
+    pub(super) fn repeat_verdicts(&mut self) {
+        let Some(comparison) = self
+            .comparison
+            .as_mut()
+            .filter(|it| !it.verdicts.is_empty())
+        else {
+            return;
+        };
+        let (own, now) = (self.node.identity().member, self.now);
+        let (verdicts, configuration) =
+            (&mut comparison.verdicts, self.node.status().configuration);
+        verdicts.retain(|member, _| *member == own || configuration.contains(*member));
+        let mut hastens = false;
+        for (member, verdict) in verdicts.iter_mut().filter(|(_, it)| it.again <= now) {
+            let (index, session) = (verdict.divergence.index, Session::default());
+            if *member != own {
+                verdict.again = now + self.options.election_timeout;
+                self.node.say(*member, session, Body::StateWrong { index });
+            } else if let Some(leader) = self.node.leader() {
+                verdict.again = now + self.options.request_timeout;
+                hastens = leader == own;
+                if !hastens {
+                    self.node
+                        .say(leader, session, Body::CompareStates { index });
+                }
+            }
+        }
+        if hastens {
+            comparison.hasten();
+        }
+    }
+
+    /// Removes the replies to requests that were accepted before the verdict. Commands among them have taken effect.
+    pub(crate) fn withhold_replies(outputs: &mut [Output<S>]) {
+        for output in outputs {
+            if let Output::Reply {
+                result: result @ (Ok(_) | Err(RequestError::SessionExpired)),
+                ..
+            } = output
+            {
+                *result = Err(RequestError::Unknown);
+            }
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Images: the contents of a state machine at one moment, from which snapshots are made.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::codec;
+
+use crate::replica::Serde;
+
+/// The complete contents of a state machine at one moment.
+///
+/// Writing and reading an image may take long, so both run in parallel with the state machine, on another thread if
+/// there are threads. Only creating and restoring an image block the machine.
+pub trait Image: Sized + Send + 'static {
+    /// Writes the image, in pieces of any size.
+    ///
+    /// # Errors
+    ///
+    /// The error of the sink.
+    fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError>;
+
+    /// Reads the output of [`Image::write`].
+    ///
+    /// # Errors
+    ///
+    /// The error of the source, or that its bytes are not an image of this type.
+    fn read(source: &mut dyn Source) -> Result<Self, ImageError>;
+}
+
+/// The destination of an image.
+pub trait Sink {
+    /// Writes all of the bytes.
+    ///
+    /// # Errors
+    ///
+    /// If they cannot be stored. The image is then incomplete and is discarded.
+    fn write(&mut self, bytes: &[u8]) -> Result<(), ImageError>;
+}
+
+/// The source of an image.
+pub trait Source {
+    /// Reads bytes until the buffer is full or the image ends; returns the number of bytes read, which is zero only at
+    /// the end.
+    ///
+    /// # Errors
+    ///
+    /// If the bytes cannot be read or are damaged.
+    fn read(&mut self, buffer: &mut [u8]) -> Result<usize, ImageError>;
+}
+
+/// Reason why an image could not be written or read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ImageError {
+    /// The image ends too early.
+    #[error("the image ends after {found} bytes of a part with {expected} bytes")]
+    Truncated {
+        /// Expected length of the part.
+        expected: u64,
+        /// Bytes found.
+        found: u64,
+    },
+    /// The bytes are not an image of this program.
+    #[error("not an image: {0}")]
+    Malformed(String),
+    /// The disk failed, or its contents are damaged.
+    #[error("{0}")]
+    Disk(String),
+}
+
+impl Sink for Vec<u8> {
+    fn write(&mut self, bytes: &[u8]) -> Result<(), ImageError> {
+        self.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+impl Source for &[u8] {
+    fn read(&mut self, buffer: &mut [u8]) -> Result<usize, ImageError> {
+        let (taken, rest) = self.split_at(buffer.len().min(self.len()));
+        buffer[..taken.len()].copy_from_slice(taken);
+        *self = rest;
+        Ok(taken.len())
+    }
+}
+
+/// Fills the buffer.
+///
+/// # Errors
+///
+/// The error of the source, or that the image ends before the buffer is full.
+pub fn read_exact(source: &mut dyn Source, buffer: &mut [u8]) -> Result<(), ImageError> {
+    let mut filled = 0;
+    while filled < buffer.len() {
+        let read = source.read(&mut buffer[filled..])?;
+        if read == 0 {
+            return Err(ImageError::Truncated {
+                expected: buffer.len() as u64,
+                found: filled as u64,
+            });
+        }
+        filled += read;
+    }
+    Ok(())
+}
+
+/// Reads a part that begins with its length, a little-endian `u64`.
+///
+/// Reads it in steps, so that a wrong length does not allocate memory.
+///
+/// # Errors
+///
+/// The error of the source, or that the image ends too early.
+pub fn read_part(source: &mut dyn Source) -> Result<Vec<u8>, ImageError> {
+    const STEP: u64 = 1 << 20;
+    let mut length = [0; 8];
+    read_exact(source, &mut length)?;
+    let length = u64::from_le_bytes(length);
+    let mut part = Vec::new();
+    let mut left = length;
+    while left > 0 {
+        let (start, step) = (part.len(), left.min(STEP));
+        part.resize(start + usize::try_from(step).unwrap_or(usize::MAX), 0);
+        read_exact(source, &mut part[start..])?;
+        left -= step;
+    }
+    Ok(part)
+}
+
+/// Writes a part after its length, in the format of [`read_part`].
+///
+/// # Errors
+///
+/// The error of the sink.
+pub fn write_part(sink: &mut dyn Sink, part: &[u8]) -> Result<(), ImageError> {
+    sink.write(&(part.len() as u64).to_le_bytes())?;
+    sink.write(part)
+}
+
+/// An image of any serde type, for small state machines: it is encoded in memory as a whole.
+impl<T: Serialize + DeserializeOwned + Send + 'static> Image for Serde<T> {
+    fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
+        write_part(sink, &codec::value_bytes(&self.0))
+    }
+
+    fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
+        let part = read_part(source)?;
+        codec::decode_unbounded(&part)
+            .map(Serde)
+            .map_err(|error| ImageError::Malformed(alloc::format!("{error}")))
+    }
+}

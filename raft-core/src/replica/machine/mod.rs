@@ -1,0 +1,243 @@
+//! The state machine, which users of the crate provide.
+
+pub(crate) mod command;
+pub(crate) mod deadlines;
+pub(crate) mod durable;
+pub(crate) mod image;
+#[cfg(feature = "processors")]
+pub(crate) mod processors;
+
+use bytes::Bytes;
+
+use crate::types::{EntryId, Span};
+
+use self::command::Command;
+use self::durable::Durable;
+use self::image::Image;
+
+/// A replicated state machine: commands change it, queries read it.
+///
+/// ```
+/// use raft_core::replica::{Applied, Serde, StateMachine};
+///
+/// /// A counter to which every client can add.
+/// #[derive(Default)]
+/// struct Counter(u64);
+///
+/// impl StateMachine for Counter {
+///     type Command = Serde<u64>;
+///     type Query = ();
+///     type Reply = u64;
+///
+///     fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+///         self.0 += entry.command.0;
+///         self.0
+///     }
+///
+///     fn query(&self, (): &()) -> u64 {
+///         self.0
+///     }
+///
+///     type Image = Serde<u64>;
+///
+///     fn image(&self) -> Serde<u64> {
+///         Serde(self.0)
+///     }
+///
+///     fn restore(&mut self, image: Serde<u64>) {
+///         self.0 = image.0;
+///     }
+/// }
+/// ```
+pub trait StateMachine {
+    /// The type of commands. [`Serde`](super::Serde) makes a command of any serde type, and [`crate::Bytes`] is one.
+    type Command: Command;
+    /// The type of queries, which do not change the machine.
+    type Query;
+    /// The type of replies to commands and queries.
+    type Reply;
+
+    /// Applies a committed command and returns its reply.
+    ///
+    /// The result must depend only on the machine and the entry: use no clock, no randomness, and no iteration over a
+    /// hash map. An application error is a reply like any other.
+    fn apply(&mut self, entry: Applied<Self::Command>) -> Self::Reply;
+
+    /// Returns whether this program can apply a command. By default it can apply every command that decodes.
+    ///
+    /// A replica stops before a command that it cannot apply
+    /// ([`HaltReason::CommandUnknown`](crate::HaltReason::CommandUnknown)), and continues when a program is started
+    /// that can. Otherwise, nodes of the old and the new version would diverge during an upgrade. A leader also
+    /// refuses such commands from other nodes.
+    fn knows(&self, command: &Self::Command) -> bool {
+        let _ = command;
+        true
+    }
+
+    /// Returns the latest version of commands that this program knows. By default there are no versions: it returns 0.
+    ///
+    /// Versions allow an upgrade of one node at a time, to a program with new commands. Nodes with the old program never
+    /// receive them: a command is refused until the members agree on its version, and they can do so only once all of
+    /// them know it ([`Replica::agree_version`]). Until then, every node can return to the old program.
+    ///
+    /// [`Replica::agree_version`]: super::Replica::agree_version
+    fn commands_version(&self) -> u32 {
+        0
+    }
+
+    /// Returns the version that a command needs. By default it returns 0: every program knows the command.
+    ///
+    /// A command that needs a later version than the agreed one is refused with [`RequestError::VersionNotAgreed`].
+    ///
+    /// [`RequestError::VersionNotAgreed`]: super::RequestError::VersionNotAgreed
+    fn version_of(&self, command: &Self::Command) -> u32 {
+        let _ = command;
+        0
+    }
+
+    /// Handles an agreement of the members on a version of the commands.
+    ///
+    /// All replicas handle it at the same entry, so the machine may behave differently from then on. The call is repeated
+    /// after a snapshot was restored, and when a machine with a durable store starts. By default it does nothing.
+    fn version_agreed(&mut self, id: EntryId, version: u32) {
+        let _ = (id, version);
+    }
+
+    /// Applies a committed command in its encoded form and returns its reply.
+    ///
+    /// If this returns `None`, it must have changed nothing; the command is then decoded and passed to
+    /// [`StateMachine::apply`], which must have the same effect. Implement this for machines that apply a command
+    /// faster than they decode it. By default it returns `None`.
+    fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<Self::Reply> {
+        let _ = (id, command);
+        None
+    }
+
+    /// Prepares for commands that are applied next, given in their encoded form; other commands may come between them.
+    ///
+    /// This must not change the machine. A machine whose state is larger than the processor's caches can prefetch the
+    /// data for all commands here, instead of waiting for each when it is applied. By default this does nothing.
+    fn prepare<'a>(&self, commands: impl Iterator<Item = &'a [u8]>)
+    where
+        Self: Sized,
+    {
+        let _ = commands;
+    }
+
+    /// Answers a query from the current state.
+    fn query(&self, query: &Self::Query) -> Self::Reply;
+
+    /// Answers a query that depends on the [replicated clock](super::Replica::clock), for example how long a key
+    /// remains valid. By default the clock is ignored.
+    fn query_at(&self, query: &Self::Query, clock: Span) -> Self::Reply {
+        let _ = clock;
+        self.query(query)
+    }
+
+    /// Returns the time on the replicated clock at which [`StateMachine::elapsed`] must be called next. By default it
+    /// returns `None`, because the machine does not use time.
+    ///
+    /// The call is late by the time that an entry takes, but never early. If a command starts a period, return
+    /// `Span(0)`, which requests a call immediately, and count the period from that call: the last clock value that
+    /// the machine received may be old.
+    fn next_deadline(&self) -> Option<Span> {
+        None
+    }
+
+    /// Handles the passing of time. `clock` is the time since the cluster began.
+    ///
+    /// It is replicated as an entry, like a command, so all replicas handle it in the same way. It must be as
+    /// deterministic as [`StateMachine::apply`].
+    ///
+    /// The clock stops while there is no leader. A new leader may omit time that the previous one had not replicated
+    /// yet: up to ten election timeouts.
+    fn elapsed(&mut self, id: EntryId, clock: Span) {
+        let _ = (id, clock);
+    }
+
+    /// Encodes a reply, which is kept in case the command is sent again in a session. Equal replies must have equal
+    /// bytes on every node.
+    ///
+    /// For replies that are a [`Serde`](super::Serde), use its `encode` and `decode`; for any other serde type, use
+    /// [`encode_reply`] and [`decode_reply`]. By default no reply is kept: a command that is sent again still takes
+    /// effect once, and the second answer is [`RequestError::ReplyLost`].
+    ///
+    /// [`encode_reply`]: super::encode_reply
+    /// [`decode_reply`]: super::decode_reply
+    /// [`RequestError::ReplyLost`]: super::RequestError::ReplyLost
+    fn encode_reply(reply: &Self::Reply) -> Option<Bytes>
+    where
+        Self: Sized,
+    {
+        let _ = reply;
+        None
+    }
+
+    /// Decodes the output of [`StateMachine::encode_reply`]; returns `None` if this program does not know such
+    /// replies.
+    fn decode_reply(bytes: &Bytes) -> Option<Self::Reply>
+    where
+        Self: Sized,
+    {
+        let _ = bytes;
+        None
+    }
+
+    /// The complete contents of the machine at one moment, from which snapshots are made. [`Serde`](super::Serde)
+    /// makes an image of any serde type.
+    type Image: Image
+    where
+        Self: Sized;
+
+    /// Returns an image of the current contents.
+    ///
+    /// The machine is blocked meanwhile. So a large machine should return data that it shares until the next change
+    /// (copy on write). The image is encoded later, in parallel with the machine.
+    fn image(&self) -> Self::Image
+    where
+        Self: Sized;
+
+    /// Returns the number of the image's encoding if machines with equal contents always write equal bytes. Replicas can
+    /// then compare their states: see [`Replica::compare_states`].
+    ///
+    /// Bytes may not depend on the order of a hash map, on the memory layout, or on how the machine reached its state: a
+    /// restored machine has to write the same bytes as the others. Return another number when a new version of the program
+    /// writes other bytes for the same contents. Only images with the same number are compared, so that an upgrade of one
+    /// node at a time causes no alert.
+    ///
+    /// By default it returns `None`, and the states are not compared.
+    ///
+    /// [`Replica::compare_states`]: super::Replica::compare_states
+    fn canonical_image(&self) -> Option<u32> {
+        None
+    }
+
+    /// Replaces the contents of the machine with those of the image.
+    fn restore(&mut self, image: Self::Image)
+    where
+        Self: Sized;
+
+    /// Returns the position of the machine's own durable store when the replica starts. A machine without such a store
+    /// returns `None`; it starts empty and is filled from the snapshot and the log.
+    fn durable(&self) -> Option<Durable> {
+        None
+    }
+
+    /// Reports that all entries up to `durable.applied` are applied or restored, and passes the replica's part of the
+    /// state.
+    ///
+    /// A machine with a durable store must make both durable together, in this call or a later one;
+    /// [`StateMachine::durable`] then returns them.
+    fn settle(&mut self, durable: &Durable) {
+        let _ = durable;
+    }
+}
+
+/// A committed command, passed to the state machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Applied<C> {
+    /// The entry that contains it.
+    pub id: EntryId,
+    /// The command.
+    pub command: C,
+}

@@ -1,0 +1,137 @@
+//! Commands that arrive while a task has the state machine, which has to say whether it knows them.
+//!
+//! Invariant: a held command had no effect. So it can be refused, or be passed on as if it arrived now: but never both.
+
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::action::{Quota, Rejection};
+use crate::event::Input;
+use crate::message::{Body, Envelope};
+use crate::options::Options;
+use crate::types::{RequestId, Time};
+
+use crate::replica::sessions::Bound;
+use crate::replica::{Output, Replica, RequestError, StateMachine};
+
+/// The reason for which commands are refused that cannot wait, or waited too long.
+const BUSY: RequestError = RequestError::Rejected(Rejection::Busy(Quota::StateMachine));
+
+/// Commands that wait for the state machine.
+#[derive(Debug, Default)]
+pub(crate) struct Held {
+    own: VecDeque<Own>,
+    /// Messages with proposals. To their senders, they arrive late.
+    #[expect(clippy::vec_box, reason = "they arrive and are passed on in boxes")]
+    forwarded: Vec<Box<Envelope>>,
+    /// Bytes of all commands.
+    bytes: u64,
+}
+
+/// A command of a client of this replica.
+#[derive(Debug)]
+struct Own {
+    request: RequestId,
+    command: Bytes,
+    bound: Bound,
+    deadline: Time,
+}
+
+impl Held {
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
+        self.own.front().map(|own| own.deadline)
+    }
+
+    /// Reserves the memory for commands, unless there are too many.
+    fn admits(&mut self, bytes: u64, options: &Options) -> bool {
+        let held = self.own.len() + self.forwarded.len();
+        let bytes = self.bytes.saturating_add(bytes);
+        let admits = held < options.requests_max as usize
+            && (held == 0 || bytes <= options.uncommitted_bytes_max);
+        if admits {
+            self.bytes = bytes;
+        }
+        admits
+    }
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Returns whether commands have to wait: for the state machine, or behind others that wait.
+    pub(crate) fn holds(&self) -> bool {
+        self.is_calling() || !self.held.own.is_empty() || !self.held.forwarded.is_empty()
+    }
+
+    /// Holds the command of a client.
+    pub(crate) fn hold(&mut self, at: Time, request: RequestId, command: Bytes, bound: Bound) {
+        self.now = self.now.max(at);
+        if self.node.is_halted() {
+            self.refuse(at, request, RequestError::Rejected(Rejection::Halted));
+        } else if self.held.admits(command.len() as u64, &self.options) {
+            let deadline = self.now + self.options.request_timeout;
+            self.held.own.push_back(Own {
+                request,
+                command,
+                bound,
+                deadline,
+            });
+        } else {
+            self.refuse(at, request, BUSY);
+        }
+    }
+
+    /// Holds proposals of another node. If there are too many, the message is lost: a refusal could be wrong, because the
+    /// message may arrive twice.
+    pub(crate) fn hold_forwarded(&mut self, envelope: Box<Envelope>) {
+        let Body::ForwardProposals { commands } = &envelope.body else {
+            return;
+        };
+        let bytes = commands.iter().map(|command| command.len() as u64).sum();
+        if self.held.admits(bytes, &self.options) {
+            self.held.forwarded.push(envelope);
+        }
+    }
+
+    /// Passes the held commands on, because the state machine is back. They go on waiting while it has much to apply:
+    /// otherwise a slow one would fall behind without limit.
+    pub(crate) fn release_held(&mut self) {
+        if self.node.unapplied_bytes() > self.options.uncommitted_bytes_max {
+            return;
+        }
+        let Held { own, forwarded, .. } = core::mem::take(&mut self.held);
+        let now = self.now;
+        for held in own {
+            match self.held_refusal(&held.command) {
+                Some(error) => self.refuse(now, held.request, error),
+                None => self.propose_encoded(now, held.request, held.command, held.bound),
+            }
+        }
+        for envelope in forwarded {
+            if let Some(envelope) = self.receive(envelope) {
+                self.tell(Input::Receive(envelope));
+            }
+        }
+    }
+
+    /// Refuses the held commands whose deadline has passed.
+    pub(crate) fn expire_held(&mut self, outputs: &mut Vec<Output<S>>) {
+        while self.held.next_deadline().is_some_and(|due| due <= self.now)
+            && let Some(own) = self.held.own.pop_front()
+        {
+            self.held.bytes -= own.command.len() as u64;
+            let (request, result) = (own.request, Err(BUSY));
+            outputs.push(Output::Reply { request, result });
+        }
+    }
+
+    /// Refuses all held commands, because the node has halted.
+    pub(crate) fn fail_held(&mut self, outputs: &mut Vec<Output<S>>) {
+        let held = core::mem::take(&mut self.held);
+        outputs.extend(held.own.into_iter().map(|own| Output::Reply {
+            request: own.request,
+            result: Err(RequestError::Rejected(Rejection::Halted)),
+        }));
+    }
+}

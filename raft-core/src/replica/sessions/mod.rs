@@ -1,0 +1,338 @@
+//! Client sessions in a replica: requests in them, and executing their entries.
+
+pub(crate) mod client;
+mod image;
+pub(crate) mod table;
+
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::event::{Event, Input};
+use crate::types::{EntryId, RequestId, Span, Term, Time};
+
+use self::client::{SESSION_WINDOW, Serial, SessionId};
+use self::table::{Answer, Sessions, Turn};
+use super::apply::executor::Executor;
+use super::apply::stopwatch::Method;
+use super::requests::encoding::{
+    IN_SESSION_BYTES, PLAIN_BYTES, ReplicatedRequest, plain_command, put_in_session,
+};
+use super::{Applied, Command, CommandError, Output, Replica, RequestError, StateMachine};
+
+/// A request of this replica whose result the sessions may contain. It is needed if the entry is applied before this
+/// node knows that it belongs to the request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SessionRequest {
+    Register,
+    Command(Serial),
+}
+
+/// The session or term to which a command is bound.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Bound {
+    Nowhere,
+    Session(Serial),
+    Term(Term),
+}
+
+impl Bound {
+    /// Returns the size of the header before the command in its request.
+    pub(super) const fn header_bytes(self) -> usize {
+        match self {
+            Self::Session(_) => PLAIN_BYTES + IN_SESSION_BYTES,
+            Self::Nowhere | Self::Term(_) => PLAIN_BYTES,
+        }
+    }
+}
+
+/// The effect of an entry, or the reason why the client gets no reply.
+pub(super) type Executed<R> = Result<Effect<R>, RequestError>;
+
+/// The effect of an entry, for the client that requested it.
+#[derive(Debug)]
+pub(crate) enum Effect<R> {
+    Reply(R),
+    Registered(SessionId),
+}
+
+impl<S: StateMachine> Output<S> {
+    pub(super) fn of(request: RequestId, result: Executed<S::Reply>) -> Self {
+        let result = match result {
+            Ok(Effect::Registered(session)) => return Self::Registered { request, session },
+            Ok(Effect::Reply(reply)) => Ok(reply),
+            Err(error) => Err(error),
+        };
+        Self::Reply { request, result }
+    }
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Begins a session. Commands sent in it with [`Replica::propose_in`] take effect once, even if they are sent
+    /// several times or to several nodes (dissertation §6.3).
+    ///
+    /// A later [`Replica::drain`] returns [`Output::Registered`] or an error. If there is no answer, simply register
+    /// again: an unused session ends automatically.
+    ///
+    /// The request contains this node's `Options::sessions_max` and `Options::session_reply_bytes_max`, so that nodes
+    /// with other options apply the same limits.
+    pub fn register(&mut self, at: Time, request: RequestId) {
+        self.session_requests
+            .insert(request, SessionRequest::Register);
+        let register = ReplicatedRequest::Register {
+            sessions_max: self.options.sessions_max,
+            reply_bytes_max: self.options.session_reply_bytes_max,
+        };
+        let command = register.encode();
+        let input = Input::Propose { request, command };
+        self.handle(Event { at, input });
+    }
+
+    /// Replicates a command in a session. A later [`Replica::drain`] returns its reply.
+    ///
+    /// A command that was sent before with the same session and sequence is not executed again, and returns the same
+    /// reply. Never use a sequence for two different commands. After an error with an unknown outcome
+    /// ([`RequestError::Unknown`], [`RequestError::ReplyLost`]), send the command again to learn the outcome.
+    /// [`crate::replica::ClientSession`] manages the sequences.
+    ///
+    /// A session without a command for `Options::session_timeout` ends. If there are too many sessions, the longest
+    /// inactive one ends. The error is then [`RequestError::SessionExpired`], and it is not possible any more to find
+    /// out whether earlier attempts took effect.
+    pub fn propose_in(
+        &mut self,
+        at: Time,
+        request: RequestId,
+        serial: Serial,
+        command: &S::Command,
+    ) {
+        let Serial {
+            sequence, lowest, ..
+        } = serial;
+        let refused = match sequence.0.checked_sub(lowest.0) {
+            None => Some(RequestError::SequencePassed { lowest }),
+            Some(behind) if behind >= SESSION_WINDOW => Some(RequestError::WindowFull { lowest }),
+            Some(_) => None,
+        };
+        if let Some(error) = refused {
+            self.refuse(at, request, error);
+            return;
+        }
+        let encoded = (self.arena).bytes(|out| put_in_session(serial, command, out));
+        self.submit(at, request, command, encoded, Bound::Session(serial));
+    }
+
+    /// Passes a command to the node that replicas can apply.
+    pub(super) fn propose_encoded(
+        &mut self,
+        at: Time,
+        request: RequestId,
+        command: Bytes,
+        bound: Bound,
+    ) {
+        if let Bound::Session(serial) = bound {
+            self.session_requests
+                .insert(request, SessionRequest::Command(serial));
+        }
+        let input = match bound {
+            Bound::Term(term) => Input::ProposeInTerm {
+                request,
+                term,
+                command,
+            },
+            Bound::Nowhere | Bound::Session(_) => Input::Propose { request, command },
+        };
+        self.handle(Event { at, input });
+    }
+
+    /// Returns the client sessions as of the last applied entry.
+    ///
+    /// # Panics
+    ///
+    /// While a [`Task`](super::Task) has the state machine.
+    pub const fn sessions(&self) -> &Sessions {
+        &self.executor().sessions
+    }
+
+    /// Returns the replicated clock: the time since the cluster began. It is the time that leaders have replicated,
+    /// plus the time that has passed since on this node's clock.
+    ///
+    /// It is never ahead of real time, except for differences in clock rates. It stops while there is no leader, and
+    /// while there is neither a session nor a state machine that [needs the time](StateMachine::next_deadline).
+    ///
+    /// # Panics
+    ///
+    /// While a [`Task`](super::Task) has the state machine.
+    pub fn clock(&self, at: Time) -> Span {
+        self.executor().clock(self.now.max(at))
+    }
+
+    /// Replicates the time that has passed, if a session or the state machine needs it. While the state machine is
+    /// called, nothing is known of either.
+    pub(super) fn tell_time(&mut self) {
+        self.observe_time();
+        let (now, interval) = (self.now, self.tell_interval());
+        let Some(executor) = &mut self.executor else {
+            return;
+        };
+        let needed = executor.time_needed(self.options.election_timeout);
+        let Some(span) = executor.elapsed.due(now, needed) else {
+            return;
+        };
+        // Only regular entries make marks in the sessions, however often the state machine needs the time.
+        let for_sessions = executor.elapsed.is_regular(now) && !executor.sessions.is_empty();
+        let elapsed = ReplicatedRequest::Elapsed {
+            span,
+            session_timeout: for_sessions.then_some(self.options.session_timeout),
+        };
+        match self.node.append_unasked(now, elapsed.encode()) {
+            Some(entry) => executor.elapsed.told(now, entry, interval),
+            None => executor
+                .elapsed
+                .put_off(now + self.options.election_timeout),
+        }
+    }
+
+    /// Starts or stops measuring time. It is measured while this replica leads, if there are sessions or the state
+    /// machine needs the time.
+    pub(super) fn observe_time(&mut self) {
+        let (leads, interval) = (self.node.leads(), self.tell_interval());
+        if let Some(executor) = &mut self.executor {
+            let waits = !executor.sessions.is_empty() || executor.deadline.is_some();
+            let leads = leads.filter(|_| waits);
+            executor.elapsed.observe(leads, self.now, interval);
+        }
+    }
+
+    /// Returns the regular interval between entries with time. Each costs an entry, but they must be frequent enough
+    /// for sessions to end approximately on time.
+    fn tell_interval(&self) -> Span {
+        Span(self.options.session_timeout.0.div_ceil(8))
+    }
+
+    /// Returns the errors of requests that were refused immediately.
+    pub(super) fn answer_refused(&mut self, outputs: &mut Vec<Output<S>>) {
+        for (request, error) in self.refused.drain(..) {
+            let result = Err(error);
+            outputs.push(Output::Reply { request, result });
+        }
+    }
+}
+
+impl<S: StateMachine> Executor<S> {
+    /// Returns whether this replica can execute a request once it is committed.
+    pub(super) fn knows(&self, request: &Bytes) -> bool {
+        ReplicatedRequest::decode(request).is_ok_and(|request| {
+            let command = request.command();
+            command.is_none_or(|command| self.decode(command).is_ok())
+        })
+    }
+
+    fn decode(&self, command: &Bytes) -> Result<S::Command, CommandError> {
+        let command = S::Command::decode(command)?;
+        if self.machine.knows(&command) {
+            Ok(command)
+        } else {
+            Err(CommandError(
+                "the state machine does not know it".to_string(),
+            ))
+        }
+    }
+
+    /// Executes a committed command, unless this program does not know it.
+    pub(super) fn execute(
+        &mut self,
+        id: EntryId,
+        command: &Bytes,
+    ) -> Result<Executed<S::Reply>, CommandError> {
+        if let Some(plain) = plain_command(command)
+            && let Some(reply) = self.machine.apply_encoded(id, plain)
+        {
+            self.stopwatch.count(Method::Apply);
+            return Ok(Ok(Effect::Reply(reply)));
+        }
+        if let Some(command) = ReplicatedRequest::plain(command) {
+            return Ok(Ok(Effect::Reply(self.execute_command(id, &command)?)));
+        }
+        let request = match ReplicatedRequest::decode(command) {
+            Ok(request) => request,
+            Err(unknown) => return self.execute_agreement(id, command, unknown),
+        };
+        Ok(match request {
+            ReplicatedRequest::Plain(command) => {
+                Ok(Effect::Reply(self.execute_command(id, &command)?))
+            }
+            ReplicatedRequest::InSession { serial, command } => {
+                match self.sessions.turn(id.index, serial) {
+                    Ok(Turn::First) => {
+                        let reply = self.execute_command(id, &command)?;
+                        self.sessions.keep(serial, id, S::encode_reply(&reply));
+                        Ok(Effect::Reply(reply))
+                    }
+                    Ok(Turn::Again(answer)) => Self::repeat(&answer).map(Effect::Reply),
+                    Err(error) => Err(error),
+                }
+            }
+            ReplicatedRequest::Register {
+                sessions_max,
+                reply_bytes_max,
+            } => {
+                self.sessions.register(id, sessions_max, reply_bytes_max);
+                Ok(Effect::Registered(SessionId(id)))
+            }
+            ReplicatedRequest::Elapsed {
+                span,
+                session_timeout,
+            } => {
+                match session_timeout {
+                    Some(timeout) => self.sessions.elapse(id.index, span, timeout),
+                    None => self.sessions.pass(span),
+                }
+                self.elapsed.applied(id, self.now);
+                self.stopwatch.ended(Method::Apply, id.index);
+                self.stopwatch.count(Method::Elapsed);
+                self.machine.elapsed(id, self.sessions.clock());
+                self.stopwatch.ended(Method::Elapsed, id.index);
+                // No client waits for this entry.
+                Err(RequestError::ReplyLost(id))
+            }
+        })
+    }
+
+    fn execute_command(&mut self, id: EntryId, command: &Bytes) -> Result<S::Reply, CommandError> {
+        let command = self.decode(command)?;
+        self.stopwatch.count(Method::Apply);
+        Ok(self.machine.apply(Applied { id, command }))
+    }
+
+    fn repeat(answer: &Answer) -> Result<S::Reply, RequestError> {
+        let reply = answer.reply.as_ref().and_then(S::decode_reply);
+        reply.ok_or(RequestError::ReplyLost(answer.id))
+    }
+
+    /// Returns the result for a request whose entry was applied before this node knew that it belonged to the request.
+    pub(super) fn late_answer(
+        &self,
+        id: EntryId,
+        request: Option<SessionRequest>,
+    ) -> Executed<S::Reply> {
+        match request {
+            Some(SessionRequest::Register) => Ok(Effect::Registered(SessionId(id))),
+            Some(SessionRequest::Command(serial)) => match self.sessions.answer(serial) {
+                Some(answer) => Self::repeat(answer).map(Effect::Reply),
+                // The command was refused, or its result has been discarded. Sending it again gives the answer.
+                None => Err(RequestError::Unknown),
+            },
+            None => Err(RequestError::ReplyLost(id)),
+        }
+    }
+
+    /// Returns how long after the last replicated time the state machine needs the next one.
+    ///
+    /// It is at most ten election timeouts, because time that is not replicated is lost if the leader fails.
+    pub(super) fn time_needed(&self, election_timeout: Span) -> Option<Span> {
+        let deadline = self.deadline?;
+        let after = deadline.0.saturating_sub(self.sessions.clock().0);
+        Some(Span(after.min(election_timeout.0.saturating_mul(10))))
+    }
+}

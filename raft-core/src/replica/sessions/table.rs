@@ -1,0 +1,274 @@
+//! Client sessions: the results of each client's latest commands, so that a command that is sent again takes effect
+//! once.
+//!
+//! Read first: dissertation §6.3. Sessions are replicated state: only applied entries change them, using only the
+//! contents of those entries, and snapshots include them.
+//!
+//! Time is replicated, too: a leader appends entries that contain the time that has passed. A session without a
+//! command for longer than a timeout ends. Each such entry leaves a mark, and a session's inactivity is measured from
+//! the first mark after its last command, so that time before that command never counts.
+//!
+//! Invariant: sessions are ordered by their last entry, which no two sessions share. A session keeps fewer replies
+//! than the window allows, none of them below the lowest sequence that its client waits for.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::types::{EntryId, Index, Span};
+
+use super::client::{SESSION_WINDOW, Sequence, Serial, SessionId};
+use crate::replica::RequestError;
+
+/// Limit for the number of marks. If there are more, inactivity is measured from a later mark. A leader makes about
+/// eight per timeout, so this happens only if leaders have very different timeouts.
+pub(super) const MARKS_MAX: usize = 64;
+
+/// Limit for the bytes of replies that a session keeps, even if it was registered with more.
+pub(super) const REPLY_BYTES_MAX: u32 = 1 << 20;
+
+/// The client sessions of a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Sessions {
+    /// The replicated clock: the time that has passed according to the leaders.
+    pub(crate) clock: Span,
+    /// Entries with time that has passed, each with the clock after it.
+    pub(super) marks: VecDeque<(Index, Span)>,
+    /// Sessions by id; each is shared with images until it changes.
+    pub(crate) sessions: BTreeMap<SessionId, Arc<Session>>,
+    /// Sessions by last entry: the longest inactive one is the first.
+    pub(super) by_last: BTreeMap<Index, SessionId>,
+}
+
+/// The session of one client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Session {
+    /// The client's latest entry.
+    pub(crate) last: Index,
+    /// The client needs no replies to lower sequences.
+    pub(crate) lowest: Sequence,
+    /// Limit for the bytes of replies that are kept.
+    pub(crate) reply_bytes_max: u32,
+    pub(super) answers: BTreeMap<Sequence, Answer>,
+}
+
+/// The result of a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Answer {
+    /// The entry as which the command took effect.
+    pub(crate) id: EntryId,
+    /// The reply; `None` if it was too large to be kept.
+    pub(crate) reply: Option<Bytes>,
+}
+
+/// How to handle a command in a session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    /// Execute it, because it is new.
+    First,
+    /// Return the result of the earlier attempt.
+    Again(Answer),
+}
+
+impl Session {
+    fn reply_bytes(&self) -> u64 {
+        let replies = self.answers.values().flat_map(|answer| &answer.reply);
+        replies.map(|reply| reply.len() as u64).sum()
+    }
+}
+
+impl Sessions {
+    /// Returns the number of sessions.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.sessions.len()
+    }
+
+    /// Returns whether there are no sessions.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.sessions.is_empty()
+    }
+
+    /// Returns whether a session exists and has not ended.
+    #[must_use]
+    pub fn contains(&self, session: SessionId) -> bool {
+        self.sessions.contains_key(&session)
+    }
+
+    /// Returns an empty list of sessions whose clock shows this time.
+    pub(crate) fn starting_at(clock: Span) -> Self {
+        Self {
+            clock,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the replicated clock: the time that has passed according to the leaders.
+    #[must_use]
+    pub const fn clock(&self) -> Span {
+        self.clock
+    }
+
+    /// Begins a session. If there are too many, the longest inactive ones end.
+    pub(crate) fn register(&mut self, id: EntryId, sessions_max: u32, reply_bytes_max: u32) {
+        assert!(
+            self.by_last
+                .last_key_value()
+                .is_none_or(|(last, _)| *last < id.index),
+            "entries are applied in order"
+        );
+        while self.sessions.len() >= sessions_max.max(1) as usize {
+            self.end_first();
+        }
+        let session = Session {
+            last: id.index,
+            lowest: Sequence(0),
+            reply_bytes_max: reply_bytes_max.min(REPLY_BYTES_MAX),
+            answers: BTreeMap::new(),
+        };
+        self.by_last.insert(id.index, SessionId(id));
+        self.sessions.insert(SessionId(id), Arc::new(session));
+    }
+
+    /// Decides how to handle a client's command, which is the entry at `index`.
+    pub(super) fn turn(&mut self, index: Index, serial: Serial) -> Result<Turn, RequestError> {
+        let Some(session) = self.sessions.get_mut(&serial.session) else {
+            return Err(RequestError::SessionExpired);
+        };
+        let session = Arc::make_mut(session);
+        self.by_last.remove(&session.last);
+        self.by_last.insert(index, serial.session);
+        session.last = index;
+        session.lowest = session.lowest.max(serial.lowest);
+        let lowest = session.lowest;
+        session.answers.retain(|sequence, _| *sequence >= lowest);
+        if serial.sequence < lowest {
+            return Err(RequestError::SequencePassed { lowest });
+        }
+        match session.answers.get(&serial.sequence) {
+            Some(answer) => Ok(Turn::Again(answer.clone())),
+            None => Ok(Turn::First),
+        }
+    }
+
+    /// Stores the result of a command that was just executed.
+    pub(crate) fn keep(&mut self, serial: Serial, id: EntryId, reply: Option<Bytes>) {
+        let Some(session) = self.sessions.get_mut(&serial.session) else {
+            return;
+        };
+        let session = Arc::make_mut(session);
+        let room = u64::from(session.reply_bytes_max).saturating_sub(session.reply_bytes());
+        let reply = reply.filter(|reply| reply.len() as u64 <= room);
+        session
+            .answers
+            .insert(serial.sequence, Answer { id, reply });
+        assert!(
+            session.answers.len() as u64 <= SESSION_WINDOW,
+            "a session keeps a window of answers"
+        );
+    }
+
+    /// Returns the result of an earlier command, if it is still stored.
+    pub(crate) fn answer(&self, serial: Serial) -> Option<&Answer> {
+        let session = self.sessions.get(&serial.session)?;
+        session.answers.get(&serial.sequence)
+    }
+
+    /// Advances the clock without ending sessions.
+    pub(crate) fn pass(&mut self, span: Span) {
+        self.clock = Span(self.clock.0.saturating_add(span.0));
+    }
+
+    /// Advances the clock by the entry at `index`, and ends the sessions that were inactive for too long.
+    pub(super) fn elapse(&mut self, index: Index, span: Span, session_timeout: Span) {
+        self.pass(span);
+        let mut silent_before = Index(0);
+        while let Some((mark, clock)) = self.marks.front().copied()
+            && self.clock.0 - clock.0 >= session_timeout.0
+        {
+            self.marks.pop_front();
+            silent_before = mark;
+        }
+        while let Some((last, _)) = self.by_last.first_key_value()
+            && *last < silent_before
+        {
+            self.end_first();
+        }
+        self.marks.push_back((index, self.clock));
+        self.drop_marks();
+    }
+
+    /// Removes marks that no session needs, and those above the limit.
+    fn drop_marks(&mut self) {
+        let oldest = self.by_last.first_key_value().map(|(last, _)| *last);
+        let Some(oldest) = oldest else {
+            self.marks.clear();
+            return;
+        };
+        while let Some((mark, _)) = self.marks.front()
+            && *mark < oldest
+        {
+            self.marks.pop_front();
+        }
+        if self.marks.len() > MARKS_MAX {
+            self.marks.remove(MARKS_MAX - 1);
+        }
+    }
+
+    fn end_first(&mut self) {
+        if let Some((_, session)) = self.by_last.pop_first() {
+            self.sessions.remove(&session);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Term;
+    use alloc::vec::Vec;
+
+    /// Returns one session, begun by entry 1.
+    fn sessions() -> (Sessions, SessionId) {
+        let mut sessions = Sessions::default();
+        let (term, index) = (Term(1), Index(1));
+        let id = EntryId { term, index };
+        sessions.register(id, 8, 100);
+        (sessions, SessionId(id))
+    }
+
+    fn marks(sessions: &Sessions) -> Vec<u64> {
+        sessions.marks.iter().map(|(index, _)| index.0).collect()
+    }
+
+    #[test]
+    fn marks_older_than_every_last_command_are_dropped() {
+        let (mut sessions, session) = sessions();
+        sessions.elapse(Index(2), Span(1), Span(100));
+        sessions.elapse(Index(3), Span(1), Span(100));
+        assert_eq!(marks(&sessions), [2, 3]);
+        let (sequence, lowest) = (Sequence(1), Sequence(1));
+        let serial = Serial {
+            session,
+            sequence,
+            lowest,
+        };
+        sessions.turn(Index(4), serial).unwrap();
+        sessions.elapse(Index(5), Span(1), Span(100));
+        assert_eq!(marks(&sessions), [5]);
+    }
+
+    /// The oldest marks end inactive sessions in time, and the latest one is for sessions in use.
+    #[test]
+    fn excess_marks_are_dropped_except_the_oldest_and_the_latest() {
+        let (mut sessions, _) = sessions();
+        for index in 2..=100 {
+            sessions.elapse(Index(index), Span(1), Span(1_000));
+        }
+        let mut expected: Vec<u64> = (2..=MARKS_MAX as u64).collect();
+        expected.push(100);
+        assert_eq!(marks(&sessions), expected);
+    }
+}

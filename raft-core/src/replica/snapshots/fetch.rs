@@ -1,0 +1,506 @@
+//! Fetching a snapshot from another replica in parts: what to request, and how to handle the replies.
+//!
+//! The receiver requests each part, so it never gets more than it can handle, and the sender needs no state except the
+//! file. Parts are written in order, and the whole file is verified at the end.
+//!
+//! Invariant: the number of parts that are requested, in memory or being written is limited. Only replies to open
+//! requests are accepted.
+
+use alloc::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::options::Options;
+use crate::types::{EntryId, Index, Member, SnapshotTicket, Time};
+
+use super::pace::Pace;
+use super::rate::Flow;
+
+/// How often a part is awaited in vain before its source is given up.
+const SILENT_TIMEOUTS: u64 = 4;
+/// Limit for the length of a part; no node sends longer ones.
+const PART_BYTES_MAX: u64 = 8 << 20;
+
+/// Progress of a snapshot that this node is receiving.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Receiving {
+    /// Last entry in the snapshot.
+    pub id: EntryId,
+    /// Number of bytes that the store has.
+    pub written: u64,
+    /// Length of the snapshot in bytes.
+    pub total: u64,
+}
+
+/// A snapshot that is being fetched.
+#[derive(Clone, Debug)]
+pub(crate) struct Fetch {
+    /// The node's request for the snapshot; `None` after a failure, until the node requests it again.
+    ticket: Option<SnapshotTicket>,
+    at_least: EntryId,
+    source: Member,
+    /// When the source last sent a requested part, or when this node began to wait for one.
+    heard: Time,
+    flow: Flow,
+    pace: Pace,
+    /// Progress that was last reported to the leader, which need not be the source.
+    told: Option<(EntryId, u64)>,
+    stage: Stage,
+}
+
+#[derive(Clone, Debug)]
+enum Stage {
+    /// The first part is requested. It shows which snapshot the source has, and its length.
+    Asking {
+        /// When to send the request, or to repeat it.
+        due: Time,
+    },
+    /// The store finds out which part of the snapshot it already has.
+    Beginning { id: EntryId, first: Part },
+    /// Parts are requested and written.
+    Receiving(Parts),
+    /// The store verifies the snapshot.
+    Finishing { id: EntryId },
+}
+
+/// The first part of a snapshot, from offset 0.
+#[derive(Clone, Debug)]
+struct Part {
+    total: u64,
+    bytes: Bytes,
+}
+
+#[derive(Clone, Debug)]
+struct Parts {
+    id: EntryId,
+    total: u64,
+    /// Length of the parts that the source sends.
+    stride: u64,
+    /// The store has written everything before this offset.
+    written: u64,
+    /// Everything before this offset has been passed to the store.
+    handed: u64,
+    /// Nothing from this offset on has been requested.
+    next: u64,
+    /// The parts between `handed` and `next`, without gaps.
+    open: BTreeMap<u64, Open>,
+}
+
+/// A part that was requested.
+#[derive(Clone, Debug)]
+enum Open {
+    Asked {
+        length: u64,
+        since: Time,
+        again: Time,
+    },
+    Here(Bytes),
+}
+
+/// A request to the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Question {
+    pub(crate) id: Option<EntryId>,
+    pub(crate) offset: u64,
+}
+
+/// Result of receiving a part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Taken {
+    /// The part was requested and is used.
+    Yes,
+    /// It is the first part. Ask the store what it already has.
+    Begins { id: EntryId, total: u64 },
+    /// The part came late or twice, or belongs to a different file.
+    No,
+    /// No correct node sends such a part.
+    Malformed,
+}
+
+/// The next task for the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Write {
+    Part {
+        id: EntryId,
+        offset: u64,
+        bytes: Bytes,
+    },
+    Finish {
+        id: EntryId,
+    },
+}
+
+impl Fetch {
+    pub(crate) const fn new(
+        now: Time,
+        ticket: SnapshotTicket,
+        at_least: EntryId,
+        source: Member,
+    ) -> Self {
+        Self {
+            ticket: Some(ticket),
+            at_least,
+            source,
+            heard: now,
+            flow: Flow::new(),
+            pace: Pace::new(),
+            told: None,
+            stage: Stage::Asking { due: now },
+        }
+    }
+
+    /// Replaces the ticket, and perhaps the source. The received part stays if the snapshot is new enough.
+    pub(super) fn retarget(
+        &mut self,
+        now: Time,
+        ticket: SnapshotTicket,
+        at_least: EntryId,
+        source: Member,
+    ) {
+        self.ticket = Some(ticket);
+        self.at_least = at_least;
+        self.heard = now;
+        if self.id().is_none_or(|id| id.index < at_least.index) {
+            self.stage = Stage::Asking { due: now };
+        } else if self.source != source
+            && let Stage::Receiving(parts) = &mut self.stage
+        {
+            // The new source has not received any requests, and its parts may have a different length.
+            parts.forget_open();
+        }
+        self.source = source;
+    }
+
+    pub(crate) const fn ticket(&self) -> Option<SnapshotTicket> {
+        self.ticket
+    }
+
+    pub(crate) const fn source(&self) -> Member {
+        self.source
+    }
+
+    pub(crate) const fn at_least(&self) -> Index {
+        self.at_least.index
+    }
+
+    /// Returns the id of the snapshot, once it is known.
+    pub(crate) const fn id(&self) -> Option<EntryId> {
+        match &self.stage {
+            Stage::Asking { .. } => None,
+            Stage::Beginning { id, .. } | Stage::Finishing { id } => Some(*id),
+            Stage::Receiving(parts) => Some(parts.id),
+        }
+    }
+
+    /// Returns whether the store is verifying this snapshot.
+    pub(super) fn is_finishing(&self, snapshot: EntryId) -> bool {
+        matches!(&self.stage, Stage::Finishing { id } if *id == snapshot)
+    }
+
+    /// Returns the progress while parts arrive.
+    pub(super) fn receiving(&self) -> Option<Receiving> {
+        match &self.stage {
+            Stage::Receiving(parts) if self.ticket.is_some() => Some(Receiving {
+                id: parts.id,
+                written: parts.written,
+                total: parts.total,
+            }),
+            Stage::Receiving(_)
+            | Stage::Asking { .. }
+            | Stage::Beginning { .. }
+            | Stage::Finishing { .. } => None,
+        }
+    }
+
+    /// Ends the ticket without a snapshot. The written part is used if the node requests the snapshot again.
+    pub(crate) fn fail(&mut self) -> Option<SnapshotTicket> {
+        if let Stage::Receiving(parts) = &mut self.stage {
+            parts.forget_open();
+        }
+        self.ticket.take()
+    }
+
+    /// Waits longer for the next source, because the link may be slow.
+    pub(super) fn be_patient(&mut self, options: &Options) {
+        self.flow.failed(options);
+    }
+
+    /// Handles the reply that the source does not have the snapshot. Returns whether to ask the source for another
+    /// one.
+    pub(crate) fn missing(&mut self, now: Time) -> bool {
+        let known = matches!(self.stage, Stage::Receiving(_));
+        if known {
+            self.stage = Stage::Asking { due: now };
+        }
+        known
+    }
+
+    /// Returns the next request to send now, if any, and marks it as sent.
+    pub(super) fn question(&mut self, now: Time, options: &Options) -> Option<Question> {
+        self.ticket?;
+        let again = now + self.flow.patience(options);
+        let window = (self.flow.parts(), options.snapshot_chunks_max);
+        if !self.pace.allows(now) {
+            return None;
+        }
+        let (question, length) = match &mut self.stage {
+            Stage::Asking { due } if *due <= now => {
+                *due = again;
+                let question = Question {
+                    id: None,
+                    offset: 0,
+                };
+                (question, options.snapshot_chunk_bytes)
+            }
+            Stage::Receiving(parts) => {
+                if !parts.waits() {
+                    self.heard = now;
+                }
+                let (offset, length) = parts.question(now, again, window)?;
+                let question = Question {
+                    id: Some(parts.id),
+                    offset,
+                };
+                (question, length)
+            }
+            Stage::Asking { .. } | Stage::Beginning { .. } | Stage::Finishing { .. } => {
+                return None;
+            }
+        };
+        self.pace.took(now, length, options);
+        Some(question)
+    }
+
+    /// Handles a part from the source in the current exchange.
+    pub(crate) fn take(
+        &mut self,
+        (now, options): (Time, &Options),
+        id: EntryId,
+        offset: u64,
+        total: u64,
+        bytes: Bytes,
+    ) -> Taken {
+        let length = bytes.len() as u64;
+        let end = offset.checked_add(length);
+        if length == 0 || length > PART_BYTES_MAX || end.is_none_or(|end| end > total) {
+            return Taken::Malformed;
+        }
+        match &mut self.stage {
+            Stage::Asking { .. } if offset == 0 => {
+                if id.index < self.at_least.index {
+                    return Taken::Malformed;
+                }
+                self.flow.arrived(now - self.heard, options);
+                self.heard = now;
+                let first = Part { total, bytes };
+                self.stage = Stage::Beginning { id, first };
+                Taken::Begins { id, total }
+            }
+            Stage::Receiving(parts) if parts.id == id => {
+                if parts.total != total {
+                    // Two nodes may have different files of the same snapshot.
+                    self.stage = Stage::Asking { due: now };
+                    return Taken::No;
+                }
+                let Some(since) = parts.take(offset, bytes) else {
+                    return Taken::No;
+                };
+                self.flow.arrived(now - since, options);
+                self.heard = now;
+                Taken::Yes
+            }
+            Stage::Asking { .. }
+            | Stage::Beginning { .. }
+            | Stage::Receiving(_)
+            | Stage::Finishing { .. } => Taken::No,
+        }
+    }
+
+    /// Continues after `offset`: the store has everything before it from an earlier attempt.
+    pub(crate) fn begun(&mut self, now: Time, id: EntryId, offset: u64) {
+        let Stage::Beginning { id: awaited, first } = &self.stage else {
+            return;
+        };
+        if *awaited != id {
+            return;
+        }
+        let Part { total, bytes } = first.clone();
+        let offset = offset.min(total);
+        let mut parts = Parts {
+            id,
+            total,
+            stride: bytes.len() as u64,
+            written: offset,
+            handed: offset,
+            next: offset,
+            open: BTreeMap::new(),
+        };
+        if offset == 0 {
+            parts.next = parts.stride;
+            parts.open.insert(0, Open::Here(bytes));
+        }
+        self.heard = now;
+        self.stage = Stage::Receiving(parts);
+    }
+
+    /// Returns the next task for the store, if any, and marks it as passed.
+    pub(crate) fn write(&mut self) -> Option<Write> {
+        let Stage::Receiving(parts) = &mut self.stage else {
+            return None;
+        };
+        let id = parts.id;
+        if parts.written == parts.total {
+            self.stage = Stage::Finishing { id };
+            return Some(Write::Finish { id });
+        }
+        let offset = parts.handed;
+        let bytes = match parts.open.get(&offset)? {
+            Open::Here(bytes) => bytes.clone(),
+            Open::Asked { .. } => return None,
+        };
+        parts.open.remove(&offset);
+        parts.handed = offset + bytes.len() as u64;
+        Some(Write::Part { id, offset, bytes })
+    }
+
+    /// Returns the progress, if it has increased since the last call.
+    pub(super) fn news(&mut self) -> Option<(EntryId, u64)> {
+        let Stage::Receiving(parts) = &self.stage else {
+            return None;
+        };
+        let news = Some((parts.id, parts.handed));
+        let is_further = news > self.told;
+        self.told = self.told.max(news);
+        news.filter(|_| is_further)
+    }
+
+    /// Records that the store has written everything before `end`.
+    pub(crate) fn written(&mut self, id: EntryId, end: u64) {
+        if let Stage::Receiving(parts) = &mut self.stage
+            && parts.id == id
+        {
+            parts.written = parts.written.max(end.min(parts.handed));
+        }
+    }
+
+    /// Returns whether the source has been silent for too long.
+    pub(super) fn is_given_up(&self, now: Time, options: &Options) -> bool {
+        self.silence_ends(options).is_some_and(|end| now >= end)
+    }
+
+    /// Returns whether a part from the source has to arrive before the fetch goes on.
+    pub(super) fn waits(&self) -> bool {
+        self.ticket.is_some()
+            && match &self.stage {
+                Stage::Asking { .. } => true,
+                Stage::Receiving(parts) => parts.waits(),
+                Stage::Beginning { .. } | Stage::Finishing { .. } => false,
+            }
+    }
+
+    fn silence_ends(&self, options: &Options) -> Option<Time> {
+        // The rate limit may delay the repetition of a request.
+        let turn = self.flow.patience(options).max(self.pace.apart());
+        let patience = turn.times(SILENT_TIMEOUTS);
+        self.waits().then(|| self.heard + patience)
+    }
+
+    /// Returns when to send the next request or to give up the source.
+    pub(crate) fn next_deadline(&self, options: &Options) -> Option<Time> {
+        self.ticket?;
+        let due = match &self.stage {
+            Stage::Asking { due } => Some(*due),
+            Stage::Receiving(parts) => parts.due((self.flow.parts(), options.snapshot_chunks_max)),
+            Stage::Beginning { .. } | Stage::Finishing { .. } => None,
+        };
+        let due = due.map(|due| due.max(self.pace.next()));
+        due.into_iter().chain(self.silence_ends(options)).min()
+    }
+}
+
+impl Parts {
+    fn forget_open(&mut self) {
+        self.open.clear();
+        self.next = self.handed;
+    }
+
+    /// Returns when to repeat the requests for the parts that have not arrived yet.
+    fn awaited(&self) -> impl Iterator<Item = Time> {
+        self.open.values().filter_map(|open| match open {
+            Open::Asked { again, .. } => Some(*again),
+            Open::Here(_) => None,
+        })
+    }
+
+    /// Returns whether a requested part has not arrived yet.
+    fn waits(&self) -> bool {
+        self.awaited().next().is_some()
+    }
+
+    /// Returns whether another part may be requested. The first limit is for parts on their way, the second one for all
+    /// that the store has not written yet.
+    fn has_room(&self, (on_their_way, unwritten): (u32, u32)) -> bool {
+        let room = self.stride.saturating_mul(unwritten.into());
+        self.next < self.total
+            && self.next - self.written < room
+            && self.awaited().count() < on_their_way as usize
+    }
+
+    fn question(&mut self, now: Time, again: Time, window: (u32, u32)) -> Option<(u64, u64)> {
+        // The others probably queue up behind the first one.
+        let mut open = self.open.iter_mut();
+        let first = open.find_map(|(offset, open)| match open {
+            Open::Asked { length, again, .. } => Some((*offset, *length, again)),
+            Open::Here(_) => None,
+        });
+        if let Some((offset, length, due)) = first
+            && *due <= now
+        {
+            *due = again;
+            return Some((offset, length));
+        }
+        if !self.has_room(window) {
+            return None;
+        }
+        let offset = self.next;
+        let length = self.stride.min(self.total - offset);
+        let since = now;
+        let asked = Open::Asked {
+            length,
+            since,
+            again,
+        };
+        self.open.insert(offset, asked);
+        self.next = offset + length;
+        Some((offset, length))
+    }
+
+    fn due(&self, window: (u32, u32)) -> Option<Time> {
+        if self.has_room(window) {
+            return Some(Time(0));
+        }
+        self.awaited().next()
+    }
+
+    /// Takes a part, and returns when it was requested; `None` if it was not.
+    fn take(&mut self, offset: u64, bytes: Bytes) -> Option<Time> {
+        let Open::Asked { length, since, .. } = self.open.get(&offset)? else {
+            return None;
+        };
+        let (wanted, since, found) = (*length, *since, bytes.len() as u64);
+        if found < wanted {
+            // The source sends shorter parts than expected. Request everything after this part again.
+            self.open.split_off(&offset);
+            self.stride = found;
+            self.next = offset + found;
+        }
+        let keep = usize::try_from(wanted.min(found)).unwrap_or(usize::MAX);
+        self.open
+            .insert(offset, Open::Here(bytes.slice(..keep.min(bytes.len()))));
+        Some(since)
+    }
+}
+
+#[cfg(test)]
+#[path = "fetch_tests.rs"]
+mod tests;

@@ -1,0 +1,197 @@
+//! The contents of a replica's snapshot: the agreed versions, the client sessions and the state machine.
+//!
+//! The first byte is the version of the layout. Snapshots of a cluster without an agreement have version 1, so that
+//! programs without agreements can read them. In version 2, the agreed versions follow.
+//!
+//! Invariant: an image is complete, of a known version and without trailing bytes before it replaces anything.
+
+use alloc::format;
+use alloc::vec;
+
+use crate::versions::Versions;
+
+use crate::replica::machine::image::{Image, ImageError, Sink, Source, read_exact};
+use crate::replica::sessions::table::Sessions;
+
+/// Layout without an agreement.
+const PLAIN: u8 = 1;
+/// Layout with an agreement.
+const AGREED: u8 = 2;
+/// Bytes that are copied at a time.
+const PART_BYTES: usize = 64 << 10;
+
+/// The complete contents of a replica's snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaImage<I> {
+    pub(crate) agreed: Versions,
+    pub(crate) sessions: Sessions,
+    pub(crate) machine: I,
+}
+
+impl<I> ReplicaImage<I> {
+    /// Returns the image of the state machine.
+    pub const fn machine(&self) -> &I {
+        &self.machine
+    }
+}
+
+/// Copies the contents of a snapshot without the client sessions. The replicated clock stays the same.
+pub(crate) fn copy_without_sessions(
+    source: &mut dyn Source,
+    sink: &mut dyn Sink,
+) -> Result<(), ImageError> {
+    let agreed = read_head(source)?;
+    let sessions = Sessions::read(source)?;
+    write_head(agreed, sink)?;
+    Sessions::starting_at(sessions.clock()).write(sink)?;
+    let mut part = vec![0; PART_BYTES];
+    loop {
+        let read = source.read(&mut part)?;
+        if read == 0 {
+            return Ok(());
+        }
+        sink.write(&part[..read])?;
+    }
+}
+
+fn write_head(agreed: Versions, sink: &mut dyn Sink) -> Result<(), ImageError> {
+    if agreed == Versions::default() {
+        return sink.write(&[PLAIN]);
+    }
+    sink.write(&[AGREED])?;
+    sink.write(&agreed.to_bytes())
+}
+
+fn read_head(source: &mut dyn Source) -> Result<Versions, ImageError> {
+    let mut layout = [0];
+    read_exact(source, &mut layout)?;
+    match layout {
+        [PLAIN] => Ok(Versions::default()),
+        [AGREED] => {
+            let mut agreed = [0; Versions::BYTES];
+            read_exact(source, &mut agreed)?;
+            Ok(Versions::from_bytes(agreed))
+        }
+        [found] => Err(ImageError::Malformed(format!(
+            "version {found}, expected {PLAIN} or {AGREED}"
+        ))),
+    }
+}
+
+impl<I: Image> Image for ReplicaImage<I> {
+    fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
+        write_head(self.agreed, sink)?;
+        self.sessions.write(sink)?;
+        self.machine.write(sink)
+    }
+
+    fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
+        let image = Self {
+            agreed: read_head(source)?,
+            sessions: Sessions::read(source)?,
+            machine: I::read(source)?,
+        };
+        if source.read(&mut [0])? > 0 {
+            return Err(ImageError::Malformed(
+                "bytes are left over after the state machine".into(),
+            ));
+        }
+        Ok(image)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ReplicaImage, copy_without_sessions};
+    use crate::replica::{Image, ImageError, Serde, Sessions};
+    use crate::types::{EntryId, Index, Span, Term};
+    use crate::versions::Versions;
+    use alloc::vec::Vec;
+
+    fn sessions() -> Sessions {
+        let mut sessions = Sessions::default();
+        let id = EntryId {
+            term: Term(1),
+            index: Index(7),
+        };
+        sessions.pass(Span(5));
+        sessions.register(id, 8, 100);
+        sessions
+    }
+
+    const AGREED: Versions = Versions {
+        commands: 3,
+        records: 1,
+    };
+
+    fn image() -> ReplicaImage<Serde<u64>> {
+        ReplicaImage {
+            agreed: AGREED,
+            sessions: sessions(),
+            machine: Serde(300),
+        }
+    }
+
+    fn bytes() -> Vec<u8> {
+        let mut bytes = Vec::new();
+        image().write(&mut bytes).unwrap();
+        bytes
+    }
+
+    fn read(bytes: &[u8]) -> Result<ReplicaImage<Serde<u64>>, ImageError> {
+        let mut source = bytes;
+        Image::read(&mut source)
+    }
+
+    #[test]
+    fn an_image_round_trips() {
+        assert_eq!(read(&bytes()), Ok(image()));
+    }
+
+    #[test]
+    fn a_truncated_image_is_refused() {
+        let bytes = bytes();
+        for end in 0..bytes.len() {
+            assert!(read(&bytes[..end]).is_err(), "of {end} bytes");
+        }
+    }
+
+    /// Programs without agreements can read it, so the way back to them stays open.
+    #[test]
+    fn an_image_without_an_agreement_has_no_bytes_for_one() {
+        let plain = ReplicaImage {
+            agreed: Versions::default(),
+            ..image()
+        };
+        let mut expected = bytes();
+        expected.splice(..9, [1]);
+        let mut found = Vec::new();
+        plain.write(&mut found).unwrap();
+        assert_eq!(found, expected);
+        assert_eq!(read(&found), Ok(plain));
+    }
+
+    #[test]
+    fn a_copy_without_sessions_has_the_same_state_and_clock() {
+        let mut copy = Vec::new();
+        copy_without_sessions(&mut &bytes()[..], &mut copy).unwrap();
+        let copy = read(&copy).unwrap();
+        assert_eq!(copy.machine, image().machine);
+        assert_eq!(copy.agreed, AGREED);
+        assert_eq!(
+            copy.sessions,
+            Sessions::starting_at(image().sessions.clock())
+        );
+        assert_ne!(copy.sessions, image().sessions);
+    }
+
+    #[test]
+    fn an_image_of_another_version_or_with_extra_bytes_is_refused() {
+        let mut other = bytes();
+        other[0] = 3;
+        assert!(matches!(read(&other), Err(ImageError::Malformed(_))));
+        let mut longer = bytes();
+        longer.push(0);
+        assert!(matches!(read(&longer), Err(ImageError::Malformed(_))));
+    }
+}

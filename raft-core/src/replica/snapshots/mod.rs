@@ -1,0 +1,450 @@
+//! When to take a snapshot, which one is being restored, and which ones are needed (§7).
+//!
+//! The replica freezes the state machine and decides. The driver encodes, writes and reads snapshots in parallel.
+//!
+//! Invariant: only one snapshot is taken at a time, and none before the mark of the previous one is durable. The state
+//! machine is replaced only by an image that was read and verified completely.
+
+pub(crate) mod fetch;
+pub(crate) mod image;
+mod pace;
+mod rate;
+mod serve;
+pub(crate) mod transfer;
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use crate::action::Rejection;
+use crate::event::{Event, Input};
+use crate::snapshot::SnapshotMeta;
+use crate::types::{EntryId, Index, NodeId, RequestId, Span, Time};
+
+use self::image::ReplicaImage;
+use super::requests::encoding::ReplicatedRequest;
+use super::{Output, Replica, StateMachine};
+
+/// Reason why a requested snapshot was not taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SnapshotRefusal {
+    /// No entry is applied yet, so the snapshot would be empty.
+    #[error("nothing is applied yet, so there is nothing to take a snapshot of")]
+    Nothing,
+    /// The snapshot could not be written.
+    #[error("the snapshot could not be written; see the server's log for the disk error")]
+    Failed,
+    /// Too many requests wait for a snapshot already.
+    #[error("too many requests wait for a snapshot")]
+    Busy,
+    /// The node has halted.
+    #[error("the node has halted")]
+    Halted,
+    /// The state of this node differs from that of a majority of the voters.
+    #[error("{}", Rejection::WrongState)]
+    WrongState,
+}
+
+/// The state of a replica's own snapshots.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Snapshots {
+    /// Bytes of entries applied since the latest snapshot was frozen or restored.
+    bytes: u64,
+    /// The snapshot that is being written.
+    taking: Option<Taking>,
+    /// Whether the node has requested a snapshot.
+    wanted: bool,
+    /// The latest snapshot, if its file is damaged. Another one has to replace it.
+    damaged: Option<EntryId>,
+    /// After a failure, no snapshot is taken before this time unless a caller asks for one.
+    retry: Option<Time>,
+    /// Requests for a snapshot, each with the lowest index that it must contain.
+    callers: VecDeque<(Index, RequestId)>,
+    refused: Vec<(RequestId, SnapshotRefusal)>,
+    /// The snapshot that is being restored.
+    pub(super) restoring: Option<EntryId>,
+    /// Snapshots on the disk whose marks are not durable yet.
+    unmarked: Vec<EntryId>,
+    /// Snapshots that the driver was told to keep, and those written since.
+    retained: Vec<EntryId>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Taking {
+    id: EntryId,
+    /// Value of `Snapshots::bytes` when the snapshot was frozen.
+    bytes: u64,
+    /// Whether the state has been found to be wrong since.
+    is_wrong: bool,
+}
+
+impl Snapshots {
+    pub(super) fn new(restored: Option<EntryId>) -> Self {
+        Self {
+            retained: restored.into_iter().collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Counts the bytes of applied entries.
+    pub(super) const fn applied(&mut self, bytes: u64) {
+        self.bytes = self.bytes.saturating_add(bytes);
+    }
+
+    pub(super) const fn wanted(&mut self) {
+        self.wanted = true;
+    }
+
+    /// Returns when to try again after a failure.
+    pub(super) const fn next_deadline(&self) -> Option<Time> {
+        self.retry
+    }
+
+    fn is_due(&mut self, now: Time, log_bytes: u64) -> bool {
+        // Clear the deadline even if no snapshot can be taken now. Otherwise it would stay in the past, and the driver
+        // would never sleep.
+        self.retry = self.retry.filter(|retry| now < *retry);
+        if self.taking.is_some() || self.restoring.is_some() || !self.unmarked.is_empty() {
+            return false;
+        }
+        let own = self.wanted || self.bytes >= log_bytes;
+        !self.callers.is_empty() || (own && self.retry.is_none())
+    }
+
+    /// Records that a file of this snapshot is on the disk, or soon will be.
+    pub(super) fn storing(&mut self, id: EntryId) {
+        if !self.retained.contains(&id) {
+            self.retained.push(id);
+        }
+    }
+
+    /// Records that the mark of this snapshot is durable, and so are all earlier ones.
+    fn marked(&mut self, durable: EntryId) {
+        self.unmarked.retain(|id| id.index > durable.index);
+    }
+
+    fn failed(&mut self, at: Time) {
+        self.taking = None;
+        self.retry = Some(at);
+        self.refuse_callers(SnapshotRefusal::Failed);
+    }
+
+    /// Gives up the snapshots that are requested or being written, because the state is wrong.
+    pub(super) fn discard(&mut self) {
+        if let Some(taking) = &mut self.taking {
+            taking.is_wrong = true;
+        }
+        self.refuse_callers(SnapshotRefusal::WrongState);
+    }
+
+    fn refuse_callers(&mut self, refusal: SnapshotRefusal) {
+        let callers = self.callers.drain(..);
+        self.refused
+            .extend(callers.map(|(_, request)| (request, refusal)));
+    }
+
+    pub(super) fn halted(&mut self) {
+        self.taking = None;
+        self.restoring = None;
+        self.retry = None;
+        self.wanted = false;
+        self.refuse_callers(SnapshotRefusal::Halted);
+    }
+}
+
+/// Returns one to two timeouts, which differ by node and time: two nodes on one small disk, whose snapshots fit only one after
+/// the other, would otherwise fail together again and again.
+fn retry_delay(timeout: Span, node: NodeId, now: Time) -> Span {
+    let sixteenths = (now.0 ^ node.0).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 60;
+    Span(timeout.0.saturating_add(timeout.0 / 16 * sixteenths))
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Takes a snapshot of everything that is applied, unless there is one. A later [`Replica::drain`] returns its id,
+    /// once its mark is durable.
+    pub fn snapshot(&mut self, at: Time, request: RequestId) {
+        self.now = self.now.max(at);
+        let snapshots = &mut self.snapshots;
+        let refusal = if self.node.is_halted() {
+            Some(SnapshotRefusal::Halted)
+        } else if self.is_wrong {
+            Some(SnapshotRefusal::WrongState)
+        } else if snapshots.callers.len() >= self.options.requests_max as usize {
+            Some(SnapshotRefusal::Busy)
+        } else if self.applied == Index(0) && self.node.latest_snapshot().is_none() {
+            Some(SnapshotRefusal::Nothing)
+        } else {
+            None
+        };
+        match refusal {
+            Some(refusal) => snapshots.refused.push((request, refusal)),
+            None => snapshots.callers.push_back((self.applied, request)),
+        }
+    }
+
+    /// Takes a snapshot early, because [`crate::wal::Wal::maintain`] reported that the disk has no space for another
+    /// segment. The log is then compacted as far as possible.
+    pub fn make_room(&mut self, at: Time) {
+        self.now = self.now.max(at);
+        self.snapshots.wanted();
+        self.node.make_room();
+    }
+
+    /// Reports that a snapshot could not be taken. The replica tries again later.
+    pub fn snapshot_failed(&mut self, at: Time, id: EntryId) {
+        self.now = self.now.max(at);
+        if self.snapshots.taking.is_some_and(|taking| taking.id == id) {
+            self.snapshots.failed(self.now + self.retry_delay());
+        }
+    }
+
+    fn retry_delay(&self) -> Span {
+        let timeout = self.options.request_timeout;
+        retry_delay(timeout, self.node.identity().member.node, self.now)
+    }
+
+    /// Reports that a snapshot file is damaged, missing or unreadable. If it is the latest one, the replica takes another
+    /// one: otherwise, nodes that need a snapshot would never receive it, and this node could not start again.
+    ///
+    /// [`Replica::chunk_read`] does the same for a part that could not be read.
+    pub fn snapshot_damaged(&mut self, at: Time, id: EntryId) {
+        self.now = self.now.max(at);
+        if self.node.latest_snapshot() != Some(id) || self.node.is_halted() {
+            return;
+        }
+        self.snapshots.damaged = Some(id);
+        self.snapshots.wanted = true;
+        if self.node.status().last == id {
+            // The next snapshot needs a later entry. A follower waits for one of its leader.
+            let nothing = ReplicatedRequest::Elapsed {
+                span: Span(0),
+                session_timeout: None,
+            };
+            self.node.append_unasked(self.now, nothing.encode());
+        }
+    }
+
+    /// Returns whether the file of this snapshot is known to be damaged.
+    pub(super) fn is_damaged(&self, id: EntryId) -> bool {
+        self.snapshots.damaged == Some(id)
+    }
+
+    /// Handles a snapshot that was written, verified and synced.
+    pub(super) fn snapshot_taken(&mut self, snapshot: SnapshotMeta) {
+        let id = snapshot.id;
+        if let Some(taking) = self.snapshots.taking.take_if(|taking| taking.id == id) {
+            if taking.is_wrong {
+                return;
+            }
+            self.snapshots.bytes -= taking.bytes.min(self.snapshots.bytes);
+            self.snapshots.wanted = false;
+            if self.snapshots.damaged.take().is_some() {
+                // If the disk damages every file, do not write without a pause.
+                self.snapshots.retry = Some(self.now + self.retry_delay());
+            }
+        }
+        self.tell(Input::SnapshotTaken { snapshot });
+        self.stored(id);
+    }
+
+    /// Handles a snapshot on the disk, whether or not the node will use it.
+    pub(super) fn stored(&mut self, id: EntryId) {
+        let snapshots = &mut self.snapshots;
+        if self.node.latest_snapshot() == Some(id) && !snapshots.unmarked.contains(&id) {
+            snapshots.unmarked.push(id);
+        }
+        snapshots.storing(id);
+        self.ask_for_size(id);
+    }
+
+    /// Begins to restore a snapshot.
+    pub(super) fn begin_restore(&mut self, snapshot: SnapshotMeta, outputs: &mut Vec<Output<S>>) {
+        let id = snapshot.id;
+        if id.index <= self.durable.holds() {
+            // The machine's own store already contains the snapshot's entries.
+            self.restore(id, None);
+            self.answer_applied(outputs);
+            return;
+        }
+        self.snapshots.restoring = Some(id);
+        outputs.push(Output::RestoreSnapshot { snapshot });
+    }
+
+    /// Replaces the state machine by the snapshot of [`Output::RestoreSnapshot`], which was read and verified
+    /// completely.
+    pub fn restored(&mut self, at: Time, id: EntryId, image: ReplicaImage<S::Image>) {
+        self.now = self.now.max(at);
+        if self.snapshots.restoring != Some(id) {
+            return;
+        }
+        assert!(
+            id.index > self.applied,
+            "a restored snapshot is newer than the state machine"
+        );
+        if self.is_outdated(image.agreed) {
+            return;
+        }
+        self.restore(id, Some(image));
+    }
+
+    /// Restores a snapshot, now or with the next task.
+    fn restore(&mut self, id: EntryId, image: Option<ReplicaImage<S::Image>>) {
+        let now = self.now;
+        if let Some(executor) = self.at_hand() {
+            executor.now = now;
+            executor.restore(id, image);
+            self.restored_to(id);
+        } else {
+            self.calls.restore = Some((id, image));
+        }
+    }
+
+    /// Reports that the snapshot of [`Output::RestoreSnapshot`] cannot be read or is damaged. The node halts, because
+    /// the entries before it are no longer in the log.
+    pub fn restore_failed(&mut self, at: Time, id: EntryId) {
+        self.now = self.now.max(at);
+        if self.snapshots.restoring == Some(id) {
+            self.tell(Input::SnapshotDamaged { id });
+        }
+    }
+
+    /// Records that the state machine has the contents of a snapshot.
+    pub(super) fn restored_to(&mut self, id: EntryId) {
+        // Otherwise the machine's own store had the entries, and nothing was replaced.
+        if self.snapshots.restoring == Some(id) {
+            // The first snapshot of a boot may be this node's own.
+            if self.applied > Index(0) {
+                self.state_replaced(id.index);
+            }
+            (self.snapshots.restoring, self.snapshots.bytes) = (None, 0);
+        }
+        self.applied = id.index;
+        self.note_agreed(None);
+        self.tell(Input::SnapshotRestored { id });
+    }
+
+    pub(super) fn tell(&mut self, input: Input) {
+        let at = self.now;
+        self.node.handle(Event { at, input });
+    }
+
+    /// Takes a snapshot if one is due: freezes the state machine, now or with the next task, and passes its image to the
+    /// driver.
+    pub(super) fn begin_snapshot(&mut self, outputs: &mut Vec<Output<S>>) {
+        let log_bytes = self.options.snapshot_log_bytes;
+        // A state machine with its own store may be ahead of the entries applied since this boot.
+        let whole = self.applied >= self.durable.holds() && !self.is_wrong;
+        if !self.snapshots.is_due(self.now, log_bytes) || !whole || self.is_calling() {
+            return;
+        }
+        let Some(snapshot) = self.node.snapshot_meta(self.applied) else {
+            // Nothing was applied since the latest snapshot.
+            let latest = self.node.latest_snapshot();
+            self.snapshots.wanted = latest.is_some_and(|id| self.is_damaged(id));
+            return;
+        };
+        self.snapshots.taking = Some(Taking {
+            id: snapshot.id,
+            bytes: self.snapshots.bytes,
+            is_wrong: false,
+        });
+        self.snapshots.storing(snapshot.id);
+        if let Some(executor) = self.at_hand() {
+            let image = executor.image();
+            outputs.push(Output::TakeSnapshot { snapshot, image });
+        } else {
+            self.calls.snapshot = Some(snapshot);
+        }
+    }
+
+    /// Returns the results of requested snapshots, and tells the driver which snapshots to keep.
+    pub(super) fn settle_snapshots(&mut self, outputs: &mut Vec<Output<S>>) {
+        let snapshots = &mut self.snapshots;
+        for (request, refusal) in snapshots.refused.drain(..) {
+            let result = Err(refusal);
+            outputs.push(Output::Snapshot { request, result });
+        }
+        let durable = self.node.durable_snapshot();
+        if let Some(durable) = durable {
+            snapshots.marked(durable);
+            // Later requests never have a lower index.
+            while let Some((least, request)) = snapshots.callers.front().copied()
+                && least <= durable.index
+            {
+                snapshots.callers.pop_front();
+                let result = Ok(durable);
+                outputs.push(Output::Snapshot { request, result });
+            }
+        }
+        self.retain(durable, outputs);
+    }
+
+    fn retain(&mut self, durable: Option<EntryId>, outputs: &mut Vec<Output<S>>) {
+        let snapshots = &self.snapshots;
+        // The latest snapshot is always kept, and usually there is no other.
+        if snapshots.retained.iter().all(|id| Some(*id) == durable) {
+            return;
+        }
+        let taking = snapshots.taking.map(|taking| taking.id);
+        let mut keep: Vec<EntryId> = self.transfer.in_use(self.now).collect();
+        keep.extend(&snapshots.unmarked);
+        keep.extend([durable, snapshots.restoring, taking].into_iter().flatten());
+        keep.sort_unstable();
+        keep.dedup();
+        let retained = &mut self.snapshots.retained;
+        if retained.iter().any(|id| !keep.contains(id)) {
+            retained.clone_from(&keep);
+            outputs.push(Output::RetainSnapshots { keep });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Snapshots, retry_delay};
+    use crate::types::{EntryId, Index, NodeId, RequestId, Span, Time};
+
+    /// Regression: two nodes on one disk tried to take their snapshots at the same time for minutes.
+    #[test]
+    fn snapshots_that_fail_together_are_tried_again_at_different_times() {
+        let timeout = Span::from_millis(5_000);
+        let apart = (0..100).filter(|round| {
+            let now = Time(round * 7_000_000_000);
+            let delays = [1, 2].map(|node| retry_delay(timeout, NodeId(node), now));
+            assert!(
+                delays
+                    .iter()
+                    .all(|delay| (timeout.0..2 * timeout.0).contains(&delay.0))
+            );
+            delays[0] != delays[1]
+        });
+        assert!(apart.count() > 80);
+    }
+
+    /// A failed snapshot is tried again after a deadline. If a peer's snapshot is being restored at that time, the
+    /// deadline must still be cleared, or the driver would use a whole processor until the restore is complete (I21).
+    #[test]
+    fn a_retry_deadline_is_cleared_even_during_a_restore() {
+        let mut snapshots = Snapshots::new(None);
+        snapshots.failed(Time(10));
+        assert_eq!(snapshots.next_deadline(), Some(Time(10)));
+        snapshots.restoring = Some(EntryId::ZERO);
+        assert!(!snapshots.is_due(Time(10), 0));
+        assert_eq!(snapshots.next_deadline(), None);
+        snapshots.restoring = None;
+        assert!(snapshots.is_due(Time(11), 0));
+    }
+
+    #[test]
+    fn a_failure_delays_all_snapshots_but_requested_ones() {
+        let mut snapshots = Snapshots::new(None);
+        snapshots.wanted();
+        assert!(snapshots.is_due(Time(0), u64::MAX));
+        snapshots.failed(Time(10));
+        assert!(!snapshots.is_due(Time(9), u64::MAX));
+        snapshots.callers.push_back((Index(1), RequestId(1)));
+        assert!(snapshots.is_due(Time(9), u64::MAX));
+        snapshots.callers.clear();
+        assert!(!snapshots.is_due(Time(9), u64::MAX));
+        assert!(snapshots.is_due(Time(10), u64::MAX));
+    }
+}

@@ -1,0 +1,420 @@
+//! Sending and receiving snapshots: this replica's requests, and its replies to those of others.
+//!
+//! Invariant: the parts that a peer sends do not change the node. A received snapshot is used only after the store has
+//! verified it completely.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::event::Input;
+use crate::message::{Body, Envelope, ForwardOutcome, Session};
+use crate::options::Options;
+use crate::snapshot::SnapshotMeta;
+use crate::types::{ClusterId, EntryId, Index, Member, SnapshotTicket, StorageId, Term, Time};
+use crate::wal::Chunk;
+
+use super::fetch::{Fetch, Receiving, Taken, Write};
+use super::serve::{Asked, Served, Serving};
+use crate::replica::{Output, Replica, StateMachine};
+
+/// A request to read a part of a snapshot, for another replica or for this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadChunk {
+    /// The replica that needs the part.
+    pub to: Member,
+    /// The exchange in which the peer requested it.
+    pub session: Session,
+    /// The snapshot.
+    pub id: EntryId,
+    /// Offset of the part.
+    pub offset: u64,
+    /// Maximum length of the part.
+    pub bytes_max: u64,
+}
+
+/// Snapshots that are being received from and sent to other replicas.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Transfer {
+    pub(crate) fetch: Option<Fetch>,
+    serving: Serving,
+    /// The cluster and the store for which these transfers began.
+    begun_as: (ClusterId, StorageId),
+}
+
+impl Transfer {
+    /// Returns the snapshots that are being transferred.
+    pub(super) fn in_use(&self, now: Time) -> impl Iterator<Item = EntryId> + '_ {
+        let fetched = self.fetch.as_ref().and_then(Fetch::id);
+        self.serving.in_use(now).chain(fetched)
+    }
+
+    pub(crate) fn next_deadline(
+        &self,
+        now: Time,
+        durable: Option<EntryId>,
+        options: &Options,
+    ) -> Option<Time> {
+        let fetch = self.fetch.as_ref();
+        let fetch = fetch.and_then(|fetch| fetch.next_deadline(options));
+        let serving = self.serving.next_deadline(now, durable);
+        fetch.into_iter().chain(serving).min()
+    }
+
+    pub(crate) fn ticket(&self) -> Option<SnapshotTicket> {
+        self.fetch.as_ref().and_then(Fetch::ticket)
+    }
+}
+
+/// Session of progress reports. A `FetchSnapshot` with a snapshot id in this session requests nothing: it tells the
+/// leader how much of a snapshot its sender has received from another node.
+const NEWS: Session = session(SnapshotTicket(0));
+
+/// Returns the session of an exchange. Its number is the ticket, so replies to earlier requests are recognized.
+const fn session(ticket: SnapshotTicket) -> Session {
+    Session {
+        term: Term(0),
+        added: Index(0),
+        counter: ticket.0,
+    }
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Returns the progress of a snapshot that this node is receiving.
+    #[must_use]
+    pub fn receiving(&self) -> Option<Receiving> {
+        self.transfer.fetch.as_ref().and_then(Fetch::receiving)
+    }
+
+    /// Handles a message between replicas, and returns any other message, which is for the node.
+    pub(crate) fn receive(&mut self, envelope: Box<Envelope>) -> Option<Box<Envelope>> {
+        self.note_boot(&envelope);
+        let (from, exchange) = (envelope.from.member, envelope.session);
+        // For proposals sent in another term, the node knows the outcome.
+        let leads = self.node.leads() == Some(exchange.term);
+        let proposes = leads && matches!(envelope.body, Body::ForwardProposals { .. });
+        if !proposes && !envelope.body.is_between_replicas() {
+            return Some(envelope);
+        }
+        if proposes && self.holds() {
+            self.hold_forwarded(envelope);
+            return None;
+        }
+        let compares = matches!(
+            envelope.body,
+            Body::CompareStates { .. } | Body::StateHash { .. } | Body::StateWrong { .. }
+        );
+        if (compares && !self.compares()) || !self.node.admits(&envelope) {
+            return None;
+        }
+        if compares {
+            self.receive_comparison(from, &envelope.body);
+        } else if let Body::ForwardProposals { commands } = &envelope.body {
+            let Some(outcomes) = self.refusals(commands) else {
+                return Some(envelope);
+            };
+            let answer = Body::ForwardProposalsReply { outcomes };
+            self.node.say(from, exchange, answer);
+        } else if let Body::FetchSnapshot {
+            id,
+            at_least,
+            offset,
+        } = envelope.body
+        {
+            if exchange == NEWS && id.is_some() {
+                self.node.note_fetching(from);
+            } else {
+                let asked = Asked { from, id, at_least };
+                self.serve(asked, exchange, offset);
+            }
+        } else if !self.is_source(from, exchange) {
+            // A reply to an earlier request.
+        } else if let Body::SnapshotChunk {
+            id,
+            offset,
+            total,
+            bytes,
+        } = &envelope.body
+            // A source that has restarted may not know its verdict yet.
+            && !self.has_verdict(from)
+        {
+            self.take_chunk(from, *id, (*offset, *total), bytes);
+        } else {
+            self.source_lacks_it();
+        }
+        None
+    }
+
+    /// Ends the transfers that began for another cluster or another store id, because their snapshots do not belong to
+    /// the present one.
+    pub(super) fn end_foreign_transfers(&mut self) {
+        let speaks_as = self.node.speaks_as();
+        if self.transfer.begun_as != speaks_as {
+            self.end_transfers();
+            self.forget_comparisons();
+            self.transfer.begun_as = speaks_as;
+        }
+    }
+
+    fn serve(&mut self, asked: Asked, session: Session, offset: u64) {
+        self.end_foreign_transfers();
+        let latest = self.node.durable_snapshot();
+        let damaged = asked.id.or(latest).filter(|id| self.is_damaged(*id));
+        if let Some(id) = damaged {
+            // Another node may have it, and this one will soon have another one.
+            self.snapshot_damaged(self.now, id);
+        }
+        if damaged.is_some() || self.is_wrong {
+            self.node.say(asked.from, session, Body::NoSnapshot);
+            return;
+        }
+        let serving = &mut self.transfer.serving;
+        match serving.ask(self.now, asked, latest, &self.options) {
+            Served::Read(id) => {
+                if serving.gets_on(asked.from, offset) {
+                    self.node.note_fetching(asked.from);
+                }
+                self.begun.push(Output::ReadChunk(ReadChunk {
+                    to: asked.from,
+                    session,
+                    id,
+                    offset,
+                    bytes_max: self.options.snapshot_chunk_bytes,
+                }));
+            }
+            Served::Missing => self.node.say(asked.from, session, Body::NoSnapshot),
+            Served::Busy => {}
+        }
+    }
+
+    /// Requests the first byte of this node's own snapshot, because the reply contains its length. The node keeps as
+    /// many bytes of log for followers, which may fetch the snapshot from any node.
+    pub(super) fn ask_for_size(&mut self, id: EntryId) {
+        self.begun.push(Output::ReadChunk(ReadChunk {
+            to: self.node.status().identity.member,
+            session: Session::default(),
+            id,
+            offset: 0,
+            bytes_max: 1,
+        }));
+    }
+
+    /// Reports that a part of a snapshot was read. `None` means that the snapshot does not exist, is damaged or cannot be
+    /// read. If it is the latest one, the replica takes another one to replace it.
+    pub fn chunk_read(&mut self, at: Time, read: &ReadChunk, chunk: Option<Chunk>) {
+        self.now = self.now.max(at);
+        self.end_foreign_transfers();
+        if chunk.is_none() {
+            self.snapshot_damaged(at, read.id);
+        }
+        if read.to == self.node.status().identity.member {
+            if let Some(Chunk { total, .. }) = chunk {
+                self.node.note_snapshot_bytes(total);
+            }
+            return;
+        }
+        if !self.transfer.serving.read(read.to) {
+            return;
+        }
+        let body = match chunk.filter(|_| !self.is_wrong) {
+            // The request was for an offset after the end.
+            Some(Chunk { bytes, .. }) if bytes.is_empty() => return,
+            Some(Chunk { total, bytes }) => {
+                self.node.note_snapshot_bytes(total);
+                Body::SnapshotChunk {
+                    id: read.id,
+                    offset: read.offset,
+                    total,
+                    bytes,
+                }
+            }
+            None => {
+                self.transfer.serving.gave_up(read.to, read.id);
+                Body::NoSnapshot
+            }
+        };
+        self.node.say(read.to, read.session, body);
+    }
+
+    /// Begins to fetch a snapshot for the node.
+    pub(crate) fn begin_fetch(&mut self, ticket: SnapshotTicket, at_least: EntryId, from: Member) {
+        self.end_foreign_transfers();
+        match &mut self.transfer.fetch {
+            Some(fetch) => fetch.retarget(self.now, ticket, at_least, from),
+            None => {
+                self.transfer.fetch = Some(Fetch::new(self.now, ticket, at_least, from));
+            }
+        }
+    }
+
+    /// Returns whether a reply belongs to the current exchange and comes from its source.
+    fn is_source(&mut self, from: Member, exchange: Session) -> bool {
+        self.end_foreign_transfers();
+        let fetch = self.transfer.fetch.as_ref();
+        fetch.is_some_and(|fetch| {
+            fetch.source() == from && fetch.ticket().map(session) == Some(exchange)
+        })
+    }
+
+    /// Returns the outcomes for proposals of another node if this node does not know one of the commands; a later
+    /// version may have sent it.
+    ///
+    /// In the log, such a command would stop every node that does not know it. The other proposals may be sent again.
+    fn refusals(&self, commands: &[Bytes]) -> Option<Vec<ForwardOutcome>> {
+        let executor = self.executor();
+        let known = commands.iter().map(|command| executor.knows(command));
+        let refused = |known| match known {
+            true => ForwardOutcome::Busy,
+            false => ForwardOutcome::CommandUnknown,
+        };
+        let has_unknown = !known.clone().all(|known| known);
+        has_unknown.then(|| known.map(refused).collect())
+    }
+
+    fn take_chunk(
+        &mut self,
+        from: Member,
+        id: EntryId,
+        (offset, total): (u64, u64),
+        bytes: &Bytes,
+    ) {
+        let Some(fetch) = &mut self.transfer.fetch else {
+            return;
+        };
+        match fetch.take((self.now, &self.options), id, offset, total, bytes.clone()) {
+            Taken::Begins { id, total } => {
+                self.snapshots.storing(id);
+                self.begun.push(Output::BeginReceive { id, total });
+            }
+            Taken::Yes | Taken::No => {}
+            Taken::Malformed => self.node.refuse_malformed(from),
+        }
+    }
+
+    fn source_lacks_it(&mut self) {
+        let now = self.now;
+        let fetch = self.transfer.fetch.as_mut();
+        if fetch.is_some_and(|fetch| !fetch.missing(now)) {
+            self.fail_fetch();
+        }
+    }
+
+    /// Gives up a source whose process has ended. The leader then offers the snapshot of another node.
+    ///
+    /// A source that is only unreachable may soon go on. Other nodes usually have other snapshots, which would have to be
+    /// sent from their start.
+    pub(crate) fn lose_source(&mut self, peer: Member) {
+        let fetch = self.transfer.fetch.as_ref();
+        if fetch.is_some_and(|fetch| fetch.source() == peer && fetch.waits()) {
+            self.fail_fetch();
+        }
+    }
+
+    fn fail_fetch(&mut self) {
+        let ticket = self.transfer.fetch.as_mut().and_then(Fetch::fail);
+        if let Some(ticket) = ticket {
+            self.tell(Input::SnapshotFailed { ticket });
+        }
+    }
+
+    /// Reports that the store is ready for the snapshot of [`Output::BeginReceive`], and already has everything before
+    /// `offset`.
+    pub fn receive_begun(&mut self, at: Time, id: EntryId, offset: u64) {
+        self.now = self.now.max(at);
+        if let Some(fetch) = &mut self.transfer.fetch {
+            fetch.begun(self.now, id, offset);
+        }
+    }
+
+    /// Reports that the store has everything before `end` of a snapshot that is being received.
+    pub fn chunk_written(&mut self, at: Time, id: EntryId, end: u64) {
+        self.now = self.now.max(at);
+        if let Some(fetch) = &mut self.transfer.fetch {
+            fetch.written(id, end);
+        }
+    }
+
+    /// Reports that a snapshot could not be received: the disk is full or failed, or the data is invalid. The received
+    /// part is discarded.
+    pub fn receive_failed(&mut self, at: Time, id: EntryId) {
+        self.now = self.now.max(at);
+        let fetch = self.transfer.fetch.as_ref();
+        if fetch.is_some_and(|fetch| fetch.id() == Some(id)) {
+            self.fail_fetch();
+            self.transfer.fetch = None;
+        }
+    }
+
+    /// Reports that the snapshot of [`Output::FinishReceive`] is complete, verified and synced.
+    pub fn received(&mut self, at: Time, snapshot: SnapshotMeta) {
+        self.now = self.now.max(at);
+        self.end_foreign_transfers();
+        let (id, ticket) = (snapshot.id, self.transfer.ticket());
+        let fetch = self.transfer.fetch.as_ref();
+        if !fetch.is_some_and(|fetch| fetch.is_finishing(id)) {
+            return;
+        }
+        self.transfer.fetch = None;
+        if let Some(ticket) = ticket {
+            self.tell(Input::SnapshotReceived { ticket, snapshot });
+        }
+        self.stored(id);
+    }
+
+    /// Ends all transfers, because the node has halted or has a new identity.
+    pub(crate) fn end_transfers(&mut self) {
+        self.transfer = Transfer::default();
+        self.begun.clear();
+    }
+
+    /// Continues the current fetch: writes parts that have arrived, and requests more.
+    pub(crate) fn drive_fetch(&mut self, outputs: &mut Vec<Output<S>>) {
+        self.end_foreign_transfers();
+        let Some(fetch) = &mut self.transfer.fetch else {
+            return;
+        };
+        let now = self.now;
+        while let Some(write) = fetch.write() {
+            outputs.push(match write {
+                Write::Part { id, offset, bytes } => Output::WriteChunk { id, offset, bytes },
+                Write::Finish { id } => Output::FinishReceive { id },
+            });
+        }
+        let committed = self.node.commit_index();
+        if fetch.id().is_some_and(|id| id.index <= committed) {
+            // The node has committed all entries of the snapshot from the log (S58).
+            self.fail_fetch();
+            self.transfer.fetch = None;
+            return;
+        }
+        if fetch.is_given_up(now, &self.options) {
+            fetch.be_patient(&self.options);
+            self.fail_fetch();
+            return;
+        }
+        let (source, at_least) = (fetch.source(), fetch.at_least());
+        // A leader that sends the parts itself sees the progress.
+        let news = self.node.leader().filter(|leader| *leader != source);
+        if let Some(leader) = news
+            && let Some((id, offset)) = fetch.news()
+        {
+            let body = Body::FetchSnapshot {
+                id: Some(id),
+                at_least,
+                offset,
+            };
+            self.node.say(leader, NEWS, body);
+        }
+        while let Some(ticket) = fetch.ticket()
+            && let Some(question) = fetch.question(now, &self.options)
+        {
+            let body = Body::FetchSnapshot {
+                id: question.id,
+                at_least,
+                offset: question.offset,
+            };
+            self.node.say(source, session(ticket), body);
+        }
+    }
+}
