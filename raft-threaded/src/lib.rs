@@ -103,102 +103,69 @@
 
 #![forbid(unsafe_code)]
 
-mod advice;
-mod async_client;
-mod backup;
-mod budget;
-mod client;
-pub mod conformance;
-mod contacts;
-mod dial;
-mod disk;
-mod enqueue;
-mod error;
-mod expiry;
-mod folder;
+mod base;
 #[cfg(any(doc, doctest))]
 pub mod guide;
 #[cfg(feature = "raft-kv")]
 pub mod kv;
-mod leadership;
-mod manage;
-mod membership;
-mod memory;
-#[cfg(feature = "metrics")]
-mod metrics;
-mod moves;
-mod names;
-mod network;
-mod new_file;
-mod password;
-mod pending;
-mod place;
-#[cfg(feature = "metrics")]
-mod prometheus;
-mod queue;
-mod random;
-#[cfg(feature = "metrics")]
-mod readiness;
-mod recording;
-mod reloaded;
+mod net;
 mod remote;
-mod resources;
-#[cfg(feature = "raft-kv")]
-pub mod resp;
-mod retry;
 mod runtime;
-mod salvage;
 mod server;
-mod session;
-mod slot;
-mod standing;
-mod status;
-mod stopped;
-mod strangers;
-mod text;
-#[cfg(feature = "tls")]
-mod tls;
-#[cfg(not(feature = "tls"))]
-#[path = "tls_absent.rs"]
-mod tls;
+mod storage;
 mod transport;
-mod wire;
+mod types;
 
-pub use self::async_client::AsyncClient;
-pub use self::backup::{BackupError, restore_backup, save_backup};
-pub use self::client::Client;
-pub use self::disk::{FileDisk, NamedFile};
-pub use self::enqueue::CallError;
-pub use self::error::{ClientError, JoinerError, SalvageError, StartError, StopError};
-pub use self::folder::{Seat, identity_of, init, init_joiner, inspect};
-pub use self::leadership::LeadershipEvents;
-pub use self::membership::{Alone, Force, Joiner, Part};
-pub use self::memory::{MemoryDisk, MemoryFile};
-#[cfg(feature = "metrics")]
-pub use self::metrics::{serve_metrics, serve_metrics_with_reads};
-pub use self::moves::MoveError;
-pub use self::network::{Network, NetworkOptions};
-pub use self::password::{Password, PasswordError};
-pub use self::pending::Pending;
-pub use self::place::{
-    AddressError, InvalidAddress, InvalidNode, ListenAddressError, NodeIdError, check_address,
-    parse_address, parse_listen_address, parse_node_id, parse_nodes,
-};
-pub use self::queue::Queue;
-pub use self::recording::{RecordError, save_recording};
+#[cfg(feature = "raft-kv")]
+pub mod resp {
+    //! The Redis serialization protocol (RESP), for servers and clients.
+    //!
+    //! Requests are flat arrays of bulk strings, or inline lines. The parser supports nothing else, so no input can cause
+    //! recursion. Replies use version 2 or 3, as the client requested with `HELLO`.
+
+    pub use crate::kv::resp::{
+        Limits, Link, ParseError, Parser, Protocol, Reply, ReplyError, Request, connect,
+        read_reply, write_request,
+    };
+}
+
+pub use self::net::password::{Password, PasswordError};
+#[cfg(feature = "tls")]
+pub use self::net::tls::TlsOptions;
 #[doc(hidden)]
 pub use self::remote::check_client_frames;
 pub use self::remote::{AsyncRemoteClient, ClientPort, RemoteClient, RemoteError, RemoteOptions};
-pub use self::retry::Retry;
-pub use self::runtime::log_stats::SyncTimes;
-pub use self::salvage::salvage;
-pub use self::server::{Server, ServerOptions};
-pub use self::session::Session;
-pub use self::status::{
+pub use self::runtime::leadership::LeadershipEvents;
+pub use self::server::client::Client;
+pub use self::server::client::futures::AsyncClient;
+pub use self::server::client::pending::Pending;
+pub use self::server::client::processors::CallError;
+pub use self::server::client::queue::Queue;
+pub use self::server::client::session::Session;
+#[cfg(feature = "metrics")]
+pub use self::server::metrics::{serve_metrics, serve_metrics_with_reads};
+pub use self::server::network::{Network, NetworkOptions};
+pub use self::server::{Server, ServerOptions, conformance};
+pub use self::storage::disk::file::{FileDisk, NamedFile};
+pub use self::storage::disk::memory::{MemoryDisk, MemoryFile};
+pub use self::storage::folder::backup::{BackupError, restore_backup, save_backup};
+pub use self::storage::folder::offline::{
+    StoppedError, reset_stopped, solo_stopped, solo_stopped_at,
+};
+pub use self::storage::folder::recordings::{RecordError, save_recording};
+pub use self::storage::folder::salvage::salvage;
+pub use self::storage::folder::{Seat, identity_of, init, init_joiner, inspect};
+pub use self::transport::identify::MoveError;
+pub use self::transport::{Courier, FrameError, Hello, HelloError, Introduction, Mailbox, Opening};
+pub use self::types::address::{
+    AddressError, InvalidAddress, InvalidNode, ListenAddressError, NodeIdError, check_address,
+    parse_address, parse_listen_address, parse_node_id, parse_nodes,
+};
+pub use self::types::error::{ClientError, JoinerError, SalvageError, StartError, StopError};
+pub use self::types::log_stats::SyncTimes;
+pub use self::types::membership::{Alone, Force, Joiner, Part};
+pub use self::types::retry::Retry;
+pub use self::types::status::{
     CertificateStatus, DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus,
     MemberStatus, NodeStatus, ReceivingStatus, ReplicationStatus, ServerStatus, SpaceStatus,
 };
-pub use self::stopped::{StoppedError, reset_stopped, solo_stopped, solo_stopped_at};
-#[cfg(feature = "tls")]
-pub use self::tls::TlsOptions;
-pub use self::transport::{Courier, FrameError, Hello, HelloError, Introduction, Mailbox, Opening};

@@ -7,18 +7,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::Time;
 
-use crate::names::Patience;
-use crate::password::Password;
-use crate::place::parse_address;
+use crate::base::clock::{self, after};
+use crate::kv::resp::{Link, Reply, write_request};
+use crate::net::dns::Patience;
+use crate::net::password::Password;
 /// The reason why a command has no reply.
 pub use crate::remote::RemoteError as KvClientError;
-use crate::resp::{Link, Reply, write_request};
-use crate::retry::{Attempts, Failure, Retry, wait};
-use crate::runtime::clock::{self, after};
+use crate::types::address::parse_address;
+use crate::types::retry::{Attempts, Failure, Retry, wait};
 
-use super::access::NOT_ASKED;
-use super::front::FULL;
-use super::table::{self, Local, Parsed};
+use super::parse::table::{self, Local, Parsed};
+use super::port::FULL;
+use super::port::connection::access::NOT_ASKED;
 
 /// The options of a [`KvClient`].
 ///
@@ -353,7 +353,7 @@ fn is_not_understood(error: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::place::InvalidAddress;
+    use crate::types::address::InvalidAddress;
 
     #[test]
     fn an_invalid_address_fails_without_retries() {

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::password::Password;
+use crate::net::password::Password;
 
 /// The options of a port for [`RemoteClient`](crate::RemoteClient), see
 /// [`Server::serve_clients`](crate::Server::serve_clients).

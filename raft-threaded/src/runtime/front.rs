@@ -8,10 +8,10 @@ use mio::event::Event;
 use raft_core::replica::{Replica, Serial, SessionId, Stale, StateMachine};
 use raft_core::{Consistency, RequestId, Term, Time};
 
-use crate::error::ClientError;
-use crate::runtime::order::{Carried, Order};
-use crate::status::ServerStatus;
-use crate::wire::Security;
+use crate::net::stream::Security;
+use crate::runtime::group::admin::{Carried, Order};
+use crate::types::error::ClientError;
+use crate::types::status::ServerStatus;
 
 /// A request for the replica.
 #[derive(Debug)]

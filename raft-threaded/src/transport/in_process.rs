@@ -12,10 +12,10 @@ use std::time::Duration;
 use mio::Registry;
 use raft_core::{Configuration, Envelope, Identity, Member, NodeId, Time};
 
-use super::ask::AskError;
-use super::hello::Introduction;
+use super::handshake::Introduction;
+use super::tcp::who_is::AskError;
 use super::{Inquiry, Transport, TransportEvent};
-use crate::runtime::inbox::Bell;
+use crate::base::inbox::Bell;
 
 /// Capacity of a node's mailbox, in messages. Most messages share the entries of the sender's log, so their number
 /// determines the memory use. Forwarded commands and snapshot chunks have their own bytes, but the node's options

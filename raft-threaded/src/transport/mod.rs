@@ -8,24 +8,11 @@
 //! [`in_process`] passes messages between servers of one process without sockets. [`courier`] sends them over a
 //! transport that the program provides.
 
-mod addresses;
-pub(crate) mod ask;
-pub(crate) mod courier;
-pub(crate) mod frame;
-pub(crate) mod hello;
+pub(crate) mod custom;
+pub(crate) mod handshake;
+pub(crate) mod identify;
 pub(crate) mod in_process;
-mod incoming;
-mod lossy;
-mod outgoing;
-mod peers;
-mod places;
-mod queue;
-pub(crate) mod reconnection;
-mod refusals;
-mod rejected;
 pub(crate) mod tcp;
-mod twins;
-mod unanswered;
 
 use std::time::Duration;
 
@@ -33,13 +20,13 @@ use mio::event::Event;
 use mio::{Registry, Token};
 use raft_core::{Configuration, Envelope, Identity, Member, NodeId, Refusal, Time};
 
-use self::ask::AskError;
-pub use self::courier::{Courier, Mailbox};
-pub use self::frame::FrameError;
-pub use self::hello::{Hello, HelloError, Introduction, Opening};
-pub(crate) use self::refusals::Refusals;
-use crate::names::Found;
-use crate::place::InvalidAddress;
+pub use self::custom::{Courier, Mailbox};
+pub use self::handshake::{Hello, HelloError, Introduction, Opening};
+pub(crate) use self::tcp::rejections::Refusals;
+use self::tcp::who_is::AskError;
+use crate::net::dns::Found;
+pub use crate::net::frame::FrameError;
+use crate::types::address::InvalidAddress;
 
 /// Events for the replica thread.
 #[derive(Debug)]

@@ -5,7 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
-#[path = "../../src/runtime/inbox.rs"]
+#[path = "../../src/base/inbox.rs"]
 #[expect(dead_code, reason = "the server uses all of it")]
 mod inbox;
 mod sync;

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use raft_threaded::StartError;
 
-use super::target::OutcomeUnknown;
+use super::request::target::OutcomeUnknown;
 
 /// An error with a message for the operator.
 pub(super) type Failure = Box<dyn std::error::Error>;

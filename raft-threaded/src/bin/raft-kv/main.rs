@@ -21,36 +21,23 @@ macro_rules! eprintln {
     }};
 }
 
-mod backup;
+mod args;
 mod bench;
-mod cluster_verbs;
+mod commands;
 mod failure;
-mod files;
-mod init;
-mod leave;
-mod local;
-mod logging;
-mod members;
+mod node;
 mod pages;
-mod place;
-mod record;
-mod resp_client;
-mod serve;
-mod settings;
-mod status;
-mod target;
-#[path = "../../text.rs"]
+mod request;
+#[path = "../../base/text.rs"]
 mod text;
-mod top;
-mod values;
-mod verbs;
-mod wal;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
+use self::commands::{backup, cluster, init, members, record, solo_reset, status, top, wal};
 use self::failure::exit_code;
+use self::node::{local, serve};
 
 // The server passes allocations between threads in every round, which mimalloc frees cheaply.
 #[global_allocator]
@@ -95,9 +82,9 @@ enum Verb {
     Members(members::Arguments),
     /// Add nodes to a cluster.
     #[command(mut_arg("timeout", as_long_as_it_takes))]
-    Attach(cluster_verbs::Attach),
+    Attach(cluster::Attach),
     /// Remove nodes from a cluster.
-    Detach(cluster_verbs::Detach),
+    Detach(cluster::Detach),
     /// Make learners voters.
     #[command(
         mut_arg("timeout", as_long_as_it_takes),
@@ -109,18 +96,18 @@ Examples:
   raft-kv promote --to db1:6379 9
   raft-kv promote --to db1:6379 4 5"
     )]
-    Promote(cluster_verbs::Nodes),
+    Promote(cluster::Nodes),
     /// Make voters learners, which receive the log but do not vote.
     #[command(after_help = "\
 A leader that is demoted transfers leadership to another node.
 
 Example:
   raft-kv demote --to db1:6379 3")]
-    Demote(cluster_verbs::Nodes),
+    Demote(cluster::Nodes),
     /// Change the address at which the other nodes reach a node.
-    Move(cluster_verbs::Move),
+    Move(cluster::Move),
     /// Transfer leadership to another node.
-    Transfer(cluster_verbs::Transfer),
+    Transfer(cluster::Transfer),
     /// Make the leader step down.
     #[command(after_help = "\
 The leader transfers leadership to the most suitable voter, like `transfer`. If no voter answers, or it does
@@ -129,7 +116,7 @@ any node.
 
 Example:
   raft-kv step-down --to db1:6379")]
-    StepDown(cluster_verbs::StepDown),
+    StepDown(cluster::StepDown),
     /// Make a node campaign for leadership, even if there is no leader.
     #[command(
         mut_arg("to", of_that_node),
@@ -140,9 +127,9 @@ election immediately, regardless of its --priority.
 Example:
   raft-kv campaign --to db2:6379"
     )]
-    Campaign(cluster_verbs::Campaign),
+    Campaign(cluster::Campaign),
     /// Enable the features that earlier versions do not know, after all nodes have been upgraded.
-    Agree(cluster_verbs::Agree),
+    Agree(cluster::Agree),
     /// Take a snapshot on a node, so that its log can be compacted.
     #[command(
         mut_arg("to", of_that_node),
@@ -153,7 +140,7 @@ log and the next start. The command prints the last entry in the snapshot, which
 Example:
   raft-kv snapshot --to db2:6379"
     )]
-    Snapshot(cluster_verbs::Snapshot),
+    Snapshot(cluster::Snapshot),
     /// Save the state of a running node to a file.
     #[command(mut_arg("to", of_that_node))]
     Backup(backup::Backup),
@@ -164,10 +151,10 @@ Example:
     Record(record::Arguments),
     /// Make a node a cluster of its own after the permanent loss of a majority.
     #[command(mut_arg("to", of_that_node))]
-    Solo(leave::Solo),
+    Solo(solo_reset::Solo),
     /// Delete all data of a node, so that it can join any cluster.
     #[command(mut_arg("to", of_that_node))]
-    Reset(leave::Reset),
+    Reset(solo_reset::Reset),
     /// Measure throughput and latency of a server that speaks RESP, or of etcd.
     Bench(bench::Arguments),
     /// Inspect, verify or salvage the log of a stopped node.
@@ -208,21 +195,21 @@ fn main() -> ExitCode {
         Verb::Status(arguments) => status::run(&arguments),
         Verb::Top(arguments) => top::run(&arguments),
         Verb::Members(arguments) => members::run(&arguments),
-        Verb::Attach(arguments) => cluster_verbs::attach(arguments),
-        Verb::Detach(arguments) => cluster_verbs::detach(arguments),
-        Verb::Promote(arguments) => cluster_verbs::promote(arguments),
-        Verb::Demote(arguments) => cluster_verbs::demote(arguments),
-        Verb::Move(arguments) => cluster_verbs::set_address(arguments),
-        Verb::Transfer(arguments) => cluster_verbs::transfer(&arguments),
-        Verb::StepDown(arguments) => cluster_verbs::step_down(&arguments),
-        Verb::Campaign(arguments) => cluster_verbs::campaign(&arguments),
-        Verb::Agree(arguments) => cluster_verbs::agree(&arguments),
-        Verb::Snapshot(arguments) => cluster_verbs::snapshot(&arguments),
+        Verb::Attach(arguments) => cluster::attach(arguments),
+        Verb::Detach(arguments) => cluster::detach(arguments),
+        Verb::Promote(arguments) => cluster::promote(arguments),
+        Verb::Demote(arguments) => cluster::demote(arguments),
+        Verb::Move(arguments) => cluster::set_address(arguments),
+        Verb::Transfer(arguments) => cluster::transfer(&arguments),
+        Verb::StepDown(arguments) => cluster::step_down(&arguments),
+        Verb::Campaign(arguments) => cluster::campaign(&arguments),
+        Verb::Agree(arguments) => cluster::agree(&arguments),
+        Verb::Snapshot(arguments) => cluster::snapshot(&arguments),
         Verb::Backup(arguments) => backup::backup(&arguments),
         Verb::Restore(arguments) => backup::restore(&arguments),
         Verb::Record(arguments) => record::run(&arguments),
-        Verb::Solo(arguments) => leave::solo(&arguments),
-        Verb::Reset(arguments) => leave::reset(&arguments),
+        Verb::Solo(arguments) => solo_reset::solo(&arguments),
+        Verb::Reset(arguments) => solo_reset::reset(&arguments),
         Verb::Bench(arguments) => bench::run(&arguments),
         Verb::Wal(verb) => wal::run(&verb),
         Verb::Completions(arguments) => {

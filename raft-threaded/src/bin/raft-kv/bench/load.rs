@@ -12,7 +12,6 @@ use mio::{Events, Poll, Token};
 use super::super::failure::Failure;
 use raft_threaded::resp::connect;
 
-use super::super::resp_client::{CONNECT_PATIENCE, show_password};
 use super::connection::{Connection, Sent};
 use super::progress::Progress;
 use super::replies::Outcome;
@@ -20,6 +19,7 @@ use super::requests::Requests;
 use super::schedule::{End, Schedule};
 use super::tally::Tally;
 use super::timer::Timer;
+use crate::request::{CONNECT_PATIENCE, show_password};
 
 /// The size of the read buffer.
 const READ_BYTES: usize = 64 << 10;

@@ -27,12 +27,12 @@ use self::progress::Progress;
 use self::report::Report;
 use self::requests::{KEYS_MAX, Mix, Requests};
 use self::schedule::End;
+use super::args;
+use super::args::environment::variable;
 use super::failure::Failure;
 #[cfg(not(feature = "etcd"))]
 use super::failure::not_understood;
-use super::files::variable;
-use super::resp_client::TLS_CA;
-use super::values;
+use super::request::TLS_CA;
 
 /// The longest load, in seconds: a day.
 const SECONDS_MAX: u64 = 86_400;
@@ -68,7 +68,7 @@ pub(super) struct Arguments {
         long,
         value_name = "HOST:PORT,…",
         value_delimiter = ',',
-        value_parser = values::endpoint,
+        value_parser = args::endpoint,
         default_value = "127.0.0.1:6379"
     )]
     to: Vec<String>,
@@ -76,17 +76,17 @@ pub(super) struct Arguments {
     #[arg(long)]
     etcd: bool,
     /// The number of clients, each with a connection.
-    #[arg(long, value_name = "N", default_value_t = 50, value_parser = values::number(1..=10_000_usize))]
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = args::number(1..=10_000_usize))]
     clients: usize,
     /// The maximum number of requests without an answer on each connection.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = values::number(1..=10_000_usize))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = args::number(1..=10_000_usize))]
     pipeline: usize,
     /// The duration of the load.
     #[arg(
         long,
         value_name = "SECONDS",
         default_value_t = 10,
-        value_parser = values::seconds(1..=SECONDS_MAX)
+        value_parser = args::seconds(1..=SECONDS_MAX)
     )]
     seconds: u64,
     /// Send this many requests instead of a load of fixed duration; ends early if answers stop.
@@ -94,7 +94,7 @@ pub(super) struct Arguments {
         long,
         value_name = "N",
         conflicts_with = "seconds",
-        value_parser = values::number(1..=1_000_000_000_000_u64)
+        value_parser = args::number(1..=1_000_000_000_000_u64)
     )]
     requests: Option<u64>,
     /// Send requests for this long before the measurement starts.
@@ -102,28 +102,28 @@ pub(super) struct Arguments {
         long,
         value_name = "SECONDS",
         default_value_t = 0,
-        value_parser = values::seconds(0..=SECONDS_MAX)
+        value_parser = args::seconds(0..=SECONDS_MAX)
     )]
     warmup: u64,
     /// The number of requests per second, on all connections together [default: as fast as answers arrive].
-    #[arg(long, value_name = "N", value_parser = values::number(1..=10_000_000_u64))]
+    #[arg(long, value_name = "N", value_parser = args::number(1..=10_000_000_u64))]
     rate: Option<u64>,
     /// The number of different keys.
-    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = values::number(1..=KEYS_MAX))]
+    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = args::number(1..=KEYS_MAX))]
     keys: u64,
     /// The length of the values, in bytes.
     #[arg(
         long,
         value_name = "BYTES",
         default_value_t = 128,
-        value_parser = values::bytes(0..=64 << 20)
+        value_parser = args::bytes(0..=64 << 20)
     )]
     value_bytes: usize,
     /// The percentage of requests that read.
-    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = values::number(0..=100_u64))]
+    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = args::number(0..=100_u64))]
     reads: u64,
     /// The seed of the random keys and values: the same seed gives the same requests in the same order.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = values::number(0..=u64::MAX))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = args::number(0..=u64::MAX))]
     seed: u64,
     /// Print JSON instead of a table.
     #[arg(long)]

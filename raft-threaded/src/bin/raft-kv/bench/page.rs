@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::super::values::counted;
 use super::report::Report;
+use crate::args::counted;
 
 const PAGE: &str = include_str!("page.html");
 /// The placeholder for the data in the template.

@@ -1,0 +1,156 @@
+//! Names of the operations that errors and log lines recommend.
+//!
+//! A program that embeds this crate offers its calls, and `raft-kv` its commands. Only this module chooses between
+//! them.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use raft_core::NodeId;
+
+/// Whether operators of this process have the commands of `raft-kv`.
+static HAS_COMMANDS: AtomicBool = AtomicBool::new(false);
+
+/// Makes errors and log lines of this process name the commands of `raft-kv` instead of the calls of this crate.
+#[cfg(feature = "raft-kv")]
+pub fn name_commands() {
+    HAS_COMMANDS.store(true, Ordering::Relaxed);
+}
+
+/// An operation that solves a problem. Its `Display` is the name in backquotes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Advised {
+    /// Create the folders of a new cluster.
+    CreateFolders,
+    /// Create the folder of a node that waits to be attached.
+    CreateJoiner,
+    /// Start a node that waits to be attached.
+    StartJoiner(NodeId),
+    /// Create a cluster with a waiting node.
+    Init,
+    Attach,
+    /// Attach this node, as told to an operator who has not done it before.
+    AttachNode(NodeId),
+    Detach,
+    Demote,
+    Reset,
+    Move,
+    /// Set the address of this node, as told to an operator who has not done it before.
+    MoveNode(NodeId),
+    /// Set the address of this node, which has no leader, at another one.
+    MoveFromMember(NodeId),
+    Members,
+    Salvage,
+    /// Set the memory for clients.
+    ClientMemory,
+    /// Encrypt the connections between nodes.
+    Encrypt,
+}
+
+impl Advised {
+    fn command(self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::StartJoiner(node) => {
+                return write!(
+                    f,
+                    "`raft-kv serve --join --id {node}` and an empty --data folder"
+                );
+            }
+            Self::AttachNode(node) => {
+                return write!(
+                    f,
+                    "`raft-kv attach --to CLIENT-ADDRESS-OF-A-MEMBER {node}=HOST:PEER-PORT`"
+                );
+            }
+            Self::MoveFromMember(node) => {
+                return write!(
+                    f,
+                    "`raft-kv move --to CLIENT-ADDRESS-OF-A-MEMBER {node}=HOST:PEER-PORT`"
+                );
+            }
+            Self::MoveNode(node) => return write!(f, "`raft-kv move {node}=HOST:PEER-PORT`"),
+            Self::CreateFolders => "`raft-kv init`",
+            Self::CreateJoiner => "`raft-kv serve --join --id N`",
+            Self::Init => "`raft-kv init --to`",
+            Self::Attach => "`raft-kv attach`",
+            Self::Detach => "`raft-kv detach`",
+            Self::Demote => "`raft-kv demote`",
+            Self::Reset => "`raft-kv reset`",
+            Self::Move => "`raft-kv move`",
+            Self::Members => "`raft-kv members`",
+            Self::Salvage => "`raft-kv wal salvage`",
+            Self::ClientMemory => "`--client-memory-mib`",
+            Self::Encrypt => "`--tls-ca`",
+        })
+    }
+
+    const fn call(self) -> &'static str {
+        match self {
+            Self::CreateFolders => "`init`",
+            Self::CreateJoiner | Self::StartJoiner(_) => "`init_joiner`",
+            Self::Init => "`Client::init`",
+            Self::Attach => "`Client::attach`",
+            Self::AttachNode(_) => "`Client::attach` on a member",
+            Self::Detach => "`Client::detach`",
+            Self::Demote => "`Client::demote`",
+            Self::Reset => "`Client::reset`",
+            Self::Move | Self::MoveNode(_) => "`Client::set_address`",
+            Self::MoveFromMember(_) => "`Client::set_address` on another member",
+            Self::Members => "`Client::members`",
+            Self::Salvage => "`salvage`",
+            Self::ClientMemory => "`memory_bytes_max`",
+            Self::Encrypt => "`ServerOptions::tls`",
+        }
+    }
+}
+
+impl fmt::Display for Advised {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if HAS_COMMANDS.load(Ordering::Relaxed) {
+            self.command(f)
+        } else {
+            f.write_str(self.call())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::error::{ClientError, JoinerError, StartError};
+
+    /// Regression: programs that embed a server were told to use `raft-kv`, which they do not have.
+    #[test]
+    fn errors_of_the_library_name_its_calls() {
+        let node = NodeId(3);
+        let address = String::new;
+        let directory = std::path::PathBuf::new;
+        let errors: [(&str, &dyn fmt::Display); 6] = [
+            ("`Client::attach`", &ClientError::NoCluster { node }),
+            ("`Client::reset`", &ClientError::NotAMember { node }),
+            ("`Client::set_address`", &ClientError::NoAddress { node }),
+            (
+                "`init_joiner`",
+                &JoinerError::Silent {
+                    node,
+                    address: address(),
+                    error: address(),
+                },
+            ),
+            (
+                "`init`",
+                &StartError::NoLog {
+                    directory: directory(),
+                },
+            ),
+            (
+                "`init`",
+                &StartError::data(&directory(), std::io::ErrorKind::NotFound.into()),
+            ),
+        ];
+        for (call, error) in errors {
+            let said = error.to_string();
+            assert!(said.contains(call) && !said.contains("raft-kv"), "{said}");
+        }
+    }
+}

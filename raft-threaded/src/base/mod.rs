@@ -1,0 +1,13 @@
+//! The lowest layer: the clock, queues between threads, and text.
+
+pub(crate) mod advice;
+pub(crate) mod clock;
+pub(crate) mod inbox;
+#[cfg(test)]
+mod inbox_tests;
+pub(crate) mod random;
+pub(crate) mod request_map;
+pub(crate) mod slot;
+mod sync;
+pub(crate) mod text;
+pub(crate) mod watched_file;

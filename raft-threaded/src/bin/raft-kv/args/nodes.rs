@@ -1,0 +1,62 @@
+//! Nodes with their addresses, as arguments.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use raft_threaded::parse_nodes;
+
+use crate::failure::{Failure, not_understood};
+
+/// A node and its address, as `1=10.0.0.1:7101`.
+#[derive(Clone, Debug)]
+pub(crate) struct Place {
+    pub(crate) id: u64,
+    pub(crate) address: String,
+}
+
+/// The nodes in one argument, usually one: `1=10.0.0.1:7101,2=10.0.0.2:7101`.
+#[derive(Clone, Debug)]
+pub(crate) struct Places(Vec<Place>);
+
+impl FromStr for Places {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let nodes = parse_nodes(text).map_err(|error| error.to_string())?;
+        let places = nodes.into_iter().map(|(node, address)| Place {
+            id: node.0,
+            address,
+        });
+        Ok(Self(places.collect()))
+    }
+}
+
+impl FromStr for Place {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let Places(places) = text.parse()?;
+        let only = <[Self; 1]>::try_from(places);
+        only.map(|[place]| place)
+            .map_err(|places| format!("expected one node, found {}", places.len()))
+    }
+}
+
+/// Returns the nodes of all arguments. Refuses a list that names a node twice.
+pub(crate) fn all(arguments: Vec<Places>) -> Result<Vec<Place>, Failure> {
+    let places: Vec<Place> = arguments.into_iter().flat_map(|places| places.0).collect();
+    each_once(places.iter().map(|place| place.id))?;
+    Ok(places)
+}
+
+/// Refuses a list that names a node twice.
+pub(crate) fn each_once(nodes: impl IntoIterator<Item = u64>) -> Result<(), Failure> {
+    let mut named = BTreeSet::new();
+    let mut nodes = nodes.into_iter();
+    match nodes.find(|node| !named.insert(*node)) {
+        None => Ok(()),
+        Some(node) => Err(not_understood(format!(
+            "node {node} is named twice; name each node once"
+        ))),
+    }
+}

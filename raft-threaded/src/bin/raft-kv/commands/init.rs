@@ -1,0 +1,122 @@
+//! `raft-kv init`: creates a new cluster, with a node that runs and waits, or as data folders.
+
+use std::path::{Path, PathBuf};
+
+use raft_core::NodeId;
+use raft_threaded::resp::Reply;
+use raft_threaded::{Seat, StartError};
+
+use super::cluster::words;
+use crate::args::counted;
+use crate::args::nodes::{Place, Places, all};
+use crate::failure::{Failure, not_understood};
+use crate::request::target::Target;
+
+/// Arguments of `init`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Run this once in the life of a cluster. Start every node with `serve --join`: it waits. Then create the cluster with one
+of them, and attach the others:
+
+  db1$ raft-kv serve --join --id 1 --data node-1 --peer-addr 0.0.0.0:7101 --client-addr 0.0.0.0:6379
+  db2$ raft-kv serve --join --id 2 --data node-2 --peer-addr 0.0.0.0:7102 --client-addr 0.0.0.0:6379
+  db3$ raft-kv serve --join --id 3 --data node-3 --peer-addr 0.0.0.0:7103 --client-addr 0.0.0.0:6379
+  db1$ raft-kv init --to 127.0.0.1:6379 1=db1:7101
+  db1$ raft-kv attach 2=db2:7102 3=db3:7103
+
+If the command was interrupted, repeat it. A node that is a member already creates no second cluster. A node that lost
+its disk is a new node: attach it, because its cluster still exists.
+
+Without --to, the command creates data folders for nodes that are not running. If you name several nodes, all of them are
+voters from the start. Move each folder to its machine:
+
+  raft-kv init 1=db1:7101 2=db2:7102 3=db3:7103")]
+pub(crate) struct Arguments {
+    /// The folder to create the data folders in: DIR/node-1, DIR/node-2, …
+    #[arg(
+        long,
+        value_name = "DIR",
+        default_value = "raft-kv-data",
+        conflicts_with = "to"
+    )]
+    dir: PathBuf,
+    /// The nodes, each with the address at which its peers reach it; spaces or commas separate them.
+    #[arg(value_name = "ID=HOST:PORT", required = true)]
+    nodes: Vec<Places>,
+    /// Present if an argument of it is given.
+    #[command(flatten)]
+    running: Option<Target>,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let nodes = all(arguments.nodes.clone())?;
+    match &arguments.running {
+        Some(target) => create_with(target, &nodes),
+        None => create_folders(&arguments.dir, &nodes),
+    }
+}
+
+/// Creates a cluster with a node that runs and waits.
+fn create_with(target: &Target, nodes: &[Place]) -> Result<(), Failure> {
+    let [Place { id, address }] = nodes else {
+        return Err(not_understood(format!(
+            "--to creates a cluster with one node, found {}; add the others with `raft-kv attach`",
+            nodes.len()
+        )));
+    };
+    let answer = target.order(&words("RAFT.INIT", [id.to_string(), address.clone()]))?;
+    if answer == Reply::Integer(0) {
+        println!("the cluster exists, with node {id} at {address}; nothing was changed");
+    } else {
+        println!("created a cluster with node {id} at {address}; add nodes with `raft-kv attach`");
+    }
+    Ok(())
+}
+
+fn create_folders(dir: &Path, nodes: &[Place]) -> Result<(), Failure> {
+    let mut seats: Vec<Seat> = Vec::new();
+    for node in nodes {
+        seats.push(Seat {
+            node: NodeId(node.id),
+            data: dir.join(format!("node-{}", node.id)),
+            address: node.address.clone(),
+        });
+    }
+    let cluster = raft_threaded::init(&seats).map_err(|error| {
+        if matches!(error, StartError::SameAddress { .. }) {
+            not_understood(error.to_string())
+        } else {
+            error.into()
+        }
+    })?;
+    println!("cluster {cluster} with {}:", counted(seats.len(), "voter"));
+    for seat in &seats {
+        println!(
+            "  node {}  {}  {}",
+            seat.node,
+            seat.address,
+            seat.data.display()
+        );
+    }
+    println!("Move each folder to its machine and start its node there:");
+    for seat in &seats {
+        let port = seat
+            .address
+            .rsplit_once(':')
+            .map_or("7101", |(_, port)| port);
+        println!(
+            "  raft-kv serve --id {} --data node-{} --peer-addr 0.0.0.0:{port} --client-addr 0.0.0.0:6379",
+            seat.node, seat.node
+        );
+    }
+    println!("Never copy a folder to a second machine: each folder is one voter.");
+    if let [only] = &seats[..] {
+        println!("To add a node, start it on an empty folder, then attach it on this machine:");
+        let (second, address) = (only.node.next(), "HOST:7102");
+        println!(
+            "  raft-kv serve --join --id {second} --data node-{second} --peer-addr 0.0.0.0:7102"
+        );
+        println!("  raft-kv attach {second}={address}");
+    }
+    Ok(())
+}

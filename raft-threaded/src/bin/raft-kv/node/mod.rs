@@ -1,0 +1,7 @@
+//! The commands that run nodes, with their settings and their log.
+
+pub(crate) mod local;
+mod local_layout;
+mod logging;
+pub(crate) mod serve;
+mod settings;

@@ -1,0 +1,335 @@
+//! `raft-kv serve`: runs one node of a cluster.
+
+use std::io::{self, Read};
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use raft_core::{ClusterId, HaltReason, NodeId};
+use raft_threaded::kv::{KvOptions, KvServer, Password};
+use raft_threaded::{
+    ClientError, ServerOptions, ServerStatus, StartError, StopError, identity_of, init_joiner,
+    serve_metrics_with_reads,
+};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+
+use super::logging;
+use super::settings::Settings;
+use crate::failure::{Failure, not_understood};
+
+/// The maximum number of connected clients.
+const CLIENTS_MAX: u64 = 10_000;
+/// File descriptors reserved for everything but clients: the log, without which the node halts, and the peer port,
+/// which accepts up to 256 connections that have not identified themselves.
+const FILES_RESERVED: u64 = 512;
+
+const WHICH_DATA: &str = "which data folder? Give --data DIR; `raft-kv init` or --join creates one";
+const WHICH_NODE: &str = "which node? Give --id N, an id that no member has";
+
+/// Arguments of `serve`; flags override the file.
+#[derive(Debug, clap::Args)]
+#[command(
+    args_override_self = true,
+    after_help = "\
+--data and --peer-addr are required, as flags or in the file. If a flag is given twice, the last one counts.
+
+SIGTERM, SIGINT or Ctrl-C shuts the node down cleanly; a second signal ends it immediately. SIGHUP has no effect: changed
+files with passwords and certificates are used within a second without it.
+
+Use the same --heartbeat-ms, --election-timeout-ms, --lease-ms and --clock-drift-per-mille on all nodes of a cluster.
+
+Examples:
+  raft-kv serve --id 1 --data node-1 --peer-addr 0.0.0.0:7101 --client-addr 0.0.0.0:6379
+  raft-kv serve --join --id 4 --data node-4 --peer-addr 0.0.0.0:7104 --client-addr 0.0.0.0:6379
+  raft-kv serve --config /etc/raft-kv/node.toml --log debug"
+)]
+pub(crate) struct Arguments {
+    /// Create the data folder if it is missing or empty, and wait to be attached to a cluster. If the folder already
+    /// belongs to a cluster, the flag has no effect.
+    #[arg(long)]
+    join: bool,
+    /// A TOML file with any of the settings below, with underscores in their names: client_addr = "…".
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    settings: Settings,
+    /// Stop at the end of standard input, so that no node outlives the process that started it.
+    #[arg(long, hide = true)]
+    stop_with_stdin: bool,
+}
+
+pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
+    let mut settings = arguments.settings;
+    if let Some(file) = &arguments.config {
+        settings = settings.or(Settings::read(file)?);
+    }
+    let (node, access) = (settings.node_options()?, settings.access()?);
+    let tls = settings.tls()?;
+    let _log = logging::start(settings.log.as_deref(), settings.log_format)?;
+    if let Some(count @ 2..) = access.password.as_ref().map(Password::count) {
+        tracing::warn!("each of the {count} lines of the password file is a valid password");
+    }
+    let data = settings.data.clone();
+    let data = data.ok_or_else(|| not_understood(WHICH_DATA))?;
+    let peer_addr = settings
+        .peer_addr
+        .ok_or_else(|| not_understood("where to listen for peers? Give --peer-addr IP:PORT"))?;
+    let clients = settings.client_addr;
+    let clients = clients.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 6379)));
+    let listened = [(peer_addr, "peers"), (clients, "clients")];
+    prepare(&data, settings.id, arguments.join, &listened)?;
+    let mut server = ServerOptions::new(&data, peer_addr);
+    server.node = node;
+    server.tls = tls;
+    let options = KvOptions {
+        server,
+        clients,
+        clients_max: raise_open_files()?,
+        access,
+    };
+    let stopper = Stopper::default();
+    stop_on_signals(&stopper)?;
+    if arguments.stop_with_stdin {
+        stop_with_stdin(&stopper)?;
+    }
+    let watched = Watched::default();
+    if let Some(address) = settings.metrics_addr {
+        let (asked, read) = (watched.clone(), watched.clone());
+        let address = serve_metrics_with_reads(address, move || asked.ask(), move || read.read())?;
+        tracing::info!(%address, "answering GET /metrics, /health and /ready");
+    }
+    serve(&options, &settings, &stopper, &watched)
+}
+
+/// Serves until it is told to stop. After a reset, the node starts again and waits to be attached.
+fn serve(
+    options: &KvOptions,
+    settings: &Settings,
+    stopper: &Stopper,
+    watched: &Watched,
+) -> Result<(), Failure> {
+    loop {
+        let started = KvServer::start_with(options.clone(), &settings.limits())?;
+        if settings.record_commands {
+            started.record_commands()?;
+        }
+        if let Some(millis) = settings.compare_ms {
+            started.compare_states(Duration::from_millis(millis))?;
+        }
+        let data = options.server.data.display();
+        let (clients, peers) = (options.clients, options.server.listen);
+        tracing::info!(%clients, %peers, %data, "serving");
+        let identity = started.identity();
+        if identity.cluster == ClusterId::NONE {
+            let node = identity.member.node;
+            let place = place_of(peers);
+            tracing::info!(
+                "waiting to be attached: raft-kv attach --to CLIENT-ADDRESS-OF-ANY-MEMBER {node}={place}; for the \
+                 first node of a new cluster, see raft-kv init --help"
+            );
+        }
+        stopper.set(started.stopper());
+        watched.set(&started);
+        match started.wait() {
+            Err(StopError::Halted(HaltReason::Emptied)) if !stopper.is_stopping() => {
+                tracing::info!("the node was reset: restarting, then waiting to be attached");
+            }
+            Err(StopError::Halted(HaltReason::Emptied)) | Ok(()) => break,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    tracing::info!("stopped");
+    Ok(())
+}
+
+/// Returns the address at which peers reach a node that listens here, with a placeholder for an unknown host.
+fn place_of(listen: SocketAddr) -> String {
+    if listen.ip().is_unspecified() {
+        format!("HOST:{}", listen.port())
+    } else {
+        listen.to_string()
+    }
+}
+
+/// Creates the data folder of a node that waits to be attached, if there is none. Fails if the folder belongs to
+/// another node than `asked`, without opening its log.
+fn prepare(
+    data: &Path,
+    asked: Option<u64>,
+    join: bool,
+    listened: &[(SocketAddr, &'static str)],
+) -> Result<(), Failure> {
+    if !join && asked.is_none() {
+        return Ok(());
+    }
+    let found = (!join || data.is_dir()).then(|| identity_of(data));
+    let found = found.filter(|found| !(join && matches!(found, Err(StartError::NoLog { .. }))));
+    let Some(found) = found else {
+        let id = asked.ok_or_else(|| not_understood(WHICH_NODE))?;
+        check_free(listened)?;
+        let identity = init_joiner(NodeId(id), data)?;
+        let store = identity.member.store;
+        tracing::info!(
+            data = %data.display(),
+            %store,
+            "created an empty store; if this node had data, stop it, and check --data and that its disk is mounted"
+        );
+        return Ok(());
+    };
+    // Without an expected id, opening the folder later reports what is wrong with it.
+    let Some(asked) = asked else {
+        return Ok(());
+    };
+    let found = found?.member.node.0;
+    if found == asked {
+        return Ok(());
+    }
+    let directory = data.to_path_buf();
+    Err(StartError::WrongNode {
+        directory,
+        found,
+        asked,
+    }
+    .into())
+}
+
+/// Checks that the addresses are free before a folder is created, so that a failed start leaves none behind.
+fn check_free(listened: &[(SocketAddr, &'static str)]) -> Result<(), StartError> {
+    // Bind all of them together: two of them may conflict with each other.
+    let listeners = listened.iter().map(|(address, purpose)| {
+        TcpListener::bind(address).map_err(|error| StartError::Listen {
+            address: *address,
+            purpose,
+            error,
+        })
+    });
+    listeners.collect::<Result<Vec<_>, _>>().map(drop)
+}
+
+/// Raises the limit of open files to the maximum; returns how many clients it allows.
+fn raise_open_files() -> Result<usize, Failure> {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    let raise = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    // If the maximum is unlimited, macOS refuses it, and takes up to `OPEN_MAX` files (`setrlimit(2)`).
+    let _ = raise(maximum).or_else(|_| raise(Some(10_240)));
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    let room = limit.saturating_sub(FILES_RESERVED).min(CLIENTS_MAX);
+    if room == 0 {
+        return Err(format!(
+            "this process may open {limit} files, expected more than {FILES_RESERVED}, and one for each client: \
+             raise the limit (`ulimit -n`, or LimitNOFILE= of systemd)"
+        )
+        .into());
+    }
+    Ok(usize::try_from(room).unwrap_or(usize::MAX))
+}
+
+/// Stops the server that is running, and keeps another one from starting.
+#[derive(Clone, Default)]
+struct Stopper {
+    stopping: Arc<AtomicBool>,
+    stop: Arc<Mutex<Option<Stop>>>,
+}
+
+type Stop = Box<dyn Fn() + Send>;
+
+/// Asks the server that is running.
+#[derive(Clone, Default)]
+struct Watched {
+    watcher: Arc<Mutex<Option<Watcher>>>,
+    /// Locked separately, because a read can take long.
+    reader: Arc<Mutex<Option<Reader>>>,
+}
+
+type Watcher = Box<dyn Fn() -> Option<ServerStatus> + Send>;
+type Reader = Box<dyn Fn() -> Result<(), ClientError> + Send>;
+
+impl Watched {
+    fn set(&self, server: &KvServer) {
+        *locked(&self.watcher) = Some(server.watcher());
+        *locked(&self.reader) = Some(server.reader());
+    }
+
+    fn ask(&self) -> Option<ServerStatus> {
+        locked(&self.watcher).as_ref().and_then(|watcher| watcher())
+    }
+
+    fn read(&self) -> Result<(), ClientError> {
+        let present = locked(&self.reader);
+        present
+            .as_ref()
+            .map_or(Err(ClientError::Stopped), |read| read())
+    }
+}
+
+fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Stopper {
+    fn set(&self, stop: Stop) {
+        let mut present = locked(&self.stop);
+        if self.is_stopping() {
+            stop();
+        }
+        *present = Some(stop);
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.stopping.load(Ordering::SeqCst)
+    }
+
+    fn stop(&self) {
+        self.stopping.store(true, Ordering::SeqCst);
+        let present = locked(&self.stop);
+        if let Some(stop) = &*present {
+            stop();
+        }
+    }
+}
+
+fn stop_on_signals(stopper: &Stopper) -> Result<(), Failure> {
+    // A second signal ends the process immediately.
+    let asked = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM] {
+        signal_hook::flag::register_conditional_shutdown(signal, 1, Arc::clone(&asked))?;
+        signal_hook::flag::register(signal, Arc::clone(&asked))?;
+    }
+    let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
+    let stopper = stopper.clone();
+    thread::Builder::new()
+        .name("raft-signals".to_string())
+        .spawn(move || {
+            for signal in signals.forever() {
+                if signal == SIGHUP {
+                    tracing::info!(
+                        "SIGHUP has no effect: changed files with passwords and certificates are used automatically; \
+                         other settings need a restart"
+                    );
+                } else {
+                    tracing::info!("stopping");
+                    stopper.stop();
+                    break;
+                }
+            }
+        })?;
+    Ok(())
+}
+
+fn stop_with_stdin(stopper: &Stopper) -> Result<(), Failure> {
+    let stopper = stopper.clone();
+    thread::Builder::new()
+        .name("raft-stdin".to_string())
+        .spawn(move || {
+            let mut rest = [0; 64];
+            while io::stdin().read(&mut rest).is_ok_and(|count| count > 0) {}
+            stopper.stop();
+        })?;
+    Ok(())
+}

@@ -1,0 +1,579 @@
+//! The settings of one node, from flags or from a TOML file.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_core::{Options, OptionsError, Span};
+use raft_threaded::TlsOptions;
+use raft_threaded::kv::{Access, ClientLimits, Password, PasswordError};
+use serde::Deserialize;
+
+use crate::args;
+use crate::args::environment::read_text;
+use crate::failure::{Failure, not_understood};
+
+/// The shortest election timeout that fits two heartbeats, in milliseconds.
+const ELECTION_TIMEOUT_MIN: u64 = 2;
+const PRIORITY_MAX: u32 = 255;
+const MIB: u64 = 1 << 20;
+/// The maximum of `--snapshot-log-mib`: 1 TiB.
+const SNAPSHOT_LOG_MIB_MAX: u64 = 1 << 20;
+
+fn drift(text: &str) -> Result<u32, String> {
+    args::number(0..=500)(text)
+}
+
+fn priority(text: &str) -> Result<u32, String> {
+    args::number(0..=PRIORITY_MAX)(text)
+}
+
+fn mebibytes(text: &str) -> Result<u64, String> {
+    args::mebibytes(1..=SNAPSHOT_LOG_MIB_MAX)(text)
+}
+
+/// The settings of one node.
+#[derive(Clone, Debug, Default, Deserialize, clap::Args)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Settings {
+    /// The node's id, checked against the data folder. Required by --join to create the folder.
+    #[arg(long, value_name = "ID", value_parser = args::node_id)]
+    #[serde(deserialize_with = "written::id")]
+    pub(super) id: Option<u64>,
+    /// The node's data folder, created by `raft-kv init` or by --join.
+    #[arg(long, value_name = "DIR")]
+    pub(super) data: Option<PathBuf>,
+    /// The address to listen on for peers, which connect to the address given to `init` or `attach`.
+    #[arg(long, value_name = "IP:PORT", value_parser = args::ip_port)]
+    #[serde(alias = "peer-addr", deserialize_with = "written::address")]
+    pub(super) peer_addr: Option<SocketAddr>,
+    /// The address to listen on for clients and for commands such as `status` [default: 127.0.0.1:6379].
+    #[arg(long, value_name = "IP:PORT", value_parser = args::ip_port)]
+    #[serde(alias = "client-addr", deserialize_with = "written::address")]
+    pub(super) client_addr: Option<SocketAddr>,
+    /// The interval between a leader's heartbeats, in milliseconds; at most half of --election-timeout-ms [default:
+    /// 50].
+    #[arg(long, value_name = "MS", value_parser = args::millis)]
+    #[serde(alias = "heartbeat-ms", deserialize_with = "written::millis")]
+    heartbeat_ms: Option<u64>,
+    /// The minimum time without a message from the leader before a follower starts an election, in milliseconds
+    /// [default: 250].
+    #[arg(long, value_name = "MS", value_parser = args::millis)]
+    #[serde(alias = "election-timeout-ms", deserialize_with = "written::millis")]
+    election_timeout_ms: Option<u64>,
+    /// The time for which followers promise their leader not to help elect another one, in milliseconds; at most
+    /// --election-timeout-ms. RAFT.READS LEASE relies on it; with 0, such reads ask a majority, as linearizable reads
+    /// do. Leave it at 0 on virtual machines that can be paused, migrated while they run, or restored with their
+    /// memory: after a pause, their leader can return old data [default: 0].
+    #[arg(long, value_name = "MS", value_parser = args::millis)]
+    #[serde(alias = "lease-ms", deserialize_with = "written::millis")]
+    lease_ms: Option<u64>,
+    /// The maximum by which the clock of one node is faster than that of another, in thousandths, 0 to 500; leases are
+    /// shortened accordingly. The default covers clocks that time servers correct in opposite directions [default: 250].
+    #[arg(long, value_name = "N", value_parser = drift)]
+    #[serde(alias = "clock-drift-per-mille", deserialize_with = "written::drift")]
+    clock_drift_per_mille: Option<u32>,
+    /// The node's priority as a leader, 0 to 255: a leader transfers leadership to an up-to-date node of higher
+    /// priority, and a node of priority 0 leads only if no other node can [default: 1].
+    #[arg(long, value_name = "N", value_parser = priority)]
+    #[serde(deserialize_with = "written::priority")]
+    priority: Option<u32>,
+    /// Take a snapshot after this many MiB of log, or after a size such as 1GiB. A higher value means fewer snapshots, a
+    /// longer log and a slower start [default: 64].
+    #[arg(long, value_name = "MIB", value_parser = mebibytes)]
+    #[serde(alias = "snapshot-log-mib", deserialize_with = "written::mebibytes")]
+    snapshot_log_mib: Option<u64>,
+    /// The memory in MiB for unsent replies and for commands that are not executed yet, of all clients together. A client
+    /// that needs more than half of what is free, and does not read, gets an error [default: 256].
+    #[arg(long, value_name = "MIB", value_parser = mebibytes)]
+    #[serde(alias = "client-memory-mib", deserialize_with = "written::mebibytes")]
+    client_memory_mib: Option<u64>,
+    /// The time from the arrival of a command to its reply, in milliseconds, from which the command is in SLOWLOG and
+    /// mentioned in the log [default: 250].
+    #[arg(long, value_name = "MS", value_parser = args::millis)]
+    #[serde(alias = "slow-ms", deserialize_with = "written::millis")]
+    slow_ms: Option<u64>,
+    /// The interval at which the nodes compare their data, in milliseconds, or a duration such as 10m. That of the leader
+    /// counts. With 0, this node takes no part, and there are no comparisons while it leads [default: 10m].
+    #[arg(long, value_name = "MS", value_parser = args::millis)]
+    #[serde(alias = "compare-ms", deserialize_with = "written::millis")]
+    pub(super) compare_ms: Option<u64>,
+    /// The address to serve `GET /metrics` (Prometheus), `GET /health` and `GET /ready` on; disabled by default.
+    #[arg(long, value_name = "IP:PORT", value_parser = args::ip_port)]
+    #[serde(alias = "metrics-addr", deserialize_with = "written::address")]
+    pub(super) metrics_addr: Option<SocketAddr>,
+    /// A file with the password that clients must send (AUTH) before any other command. If it has several lines, each
+    /// is a valid password. Spaces belong to the password; the line end and a byte-order mark do not. A changed file is
+    /// used without a restart.
+    #[arg(long, value_name = "FILE")]
+    #[serde(alias = "require-pass-file")]
+    require_pass_file: Option<PathBuf>,
+    /// Allow clients on other machines to change the cluster if no password is set. By default, only clients on this
+    /// machine may do so.
+    #[arg(long)]
+    #[serde(alias = "open-orders")]
+    open_orders: bool,
+    /// Record whole commands, with keys and values, for `raft-kv record`. By default, recordings contain sizes only.
+    #[arg(long)]
+    #[serde(alias = "record-commands")]
+    pub(super) record_commands: bool,
+    /// Encrypt all connections. The file holds the certificates of the authority (PEM) that signs the nodes'
+    /// certificates. Use an authority for this cluster only: a peer with any certificate of it can act as a node.
+    #[arg(long, value_name = "FILE")]
+    #[serde(alias = "tls-ca")]
+    tls_ca: Option<PathBuf>,
+    /// The node's certificate (PEM), valid for raft-node-ID and for the names that clients connect to. The file is
+    /// reloaded when it changes.
+    #[arg(long, value_name = "FILE")]
+    #[serde(alias = "tls-cert")]
+    tls_cert: Option<PathBuf>,
+    /// The private key of the certificate (PEM).
+    #[arg(long, value_name = "FILE")]
+    #[serde(alias = "tls-key")]
+    tls_key: Option<PathBuf>,
+    /// The log level: error, warn, info or debug, or a filter such as raft_threaded=debug [default: info].
+    #[arg(long, value_name = "FILTER")]
+    pub(super) log: Option<String>,
+    /// The log format: text, or json with one object per line [default: text].
+    #[arg(long, value_enum, ignore_case = true)]
+    #[serde(alias = "log-format", deserialize_with = "written::log_format")]
+    pub(super) log_format: Option<LogFormat>,
+}
+
+/// The format of log lines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum LogFormat {
+    Text,
+    Json,
+}
+
+/// Settings in a file: each is parsed like the flag of the same name. Numbers need no quotes.
+mod written {
+    use std::net::SocketAddr;
+
+    use clap::ValueEnum;
+    use serde::de::{Deserialize, Deserializer, Error};
+
+    use super::LogFormat;
+    use crate::args;
+
+    #[derive(serde::Deserialize)]
+    #[serde(untagged, expecting = "expected a number or a text")]
+    enum Written {
+        Number(i64),
+        Text(String),
+    }
+
+    /// Defines the function that reads a setting with the parser of its flag.
+    macro_rules! read {
+        ($($name:ident: $kind:ty = $parse:expr;)*) => {$(
+            pub(super) fn $name<'de, D>(from: D) -> Result<Option<$kind>, D::Error>
+            where
+                D: Deserializer<'de>,
+            {
+                parsed(from, $parse)
+            }
+        )*};
+    }
+
+    read! {
+        id: u64 = args::node_id;
+        address: SocketAddr = args::ip_port;
+        millis: u64 = args::millis;
+        drift: u32 = super::drift;
+        priority: u32 = super::priority;
+        mebibytes: u64 = super::mebibytes;
+        log_format: LogFormat = |text| LogFormat::from_str(text, true).map_err(|_| "expected text or json".to_string());
+    }
+
+    fn parsed<'de, D, T>(
+        from: D,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, D::Error>
+    where
+        D: Deserializer<'de>,
+    {
+        let text = match Written::deserialize(from)? {
+            Written::Number(number) => number.to_string(),
+            Written::Text(text) => text,
+        };
+        let value = parse(&text).map_err(|error| Error::custom(format!("{error}; found '{text}'")));
+        value.map(Some)
+    }
+}
+
+/// A file with other contents than text stays invalid. Other errors may pass, for example when a volume is mounted.
+fn unreadable(error: &io::Error, what: String) -> Failure {
+    if error.kind() == ErrorKind::InvalidData {
+        not_understood(what)
+    } else {
+        what.into()
+    }
+}
+
+impl Settings {
+    pub(super) fn read(file: &Path) -> Result<Self, Failure> {
+        let name = file.display();
+        let text = read_text(file).map_err(|error| {
+            unreadable(
+                &error,
+                format!("cannot read the settings in {name}: {error}"),
+            )
+        })?;
+        toml::from_str(&text).map_err(|error| {
+            not_understood(format!("the settings in {name} are not right: {error}"))
+        })
+    }
+
+    /// Fills settings that are missing here from `other`.
+    pub(super) fn or(self, other: Self) -> Self {
+        Self {
+            id: self.id.or(other.id),
+            data: self.data.or(other.data),
+            peer_addr: self.peer_addr.or(other.peer_addr),
+            client_addr: self.client_addr.or(other.client_addr),
+            heartbeat_ms: self.heartbeat_ms.or(other.heartbeat_ms),
+            election_timeout_ms: self.election_timeout_ms.or(other.election_timeout_ms),
+            lease_ms: self.lease_ms.or(other.lease_ms),
+            clock_drift_per_mille: self.clock_drift_per_mille.or(other.clock_drift_per_mille),
+            priority: self.priority.or(other.priority),
+            snapshot_log_mib: self.snapshot_log_mib.or(other.snapshot_log_mib),
+            client_memory_mib: self.client_memory_mib.or(other.client_memory_mib),
+            slow_ms: self.slow_ms.or(other.slow_ms),
+            compare_ms: self.compare_ms.or(other.compare_ms),
+            metrics_addr: self.metrics_addr.or(other.metrics_addr),
+            require_pass_file: self.require_pass_file.or(other.require_pass_file),
+            open_orders: self.open_orders || other.open_orders,
+            record_commands: self.record_commands || other.record_commands,
+            tls_ca: self.tls_ca.or(other.tls_ca),
+            tls_cert: self.tls_cert.or(other.tls_cert),
+            tls_key: self.tls_key.or(other.tls_key),
+            log: self.log.or(other.log),
+            log_format: self.log_format.or(other.log_format),
+        }
+    }
+
+    /// Returns the access rules for clients; reads the password file.
+    pub(super) fn access(&self) -> Result<Access, Failure> {
+        let read = |file: &PathBuf| {
+            Password::from_file(file).map_err(|error| {
+                if matches!(error, PasswordError::Missing { .. }) {
+                    not_understood(error.to_string())
+                } else {
+                    error.into()
+                }
+            })
+        };
+        Ok(Access {
+            password: self.require_pass_file.as_ref().map(read).transpose()?,
+            open_orders: self.open_orders,
+        })
+    }
+
+    /// Returns the limits for clients.
+    pub(super) fn limits(&self) -> ClientLimits {
+        let mut limits = ClientLimits::default();
+        if let Some(mib) = self.client_memory_mib {
+            let bytes = usize::try_from(mib.saturating_mul(MIB));
+            limits.memory_bytes_max = bytes.unwrap_or(usize::MAX);
+        }
+        if let Some(millis) = self.slow_ms {
+            limits.slow = Duration::from_millis(millis);
+        }
+        limits
+    }
+
+    /// Returns the files for encryption, if it is enabled.
+    pub(super) fn tls(&self) -> Result<Option<TlsOptions>, Failure> {
+        match (&self.tls_ca, &self.tls_cert, &self.tls_key) {
+            (None, None, None) => Ok(None),
+            (Some(ca), Some(certificate), Some(key)) => Ok(Some(TlsOptions {
+                ca: ca.clone(),
+                certificate: certificate.clone(),
+                key: key.clone(),
+            })),
+            _ => Err(not_understood(
+                "encryption needs --tls-ca, --tls-cert and --tls-key: give all three or none",
+            )),
+        }
+    }
+
+    /// Returns the options of the Raft node, or an error that names the setting out of range.
+    pub(super) fn node_options(&self) -> Result<Options, Failure> {
+        // Checked first: the limits of other settings depend on it.
+        if let Some(found @ ..ELECTION_TIMEOUT_MIN) = self.election_timeout_ms {
+            let least = ELECTION_TIMEOUT_MIN;
+            return Err(not_understood(format!(
+                "--election-timeout-ms is {found} ms, expected {least} ms or more"
+            )));
+        }
+        let mut node = Options::default();
+        let set = |option: &mut Span, millis: Option<u64>| {
+            *option = millis.map_or(*option, Span::from_millis);
+        };
+        set(&mut node.heartbeat_interval, self.heartbeat_ms);
+        set(&mut node.election_timeout, self.election_timeout_ms);
+        set(&mut node.lease_promise, self.lease_ms);
+        if let Some(drift) = self.clock_drift_per_mille {
+            node.clock_drift_per_mille = drift;
+        }
+        node.priority = self.priority.unwrap_or(node.priority);
+        if let Some(mib) = self.snapshot_log_mib {
+            node.snapshot_log_bytes = mib.saturating_mul(MIB);
+        }
+        // These timeouts cover a possible election, so they are at least as long as the election timeout.
+        for patience in [
+            &mut node.request_timeout,
+            &mut node.disk_stall_timeout,
+            &mut node.catch_up_timeout,
+            &mut node.session_timeout,
+        ] {
+            *patience = node.election_timeout.max(*patience);
+        }
+        node.validate()
+            .map_err(|error| not_understood(explain(&error)))?;
+        Ok(node)
+    }
+}
+
+/// Describes an invalid option by its flag and in the flag's unit.
+fn explain(error: &OptionsError) -> String {
+    const NANOS: u64 = 1_000_000;
+    let OptionsError {
+        value, low, high, ..
+    } = *error;
+    let millis = |flag: &str| {
+        let (value, low, high) = (value / NANOS, low.div_ceil(NANOS), high / NANOS);
+        format!("--{flag} is {value} ms, expected {low} to {high} ms")
+    };
+    match error.option {
+        "heartbeat_interval" => format!(
+            "{}: at most half of --election-timeout-ms",
+            millis("heartbeat-ms")
+        ),
+        "election_timeout" => millis("election-timeout-ms"),
+        "lease_promise" => format!(
+            "{}: no longer than --election-timeout-ms",
+            millis("lease-ms")
+        ),
+        "clock_drift_per_mille" => {
+            format!("--clock-drift-per-mille is {value}, expected {low} to {high}")
+        }
+        "priority" => format!("--priority is {value}, expected {low} to {high}"),
+        // The flag takes whole MiB, but the option's own minimum is less than one.
+        "snapshot_log_bytes" => format!(
+            "--snapshot-log-mib is {}, expected 1 to {SNAPSHOT_LOG_MIB_MAX}",
+            value / MIB
+        ),
+        _ => error.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refused(settings: &Settings) -> String {
+        settings.node_options().unwrap_err().to_string()
+    }
+
+    #[test]
+    fn settings_out_of_range_are_refused_with_flag_and_unit() {
+        let heartbeat = Settings {
+            heartbeat_ms: Some(300),
+            ..Settings::default()
+        };
+        assert_eq!(
+            refused(&heartbeat),
+            "--heartbeat-ms is 300 ms, expected 1 to 125 ms: at most half of --election-timeout-ms"
+        );
+        let election = Settings {
+            election_timeout_ms: Some(1),
+            ..Settings::default()
+        };
+        assert_eq!(
+            refused(&election),
+            "--election-timeout-ms is 1 ms, expected 2 ms or more"
+        );
+        let lease = Settings {
+            lease_ms: Some(251),
+            ..Settings::default()
+        };
+        assert_eq!(
+            refused(&lease),
+            "--lease-ms is 251 ms, expected 0 to 250 ms: no longer than --election-timeout-ms"
+        );
+        let drift = Settings {
+            clock_drift_per_mille: Some(501),
+            ..Settings::default()
+        };
+        assert_eq!(
+            refused(&drift),
+            "--clock-drift-per-mille is 501, expected 0 to 500"
+        );
+        let priority = Settings {
+            priority: Some(256),
+            ..Settings::default()
+        };
+        assert_eq!(refused(&priority), "--priority is 256, expected 0 to 255");
+        for (mib, found) in [(0, "0"), (SNAPSHOT_LOG_MIB_MAX + 1, "1048577")] {
+            let snapshots = Settings {
+                snapshot_log_mib: Some(mib),
+                ..Settings::default()
+            };
+            assert_eq!(
+                refused(&snapshots),
+                format!("--snapshot-log-mib is {found}, expected 1 to 1048576")
+            );
+        }
+    }
+
+    #[test]
+    fn snapshot_log_mib_sets_the_snapshot_interval() {
+        let settings = Settings {
+            snapshot_log_mib: Some(3),
+            ..Settings::default()
+        };
+        let options = settings.node_options().unwrap();
+        assert_eq!(options.snapshot_log_bytes, 3 << 20);
+        let options = Settings::default().node_options().unwrap();
+        assert_eq!(options.snapshot_log_bytes, 64 << 20);
+    }
+
+    #[test]
+    fn a_long_election_timeout_extends_the_request_timeout() {
+        let settings = Settings {
+            election_timeout_ms: Some(4_000_000),
+            lease_ms: Some(4_000_000),
+            ..Settings::default()
+        };
+        let options = settings.node_options().unwrap();
+        assert_eq!(options.request_timeout, Span::from_millis(4_000_000));
+        assert_eq!(options.lease_promise, Span::from_millis(4_000_000));
+        let short = Settings {
+            election_timeout_ms: Some(100),
+            ..Settings::default()
+        };
+        let options = short.node_options().unwrap();
+        assert_eq!(options.request_timeout, Options::default().request_timeout);
+    }
+
+    /// Returns a file with these bytes.
+    fn file(bytes: &[u8]) -> tempfile::NamedTempFile {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), bytes).unwrap();
+        file
+    }
+
+    #[test]
+    fn settings_files_accept_common_encodings_and_spellings() {
+        let text =
+            "id = 1\nclient_addr = \"127.0.0.1:7001\"\nheartbeat_ms = 100\nlog_format = \"json\"\n";
+        let mark = "\u{feff}";
+        let typed = "id = \"node-1\"\nclient-addr = \" localhost:7001 \"\nheartbeat-ms = \"100ms\"\n\
+                     log-format = \"JSON\"";
+        let utf_16 = format!("{mark}{text}");
+        let utf_16 = utf_16.encode_utf16().flat_map(u16::to_le_bytes);
+        for bytes in [
+            text.as_bytes().to_vec(),
+            format!("{mark}{}", text.replace('\n', " \r\n")).into_bytes(),
+            typed.as_bytes().to_vec(),
+            utf_16.collect(),
+        ] {
+            let settings = Settings::read(file(&bytes).path()).unwrap();
+            assert_eq!(settings.id, Some(1));
+            assert_eq!(settings.client_addr, Some(([127, 0, 0, 1], 7001).into()));
+            assert_eq!(settings.heartbeat_ms, Some(100));
+            assert_eq!(settings.log_format, Some(LogFormat::Json));
+        }
+    }
+
+    #[test]
+    fn an_invalid_setting_is_refused_with_its_line() {
+        for (text, cause) in [
+            ("peer_addr = \"db1:7101\"", "expected IP:PORT of an address"),
+            ("id = -1", "expected the id of a node"),
+            (
+                "heartbeat_ms = \"fast\"",
+                "expected a number of milliseconds",
+            ),
+            (
+                "priority = 256",
+                "expected a number from 0 to 255; found '256'",
+            ),
+            ("snapshot_log_mib = true", "expected a number or a text"),
+        ] {
+            let file = file(format!("\n{text}").as_bytes());
+            let said = Settings::read(file.path()).unwrap_err().to_string();
+            assert!(said.contains(cause) && said.contains("line 2"), "{said}");
+        }
+    }
+
+    #[test]
+    fn passwords_from_files_keep_only_their_own_spaces() {
+        for (bytes, password) in [
+            (&b"sesame"[..], "sesame"),
+            (b"\xef\xbb\xbfsesame\r\n", "sesame"),
+            (b" open sesame \n", " open sesame "),
+            (b"\xff\xfes\0e\0s\0a\0m\0e\0\r\0\n\0", "sesame"),
+        ] {
+            let file = file(bytes);
+            let settings = Settings {
+                require_pass_file: Some(file.path().to_path_buf()),
+                ..Settings::default()
+            };
+            let access = settings.access().unwrap();
+            assert!(access.password == Password::new(password), "{password:?}");
+        }
+    }
+
+    /// Parts of settings files, right and wrong ones.
+    const PARTS: [&str; 20] = [
+        "id",
+        "data",
+        "peer_addr",
+        "heartbeat-ms",
+        "priority",
+        "log_format",
+        "open_orders",
+        "tls_ca",
+        " = ",
+        "=",
+        "1",
+        "-1",
+        "\"127.0.0.1:1\"",
+        "\"100ms\"",
+        "true",
+        "\"",
+        "[",
+        "#",
+        "\n",
+        "\r\n",
+    ];
+
+    quickcheck::quickcheck! {
+        fn any_settings_file_is_read_or_refused_with_its_name(parts: Vec<u8>) -> bool {
+            let parts = parts.iter().map(|part| PARTS[usize::from(*part) % PARTS.len()]);
+            let file = file(parts.collect::<String>().as_bytes());
+            let name = file.path().display().to_string();
+            match Settings::read(file.path()) {
+                Ok(settings) => {
+                    let refused = settings.node_options().err();
+                    refused.is_none_or(|error| error.to_string().starts_with("--"))
+                }
+                Err(error) => error.to_string().contains(&name),
+            }
+        }
+
+        fn each_line_of_a_password_file_is_a_password(lines: Vec<String>) -> bool {
+            let lines = lines.iter().map(|line| line.replace(['\r', '\n', '\0', '\u{feff}'], ""));
+            let lines: Vec<String> = lines.filter(|line| !line.is_empty()).collect();
+            let read = |end: &str| Password::from_file(file(lines.join(end).as_bytes()).path());
+            ["\n", "\r\n"].into_iter().all(|end| match read(end) {
+                Ok(passwords) => passwords.count() == lines.len(),
+                Err(_) => lines.is_empty(),
+            })
+        }
+    }
+}

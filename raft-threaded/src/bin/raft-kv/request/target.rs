@@ -1,0 +1,164 @@
+//! `--to` and `--timeout`: sends a request to a node and waits for its outcome.
+
+use std::time::{Duration, Instant};
+
+use raft_threaded::resp::{Link, Reply};
+use serde_json::Value;
+
+use super::error_text::verb;
+use super::{CallError, STATUS_PATIENCE, ask_status, call, connect};
+use crate::args;
+use crate::failure::Failure;
+
+/// The longest wait for an outcome, in seconds: a day.
+const TIMEOUT_MAX: u64 = 86_400;
+/// The maximum number of attempts, if the cluster refuses a request only for the moment.
+const ATTEMPTS: u32 = 25;
+const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(200);
+/// The beginning of the error while another change of membership is in progress. That change may take hours.
+const OTHER_CHANGE: &str = "BUSY another membership change is in progress";
+/// Sockets do not accept a timeout of zero.
+const PATIENCE_MIN: Duration = Duration::from_millis(1);
+
+/// The node that receives the request.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Target {
+    /// The client address of any node of the cluster.
+    #[arg(long, value_name = "HOST:PORT", value_parser = args::host_port, default_value = "127.0.0.1:6379")]
+    to: String,
+    /// The maximum time to wait for the outcome, including retries, in seconds or as 5m.
+    #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = args::seconds(1..=TIMEOUT_MAX))]
+    timeout: u64,
+}
+
+/// The error for a request that was sent and has no outcome: it may have been carried out.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{verb} at {to}: {error}; it may have been done, or may still be: `raft-kv {shows} --to {to}` shows which{next}",
+    next = next(verb)
+)]
+pub(crate) struct OutcomeUnknown {
+    verb: &'static str,
+    to: String,
+    error: String,
+    /// The `raft-kv` command that shows the result.
+    shows: &'static str,
+}
+
+/// Returns further advice after an interrupted request.
+fn next(verb: &str) -> &'static str {
+    match verb {
+        "attach" => {
+            ". If nodes were left as learners, repeat the command to finish, or remove them with `raft-kv detach`"
+        }
+        "init" => {
+            ". Repeat the command to finish: it never creates a second cluster with this node"
+        }
+        _ => "",
+    }
+}
+
+impl Target {
+    /// Sends a request and waits for its outcome.
+    pub(crate) fn order(&self, words: &[String]) -> Result<Reply, Failure> {
+        let to = &self.to;
+        let unknown = |error: String| OutcomeUnknown {
+            verb: verb(&words[0]),
+            to: to.clone(),
+            error,
+            shows: match verb(&words[0]) {
+                // These concern only the node that received the request.
+                "init" | "solo" | "reset" | "snapshot" | "record" => "status",
+                _ => "members",
+            },
+        };
+        match self.ask(words) {
+            Ok(answer) => Ok(answer),
+            Err(CallError::Refused(error)) if error.starts_with("UNKNOWN ") => {
+                Err(unknown(error).into())
+            }
+            Err(CallError::NotAnswered(error)) => Err(unknown(error.to_string()).into()),
+            Err(
+                error @ (CallError::NotAsked(_) | CallError::Refused(_) | CallError::Nonsense(_)),
+            ) => Err(format!("{to}: {error}").into()),
+        }
+    }
+
+    /// Connects to the node, for several requests.
+    pub(crate) fn connect(&self) -> Result<Link, CallError> {
+        connect(&self.to, self.patience())
+    }
+
+    /// Returns the time limit of a request.
+    pub(crate) const fn patience(&self) -> Duration {
+        Duration::from_secs(self.timeout)
+    }
+
+    /// Waits until the status of the node has this standing. While the node restarts, it has none.
+    pub(crate) fn wait_for_standing(&self, standing: &str) -> Result<(), Failure> {
+        let (_sender, never) = crossbeam_channel::bounded::<()>(0);
+        let end = now() + self.patience();
+        while now() < end {
+            let status = ask_status(&self.to, STATUS_PATIENCE).ok();
+            let status = status.and_then(|json| serde_json::from_str::<Value>(&json).ok());
+            if status.is_some_and(|status| status["standing"] == standing) {
+                return Ok(());
+            }
+            let _ = never.recv_timeout(BETWEEN_ATTEMPTS);
+        }
+        let to = &self.to;
+        let error = format!(
+            "the data of the node at {to} is deleted, but it does not answer again: start it"
+        );
+        Err(error.into())
+    }
+
+    /// Sends a request, and repeats it for a while if it had no effect and may soon succeed.
+    fn ask(&self, words: &[String]) -> Result<Reply, CallError> {
+        let (_sender, never) = crossbeam_channel::bounded::<()>(0);
+        let end = now() + self.patience();
+        let mut attempts = 0;
+        loop {
+            let left = end.saturating_duration_since(now());
+            let answer = call(&self.to, words, left.max(PATIENCE_MIN));
+            attempts += 1;
+            let time_left = now() + BETWEEN_ATTEMPTS < end;
+            match answer {
+                Err(CallError::Refused(error)) if time_left && is_repeated(&error, attempts) => {
+                    let _ = never.recv_timeout(BETWEEN_ATTEMPTS);
+                }
+                answer => return answer,
+            }
+        }
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a person waits, with a timeout in real time"
+)]
+fn now() -> Instant {
+    Instant::now()
+}
+
+/// Whether to send a request again that the cluster refused only for the moment.
+fn is_repeated(error: &str, attempts: u32) -> bool {
+    let kinds = ["BUSY ", "CLUSTERDOWN ", "NOTLEADER "];
+    let is_early = kinds.iter().any(|kind| error.starts_with(kind));
+    is_early && (attempts < ATTEMPTS || error.starts_with(OTHER_CHANGE))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a repeated `attach` gave up after seconds, while the first one was sending a large snapshot.
+    #[test]
+    fn a_request_waits_for_another_change_until_its_timeout() {
+        let change = format!("{OTHER_CHANGE}: add node 2");
+        assert!(is_repeated(&change, ATTEMPTS * 100));
+        let busy = "BUSY the leader is transferring leadership";
+        assert!(is_repeated(busy, 1) && !is_repeated(busy, ATTEMPTS));
+        assert!(!is_repeated("ERR node 2 is not a member", 1));
+    }
+}

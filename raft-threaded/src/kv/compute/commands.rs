@@ -1,0 +1,659 @@
+//! Commands that the receiving node computes from its own state, because the log has no entry of their kind.
+//!
+//! Each reads and writes through an [`Overlay`], by commands that replicas know. Absolute times are converted with the
+//! wall clock of this node: the cluster agrees on elapsed time, not on the time of day.
+
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use raft_core::Span;
+
+use crate::base::random::random;
+use crate::kv::resp::Reply;
+
+use super::decimal::{Decimal, NotDecimal};
+use super::overlay::{Overlay, Stop};
+use crate::kv::store::VALUE_BYTES_MAX;
+use crate::kv::store::command::{Condition, Expiry, KvCommand, KvQuery};
+use crate::kv::store::expiry::from_time_of_day;
+
+pub(crate) const SECOND: Span = Span::from_millis(1_000);
+pub(crate) const MILLISECOND: Span = Span::from_millis(1);
+
+/// A computed command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Computed {
+    /// A `SET` whose lifetime was computed with the wall clock, from this time in milliseconds since 1970.
+    Set {
+        command: KvCommand,
+        time_of_day: u64,
+    },
+    /// Sets the expiry under a condition; without a lifetime, the key expires immediately.
+    Expire {
+        key: Bytes,
+        after: Option<Span>,
+        time_of_day: Option<u64>,
+        only: Only,
+    },
+    /// Returns a value and changes its expiry.
+    GetEx {
+        key: Bytes,
+        expiry: Expiry,
+        time_of_day: Option<u64>,
+    },
+    /// Sets several values if none of the keys has one.
+    MSetNx(Vec<(Bytes, Bytes)>),
+    AddDecimal {
+        key: Bytes,
+        by: Decimal,
+    },
+    /// Overwrites part of a value.
+    SetRange {
+        key: Bytes,
+        offset: usize,
+        part: Bytes,
+    },
+    Rename {
+        from: Bytes,
+        to: Bytes,
+        only_new: bool,
+    },
+    Copy {
+        from: Bytes,
+        to: Bytes,
+        replace: bool,
+    },
+    /// Returns part of a value.
+    GetRange {
+        key: Bytes,
+        first: i64,
+        last: i64,
+    },
+    /// Returns the time at which a key expires, in this unit.
+    ExpireTime {
+        key: Bytes,
+        unit: Span,
+    },
+    Keys(Bytes),
+    RandomKey,
+}
+
+/// The conditions of `EXPIRE`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Only {
+    /// The key has no expiry (`NX`).
+    pub(crate) new: bool,
+    /// The key has an expiry (`XX`).
+    pub(crate) old: bool,
+    /// The key would expire later (`GT`). A key without an expiry never does.
+    pub(crate) later: bool,
+    /// The key would expire earlier (`LT`).
+    pub(crate) earlier: bool,
+}
+
+impl Only {
+    /// Whether the conditions allow a lifetime for a key with this remaining one.
+    fn allows(self, left: Option<u64>, after: u64) -> bool {
+        !(self.new && left.is_some()
+            || self.old && left.is_none()
+            || self.later && left.is_none_or(|left| after <= left)
+            || self.earlier && left.is_some_and(|left| after >= left))
+    }
+}
+
+impl Computed {
+    /// Whether the command never writes.
+    pub(crate) const fn only_reads(&self) -> bool {
+        match self {
+            Self::GetRange { .. } | Self::ExpireTime { .. } | Self::Keys(_) | Self::RandomKey => {
+                true
+            }
+            Self::Set { .. }
+            | Self::Expire { .. }
+            | Self::GetEx { .. }
+            | Self::MSetNx(_)
+            | Self::AddDecimal { .. }
+            | Self::SetRange { .. }
+            | Self::Rename { .. }
+            | Self::Copy { .. } => false,
+        }
+    }
+
+    /// Returns the approximate size of its arguments.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Set { command, .. } => command.bytes(),
+            Self::MSetNx(pairs) => pairs
+                .iter()
+                .map(|(key, value)| key.len() + value.len())
+                .sum(),
+            Self::SetRange { key, part, .. } => key.len() + part.len(),
+            Self::Rename { from, to, .. } | Self::Copy { from, to, .. } => from.len() + to.len(),
+            Self::Expire { key, .. }
+            | Self::GetEx { key, .. }
+            | Self::AddDecimal { key, .. }
+            | Self::GetRange { key, .. }
+            | Self::ExpireTime { key, .. }
+            | Self::Keys(key) => key.len(),
+            Self::RandomKey => 0,
+        }
+    }
+
+    /// Executes the command.
+    pub(crate) fn run(&self, state: &mut Overlay<'_>) -> Result<Reply, Stop> {
+        match self {
+            Self::Set {
+                command,
+                time_of_day,
+            } => set(state, command, *time_of_day),
+            Self::Expire {
+                key,
+                after,
+                time_of_day,
+                only,
+            } => expire_if(state, key, (*after, *time_of_day), *only),
+            Self::GetEx {
+                key,
+                expiry,
+                time_of_day,
+            } => get_ex(state, key, *expiry, *time_of_day),
+            Self::MSetNx(pairs) => {
+                let keys = pairs.iter().map(|(key, _)| key.clone()).collect();
+                if state.answer(&KvQuery::Exists(keys))? != Reply::Integer(0) {
+                    return Ok(Reply::Integer(0));
+                }
+                let set = state.execute(KvCommand::MSet(pairs.clone()))?;
+                written(Reply::Integer(1), set)
+            }
+            Self::AddDecimal { key, by } => add_decimal(state, key, *by),
+            Self::SetRange { key, offset, part } => set_range(state, key, *offset, part),
+            Self::Rename { from, to, only_new } => rename(state, from, to, *only_new),
+            Self::Copy { from, to, replace } => {
+                let copied = copy(state, from, to, *replace)?;
+                Ok(copied.unwrap_or(Reply::Integer(0)))
+            }
+            Self::GetRange { key, first, last } => {
+                let value = get(state, key)?.unwrap_or_default();
+                Ok(Reply::Bulk(range(&value, *first, *last)))
+            }
+            Self::ExpireTime { key, unit } => {
+                let left = state.answer(&KvQuery::PTtl(key.clone()))?;
+                let Reply::Integer(left @ 0..) = left else {
+                    return Ok(left);
+                };
+                let end = match state.time_of_day(key) {
+                    Some(named) => i64::try_from(named).unwrap_or(i64::MAX),
+                    None => left.saturating_add(unix_millis()),
+                };
+                let unit = i64::try_from(unit.0 / MILLISECOND.0).unwrap_or(1);
+                Ok(Reply::Integer(end.saturating_add(unit / 2) / unit))
+            }
+            Self::Keys(pattern) => state.count(|store| store.keys(pattern)),
+            Self::RandomKey => {
+                let point = random().map_or(0, |draw| u64::try_from(draw >> 65).unwrap_or(0));
+                let key = state.whole()?.key_near(point);
+                Ok(Reply::optional(key.map(Bytes::copy_from_slice)))
+            }
+        }
+    }
+}
+
+/// Returns the reply of a command after its write, or the error of the write.
+#[expect(clippy::unnecessary_wraps, reason = "it ends functions that may stop")]
+fn written(reply: Reply, write: Reply) -> Result<Reply, Stop> {
+    Ok(if let Reply::Error(_) = write {
+        write
+    } else {
+        reply
+    })
+}
+
+fn get(state: &mut Overlay<'_>, key: &Bytes) -> Result<Option<Bytes>, Stop> {
+    let value = state.answer(&KvQuery::Get(key.clone()))?;
+    Ok(if let Reply::Bulk(value) = value {
+        Some(value)
+    } else {
+        None
+    })
+}
+
+/// Returns the remaining lifetime of a key in milliseconds, if it has one.
+fn left(state: &mut Overlay<'_>, key: &Bytes) -> Result<Option<u64>, Stop> {
+    let left = state.answer(&KvQuery::PTtl(key.clone()))?;
+    Ok(if let Reply::Integer(left) = left {
+        u64::try_from(left).ok()
+    } else {
+        None
+    })
+}
+
+/// Notes the time of day at which a key expires, for `EXPIRETIME`, if all members of the cluster can.
+fn note(state: &mut Overlay<'_>, key: &Bytes, time_of_day: Option<u64>) -> Result<(), Stop> {
+    if state.agreed() > 0
+        && let Some(after) = time_of_day.and_then(from_time_of_day)
+    {
+        let key = key.clone();
+        state.execute(KvCommand::Expire { key, after })?;
+    }
+    Ok(())
+}
+
+fn set(state: &mut Overlay<'_>, command: &KvCommand, time_of_day: u64) -> Result<Reply, Stop> {
+    let KvCommand::Set { key, condition, .. } = command else {
+        unreachable!("only `SET` is computed like this");
+    };
+    let takes_effect = match condition {
+        Condition::Always => true,
+        Condition::Absent => get(state, key)?.is_none(),
+        Condition::Present => get(state, key)?.is_some(),
+    };
+    let reply = state.execute(command.clone())?;
+    if !takes_effect {
+        return Ok(reply);
+    }
+    if left(state, key)? == Some(0) {
+        // Its time was over before it was set.
+        state.execute(KvCommand::Del(vec![key.clone()]))?;
+    }
+    note(state, key, Some(time_of_day))?;
+    Ok(reply)
+}
+
+fn get_ex(
+    state: &mut Overlay<'_>,
+    key: &Bytes,
+    expiry: Expiry,
+    time_of_day: Option<u64>,
+) -> Result<Reply, Stop> {
+    let value = state.answer(&KvQuery::Get(key.clone()))?;
+    let named = key.clone();
+    let change = match expiry {
+        Expiry::Never => KvCommand::Persist(named),
+        Expiry::After(Span(0)) => KvCommand::Del(vec![named]),
+        Expiry::After(after) => KvCommand::Expire { key: named, after },
+        Expiry::Kept => return Ok(value),
+    };
+    let change = state.execute(change)?;
+    note(state, key, time_of_day)?;
+    written(value, change)
+}
+
+fn expire_if(
+    state: &mut Overlay<'_>,
+    key: &Bytes,
+    (after, time_of_day): (Option<Span>, Option<u64>),
+    only: Only,
+) -> Result<Reply, Stop> {
+    let millis = after.map_or(0, |after| after.0 / MILLISECOND.0);
+    if only != Only::default() && !only.allows(left(state, key)?, millis) {
+        return Ok(Reply::Integer(0));
+    }
+    let named = key.clone();
+    let reply = state.execute(match after {
+        Some(after) => KvCommand::Expire { key: named, after },
+        None => KvCommand::Del(vec![named]),
+    })?;
+    note(state, key, time_of_day)?;
+    Ok(reply)
+}
+
+fn add_decimal(state: &mut Overlay<'_>, key: &Bytes, by: Decimal) -> Result<Reply, Stop> {
+    let number = match get(state, key)? {
+        None => Ok(Decimal::ZERO),
+        Some(value) => Decimal::parse(&value),
+    };
+    let sum = match number {
+        Ok(number) => number.checked_add(by).ok_or(NotDecimal::TooLarge),
+        Err(error) => Err(error),
+    };
+    match sum {
+        Ok(sum) => {
+            let sum = Bytes::from(sum.to_string());
+            let set = state.execute(put(key, sum.clone(), Expiry::Kept))?;
+            written(Reply::Bulk(sum), set)
+        }
+        Err(error) => Ok(Reply::Error(not_decimal(error))),
+    }
+}
+
+pub(crate) fn not_decimal(error: NotDecimal) -> String {
+    match error {
+        NotDecimal::Malformed => "ERR value is not a valid float",
+        NotDecimal::TooLarge => "ERR increment would produce Infinity or a number above 10^21",
+    }
+    .to_string()
+}
+
+fn put(key: &Bytes, value: Bytes, expiry: Expiry) -> KvCommand {
+    KvCommand::Set {
+        key: key.clone(),
+        value,
+        condition: Condition::Always,
+        get: false,
+        expiry,
+    }
+}
+
+fn set_range(
+    state: &mut Overlay<'_>,
+    key: &Bytes,
+    offset: usize,
+    part: &Bytes,
+) -> Result<Reply, Stop> {
+    let mut value = get(state, key)?.unwrap_or_default().to_vec();
+    if part.is_empty() {
+        return Ok(Reply::number(value.len()));
+    }
+    let end = offset.saturating_add(part.len());
+    if end > VALUE_BYTES_MAX {
+        return Ok(Reply::Error(format!(
+            "ERR string exceeds maximum allowed size: {end} bytes, and {VALUE_BYTES_MAX} are possible"
+        )));
+    }
+    value.resize(value.len().max(end), 0);
+    value[offset..end].copy_from_slice(part);
+    let length = Reply::number(value.len());
+    let set = state.execute(put(key, value.into(), Expiry::Kept))?;
+    written(length, set)
+}
+
+fn rename(
+    state: &mut Overlay<'_>,
+    from: &Bytes,
+    to: &Bytes,
+    only_new: bool,
+) -> Result<Reply, Stop> {
+    let done = if only_new {
+        Reply::Integer(1)
+    } else {
+        Reply::OK
+    };
+    if get(state, from)?.is_none() {
+        return Ok(Reply::Error("ERR no such key".to_string()));
+    }
+    if from == to {
+        return Ok(if only_new { Reply::Integer(0) } else { done });
+    }
+    match copy(state, from, to, !only_new)? {
+        Some(Reply::Integer(1)) => {
+            written(done, state.execute(KvCommand::Del(vec![from.clone()]))?)
+        }
+        Some(error) => Ok(error),
+        None => Ok(Reply::Integer(0)),
+    }
+}
+
+/// Copies a key with its expiry; returns none if there is nothing to copy, or another value is in the way.
+fn copy(
+    state: &mut Overlay<'_>,
+    from: &Bytes,
+    to: &Bytes,
+    replace: bool,
+) -> Result<Option<Reply>, Stop> {
+    let Some(value) = get(state, from)? else {
+        return Ok(None);
+    };
+    if !replace && get(state, to)?.is_some() {
+        return Ok(None);
+    }
+    let left = left(state, from)?;
+    let expiry = left.map_or(Expiry::Never, |left| Expiry::After(Span::from_millis(left)));
+    let time_of_day = state.time_of_day(from);
+    let set = state.execute(put(to, value, expiry))?;
+    note(state, to, time_of_day)?;
+    written(Reply::Integer(1), set).map(Some)
+}
+
+/// Returns part of a value by its first and last position, which count from the end if they are negative.
+fn range(value: &Bytes, first: i64, last: i64) -> Bytes {
+    let length = i64::try_from(value.len()).unwrap_or(i64::MAX);
+    if first < 0 && last < first {
+        return Bytes::new();
+    }
+    // Positions before the start are those of the first byte.
+    let place = |place: i64| {
+        if place < 0 {
+            (place + length).max(0)
+        } else {
+            place
+        }
+    };
+    let (first, end) = (place(first), place(last).min(length - 1) + 1);
+    let places = usize::try_from(first).ok().zip(usize::try_from(end).ok());
+    match places {
+        Some((first, end)) if first < end => value.slice(first..end),
+        _ => Bytes::new(),
+    }
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "clients send absolute times, and only replies and lifetimes depend on it"
+)]
+fn wall_clock() -> std::time::Duration {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    since.unwrap_or_default()
+}
+
+pub(crate) fn unix_millis() -> i64 {
+    i64::try_from(wall_clock().as_millis()).unwrap_or(i64::MAX)
+}
+
+/// Returns the reply to `TIME`: the seconds since 1970, and the microseconds within the second.
+pub(crate) fn time() -> Reply {
+    let now = wall_clock();
+    let (seconds, micros) = (now.as_secs(), now.subsec_micros());
+    Reply::Array(vec![
+        Reply::text(seconds.to_string()),
+        Reply::text(micros.to_string()),
+    ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::overlay::Rights;
+    use super::*;
+    use crate::kv::parse::table::{self, Parsed};
+    use crate::kv::port::optimistic::Program;
+    use crate::kv::store::KvStore;
+
+    fn says(commands: &str) -> Reply {
+        says_at(0, commands)
+    }
+
+    /// Executes commands one after the other, after an agreement on a version of them; returns the last reply, or the
+    /// error.
+    fn says_at(agreed: u32, commands: &str) -> Reply {
+        let (mut store, mut scratch) = (KvStore::default(), KvStore::default());
+        store.accept(agreed);
+        let mut state = Overlay::new(&store, Span(0), &mut scratch);
+        let mut last = Reply::Null;
+        for command in commands.split("; ") {
+            state.begin(Rights {
+                is_fresh: true,
+                may_write: true,
+            });
+            let words = command.split(' ').map(|word| Bytes::from(word.to_string()));
+            last = match table::parse(&mut words.collect::<Vec<_>>()) {
+                Ok(Parsed::Write(command)) => state.execute(command).unwrap(),
+                Ok(Parsed::Read(query)) => state.answer(&query).unwrap(),
+                Ok(Parsed::Program(Program::Computed(computed))) => {
+                    computed.run(&mut state).unwrap()
+                }
+                Ok(other) => panic!("{other:?} is not expected"),
+                Err(error) => Reply::Error(error),
+            };
+        }
+        last
+    }
+
+    fn check(cases: &[(&str, Reply)]) {
+        for (commands, expected) in cases {
+            assert_eq!(says(commands), *expected, "{commands}");
+        }
+    }
+
+    fn error(text: &str) -> Reply {
+        Reply::Error(text.to_string())
+    }
+
+    #[test]
+    fn expiries_are_set_only_under_their_conditions() {
+        check(&[
+            ("expire a 10 NX", Reply::Integer(0)),
+            ("set a 1; expire a 10 NX", Reply::Integer(1)),
+            ("set a 1 EX 5; expire a 10 NX", Reply::Integer(0)),
+            ("set a 1; expire a 10 XX", Reply::Integer(0)),
+            ("set a 1 EX 5; expire a 10 XX", Reply::Integer(1)),
+            ("set a 1; expire a 10 GT", Reply::Integer(0)),
+            ("set a 1 EX 5; expire a 5 GT", Reply::Integer(0)),
+            ("set a 1 EX 5; expire a 10 GT", Reply::Integer(1)),
+            ("set a 1; expire a 10 LT", Reply::Integer(1)),
+            ("set a 1 EX 5; expire a 10 LT", Reply::Integer(0)),
+            ("set a 1; expire a 10 XX LT", Reply::Integer(0)),
+            ("set a 1; expire a -1 NX; exists a", Reply::Integer(0)),
+            ("set a 1; pexpireat a 1; exists a", Reply::Integer(0)),
+            ("set a 1 EXAT 1; exists a", Reply::Integer(0)),
+            ("set a 1; getex a PXAT 1; exists a", Reply::Integer(0)),
+            ("set a 1; getex a EX 10; ttl a", Reply::Integer(10)),
+            ("set a 1 EX 10; getex a PERSIST; ttl a", Reply::Integer(-1)),
+            ("set a 1 EX 10; getex a", Reply::text("1")),
+            ("expiretime a", Reply::Integer(-2)),
+            ("set a 1; pexpiretime a", Reply::Integer(-1)),
+            (
+                "set a 1 EXAT 4102444800; expiretime a",
+                Reply::Integer(4_102_444_800),
+            ),
+            (
+                "expire a 1 NX GT",
+                error("ERR NX and XX, GT or LT options at the same time are not compatible"),
+            ),
+            (
+                "expire a 1 GT LT",
+                error("ERR GT and LT options at the same time are not compatible"),
+            ),
+            ("expire a 1 AB", error("ERR Unsupported option AB")),
+            (
+                "expire a 9223372036854775807",
+                error("ERR invalid expire time in 'expire' command"),
+            ),
+            (
+                "set a 1 EXAT 0",
+                error("ERR invalid expire time in 'set' command"),
+            ),
+            ("getex a EX 1 PERSIST", error("ERR syntax error")),
+        ]);
+    }
+
+    /// The reply was later than the time that the client had set, by the duration of the command.
+    #[test]
+    fn the_time_of_an_expiry_is_returned_exactly_after_the_agreement() {
+        // So late that the lifetime is shortened: a time that is computed from it is another one.
+        const TIME: i64 = 4_503_599_627_370_123;
+        let exact = |commands: &str, expected: i64| {
+            let commands = commands.replace("TIME", &TIME.to_string());
+            assert_eq!(
+                says_at(1, &commands),
+                Reply::Integer(expected),
+                "{commands}"
+            );
+            if expected > 0 {
+                assert_ne!(
+                    says_at(0, &commands),
+                    Reply::Integer(expected),
+                    "{commands}"
+                );
+            }
+        };
+        for set in [
+            "set a 1 PXAT TIME",
+            "set a 1 PXAT TIME NX GET",
+            "set a 1; pexpireat a TIME",
+            "set a 1; pexpireat a TIME NX",
+            "set a 1; getex a PXAT TIME",
+            "set a 1 PXAT TIME; set a 2 KEEPTTL",
+            "set a 1 PXAT TIME; incr a",
+            "set a 1 PXAT TIME; set a 2 PX 5 NX",
+            "set b 1 PXAT TIME; rename b a",
+            "set b 1 PXAT TIME; copy b a",
+        ] {
+            exact(&format!("{set}; pexpiretime a"), TIME);
+            exact(&format!("{set}; expiretime a"), TIME / 1_000);
+        }
+        exact(
+            "set a 1 EXAT 4503599627370; pexpiretime a",
+            4_503_599_627_370_000,
+        );
+        exact("set a 1 PXAT TIME; persist a; pexpiretime a", -1);
+        exact("set a 1; set a 2 PXAT TIME NX; pexpiretime a", -1);
+        exact("set a 1 PXAT TIME XX; pexpiretime a", -2);
+        exact("set a 1 PXAT TIME; set a 2; pexpiretime a", -1);
+        exact("set a 1 PXAT TIME; set a 2 PXAT 1; pexpiretime a", -2);
+        let later = says_at(
+            1,
+            &format!("set a 1 PXAT {TIME}; expire a 10; pexpiretime a"),
+        );
+        assert!(matches!(later, Reply::Integer(1..TIME)), "{later:?}");
+    }
+
+    #[test]
+    fn ranges_of_values_accept_negative_offsets() {
+        check(&[
+            ("set a Hello; getrange a 0 -1", Reply::text("Hello")),
+            ("set a Hello; getrange a 1 3", Reply::text("ell")),
+            ("set a Hello; substr a -3 -2", Reply::text("ll")),
+            ("set a Hello; getrange a -100 0", Reply::text("H")),
+            ("set a Hello; getrange a -100 -100", Reply::text("H")),
+            ("set a Hello; getrange a 0 -100", Reply::text("H")),
+            ("set a Hello; getrange a -99 -100", Reply::text("")),
+            ("set a Hello; getrange a 1 -100", Reply::text("")),
+            ("getrange a -100 -100", Reply::text("")),
+            ("set a Hello; getrange a 3 100", Reply::text("lo")),
+            ("set a Hello; getrange a 3 1", Reply::text("")),
+            ("getrange a 0 -1", Reply::text("")),
+            ("setrange a 2 x; get a", Reply::text("\0\0x")),
+            (
+                "set a Hello EX 9; setrange a 1 ipp; ttl a",
+                Reply::Integer(9),
+            ),
+            ("set a Hello; setrange a 1 ipp; get a", Reply::text("Hippo")),
+            ("setrange a -1 x", error("ERR offset is out of range")),
+            (
+                "setrange a 8388608 x",
+                error(
+                    "ERR string exceeds maximum allowed size: 8388609 bytes, and 8388608 are possible",
+                ),
+            ),
+        ]);
+    }
+
+    #[test]
+    fn keys_are_renamed_and_copied_with_their_expiry() {
+        check(&[
+            ("rename a b", error("ERR no such key")),
+            ("set a 1 EX 9; rename a b; ttl b", Reply::Integer(9)),
+            ("set a 1; rename a b; exists a", Reply::Integer(0)),
+            ("set a 1; rename a a", Reply::OK),
+            ("set a 1; set b 2; renamenx a b", Reply::Integer(0)),
+            ("set a 1; renamenx a b", Reply::Integer(1)),
+            ("copy a b", Reply::Integer(0)),
+            ("set a 1 EX 9; copy a b DB 0; ttl b", Reply::Integer(9)),
+            ("set a 1; set b 2; copy a b", Reply::Integer(0)),
+            (
+                "set a 1; set b 2; copy a b REPLACE; get b",
+                Reply::text("1"),
+            ),
+            ("msetnx a 1 b 2; msetnx b 3 c 3", Reply::Integer(0)),
+            (
+                "msetnx a 1 b 2; mget a b",
+                Reply::Array(vec![Reply::text("1"), Reply::text("2")]),
+            ),
+            (
+                "set n abc; incrbyfloat n 1",
+                error("ERR value is not a valid float"),
+            ),
+            ("set n 3.0e3 EX 9; incrbyfloat n 200", Reply::text("3200")),
+            ("set n 1 EX 9; incrbyfloat n 2; ttl n", Reply::Integer(9)),
+        ]);
+    }
+}

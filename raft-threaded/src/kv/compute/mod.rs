@@ -1,0 +1,5 @@
+//! Commands that the receiving node computes, on an overlay of the store.
+
+pub(crate) mod commands;
+pub(crate) mod decimal;
+pub(crate) mod overlay;

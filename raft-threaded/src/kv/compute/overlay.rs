@@ -1,0 +1,543 @@
+//! The state that programs see: the store of this node, changed by what programs have written since.
+//!
+//! The first use of a key copies it to a scratch store. There, commands are executed by the code that replicas execute,
+//! so a program sees what its writes will do. The writes and the versions of all keys that were read become one
+//! transaction: it is applied only if the keys are still as they were.
+//!
+//! Invariant: a reply depends only on keys whose versions are part of the transaction, on writes that are, or on a state
+//! that is known to be fresh.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use raft_core::{Index, Span};
+
+use crate::kv::resp::Reply;
+
+use crate::kv::port::commands::multi::{Step, Watched};
+use crate::kv::store::command::{KvCommand, KvQuery};
+use crate::kv::store::{KvStore, MOVED_BYTES_MAX};
+
+/// The maximum size of the transaction of one program, as of a queued one.
+const BYTES_MAX: usize = 16 << 20;
+/// The size of the version and the lengths of a key that was read.
+const VERSION_BYTES: usize = 16;
+
+/// The state that programs see.
+#[derive(Debug)]
+pub(crate) struct Overlay<'a> {
+    base: &'a KvStore,
+    /// The time by which lifetimes are measured.
+    clock: Span,
+    scratch: &'a mut KvStore,
+    /// The keys that are not looked up in `base` any more.
+    known: BTreeMap<Bytes, Known>,
+    /// Whether all keys were removed, so that nothing in `base` matters.
+    flushed: bool,
+    steps: Vec<Step>,
+    /// The size of the transaction.
+    bytes: usize,
+    /// The number of bytes that `steps` copy when they are applied.
+    moved: usize,
+    running: Running,
+}
+
+/// The overlay's notes about a key.
+#[derive(Clone, Copy, Debug)]
+struct Known {
+    /// The entry that had written it last; none if its value in `base` does not matter.
+    version: Option<Index>,
+    /// Whether a program has changed it.
+    is_written: bool,
+}
+
+/// The overlay's notes about the running program.
+#[derive(Debug, Default)]
+struct Running {
+    /// Whether `base` includes all that was acknowledged before the program was sent.
+    is_fresh: bool,
+    may_write: bool,
+    /// The lengths before the program.
+    steps: usize,
+    bytes: usize,
+    moved: usize,
+    /// The keys that the program used.
+    keys: BTreeSet<Bytes>,
+    /// Whether it has written anything.
+    has_written: bool,
+    /// Whether the result of its current command depends on all keys, which no transaction can check.
+    counted: bool,
+    logged: Vec<Logged>,
+    /// The part of their common limit that the scripts of the program have used, in instructions.
+    #[cfg(feature = "scripts")]
+    script_work: u64,
+}
+
+/// A reply that the entry of the transaction gives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Logged {
+    /// The place among the replies of the program.
+    pub(crate) place: usize,
+    /// The place among the steps of the transaction.
+    pub(crate) step: usize,
+}
+
+/// The reason why a program cannot go on. Its writes are discarded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    /// It needs a fresh state, and a transaction of its own or in which it comes first.
+    Fresh,
+    /// It exceeds a limit.
+    Refused(String),
+    /// It would block the node for too long.
+    #[cfg(feature = "scripts")]
+    Long,
+}
+
+impl Stop {
+    /// Returns the reply to a program that cannot run elsewhere.
+    pub(crate) fn into_reply(self) -> Reply {
+        match self {
+            Self::Refused(error) => Reply::Error(error),
+            Self::Fresh => unreachable!("the state is fresh"),
+            #[cfg(feature = "scripts")]
+            Self::Long => {
+                Reply::Error("BUSY the script takes too long; it had no effect".to_string())
+            }
+        }
+    }
+}
+
+/// Returns the error for `KEYS` and `DBSIZE` together with writes.
+pub(crate) fn not_counted() -> Reply {
+    Reply::Error(
+        "ERR KEYS and DBSIZE cannot be combined with writes here, because other clients may add keys before these \
+         writes are applied; use SCAN"
+            .to_string(),
+    )
+}
+
+/// The permissions of a program.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Rights {
+    pub(crate) is_fresh: bool,
+    pub(crate) may_write: bool,
+}
+
+impl<'a> Overlay<'a> {
+    /// Creates the state on an empty scratch store.
+    pub(crate) fn new(base: &'a KvStore, clock: Span, scratch: &'a mut KvStore) -> Self {
+        scratch.accept(base.agreed());
+        Self {
+            base,
+            clock,
+            scratch,
+            known: BTreeMap::new(),
+            flushed: false,
+            steps: Vec::new(),
+            bytes: 0,
+            moved: 0,
+            running: Running::default(),
+        }
+    }
+
+    /// Notes that the next program begins.
+    pub(crate) fn begin(&mut self, rights: Rights) {
+        self.running = Running {
+            is_fresh: rights.is_fresh,
+            may_write: rights.may_write,
+            steps: self.steps.len(),
+            bytes: self.bytes,
+            moved: self.moved,
+            ..Running::default()
+        };
+    }
+
+    /// Runs a part of the program, which may write only if the program may, too.
+    #[cfg(feature = "scripts")]
+    pub(crate) fn run_part<T>(&mut self, may_write: bool, run: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.running.may_write;
+        self.running.may_write = before && may_write;
+        let result = run(self);
+        self.running.may_write = before;
+        result
+    }
+
+    /// Whether the program has written anything.
+    pub(crate) const fn has_written(&self) -> bool {
+        self.running.has_written
+    }
+
+    /// Returns what the scripts of the program have used of their common limit, in instructions.
+    #[cfg(feature = "scripts")]
+    pub(crate) const fn script_work(&self) -> u64 {
+        self.running.script_work
+    }
+
+    #[cfg(feature = "scripts")]
+    pub(crate) const fn set_script_work(&mut self, work: u64) {
+        self.running.script_work = work;
+    }
+
+    /// Returns whether the result of the last command depends on all keys, and forgets it.
+    pub(crate) const fn take_counted(&mut self) -> bool {
+        core::mem::replace(&mut self.running.counted, false)
+    }
+
+    /// Leaves `DBSIZE` to the entry of the transaction; its reply has this place among those of the program.
+    pub(crate) fn log_size(&mut self, place: usize) {
+        let step = self.steps.len();
+        self.running.logged.push(Logged { place, step });
+        self.bytes += size_of::<Step>();
+        self.steps.push(Step::Read(KvQuery::DbSize));
+    }
+
+    /// Takes `DBSIZE` out of the transaction of a program that has not written; returns the places of the replies.
+    pub(crate) fn unlog(&mut self) -> impl Iterator<Item = usize> + use<> {
+        self.discard();
+        self.logged().into_iter().map(|logged| logged.place)
+    }
+
+    /// Returns the replies that the entry of the transaction gives.
+    pub(crate) fn logged(&mut self) -> Vec<Logged> {
+        core::mem::take(&mut self.running.logged)
+    }
+
+    /// Returns the keys that the program used.
+    pub(crate) fn keys(&mut self) -> BTreeSet<Bytes> {
+        core::mem::take(&mut self.running.keys)
+    }
+
+    /// Discards the writes of the program. They remain visible, so no other program may follow.
+    pub(crate) fn discard(&mut self) {
+        self.steps.truncate(self.running.steps);
+        (self.bytes, self.moved) = (self.running.bytes, self.running.moved);
+    }
+
+    /// Whether there is capacity for the writes of another program.
+    pub(crate) const fn has_room(&self) -> bool {
+        self.bytes < BYTES_MAX / 16 && self.moved < MOVED_BYTES_MAX / 4
+    }
+
+    /// Whether nothing has changed a key since it had this version.
+    pub(crate) fn is_unchanged(&mut self, key: &Bytes, version: Index) -> bool {
+        self.touch(key, false);
+        let known = self.known.get(key);
+        let is_written = self.flushed || known.is_some_and(|known| known.is_written);
+        !is_written && self.base.is_unchanged(key, version)
+    }
+
+    /// Executes a command and notes it for the transaction.
+    pub(crate) fn execute(&mut self, command: KvCommand) -> Result<Reply, Stop> {
+        if !self.running.may_write {
+            return Ok(Reply::Error(
+                "ERR Write commands are not allowed from read-only scripts.".to_string(),
+            ));
+        }
+        if self.running.counted {
+            return Ok(not_counted());
+        }
+        let is_blind = command.is_blind();
+        for key in command.keys() {
+            self.touch(key, is_blind);
+        }
+        let moves = self.scratch.moves(&command);
+        let (reply, changed) = self.scratch.try_out(command.clone());
+        if !changed {
+            return Ok(reply);
+        }
+        self.running.has_written = true;
+        self.flushed |= command == KvCommand::FlushAll;
+        for key in command.keys() {
+            if let Some(known) = self.known.get_mut(key) {
+                known.is_written = true;
+            }
+        }
+        self.bytes += size_of::<KvCommand>() + command.bytes();
+        self.moved += moves;
+        self.steps.push(Step::Write(command));
+        self.check_size()?;
+        Ok(reply)
+    }
+
+    /// Checks the size of the transaction.
+    fn check_size(&self) -> Result<(), Stop> {
+        let is_small = self.bytes <= BYTES_MAX && self.moved <= MOVED_BYTES_MAX / 2;
+        if is_small {
+            Ok(())
+        } else if self.running.bytes > 0 {
+            // There may be room without the other programs.
+            Err(Stop::Fresh)
+        } else {
+            Err(Stop::Refused(format!(
+                "ERR the keys and writes exceed the limit of {BYTES_MAX} bytes, or appends copy too many; it had no \
+                 effect"
+            )))
+        }
+    }
+
+    /// Answers a query.
+    pub(crate) fn answer(&mut self, query: &KvQuery) -> Result<Reply, Stop> {
+        match query {
+            KvQuery::DbSize => {
+                let clock = self.clock;
+                self.count(|store| store.answer(query, clock))
+            }
+            KvQuery::Scan { .. } => self.scan(query),
+            KvQuery::Get(_)
+            | KvQuery::MGet(_)
+            | KvQuery::Exists(_)
+            | KvQuery::StrLen(_)
+            | KvQuery::Type(_)
+            | KvQuery::Ttl(_)
+            | KvQuery::PTtl(_)
+            | KvQuery::Versions(_) => {
+                for key in query.keys() {
+                    self.touch(key, false);
+                }
+                self.check_size()?;
+                Ok(self.scratch.answer(query, self.clock))
+            }
+        }
+    }
+
+    /// Returns the version of the commands on which the members have agreed.
+    pub(crate) const fn agreed(&self) -> u32 {
+        self.base.agreed()
+    }
+
+    /// Returns the time of day at which a key expires, in milliseconds since 1970, if a client has named it.
+    pub(crate) fn time_of_day(&mut self, key: &Bytes) -> Option<u64> {
+        self.touch(key, false);
+        self.scratch.time_of_day(key)
+    }
+
+    /// Returns a reply that depends on all keys, or an error if the program has written.
+    pub(crate) fn count(&mut self, answer: impl FnOnce(&KvStore) -> Reply) -> Result<Reply, Stop> {
+        if self.running.has_written {
+            return Ok(not_counted());
+        }
+        self.running.counted = true;
+        self.whole().map(answer)
+    }
+
+    /// Returns the whole store, without what this program has written.
+    pub(crate) fn whole(&self) -> Result<&'a KvStore, Stop> {
+        let is_first = self.running.steps == 0;
+        (is_first && self.running.is_fresh)
+            .then_some(self.base)
+            .ok_or(Stop::Fresh)
+    }
+
+    /// Executes `SCAN`. It promises to return keys that exist throughout the scan, which is true for any fresh state, so
+    /// the result needs no check. Keys that the program has removed are left out.
+    fn scan(&self, query: &KvQuery) -> Result<Reply, Stop> {
+        let mut reply = self.whole()?.answer(query, self.clock);
+        if let Reply::Array(page) = &mut reply
+            && let [_, Reply::Array(keys)] = &mut page[..]
+        {
+            keys.retain(|key| {
+                let Reply::Bulk(key) = key else { return true };
+                let is_known = self.flushed || self.known.contains_key(key);
+                !is_known || self.scratch.get(key).is_some()
+            });
+        }
+        Ok(reply)
+    }
+
+    /// Copies a key to the scratch store unless its previous value does not matter.
+    fn touch(&mut self, key: &Bytes, is_blind: bool) {
+        if !self.running.keys.contains(key) {
+            self.running.keys.insert(key.clone());
+        }
+        if self.flushed || self.known.contains_key(key) {
+            return;
+        }
+        let version = if is_blind {
+            None
+        } else {
+            self.bytes += key.len() + VERSION_BYTES;
+            self.base.lend(key, self.clock, self.scratch);
+            Some(self.base.version(key))
+        };
+        let is_written = false;
+        let known = Known {
+            version,
+            is_written,
+        };
+        self.known.insert(key.clone(), known);
+    }
+
+    /// Returns the transaction of all programs, and empties the scratch store.
+    pub(crate) fn finish(self) -> (Watched, Vec<Step>) {
+        let keys = (!self.flushed).then_some(self.known.keys());
+        self.scratch.reset(keys);
+        let watched = self.known.into_iter();
+        let watched = watched.filter_map(|(key, known)| Some((key, known.version?)));
+        (Watched(watched.collect()), self.steps)
+    }
+}
+
+#[cfg(test)]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "a test handles only the cases that it checks"
+)]
+mod tests {
+    use raft_core::replica::{Applied, StateMachine};
+    use raft_core::{EntryId, Term};
+
+    use super::*;
+    use crate::kv::parse::table::{self, Parsed};
+    use crate::kv::{KvReply, Watched};
+
+    const MAY_WRITE: Rights = Rights {
+        is_fresh: true,
+        may_write: true,
+    };
+
+    fn apply(store: &mut KvStore, index: u64, command: KvCommand) -> Reply {
+        let id = EntryId {
+            term: Term(1),
+            index: Index(index),
+        };
+        let KvReply { reply, .. } = store.apply(Applied { id, command });
+        reply
+    }
+
+    /// Returns one of a few commands on a few keys, so that they affect each other.
+    fn command(kind: u8, key: u8, value: u8) -> Parsed {
+        let (key, other) = (key % 4, value % 4);
+        let text = match kind % 24 {
+            0 | 1 => format!("set {key} {value}"),
+            2 => format!("set {key} {value} nx get"),
+            3 => format!("set {key} {value} xx keepttl"),
+            4 => format!("set {key} {value} px 1{value}"),
+            5 => format!("setnx {key} x"),
+            6 => format!("mset {key} {value} {other} x"),
+            7 => format!("getdel {key}"),
+            8 => format!("del {key} {other}"),
+            9 => format!("incrby {key} {value}"),
+            10 => format!("append {key} {value}"),
+            11 => format!("pexpire {key} {value}"),
+            12 => format!("persist {key}"),
+            13 if value < 10 => "flushall".to_string(),
+            14 => format!("strlen {key}"),
+            15 => format!("exists {key} {other} {key}"),
+            16 => format!("pttl {key}"),
+            17 => format!("type {key}"),
+            _ => format!("mget {key} {other}"),
+        };
+        let words = text.split(' ').map(|word| Bytes::from(word.to_string()));
+        table::parse(&mut words.collect::<Vec<_>>()).unwrap()
+    }
+
+    quickcheck::quickcheck! {
+        /// Programs that run one after the other, and whose writes are applied as one transaction, are as good as the
+        /// same commands executed directly.
+        fn programs_have_the_same_effect_as_their_commands(before: Vec<(u8, u8, u8)>, programs: Vec<Vec<(u8, u8, u8)>>) -> bool {
+            let (mut direct, mut store) = (KvStore::default(), KvStore::default());
+            for (index, (kind, key, value)) in before.into_iter().enumerate() {
+                if let Parsed::Write(command) = command(kind, key, value) {
+                    apply(&mut direct, index as u64 + 1, command.clone());
+                    apply(&mut store, index as u64 + 1, command);
+                }
+            }
+            let mut scratch = KvStore::default();
+            let mut state = Overlay::new(&store, Span(0), &mut scratch);
+            for program in programs.into_iter().take(8) {
+                state.begin(MAY_WRITE);
+                for (kind, key, value) in program.into_iter().take(16) {
+                    let (expected, found) = match command(kind, key, value) {
+                        Parsed::Write(command) => {
+                            (apply(&mut direct, 1_000, command.clone()), state.execute(command))
+                        }
+                        Parsed::Read(query) => (direct.query(&query).reply, state.answer(&query)),
+                        other => panic!("{other:?} is neither a read nor a write"),
+                    };
+                    assert_eq!(found, Ok(expected));
+                }
+            }
+            let (watched, steps) = state.finish();
+            assert!(scratch.is_empty());
+            let reply = apply(&mut store, 1_000, KvCommand::All { watched, steps });
+            assert!(matches!(reply, Reply::Array(_)), "{reply:?}");
+            (0..4_u8).all(|key| {
+                let key = key.to_string();
+                let left = KvQuery::PTtl(Bytes::from(key.clone()));
+                store.get(key.as_bytes()) == direct.get(key.as_bytes()) && store.query(&left) == direct.query(&left)
+            })
+        }
+    }
+
+    fn set(key: &'static str, value: &'static str) -> KvCommand {
+        KvCommand::MSet(vec![(key.into(), value.into())])
+    }
+
+    /// Runs one program and returns its transaction.
+    fn written(
+        store: &KvStore,
+        run: impl FnOnce(&mut Overlay<'_>) -> Result<Reply, Stop>,
+    ) -> KvCommand {
+        let mut scratch = KvStore::default();
+        let mut state = Overlay::new(store, Span(0), &mut scratch);
+        state.begin(MAY_WRITE);
+        run(&mut state).unwrap();
+        let (watched, steps) = state.finish();
+        KvCommand::All { watched, steps }
+    }
+
+    #[test]
+    fn a_transaction_fails_if_a_key_it_read_has_changed() {
+        let mut store = KvStore::default();
+        apply(&mut store, 1, set("a", "1"));
+        let copies = |state: &mut Overlay<'_>| {
+            state.answer(&KvQuery::Get("a".into()))?;
+            state.execute(set("b", "1"))
+        };
+        let (first, second) = (written(&store, copies), written(&store, copies));
+        assert!(matches!(apply(&mut store, 2, first), Reply::Array(_)));
+        apply(&mut store, 3, set("a", "2"));
+        assert_eq!(apply(&mut store, 4, second), Reply::NullArray);
+    }
+
+    /// Locks: clients that fail to take a lock do not disturb the one that releases it.
+    #[test]
+    fn commands_without_effect_or_reads_cause_no_conflict() {
+        let mut store = KvStore::default();
+        apply(&mut store, 1, set("lock", "token"));
+        let release = written(&store, |state| {
+            state.answer(&KvQuery::Get("lock".into()))?;
+            state.execute(KvCommand::Del(vec!["lock".into()]))
+        });
+        let (key, value) = ("lock".into(), "other".into());
+        apply(&mut store, 2, KvCommand::SetNx { key, value });
+        assert_eq!(
+            apply(&mut store, 3, release),
+            Reply::Array(vec![Reply::Integer(1)])
+        );
+        let blind = written(&store, |state| state.execute(set("c", "1")));
+        let watched = Watched::default();
+        let steps = vec![Step::Write(set("c", "1"))];
+        assert_eq!(blind, KvCommand::All { watched, steps });
+    }
+
+    #[test]
+    fn replies_about_all_keys_require_a_fresh_state() {
+        let store = KvStore::default();
+        let mut scratch = KvStore::default();
+        let mut state = Overlay::new(&store, Span(0), &mut scratch);
+        state.begin(Rights {
+            is_fresh: false,
+            may_write: true,
+        });
+        assert_eq!(state.answer(&KvQuery::DbSize), Err(Stop::Fresh));
+        state.begin(MAY_WRITE);
+        assert_eq!(state.answer(&KvQuery::DbSize), Ok(Reply::Integer(0)));
+        assert_eq!(state.execute(set("a", "1")), Ok(not_counted()));
+        state.begin(MAY_WRITE);
+        state.execute(set("a", "1")).unwrap();
+        state.begin(MAY_WRITE);
+        assert_eq!(state.answer(&KvQuery::DbSize), Err(Stop::Fresh));
+    }
+}

@@ -1,0 +1,350 @@
+//! Commands for cluster administration (`RAFT.ATTACH` and others): parsing and replies.
+
+use bytes::Bytes;
+use raft_core::replica::RequestError;
+use raft_core::wal::Chunk;
+use raft_core::{ChangeRefusal, ClusterId, EntryId, MemberChange, NodeId, Outcome, Rejection};
+
+use crate::base::text::trimmed;
+use crate::kv::resp::Reply;
+use crate::runtime::group::admin::{Carried, LeaderOrder, LocalOrder, MembersOrder, Order};
+use crate::transport::identify::Move;
+use crate::types::membership::{Joiner, Part};
+use crate::types::status::ServerStatus;
+
+use super::admin_words::{Words, each_once, entry_id, node_ids, number, places};
+use super::table::{Parsed, is};
+use crate::kv::store::COMMANDS_VERSION;
+
+/// Parses `RAFT.ATTACH id host:port [id host:port …] [LEARNER] [EXPECT term.index]`.
+///
+/// A node that is already a learner becomes a voter, as with `RAFT.PROMOTE`; with `LEARNER` it is refused because it is
+/// a member.
+pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let words = Words::new(
+        arguments,
+        &["EXPECT", "LEARNER"],
+        "RAFT.ATTACH id host:port [id host:port ...] [LEARNER] [EXPECT term.index]",
+    );
+    let nodes = places(words.rest)?.ok_or_else(|| words.wrong())?;
+    let part = if words.learner {
+        Part::Learner
+    } else {
+        Part::Voter
+    };
+    each_once(nodes.iter().map(|(node, _)| *node))?;
+    let joiners = nodes.into_iter().map(|(node, address)| Joiner {
+        node,
+        address,
+        part,
+    });
+    let joiners = joiners.collect();
+    Ok(Parsed::Order(Order::Members(MembersOrder::Attach {
+        joiners,
+        expect: words.expected()?,
+    })))
+}
+
+/// Parses `RAFT.DETACH id [id …] [EXPECT term.index]`.
+pub(crate) fn detach(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let usage = "RAFT.DETACH id [id ...] [EXPECT term.index]";
+    change_each(arguments, usage, |node| MemberChange::Remove { node })
+}
+
+/// Parses `RAFT.PROMOTE id [id …] [EXPECT term.index]`.
+pub(super) fn promote(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let usage = "RAFT.PROMOTE id [id ...] [EXPECT term.index]";
+    change_each(arguments, usage, |node| MemberChange::Promote { node })
+}
+
+/// Parses `RAFT.DEMOTE id [id …] [EXPECT term.index]`.
+pub(super) fn demote(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let usage = "RAFT.DEMOTE id [id ...] [EXPECT term.index]";
+    change_each(arguments, usage, |node| MemberChange::Demote { node })
+}
+
+/// Parses a command that changes all named nodes at once.
+fn change_each(
+    arguments: &[Bytes],
+    usage: &'static str,
+    change: fn(NodeId) -> MemberChange,
+) -> Result<Parsed, String> {
+    let words = Words::new(arguments, &["EXPECT"], usage);
+    let nodes = node_ids(words.rest)?;
+    if nodes.is_empty() {
+        return Err(words.wrong());
+    }
+    each_once(nodes.iter().copied())?;
+    words.change(nodes.into_iter().map(change))
+}
+
+/// Parses `RAFT.MOVE id host:port [FORCE] [EXPECT term.index]`.
+pub(super) fn set_address(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let words = Words::new(
+        arguments,
+        &["EXPECT", "FORCE"],
+        "RAFT.MOVE id host:port [FORCE] [EXPECT term.index]",
+    );
+    let nodes = places(words.rest)?.unwrap_or_default();
+    let Ok([(node, address)]) = <[_; 1]>::try_from(nodes) else {
+        return Err(words.wrong());
+    };
+    Ok(Parsed::Order(Order::Members(MembersOrder::Move {
+        to: Move { node, address },
+        expect: words.expected()?,
+        force: words.force,
+    })))
+}
+
+/// Parses `RAFT.TRANSFER [id]`.
+pub(super) fn transfer(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let words = Words::new(arguments, &[], "RAFT.TRANSFER [id]");
+    let to = match words.rest {
+        [] => None,
+        [_, ..] => Some(words.one_node()?),
+    };
+    Ok(Parsed::Order(Order::Leader(LeaderOrder::Transfer(to))))
+}
+
+/// Parses `RAFT.STEPDOWN`.
+pub(super) fn step_down(arguments: &[Bytes]) -> Result<Parsed, String> {
+    Words::new(arguments, &[], "RAFT.STEPDOWN").nothing_more()?;
+    Ok(Parsed::Order(Order::Leader(LeaderOrder::StepDown)))
+}
+
+/// Parses `RAFT.CAMPAIGN`.
+pub(super) fn campaign(arguments: &[Bytes]) -> Result<Parsed, String> {
+    Words::new(arguments, &[], "RAFT.CAMPAIGN").nothing_more()?;
+    Ok(Parsed::Order(Order::Leader(LeaderOrder::Campaign)))
+}
+
+/// Parses `RAFT.INIT id host:port`.
+pub(crate) fn init(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let words = Words::new(arguments, &[], "RAFT.INIT id host:port");
+    let nodes = places(words.rest)?.unwrap_or_default();
+    let Ok([(node, address)]) = <[_; 1]>::try_from(nodes) else {
+        return Err(words.wrong());
+    };
+    Ok(Parsed::Order(Order::Local(LocalOrder::Init {
+        node,
+        address,
+    })))
+}
+
+/// Parses `RAFT.SOLO [FORCE] [EXPECT cluster]`.
+pub(super) fn solo(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let words = Words::new(
+        arguments,
+        &["EXPECT", "FORCE"],
+        "RAFT.SOLO [FORCE] [EXPECT cluster]",
+    );
+    words.nothing_more()?;
+    let cluster = |word: &Bytes| -> Result<ClusterId, String> {
+        let id = core::str::from_utf8(word).ok();
+        let id = id.map(|id| trimmed(id).parse());
+        let expected = "ERR EXPECT takes a cluster's id, as RAFT.STATUS shows it";
+        id.and_then(Result::ok).ok_or_else(|| expected.to_string())
+    };
+    Ok(Parsed::Order(Order::Local(LocalOrder::Solo {
+        expect: words.expect.map(cluster).transpose()?,
+        force: words.force,
+    })))
+}
+
+/// Parses `RAFT.RESET [FORCE]`.
+pub(crate) fn reset(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let words = Words::new(arguments, &["FORCE"], "RAFT.RESET [FORCE]");
+    words.nothing_more()?;
+    Ok(Parsed::Order(Order::Local(LocalOrder::Reset(words.force))))
+}
+
+/// Parses `RAFT.SNAPSHOT [READ term.index offset]`.
+pub(crate) fn snapshot(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let words = Words::new(arguments, &[], "RAFT.SNAPSHOT [READ term.index offset]");
+    let order = match words.rest {
+        [] => Some(Order::Local(LocalOrder::Snapshot)),
+        [verb, id, offset] if is(verb, "READ") => entry_id(id)
+            .zip(number(offset))
+            .map(|(id, offset)| Order::Local(LocalOrder::ReadSnapshot(id, offset))),
+        [_, ..] => None,
+    };
+    order.map(Parsed::Order).ok_or_else(|| words.wrong())
+}
+
+/// Parses `RAFT.RECORD`.
+pub(super) fn record(arguments: &[Bytes]) -> Result<Parsed, String> {
+    Words::new(arguments, &[], "RAFT.RECORD").nothing_more()?;
+    Ok(Parsed::Order(Order::Local(LocalOrder::Record)))
+}
+
+/// Parses `RAFT.AGREE`.
+pub(super) fn agree(arguments: &[Bytes]) -> Result<Parsed, String> {
+    Words::new(arguments, &[], "RAFT.AGREE").nothing_more()?;
+    Ok(Parsed::Order(Order::AgreeVersion(COMMANDS_VERSION)))
+}
+
+/// Returns the reply to `RAFT.INIT`: 1 for a new cluster, 0 if an earlier request created it.
+pub(crate) fn created(carried: Carried) -> Reply {
+    Reply::Integer(i64::from(carried != Carried::Existed))
+}
+
+/// Returns the reply to a request that was carried out.
+pub(crate) fn outcome(carried: Carried) -> Reply {
+    match carried {
+        // In the format that `EXPECT` accepts.
+        Carried::Snapshot(id) | Carried::Out(Outcome::Changed(id)) => Reply::text(id.to_string()),
+        Carried::Out(Outcome::Transferred(_) | Outcome::Emptied) | Carried::Set => Reply::OK,
+        Carried::Out(Outcome::Alone { committed, last }) => Reply::Map(vec![
+            (Reply::text("committed"), Reply::number(committed.0)),
+            (Reply::text("last"), Reply::number(last.0)),
+        ]),
+        Carried::Part(Ok(Chunk { total, bytes })) => {
+            Reply::Array(vec![Reply::number(total), Reply::Bulk(bytes)])
+        }
+        Carried::Recorded(pieces) => Reply::Array(pieces.into_iter().map(Reply::Bulk).collect()),
+        Carried::Part(Err(error)) => Reply::Error(format!("ERR {error}")),
+        Carried::Existed
+        | Carried::Out(
+            Outcome::Committed(_)
+            | Outcome::ReadReady(_)
+            | Outcome::Rejected(_)
+            | Outcome::Superseded(_)
+            | Outcome::Unknown,
+        ) => unreachable!("an administrative request succeeds or ends in an error"),
+    }
+}
+
+/// Returns an error with the expected configuration, if that is why the request failed.
+pub(crate) fn explain(error: &RequestError, expected: EntryId) -> Option<String> {
+    match error {
+        RequestError::Rejected(Rejection::Change(ChangeRefusal::Stale { found })) => Some(format!(
+            "ERR the configuration in force is {found}, expected {expected}: it has changed, or the expected id is \
+             wrong; look at it with RAFT.MEMBERS and RAFT.STATUS, and try again"
+        )),
+        RequestError::Rejected(_)
+        | RequestError::Superseded(_)
+        | RequestError::Unknown
+        | RequestError::ReplyLost(_)
+        | RequestError::SessionExpired
+        | RequestError::SequencePassed { .. }
+        | RequestError::Unreadable
+        | RequestError::VersionNotAgreed { .. }
+        | RequestError::WindowFull { .. } => None,
+    }
+}
+
+/// Returns the reply to `RAFT.MEMBERS`.
+pub(crate) fn members(status: &ServerStatus) -> Reply {
+    let members = status.members.iter().map(|member| {
+        let address = member.address.clone();
+        Reply::Map(vec![
+            (Reply::text("id"), Reply::number(member.id)),
+            (Reply::text("role"), Reply::text(member.role)),
+            (Reply::text("store"), Reply::text(member.store.clone())),
+            (
+                Reply::text("address"),
+                address.map_or(Reply::Null, Reply::text),
+            ),
+            (
+                Reply::text("match_index"),
+                member.match_index.map_or(Reply::Null, Reply::number),
+            ),
+            (
+                Reply::text("leader"),
+                Reply::Integer(i64::from(member.leader)),
+            ),
+        ])
+    });
+    Reply::Array(members.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::table::says;
+
+    #[test]
+    fn options_are_accepted_in_any_case_and_order() {
+        let attach = says("raft.attach 4 db4:7104 5 db5:7105 learner expect 3.17");
+        assert_eq!(
+            attach,
+            says("RAFT.ATTACH 4 db4:7104 5 db5:7105 EXPECT 3.17 LEARNER")
+        );
+        assert!(
+            attach.contains("Learner") && attach.contains("Index(17)"),
+            "{attach}"
+        );
+        let moved = says("RAFT.MOVE 3 db7:7103 EXPECT 3.17 FORCE");
+        assert!(
+            moved.contains("Yes") && moved.contains("Index(17)"),
+            "{moved}"
+        );
+        let solo = says("RAFT.SOLO FORCE EXPECT 000000000000000000000000000000c1");
+        assert!(solo.contains("Yes") && solo.contains("c1)"), "{solo}");
+        assert_eq!(
+            solo,
+            says("RAFT.SOLO expect 000000000000000000000000000000c1 force")
+        );
+    }
+
+    #[test]
+    fn nodes_may_be_written_as_on_the_command_line() {
+        let attach = says("RAFT.ATTACH 4 db4:7104 5 db5:7105 LEARNER");
+        for typed in [
+            "RAFT.ATTACH 4=db4:7104,5=db5:7105 LEARNER",
+            "RAFT.ATTACH 4=db4:7104, 5=db5:7105 LEARNER",
+            "RAFT.ATTACH node-4 tcp://db4:7104/ node-5 db5:7105 LEARNER",
+        ] {
+            assert_eq!(says(typed), attach, "{typed}");
+        }
+        assert_eq!(says("RAFT.MOVE 3=db7:7103"), says("RAFT.MOVE 3 db7:7103"));
+        for name in ["RAFT.DETACH", "RAFT.PROMOTE", "RAFT.DEMOTE"] {
+            let said = says(&format!("{name} 4 5"));
+            assert_eq!(says(&format!("{name} 4,5")), said);
+            assert!(said.contains("NodeId(5)"), "{said}");
+        }
+    }
+
+    #[test]
+    fn invalid_requests_are_refused_with_the_expected_syntax() {
+        let wrong = |request: &str| {
+            let name = request.split(' ').next().unwrap();
+            let said = says(request);
+            let expected = format!("ERR syntax error, expected {name}");
+            assert!(said.starts_with(&expected), "{request}: {said}");
+        };
+        assert_eq!(
+            says("RAFT.ATTACH"),
+            "ERR wrong number of arguments for 'raft.attach' command"
+        );
+        wrong("RAFT.ATTACH 4");
+        wrong("RAFT.ATTACH 4 db4:7104 5");
+        wrong("RAFT.ATTACH 4 LEARNER");
+        assert_eq!(
+            says("RAFT.ATTACH 4 db4"),
+            "ERR 'db4' is no address: expected HOST:PORT with a port from 1 to 65535, for instance 10.0.0.1:7101; \
+             found no port"
+        );
+        assert!(says("RAFT.MOVE 4 db4:0").starts_with("ERR 'db4:0' is no address: "));
+        assert!(
+            says("RAFT.DETACH x").starts_with("ERR 'x' names no node: expected the id of a node")
+        );
+        wrong("RAFT.DETACH EXPECT 1.2");
+        wrong("RAFT.MOVE 4=db4:7104,5=db5:7105");
+        assert!(says("RAFT.ATTACH 4=db4:7104,5").contains("found '5'"));
+        wrong("RAFT.INIT 1=db1:7101,2=db2:7101");
+        assert!(says("RAFT.INIT 1 db1").starts_with("ERR 'db1' is no address: "));
+        wrong("RAFT.PROMOTE EXPECT 1.2");
+        wrong("RAFT.RESET EXPECT 1.2");
+        wrong("RAFT.TRANSFER 1 2");
+        assert_eq!(
+            says("RAFT.TRANSFER a b"),
+            "ERR syntax error, expected RAFT.TRANSFER [id]"
+        );
+        for twice in ["RAFT.DETACH 2 3 2", "RAFT.ATTACH 2 a:1 3 b:1 2 c:1"] {
+            let expected = "ERR node 2 is named twice; name each node once";
+            assert_eq!(says(twice), expected, "{twice}");
+        }
+        assert!(says("RAFT.DETACH 1 EXPECT 12").contains("TERM.INDEX"));
+        assert!(says("RAFT.SOLO EXPECT c1").contains("a cluster's id"));
+    }
+}

@@ -1,0 +1,167 @@
+//! Arguments of administrative commands.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use bytes::Bytes;
+use raft_core::{EntryId, Index, MemberChange, MembershipChange, NodeId, Term};
+
+use crate::base::text;
+use crate::runtime::group::admin::{MembersOrder, Order};
+use crate::types::address::{InvalidNode, listed, parse_address, parse_node_id, parse_nodes};
+use crate::types::membership::Force;
+
+use super::table::{Parsed, is, shown};
+
+/// The arguments after a command's name: operands, then options in any order.
+pub(crate) struct Words<'a> {
+    /// The syntax of the command, for errors.
+    usage: &'static str,
+    pub(crate) rest: &'a [Bytes],
+    pub(crate) expect: Option<&'a Bytes>,
+    pub(super) learner: bool,
+    pub(super) force: Force,
+}
+
+impl<'a> Words<'a> {
+    /// Splits off the options that a command supports.
+    pub(crate) fn new(arguments: &'a [Bytes], options: &[&str], usage: &'static str) -> Self {
+        let mut words = Self {
+            usage,
+            rest: &arguments[1..],
+            expect: None,
+            learner: false,
+            force: Force::No,
+        };
+        let takes = |word: &Bytes, option| options.contains(&option) && is(word, option);
+        loop {
+            match words.rest {
+                [rest @ .., word, value] if takes(word, "EXPECT") => {
+                    words.expect = Some(value);
+                    words.rest = rest;
+                }
+                [rest @ .., word] if takes(word, "LEARNER") => {
+                    words.learner = true;
+                    words.rest = rest;
+                }
+                [rest @ .., word] if takes(word, "FORCE") => {
+                    words.force = Force::Yes;
+                    words.rest = rest;
+                }
+                _ => return words,
+            }
+        }
+    }
+
+    /// Parses the id of the expected configuration.
+    pub(crate) fn expected(&self) -> Result<Option<EntryId>, String> {
+        self.expect.map(expected_id).transpose()
+    }
+
+    pub(super) fn change(
+        &self,
+        changes: impl IntoIterator<Item = MemberChange>,
+    ) -> Result<Parsed, String> {
+        let change = MembershipChange {
+            expect: self.expected()?,
+            ..MembershipChange::new(changes)
+        };
+        Ok(Parsed::Order(Order::Members(MembersOrder::Change(change))))
+    }
+
+    pub(super) fn one_node(&self) -> Result<NodeId, String> {
+        match self.rest {
+            [node] => node_id(node),
+            _ => Err(self.wrong()),
+        }
+    }
+
+    pub(super) fn nothing_more(&self) -> Result<(), String> {
+        let nothing = self.rest.is_empty().then_some(());
+        nothing.ok_or_else(|| self.wrong())
+    }
+
+    pub(super) fn wrong(&self) -> String {
+        format!("ERR syntax error, expected {}", self.usage)
+    }
+}
+
+/// Refuses a list that names a node twice.
+pub(super) fn each_once(nodes: impl IntoIterator<Item = NodeId>) -> Result<(), String> {
+    let mut named = BTreeSet::new();
+    let mut nodes = nodes.into_iter();
+    match nodes.find(|node| !named.insert(*node)) {
+        None => Ok(()),
+        Some(node) => Err(format!(
+            "ERR node {node} is named twice; name each node once"
+        )),
+    }
+}
+
+pub(crate) fn number<N: FromStr>(word: &[u8]) -> Option<N> {
+    text::number(core::str::from_utf8(word).ok()?)
+}
+
+pub(super) fn node_id(word: &Bytes) -> Result<NodeId, String> {
+    // Invalid UTF-8 is not a number either; the parser reports an empty text.
+    let text = core::str::from_utf8(word).unwrap_or_default();
+    parse_node_id(text).map_err(|error| format!("ERR '{}' names no node: {error}", shown(word)))
+}
+
+/// Parses `TERM.INDEX`.
+pub(crate) fn entry_id(word: &Bytes) -> Option<EntryId> {
+    let dot = word.iter().position(|byte| *byte == b'.')?;
+    Some(EntryId {
+        term: Term(number(&word[..dot])?),
+        index: Index(number(&word[dot + 1..])?),
+    })
+}
+
+fn expected_id(word: &Bytes) -> Result<EntryId, String> {
+    let expected =
+        "ERR EXPECT takes TERM.INDEX, as RAFT.STATUS shows it for the current configuration";
+    entry_id(word).ok_or_else(|| expected.to_string())
+}
+
+/// Parses the ids of nodes, with spaces or commas between them.
+pub(super) fn node_ids(words: &[Bytes]) -> Result<Vec<NodeId>, String> {
+    let text = words.join(&b' ');
+    let text = String::from_utf8_lossy(&text);
+    let nodes = listed(&text).map(|id| node_id(&Bytes::copy_from_slice(id.as_bytes())));
+    nodes.collect()
+}
+
+/// Parses nodes and their addresses: `id host:port …`, or `id=host:port …` as in `raft-kv attach`. Returns `None` if an
+/// address is missing.
+pub(crate) fn places(words: &[Bytes]) -> Result<Option<Vec<(NodeId, String)>>, String> {
+    if words.iter().any(|word| word.contains(&b'=')) {
+        let text = words.join(&b' ');
+        let nodes = parse_nodes(&String::from_utf8_lossy(&text));
+        return nodes.map(Some).map_err(|error| refusal(&error));
+    }
+    let (pairs, rest) = words.as_chunks::<2>();
+    if pairs.is_empty() || !rest.is_empty() {
+        return Ok(None);
+    }
+    let nodes = pairs.iter();
+    let nodes = nodes.map(|[node, place]| Ok((node_id(node)?, address(place)?)));
+    nodes.collect::<Result<Vec<_>, String>>().map(Some)
+}
+
+fn address(word: &Bytes) -> Result<String, String> {
+    let text = String::from_utf8_lossy(word);
+    parse_address(&text).map_err(|error| {
+        refusal(&InvalidNode::Address {
+            found: shown(word).into_owned(),
+            error,
+        })
+    })
+}
+
+/// Returns the error for an invalid node. The text in it may be long.
+fn refusal(error: &InvalidNode) -> String {
+    format!("ERR {error}").chars().take(REFUSAL_MAX).collect()
+}
+
+/// The maximum length of an error that contains arguments, in characters.
+const REFUSAL_MAX: usize = 512;

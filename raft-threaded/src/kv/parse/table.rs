@@ -1,0 +1,599 @@
+//! The table of commands, and their parsers.
+
+use core::mem::take;
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use raft_core::Span;
+use raft_core::replica::Serial;
+
+use crate::runtime::group::admin::Order;
+
+use super::admin;
+use super::keys;
+use crate::kv::compute::commands::{Computed, MILLISECOND, SECOND};
+#[cfg(feature = "scripts")]
+use crate::kv::lua;
+use crate::kv::port::commands::consistency::{self, Reads};
+use crate::kv::port::commands::sessions;
+use crate::kv::port::commands::wait::{self, Wait};
+use crate::kv::port::optimistic::Program;
+use crate::kv::store::command::{Condition, Expiry, KvCommand, KvQuery};
+use crate::kv::store::parse_number;
+
+/// The description of a command, as `COMMAND` returns it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Spec {
+    pub(crate) name: &'static str,
+    /// The number of words, including the name; negative if it is a minimum.
+    pub(crate) arity: i64,
+    pub(crate) flags: &'static [&'static str],
+    /// The positions of the keys: first, last, step.
+    pub(crate) keys: (i64, i64, i64),
+    parse: Parse,
+}
+
+impl Spec {
+    /// Whether the command may have this number of words.
+    pub(crate) fn takes(&self, words: usize) -> bool {
+        let words = i64::try_from(words).unwrap_or(i64::MAX);
+        words == self.arity || (self.arity < 0 && words >= -self.arity)
+    }
+
+    /// Parses the arguments of the command.
+    pub(crate) fn parse(&self, arguments: &mut [Bytes]) -> Result<Parsed, String> {
+        match self.parse {
+            Parse::Replicated(parse) => parse(arguments),
+            Parse::Taking(parse) => parse(arguments),
+            Parse::Local(what) => Ok(Parsed::Local(what(arguments))),
+        }
+    }
+}
+
+/// The parser of a command.
+#[derive(Clone, Copy, Debug)]
+enum Parse {
+    Replicated(fn(&[Bytes]) -> Result<Parsed, String>),
+    /// The same for the most frequent commands: moves the arguments out instead of cloning them.
+    Taking(fn(&mut [Bytes]) -> Result<Parsed, String>),
+    Local(fn(&[Bytes]) -> Local),
+}
+
+/// A parsed request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Parsed {
+    /// A write, to be replicated.
+    Write(KvCommand),
+    /// The registration of a session.
+    Session,
+    /// A write in a session, which takes effect once.
+    Once(Serial, KvCommand),
+    /// A read with the connection's consistency.
+    Read(KvQuery),
+    /// The start of watching these keys for writes.
+    Watch(Vec<Bytes>),
+    /// The execution of the queued transaction.
+    Exec,
+    /// A read from the state of this node, whose reply includes its age.
+    StaleRead(KvQuery),
+    /// A wait for the progress of nodes.
+    Wait(Wait),
+    /// A command whose writes this node computes.
+    Program(Program),
+    /// An administrative request.
+    Order(Order),
+    /// A command that this node answers alone.
+    Local(Local),
+}
+
+/// A command that a node answers without a message to others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Local {
+    Ping(Option<Bytes>),
+    Echo(Bytes),
+    Hello(Vec<Bytes>),
+    Auth(Vec<Bytes>),
+    Select(i64),
+    Quit,
+    Reset,
+    Command(Vec<Bytes>),
+    Config(Vec<Bytes>),
+    Client(Vec<Bytes>),
+    SlowLog(Vec<Bytes>),
+    Function(Vec<Bytes>),
+    /// A command with invalid arguments in a transaction; `EXEC` returns this error for it.
+    Invalid(String),
+    /// Sets the connection's read consistency, or returns it if there is none given.
+    Reads(Option<Reads>),
+    /// The names of the sections.
+    Info(Vec<Bytes>),
+    Role,
+    RaftStatus,
+    RaftMembers,
+    Multi,
+    Discard,
+    Unwatch,
+    Time,
+}
+
+impl Local {
+    /// Returns the size of the arguments.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Ping(message) => message.as_ref().map_or(0, Bytes::len),
+            Self::Echo(message) => message.len(),
+            Self::Invalid(error) => error.len(),
+            Self::Hello(words)
+            | Self::Auth(words)
+            | Self::Command(words)
+            | Self::Config(words)
+            | Self::Client(words)
+            | Self::SlowLog(words)
+            | Self::Function(words)
+            | Self::Info(words) => words
+                .iter()
+                .map(|word| size_of::<Bytes>() + word.len())
+                .sum(),
+            Self::Select(_)
+            | Self::Quit
+            | Self::Reset
+            | Self::Reads(_)
+            | Self::Role
+            | Self::RaftStatus
+            | Self::RaftMembers
+            | Self::Multi
+            | Self::Discard
+            | Self::Unwatch
+            | Self::Time => 0,
+        }
+    }
+}
+
+const READ: &[&str] = &["readonly", "fast"];
+const WRITE: &[&str] = &["write", "fast"];
+const LOCAL: &[&str] = &["loading", "stale", "fast"];
+#[cfg(feature = "scripts")]
+const SCRIPT: &[&str] = &["noscript", "movablekeys"];
+#[cfg(feature = "scripts")]
+const SCRIPT_READ: &[&str] = &["readonly", "noscript", "movablekeys"];
+const ADMIN: &[&str] = &["admin", "noscript", "loading", "stale"];
+
+/// All commands, in the order in which `COMMAND` lists them. The search for a command begins with the most frequent ones.
+pub(crate) const COMMANDS: &[Spec] = &[
+    taking("GET", 2, READ, |a| read(KvQuery::Get(take(&mut a[1])))),
+    taking("SET", -3, WRITE, set),
+    spec("PING", -1, LOCAL, (0, 0, 0), ping),
+    local("ECHO", 2, |a| Local::Echo(a[1].clone())),
+    local("HELLO", -1, |a| Local::Hello(a[1..].to_vec())),
+    local("AUTH", -2, |a| Local::Auth(a[1..].to_vec())),
+    spec("SELECT", 2, LOCAL, (0, 0, 0), |a| {
+        let database = parse_number(&a[1]).ok_or_else(not_an_integer)?;
+        Ok(Parsed::Local(Local::Select(database)))
+    }),
+    local("QUIT", -1, |_| Local::Quit),
+    local("RESET", 1, |_| Local::Reset),
+    local("COMMAND", -1, |a| Local::Command(a[1..].to_vec())),
+    local("CONFIG", -2, |a| Local::Config(a[1..].to_vec())),
+    local("CLIENT", -2, |a| Local::Client(a[1..].to_vec())),
+    local("SLOWLOG", -2, |a| Local::SlowLog(a[1..].to_vec())),
+    local("FUNCTION", -2, |a| Local::Function(a[1..].to_vec())),
+    local("READONLY", 1, |_| Local::Reads(Some(Reads::Stale(None)))),
+    local("READWRITE", 1, |_| Local::Reads(Some(Reads::default()))),
+    spec("RAFT.READS", -1, LOCAL, (0, 0, 0), consistency::reads),
+    local("TIME", 1, |_| Local::Time),
+    local("INFO", -1, |a| Local::Info(a[1..].to_vec())),
+    local("ROLE", 1, |_| Local::Role),
+    local("RAFT.STATUS", 1, |_| Local::RaftStatus),
+    local("RAFT.MEMBERS", 1, |_| Local::RaftMembers),
+    order("RAFT.INIT", -2, admin::init),
+    order("RAFT.ATTACH", -2, admin::attach),
+    order("RAFT.DETACH", -2, admin::detach),
+    order("RAFT.PROMOTE", -2, admin::promote),
+    order("RAFT.DEMOTE", -2, admin::demote),
+    order("RAFT.MOVE", -2, admin::set_address),
+    order("RAFT.TRANSFER", -1, admin::transfer),
+    order("RAFT.STEPDOWN", 1, admin::step_down),
+    order("RAFT.CAMPAIGN", 1, admin::campaign),
+    order("RAFT.SOLO", -1, admin::solo),
+    order("RAFT.RESET", -1, admin::reset),
+    order("RAFT.SNAPSHOT", -1, admin::snapshot),
+    order("RAFT.AGREE", 1, admin::agree),
+    order("RAFT.RECORD", 1, admin::record),
+    spec("RAFT.SESSION", 1, WRITE, (0, 0, 0), |_| Ok(Parsed::Session)),
+    spec("RAFT.ONCE", -4, WRITE, (0, 0, 0), sessions::once),
+    spec("RAFT.STALE", -2, READ, (0, 0, 0), consistency::stale),
+    spec("WAIT", 3, LOCAL, (0, 0, 0), wait::for_replicas),
+    spec("RAFT.WAIT", 3, LOCAL, (0, 0, 0), wait::for_state),
+    local("MULTI", 1, |_| Local::Multi),
+    local("DISCARD", 1, |_| Local::Discard),
+    local("UNWATCH", 1, |_| Local::Unwatch),
+    spec("EXEC", 1, LOCAL, (0, 0, 0), |_| Ok(Parsed::Exec)),
+    spec("WATCH", -2, LOCAL, (1, -1, 1), |a| {
+        Ok(Parsed::Watch(a[1..].to_vec()))
+    }),
+    spec("SETNX", 3, WRITE, (1, 1, 1), |a| {
+        let (key, value) = (a[1].clone(), a[2].clone());
+        write(KvCommand::SetNx { key, value })
+    }),
+    spec("GETSET", 3, WRITE, (1, 1, 1), |a| {
+        write(KvCommand::Set {
+            key: a[1].clone(),
+            value: a[2].clone(),
+            condition: Condition::Always,
+            get: true,
+            expiry: Expiry::Never,
+        })
+    }),
+    spec("SETEX", 4, WRITE, (1, 1, 1), |a| set_ending(a, SECOND)),
+    spec("PSETEX", 4, WRITE, (1, 1, 1), |a| {
+        set_ending(a, MILLISECOND)
+    }),
+    spec("GETEX", -2, WRITE, (1, 1, 1), keys::get_ex),
+    spec("EXPIRE", -3, WRITE, (1, 1, 1), keys::expire),
+    spec("PEXPIRE", -3, WRITE, (1, 1, 1), keys::expire),
+    spec("EXPIREAT", -3, WRITE, (1, 1, 1), keys::expire),
+    spec("PEXPIREAT", -3, WRITE, (1, 1, 1), keys::expire),
+    spec("EXPIRETIME", 2, READ, (1, 1, 1), keys::expire_time),
+    spec("PEXPIRETIME", 2, READ, (1, 1, 1), keys::expire_time),
+    spec("PERSIST", 2, WRITE, (1, 1, 1), |a| {
+        write(KvCommand::Persist(a[1].clone()))
+    }),
+    spec("TTL", 2, READ, (1, 1, 1), |a| {
+        read(KvQuery::Ttl(a[1].clone()))
+    }),
+    spec("PTTL", 2, READ, (1, 1, 1), |a| {
+        read(KvQuery::PTtl(a[1].clone()))
+    }),
+    spec("GETDEL", 2, WRITE, (1, 1, 1), |a| {
+        write(KvCommand::GetDel(a[1].clone()))
+    }),
+    spec("MGET", -2, READ, (1, -1, 1), |a| {
+        read(KvQuery::MGet(a[1..].to_vec()))
+    }),
+    spec("MSET", -3, WRITE, (1, -1, 2), mset),
+    spec("MSETNX", -3, WRITE, (1, -1, 2), keys::mset_nx),
+    spec("DEL", -2, WRITE, (1, -1, 1), delete),
+    spec("UNLINK", -2, WRITE, (1, -1, 1), delete),
+    spec("EXISTS", -2, READ, (1, -1, 1), exists),
+    spec("TOUCH", -2, READ, (1, -1, 1), exists),
+    spec("RENAME", 3, WRITE, (1, 2, 1), keys::rename_key),
+    spec("RENAMENX", 3, WRITE, (1, 2, 1), keys::rename_key),
+    spec("COPY", -3, WRITE, (1, 2, 1), keys::copy_key),
+    spec("INCR", 2, WRITE, (1, 1, 1), |a| add(&a[1], Some(1))),
+    spec("DECR", 2, WRITE, (1, 1, 1), |a| add(&a[1], Some(-1))),
+    spec("INCRBY", 3, WRITE, (1, 1, 1), |a| {
+        add(&a[1], parse_number(&a[2]))
+    }),
+    spec("DECRBY", 3, WRITE, (1, 1, 1), |a| {
+        add(&a[1], parse_number(&a[2]).and_then(i64::checked_neg))
+    }),
+    spec("INCRBYFLOAT", 3, WRITE, (1, 1, 1), keys::incr_by_float),
+    spec("APPEND", 3, WRITE, (1, 1, 1), |a| {
+        let (key, value) = (a[1].clone(), a[2].clone());
+        write(KvCommand::Append { key, value })
+    }),
+    spec("STRLEN", 2, READ, (1, 1, 1), |a| {
+        read(KvQuery::StrLen(a[1].clone()))
+    }),
+    spec("GETRANGE", 4, READ, (1, 1, 1), keys::get_range),
+    spec("SUBSTR", 4, READ, (1, 1, 1), keys::get_range),
+    spec("SETRANGE", 4, WRITE, (1, 1, 1), keys::set_range_of),
+    spec("TYPE", 2, READ, (1, 1, 1), |a| {
+        read(KvQuery::Type(a[1].clone()))
+    }),
+    spec("SCAN", -2, READ, (0, 0, 0), scan),
+    spec("KEYS", 2, READ, (0, 0, 0), keys::keys),
+    spec("RANDOMKEY", 1, READ, (0, 0, 0), keys::random_key),
+    spec("DBSIZE", 1, READ, (0, 0, 0), |_| read(KvQuery::DbSize)),
+    spec("FLUSHALL", -1, WRITE, (0, 0, 0), flush_all),
+    spec("FLUSHDB", -1, WRITE, (0, 0, 0), flush_all),
+    #[cfg(feature = "scripts")]
+    spec("EVAL", -3, SCRIPT, (0, 0, 0), lua::eval),
+    #[cfg(feature = "scripts")]
+    spec("EVALSHA", -3, SCRIPT, (0, 0, 0), lua::eval),
+    #[cfg(feature = "scripts")]
+    spec("EVAL_RO", -3, SCRIPT_READ, (0, 0, 0), lua::eval),
+    #[cfg(feature = "scripts")]
+    spec("EVALSHA_RO", -3, SCRIPT_READ, (0, 0, 0), lua::eval),
+    #[cfg(feature = "scripts")]
+    spec("SCRIPT", -2, SCRIPT_READ, (0, 0, 0), lua::manage),
+];
+
+const fn spec(
+    name: &'static str,
+    arity: i64,
+    flags: &'static [&'static str],
+    keys: (i64, i64, i64),
+    parse: fn(&[Bytes]) -> Result<Parsed, String>,
+) -> Spec {
+    Spec {
+        name,
+        arity,
+        flags,
+        keys,
+        parse: Parse::Replicated(parse),
+    }
+}
+
+/// Describes a command with one key whose parser moves the arguments out.
+const fn taking(
+    name: &'static str,
+    arity: i64,
+    flags: &'static [&'static str],
+    parse: fn(&mut [Bytes]) -> Result<Parsed, String>,
+) -> Spec {
+    Spec {
+        name,
+        arity,
+        flags,
+        keys: (1, 1, 1),
+        parse: Parse::Taking(parse),
+    }
+}
+
+/// Describes a command that the node answers alone.
+const fn local(name: &'static str, arity: i64, what: fn(&[Bytes]) -> Local) -> Spec {
+    Spec {
+        name,
+        arity,
+        flags: LOCAL,
+        keys: (0, 0, 0),
+        parse: Parse::Local(what),
+    }
+}
+
+/// Describes an administrative command.
+const fn order(
+    name: &'static str,
+    arity: i64,
+    parse: fn(&[Bytes]) -> Result<Parsed, String>,
+) -> Spec {
+    spec(name, arity, ADMIN, (0, 0, 0), parse)
+}
+
+/// Parses a request.
+pub(crate) fn parse(arguments: &mut [Bytes]) -> Result<Parsed, String> {
+    find(arguments)?.parse(arguments)
+}
+
+/// Returns the description of a command, or an error if there is none or the number of arguments is wrong.
+pub(crate) fn find(arguments: &[Bytes]) -> Result<&'static Spec, String> {
+    let name = &arguments[0][..];
+    let mut known = COMMANDS.iter();
+    let known = known.find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(name));
+    let Some(spec) = known else {
+        let name = String::from_utf8_lossy(name);
+        return Err(unknown(&name, &arguments[1..]));
+    };
+    if !spec.takes(arguments.len()) {
+        let name = spec.name.to_ascii_lowercase();
+        return Err(format!(
+            "ERR wrong number of arguments for '{name}' command"
+        ));
+    }
+    Ok(spec)
+}
+
+/// Returns the error for an unknown command, in the words of Redis.
+fn unknown(name: &str, rest: &[Bytes]) -> String {
+    let name: String = name.chars().take(128).collect();
+    let mut error = format!("ERR unknown command '{name}', with args beginning with: ");
+    for argument in rest.iter().take(4) {
+        let shown = &argument[..argument.len().min(32)];
+        error.push_str(&format!("'{}' ", String::from_utf8_lossy(shown)));
+    }
+    error
+}
+
+/// Compares a word with an option or subcommand, ignoring case.
+pub(crate) fn is(word: &Bytes, expected: &str) -> bool {
+    word.eq_ignore_ascii_case(expected.as_bytes())
+}
+
+/// Returns the start of a word, shortened for errors.
+pub(crate) fn shown(word: &Bytes) -> Cow<'_, str> {
+    String::from_utf8_lossy(&word[..word.len().min(64)])
+}
+
+pub(crate) fn syntax() -> String {
+    "ERR syntax error".to_string()
+}
+
+pub(crate) fn not_an_integer() -> String {
+    "ERR value is not an integer or out of range".to_string()
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the table's functions may fail")]
+fn read(query: KvQuery) -> Result<Parsed, String> {
+    Ok(Parsed::Read(query))
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "the table's functions may fail")]
+fn write(command: KvCommand) -> Result<Parsed, String> {
+    Ok(Parsed::Write(command))
+}
+
+fn delete(arguments: &[Bytes]) -> Result<Parsed, String> {
+    write(KvCommand::Del(arguments[1..].to_vec()))
+}
+
+fn exists(arguments: &[Bytes]) -> Result<Parsed, String> {
+    read(KvQuery::Exists(arguments[1..].to_vec()))
+}
+
+fn ping(arguments: &[Bytes]) -> Result<Parsed, String> {
+    match arguments {
+        [_] => Ok(Parsed::Local(Local::Ping(None))),
+        [_, message] => Ok(Parsed::Local(Local::Ping(Some(message.clone())))),
+        _ => Err("ERR wrong number of arguments for 'ping' command".to_string()),
+    }
+}
+
+fn add(key: &Bytes, by: Option<i64>) -> Result<Parsed, String> {
+    let by = by.ok_or_else(not_an_integer)?;
+    let key = key.clone();
+    write(KvCommand::IncrBy { key, by })
+}
+
+fn set(arguments: &mut [Bytes]) -> Result<Parsed, String> {
+    let (mut condition, mut get, mut expiry) = (Condition::Always, false, Expiry::Never);
+    let mut time_of_day = None;
+    let mut options = arguments[3..].iter();
+    while let Some(option) = options.next() {
+        match option.to_ascii_uppercase().as_slice() {
+            b"NX" if condition == Condition::Always => condition = Condition::Absent,
+            b"XX" if condition == Condition::Always => condition = Condition::Present,
+            b"GET" => get = true,
+            b"KEEPTTL" if expiry == Expiry::Never => expiry = Expiry::Kept,
+            option if expiry == Expiry::Never => {
+                let unit = keys::time_option(option).ok_or_else(syntax)?;
+                let number = options.next().ok_or_else(syntax)?;
+                expiry = keys::expiry(number, unit, "set")?;
+                time_of_day = keys::time_of_day(number, unit);
+            }
+            _ => return Err(syntax()),
+        }
+    }
+    let command = KvCommand::Set {
+        key: take(&mut arguments[1]),
+        value: take(&mut arguments[2]),
+        condition,
+        get,
+        expiry,
+    };
+    if let Some(time_of_day) = time_of_day {
+        let set = Computed::Set {
+            command,
+            time_of_day,
+        };
+        return Ok(Parsed::Program(Program::Computed(set)));
+    }
+    write(command)
+}
+
+fn set_ending(arguments: &[Bytes], unit: Span) -> Result<Parsed, String> {
+    let command = arguments[0].to_ascii_lowercase();
+    let command = String::from_utf8_lossy(&command);
+    let expiry = keys::expiry(&arguments[2], (unit, false), &command)?;
+    write(KvCommand::Set {
+        key: arguments[1].clone(),
+        value: arguments[3].clone(),
+        condition: Condition::Always,
+        get: false,
+        expiry,
+    })
+}
+
+fn mset(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let (pairs, rest) = arguments[1..].as_chunks::<2>();
+    if !rest.is_empty() {
+        return Err("ERR wrong number of arguments for 'mset' command".to_string());
+    }
+    let pairs = pairs
+        .iter()
+        .map(|[key, value]| (key.clone(), value.clone()));
+    write(KvCommand::MSet(pairs.collect()))
+}
+
+fn scan(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let text = core::str::from_utf8(&arguments[1]).ok();
+    let Some(cursor) = text.and_then(|text| text.parse().ok()) else {
+        return Err("ERR invalid cursor".to_string());
+    };
+    let (mut pattern, mut count, mut kind) = (None, 10, None);
+    let (options, rest) = arguments[2..].as_chunks::<2>();
+    if !rest.is_empty() {
+        return Err(syntax());
+    }
+    for [option, value] in options {
+        match option.to_ascii_uppercase().as_slice() {
+            b"MATCH" => pattern = Some(value.clone()),
+            b"TYPE" => kind = Some(value.clone()),
+            b"COUNT" => match parse_number(value).ok_or_else(not_an_integer)? {
+                number @ 1.. => count = number.unsigned_abs(),
+                _ => return Err(syntax()),
+            },
+            _ => return Err(syntax()),
+        }
+    }
+    read(KvQuery::Scan {
+        cursor,
+        pattern,
+        count,
+        kind,
+    })
+}
+
+fn flush_all(arguments: &[Bytes]) -> Result<Parsed, String> {
+    match arguments.get(1).map(|mode| mode.to_ascii_uppercase()) {
+        None => write(KvCommand::FlushAll),
+        Some(mode) if mode == b"SYNC" || mode == b"ASYNC" => write(KvCommand::FlushAll),
+        Some(_) => Err(syntax()),
+    }
+}
+
+/// Returns the parsed request or the error as text, for tests.
+#[cfg(test)]
+pub(crate) fn says(request: &str) -> String {
+    let mut words: Vec<Bytes> = request
+        .split(' ')
+        .map(|word| Bytes::from(word.to_string()))
+        .collect();
+    match parse(&mut words) {
+        Ok(parsed) => format!("{parsed:?}"),
+        Err(error) => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_worded_as_in_redis() {
+        assert_eq!(
+            says("get"),
+            "ERR wrong number of arguments for 'get' command"
+        );
+        assert_eq!(
+            says("mset a 1 b"),
+            "ERR wrong number of arguments for 'mset' command"
+        );
+        assert_eq!(says("set a 1 NX XX"), "ERR syntax error");
+        assert_eq!(
+            says("incrby a x"),
+            "ERR value is not an integer or out of range"
+        );
+        assert_eq!(
+            says("decrby a -9223372036854775808"),
+            "ERR value is not an integer or out of range"
+        );
+        assert_eq!(says("scan x"), "ERR invalid cursor");
+        assert_eq!(
+            says("lpush a 1"),
+            "ERR unknown command 'lpush', with args beginning with: 'a' '1' "
+        );
+        assert_eq!(
+            says("ping a b"),
+            "ERR wrong number of arguments for 'ping' command"
+        );
+        for zero in [
+            "set a 1 EX 0",
+            "setex a 0 1",
+            "set a 1 PX 9223372036854775807",
+        ] {
+            assert!(
+                says(zero).starts_with("ERR invalid expire time in 'set"),
+                "{zero}"
+            );
+        }
+        assert_eq!(says("set a 1 EX"), "ERR syntax error");
+        assert_eq!(says("set a 1 EX 1 KEEPTTL"), "ERR syntax error");
+    }
+
+    #[test]
+    fn names_and_options_are_read_in_any_case() {
+        assert_eq!(says("sEt a 1 nx GeT"), says("SET a 1 NX GET"));
+        assert!(says("Scan 0 match a* Count 5").starts_with("Read(Scan"));
+    }
+}

@@ -1,0 +1,270 @@
+//! `CLIENT LIST`, `INFO`, `KILL`, `SETINFO`, `NO-EVICT` and `NO-TOUCH`, in the format of Redis 7.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+use mio::Token;
+use raft_core::Time;
+
+use crate::kv::resp::{Protocol, Reply};
+
+use crate::kv::parse::admin_words::number;
+use crate::kv::parse::table::{Parsed, is, shown, syntax};
+use crate::kv::port::connection::Connection;
+use crate::kv::port::connection::access::Standing;
+
+/// The library of a client, as it was sent with `CLIENT SETINFO`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Library {
+    name: Bytes,
+    version: Bytes,
+}
+
+/// Whether the second word of a command belongs to its name.
+pub(crate) fn has_subcommands(name: &Bytes) -> bool {
+    let names = [
+        "CLIENT", "CONFIG", "COMMAND", "FUNCTION", "SCRIPT", "SLOWLOG",
+    ];
+    names.iter().any(|it| is(name, it))
+}
+
+/// Executes a subcommand of `CLIENT`. Returns `None` for one that only concerns the connection itself.
+///
+/// The connections to end are marked, and returned.
+pub(crate) fn answer(
+    words: &[Bytes],
+    own: Token,
+    connections: &mut BTreeMap<Token, Connection>,
+    now: Time,
+) -> Option<(Reply, Vec<Token>)> {
+    let (sub, rest) = words.split_first()?;
+    let reply = if is(sub, "LIST") {
+        list(rest, connections, now)
+    } else if is(sub, "INFO") && rest.is_empty() {
+        let own = connections.get(&own);
+        Ok(Reply::text(
+            own.map_or_else(String::new, |own| line(own, now)),
+        ))
+    } else if is(sub, "KILL") {
+        return Some(match kill(rest, own, connections, now) {
+            Ok(killed) => killed,
+            Err(error) => (Reply::Error(error), Vec::new()),
+        });
+    } else if is(sub, "SETINFO") {
+        let own = connections.get_mut(&own)?;
+        set_info(rest, &mut own.library)
+    } else if is(sub, "NO-EVICT") || is(sub, "NO-TOUCH") {
+        // Nothing is evicted here, and no key has a time of last use.
+        match rest {
+            [word] if is(word, "ON") || is(word, "OFF") => Ok(Reply::OK),
+            _ => Err(syntax()),
+        }
+    } else {
+        return None;
+    };
+    Some((reply.unwrap_or_else(Reply::Error), Vec::new()))
+}
+
+fn set_info(words: &[Bytes], library: &mut Library) -> Result<Reply, String> {
+    let [option, value] = words else {
+        return Err("ERR wrong number of arguments for 'client|setinfo' command".to_string());
+    };
+    let field = if is(option, "LIB-NAME") {
+        &mut library.name
+    } else if is(option, "LIB-VER") {
+        &mut library.version
+    } else {
+        let option = shown(option);
+        return Err(format!("ERR Unrecognized option '{option}'"));
+    };
+    if !value.iter().all(u8::is_ascii_graphic) || value.len() > LIBRARY_BYTES_MAX {
+        let option = shown(option).to_lowercase();
+        return Err(format!(
+            "ERR {option} cannot contain spaces, newlines or special characters."
+        ));
+    }
+    *field = Bytes::copy_from_slice(value);
+    Ok(Reply::OK)
+}
+
+/// The maximum length of a library's name or version.
+const LIBRARY_BYTES_MAX: usize = 256;
+
+fn list(
+    words: &[Bytes],
+    connections: &BTreeMap<Token, Connection>,
+    now: Time,
+) -> Result<Reply, String> {
+    let is_listed: Box<dyn Fn(&Connection) -> bool> = match words {
+        [] => Box::new(|_| true),
+        [option, kind] if is(option, "TYPE") => {
+            let normal = is_normal(kind)?;
+            Box::new(move |_| normal)
+        }
+        [option, ids @ ..] if is(option, "ID") && !ids.is_empty() => {
+            let ids: Option<Vec<u64>> = ids.iter().map(|id| number(id)).collect();
+            let ids = ids.ok_or("ERR Invalid client ID")?;
+            Box::new(move |connection| ids.contains(&connection.id))
+        }
+        _ => return Err(syntax()),
+    };
+    let listed = connections
+        .values()
+        .filter(|connection| is_listed(connection));
+    let lines: String = listed.map(|connection| line(connection, now)).collect();
+    Ok(Reply::text(lines))
+}
+
+/// Whether a type of clients is the only one that exists here.
+fn is_normal(kind: &Bytes) -> Result<bool, String> {
+    let others = ["master", "replica", "slave", "pubsub"];
+    if is(kind, "NORMAL") {
+        Ok(true)
+    } else if others.iter().any(|other| is(kind, other)) {
+        Ok(false)
+    } else {
+        let kind = shown(kind);
+        Err(format!("ERR Unknown client type '{kind}'"))
+    }
+}
+
+/// Returns the line of one client. Fields of Redis without a meaning here are left out, or 0 if tools expect them.
+fn line(connection: &Connection, now: Time) -> String {
+    let seconds = |since: Time| (now - since).0 / 1_000_000_000;
+    let address =
+        |address: Option<SocketAddr>| address.map(|it| it.to_string()).unwrap_or_default();
+    let (age, idle) = (seconds(connection.since), seconds(connection.active));
+    let flag = if connection.transaction.takes(&Parsed::Session) {
+        "x"
+    } else {
+        "N"
+    };
+    let (input, output) = connection.buffered();
+    let protocol = match connection.protocol {
+        Protocol::Resp2 => 2,
+        Protocol::Resp3 => 3,
+    };
+    let mut line = String::new();
+    let _ = writeln!(
+        line,
+        "id={} addr={} laddr={} name={} age={age} idle={idle} flags={flag} db=0 sub=0 psub=0 ssub=0 qbuf={input} \
+         qbuf-free=0 obl=0 oll=0 omem={output} tot-mem={} events=r cmd={} user=default redir=-1 resp={protocol} lib-name={} lib-ver={}",
+        connection.id,
+        address(Some(connection.from)),
+        address(connection.local_address()),
+        plain(&connection.name),
+        input + output,
+        plain(connection.last_command()).to_lowercase(),
+        plain(&connection.library.name),
+        plain(&connection.library.version),
+    );
+    line
+}
+
+/// Returns a text without characters that would end its field or line.
+fn plain(text: &[u8]) -> String {
+    let text = String::from_utf8_lossy(text);
+    let plain = |letter: char| !letter.is_whitespace() && !letter.is_control();
+    text.chars()
+        .map(|it| if plain(it) { it } else { '_' })
+        .collect()
+}
+
+/// The connections to end: all that match every given filter.
+#[derive(Debug, Default)]
+struct Filter<'a> {
+    id: Option<u64>,
+    from: Option<&'a Bytes>,
+    at: Option<&'a Bytes>,
+    user: Option<&'a Bytes>,
+    /// The minimum age in seconds.
+    age: Option<u64>,
+    /// Whether the type is one that does not exist here.
+    is_other: bool,
+    includes_own: bool,
+}
+
+impl<'a> Filter<'a> {
+    fn parse(words: &'a [Bytes]) -> Result<Self, String> {
+        let (pairs, rest) = words.as_chunks::<2>();
+        if pairs.is_empty() || !rest.is_empty() {
+            return Err(syntax());
+        }
+        let mut filter = Self::default();
+        for [option, value] in pairs {
+            let positive = || number(value).filter(|number: &u64| *number > 0);
+            match option.to_ascii_uppercase().as_slice() {
+                b"ID" => {
+                    let id = positive().ok_or("ERR client-id should be greater than 0")?;
+                    filter.id = Some(id);
+                }
+                b"ADDR" => filter.from = Some(value),
+                b"LADDR" => filter.at = Some(value),
+                b"USER" => filter.user = Some(value),
+                b"MAXAGE" => {
+                    let age = positive().ok_or("ERR maxage is not an integer or out of range")?;
+                    filter.age = Some(age);
+                }
+                b"TYPE" => filter.is_other = !is_normal(value)?,
+                b"SKIPME" if is(value, "NO") => filter.includes_own = true,
+                b"SKIPME" if is(value, "YES") => filter.includes_own = false,
+                _ => return Err(syntax()),
+            }
+        }
+        Ok(filter)
+    }
+
+    fn matches(&self, connection: &Connection, is_own: bool, now: Time) -> bool {
+        let is_at = |wanted: Option<&Bytes>, address: Option<SocketAddr>| {
+            let is_it = |wanted: &Bytes| address.is_some_and(|it| *wanted == it.to_string());
+            wanted.is_none_or(is_it)
+        };
+        let is_user = connection.standing() != Standing::Nobody;
+        (self.includes_own || !is_own)
+            && !self.is_other
+            && self.id.is_none_or(|id| id == connection.id)
+            && is_at(self.from, Some(connection.from))
+            && is_at(self.at, connection.local_address())
+            && self.user.is_none_or(|user| is_user && user == "default")
+            && self
+                .age
+                .is_none_or(|age| (now - connection.since).0 / 1_000_000_000 >= age)
+    }
+}
+
+fn kill(
+    words: &[Bytes],
+    own: Token,
+    connections: &mut BTreeMap<Token, Connection>,
+    now: Time,
+) -> Result<(Reply, Vec<Token>), String> {
+    // The old form with an address alone also ends the own connection, and returns no number.
+    let (filter, is_old) = match words {
+        [address] => {
+            let from = Some(address);
+            let includes_own = true;
+            let filter = Filter {
+                from,
+                includes_own,
+                ..Filter::default()
+            };
+            (filter, true)
+        }
+        _ => (Filter::parse(words)?, false),
+    };
+    let mut killed = Vec::new();
+    for (token, connection) in connections {
+        if filter.matches(connection, *token == own, now) {
+            connection.kill(*token == own);
+            killed.push(*token);
+        }
+    }
+    let reply = match (is_old, killed.is_empty()) {
+        (true, true) => return Err("ERR No such client".to_string()),
+        (true, false) => Reply::OK,
+        (false, _) => Reply::number(killed.len()),
+    };
+    Ok((reply, killed))
+}

@@ -1,0 +1,200 @@
+//! Commands that a node answers without a message to other nodes.
+
+pub(crate) mod client;
+pub(crate) mod consistency;
+mod describe;
+pub(crate) mod info;
+mod introspection;
+pub(crate) mod multi;
+pub(crate) mod sessions;
+pub(crate) mod slowlog;
+pub(crate) mod wait;
+
+use bytes::Bytes;
+
+use crate::kv::resp::{Protocol, Reply};
+use crate::types::status::ServerStatus;
+
+use self::describe::describe;
+use self::info::{Facts, RAFT_KV_VERSION, REDIS_VERSION};
+use self::introspection::config;
+use super::connection::Connection;
+use super::connection::access::{Access, Standing};
+use crate::kv::compute::commands;
+use crate::kv::parse::admin;
+use crate::kv::parse::table::{self, Local, is, shown};
+
+/// The state of the node and its clients that replies need.
+pub(crate) struct Seen<'a> {
+    pub(crate) access: &'a Access,
+    pub(crate) clients: usize,
+    pub(crate) commands: u64,
+    pub(super) facts: Facts,
+    /// The number of scripts that this node keeps.
+    pub(crate) scripts: usize,
+    pub(crate) status: &'a dyn Fn() -> ServerStatus,
+}
+
+/// Executes a local command.
+pub(crate) fn answer(local: &Local, connection: &mut Connection, seen: &Seen<'_>) -> Reply {
+    match local {
+        Local::Ping(None) => Reply::Simple("PONG"),
+        Local::Ping(Some(message)) | Local::Echo(message) => Reply::Bulk(message.clone()),
+        Local::Hello(arguments) => hello(arguments, connection, seen.access),
+        Local::Auth(arguments) => auth(arguments, connection, seen.access),
+        Local::Select(database) => connection.database.select(*database),
+        Local::Quit => {
+            connection.closing = true;
+            Reply::OK
+        }
+        Local::Reset => {
+            connection.reset(seen.access);
+            Reply::Simple("RESET")
+        }
+        Local::Command(arguments) => describe(arguments),
+        Local::Config(arguments) => config(arguments),
+        Local::Client(arguments) => client(arguments, connection),
+        Local::SlowLog(_) => unreachable!("the front answers it"),
+        Local::Function(arguments) => function(arguments),
+        Local::Invalid(error) => Reply::Error(error.clone()),
+        Local::Reads(None) => Reply::text(connection.reads.to_string()),
+        Local::Reads(Some(reads)) => {
+            connection.reads = *reads;
+            Reply::OK
+        }
+        Local::Multi => connection.transaction.begin(),
+        Local::Discard => connection.transaction.discard(),
+        Local::Unwatch => connection.transaction.forget_watched(),
+        Local::Time => commands::time(),
+        Local::Info(sections) => info::info(sections, seen),
+        Local::Role => info::role_reply(&(seen.status)()),
+        Local::RaftMembers => admin::members(&(seen.status)()),
+        Local::RaftStatus => match serde_json::to_string(&(seen.status)()) {
+            Ok(json) => Reply::text(json),
+            Err(error) => Reply::Error(format!("ERR {error}")),
+        },
+    }
+}
+
+fn auth(arguments: &[Bytes], connection: &mut Connection, access: &Access) -> Reply {
+    let standing = connection.standing();
+    let shown = match arguments {
+        [password] => access.show(None, password, standing),
+        [name, password] => access.show(Some(name), password, standing),
+        _ => Err(table::syntax()),
+    };
+    match shown.inspect_err(|error| connection.complaint = wrong_password(error)) {
+        Ok(standing) => {
+            connection.stands(standing);
+            Reply::OK
+        }
+        Err(error) => Reply::Error(error),
+    }
+}
+
+/// Returns what to log about a refused password, without the password.
+fn wrong_password(error: &str) -> Option<String> {
+    let is_wrong = error.starts_with("WRONGPASS");
+    is_wrong.then(|| "the password is wrong".to_string())
+}
+
+fn hello(arguments: &[Bytes], connection: &mut Connection, access: &Access) -> Reply {
+    let mut rest = arguments.iter();
+    let protocol = match rest.next().map(|version| &version[..]) {
+        None => connection.protocol,
+        Some(b"2") => Protocol::Resp2,
+        Some(b"3") => Protocol::Resp3,
+        Some(_) => return Reply::Error("NOPROTO unsupported protocol version".to_string()),
+    };
+    let (mut standing, mut new_name) = (connection.standing(), None);
+    while let Some(option) = rest.next() {
+        match (rest.next(), is(option, "AUTH")) {
+            (Some(name), true) => match rest
+                .next()
+                .map(|password| access.show(Some(name), password, standing))
+            {
+                Some(Ok(shown)) => standing = shown,
+                Some(Err(error)) => {
+                    connection.complaint = wrong_password(&error);
+                    return Reply::Error(error);
+                }
+                None => return Reply::Error("ERR syntax error in HELLO".to_string()),
+            },
+            (Some(name), false) if is(option, "SETNAME") => new_name = Some(name),
+            _ => return Reply::Error("ERR syntax error in HELLO".to_string()),
+        }
+    }
+    if standing == Standing::Nobody {
+        return Reply::Error(
+            "NOAUTH send the password first: HELLO 3 AUTH default <password>".to_string(),
+        );
+    }
+    if let Some(Err(error)) = new_name.map(|name| set_name(name, connection)) {
+        return Reply::Error(error);
+    }
+    connection.stands(standing);
+    connection.protocol = protocol;
+    let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
+    let fields = [
+        // Clients look for the name and version of Redis.
+        ("server", Reply::text("redis")),
+        ("version", Reply::text(REDIS_VERSION)),
+        ("proto", Reply::Integer(version)),
+        ("id", Reply::number(connection.id)),
+        ("mode", Reply::text("standalone")),
+        // Any node accepts writes.
+        ("role", Reply::text("master")),
+        ("modules", Reply::Array(Vec::new())),
+        ("raft_kv_version", Reply::text(RAFT_KV_VERSION)),
+    ];
+    let fields = fields.map(|(name, value)| (Reply::text(name), value));
+    Reply::Map(fields.into())
+}
+
+fn client(arguments: &[Bytes], connection: &mut Connection) -> Reply {
+    let (sub, rest) = (&arguments[0], &arguments[1..]);
+    match rest {
+        [name] if is(sub, "SETNAME") => match set_name(name, connection) {
+            Ok(()) => Reply::OK,
+            Err(error) => Reply::Error(error),
+        },
+        [] if is(sub, "GETNAME") => {
+            let name = Some(connection.name.clone()).filter(|name| !name.is_empty());
+            Reply::optional(name)
+        }
+        [] if is(sub, "ID") => Reply::number(connection.id),
+        // The state of each connection. A client that asks for another one reads the error, and goes on without it.
+        [switch] if is(sub, "REPLY") && is(switch, "ON") => Reply::OK,
+        [switch] if is(sub, "TRACKING") && is(switch, "OFF") => Reply::OK,
+        [] if is(sub, "GETREDIR") => Reply::Integer(-1),
+        _ => unknown_sub("CLIENT", sub),
+    }
+}
+
+/// Executes `FUNCTION FLUSH` and `FUNCTION LIST`, which tools also send to servers without functions.
+fn function(arguments: &[Bytes]) -> Reply {
+    let (sub, rest) = (&arguments[0], &arguments[1..]);
+    match rest {
+        [] if is(sub, "FLUSH") => Reply::OK,
+        [mode] if is(sub, "FLUSH") && (is(mode, "SYNC") || is(mode, "ASYNC")) => Reply::OK,
+        _ if is(sub, "LIST") => Reply::Array(Vec::new()),
+        _ => unknown_sub("FUNCTION", sub),
+    }
+}
+
+/// Sets the name of a connection, which appears in lists with one line for each.
+fn set_name(name: &Bytes, connection: &mut Connection) -> Result<(), String> {
+    if !name.iter().all(u8::is_ascii_graphic) {
+        return Err(
+            "ERR Client names cannot contain spaces, newlines or special characters.".to_string(),
+        );
+    }
+    connection.name = Bytes::copy_from_slice(name);
+    Ok(())
+}
+
+/// Returns the error for a subcommand that is unknown, or has the wrong number of arguments.
+pub(super) fn unknown_sub(command: &str, sub: &Bytes) -> Reply {
+    let sub = shown(sub);
+    Reply::Error(format!("ERR unknown subcommand '{sub}' of {command}"))
+}

@@ -1,0 +1,134 @@
+//! Access control for clients.
+//!
+//! Invariant: before a client has sent the password, it receives no information except `NOAUTH`, and can occupy little
+//! memory.
+
+use crate::kv::resp::Limits;
+use crate::net::password::Password;
+
+use crate::kv::parse::table::{Local, Parsed};
+
+/// The start of the error of a server without a password, the same as in Redis.
+pub(crate) const NOT_ASKED: &str = "ERR AUTH";
+
+/// The access rules for clients.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    /// The password that clients must send.
+    ///
+    /// Default: none.
+    pub password: Option<Password>,
+    /// Whether clients on other machines may change the membership and the leader without a password.
+    ///
+    /// Default: false.
+    pub open_orders: bool,
+}
+
+/// The permissions of a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// The client has not sent the required password.
+    Nobody,
+    /// The client is on another machine, and no password is configured: it may do everything but change the cluster.
+    Far,
+    /// The client may do everything.
+    Trusted,
+}
+
+/// The limits before authentication: enough for the password, and little more.
+const LIMITS: Limits = Limits {
+    bulk_bytes_max: 16 << 10,
+    request_bytes_max: 32 << 10,
+    arguments_max: 16,
+    line_bytes_max: 16 << 10,
+};
+
+impl Access {
+    /// Returns the initial permissions of a client on this machine or another one.
+    pub(crate) const fn at_first(&self, is_near: bool) -> Standing {
+        if self.password.is_some() {
+            Standing::Nobody
+        } else if is_near || self.open_orders {
+            Standing::Trusted
+        } else {
+            Standing::Far
+        }
+    }
+
+    /// Checks a password, and a user name if there is one; returns the new permissions of the client. As in Redis, the
+    /// only user is `default`, which any password fits if none is configured.
+    pub(crate) fn show(
+        &self,
+        name: Option<&[u8]>,
+        password: &[u8],
+        standing: Standing,
+    ) -> Result<Standing, String> {
+        let is_user = name.is_none_or(|name| name == b"default");
+        match (&self.password, name) {
+            (None, None) => Err(format!(
+                "{NOT_ASKED} <password> called without any password configured for the default user. Are you sure your \
+                 configuration is correct?"
+            )),
+            (None, Some(_)) if is_user => Ok(standing),
+            (Some(expected), _) if expected.is(password) && is_user => Ok(Standing::Trusted),
+            _ => Err("WRONGPASS invalid username-password pair or user is disabled.".to_string()),
+        }
+    }
+}
+
+impl Standing {
+    /// Returns the limits for the client's requests.
+    pub(crate) const fn limits(self, of_all: Limits) -> Limits {
+        match self {
+            Self::Nobody => LIMITS,
+            Self::Far | Self::Trusted => of_all,
+        }
+    }
+
+    /// Returns an error if the client may not send this request.
+    pub(crate) fn check(self, parsed: &Parsed) -> Result<(), String> {
+        match (self, parsed) {
+            (Self::Trusted, _)
+            | (_, Parsed::Local(Local::Auth(_) | Local::Hello(_) | Local::Quit | Local::Reset)) => {
+                Ok(())
+            }
+            (Self::Nobody, _) => Err("NOAUTH Authentication required.".to_string()),
+            (Self::Far, Parsed::Order(_)) => Err(
+                "DENIED changes and backups of the cluster from other machines need a password: start the node with \
+                 --require-pass-file, or with --open-orders if everybody who can connect may change the cluster; or run \
+                 the command on the node's machine"
+                    .to_string(),
+            ),
+            (Self::Far, _) => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::kv::parse::table::parse;
+
+    fn parsed(request: &str) -> Parsed {
+        let words = request.split(' ').map(|word| Bytes::from(word.to_string()));
+        parse(&mut words.collect::<Vec<_>>()).unwrap()
+    }
+
+    /// A client port that is open to other machines must not let them destroy the cluster.
+    #[test]
+    fn without_a_password_only_local_clients_change_the_cluster() {
+        let open = Access::default();
+        let (near, far) = (open.at_first(true), open.at_first(false));
+        let (detach, set) = (parsed("raft.detach 3"), parsed("set a 1"));
+        assert_eq!(near.check(&detach), Ok(()));
+        assert!(far.check(&detach).unwrap_err().starts_with("DENIED "));
+        assert_eq!(far.check(&set), Ok(()));
+        let trusting = Access {
+            open_orders: true,
+            ..open
+        };
+        assert_eq!(trusting.at_first(false).check(&detach), Ok(()));
+    }
+}

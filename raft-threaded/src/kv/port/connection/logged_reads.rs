@@ -1,0 +1,118 @@
+//! Reads between writes of one connection: they travel through the log, which keeps their order at every node and
+//! across changes of leader.
+//!
+//! A read that nothing is pending before needs no log entry. While a write is pending, waiting for it would cost a
+//! round trip for each change between reads and writes. The read is proposed instead, as a transaction with one step.
+
+use raft_core::RequestId;
+use raft_core::replica::RequestError;
+
+use crate::kv::resp::Reply;
+use crate::runtime::front::Request;
+use crate::types::error::ClientError;
+use crate::types::retry::Failure;
+
+use crate::kv::port::commands::multi::{Step, Watched};
+use crate::kv::store::KvStore;
+use crate::kv::store::command::{KvCommand, KvQuery};
+
+/// The maximum size of the keys of a read in the log.
+const KEYS_BYTES_MAX: usize = 4 << 10;
+/// The maximum number of these keys.
+const KEYS_MAX: usize = 256;
+
+/// The effect of a request, as far as it is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Effect {
+    /// It was executed.
+    Done,
+    /// It was certainly not executed.
+    None,
+    /// It may have been executed.
+    Unknown,
+}
+
+impl Effect {
+    pub(crate) const fn of(error: &ClientError) -> Self {
+        // An earlier attempt of a command in a session may have been executed.
+        if let ClientError::Request(
+            RequestError::SequencePassed { .. } | RequestError::WindowFull { .. },
+        ) = error
+        {
+            return Self::Unknown;
+        }
+        match error.failure() {
+            Failure::NotDone | Failure::NotHere | Failure::Refused => Self::None,
+            Failure::Unknown | Failure::Stopped | Failure::ReplyLost | Failure::SessionEnded => {
+                Self::Unknown
+            }
+        }
+    }
+}
+
+/// Whether a read may travel through the log: it is a possible step of a transaction, and its keys are small.
+pub(super) fn fits(query: &KvQuery) -> bool {
+    match query {
+        KvQuery::Get(key)
+        | KvQuery::StrLen(key)
+        | KvQuery::Type(key)
+        | KvQuery::Ttl(key)
+        | KvQuery::PTtl(key) => key.len() <= KEYS_BYTES_MAX,
+        KvQuery::MGet(keys) | KvQuery::Exists(keys) => {
+            let bytes = keys.iter().map(|key| key.len()).sum::<usize>();
+            keys.len() <= KEYS_MAX && bytes <= KEYS_BYTES_MAX
+        }
+        KvQuery::DbSize => true,
+        KvQuery::Scan { .. } | KvQuery::Versions(_) => false,
+    }
+}
+
+/// Returns the command that executes a read in the log.
+pub(crate) fn logged(query: KvQuery) -> KvCommand {
+    KvCommand::All {
+        watched: Watched::default(),
+        steps: vec![Step::Read(query)],
+    }
+}
+
+/// Returns the reply to the read from the reply to the command, or an error if transactions have a lower limit than the
+/// read alone.
+pub(crate) fn unpack(mut reply: Reply) -> Result<Reply, Reply> {
+    if let Reply::Array(replies) = &mut reply
+        && replies.len() == 1
+    {
+        reply = replies.remove(0);
+    }
+    if matches!(reply, Reply::Error(_)) {
+        Err(reply)
+    } else {
+        Ok(reply)
+    }
+}
+
+/// Converts reads that were not sent yet. Returns false if one of the requests is something else.
+pub(crate) fn convert(
+    requests: &mut [(RequestId, Request<KvStore>)],
+    mut keep: impl FnMut(usize, KvQuery),
+) -> bool {
+    let is_possible =
+        |request: &Request<KvStore>| matches!(request, Request::Query(_, query) if fits(query));
+    if !requests.iter().all(|(_, request)| is_possible(request)) {
+        return false;
+    }
+    for (place, (_, request)) in requests.iter_mut().enumerate() {
+        if let Request::Query(_, query) = request {
+            keep(place, query.clone());
+            *request = Request::Propose(logged(query.clone()));
+        }
+    }
+    true
+}
+
+/// Returns the error for a read that failed after later writes were sent.
+pub(super) fn lost(error: Reply) -> Reply {
+    if let Reply::Error(error) = &error {
+        return Reply::Error(format!("{error}; this was a read, so repeat it"));
+    }
+    error
+}

@@ -1,0 +1,640 @@
+//! The connection of one client: its input, pending requests and output.
+//!
+//! Invariant: replies are sent in the order of their commands, and each command sees the effects of those before it, and
+//! of none after it. Therefore reads and writes are pending together only in the log. An administrative request is
+//! pending alone.
+
+pub(crate) mod access;
+pub(crate) mod database;
+pub(crate) mod logged_reads;
+mod output;
+mod reply_order;
+
+use std::io::{ErrorKind, Read, Write};
+use std::net::{Shutdown, SocketAddr};
+
+use bytes::{Bytes, BytesMut};
+use mio::net::TcpStream;
+use raft_core::{RequestId, Time};
+
+use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
+use crate::net::client_memory::Use;
+use crate::net::stream::Wire;
+use crate::runtime::front::Request;
+
+use self::access::{Access, Standing};
+use self::database::Database;
+use self::logged_reads::Effect;
+use self::output::Output;
+use self::reply_order::Replies;
+use super::commands::client::{self, Library};
+use super::commands::consistency::Reads;
+use super::commands::multi::Transaction;
+use super::commands::slowlog::SlowLog;
+use crate::kv::parse::table::{Local, Parsed};
+use crate::kv::store::KvStore;
+use crate::kv::store::command::KvQuery;
+
+pub(crate) use self::reply_order::Slot;
+
+/// The maximum number of unparsed bytes, unless a single argument is longer or the client does not read.
+const INPUT_BYTES_MAX: usize = 256 << 10;
+/// The number of bytes to read ahead in one turn while the client does not read.
+const AHEAD_BYTES_MAX: usize = 1 << 20;
+/// The number of encoded bytes above which further replies wait.
+const OUTPUT_BYTES_MAX: usize = 64 << 10;
+/// The size of the unsent replies above which no more commands are executed, unless more input waits.
+const UNSENT_BYTES_MAX: usize = 1 << 20;
+/// The lower limit of each of these while memory is scarce.
+const SCARCE_BYTES: usize = 16 << 10;
+/// The expected size of the first reply.
+const REPLY_BYTES: usize = 1 << 10;
+/// The expected size of the replies to pending commands above which no more are executed.
+const EXPECTED_BYTES_MAX: usize = 16 << 20;
+/// The length that is kept of a command's name.
+const COMMAND_BYTES_MAX: usize = 32;
+/// The maximum number of pending commands on one connection.
+const PENDING_MAX: usize = 4_096;
+
+/// A client's connection.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    pub(crate) id: u64,
+    stream: Wire<TcpStream>,
+    /// The client's address.
+    pub(crate) from: SocketAddr,
+    input: BytesMut,
+    parser: Parser,
+    /// The number of bytes that the parser keeps of an incomplete command.
+    partial: usize,
+    output: Output,
+    pub(crate) protocol: Protocol,
+    pub(crate) name: Bytes,
+    pub(crate) library: Library,
+    /// The name of the last command, with its subcommand.
+    last_command: Vec<u8>,
+    /// When the client connected.
+    pub(crate) since: Time,
+    standing: Standing,
+    limits: Limits,
+    /// The consistency of reads.
+    pub(crate) reads: Reads,
+    pub(crate) database: Database,
+    pub(crate) transaction: Transaction,
+    /// The replies that are not in `output` yet.
+    replies: Replies,
+    waiting: Option<Waiting>,
+    /// The number of requests without a reply.
+    pending: usize,
+    /// The size of the largest recent reply.
+    reply_bytes: usize,
+    /// The memory that the connection may occupy while its client does not read.
+    share: usize,
+    /// The memory that was counted for this connection.
+    pub(crate) counted: usize,
+    /// Since when the client has read nothing, although there is output for it.
+    unread: Option<Time>,
+    /// When anything was last received or sent.
+    pub(super) active: Time,
+    /// When the connection was ended with an error. The client can still read it; its input is discarded.
+    cut: Option<Time>,
+    /// A command that must wait until pending requests of another kind are complete.
+    pub(super) held: Option<Parsed>,
+    readable: bool,
+    /// The client has closed its side; reading continues until the end of the stream.
+    ending: bool,
+    /// The end of the stream was read; commands received before it are still executed.
+    ended: bool,
+    /// The input may contain another complete command.
+    unparsed: bool,
+    /// Why a request was refused that no client of this cluster sends, until it is logged.
+    pub(super) complaint: Option<String>,
+    /// No more input is accepted; the connection closes once everything is written.
+    pub(super) closing: bool,
+    /// The connection is in the list of those that may have commands to execute.
+    pub(super) ready: bool,
+    /// The connection is in the list of those that may have output to write.
+    pub(super) unsent: bool,
+    /// The connection is in the list of those with new replies.
+    pub(super) replied: bool,
+}
+
+/// The kind of the pending requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Waiting {
+    Reads,
+    Writes,
+    /// Commands that this node computes, and that may write.
+    Programs,
+    /// A request that must be pending alone.
+    Order,
+}
+
+impl Waiting {
+    /// Returns the kind of a request; none if this node answers it alone.
+    pub(crate) const fn of(parsed: &Parsed) -> Option<Self> {
+        match parsed {
+            Parsed::Write(_) | Parsed::Session | Parsed::Once(..) | Parsed::Exec => {
+                Some(Self::Writes)
+            }
+            Parsed::Read(_) | Parsed::StaleRead(_) => Some(Self::Reads),
+            // Later commands depend on the result.
+            Parsed::Order(_) | Parsed::Watch(_) | Parsed::Wait(_) => Some(Self::Order),
+            Parsed::Program(program) => Some(program.waiting()),
+            Parsed::Local(_) => None,
+        }
+    }
+}
+
+/// Returns whether a client is on this machine, of which it may use any address.
+pub(super) fn is_near(from: SocketAddr, socket: &TcpStream) -> bool {
+    from.ip().to_canonical().is_loopback()
+        || socket.local_addr().is_ok_and(|own| own.ip() == from.ip())
+}
+
+impl Connection {
+    pub(crate) fn new(
+        id: u64,
+        stream: Wire<TcpStream>,
+        from: SocketAddr,
+        limits: Limits,
+        standing: Standing,
+        now: Time,
+    ) -> Self {
+        Self {
+            id,
+            stream,
+            from,
+            input: BytesMut::new(),
+            parser: Parser::new(standing.limits(limits)),
+            partial: 0,
+            output: Output::default(),
+            protocol: Protocol::Resp2,
+            name: Bytes::new(),
+            library: Library::default(),
+            last_command: Vec::new(),
+            since: now,
+            standing,
+            limits,
+            reads: Reads::default(),
+            database: Database::default(),
+            transaction: Transaction::default(),
+            replies: Replies::default(),
+            waiting: None,
+            pending: 0,
+            reply_bytes: REPLY_BYTES,
+            share: 0,
+            counted: 0,
+            unread: None,
+            active: now,
+            cut: None,
+            held: None,
+            readable: true,
+            ending: false,
+            ended: false,
+            unparsed: false,
+            complaint: None,
+            closing: false,
+            ready: false,
+            unsent: false,
+            replied: false,
+        }
+    }
+
+    pub(super) const fn standing(&self) -> Standing {
+        self.standing
+    }
+
+    /// Sets the client's permissions after authentication.
+    pub(crate) const fn stands(&mut self, standing: Standing) {
+        self.standing = standing;
+        self.parser.set_limits(standing.limits(self.limits));
+    }
+
+    /// Forgets what the client has set, as if it had just connected.
+    pub(crate) fn reset(&mut self, access: &Access) {
+        self.stands(access.at_first(is_near(self.from, self.stream.socket())));
+        self.protocol = Protocol::Resp2;
+        self.name = Bytes::new();
+        self.reads = Reads::default();
+        self.database = Database::default();
+        self.transaction = Transaction::default();
+    }
+
+    /// Whether the TLS handshake is in progress.
+    pub(super) fn is_shaking_hands(&self) -> bool {
+        self.stream.is_shaking_hands()
+    }
+
+    /// Returns the client's address and name, for the log.
+    pub(crate) fn client(&self) -> String {
+        let address = self.from;
+        if self.name.is_empty() {
+            return format!("client {address}");
+        }
+        format!("client {address} ({})", self.name.escape_ascii())
+    }
+
+    /// Ends the connection; returns the socket, to deregister it.
+    pub(crate) fn end(&mut self) -> &mut TcpStream {
+        self.stream.say_goodbye();
+        self.stream.socket_mut()
+    }
+
+    /// Notes that the socket is readable, or that the client has closed its side.
+    pub(super) const fn mark_readable(&mut self, ending: bool) {
+        self.readable = true;
+        self.ending |= ending;
+    }
+
+    /// Whether the client has disconnected, as far as is known.
+    pub(super) const fn is_gone(&self) -> bool {
+        self.closing || self.ending
+    }
+
+    /// Whether there is something to execute, parse or read, and capacity for it.
+    pub(super) fn wants_turn(&self) -> bool {
+        if self.cut.is_some() {
+            self.readable
+        } else {
+            self.may_execute() || self.may_read_ahead() || self.must_repeat()
+        }
+    }
+
+    fn may_execute(&self) -> bool {
+        let more = match &self.held {
+            Some(held) => self.may_take(held),
+            // An end of the stream that was read while there was no capacity is still to be handled.
+            None => (self.readable || self.unparsed || self.ended) && !self.closing,
+        };
+        more && self.has_room()
+    }
+
+    /// Whether to store further input because the client does not read. It may be waiting to send the rest of a
+    /// pipeline.
+    fn may_read_ahead(&self) -> bool {
+        self.is_stuck() && self.input.len() < self.share
+    }
+
+    /// Whether nothing can be executed until the client reads, and it has sent more.
+    fn is_stuck(&self) -> bool {
+        self.readable && !self.closing && self.unread.is_some() && !self.may_execute()
+    }
+
+    /// Whether more commands may be accepted, which limits unsent replies and pending commands.
+    pub(super) fn has_room(&self) -> bool {
+        let unsent_max = self.share.clamp(SCARCE_BYTES, UNSENT_BYTES_MAX);
+        // Replies may take as much memory as the commands that wait: execution releases the memory of these.
+        let unsent_max = unsent_max.max(self.input.len());
+        let expected = self.pending * self.reply_bytes;
+        let expected_max = self.share.clamp(SCARCE_BYTES, EXPECTED_BYTES_MAX);
+        self.output.bytes() + self.replies.bytes() < unsent_max
+            && self.pending < PENDING_MAX
+            && (self.pending == 0 || expected < expected_max)
+    }
+
+    /// Returns the memory that the connection occupies.
+    pub(crate) fn bytes(&self) -> usize {
+        let (input, output) = self.buffered();
+        input + output
+    }
+
+    /// Sets the memory that the connection may occupy while its client does not read.
+    pub(super) const fn set_share(&mut self, share: usize) {
+        self.share = match self.standing {
+            Standing::Nobody => 0,
+            Standing::Far | Standing::Trusted => share,
+        };
+    }
+
+    /// Returns the state that decides whether the connection must end.
+    pub(crate) fn usage(&self) -> Use {
+        Use {
+            bytes: self.bytes(),
+            unread: self.unread,
+            is_blocked: self.is_stuck() && !self.may_read_ahead(),
+            active: self.active,
+            ended: self.cut,
+        }
+    }
+
+    /// Whether the client has output that it does not read, or was sent a final error.
+    pub(super) const fn needs_watch(&self) -> bool {
+        self.unread.is_some() || self.cut.is_some()
+    }
+
+    /// Ends the connection with an error after the encoded replies.
+    ///
+    /// Further input is discarded, because a client that still sends would not read the error, and because closing a
+    /// socket with unread input can destroy what the client has not received yet.
+    pub(super) fn cut(&mut self, error: &str, now: Time) {
+        (self.held, self.input, self.partial) = (None, BytesMut::new(), 0);
+        self.parser = Parser::default();
+        self.replies.clear();
+        self.output
+            .push(&Reply::Error(error.to_string()), self.protocol);
+        (self.closing, self.cut) = (true, Some(now));
+    }
+
+    /// Whether all commands so far have their reply in the output.
+    fn is_answered(&self) -> bool {
+        self.replies.is_empty()
+    }
+
+    /// Reads available input into `scratch`, then appends it to the input buffer.
+    pub(crate) fn read(&mut self, scratch: &mut [u8], now: Time) {
+        let mut bytes = self.input.len();
+        let enough = if self.may_read_ahead() || self.cut.is_some() {
+            bytes + AHEAD_BYTES_MAX
+        } else if self.has_room() {
+            // The parser needs a whole line to make progress.
+            let enough = self.share.min(INPUT_BYTES_MAX);
+            let needed = self.parser.wanted().max(self.limits.line_bytes_max);
+            enough.max(needed)
+        } else {
+            0
+        };
+        while self.readable && bytes < enough {
+            let most = scratch.len().min(enough - bytes);
+            match self.stream.read(&mut scratch[..most]) {
+                Ok(0) => (self.readable, self.ended) = (false, true),
+                Ok(count) => {
+                    (bytes, self.active) = (bytes + count, now);
+                    if self.cut.is_none() {
+                        self.input.extend_from_slice(&scratch[..count]);
+                        self.unparsed = true;
+                    }
+                    // A partly filled buffer means that the socket is drained, which saves a call to find out.
+                    self.readable = count == most || self.ending || self.stream.is_encrypted();
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.readable = false,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => {
+                    if error.kind() == ErrorKind::InvalidData {
+                        // An unencrypted client can read this. A TLS client has received a TLS alert.
+                        let sentence =
+                            b"-ERR this port is encrypted: redis-cli --tls --cacert FILE\r\n";
+                        let _ = self.stream.socket_mut().write(sentence);
+                        self.complaint = Some(if self.stream.found_plain_data() {
+                            "it does not use TLS, and this port is encrypted".to_string()
+                        } else {
+                            error.to_string()
+                        });
+                    }
+                    (self.readable, self.ended, self.closing) = (false, true, true);
+                }
+            }
+        }
+    }
+
+    /// Returns the next complete command from the input.
+    pub(super) fn next_request(&mut self) -> Option<Words> {
+        if self.closing {
+            return None;
+        }
+        let before = self.input.len();
+        match self.parser.next(&mut self.input) {
+            Ok(Some(request)) => {
+                self.partial = 0;
+                Some(request)
+            }
+            Ok(None) => {
+                // Arguments that are too long are skipped, so the parser never keeps more than a whole command.
+                let partial = (self.partial + before - self.input.len()) as u64;
+                let partial = partial.min(self.limits.request_bytes_max);
+                self.partial = usize::try_from(partial).unwrap_or(usize::MAX);
+                self.unparsed = false;
+                // All commands before the end of the stream are taken.
+                self.closing = self.ended;
+                if self.input.is_empty() && self.input.capacity() > SCARCE_BYTES {
+                    self.input = BytesMut::new();
+                }
+                None
+            }
+            Err(error) => {
+                self.answer(Reply::Error(format!("ERR {error}")));
+                self.complaint = Some(error.to_string());
+                self.closing = true;
+                None
+            }
+        }
+    }
+
+    /// Notes the arrival of a command.
+    pub(crate) fn begin(&mut self, words: &[Bytes], now: Time) {
+        fn start(word: &Bytes) -> &[u8] {
+            &word[..word.len().min(COMMAND_BYTES_MAX)]
+        }
+        self.last_command.clear();
+        self.last_command.extend_from_slice(start(&words[0]));
+        if words.len() > 1 && client::has_subcommands(&words[0]) {
+            self.last_command.push(b'|');
+            self.last_command.extend_from_slice(start(&words[1]));
+        }
+        self.replies.begin(words, now);
+    }
+
+    pub(super) fn last_command(&self) -> &[u8] {
+        &self.last_command
+    }
+
+    /// Notes that the next command waits for as long as the client wants.
+    pub(super) const fn take_your_time(&mut self) {
+        self.replies.take_your_time();
+    }
+
+    /// Returns the address at which the client is connected.
+    pub(super) fn local_address(&self) -> Option<SocketAddr> {
+        self.stream.socket().local_addr().ok()
+    }
+
+    /// Returns the memory for the received and for the unsent bytes.
+    pub(super) fn buffered(&self) -> (usize, usize) {
+        // A growing buffer may be twice as large as its contents.
+        let input = self.input.capacity() + self.partial;
+        (input, self.output.bytes() + self.replies.bytes())
+    }
+
+    /// Closes the connection. The client that asked for it receives its replies.
+    pub(super) fn kill(&mut self, is_own: bool) {
+        self.closing = true;
+        if !is_own {
+            (self.held, self.input, self.partial) = (None, BytesMut::new(), 0);
+            (self.output, self.cut) = (Output::default(), None);
+            self.replies.clear();
+        }
+    }
+
+    /// Returns the vector of a parsed command to the parser, which uses it again.
+    pub(super) fn give_back(&mut self, arguments: Vec<Bytes>) {
+        self.parser.give_back(arguments);
+    }
+
+    /// Adds the reply to a command that is already executed, after the pending ones.
+    pub(crate) fn answer(&mut self, reply: Reply) {
+        self.replies.push(reply);
+        self.encode();
+    }
+
+    /// Whether a command may be executed now, rather than after the pending ones.
+    pub(super) fn may_take(&self, parsed: &Parsed) -> bool {
+        match Waiting::of(parsed) {
+            Some(kind) => self.may_ask(kind) || self.goes_through_log(parsed),
+            // These commands change the protocol or the state that earlier replies depend on.
+            None => {
+                let waits = |local: &Local| {
+                    matches!(
+                        local,
+                        Local::Hello(_)
+                            | Local::Discard
+                            | Local::Unwatch
+                            | Local::Quit
+                            | Local::Reset
+                    )
+                };
+                self.is_answered() || !matches!(parsed, Parsed::Local(local) if waits(local))
+            }
+        }
+    }
+
+    /// Whether a request of this kind may be sent now.
+    fn may_ask(&self, kind: Waiting) -> bool {
+        let is_alone = self.pending == 0 && !self.replies.has_failed();
+        is_alone || self.is_waiting_for(kind) && kind != Waiting::Order
+    }
+
+    fn is_waiting_for(&self, kind: Waiting) -> bool {
+        self.pending > 0 && self.waiting == Some(kind) && !self.replies.has_failed()
+    }
+
+    /// Whether a command is a read that has to travel through the log, after the writes that are pending there.
+    ///
+    /// A read that may be stale waits instead, because it must also work without a leader.
+    pub(super) fn goes_through_log(&self, parsed: &Parsed) -> bool {
+        let Parsed::Read(query) = parsed else {
+            return false;
+        };
+        let is_fresh = matches!(self.reads, Reads::Fresh(_));
+        self.is_waiting_for(Waiting::Writes) && is_fresh && logged_reads::fits(query)
+    }
+
+    /// Makes way for a write: converts the reads before it, which were not sent yet, so that all travel through the log.
+    /// Returns false if other requests are pending, or these are not only such reads.
+    pub(super) fn let_write(&mut self, unsent: &mut [(RequestId, Request<KvStore>)]) -> bool {
+        if !self.is_waiting_for(Waiting::Reads) || self.pending != unsent.len() {
+            return false;
+        }
+        let slots = self.replies.awaited();
+        let replies = &mut self.replies;
+        let converted =
+            logged_reads::convert(unsent, |place, query| replies.log(slots[place], query));
+        if converted {
+            self.waiting = Some(Waiting::Writes);
+        }
+        converted
+    }
+
+    /// Notes a request that was sent; returns the position of its reply.
+    pub(super) fn asked(&mut self, kind: Waiting) -> Slot {
+        self.waiting = Some(kind);
+        self.pending += 1;
+        self.replies.reserve(kind == Waiting::Writes)
+    }
+
+    /// Notes a read that was sent through the log; returns the position of its reply.
+    pub(super) fn asked_log(&mut self, query: KvQuery) -> Slot {
+        self.pending += 1;
+        let slot = self.replies.reserve(false);
+        self.replies.log(slot, query);
+        slot
+    }
+
+    /// Stores the reply to a request.
+    pub(super) fn replied(&mut self, slot: Slot, reply: Reply, effect: Effect, slow: &mut SlowLog) {
+        self.pending -= 1;
+        // The next replies are probably similar. One large value is forgotten after a few small ones.
+        let fading = self.reply_bytes - self.reply_bytes / 8;
+        self.reply_bytes = reply.bytes().max(fading);
+        if let Some(arrived) = self.replies.fill(slot, reply, effect)
+            && slow.is_slow(arrived)
+        {
+            slow.add(arrived, || self.replies.words(slot), self.from, &self.name);
+        }
+        self.encode();
+    }
+
+    /// Whether reads failed in the log, and can now be repeated.
+    fn must_repeat(&self) -> bool {
+        self.pending == 0 && self.replies.has_failed()
+    }
+
+    /// Returns the reads to send again, without the log. Until they have replies, no write is sent.
+    pub(crate) fn repeat(&mut self) -> Vec<(Slot, KvQuery)> {
+        if !self.must_repeat() {
+            return Vec::new();
+        }
+        let repeated = self.replies.repeat();
+        (self.pending, self.waiting) = (repeated.len(), Some(Waiting::Reads));
+        self.encode();
+        repeated
+    }
+
+    /// Encodes finished replies up to the limit of the output buffer; the rest follows as it is written.
+    fn encode(&mut self) {
+        let encoded_max = self.share.clamp(SCARCE_BYTES, OUTPUT_BYTES_MAX);
+        while self.output.bytes() < encoded_max
+            && let Some(reply) = self.replies.pop()
+        {
+            self.output.push(&reply, self.protocol);
+        }
+    }
+
+    /// Whether there is output to write, or the connection is complete and must close.
+    pub(super) fn wants_write(&self) -> bool {
+        self.output.bytes() > 0 || self.stream.has_unsent() || self.is_complete()
+    }
+
+    fn is_complete(&self) -> bool {
+        self.closing && self.replies.is_empty()
+    }
+
+    /// Writes pending output; returns false if the client is gone or the connection is complete.
+    pub(crate) fn write(&mut self, now: Time) -> bool {
+        while self.output.bytes() > 0 {
+            match self.output.write(&mut self.stream) {
+                Ok(0) => return false,
+                Ok(_) => {
+                    (self.unread, self.active) = (None, now);
+                    self.encode();
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    self.unread.get_or_insert(now);
+                    return true;
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(_) => return false,
+            }
+        }
+        match self.stream.flush() {
+            Ok(()) => {
+                self.unread = None;
+                !self.is_complete() || self.lets_read()
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                self.unread.get_or_insert(now);
+                true
+            }
+            Err(_) => false,
+        }
+    }
+
+    /// After a final error: ends the output, and returns whether the client may still be reading.
+    fn lets_read(&mut self) -> bool {
+        if self.cut.is_none() || self.ended {
+            return false;
+        }
+        self.stream.say_goodbye();
+        let _ = self.stream.socket().shutdown(Shutdown::Write);
+        true
+    }
+}

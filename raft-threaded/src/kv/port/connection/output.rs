@@ -1,0 +1,162 @@
+//! The encoded replies of one connection that the socket has not taken yet.
+//!
+//! Large values are shared with the store, not copied. Clients that do not read thus take little memory of their own.
+
+use std::collections::VecDeque;
+use std::io::{self, IoSlice, Write};
+
+use bytes::Bytes;
+
+use crate::kv::resp::{Protocol, Reply};
+
+/// The length from which a value is shared instead of copied.
+const SHARED_BYTES_MIN: usize = 16 << 10;
+/// The maximum number of parts in one call to the socket.
+const PARTS_MAX: usize = 16;
+/// The memory that is kept for later replies.
+const KEPT_BYTES_MAX: usize = 64 << 10;
+
+/// Encoded replies: finished parts, then the buffer that is being filled.
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    parts: VecDeque<Bytes>,
+    last: Vec<u8>,
+    /// The number of written bytes at the start of the first part, or of `last` if there is no other part.
+    written: usize,
+    /// The number of unsent bytes.
+    bytes: usize,
+}
+
+impl Output {
+    /// Returns the number of unsent bytes.
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Encodes a reply.
+    pub(super) fn push(&mut self, reply: &Reply, protocol: Protocol) {
+        match reply {
+            Reply::Bulk(value) if is_large(reply) => {
+                self.push_text(&format!("${}\r\n", value.len()));
+                self.parts.push_back(core::mem::take(&mut self.last).into());
+                self.parts.push_back(value.clone());
+                self.bytes += value.len();
+                self.push_text("\r\n");
+            }
+            Reply::Array(replies) if replies.iter().any(is_large) => {
+                self.push_text(&format!("*{}\r\n", replies.len()));
+                for reply in replies {
+                    self.push(reply, protocol);
+                }
+            }
+            Reply::Simple(_)
+            | Reply::Error(_)
+            | Reply::Integer(_)
+            | Reply::Bulk(_)
+            | Reply::Null
+            | Reply::NullArray
+            | Reply::Array(_)
+            | Reply::Map(_) => {
+                let before = self.last.len();
+                reply.encode(protocol, &mut self.last);
+                self.bytes += self.last.len() - before;
+            }
+        }
+    }
+
+    fn push_text(&mut self, text: &str) {
+        self.last.extend_from_slice(text.as_bytes());
+        self.bytes += text.len();
+    }
+
+    /// Writes once; returns the number of bytes that the socket took.
+    pub(super) fn write(&mut self, to: &mut impl Write) -> io::Result<usize> {
+        let count = if self.parts.is_empty() {
+            to.write(&self.last[self.written..])?
+        } else {
+            let parts = self.parts.iter().map(|part| &part[..]);
+            let parts = parts.chain([&self.last[..]]).take(PARTS_MAX);
+            let mut parts: Vec<IoSlice<'_>> = parts.map(IoSlice::new).collect();
+            parts[0].advance(self.written);
+            to.write_vectored(&parts)?
+        };
+        self.forget(count);
+        Ok(count)
+    }
+
+    /// Releases the memory of written bytes, even if the rest is written slowly.
+    fn forget(&mut self, count: usize) {
+        self.bytes -= count;
+        self.written += count;
+        while let Some(part) = self.parts.front()
+            && self.written >= part.len()
+        {
+            self.written -= part.len();
+            self.parts.pop_front();
+        }
+        if !self.parts.is_empty() {
+            return;
+        }
+        if self.written == self.last.len() {
+            self.last.clear();
+            self.last.shrink_to(KEPT_BYTES_MAX);
+            self.written = 0;
+        } else if self.written >= KEPT_BYTES_MAX {
+            self.last.drain(..self.written);
+            self.written = 0;
+        }
+    }
+}
+
+/// Whether a part of the reply is worth sharing. Values are in arrays at most one level deep, except in transactions,
+/// whose replies are looked at one by one.
+fn is_large(reply: &Reply) -> bool {
+    match reply {
+        Reply::Bulk(value) => value.len() >= SHARED_BYTES_MIN,
+        Reply::Array(replies) => replies.iter().any(is_large),
+        Reply::Simple(_)
+        | Reply::Error(_)
+        | Reply::Integer(_)
+        | Reply::Null
+        | Reply::NullArray
+        | Reply::Map(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A socket that takes a few bytes at a time.
+    struct Slow(Vec<u8>, usize);
+
+    impl Write for Slow {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            let count = bytes.len().min(self.1);
+            self.0.extend_from_slice(&bytes[..count]);
+            Ok(count)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    quickcheck::quickcheck! {
+        fn output_written_in_parts_equals_the_encoded_replies(lengths: Vec<u8>, step: u16) -> bool {
+            let value = |length: &u8| Reply::Bulk(vec![*length; usize::from(*length) << 8].into());
+            let values: Vec<Reply> = lengths.iter().take(8).map(value).collect();
+            let replies = [Reply::OK, Reply::Array(vec![Reply::Array(values.clone()), Reply::Null])];
+            let (mut output, mut expected) = (Output::default(), Vec::new());
+            for reply in values.iter().chain(&replies) {
+                output.push(reply, Protocol::Resp2);
+                reply.encode(Protocol::Resp2, &mut expected);
+            }
+            let mut socket = Slow(Vec::new(), usize::from(step) + 999);
+            while output.bytes() > 0 {
+                output.write(&mut socket).unwrap();
+            }
+            socket.0 == expected && output.parts.is_empty() && output.last.is_empty()
+        }
+    }
+}

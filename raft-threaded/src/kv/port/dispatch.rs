@@ -1,0 +1,196 @@
+//! Commands of clients as requests to the replica, and the results as replies.
+
+use std::time::Duration;
+
+use mio::Token;
+use raft_core::replica::{Serial, Stale};
+use raft_core::{Consistency, EntryId, Time};
+
+use crate::kv::resp::{Reply, Request as Words};
+use crate::runtime::front::{Answer, Request};
+use crate::runtime::group::admin::{LocalOrder, Order};
+use crate::types::error::ClientError;
+
+use super::commands::consistency::{self, Reads};
+use super::commands::sessions;
+use super::connection::database::Database;
+use super::connection::logged_reads;
+use super::connection::{Connection, Slot, Waiting};
+use super::errors::{refuse, too_long};
+use crate::kv::parse::admin;
+use crate::kv::parse::table::{self, Local, Parsed};
+use crate::kv::store::command::KvCommand;
+use crate::kv::store::{KvReply, KvStore};
+
+/// The origin of a request.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Asked {
+    pub(crate) connection: Token,
+    pub(super) slot: Slot,
+    pub(super) about: About,
+}
+
+/// The context that determines the final reply.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum About {
+    Nothing,
+    /// A command in a session, with its digest.
+    Session(Serial, u32),
+    /// An administrative request that expects this configuration.
+    Expecting(EntryId),
+    /// A request to create a cluster.
+    Init,
+    /// The query of a `WATCH`.
+    Watched,
+    /// A stale read, with the maximum age of the state.
+    Stale(Option<Duration>),
+    /// A stale read whose reply includes the age.
+    StaleTold,
+}
+
+impl About {
+    /// Returns the reply for the result of a request.
+    pub(crate) fn reply(self, result: Result<Answer<KvReply>, ClientError>) -> Reply {
+        match (self, result) {
+            (Self::Session(serial, digest), Ok(Answer::Reply(found))) => {
+                sessions::reply(found, serial, digest)
+            }
+            (_, Ok(Answer::Reply(found))) => found.reply,
+            (_, Ok(Answer::Stale(Stale { reply, age }))) => {
+                let reply = reply.reply;
+                if let Self::Stale(age_max) = self {
+                    consistency::within(age_max, Stale { reply, age })
+                } else {
+                    consistency::told(Stale { reply, age })
+                }
+            }
+            (_, Ok(Answer::Session(session))) => Reply::text(session.to_string()),
+            (Self::Init, Ok(Answer::Order(carried))) => admin::created(carried),
+            (_, Ok(Answer::Order(carried))) => admin::outcome(carried),
+            (_, Err(error)) => self.refusal(&error),
+        }
+    }
+
+    fn refusal(self, error: &ClientError) -> Reply {
+        let explained = match (self, error) {
+            (Self::Session(serial, _), ClientError::Request(error)) => {
+                sessions::explain(error, serial)
+            }
+            (Self::Expecting(expected), ClientError::Request(error)) => {
+                admin::explain(error, expected)
+            }
+            _ => None,
+        };
+        explained.map_or_else(|| refuse(error), Reply::Error)
+    }
+}
+
+/// Returns the next command to execute, or its immediate reply; none if no complete command has arrived.
+pub(crate) fn next(
+    connection: &mut Connection,
+    commands: &mut u64,
+    now: Time,
+) -> Option<Result<Parsed, Reply>> {
+    if let Some(held) = connection.held.take() {
+        return Some(Ok(held));
+    }
+    let parsed = match connection.next_request()? {
+        Words::TooLong { bytes, limit } => Err(too_long(bytes, limit)),
+        Words::Command(mut arguments) => {
+            *commands += 1;
+            connection.begin(&arguments, now);
+            let spec = table::find(&arguments);
+            let parsed = spec.and_then(|spec| match spec.parse(&mut arguments) {
+                // As in Redis, the other commands are executed, and `EXEC` returns the error.
+                Err(error) if connection.transaction.is_open() => {
+                    Ok(Parsed::Local(Local::Invalid(error)))
+                }
+                parsed => parsed,
+            });
+            connection.give_back(arguments);
+            parsed.map_err(Reply::Error)
+        }
+    };
+    let allowed = |parsed: Parsed| {
+        let checked = connection.standing().check(&parsed);
+        let checked = checked.and_then(|()| connection.database.check(&parsed));
+        let checked = if connection.transaction.takes(&parsed) {
+            checked.and_then(|()| Database::check_queued(&parsed))
+        } else {
+            checked
+        };
+        checked.map(|()| parsed).map_err(Reply::Error)
+    };
+    Some(match parsed.and_then(allowed) {
+        Ok(parsed) if connection.transaction.takes(&parsed) => {
+            Err(connection.transaction.queue(parsed))
+        }
+        Ok(parsed) => Ok(connection.transaction.compile(parsed)),
+        Err(reply) => {
+            connection.transaction.fail();
+            Err(reply)
+        }
+    })
+}
+
+/// Returns the request to the replica with the position and the context of its reply, or an immediate reply.
+pub(crate) fn send(
+    parsed: Parsed,
+    connection: &mut Connection,
+) -> Result<(Slot, About, Request<KvStore>), Reply> {
+    if connection.goes_through_log(&parsed)
+        && let Parsed::Read(query) = parsed
+    {
+        let request = Request::Propose(logged_reads::logged(query.clone()));
+        return Ok((connection.asked_log(query), About::Nothing, request));
+    }
+    let kind = Waiting::of(&parsed);
+    if let Parsed::Order(_) = parsed {
+        // The log of the node has its start and its end.
+        connection.take_your_time();
+    }
+    let (about, request) = request(parsed, connection)?;
+    let kind = kind.unwrap_or_else(|| unreachable!("requests to the replica have a kind"));
+    Ok((connection.asked(kind), about, request))
+}
+
+/// Returns the request to the replica with its context, or an immediate reply.
+fn request(
+    parsed: Parsed,
+    connection: &mut Connection,
+) -> Result<(About, Request<KvStore>), Reply> {
+    Ok(match parsed {
+        Parsed::Write(command) => (About::Nothing, Request::Propose(command)),
+        Parsed::Exec => {
+            let (watched, steps) = connection.transaction.exec().map_err(Reply::Error)?;
+            let all = KvCommand::All { watched, steps };
+            (About::Nothing, Request::Propose(all))
+        }
+        Parsed::Watch(keys) => {
+            let query = connection.transaction.ask(keys)?;
+            let consistency = Consistency::Linearizable;
+            (About::Watched, Request::Query(consistency, query))
+        }
+        Parsed::Session => (About::Nothing, Request::Register),
+        Parsed::Once(serial, command) => {
+            let about = About::Session(serial, command.digest());
+            (about, Request::ProposeIn(serial, command))
+        }
+        Parsed::Read(query) => match connection.reads {
+            Reads::Fresh(consistency) => (About::Nothing, Request::Query(consistency, query)),
+            Reads::Stale(age_max) => (About::Stale(age_max), Request::QueryStale(query)),
+        },
+        Parsed::StaleRead(query) => (About::StaleTold, Request::QueryStale(query)),
+        Parsed::Order(order) => {
+            let about = match &order {
+                Order::Local(LocalOrder::Init { .. }) => About::Init,
+                Order::Members(order) => order.expected().map_or(About::Nothing, About::Expecting),
+                Order::Leader(_) | Order::AgreeVersion(_) | Order::Local(_) => About::Nothing,
+            };
+            (about, Request::Order(order))
+        }
+        Parsed::Local(_) | Parsed::Wait(_) | Parsed::Program(_) => {
+            unreachable!("the replica does not receive local commands")
+        }
+    })
+}

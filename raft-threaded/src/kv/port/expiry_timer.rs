@@ -1,0 +1,65 @@
+//! The connections that have work to do, and the memory that they may occupy.
+
+use mio::Token;
+use raft_core::Time;
+
+use crate::net::client_memory::Budget;
+
+use super::connection::Connection;
+
+/// Connections with pending work; some of them may be closed.
+#[derive(Debug)]
+pub(super) struct Due {
+    /// The start of this round.
+    pub(super) now: Time,
+    pub(super) budget: Budget,
+    /// Connections that may have commands to execute.
+    pub(super) ready: Vec<Token>,
+    /// Connections that may have output to write.
+    pub(super) unsent: Vec<Token>,
+    /// Connections with new replies. They are added to the other lists once for all replies of a round.
+    pub(super) replied: Vec<Token>,
+}
+
+impl Due {
+    pub(super) fn new(now: Time, memory_bytes_max: usize) -> Self {
+        Self {
+            now,
+            budget: Budget::new(memory_bytes_max),
+            ready: Vec::new(),
+            unsent: Vec::new(),
+            replied: Vec::new(),
+        }
+    }
+
+    /// Adds a connection to the lists it belongs in, at most once for many replies or commands.
+    pub(super) fn note(&mut self, token: Token, connection: &mut Connection) {
+        self.count(connection);
+        if connection.wants_turn() {
+            self.note_ready(token, connection);
+        }
+        if connection.wants_write() && !core::mem::replace(&mut connection.unsent, true) {
+            self.unsent.push(token);
+        }
+    }
+
+    /// Counts the memory of a connection, and tells it how much it may occupy.
+    pub(super) fn count(&mut self, connection: &mut Connection) {
+        let (bytes, needs_watch) = (connection.bytes(), connection.needs_watch());
+        let counted = &mut connection.counted;
+        let share = self.budget.count(counted, bytes, needs_watch, self.now);
+        connection.set_share(share);
+    }
+
+    pub(super) fn note_replied(&mut self, token: Token, connection: &mut Connection) {
+        if !core::mem::replace(&mut connection.replied, true) {
+            self.replied.push(token);
+        }
+    }
+
+    pub(super) fn note_ready(&mut self, token: Token, connection: &mut Connection) {
+        if !core::mem::replace(&mut connection.ready, true) {
+            self.ready.push(token);
+        }
+    }
+}

@@ -1,0 +1,628 @@
+//! The server for RESP clients, which runs in the replica thread.
+
+pub(crate) mod commands;
+pub(crate) mod connection;
+mod dispatch;
+mod errors;
+mod expiry_timer;
+pub(crate) mod optimistic;
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+
+use mio::event::Event;
+use mio::net::TcpListener;
+use mio::{Interest, Registry, Token};
+use raft_core::replica::Replica;
+use raft_core::{Consistency, Index, RequestId, Span, Time};
+use tracing::warn;
+
+use crate::base::clock::{self, span};
+use crate::base::request_map::Answers;
+use crate::kv::resp::{Limits, Reply};
+use crate::net::client_memory::Excess;
+use crate::net::socket_options::prepare_client;
+use crate::net::stream::Security;
+use crate::runtime::front::{Answer, FRONT_TOKENS, Front, Request, RequestIds, Served};
+use crate::transport::Refusals;
+use crate::types::error::ClientError;
+use crate::types::status::ServerStatus;
+
+use self::commands::Seen;
+use self::commands::client;
+use self::commands::info::Facts;
+use self::commands::slowlog::SlowLog;
+use self::commands::wait::{Progress, Waits};
+use self::connection::access::{Access, Standing};
+use self::connection::logged_reads::Effect;
+use self::connection::{Connection, Waiting, is_near};
+use self::dispatch::{About, Asked, next, send};
+use self::errors::refuse_with;
+use self::expiry_timer::Due;
+use self::optimistic::{Program, Programs};
+use super::parse::table::{Local, Parsed};
+use super::server::ClientLimits;
+use super::store::{KvReply, KvStore};
+
+const LISTENER: Token = Token(FRONT_TOKENS);
+/// The size of the read buffer.
+const READ_BYTES: usize = 64 << 10;
+/// The maximum number of commands of one connection per turn.
+const TURN_COMMANDS: usize = 1_024;
+
+/// The error for a client above the limit; the connection then closes.
+pub(super) const FULL: &str = "ERR max number of clients reached";
+/// The interval between log lines about refused clients.
+const REFUSED_QUIET: Span = Span::from_millis(10_000);
+/// The maximum number of TLS handshakes per round. Each costs a signature, which delays the node's other work.
+const HANDSHAKES_MAX: usize = 32;
+
+/// The maximum time after the start during which clients wait for the node to find a leader. Otherwise they would
+/// receive errors as if the whole cluster were down. A single node elects itself within half a second.
+const SHUT_MAX: Span = Span::from_millis(1_000);
+
+/// Whether a node that has just started can serve clients, or has no leader to wait for.
+fn is_in_order(status: &ServerStatus) -> bool {
+    status.leader.is_some() || status.standing != "member"
+}
+
+/// The listener and all connections of clients.
+#[derive(Debug)]
+pub(super) struct RespFront {
+    listener: TcpListener,
+    security: Security,
+    limits: Limits,
+    access: Access,
+    clients_max: usize,
+    /// Clients may be waiting to be accepted: the last attempt failed, or clients were held back after the start.
+    accept_again: bool,
+    /// Whether the failure is logged already.
+    accept_failed: bool,
+    /// The number of clients above the limit.
+    refused: u64,
+    /// Until when further ones are not logged.
+    refused_quietly: Time,
+    /// Which refused requests were logged.
+    refusals: Refusals,
+    /// The end of the initial wait for a leader.
+    shut_until: Option<Time>,
+    connections: BTreeMap<Token, Connection>,
+    last_token: usize,
+    asked: Answers<Asked>,
+    waits: Waits,
+    programs: Programs,
+    due: Due,
+    commands: u64,
+    /// The number of keys after the last round.
+    keys: u64,
+    /// The last entry that removed all keys, as of the last round.
+    removed_all: Index,
+    slow: SlowLog,
+    facts: Facts,
+    /// The read buffer, shared by all connections.
+    scratch: Vec<u8>,
+}
+
+impl RespFront {
+    pub(super) fn new(
+        listener: TcpListener,
+        limits: Limits,
+        access: Access,
+        clients_max: usize,
+        limits_of_all: &ClientLimits,
+    ) -> Self {
+        let port = listener.local_addr().map_or(0, |address| address.port());
+        let now = clock::now();
+        Self {
+            facts: Facts::new(port),
+            listener,
+            security: Security::default(),
+            limits,
+            access,
+            clients_max,
+            accept_again: false,
+            accept_failed: false,
+            refused: 0,
+            refused_quietly: now,
+            refusals: Refusals::default(),
+            shut_until: Some(now + SHUT_MAX),
+            connections: BTreeMap::new(),
+            last_token: FRONT_TOKENS,
+            asked: Answers::default(),
+            waits: Waits::default(),
+            programs: Programs::default(),
+            due: Due::new(now, limits_of_all.memory_bytes_max),
+            slow: SlowLog::new(span(limits_of_all.slow), now),
+            scratch: vec![0; READ_BYTES],
+            commands: 0,
+            keys: 0,
+            removed_all: Index(0),
+        }
+    }
+
+    fn accept(&mut self, registry: &Registry) {
+        self.accept_again = false;
+        loop {
+            match self.listener.accept() {
+                Ok((stream, from)) => {
+                    self.accept_failed = false;
+                    self.welcome(stream, from, registry);
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                Err(error) => {
+                    if !core::mem::replace(&mut self.accept_failed, true) {
+                        warn!(%error, "cannot accept a client connection; trying again");
+                    }
+                    self.accept_again = true;
+                    return;
+                }
+            }
+        }
+    }
+
+    fn welcome(&mut self, mut stream: mio::net::TcpStream, from: SocketAddr, registry: &Registry) {
+        use std::io::Write;
+
+        if self.connections.len() >= self.clients_max && !self.evict_stranger(registry) {
+            // A TLS client could not read this.
+            if !self.security.encrypts() {
+                let _ = stream.write(format!("-{FULL}\r\n").as_bytes());
+            }
+            self.note_refused();
+            return;
+        }
+        self.last_token += 1;
+        let token = Token(self.last_token);
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        let set_up = prepare_client(&stream)
+            .and_then(|()| registry.register(&mut stream, token, interest))
+            .and_then(|()| self.security.accept_client(stream));
+        let stream = match set_up {
+            Ok(stream) => stream,
+            Err(error) => {
+                warn!(%error, "cannot set up a client connection");
+                return;
+            }
+        };
+        let id = (self.last_token - FRONT_TOKENS) as u64;
+        let standing = self.access.at_first(is_near(from, stream.socket()));
+        let connection = Connection::new(id, stream, from, self.limits, standing, self.due.now);
+        let connection = self.connections.entry(token).or_insert(connection);
+        self.due.note(token, connection);
+    }
+
+    fn note_refused(&mut self) {
+        self.refused += 1;
+        if self.due.now >= self.refused_quietly {
+            self.refused_quietly = self.due.now + REFUSED_QUIET;
+            let clients = self.clients_max;
+            warn!(
+                clients,
+                "refusing clients: all places are taken; close unused connections, or allow the process more open files"
+            );
+        }
+    }
+
+    /// Returns the oldest connection that has not authenticated, if there is one.
+    fn stranger(&self) -> Option<Token> {
+        let mut connections = self.connections.iter();
+        let stranger = connections.find(|(_, connection)| {
+            connection.is_shaking_hands() || connection.standing() == Standing::Nobody
+        });
+        stranger.map(|(token, _)| *token)
+    }
+
+    /// Makes capacity for a new client by closing the oldest connection that has not authenticated, if there is one.
+    fn evict_stranger(&mut self, registry: &Registry) -> bool {
+        let stranger = self.stranger();
+        if let Some(token) = stranger {
+            self.end(token, registry);
+        }
+        stranger.is_some()
+    }
+
+    /// Passes on the reply to a request.
+    fn deliver(&mut self, request: RequestId, effect: Effect, reply: impl FnOnce(Asked) -> Reply) {
+        let Some(asked) = self.asked.remove(request) else {
+            return;
+        };
+        let token = asked.connection;
+        let Some(connection) = self.connections.get_mut(&token) else {
+            return;
+        };
+        let mut reply = reply(asked);
+        if let About::Watched = asked.about {
+            reply = connection.transaction.found(reply);
+        }
+        connection.replied(asked.slot, reply, effect, &mut self.slow);
+        self.due.note_replied(token, connection);
+    }
+
+    /// Finds out what connections with new replies can do next.
+    fn look_at_replied(&mut self) {
+        let mut replied = core::mem::take(&mut self.due.replied);
+        for token in replied.drain(..) {
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.replied = false;
+                self.due.note(token, connection);
+            }
+        }
+        self.due.replied = replied;
+    }
+
+    fn end(&mut self, token: Token, registry: &Registry) {
+        self.waits.forget(token);
+        if let Some(mut connection) = self.connections.remove(&token) {
+            self.due.budget.release(connection.counted);
+            let _ = registry.deregister(connection.end());
+        }
+    }
+
+    /// Ends the connections of clients that do not read, or that occupy too much memory.
+    fn end_excessive(&mut self, registry: &Registry) {
+        let now = self.due.now;
+        let uses = self.connections.iter();
+        let uses = uses.map(|(token, connection)| (*token, connection.usage()));
+        let over = self.due.budget.over(now, &uses.collect::<Vec<_>>());
+        let mut reported = None;
+        for (token, excess) in over {
+            if excess == Excess::Farewell {
+                self.end(token, registry);
+            } else if let Some(connection) = self.connections.get_mut(&token) {
+                let (client, bytes) = (connection.from, connection.bytes());
+                let (_, others) = reported.get_or_insert(((client, bytes, excess), 0));
+                *others += 1;
+                connection.cut(&format!("UNKNOWN {excess}"), now);
+            }
+        }
+        // One line is enough for thousands of clients.
+        if let Some(((client, bytes, excess), ended)) = reported {
+            warn!(%client, bytes, ended, "ending clients' connections: {excess}");
+        }
+        for (token, connection) in &mut self.connections {
+            if connection.needs_watch() {
+                // Its share may have grown.
+                self.due.note(*token, connection);
+            }
+        }
+    }
+
+    /// Executes commands of one connection, up to the limit of its turn.
+    fn take_turn(
+        &mut self,
+        token: Token,
+        ids: &mut RequestIds,
+        status: &dyn Fn() -> ServerStatus,
+        requests: &mut Vec<(RequestId, Request<KvStore>)>,
+    ) {
+        let Some(mut connection) = self.connections.get_mut(&token) else {
+            return;
+        };
+        connection.ready = false;
+        for (slot, query) in connection.repeat() {
+            let id = ids.next();
+            let asked = Asked {
+                connection: token,
+                slot,
+                about: About::Nothing,
+            };
+            self.asked.insert(id, asked);
+            requests.push((id, Request::Query(Consistency::Linearizable, query)));
+        }
+        connection.read(&mut self.scratch, self.due.now);
+        let unsent = requests.len();
+        for _ in 0..TURN_COMMANDS {
+            if !connection.has_room() {
+                return;
+            }
+            let parsed = match next(connection, &mut self.commands, self.due.now) {
+                None => break,
+                Some(Ok(parsed)) => parsed,
+                Some(Err(reply)) => {
+                    connection.answer(reply);
+                    continue;
+                }
+            };
+            let may_take = connection.may_take(&parsed)
+                || Waiting::of(&parsed) == Some(Waiting::Writes)
+                    && connection.let_write(&mut requests[unsent..]);
+            if !may_take {
+                connection.held = Some(parsed);
+                return;
+            }
+            if matches!(
+                parsed,
+                Parsed::Local(_) | Parsed::Wait(_) | Parsed::Program(_)
+            ) {
+                self.work_here(token, parsed, status);
+                let Some(again) = self.connections.get_mut(&token) else {
+                    return;
+                };
+                connection = again;
+                continue;
+            }
+            let id = ids.next();
+            match send(parsed, connection) {
+                Ok((slot, about, request)) => {
+                    let connection = token;
+                    let asked = Asked {
+                        connection,
+                        slot,
+                        about,
+                    };
+                    self.asked.insert(id, asked);
+                    requests.push((id, request));
+                }
+                Err(reply) => connection.answer(reply),
+            }
+        }
+    }
+
+    /// Executes a command about several clients.
+    fn answer_about_others(&mut self, token: Token, local: &Local) -> Option<Reply> {
+        if let Local::SlowLog(words) = local {
+            return Some(self.slow.answer(words));
+        }
+        let Local::Client(words) = local else {
+            return None;
+        };
+        let (reply, killed) = client::answer(words, token, &mut self.connections, self.due.now)?;
+        for token in killed {
+            if let Some(connection) = self.connections.get_mut(&token) {
+                self.due.note(token, connection);
+            }
+        }
+        Some(reply)
+    }
+
+    /// Executes a command that this node answers alone.
+    fn answer_here(
+        &mut self,
+        token: Token,
+        local: &Local,
+        status: &dyn Fn() -> ServerStatus,
+    ) -> Reply {
+        if let Some(reply) = self.answer_about_others(token, local) {
+            return reply;
+        }
+        let seen = Seen {
+            access: &self.access,
+            clients: self.connections.len(),
+            commands: self.commands,
+            facts: self.facts,
+            scripts: self.programs.scripts(),
+            status,
+        };
+        let connection = self.connections.get_mut(&token);
+        // Without a connection, nobody receives the reply.
+        connection.map_or(Reply::Null, |connection| {
+            commands::answer(local, connection, &seen)
+        })
+    }
+
+    /// Executes a command that is no request to the replica.
+    fn work_here(&mut self, token: Token, parsed: Parsed, status: &dyn Fn() -> ServerStatus) {
+        if let Parsed::Local(local) = &parsed {
+            let reply = self.answer_here(token, local, status);
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.answer(reply);
+            }
+        } else if let Parsed::Wait(wait) = parsed {
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.take_your_time();
+                let slot = connection.asked(Waiting::Order);
+                self.waits.begin(token, slot, wait);
+            }
+        } else if let Parsed::Program(program) = parsed {
+            self.begin_program(token, program, status);
+        }
+    }
+
+    fn begin_program(
+        &mut self,
+        token: Token,
+        mut program: Program,
+        status: &dyn Fn() -> ServerStatus,
+    ) {
+        if let Program::Batch(batch) = &mut program {
+            let Some(connection) = self.connections.get_mut(&token) else {
+                return;
+            };
+            match connection.transaction.exec() {
+                Ok((watched, _)) => batch.watched = watched,
+                Err(error) => return connection.answer(Reply::Error(error)),
+            }
+            batch.answer(|local| self.answer_here(token, local, status));
+        }
+        if let Some(connection) = self.connections.get_mut(&token) {
+            let slot = connection.asked(program.waiting());
+            self.programs.begin(token, slot, program, connection.reads);
+        }
+    }
+}
+
+impl Front<KvStore> for RespFront {
+    fn secure(&mut self, security: Security) {
+        self.security = security;
+    }
+
+    fn unused_passwords(&self) -> Box<dyn Fn() -> Option<String> + Send> {
+        let password = self.access.password.clone();
+        Box::new(move || password.as_ref()?.unused())
+    }
+
+    fn register(&mut self, registry: &Registry) -> io::Result<()> {
+        registry.register(&mut self.listener, LISTENER, Interest::READABLE)
+    }
+
+    fn on_ready(&mut self, event: &Event, registry: &Registry) {
+        let token = event.token();
+        if token == LISTENER {
+            if self.shut_until.is_none() {
+                self.accept(registry);
+            }
+        } else if let Some(connection) = self.connections.get_mut(&token) {
+            if event.is_readable() || event.is_read_closed() {
+                connection.mark_readable(event.is_read_closed());
+            }
+            self.due.note(token, connection);
+        }
+    }
+
+    fn take_requests(
+        &mut self,
+        ids: &mut RequestIds,
+        status: &dyn Fn() -> ServerStatus,
+        requests: &mut Vec<(RequestId, Request<KvStore>)>,
+    ) {
+        self.due.now = clock::now();
+        self.slow.now = self.due.now;
+        if self
+            .shut_until
+            .is_some_and(|until| self.due.now >= until || is_in_order(&status()))
+        {
+            self.shut_until = None;
+            self.accept_again = true;
+        }
+        self.look_at_replied();
+        let mut ready = core::mem::take(&mut self.due.ready);
+        let mut handshakes = 0;
+        for token in ready.drain(..) {
+            let connection = self.connections.get(&token);
+            if connection.is_some_and(Connection::is_shaking_hands) {
+                handshakes += 1;
+                if handshakes > HANDSHAKES_MAX {
+                    self.due.ready.push(token);
+                    continue;
+                }
+            }
+            self.take_turn(token, ids, status, requests);
+            if let Some(connection) = self.connections.get_mut(&token) {
+                if let Some(why) = connection.complaint.take()
+                    && (self.refusals).is_news(
+                        Some(connection.from.ip()),
+                        why.clone(),
+                        self.due.now,
+                    )
+                {
+                    warn!(client = %connection.from, "a client was not served: {why}");
+                }
+                self.due.note(token, connection);
+            }
+        }
+        self.programs.take_requests(ids, requests);
+        // Keep the allocation.
+        ready.append(&mut self.due.ready);
+        self.due.ready = ready;
+    }
+
+    fn client_of(&self, request: RequestId) -> Option<String> {
+        let asked = self.asked.get(request)?;
+        Some(self.connections.get(&asked.connection)?.client())
+    }
+
+    fn served(&self) -> Served {
+        Served {
+            clients: self.connections.len() as u64,
+            commands: self.commands,
+            memory: Some(self.due.budget.in_use()),
+            keys: Some(self.keys),
+            refused: Some(self.refused),
+            is_full: self.connections.len() >= self.clients_max && self.stranger().is_none(),
+        }
+    }
+
+    fn has_work(&self) -> bool {
+        !self.due.ready.is_empty() || self.programs.has_work()
+    }
+
+    fn answer(&mut self, request: RequestId, result: Result<Answer<KvReply>, ClientError>) {
+        let Some(result) = self.programs.reply(request, result) else {
+            return;
+        };
+        let effect = result.as_ref().map_or_else(Effect::of, |_| Effect::Done);
+        self.deliver(request, effect, |asked| asked.about.reply(result));
+    }
+
+    fn refuse_change(&mut self, request: RequestId, error: ClientError, explained: &str) {
+        self.deliver(request, Effect::of(&error), |_| {
+            refuse_with(&error, explained)
+        });
+    }
+
+    fn settled(&mut self, replica: &Replica<KvStore>) {
+        self.keys = replica.machine().len() as u64;
+        self.slow.report(&replica.status());
+        self.facts.look_at(replica.machine());
+        let removed_all = replica.machine().removed_all();
+        if core::mem::replace(&mut self.removed_all, removed_all) != removed_all {
+            for connection in self.connections.values_mut() {
+                connection.transaction.keys_removed(replica.machine());
+            }
+        }
+        for (token, slot, reply) in self.programs.settled(replica) {
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.replied(slot, reply, Effect::Done, &mut self.slow);
+                self.due.note(token, connection);
+            }
+        }
+        if self.waits.is_empty() {
+            return;
+        }
+        let connections = &self.connections;
+        let is_gone = |token| connections.get(&token).is_none_or(Connection::is_gone);
+        let progress = Progress::of(&replica.status());
+        let over = self.waits.over(clock::now(), &progress, is_gone);
+        for (token, slot, found) in over {
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.replied(slot, Reply::number(found), Effect::Done, &mut self.slow);
+                self.due.note(token, connection);
+            }
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Time> {
+        let deadlines = [
+            self.shut_until,
+            self.waits.next_deadline(),
+            self.programs.next_deadline(),
+            self.due.budget.next_check(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    fn flush(&mut self, registry: &Registry) {
+        if self.accept_again {
+            self.accept(registry);
+        }
+        if self.due.budget.is_due(self.due.now) {
+            self.end_excessive(registry);
+        }
+        self.look_at_replied();
+        let mut unsent = core::mem::take(&mut self.due.unsent);
+        for token in unsent.drain(..) {
+            let Some(connection) = self.connections.get_mut(&token) else {
+                continue;
+            };
+            connection.unsent = false;
+            if !connection.write(self.due.now) {
+                self.end(token, registry);
+                continue;
+            }
+            self.due.count(connection);
+            if connection.wants_turn() {
+                // The output buffer has capacity again for waiting commands.
+                self.due.note_ready(token, connection);
+            }
+        }
+        self.due.unsent = unsent;
+    }
+}
+
+#[cfg(test)]
+mod tests;
+
+#[cfg(test)]
+mod random_tests;

@@ -1,0 +1,145 @@
+//! The key-value server: a node with a port for Redis clients.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use raft_core::Identity;
+
+use crate::kv::resp::Limits;
+use crate::server::{Server, ServerOptions, listen};
+use crate::types::error::{ClientError, StartError, StopError};
+use crate::types::status::ServerStatus;
+
+use super::port::RespFront;
+use super::port::connection::access::Access;
+use super::store::KvStore;
+use super::store::command::KvQuery;
+
+/// The options of a key-value server.
+#[derive(Clone, Debug)]
+pub struct KvOptions {
+    /// The options of the node.
+    pub server: ServerOptions,
+    /// The address to listen on for clients.
+    pub clients: SocketAddr,
+    /// The maximum number of connected clients. Each needs a file descriptor; the log and the peers need some, too.
+    ///
+    /// `raft-kv serve` uses 10,000, or the process's limit of open files minus 512 if that is lower.
+    pub clients_max: usize,
+    /// The access rules for clients.
+    pub access: Access,
+}
+
+/// Limits for clients, besides [`KvOptions::clients_max`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ClientLimits {
+    /// The memory for unsent replies and for commands that are not executed yet, of all clients together.
+    ///
+    /// A client that writes a pipeline without reading may use half of what is free. If it needs more, or reads
+    /// nothing for two minutes, its connection ends with an error.
+    ///
+    /// Default: 256 MiB.
+    pub memory_bytes_max: usize,
+    /// The time from the arrival of a command to its reply from which the command is in `SLOWLOG`.
+    ///
+    /// Default: 250 ms.
+    pub slow: Duration,
+}
+
+impl Default for ClientLimits {
+    fn default() -> Self {
+        Self {
+            memory_bytes_max: 256 << 20,
+            slow: Duration::from_millis(250),
+        }
+    }
+}
+
+/// A running node of a replicated key-value store.
+#[derive(Debug)]
+pub struct KvServer {
+    server: Server<KvStore>,
+}
+
+impl KvServer {
+    /// Starts the server. It accepts commands immediately, and executes them once there is a leader.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Server::start`], or an error if the client address is in use.
+    pub fn start(options: KvOptions) -> Result<Self, StartError> {
+        Self::start_with(options, &ClientLimits::default())
+    }
+
+    /// Does the same with other limits for clients.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`Self::start`].
+    pub fn start_with(options: KvOptions, limits: &ClientLimits) -> Result<Self, StartError> {
+        let listener = listen(options.clients, "clients")?;
+        let front = RespFront::new(
+            listener,
+            Limits::default(),
+            options.access,
+            options.clients_max,
+            limits,
+        );
+        let server = Server::start_with_front(options.server, KvStore::default(), front)?;
+        Ok(Self { server })
+    }
+
+    /// Returns the identity of the node, as stored in its data folder.
+    #[must_use]
+    pub const fn identity(&self) -> Identity {
+        self.server.identity()
+    }
+
+    /// Returns a function that stops the server, as [`Server::stopper`] does.
+    #[must_use]
+    pub fn stopper(&self) -> Box<dyn Fn() + Send> {
+        self.server.stopper()
+    }
+
+    /// Returns a function that returns the status of the server from any thread, or `None` once it has stopped.
+    #[must_use]
+    pub fn watcher(&self) -> Box<dyn Fn() -> Option<ServerStatus> + Send> {
+        let client = self.server.client();
+        Box::new(move || client.status())
+    }
+
+    /// Returns a function that performs a linearizable read from any thread, for [`crate::serve_metrics_with_reads`].
+    #[must_use]
+    pub fn reader(&self) -> Box<dyn Fn() -> Result<(), ClientError> + Send> {
+        let client = self.server.client();
+        Box::new(move || client.query(KvQuery::DbSize).map(drop))
+    }
+
+    /// Records whole commands, as [`Server::record_commands`].
+    ///
+    /// # Errors
+    ///
+    /// If the server has stopped.
+    pub fn record_commands(&self) -> Result<(), ClientError> {
+        self.server.record_commands()
+    }
+
+    /// Sets the interval at which the members compare their data, as [`Server::compare_states`].
+    ///
+    /// # Errors
+    ///
+    /// If the server has stopped.
+    pub fn compare_states(&self, interval: Duration) -> Result<(), ClientError> {
+        self.server.compare_states(interval)
+    }
+
+    /// Waits until the server stops, by its stopper or because of an error.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error that stopped the server.
+    pub fn wait(self) -> Result<(), StopError> {
+        self.server.wait()
+    }
+}

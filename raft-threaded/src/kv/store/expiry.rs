@@ -1,0 +1,264 @@
+//! Expiry of keys.
+//!
+//! A key expires with the same entry on every replica, and never early: see [`DeadlineQueue`].
+//!
+//! The cluster agrees on elapsed time, not on the time of day. If a client names a time of day, the lifetime is computed
+//! from it, and the time itself is only kept for `EXPIRETIME`.
+//!
+//! Invariant: every key with an expiry has a value, and is in `queue` with the expiry that is in `by_key`.
+
+use raft_core::Span;
+use raft_core::replica::{Deadline, DeadlineQueue};
+
+use super::hash;
+use super::map::Shards;
+use super::map::pair::Pair;
+
+/// The flag of a lifetime that has not started, in its encoded form.
+const NEW: u64 = 1 << 63;
+/// The maximum lifetime of a key.
+pub(crate) const SPAN_MAX: Span = Span(NEW / 2);
+/// The flag of a time of day in place of a lifetime; the rest has milliseconds since 1970.
+const TIME_OF_DAY: u64 = 1 << 63;
+/// The first time of day that is not kept, which is beyond the longest lifetime.
+const TIME_OF_DAY_END: u64 = 1 << 53;
+
+/// Returns the lifetime that stands for a time of day in a command, if it can be kept.
+pub(crate) fn from_time_of_day(millis: u64) -> Option<Span> {
+    (millis < TIME_OF_DAY_END).then_some(Span(millis | TIME_OF_DAY))
+}
+
+/// Returns the time of day for which a lifetime stands, in milliseconds since 1970.
+pub(super) fn to_time_of_day(after: Span) -> Option<u64> {
+    let millis = after.0.checked_sub(TIME_OF_DAY)?;
+    (millis < TIME_OF_DAY_END).then_some(millis)
+}
+
+/// The expiry of all keys that have one.
+#[derive(Debug, Default)]
+pub(super) struct Ends {
+    /// The expiry by key, frozen with the store like the values. The time of day follows it if a client has named one.
+    by_key: Shards,
+    queue: DeadlineQueue<Box<[u8]>>,
+    /// The latest time of the clock.
+    clock: Span,
+}
+
+/// Decodes the expiry of a key.
+fn deadline_of(pair: &Pair) -> Deadline {
+    let bytes = pair.value().first_chunk().copied();
+    let number = bytes.map_or(0, u64::from_le_bytes);
+    if number & NEW == 0 {
+        Deadline::At(Span(number))
+    } else {
+        Deadline::After(Span(number & !NEW))
+    }
+}
+
+/// Decodes the time of day at which a key expires, if a client has named it.
+fn time_of_day_of(pair: &Pair) -> Option<[u8; 8]> {
+    pair.value().get(8..)?.first_chunk().copied()
+}
+
+fn put(by_key: &mut Shards, key: &[u8], deadline: Deadline, time_of_day: Option<[u8; 8]>) {
+    let number = match deadline {
+        Deadline::After(span) => span.0 | NEW,
+        Deadline::At(clock) => clock.0,
+    };
+    let time_of_day = time_of_day.as_ref().map_or(&[][..], |time| time);
+    by_key.set(hash(key), key, &[&number.to_le_bytes(), time_of_day]);
+}
+
+impl Ends {
+    /// Returns the number of keys that expire.
+    pub(crate) fn len(&self) -> usize {
+        self.by_key.len()
+    }
+
+    /// Restores the expiry of all keys from a frozen copy.
+    pub(crate) fn restored(by_key: Shards, clock: Span) -> Self {
+        let mut queue = DeadlineQueue::default();
+        for pair in by_key.iter() {
+            queue.insert(Box::from(pair.key()), deadline_of(pair));
+        }
+        Self {
+            by_key,
+            queue,
+            clock,
+        }
+    }
+
+    /// Returns a frozen copy, and the latest time of the clock.
+    pub(super) fn freeze(&self) -> (Shards, Span) {
+        (self.by_key.clone(), self.clock)
+    }
+
+    /// Returns a copy that knows all lifetimes, but in which none ends.
+    #[cfg(feature = "scripts")]
+    pub(crate) fn frozen(&self) -> Self {
+        Self {
+            by_key: self.by_key.clone(),
+            queue: DeadlineQueue::default(),
+            clock: self.clock,
+        }
+    }
+
+    /// Returns the latest time of the clock, which is the same on every replica.
+    pub(crate) const fn clock(&self) -> Span {
+        self.clock
+    }
+
+    /// Sets the lifetime of a key, replacing an earlier one.
+    pub(crate) fn set(&mut self, key: &[u8], after: Span) {
+        self.forget(key);
+        let deadline = Deadline::After(after.min(SPAN_MAX));
+        put(&mut self.by_key, key, deadline, None);
+        self.queue.insert(Box::from(key), deadline);
+    }
+
+    /// Keeps the time of day at which a key expires, in milliseconds since 1970; returns whether the key expires.
+    pub(super) fn set_time_of_day(&mut self, key: &[u8], millis: u64) -> bool {
+        let Some(pair) = self.by_key.get(hash(key), key) else {
+            return false;
+        };
+        let deadline = deadline_of(pair);
+        put(&mut self.by_key, key, deadline, Some(millis.to_le_bytes()));
+        true
+    }
+
+    /// Returns the time of day at which a key expires, if a client has named it.
+    pub(crate) fn time_of_day(&self, key: &[u8]) -> Option<u64> {
+        let pair = self.by_key.get(hash(key), key)?;
+        time_of_day_of(pair).map(u64::from_le_bytes)
+    }
+
+    /// Removes the expiry of a key; returns whether it had one.
+    pub(crate) fn forget(&mut self, key: &[u8]) -> bool {
+        // Fast path: usually no key has an expiry.
+        if self.by_key.is_empty() {
+            return false;
+        }
+        let Some(pair) = self.by_key.remove(hash(key), key) else {
+            return false;
+        };
+        self.queue.remove(Box::from(key), deadline_of(&pair))
+    }
+
+    /// Returns the remaining lifetime of a key at a time of the clock, if it has one.
+    pub(crate) fn left(&self, key: &[u8], clock: Span) -> Option<Span> {
+        let pair = self.by_key.get(hash(key), key)?;
+        Some(deadline_of(pair).remaining(clock))
+    }
+
+    /// Returns the time of the clock at which the next key expires, or 0 if a lifetime has to start.
+    pub(crate) fn next_deadline(&self) -> Option<Span> {
+        self.queue.next_deadline()
+    }
+
+    /// Advances the clock: starts new lifetimes, and returns the keys that have expired.
+    pub(super) fn elapsed(&mut self, clock: Span) -> Vec<Box<[u8]>> {
+        self.clock = clock;
+        let by_key = &mut self.by_key;
+        let over = self.queue.elapsed(clock, |key, deadline| {
+            let time_of_day = by_key.get(hash(key), key).and_then(time_of_day_of);
+            put(by_key, key, deadline, time_of_day);
+        });
+        for key in &over {
+            self.by_key.remove(hash(key), key);
+        }
+        over
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(over: Vec<Box<[u8]>>) -> Vec<String> {
+        let keys = over.into_iter();
+        keys.map(|key| String::from_utf8(key.into()).unwrap())
+            .collect()
+    }
+
+    #[test]
+    fn a_lifetime_begins_at_the_next_clock_update() {
+        let mut ends = Ends::default();
+        assert_eq!(ends.next_deadline(), None);
+        ends.set(b"a", Span(5));
+        assert_eq!(ends.next_deadline(), Some(Span(0)));
+        assert_eq!(ends.left(b"a", Span(99)), Some(Span(5)));
+        assert!(ends.elapsed(Span(100)).is_empty());
+        assert_eq!(ends.next_deadline(), Some(Span(105)));
+        assert_eq!(ends.left(b"a", Span(103)), Some(Span(2)));
+        assert!(ends.elapsed(Span(104)).is_empty());
+        assert_eq!(keys(ends.elapsed(Span(105))), ["a"]);
+        assert_eq!(ends.next_deadline(), None);
+    }
+
+    #[test]
+    fn the_last_expiry_set_for_a_key_counts() {
+        let mut ends = Ends::default();
+        ends.set(b"a", Span(5));
+        ends.set(b"a", Span(7));
+        ends.set(b"b", Span(1));
+        assert!(ends.forget(b"b") && !ends.forget(b"b"));
+        assert!(ends.elapsed(Span(0)).is_empty());
+        ends.set(b"a", Span(9));
+        assert!(ends.elapsed(Span(8)).is_empty());
+        assert!(ends.elapsed(Span(16)).is_empty());
+        assert_eq!(keys(ends.elapsed(Span(17))), ["a"]);
+    }
+
+    #[test]
+    fn a_time_of_day_is_kept_as_long_as_its_lifetime() {
+        let mut ends = Ends::default();
+        assert!(!ends.set_time_of_day(b"a", 7));
+        ends.set(b"a", Span(5));
+        assert!(ends.set_time_of_day(b"a", 7));
+        assert!(ends.elapsed(Span(100)).is_empty());
+        let (frozen, clock) = ends.freeze();
+        let mut ends = Ends::restored(frozen, clock);
+        assert_eq!(
+            (ends.time_of_day(b"a"), ends.left(b"a", Span(101))),
+            (Some(7), Some(Span(4)))
+        );
+        ends.set(b"a", Span(9));
+        assert_eq!(ends.time_of_day(b"a"), None);
+    }
+
+    #[test]
+    fn no_lifetime_that_clients_send_stands_for_a_time_of_day() {
+        let times = [0, 1_700_000_000_000, TIME_OF_DAY_END - 1];
+        for time in times {
+            assert_eq!(from_time_of_day(time).and_then(to_time_of_day), Some(time));
+        }
+        assert_eq!(from_time_of_day(TIME_OF_DAY_END), None);
+        for lifetime in [Span(0), SPAN_MAX, Span(u64::MAX)] {
+            assert_eq!(to_time_of_day(lifetime), None);
+        }
+    }
+
+    quickcheck::quickcheck! {
+        fn restored_expiries_behave_like_the_original(steps: Vec<(u8, u8)>) -> bool {
+            let (mut ends, mut clock) = (Ends::default(), 0);
+            for (key, step) in steps {
+                let key = [key % 8];
+                match step % 4 {
+                    0 => drop(ends.forget(&key)),
+                    1 => {
+                        clock += u64::from(step / 4);
+                        let (frozen, at) = ends.freeze();
+                        let mut other = Ends::restored(frozen, at);
+                        assert_eq!(other.next_deadline(), ends.next_deadline());
+                        let (mut one, mut other) = (ends.elapsed(Span(clock)), other.elapsed(Span(clock)));
+                        one.sort();
+                        other.sort();
+                        assert_eq!(one, other);
+                    }
+                    _ => ends.set(&key, Span(u64::from(step))),
+                }
+            }
+            true
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Patterns of `SCAN MATCH`: `*`, `?`, `[a-c]`, `[^a]`, `\x`.
+
+/// Whether `text` matches `pattern` as a whole. Takes at most the product of both lengths in steps. Each step is
+/// subtracted from `budget`; once that is used up, nothing matches.
+pub(crate) fn matches(pattern: &[u8], text: &[u8], budget: &mut u64) -> bool {
+    let (mut p, mut t) = (0, 0);
+    // The position to return to if the rest does not match: the last star then matches one more byte.
+    let mut retry: Option<(usize, usize)> = None;
+    while t < text.len() {
+        let Some(left) = budget.checked_sub(1) else {
+            return false;
+        };
+        *budget = left;
+        if pattern.get(p) == Some(&b'*') {
+            retry = Some((p + 1, t));
+            p += 1;
+            continue;
+        }
+        let (is_like, used) = one(&pattern[p..], text[t]);
+        // Matching a class reads all of it, whether or not the byte is in it.
+        *budget = budget.saturating_sub(used as u64);
+        if is_like {
+            (p, t) = (p + used, t + 1);
+            continue;
+        }
+        let Some((after, eaten)) = &mut retry else {
+            return false;
+        };
+        *eaten += 1;
+        (p, t) = (*after, *eaten);
+    }
+    pattern[p..].iter().all(|byte| *byte == b'*')
+}
+
+/// Matches one byte with the start of a pattern; also returns the length of the part that was used.
+fn one(pattern: &[u8], byte: u8) -> (bool, usize) {
+    match pattern {
+        [] => (false, 0),
+        [b'?', ..] => (true, 1),
+        [b'[', class @ ..] => {
+            let (negated, class) = match class {
+                [b'^', rest @ ..] => (true, rest),
+                _ => (false, class),
+            };
+            let (found, used) = in_class(class, byte);
+            (found != negated, 1 + usize::from(negated) + used)
+        }
+        [b'\\', escaped, ..] => (*escaped == byte, 2),
+        [literal, ..] => (*literal == byte, 1),
+    }
+}
+
+/// Whether a byte is in a class; also returns the length of the class. An unclosed class extends to the end of the
+/// pattern.
+fn in_class(class: &[u8], byte: u8) -> (bool, usize) {
+    let (mut found, mut place) = (false, 0);
+    while place < class.len() {
+        match class[place..] {
+            [b']', ..] => return (found, place + 1),
+            [b'\\', escaped, ..] => {
+                found |= escaped == byte;
+                place += 2;
+            }
+            [low, b'-', high, ..] if high != b']' => {
+                found |= (low.min(high)..=low.max(high)).contains(&byte);
+                place += 3;
+            }
+            [literal, ..] => {
+                found |= literal == byte;
+                place += 1;
+            }
+            [] => break,
+        }
+    }
+    (found, place)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn patterns_match_as_in_redis() {
+        let check = |pattern: &str, text: &str| {
+            super::matches(pattern.as_bytes(), text.as_bytes(), &mut 1_000)
+        };
+        for (pattern, text) in [
+            ("h?llo", "hello"),
+            ("h*llo", "heeeello"),
+            ("h[ae]llo", "hallo"),
+            ("h[^e]llo", "hbllo"),
+            ("h[a-b]llo", "hbllo"),
+            ("*", ""),
+            ("*a*b*", "xxaxxbxx"),
+            ("h\\*llo", "h*llo"),
+            ("[a", "a"),
+        ] {
+            assert!(check(pattern, text), "{pattern} matches {text}");
+        }
+        for (pattern, text) in [
+            ("h?llo", "hllo"),
+            ("h[ae]llo", "hillo"),
+            ("h[^e]llo", "hello"),
+            ("a*b", "abc"),
+            ("", "a"),
+            ("h\\*llo", "hello"),
+        ] {
+            assert!(!check(pattern, text), "{pattern} does not match {text}");
+        }
+    }
+
+    #[test]
+    fn many_stars_do_not_take_exponential_time() {
+        let pattern = "a*".repeat(50);
+        let mut budget = 1_000_000;
+        assert!(!super::matches(
+            (pattern + "b").as_bytes(),
+            &[b'a'; 5_000],
+            &mut budget
+        ));
+        assert!(budget > 0, "the product of the lengths is enough");
+        assert!(!super::matches(b"*a", &[b'b'; 5_000], &mut 100));
+    }
+
+    #[test]
+    fn a_long_character_class_counts_against_the_budget() {
+        let pattern = [b"*[", &[1; 5_000][..]].concat();
+        let mut budget = 20_000;
+        assert!(!super::matches(&pattern, &[b'a'; 100], &mut budget));
+        assert_eq!(budget, 0);
+    }
+}

@@ -1,0 +1,159 @@
+//! The entries that last wrote the keys, for `WATCH`.
+//!
+//! Keys share a fixed number of versions by their hashes. If two keys share one, a write to either changes both. A
+//! transaction may then fail without need, and the client retries it; it never succeeds wrongly.
+//!
+//! The versions decide whether a transaction is executed, so they are the same on all replicas. A removal of all keys
+//! changes all of them, also those of keys that did not exist. Each replica remembers for itself which keys it removed:
+//! see [`Versions::changed`].
+
+use std::sync::Arc;
+
+use raft_core::Index;
+use raft_core::replica::{ImageError, Sink, Source, read_exact};
+
+/// The number of versions.
+const COUNT: usize = 1 << 16;
+/// The number of versions in a page.
+const PAGE: usize = 1 << 8;
+/// The size of an encoded version with its position.
+const WRITTEN_BYTES: usize = 12;
+
+/// The index of the last entry that wrote each key, or a key with the same version.
+#[derive(Clone, Debug)]
+pub(crate) struct Versions {
+    /// The last entry that removed all keys.
+    floor: Index,
+    /// The last entry of which this replica does not know the keys that it removed.
+    unknown: Index,
+    /// The versions by hash, without the effect of `floor` on keys that did not exist. A page is created by its first
+    /// write, and shared with frozen copies until it changes.
+    pages: Vec<Option<Arc<[Index; PAGE]>>>,
+}
+
+impl Default for Versions {
+    fn default() -> Self {
+        Self {
+            floor: Index(0),
+            unknown: Index(0),
+            pages: vec![None; COUNT / PAGE],
+        }
+    }
+}
+
+fn place(hash: u64) -> usize {
+    // Computed in 64 bits, so that the result does not depend on the processor.
+    usize::try_from(hash % COUNT as u64).unwrap_or_default()
+}
+
+impl Versions {
+    pub(crate) fn get(&self, hash: u64) -> Index {
+        self.written(hash).max(self.floor)
+    }
+
+    fn written(&self, hash: u64) -> Index {
+        let place = place(hash);
+        let page = self.pages[place / PAGE].as_ref();
+        page.map_or(Index(0), |page| page[place % PAGE])
+    }
+
+    /// Returns the last entry that changed a key, or one with the same version, as far as this replica knows. It is earlier
+    /// than the version if all keys were removed since, and this key did not exist.
+    pub(crate) fn changed(&self, hash: u64) -> Index {
+        self.written(hash).max(self.unknown)
+    }
+
+    pub(crate) fn set(&mut self, hash: u64, index: Index) {
+        let place = place(hash);
+        let page = self.pages[place / PAGE].get_or_insert_with(|| Arc::new([Index(0); PAGE]));
+        Arc::make_mut(page)[place % PAGE] = index;
+    }
+
+    /// Changes all versions, because all keys were removed: those with these hashes, if they are known.
+    pub(super) fn set_all(&mut self, index: Index, removed: Option<impl Iterator<Item = u64>>) {
+        match removed {
+            Some(removed) => removed.for_each(|hash| self.set(hash, index)),
+            None => self.unknown = index,
+        }
+        self.floor = index;
+    }
+
+    /// Returns the last entry that removed all keys.
+    pub(crate) const fn removed_all(&self) -> Index {
+        self.floor
+    }
+
+    /// Writes only versions above `floor`, which are few in a small store.
+    pub(crate) fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
+        let mut known = Vec::new();
+        for (number, page) in self.pages.iter().enumerate() {
+            let page = page.iter().flat_map(|page| page.iter()).enumerate();
+            let page = page.filter(|(_, index)| **index > self.floor);
+            known.extend(page.map(|(place, index)| (number * PAGE + place, index)));
+        }
+        let count = u32::try_from(known.len()).unwrap_or(u32::MAX);
+        sink.write(&self.floor.0.to_le_bytes())?;
+        sink.write(&count.to_le_bytes())?;
+        for (place, index) in known {
+            let place = u32::try_from(place).unwrap_or(u32::MAX);
+            sink.write(&place.to_le_bytes())?;
+            sink.write(&index.0.to_le_bytes())?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
+        let (mut floor, mut count) = ([0; 8], [0; 4]);
+        read_exact(source, &mut floor)?;
+        read_exact(source, &mut count)?;
+        let floor = Index(u64::from_le_bytes(floor));
+        let mut versions = Self {
+            floor,
+            unknown: floor,
+            ..Self::default()
+        };
+        for _ in 0..u32::from_le_bytes(count) {
+            let mut written = [0; WRITTEN_BYTES];
+            read_exact(source, &mut written)?;
+            let (place, index) = written.split_at(WRITTEN_BYTES - 8);
+            let malformed =
+                || ImageError::Malformed("a version has an invalid position".to_string());
+            let place = place.try_into().map(u32::from_le_bytes);
+            let index = index.try_into().map(u64::from_le_bytes);
+            let place = place.ok().filter(|place| (*place as usize) < COUNT);
+            let index = index.map_err(|_| malformed())?;
+            versions.set(place.ok_or_else(malformed)?.into(), Index(index));
+        }
+        Ok(versions)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_image_keeps_the_version_of_every_key() {
+        let mut versions = Versions::default();
+        for hash in 0..2_000_u64 {
+            versions.set(hash * 77, Index(hash));
+        }
+        versions.set_all(Index(1_000), Some([77].into_iter()));
+        versions.set(5, Index(3_000));
+        let mut bytes = Vec::new();
+        versions.write(&mut bytes).unwrap();
+        let read = Versions::read(&mut &bytes[..]).unwrap();
+        assert!((0..200_000).all(|hash| read.get(hash) == versions.get(hash)));
+        assert_eq!(read.get(5), Index(3_000));
+        // An image has no versions before the removal of all keys, so that images of all replicas are equal.
+        let changed = [5, 77, 154].map(|hash| (versions.changed(hash), read.changed(hash)));
+        let expected = [(3_000, 3_000), (1_000, 1_000), (2, 1_000)];
+        assert_eq!(
+            changed,
+            expected.map(|(one, other)| (Index(one), Index(other)))
+        );
+        for end in 0..bytes.len().min(100) {
+            assert!(Versions::read(&mut &bytes[..end]).is_err());
+        }
+    }
+}

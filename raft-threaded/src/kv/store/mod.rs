@@ -1,0 +1,725 @@
+//! The key-value store as a state machine.
+//!
+//! Invariant: the same commands in the same order produce the same replies and the same contents on every replica. The
+//! texts of errors are part of the replies.
+
+pub(crate) mod command;
+pub(crate) mod expiry;
+pub(crate) mod glob;
+mod key_versions;
+mod map;
+mod reply_codec;
+mod scan;
+
+use bytes::Bytes;
+use raft_core::replica::{
+    Applied, Image, ImageError, Sink, Source, StateMachine, read_exact, read_part, write_part,
+};
+use raft_core::{EntryId, Index, Span};
+
+use crate::kv::resp::Reply;
+
+use self::command::{Condition, Expiry, KvCommand, KvQuery};
+use self::expiry::Ends;
+use self::key_versions::Versions;
+use self::map::Shards;
+use self::map::pair::Pair;
+use super::port::commands::multi::{Step, Watched};
+
+/// The reply to a command or a query.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KvReply {
+    /// The reply as Redis would send it.
+    pub reply: Reply,
+    /// The digest of the command that caused it; none for a query, or if it was not kept.
+    pub(super) of: Option<u32>,
+}
+
+/// The maximum length of a value, the same as that of an argument.
+pub(crate) const VALUE_BYTES_MAX: usize = 8 << 20;
+
+/// The maximum size of the values in one reply.
+pub(super) const REPLY_BYTES_MAX: usize = 64 << 20;
+/// The maximum number of bytes that appends in a transaction may copy, because nothing else runs meanwhile.
+pub(super) const MOVED_BYTES_MAX: usize = 256 << 20;
+/// The cost of `FLUSHALL`, in the same unit.
+const FLUSH_BYTES: usize = 1 << 20;
+/// The number of keys up to which a removal of all keys changes the version of each. Replies depend on it: all members need
+/// the same limit.
+const FLUSHED_KEYS_MAX: usize = 100_000;
+/// The latest version of the commands.
+///
+/// | version | new commands |
+/// | --- | --- |
+/// | 1 | [`KvCommand::Expire`] with a time of day |
+pub(super) const COMMANDS_VERSION: u32 = 1;
+/// The keys and values.
+///
+/// Keys are ordered by a hash, whose first bits are the cursor of `SCAN`. A scan therefore finds every key that exists
+/// throughout the scan, even if other keys are added or removed.
+#[derive(Debug, Default)]
+pub struct KvStore {
+    values: Shards,
+    ends: Ends,
+    versions: Versions,
+    /// The index of the entry that is being applied.
+    at: Index,
+    /// The version of the commands on which the members have agreed.
+    agreed: u32,
+}
+
+/// Hashes a key: FNV-1a, then mixed. The result has 63 bits. All replicas must order keys in the same way.
+pub(super) fn hash(key: &[u8]) -> u64 {
+    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    for byte in key {
+        hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    }
+    hash ^= hash >> 32;
+    (hash.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 1).max(1)
+}
+
+impl KvStore {
+    /// Returns the number of keys.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.values.len()
+    }
+
+    /// Whether the store is empty.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.values.is_empty()
+    }
+
+    /// Returns the number of keys that expire.
+    pub(super) fn expiring(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// Returns the current value of a key.
+    #[must_use]
+    pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
+        self.pair(key).map(Pair::value)
+    }
+
+    fn pair(&self, key: &[u8]) -> Option<&Pair> {
+        self.values.get(hash(key), key)
+    }
+
+    /// Returns the entry that wrote a key last, or another key that shares its version.
+    pub(super) fn version(&self, key: &[u8]) -> Index {
+        self.versions.get(hash(key))
+    }
+
+    /// Whether this replica knows that nothing has changed a key since an entry, or since the version that it had then.
+    ///
+    /// The version may be later if all keys were removed while this one did not exist.
+    pub(super) fn is_unchanged(&self, key: &[u8], since: Index) -> bool {
+        self.versions.changed(hash(key)) <= since
+    }
+
+    /// Returns the last entry that removed all keys.
+    pub(super) const fn removed_all(&self) -> Index {
+        self.versions.removed_all()
+    }
+
+    /// Copies a key to another store, with the lifetime that it has left at a time of the clock.
+    pub(super) fn lend(&self, key: &[u8], clock: Span, to: &mut Self) {
+        let Some(pair) = self.pair(key) else {
+            return;
+        };
+        to.put(key, pair.value());
+        if let Some(left) = self.ends.left(key, clock) {
+            to.ends.set(key, left);
+        }
+        if let Some(millis) = self.ends.time_of_day(key) {
+            to.ends.set_time_of_day(key, millis);
+        }
+    }
+
+    /// Returns the time of day at which a key expires, in milliseconds since 1970, if a client has named it.
+    pub(super) fn time_of_day(&self, key: &[u8]) -> Option<u64> {
+        self.ends.time_of_day(key)
+    }
+
+    /// Returns a copy for programs that another thread runs. It shares the data, and no key expires in it.
+    #[cfg(feature = "scripts")]
+    pub(super) fn frozen(&self) -> Self {
+        Self {
+            values: self.values.clone(),
+            ends: self.ends.frozen(),
+            versions: self.versions.clone(),
+            at: self.at,
+            agreed: self.agreed,
+        }
+    }
+
+    /// Returns the version of the commands on which the members have agreed.
+    pub(super) const fn agreed(&self) -> u32 {
+        self.agreed
+    }
+
+    /// Accepts commands up to a version. For stores that only serve computations.
+    pub(super) const fn accept(&mut self, version: u32) {
+        self.agreed = version;
+    }
+
+    /// Removes these keys, or all if there are none given. For stores that only serve computations.
+    pub(super) fn reset<'a>(&mut self, keys: Option<impl Iterator<Item = &'a Bytes>>) {
+        match keys {
+            Some(keys) => keys.for_each(|key| drop(self.take(key))),
+            None => drop(self.execute(KvCommand::FlushAll)),
+        }
+    }
+
+    /// Executes a command in a store that only serves computations; returns whether it changed anything.
+    pub(super) fn try_out(&mut self, command: KvCommand) -> (Reply, bool) {
+        // No other command has this index, so a key with this version was written by this one.
+        self.at = Index(self.at.0 + 1);
+        let keys: Vec<Bytes> = command.keys().into_iter().cloned().collect();
+        let is_flush = command == KvCommand::FlushAll;
+        let reply = self.execute(command);
+        let changed = is_flush || keys.iter().any(|key| self.version(key) == self.at);
+        (reply, changed)
+    }
+
+    /// Returns all keys that match a pattern, if they can be found in one step.
+    pub(super) fn keys(&self, pattern: &[u8]) -> Reply {
+        scan::keys(&self.values, pattern)
+    }
+
+    /// Returns the first key from a point in the order of keys, which is the order of their hashes.
+    pub(super) fn key_near(&self, point: u64) -> Option<&[u8]> {
+        let mut keys = self.values.keys_from(point).chain(self.values.keys_from(0));
+        keys.next().map(|(_, key)| key)
+    }
+
+    /// Sets a value, and keeps the expiry of the key.
+    fn put(&mut self, key: &[u8], value: &[u8]) {
+        let hash = hash(key);
+        self.versions.set(hash, self.at);
+        self.values.set(hash, key, &[value]);
+    }
+
+    /// Sets a value, and removes the expiry of the key.
+    fn replace(&mut self, key: &[u8], value: &[u8]) {
+        self.ends.forget(key);
+        self.put(key, value);
+    }
+
+    fn take(&mut self, key: &[u8]) -> Option<Pair> {
+        let hash = hash(key);
+        let taken = self.values.remove(hash, key)?;
+        self.versions.set(hash, self.at);
+        self.ends.forget(key);
+        Some(taken)
+    }
+
+    fn get_many(&self, keys: &[Bytes]) -> Reply {
+        let pairs: Vec<Option<&Pair>> = keys.iter().map(|key| self.pair(key)).collect();
+        let bytes: usize = pairs.iter().flatten().map(|pair| pair.value().len()).sum();
+        if bytes > REPLY_BYTES_MAX {
+            return Reply::Error(format!(
+                "ERR a reply of {bytes} bytes exceeds the limit of {REPLY_BYTES_MAX} bytes"
+            ));
+        }
+        let values = pairs
+            .into_iter()
+            .map(|pair| Reply::optional(pair.map(Pair::to_bytes)));
+        Reply::Array(values.collect())
+    }
+
+    fn set(
+        &mut self,
+        (key, value): (&[u8], &[u8]),
+        condition: Condition,
+        get: bool,
+        expiry: Expiry,
+    ) -> Reply {
+        if condition == Condition::Always && !get && expiry == Expiry::Never {
+            // Fast path: no need to look up the previous value.
+            self.replace(key, value);
+            return Reply::OK;
+        }
+        let before = self.pair(key).cloned();
+        let takes_effect = match condition {
+            Condition::Always => true,
+            Condition::Absent => before.is_none(),
+            Condition::Present => before.is_some(),
+        };
+        if takes_effect {
+            self.put(key, value);
+            match expiry {
+                Expiry::Never => drop(self.ends.forget(key)),
+                Expiry::Kept => {}
+                Expiry::After(span) => self.ends.set(key, span),
+            }
+        }
+        match (get, takes_effect) {
+            (true, _) => Reply::optional(before.as_ref().map(Pair::to_bytes)),
+            (false, true) => Reply::OK,
+            (false, false) => Reply::Null,
+        }
+    }
+
+    fn increment(&mut self, key: &[u8], by: i64) -> Reply {
+        let number = match self.get(key) {
+            None => Some(0),
+            Some(value) => parse_number(value),
+        };
+        let Some(number) = number else {
+            return Reply::Error("ERR value is not an integer or out of range".to_string());
+        };
+        let Some(sum) = number.checked_add(by) else {
+            return Reply::Error("ERR increment or decrement would overflow".to_string());
+        };
+        self.put(key, sum.to_string().as_bytes());
+        Reply::Integer(sum)
+    }
+
+    fn append(&mut self, key: &[u8], value: &[u8]) -> Reply {
+        let before = self.pair(key).cloned();
+        let before = before.as_ref().map(Pair::value).unwrap_or_default();
+        let length = before.len() + value.len();
+        if length > VALUE_BYTES_MAX {
+            return Reply::Error(format!(
+                "ERR a value of {length} bytes exceeds the limit of {VALUE_BYTES_MAX} bytes"
+            ));
+        }
+        let hash = hash(key);
+        self.versions.set(hash, self.at);
+        self.values.set(hash, key, &[before, value]);
+        Reply::number(length)
+    }
+
+    fn remove(&mut self, keys: &[Bytes]) -> Reply {
+        let removed = keys.iter().filter(|key| self.take(key).is_some());
+        let removed = removed.count();
+        Reply::number(removed)
+    }
+
+    fn expire(&mut self, key: &[u8], after: Span) -> Reply {
+        // Before the agreement, all replicas take every number for a lifetime, as those of earlier programs do.
+        let time_of_day = expiry::to_time_of_day(after).filter(|_| self.agreed > 0);
+        let changes = if let Some(millis) = time_of_day {
+            self.ends.set_time_of_day(key, millis)
+        } else {
+            let present = self.get(key).is_some();
+            if present {
+                self.ends.set(key, after);
+            }
+            present
+        };
+        if changes {
+            self.versions.set(hash(key), self.at);
+        }
+        Reply::Integer(i64::from(changes))
+    }
+
+    fn remove_all(&mut self) {
+        // With more keys, hardly a version would stay unchanged.
+        let are_few = self.len() <= FLUSHED_KEYS_MAX;
+        let removed = are_few.then(|| self.values.keys_from(0).map(|(hash, _)| hash));
+        self.versions.set_all(self.at, removed);
+        self.values.clear();
+        self.ends = Ends::default();
+    }
+
+    fn do_all(&mut self, watched: &Watched, steps: Vec<Step>) -> Reply {
+        let unchanged = |(key, version): &(Bytes, Index)| self.versions.get(hash(key)) == *version;
+        if !watched.0.iter().all(unchanged) {
+            return Reply::NullArray;
+        }
+        let (mut bytes, mut moved) = (0, 0);
+        let replies = steps.into_iter().map(|step| {
+            let reply = match step {
+                // Refuse all following writes, too, so that the executed steps are a prefix.
+                Step::Write(_) if moved > MOVED_BYTES_MAX => {
+                    Reply::Error(format!(
+                        "ERR a transaction that appends to large values moves {MOVED_BYTES_MAX} bytes at most; what \
+                         was written before this step is done, and nothing after it"
+                    ))
+                }
+                // The write is executed even if its reply is too large, because the other steps are.
+                Step::Write(command) => {
+                    moved += self.moves(&command);
+                    self.execute(command)
+                }
+                Step::Read(_) if bytes > REPLY_BYTES_MAX => replies_too_large(),
+                Step::Read(query) => self.answer(&query, self.ends.clock()),
+            };
+            bytes += reply.bytes();
+            if bytes > REPLY_BYTES_MAX {
+                replies_too_large()
+            } else {
+                reply
+            }
+        });
+        Reply::Array(replies.collect())
+    }
+
+    /// Returns the number of bytes that a command copies, besides its own.
+    pub(super) fn moves(&self, command: &KvCommand) -> usize {
+        if let KvCommand::Append { key, .. } = command {
+            self.get(key).map_or(0, <[u8]>::len)
+        } else if let KvCommand::FlushAll = command {
+            FLUSH_BYTES
+        } else {
+            0
+        }
+    }
+
+    fn execute(&mut self, command: KvCommand) -> Reply {
+        match command {
+            KvCommand::Set {
+                key,
+                value,
+                condition,
+                get,
+                expiry,
+            } => self.set((&key, &value), condition, get, expiry),
+            KvCommand::SetNx { key, value } => {
+                let absent = self.get(&key).is_none();
+                if absent {
+                    self.put(&key, &value);
+                }
+                Reply::Integer(i64::from(absent))
+            }
+            KvCommand::MSet(pairs) => {
+                for (key, value) in &pairs {
+                    self.replace(key, value);
+                }
+                Reply::OK
+            }
+            KvCommand::GetDel(key) => Reply::optional(self.take(&key).as_ref().map(Pair::to_bytes)),
+            KvCommand::Del(keys) => self.remove(&keys),
+            KvCommand::IncrBy { key, by } => self.increment(&key, by),
+            KvCommand::Append { key, value } => self.append(&key, &value),
+            KvCommand::FlushAll => {
+                self.remove_all();
+                Reply::OK
+            }
+            KvCommand::Expire { key, after } => self.expire(&key, after),
+            KvCommand::Persist(key) => {
+                let ended = self.ends.forget(&key);
+                if ended {
+                    self.versions.set(hash(&key), self.at);
+                }
+                Reply::Integer(i64::from(ended))
+            }
+            KvCommand::All { watched, steps } => self.do_all(&watched, steps),
+        }
+    }
+
+    /// Returns the remaining lifetime of a key in this unit; -1 without an expiry, -2 without a value, as in Redis.
+    fn left(&self, key: &[u8], clock: Span, unit: Span) -> Reply {
+        if self.get(key).is_none() {
+            return Reply::Integer(-2);
+        }
+        let left = self.ends.left(key, clock);
+        left.map_or(Reply::Integer(-1), |left| {
+            Reply::number((left.0 + unit.0 / 2) / unit.0)
+        })
+    }
+
+    pub(super) fn answer(&self, query: &KvQuery, clock: Span) -> Reply {
+        match query {
+            KvQuery::Get(key) => Reply::optional(self.pair(key).map(Pair::to_bytes)),
+            KvQuery::MGet(keys) => self.get_many(keys),
+            KvQuery::Exists(keys) => {
+                Reply::number(keys.iter().filter(|key| self.get(key).is_some()).count())
+            }
+            KvQuery::StrLen(key) => Reply::number(self.get(key).map_or(0, <[u8]>::len)),
+            KvQuery::Type(key) => Reply::Simple(match self.get(key) {
+                Some(_) => "string",
+                None => "none",
+            }),
+            KvQuery::Scan {
+                cursor,
+                pattern,
+                count,
+                kind,
+            } => scan::page(
+                &self.values,
+                *cursor,
+                pattern.as_ref(),
+                *count,
+                kind.as_ref(),
+            ),
+            KvQuery::DbSize => Reply::number(self.values.len()),
+            KvQuery::Ttl(key) => self.left(key, clock, Span::from_millis(1_000)),
+            KvQuery::PTtl(key) => self.left(key, clock, Span::from_millis(1)),
+            KvQuery::Versions(keys) => {
+                let versions = keys.iter().map(|key| self.versions.get(hash(key)));
+                Reply::Array(versions.map(|version| Reply::number(version.0)).collect())
+            }
+        }
+    }
+}
+
+/// The length of the longest number, including its sign.
+const NUMBER_BYTES_MAX: usize = 20;
+
+/// Returns the reply in place of one that exceeds the limit of a transaction.
+pub(super) fn replies_too_large() -> Reply {
+    Reply::Error(format!(
+        "ERR the replies of a transaction exceed the limit of {REPLY_BYTES_MAX} bytes"
+    ))
+}
+
+/// Parses a number as Redis stores it: decimal, without spaces, plus sign or leading zeros.
+pub(crate) fn parse_number(text: &[u8]) -> Option<i64> {
+    if text.len() > NUMBER_BYTES_MAX {
+        return None;
+    }
+    let number: i64 = core::str::from_utf8(text).ok()?.parse().ok()?;
+    (number.to_string().as_bytes() == text).then_some(number)
+}
+
+impl StateMachine for KvStore {
+    type Command = KvCommand;
+    type Query = KvQuery;
+    type Reply = KvReply;
+
+    fn commands_version(&self) -> u32 {
+        COMMANDS_VERSION
+    }
+
+    fn version_of(&self, command: &KvCommand) -> u32 {
+        u32::from(command.has_time_of_day())
+    }
+
+    fn version_agreed(&mut self, _id: EntryId, version: u32) {
+        self.agreed = version;
+    }
+
+    fn apply(&mut self, entry: Applied<KvCommand>) -> KvReply {
+        // The digest lets a session detect another command with the same sequence. A state machine does not know
+        // whether there is a session, so it always computes the digest, which costs no more than a copy of the command.
+        self.at = entry.id.index;
+        let of = Some(entry.command.digest());
+        let reply = self.execute(entry.command);
+        KvReply { reply, of }
+    }
+
+    fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<KvReply> {
+        let (key, value) = KvCommand::plain_set(command)?;
+        self.at = id.index;
+        self.replace(key, value);
+        let reply = Reply::OK;
+        let of = Some(crc32fast::hash(command));
+        Some(KvReply { reply, of })
+    }
+
+    fn prepare<'a>(&self, commands: impl Iterator<Item = &'a [u8]>) {
+        let keys = commands.filter_map(KvCommand::first_key);
+        self.values.look_at(keys.map(hash));
+    }
+
+    fn query(&self, query: &KvQuery) -> KvReply {
+        self.query_at(query, Span(0))
+    }
+
+    fn query_at(&self, query: &KvQuery, clock: Span) -> KvReply {
+        let (reply, of) = (self.answer(query, clock), None);
+        KvReply { reply, of }
+    }
+
+    fn next_deadline(&self) -> Option<Span> {
+        self.ends.next_deadline()
+    }
+
+    fn elapsed(&mut self, id: EntryId, clock: Span) {
+        self.at = id.index;
+        for key in self.ends.elapsed(clock) {
+            self.take(&key);
+        }
+    }
+
+    fn encode_reply(reply: &KvReply) -> Option<Bytes> {
+        reply_codec::encode(reply)
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<KvReply> {
+        reply_codec::decode(bytes)
+    }
+
+    type Image = KvImage;
+
+    fn image(&self) -> KvImage {
+        KvImage {
+            values: self.values.clone(),
+            ends: self.ends.freeze(),
+            versions: self.versions.clone(),
+        }
+    }
+
+    /// Pairs are in the order of their hashes, and versions and lifetimes result from the entries alone.
+    fn canonical_image(&self) -> Option<u32> {
+        Some(1)
+    }
+
+    fn restore(&mut self, image: KvImage) {
+        self.values = image.values;
+        let (ends, clock) = image.ends;
+        self.ends = Ends::restored(ends, clock);
+        self.versions = image.versions;
+        // The replica reports the agreement that belongs to the image, if there is one.
+        self.agreed = 0;
+    }
+}
+
+/// A frozen copy of the store, which shares its data until the store changes it.
+#[derive(Debug)]
+pub struct KvImage {
+    values: Shards,
+    /// The expiry of keys, and the latest time of the clock.
+    ends: (Shards, Span),
+    versions: Versions,
+}
+
+impl Image for KvImage {
+    fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
+        write_pairs(&self.values, sink)?;
+        self.versions.write(sink)?;
+        let (ends, clock) = &self.ends;
+        sink.write(&clock.0.to_le_bytes())?;
+        write_pairs(ends, sink)
+    }
+
+    fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
+        let values = read_pairs(source)?;
+        let versions = Versions::read(source)?;
+        let mut clock = [0; 8];
+        read_exact(source, &mut clock)?;
+        let clock = Span(u64::from_le_bytes(clock));
+        Ok(Self {
+            values,
+            ends: (read_pairs(source)?, clock),
+            versions,
+        })
+    }
+}
+
+/// Writes the number of pairs, then each key and its value.
+fn write_pairs(pairs: &Shards, sink: &mut dyn Sink) -> Result<(), ImageError> {
+    sink.write(&(pairs.len() as u64).to_le_bytes())?;
+    for pair in pairs.iter() {
+        write_part(sink, pair.key())?;
+        write_part(sink, pair.value())?;
+    }
+    Ok(())
+}
+
+fn read_pairs(source: &mut dyn Source) -> Result<Shards, ImageError> {
+    let mut count = [0; 8];
+    read_exact(source, &mut count)?;
+    let mut pairs = Shards::default();
+    for _ in 0..u64::from_le_bytes(count) {
+        let (key, value) = (read_part(source)?, read_part(source)?);
+        pairs.set(hash(&key), &key, &[&value]);
+    }
+    Ok(pairs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with(keys: core::ops::Range<u32>) -> KvStore {
+        let mut store = KvStore::default();
+        for key in keys {
+            let key = format!("key:{key}");
+            store.put(key.as_bytes(), key.as_bytes());
+        }
+        store
+    }
+
+    #[test]
+    fn an_image_does_not_change_with_the_store() {
+        let mut store = with(0..5_000);
+        let image = store.image();
+        store.remove(&[Bytes::from("key:7")]);
+        store.put(b"key:8", b"new");
+        store.put(b"more", b"");
+        store.remove(&[Bytes::from("key:9"), Bytes::from("key:9")]);
+        assert_eq!(store.len(), 4_999);
+        let mut bytes = Vec::new();
+        image.write(&mut bytes).unwrap();
+        store.restore(KvImage::read(&mut &bytes[..]).unwrap());
+        assert_eq!(store.len(), 5_000);
+        assert_eq!(store.get(b"key:8"), Some(&b"key:8"[..]));
+        assert_eq!(store.get(b"more"), None);
+    }
+
+    /// Only some replicas know which keys a `FLUSHALL` removed, but all have to agree on the result of transactions.
+    #[test]
+    fn a_restored_replica_agrees_on_all_versions_after_a_removal_of_all_keys() {
+        fn bytes(store: &KvStore) -> Vec<u8> {
+            let mut bytes = Vec::new();
+            store.image().write(&mut bytes).unwrap();
+            bytes
+        }
+        fn apply(store: &mut KvStore, index: u64, command: &KvCommand) {
+            let command = command.clone();
+            store.at = Index(index);
+            store.execute(command);
+        }
+        let (mut store, mut restored) = (with(0..3), KvStore::default());
+        apply(&mut store, 4, &KvCommand::FlushAll);
+        apply(
+            &mut store,
+            5,
+            &KvCommand::MSet(vec![("a".into(), "".into())]),
+        );
+        restored.restore(KvImage::read(&mut &bytes(&store)[..]).unwrap());
+        for store in [&mut store, &mut restored] {
+            apply(store, 6, &KvCommand::FlushAll);
+        }
+        assert_eq!(bytes(&store), bytes(&restored));
+        let versions = [&b"key:1"[..], b"a", b"absent"].map(|key| {
+            assert_eq!(store.version(key), restored.version(key));
+            let unchanged = [4, 5].map(|since| store.is_unchanged(key, Index(since)));
+            (store.version(key), unchanged)
+        });
+        let expected = [[true, true], [false, false], [true, true]];
+        assert_eq!(versions, expected.map(|unchanged| (Index(6), unchanged)));
+        assert!(!restored.is_unchanged(b"absent", Index(3)));
+    }
+
+    /// The released program takes a time of day for a long lifetime. Its nodes never see one, but if they did, all replicas
+    /// would still have to do the same.
+    #[test]
+    fn a_time_of_day_has_its_meaning_only_after_the_agreement() {
+        let expire = |millis| KvCommand::Expire {
+            key: "key:0".into(),
+            after: expiry::from_time_of_day(millis).unwrap(),
+        };
+        let mut store = with(0..1);
+        assert_eq!(store.version_of(&expire(7)), 1);
+        let steps = vec![Step::Write(KvCommand::FlushAll), Step::Write(expire(7))];
+        let watched = Watched::default();
+        assert_eq!(store.version_of(&KvCommand::All { watched, steps }), 1);
+        assert_eq!(store.version_of(&KvCommand::FlushAll), 0);
+
+        assert_eq!(store.execute(expire(7)), Reply::Integer(1));
+        let left = store.ends.left(b"key:0", Span(0));
+        assert_eq!(
+            (left, store.time_of_day(b"key:0")),
+            (Some(expiry::SPAN_MAX), None)
+        );
+        let index = Index(9);
+        store.version_agreed(
+            EntryId {
+                index,
+                ..EntryId::ZERO
+            },
+            1,
+        );
+        assert_eq!(store.execute(expire(7)), Reply::Integer(1));
+        assert_eq!(store.ends.left(b"key:0", Span(0)), left);
+        assert_eq!(store.time_of_day(b"key:0"), Some(7));
+        store.execute(KvCommand::Persist("key:0".into()));
+        assert_eq!(store.execute(expire(7)), Reply::Integer(0));
+    }
+}

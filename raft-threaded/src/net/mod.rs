@@ -1,0 +1,13 @@
+//! Sockets, name lookup, TLS and passwords. Nothing here knows Raft.
+
+pub(crate) mod certificate_expiry;
+pub(crate) mod client_memory;
+pub(crate) mod dial;
+pub(crate) mod dns;
+pub(crate) mod frame;
+pub(crate) mod password;
+pub(crate) mod socket_options;
+pub(crate) mod stream;
+#[cfg_attr(not(feature = "tls"), path = "tls/disabled.rs")]
+pub(crate) mod tls;
+pub(crate) mod wrong_protocol;

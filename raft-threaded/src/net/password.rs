@@ -1,0 +1,186 @@
+//! Passwords of clients, given by the program or in a file that may change.
+
+use std::fmt;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use subtle::{Choice, ConstantTimeEq};
+
+use crate::base::text::read_text;
+use crate::base::watched_file::{Reloaded, Source};
+
+/// The password that clients must send before any other command. A file may contain several, so that clients can change
+/// to a new one while others still use the old one.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Password(Passwords);
+
+/// Reasons why a file provides no password.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PasswordError {
+    /// The file cannot be read, or is not a text.
+    #[error("cannot read the password in {file}: {error}", file = file.display())]
+    Unreadable {
+        /// The file.
+        file: PathBuf,
+        /// The error of the operating system, or the cause.
+        error: io::Error,
+    },
+    /// The first line of the file is empty.
+    #[error("the first line of {file} is empty, expected a password", file = file.display())]
+    Missing {
+        /// The file.
+        file: PathBuf,
+    },
+}
+
+#[derive(Clone)]
+enum Passwords {
+    Given(Arc<[Bytes]>),
+    File(Arc<Reloaded<PasswordFile>>),
+}
+
+struct PasswordFile(PathBuf);
+
+impl Password {
+    /// Returns a password of any bytes, or `None` if there are none.
+    ///
+    /// ```
+    /// use raft_threaded::Password;
+    ///
+    /// assert!(Password::new("open sesame").is_some());
+    /// assert_eq!(Password::new(""), None);
+    /// ```
+    #[must_use]
+    pub fn new(password: impl Into<Bytes>) -> Option<Self> {
+        Some(password.into())
+            .filter(|password| !password.is_empty())
+            .map(|password| Self(Passwords::Given([password].into())))
+    }
+
+    /// Reads a text file in which each line is a password. Servers accept all of them, and clients send the first. A
+    /// changed file is used within about a second. While it is invalid, the previous passwords stay in use.
+    ///
+    /// # Errors
+    ///
+    /// If the file cannot be read, or its first line is empty.
+    pub fn from_file(file: impl Into<PathBuf>) -> Result<Self, PasswordError> {
+        let file = Reloaded::new(PasswordFile(file.into()))?;
+        Ok(Self(Passwords::File(file)))
+    }
+
+    /// Returns the password that clients send.
+    pub(crate) fn first(&self) -> Bytes {
+        self.0.all()[0].clone()
+    }
+
+    /// Returns how many passwords are valid.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.0.all().len()
+    }
+
+    /// Returns why the changed file is not used, if there is one.
+    #[cfg(feature = "raft-kv")]
+    pub(crate) fn unused(&self) -> Option<String> {
+        match &self.0 {
+            Passwords::Given(_) => None,
+            Passwords::File(file) => file.unused().map(|unused| unused.error),
+        }
+    }
+
+    /// Compares in constant time, so that the duration reveals nothing.
+    pub(crate) fn is(&self, shown: &[u8]) -> bool {
+        let all = self.0.all();
+        let equal = all.iter().map(|password| password.ct_eq(shown));
+        equal.fold(Choice::from(0), |any, equal| any | equal).into()
+    }
+}
+
+/// Hides the password, so that it does not appear in logs.
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Password(…)")
+    }
+}
+
+impl Passwords {
+    /// Returns all valid passwords, at least one.
+    fn all(&self) -> Arc<[Bytes]> {
+        match self {
+            Self::Given(passwords) => Arc::clone(passwords),
+            Self::File(file) => file.get(),
+        }
+    }
+}
+
+impl PartialEq for Passwords {
+    fn eq(&self, other: &Self) -> bool {
+        self.all() == other.all()
+    }
+}
+
+impl Eq for Passwords {}
+
+impl Source for PasswordFile {
+    type Value = Arc<[Bytes]>;
+    type Error = PasswordError;
+
+    const NAME: &'static str = "passwords";
+
+    fn files(&self) -> Vec<&Path> {
+        vec![&self.0]
+    }
+
+    fn read(&self) -> Result<Arc<[Bytes]>, PasswordError> {
+        let file = || self.0.clone();
+        let text = read_text(&self.0).map_err(|error| PasswordError::Unreadable {
+            file: file(),
+            error,
+        })?;
+        if text.is_empty() || text.starts_with(['\r', '\n']) {
+            return Err(PasswordError::Missing { file: file() });
+        }
+        let lines = text.split(['\r', '\n']).filter(|line| !line.is_empty());
+        Ok(lines.map(|line| Bytes::from(line.to_string())).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn debug_output_hides_the_password() {
+        let password = Password::new("sesame");
+        assert!(!format!("{password:?}").contains("sesame"));
+    }
+
+    /// Regression: a node accepted only one password, so clients and nodes had to change it in the same moment.
+    #[test]
+    fn each_line_of_a_password_file_is_accepted() {
+        for (text, passwords) in [
+            ("sesame", &["sesame"][..]),
+            (" open sesame \n", &[" open sesame "]),
+            ("new\nold\n", &["new", "old"]),
+            ("\u{feff}new\r\n\r\nold\r\n", &["new", "old"]),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(file.path(), text).unwrap();
+            let password = Password::from_file(file.path()).unwrap();
+            assert_eq!(password.first(), passwords[0]);
+            assert!(passwords.iter().all(|shown| password.is(shown.as_bytes())));
+            for wrong in ["", "ne", "newer", "new\nold", "sesame "] {
+                assert!(!password.is(wrong.as_bytes()), "{text:?}: {wrong:?}");
+            }
+        }
+        for text in ["", "\n", "\nold"] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(file.path(), text).unwrap();
+            let said = Password::from_file(file.path()).unwrap_err().to_string();
+            assert!(said.ends_with("is empty, expected a password"), "{said}");
+        }
+    }
+}

@@ -1,0 +1,210 @@
+//! Connections with or without TLS, over blocking and non-blocking sockets.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, IoSlice, Read, Write};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use raft_core::NodeId;
+
+use crate::net::tls::{Keys, Session};
+use crate::types::status::CertificateStatus;
+
+/// The TLS keys for connections; none by default.
+#[derive(Clone, Default)]
+pub(crate) struct Security {
+    keys: Option<Arc<Keys>>,
+    /// The latest address of each peer.
+    peers: Arc<Mutex<BTreeMap<NodeId, SocketAddr>>>,
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.keys.is_some() { "Tls" } else { "None" };
+        f.write_str(kind)
+    }
+}
+
+#[cfg(feature = "tls")]
+impl From<Keys> for Security {
+    fn from(keys: Keys) -> Self {
+        Self {
+            keys: Some(Arc::new(keys)),
+            peers: Arc::default(),
+        }
+    }
+}
+
+impl Security {
+    #[cfg(feature = "raft-kv")]
+    pub(crate) const fn encrypts(&self) -> bool {
+        self.keys.is_some()
+    }
+
+    /// Returns the status of the certificates, if there are any.
+    pub(crate) fn certificates(&self) -> Option<CertificateStatus> {
+        self.keys.as_deref().map(Keys::status)
+    }
+
+    fn wire<S>(
+        &self,
+        socket: S,
+        session: impl FnOnce(&Keys) -> io::Result<Session>,
+    ) -> io::Result<Wire<S>> {
+        let session = self.keys.as_deref().map(session).transpose()?;
+        Ok(Wire { socket, session })
+    }
+
+    /// Returns the latest address of each peer.
+    pub(crate) fn peers(&self) -> Vec<SocketAddr> {
+        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        peers.values().copied().collect()
+    }
+
+    /// Wraps a connection to a node, which must authenticate as `node`.
+    pub(crate) fn dial<S>(
+        &self,
+        socket: S,
+        node: NodeId,
+        address: SocketAddr,
+    ) -> io::Result<Wire<S>> {
+        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        peers.insert(node, address);
+        drop(peers);
+        self.wire(socket, |keys| keys.dial(node))
+    }
+
+    /// Wraps a connection to an unknown node, which must authenticate as any node.
+    pub(crate) fn inquire<S>(&self, socket: S) -> io::Result<Wire<S>> {
+        self.wire(socket, Keys::inquire)
+    }
+
+    /// Wraps a connection from a peer, which must authenticate as a node.
+    pub(crate) fn accept_peer<S>(&self, socket: S) -> io::Result<Wire<S>> {
+        self.wire(socket, Keys::accept_peer)
+    }
+
+    /// Wraps a connection from a client, which need not authenticate.
+    pub(crate) fn accept_client<S>(&self, socket: S) -> io::Result<Wire<S>> {
+        self.wire(socket, Keys::accept_client)
+    }
+}
+
+/// A connection.
+#[derive(Debug)]
+pub(crate) struct Wire<S> {
+    socket: S,
+    session: Option<Session>,
+}
+
+impl<S> Wire<S> {
+    pub(crate) const fn new(socket: S, session: Option<Session>) -> Self {
+        Self { socket, session }
+    }
+
+    /// Replaces the socket by another form of it.
+    pub(crate) fn map<T>(self, change: impl FnOnce(S) -> io::Result<T>) -> io::Result<Wire<T>> {
+        let socket = change(self.socket)?;
+        let session = self.session;
+        Ok(Wire { socket, session })
+    }
+
+    pub(crate) const fn socket(&self) -> &S {
+        &self.socket
+    }
+
+    pub(crate) const fn socket_mut(&mut self) -> &mut S {
+        &mut self.socket
+    }
+
+    /// Returns whether the connection uses TLS. If so, a short read does not mean that the socket is drained.
+    pub(crate) const fn is_encrypted(&self) -> bool {
+        self.session.is_some()
+    }
+
+    /// Returns whether the remote end turned out not to use TLS, although this end does.
+    pub(crate) fn found_plain_data(&self) -> bool {
+        self.session.as_ref().is_some_and(Session::found_plain_data)
+    }
+
+    /// Returns whether the remote end refused the connection, usually because of the certificate of this end.
+    pub(crate) fn was_refused(&self) -> bool {
+        self.session.as_ref().is_some_and(Session::was_refused)
+    }
+
+    /// Returns whether the TLS handshake is in progress.
+    pub(crate) fn is_shaking_hands(&self) -> bool {
+        let session = self.session.as_ref();
+        session.is_some_and(Session::is_shaking_hands)
+    }
+
+    /// Returns whether written data still waits for the socket.
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.session.as_ref().is_some_and(Session::has_unsent)
+    }
+
+    /// Checks that the certificate of the remote end belongs to `node`. Always succeeds without TLS.
+    pub(crate) fn check_node(&self, node: NodeId) -> io::Result<()> {
+        match &self.session {
+            Some(session) => session.check_node(node),
+            None => Ok(()),
+        }
+    }
+}
+
+impl<S: Read + Write> Read for Wire<S> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match &mut self.session {
+            Some(session) => session.read(&mut self.socket, buffer),
+            None => self.socket.read(buffer),
+        }
+    }
+}
+
+impl<S: Write> Write for Wire<S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match &mut self.session {
+            Some(session) => session.write(&mut self.socket, &[IoSlice::new(bytes)]),
+            None => self.socket.write(bytes),
+        }
+    }
+
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        match &mut self.session {
+            Some(session) => session.write(&mut self.socket, parts),
+            None => self.socket.write_vectored(parts),
+        }
+    }
+
+    /// Sends buffered data. After `WouldBlock`, flush again when the socket is writable.
+    fn flush(&mut self) -> io::Result<()> {
+        match &mut self.session {
+            Some(session) => session.send(&mut self.socket),
+            None => self.socket.flush(),
+        }
+    }
+}
+
+impl<S: Read + Write> Wire<S> {
+    /// Completes the TLS handshake on a blocking socket.
+    pub(crate) fn shake_hands(&mut self) -> io::Result<()> {
+        match &mut self.session {
+            Some(session) => session.shake_hands(&mut self.socket),
+            None => Ok(()),
+        }
+    }
+}
+
+impl<S> Wire<S>
+where
+    Self: Write,
+{
+    /// Sends `close_notify`, so that the remote end can tell a regular end from a truncated stream.
+    pub(crate) fn say_goodbye(&mut self) {
+        if let Some(session) = &mut self.session {
+            session.say_goodbye();
+            let _ = self.flush();
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! A client's connection to one server.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use mio::{Registry, Token};
+use raft_core::Time;
+
+use crate::base::clock::{self, span};
+use crate::net::dial::dial;
+use crate::net::dns::Patience;
+use crate::net::frame::take_frame;
+use crate::net::socket_options::{give_up, keep_alive};
+use crate::net::stream::Wire;
+use crate::remote::framed::Stream;
+use crate::remote::options::RemoteOptions;
+use crate::remote::protocol::{
+    ANSWER_BYTES_MAX, Answer, HELLO_BYTES_MAX, Hello, Terms, VERSION, Welcome, put_frame,
+};
+use crate::types::retry::Failure;
+
+/// A server, the connection to it, and the requests for it.
+#[derive(Debug)]
+pub(super) struct Node {
+    pub(crate) address: String,
+    pub(super) link: Link,
+    /// Requests that wait for the connection, or for the answers to others.
+    pub(super) queue: VecDeque<u64>,
+}
+
+#[derive(Debug)]
+pub(super) enum Link {
+    Idle,
+    /// Another thread connects.
+    Connecting,
+    Open(Open),
+}
+
+impl Node {
+    /// Returns whether queued requests can be sent, or need a connection.
+    pub(super) fn can_send(&self) -> bool {
+        let can_send = match &self.link {
+            Link::Idle => true,
+            Link::Connecting => false,
+            Link::Open(open) => open.has_room(),
+        };
+        can_send && !self.queue.is_empty()
+    }
+}
+
+impl Link {
+    /// Returns until when to wait for the rest of a large message that is on its way, in either direction.
+    pub(super) fn moves_until(&self, patience: Duration) -> Time {
+        match self {
+            Self::Open(open) if !open.stream.is_flushed() || !open.input.is_empty() => {
+                open.moved + span(patience)
+            }
+            Self::Open(_) | Self::Idle | Self::Connecting => Time(0),
+        }
+    }
+}
+
+/// An open connection.
+#[derive(Debug)]
+pub(crate) struct Open {
+    pub(crate) stream: Stream,
+    input: BytesMut,
+    pub(super) terms: Terms,
+    /// The requests without an answer, by the number of their attempt.
+    pub(crate) sent: BTreeMap<u64, u64>,
+    /// When anything was last received.
+    pub(super) heard: Time,
+    /// When anything was last received or sent.
+    moved: Time,
+}
+
+/// A connection that a server has accepted.
+#[derive(Debug)]
+pub(crate) struct Accepted {
+    wire: Wire<TcpStream>,
+    terms: Terms,
+}
+
+/// A failed attempt, and the text of its error.
+#[derive(Clone, Debug)]
+pub(crate) struct Failed(pub(super) Failure, pub(super) String);
+
+/// Unsent output from which no more requests are added to it.
+const OUTPUT_BYTES_MAX: usize = 256 << 10;
+
+/// The error if a server does not answer.
+pub(super) const SILENT: &str = "no answer came in time";
+
+impl From<io::Error> for Failed {
+    fn from(error: io::Error) -> Self {
+        use ErrorKind::{InvalidData, InvalidInput, TimedOut, Unsupported, WouldBlock};
+        if matches!(error.kind(), WouldBlock | TimedOut) {
+            return Self(Failure::NotDone, SILENT.to_string());
+        }
+        // Certificates, and other settings of the client or the server.
+        let is_lasting = matches!(error.kind(), InvalidData | InvalidInput | Unsupported);
+        let failure = if is_lasting {
+            Failure::NotHere
+        } else {
+            Failure::NotDone
+        };
+        Self(failure, error.to_string())
+    }
+}
+
+/// Connects to a server and introduces the client. Blocks for about the patience in the options.
+pub(crate) fn connect(address: &str, options: &RemoteOptions) -> Result<Accepted, Failed> {
+    let within = Patience {
+        in_all: options.patience,
+        after_lookup: false,
+    };
+    #[cfg(feature = "tls")]
+    let ca = options.tls_ca.as_deref();
+    #[cfg(not(feature = "tls"))]
+    let ca = None;
+    let mut wire = dial(address, ca, within)?;
+    let hello = Hello {
+        minor: VERSION.1,
+        password: (options.password.as_ref()).map_or_else(Bytes::new, crate::Password::first),
+    };
+    let mut frame = BytesMut::new();
+    put_frame(&mut frame, |out| hello.put(out));
+    wire.write_all(&frame)?;
+    wire.flush()?;
+    let terms = welcome(&mut wire)?;
+    Ok(Accepted { wire, terms })
+}
+
+/// Reads the first message of a server.
+fn welcome(wire: &mut Wire<TcpStream>) -> Result<Terms, Failed> {
+    let mut input = BytesMut::new();
+    let mut chunk = [0; 512];
+    loop {
+        let body = match take_frame(&mut input, HELLO_BYTES_MAX) {
+            Ok(None) => {
+                let count = wire.read(&mut chunk)?;
+                if count == 0 {
+                    return Err(foreign(&input));
+                }
+                input.extend_from_slice(&chunk[..count]);
+                continue;
+            }
+            Ok(Some(body)) => body,
+            Err(_) => return Err(foreign(&input)),
+        };
+        return match Welcome::decode(body) {
+            Ok(Welcome::Accepted(terms)) => Ok(terms),
+            Ok(Welcome::Refused(failure, why)) => Err(Failed(failure, why)),
+            Err(error) => Err(Failed(Failure::NotHere, error.to_string())),
+        };
+    }
+}
+
+/// Describes a server that does not answer like a client port.
+fn foreign(answer: &[u8]) -> Failed {
+    let line = answer.split(|byte| byte.is_ascii_control()).next();
+    let line = String::from_utf8_lossy(line.unwrap_or_default()).into_owned();
+    if line.is_empty() {
+        // It may be starting or stopping.
+        let why = "the connection was closed without an answer".to_string();
+        return Failed(Failure::NotDone, why);
+    }
+    let line: String = line.chars().take(200).collect();
+    Failed(
+        Failure::NotHere,
+        format!("this is not a port for `RemoteClient`: it answered '{line}'"),
+    )
+}
+
+impl Open {
+    /// Continues with an accepted connection, without blocking.
+    pub(crate) fn new(
+        accepted: Accepted,
+        registry: &Registry,
+        token: Token,
+        patience: Duration,
+    ) -> io::Result<Self> {
+        let Accepted { wire, terms } = accepted;
+        let wire = wire.map(|stream| {
+            stream.set_nonblocking(true)?;
+            let stream = mio::net::TcpStream::from_std(stream);
+            // A machine that disappeared must not look like one that has nothing to say.
+            keep_alive(&stream, patience, patience)?;
+            give_up(&stream, patience * 3)?;
+            io::Result::Ok(stream)
+        })?;
+        Ok(Self {
+            stream: Stream::new(wire, registry, token)?,
+            input: BytesMut::new(),
+            terms,
+            sent: BTreeMap::new(),
+            heard: clock::now(),
+            moved: clock::now(),
+        })
+    }
+
+    /// Returns whether another request can be sent now.
+    pub(crate) fn has_room(&self) -> bool {
+        self.sent.len() < self.terms.requests_max as usize
+            && self.stream.output.len() < OUTPUT_BYTES_MAX
+    }
+
+    pub(crate) fn flush(&mut self, now: Time) -> io::Result<()> {
+        if self.stream.flush()? > 0 {
+            self.moved = now;
+        }
+        Ok(())
+    }
+
+    /// Returns the next answer. `None` means that no complete one has arrived.
+    pub(super) fn receive(
+        &mut self,
+        scratch: &mut [u8],
+        now: Time,
+    ) -> io::Result<Option<(u64, Answer)>> {
+        let invalid = |error: &dyn std::error::Error| {
+            io::Error::new(
+                ErrorKind::InvalidData,
+                format!("the server sent an invalid answer: {error}"),
+            )
+        };
+        loop {
+            match take_frame(&mut self.input, ANSWER_BYTES_MAX) {
+                Ok(Some(body)) if Welcome::is_one(&body) => {
+                    // The server says why it ends the connection.
+                    let refusal = Welcome::decode(body).map_err(|error| invalid(&error))?;
+                    return Err(io::Error::other(match refusal {
+                        Welcome::Refused(_, why) => why,
+                        Welcome::Accepted(_) => "the server began again".to_string(),
+                    }));
+                }
+                Ok(Some(body)) => {
+                    let answer = Answer::decode(body).map_err(|error| invalid(&error))?;
+                    return Ok(Some(answer));
+                }
+                Ok(None) if !self.stream.is_readable() => return Ok(None),
+                Ok(None) => {}
+                Err(error) => return Err(invalid(&error)),
+            }
+            if self.stream.read(scratch, &mut self.input)? > 0 {
+                (self.heard, self.moved) = (now, now);
+            }
+        }
+    }
+}

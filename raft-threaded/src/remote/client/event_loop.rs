@@ -1,0 +1,526 @@
+//! The thread of a client: sends requests to one server after another until they are answered.
+//!
+//! Read first: `retry.rs`, which decides about the next attempt.
+//!
+//! Invariant: each request ends once, at the latest at its deadline. A command keeps its serial number until then.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::ErrorKind;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
+use mio::{Events, Poll, Registry, Token};
+use raft_core::replica::Serial;
+use raft_core::{Bytes, Span, Time};
+use tracing::error;
+
+use super::connection::{Accepted, Failed, Link, Node, Open, SILENT, connect};
+use super::handle::{Counts, Done, Order, Task};
+use super::sessions::Sessions;
+use crate::base::clock::{self, after, span};
+use crate::base::inbox::Bell;
+use crate::remote::options::RemoteOptions;
+use crate::remote::protocol::{Answer, Request, put_frame};
+use crate::types::remote_error::RemoteError;
+use crate::types::retry::{Attempts, Failure};
+
+pub(crate) const WAKER: Token = Token(0);
+const FIRST_NODE: usize = 1;
+const SCRATCH_BYTES: usize = 64 << 10;
+
+/// The result of connecting to the server with an index.
+type Connected = (usize, Result<Accepted, Failed>);
+
+struct Ask {
+    task: Task,
+    timeout: Duration,
+    /// `None` for requests of the driver itself.
+    done: Option<Done>,
+    serial: Option<Serial>,
+    attempts: Attempts,
+    stage: Stage,
+    /// The index of the server to ask.
+    place: usize,
+    /// When something has to happen even without an answer.
+    due: Time,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Waits for a session with room for another command.
+    NoSession,
+    /// Waits before the next attempt.
+    Paused,
+    /// Waits in the queue of a server.
+    Queued,
+    /// Was sent as the attempt with this number.
+    Sent(u64, Time),
+}
+
+pub(super) struct Driver {
+    options: Arc<RemoteOptions>,
+    registry: Registry,
+    bell: Arc<Bell>,
+    orders: Receiver<Order>,
+    counts: Arc<Counts>,
+    /// For threads that connect.
+    connected: (Sender<Connected>, Receiver<Connected>),
+    nodes: Vec<Node>,
+    /// The index of the server for new requests.
+    place: usize,
+    asks: BTreeMap<u64, Ask>,
+    timers: BTreeSet<(Time, u64)>,
+    sessions: Sessions,
+    /// Commands that wait for a session with room for them.
+    without_session: VecDeque<u64>,
+    /// Whether there may be room since [`Driver::use_sessions`] was last called.
+    has_room: bool,
+    next_id: u64,
+    next_attempt: u64,
+    /// The latest error of any request: others probably wait for the same reason.
+    last_error: Option<String>,
+    is_closing: bool,
+    scratch: Vec<u8>,
+    now: Time,
+}
+
+impl Driver {
+    pub(crate) fn new(
+        options: RemoteOptions,
+        registry: Registry,
+        bell: Arc<Bell>,
+        orders: Receiver<Order>,
+        counts: Arc<Counts>,
+    ) -> Self {
+        let node = |address: &String| Node {
+            address: address.clone(),
+            link: Link::Idle,
+            queue: VecDeque::new(),
+        };
+        Self {
+            nodes: options.nodes.iter().map(node).collect(),
+            options: Arc::new(options),
+            registry,
+            bell,
+            orders,
+            counts,
+            connected: unbounded(),
+            place: 0,
+            asks: BTreeMap::new(),
+            timers: BTreeSet::new(),
+            sessions: Sessions::default(),
+            without_session: VecDeque::new(),
+            has_room: false,
+            next_id: 0,
+            next_attempt: 0,
+            last_error: None,
+            is_closing: false,
+            scratch: vec![0; SCRATCH_BYTES],
+            now: clock::now(),
+        }
+    }
+
+    /// Serves the clients until all are dropped and have their replies.
+    pub(crate) fn run(mut self, mut poll: Poll) {
+        let mut events = Events::with_capacity(64);
+        loop {
+            self.bell.answer();
+            self.now = clock::now();
+            for event in &events {
+                let place = event.token().0.checked_sub(FIRST_NODE);
+                let node = place.and_then(|place| self.nodes.get_mut(place));
+                if let Some(Link::Open(open)) = node.map(|node| &mut node.link) {
+                    open.stream.on_ready(event);
+                }
+            }
+            self.take_connected();
+            self.take_orders();
+            for place in 0..self.nodes.len() {
+                self.receive(place);
+            }
+            self.take_due();
+            self.use_sessions();
+            for place in 0..self.nodes.len() {
+                while self.nodes[place].can_send() {
+                    self.send(place);
+                    self.flush(place);
+                }
+                self.flush(place);
+            }
+            // Another attempt to open a session, which nobody waits for any more.
+            let own = usize::from(self.sessions.is_opening);
+            if self.is_closing && self.asks.len() == own {
+                return;
+            }
+            match poll.poll(&mut events, self.time_to_wait()) {
+                Err(error) if error.kind() != ErrorKind::Interrupted => {
+                    error!(%error, "polling failed");
+                }
+                Ok(()) | Err(_) => {}
+            }
+        }
+    }
+
+    fn time_to_wait(&self) -> Option<Duration> {
+        if self.has_room || !self.bell.sleep() {
+            return Some(Duration::ZERO);
+        }
+        let (due, _) = self.timers.first()?;
+        Some(match *due - clock::now() {
+            Span(0) => Duration::ZERO,
+            // The poller counts in milliseconds, and must not wake up too early again and again.
+            Span(left) => Duration::from_nanos(left) + Duration::from_millis(1),
+        })
+    }
+
+    fn take_connected(&mut self) {
+        while let Ok((place, result)) = self.connected.1.try_recv() {
+            self.connected(place, result);
+        }
+    }
+
+    fn take_orders(&mut self) {
+        loop {
+            match self.orders.try_recv() {
+                Ok(order) => self.begin(order.task, order.timeout, Some(order.done)),
+                Err(TryRecvError::Empty) => return,
+                Err(TryRecvError::Disconnected) => {
+                    self.is_closing = true;
+                    return;
+                }
+            }
+        }
+    }
+
+    fn begin(&mut self, task: Task, timeout: Duration, done: Option<Done>) {
+        let (nodes, until) = (self.nodes.len(), after(timeout));
+        let attempts = match task {
+            Task::Command(_) => Attempts::at_command(nodes, until),
+            Task::Register | Task::Query(..) => Attempts::at_query(nodes, until),
+        };
+        self.next_id += 1;
+        let ask = Ask {
+            task,
+            timeout,
+            done,
+            serial: None,
+            attempts,
+            stage: Stage::Paused,
+            place: self.place,
+            due: until,
+        };
+        self.timers.insert((until, self.next_id));
+        self.asks.insert(self.next_id, ask);
+        self.advance(self.next_id);
+    }
+
+    /// Prepares the next attempt at a request. [`Driver::send`] sends it.
+    fn advance(&mut self, id: u64) {
+        let Some(ask) = self.asks.get_mut(&id) else {
+            return;
+        };
+        if matches!(ask.task, Task::Command(_)) && ask.serial.is_none() {
+            ask.stage = Stage::NoSession;
+            self.without_session.push_back(id);
+            self.has_room = true;
+        } else {
+            ask.stage = Stage::Queued;
+            self.nodes[ask.place].queue.push_back(id);
+        }
+        let until = ask.attempts.until();
+        self.set_due(id, until);
+    }
+
+    /// Lets commands continue that wait for a session. Opens another one if all are full.
+    fn use_sessions(&mut self) {
+        self.has_room = false;
+        while let Some(id) = self.without_session.front().copied() {
+            // It may have reached its deadline.
+            if let Some(ask) = self.asks.get_mut(&id) {
+                ask.serial = self.sessions.begin();
+                if ask.serial.is_none() {
+                    let timeout = ask.timeout;
+                    if self.sessions.may_open() {
+                        self.sessions.is_opening = true;
+                        self.begin(Task::Register, timeout, None);
+                    }
+                    return;
+                }
+                self.advance(id);
+            }
+            self.without_session.pop_front();
+        }
+    }
+
+    fn set_due(&mut self, id: u64, due: Time) {
+        if let Some(ask) = self.asks.get_mut(&id) {
+            self.timers.remove(&(ask.due, id));
+            ask.due = due;
+            self.timers.insert((due, id));
+        }
+    }
+
+    /// Sends queued requests to a server, up to its limit. Connects first if necessary.
+    fn send(&mut self, place: usize) {
+        let node = &mut self.nodes[place];
+        let Link::Open(open) = &mut node.link else {
+            return self.connect(place);
+        };
+        let mut sent = Vec::new();
+        let mut refused = Vec::new();
+        while open.has_room()
+            && let Some(id) = node.queue.pop_front()
+        {
+            // It may have reached its deadline.
+            let Some(ask) = self.asks.get_mut(&id) else {
+                continue;
+            };
+            let (request, bytes) = match &ask.task {
+                Task::Register => (Request::Register, 0),
+                Task::Query(consistency, query) => {
+                    (Request::Query(*consistency, query.clone()), query.len())
+                }
+                Task::Command(command) => {
+                    let Some(serial) = ask.serial else {
+                        unreachable!("a command has a serial number before it is queued");
+                    };
+                    let serial = self.sessions.again(serial);
+                    (Request::Command(serial, command.clone()), command.len())
+                }
+            };
+            let limit = open.terms.request_bytes_max;
+            if bytes as u64 > limit {
+                let why =
+                    format!("a request of {bytes} bytes exceeds the server's limit of {limit}");
+                refused.push((id, Failed(Failure::Refused, why)));
+                continue;
+            }
+            self.next_attempt += 1;
+            let attempt = self.next_attempt;
+            put_frame(&mut open.stream.output, |out| request.put(attempt, out));
+            open.sent.insert(attempt, id);
+            ask.stage = Stage::Sent(attempt, self.now);
+            let due = self.now + span(self.options.patience);
+            sent.push((id, due.min(ask.attempts.until())));
+        }
+        for (id, due) in sent {
+            self.set_due(id, due);
+        }
+        for (id, failed) in refused {
+            self.failed(id, failed);
+        }
+    }
+
+    /// Connects to a server on another thread, which may block.
+    fn connect(&mut self, place: usize) {
+        let node = &mut self.nodes[place];
+        node.link = Link::Connecting;
+        let address = node.address.clone();
+        let (options, bell) = (Arc::clone(&self.options), Arc::clone(&self.bell));
+        let connected = self.connected.0.clone();
+        let started = thread::Builder::new()
+            .name("raft-connect".to_string())
+            .spawn(move || {
+                let result = connect(&address, &options);
+                // The driver may have ended.
+                let _ = connected.send((place, result));
+                bell.ring();
+            });
+        if let Err(error) = started {
+            // It is handled later, because the caller may be handling another failure.
+            let failed = Err(Failed::from(error));
+            let _ = self.connected.0.send((place, failed));
+            self.bell.ring();
+        }
+    }
+
+    fn connected(&mut self, place: usize, result: Result<Accepted, Failed>) {
+        let token = Token(FIRST_NODE + place);
+        let open = result.and_then(|accepted| {
+            Open::new(accepted, &self.registry, token, self.options.patience).map_err(Failed::from)
+        });
+        match open {
+            Ok(open) => self.nodes[place].link = Link::Open(open),
+            Err(failed) => {
+                self.nodes[place].link = Link::Idle;
+                self.fail_queued(place, &failed);
+            }
+        }
+    }
+
+    fn fail_queued(&mut self, place: usize, failed: &Failed) {
+        for id in core::mem::take(&mut self.nodes[place].queue) {
+            self.failed(id, failed.clone());
+        }
+    }
+
+    /// Handles the answers of a server.
+    fn receive(&mut self, place: usize) {
+        while let Link::Open(open) = &mut self.nodes[place].link {
+            match open.receive(&mut self.scratch, self.now) {
+                Ok(Some((attempt, answer))) => {
+                    // The request may have reached its deadline, or been sent to another server.
+                    if let Some(id) = open.sent.remove(&attempt) {
+                        self.answered(id, attempt, answer);
+                    }
+                }
+                Ok(None) if open.stream.has_ended => {
+                    self.disconnect(place, "the connection was closed");
+                }
+                Ok(None) => break,
+                Err(error) => self.disconnect(place, &error.to_string()),
+            }
+        }
+    }
+
+    fn answered(&mut self, id: u64, attempt: u64, answer: Answer) {
+        match answer {
+            // This is the result even if the request was sent to another server since.
+            Answer::Reply(reply) => self.end(id, Ok(reply)),
+            Answer::Registered(session) => {
+                self.sessions.opened(session);
+                self.end(id, Ok(Bytes::new()));
+            }
+            Answer::Failed(failure, why) => {
+                if self.is_latest(id, attempt) {
+                    self.failed(id, Failed(failure, why));
+                }
+            }
+        }
+    }
+
+    /// Returns whether a request waits for the outcome of this attempt.
+    fn is_latest(&self, id: u64, attempt: u64) -> bool {
+        let stage = self.asks.get(&id).map(|ask| ask.stage);
+        matches!(stage, Some(Stage::Sent(sent, _)) if sent == attempt)
+    }
+
+    /// Closes a connection. The outcome of the requests on it is unknown.
+    fn disconnect(&mut self, place: usize, why: &str) {
+        let node = &mut self.nodes[place];
+        let Link::Open(mut open) = core::mem::replace(&mut node.link, Link::Idle) else {
+            return;
+        };
+        open.stream.close(&self.registry);
+        for (attempt, id) in open.sent {
+            if self.is_latest(id, attempt) {
+                self.failed(id, Failed(Failure::Unknown, why.to_string()));
+            }
+        }
+        self.fail_queued(place, &Failed(Failure::NotDone, why.to_string()));
+    }
+
+    fn flush(&mut self, place: usize) {
+        if let Link::Open(open) = &mut self.nodes[place].link
+            && let Err(error) = open.flush(self.now)
+        {
+            self.disconnect(place, &error.to_string());
+        }
+    }
+
+    /// Handles requests whose time has come.
+    fn take_due(&mut self) {
+        while let Some((due, id)) = self.timers.first().copied()
+            && due <= self.now
+        {
+            let Some(ask) = self.asks.get(&id) else {
+                unreachable!("a timer belongs to a request");
+            };
+            let place = ask.place;
+            match ask.stage {
+                Stage::Paused if self.now < ask.attempts.until() => self.advance(id),
+                Stage::Sent(_, at) => {
+                    let until = ask.attempts.until();
+                    let later = self.nodes[place].link.moves_until(self.options.patience);
+                    if self.now < later.min(until) {
+                        self.set_due(id, later.min(until));
+                        continue;
+                    }
+                    self.failed(id, Failed(Failure::Unknown, SILENT.to_string()));
+                    if let Link::Open(open) = &self.nodes[place].link
+                        && open.heard <= at
+                    {
+                        self.disconnect(place, SILENT);
+                    }
+                }
+                Stage::Paused | Stage::Queued | Stage::NoSession => {
+                    let last = self.last_error.clone();
+                    let why = last.unwrap_or_else(|| SILENT.to_string());
+                    self.end_unless_again(id, Failure::NotDone, why);
+                }
+            }
+        }
+    }
+
+    /// Handles a failed attempt.
+    fn failed(&mut self, id: u64, Failed(failure, why): Failed) {
+        let Some(ask) = self.asks.get_mut(&id) else {
+            return;
+        };
+        let why = format!("{}: {why}", self.nodes[ask.place].address);
+        if failure == Failure::SessionEnded
+            && let Some(serial) = ask.serial.take()
+        {
+            self.sessions.ended(serial.session);
+        } else {
+            // Another server may be better, also for new requests.
+            let next = (ask.place + 1) % self.nodes.len();
+            if self.place == ask.place {
+                self.place = next;
+            }
+            ask.place = next;
+        }
+        self.end_unless_again(id, failure, why);
+    }
+
+    fn end_unless_again(&mut self, id: u64, failure: Failure, why: String) {
+        let Some(ask) = self.asks.get_mut(&id) else {
+            return;
+        };
+        let next = ask.attempts.failed(failure, self.now);
+        match RemoteError::unless_again(next, failure, ask.timeout, &why) {
+            Ok(pause) => {
+                self.counts.retried();
+                self.last_error = Some(why);
+                ask.stage = Stage::Paused;
+                let due = self.now + span(pause);
+                self.set_due(id, due);
+            }
+            Err(error) => self.end(id, Err(error)),
+        }
+    }
+
+    fn end(&mut self, id: u64, result: Result<Bytes, RemoteError>) {
+        let Some(ask) = self.asks.remove(&id) else {
+            return;
+        };
+        self.timers.remove(&(ask.due, id));
+        if let Some(serial) = ask.serial {
+            self.sessions.answered(serial);
+        }
+        match ask.done {
+            Some(done) => {
+                self.counts.ended();
+                if catch_unwind(AssertUnwindSafe(|| done(result))).is_err() {
+                    error!("a callback of `RemoteClient::submit` panicked");
+                }
+            }
+            None => self.session_opened(result.err()),
+        }
+        self.has_room = !self.without_session.is_empty();
+    }
+
+    /// Continues after a session was opened, or could not be.
+    fn session_opened(&mut self, error: Option<RemoteError>) {
+        self.sessions.is_opening = false;
+        if let Some(error @ RemoteError::Refused(_)) = error {
+            // The servers would refuse the commands, too.
+            for id in core::mem::take(&mut self.without_session) {
+                self.end(id, Err(error.clone()));
+            }
+        }
+    }
+}

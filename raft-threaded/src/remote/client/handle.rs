@@ -1,0 +1,163 @@
+//! The side of a client's threads: passes their requests to the driver, and limits their number.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use crossbeam_channel::{Sender, unbounded};
+use mio::Poll;
+use raft_core::replica::{Command, encode_reply};
+use raft_core::{Bytes, Consistency};
+use serde::Serialize;
+
+use super::event_loop::{Driver, WAKER};
+use crate::base::inbox::Bell;
+use crate::remote::options::RemoteOptions;
+use crate::server::client::pending::Outcome;
+use crate::types::remote_error::RemoteError;
+
+/// Receives the encoded reply, or an error.
+pub(crate) type Done = Box<dyn FnOnce(Result<Bytes, RemoteError>) + Send>;
+
+/// The driver's end of a request whose reply is awaited. It reports an error if the driver drops it.
+pub(crate) struct Answered<T> {
+    outcome: Arc<Outcome<T, RemoteError>>,
+    timeout: Duration,
+    is_done: bool,
+}
+
+impl<T> Answered<T> {
+    pub(crate) const fn new(outcome: Arc<Outcome<T, RemoteError>>, timeout: Duration) -> Self {
+        Self {
+            outcome,
+            timeout,
+            is_done: false,
+        }
+    }
+
+    pub(super) fn with(mut self, result: Result<T, RemoteError>) {
+        self.is_done = true;
+        self.outcome.change(|place| *place = Some(result));
+    }
+}
+
+impl<T> Drop for Answered<T> {
+    /// The thread or the code that decodes the reply panicked, unless the request was refused.
+    fn drop(&mut self) {
+        if !self.is_done {
+            let (timeout, last) = (self.timeout, "the client panicked".to_string());
+            let error = RemoteError::Unknown { timeout, last };
+            self.outcome.change(|place| *place = Some(Err(error)));
+        }
+    }
+}
+
+/// The content of a request.
+#[derive(Debug)]
+pub(crate) enum Task {
+    /// Begin a session, for the driver itself.
+    Register,
+    Command(Bytes),
+    Query(Consistency, Bytes),
+}
+
+impl Task {
+    pub(crate) fn command(command: &impl Command) -> Self {
+        Self::Command(command.encode())
+    }
+
+    pub(crate) fn query(consistency: Consistency, query: &impl Serialize) -> Self {
+        Self::Query(consistency, encode_reply(query))
+    }
+}
+
+/// A request for the driver.
+pub(super) struct Order {
+    pub(super) task: Task,
+    pub(crate) timeout: Duration,
+    pub(crate) done: Done,
+}
+
+/// The clients' side of a driver. The driver ends after the last client was dropped and all its requests are complete.
+#[derive(Debug)]
+pub(super) struct Handle {
+    orders: Option<Sender<Order>>,
+    bell: Arc<Bell>,
+    counts: Arc<Counts>,
+    requests_max: usize,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Counts {
+    /// Requests of the program without a reply.
+    waiting: AtomicUsize,
+    retries: AtomicU64,
+}
+
+impl Counts {
+    pub(super) fn retried(&self) {
+        self.retries.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn ended(&self) {
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Handle {
+    pub(crate) fn start(options: RemoteOptions) -> Result<Self, io::Error> {
+        let poll = Poll::new()?;
+        let registry = poll.registry().try_clone()?;
+        let bell = Bell::new(&registry, WAKER)?;
+        let (sender, orders) = unbounded();
+        let counts = Arc::new(Counts::default());
+        let handle = Self {
+            orders: Some(sender),
+            bell: Arc::clone(&bell),
+            counts: Arc::clone(&counts),
+            requests_max: options.requests_max,
+        };
+        let driver = Driver::new(options, registry, bell, orders, counts);
+        thread::Builder::new()
+            .name("raft-remote".to_string())
+            .spawn(move || driver.run(poll))?;
+        Ok(handle)
+    }
+
+    /// Starts a request. `done` is called once, on the thread of the driver.
+    pub(super) fn ask(&self, task: Task, timeout: Duration, done: Done) -> Result<(), RemoteError> {
+        let waiting = self.counts.waiting.fetch_add(1, Ordering::Relaxed);
+        let refused = |last: String| {
+            self.counts.ended();
+            let timeout = Duration::ZERO;
+            Err(RemoteError::NotDone { timeout, last })
+        };
+        if waiting >= self.requests_max {
+            return refused(format!("{waiting} requests of this client wait already"));
+        }
+        let order = Order {
+            task,
+            timeout,
+            done,
+        };
+        let orders = self.orders.as_ref();
+        if orders.is_none_or(|orders| orders.send(order).is_err()) {
+            return refused("the thread of this client has ended".to_string());
+        }
+        self.bell.ring();
+        Ok(())
+    }
+
+    pub(crate) fn retries(&self) -> u64 {
+        self.counts.retries.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.orders = None;
+        self.bell.ring();
+    }
+}

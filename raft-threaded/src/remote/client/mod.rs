@@ -1,0 +1,241 @@
+//! A client of a replicated state machine in other processes.
+
+pub(crate) mod async_client;
+mod connection;
+mod event_loop;
+mod handle;
+mod sessions;
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::replica::StateMachine;
+use raft_core::{Bytes, Consistency};
+use serde::Serialize;
+
+use self::async_client::AsyncRemoteClient;
+use self::handle::{Answered, Handle, Task};
+use super::options::RemoteOptions;
+use crate::base::slot::Slot;
+use crate::server::client::pending::Pending;
+use crate::types::address::parse_address;
+use crate::types::remote_error::RemoteError;
+
+/// A client of a replicated state machine in other processes, see
+/// [`Server::serve_clients`](crate::Server::serve_clients).
+///
+/// It sends each request to one server after another until it has the reply or the timeout has passed. A command takes
+/// effect at most once, however often it is sent: the client opens sessions for its commands.
+///
+/// Clones share connections and sessions, and can be used from any thread. They can have many requests in flight, which
+/// take effect in any order: wait for the reply to a command before you send one that depends on it.
+///
+/// ```no_run
+/// # use raft_core::replica::{Serde, StateMachine};
+/// use raft_threaded::{Password, RemoteClient, RemoteError, RemoteOptions};
+///
+/// # fn add<Counter>() -> Result<(), RemoteError>
+/// # where
+/// #     Counter: StateMachine<Command = Serde<u64>, Query = (), Reply = u64>,
+/// # {
+/// let mut options = RemoteOptions::new(["db1:7200", "db2:7200", "db3:7200"]);
+/// options.password = Password::new("open sesame");
+/// let client = RemoteClient::<Counter>::new(options)?;
+/// let sum = client.propose(&Serde(42))?;
+/// assert!(client.query(&())? >= sum);
+/// # Ok(())
+/// # }
+/// ```
+pub struct RemoteClient<S> {
+    driver: Arc<Handle>,
+    timeout: Duration,
+    machine: PhantomData<fn() -> S>,
+}
+
+impl<S> Clone for RemoteClient<S> {
+    fn clone(&self) -> Self {
+        self.with_timeout(self.timeout)
+    }
+}
+
+impl<S> fmt::Debug for RemoteClient<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut client = f.debug_struct("RemoteClient");
+        client
+            .field("timeout", &self.timeout)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<S> RemoteClient<S> {
+    /// Creates a client, which connects when it sends its first request.
+    ///
+    /// # Errors
+    ///
+    /// If an address is invalid, there is none, or the operating system provides no thread.
+    pub fn new(options: RemoteOptions) -> Result<Self, RemoteError> {
+        if options.nodes.is_empty() {
+            return Err(RemoteError::Refused(
+                "there is no server to ask".to_string(),
+            ));
+        }
+        for address in &options.nodes {
+            parse_address(address).map_err(|error| RemoteError::Address {
+                address: address.clone(),
+                error,
+            })?;
+        }
+        let timeout = options.timeout;
+        let driver = Handle::start(options).map_err(|error| {
+            RemoteError::Refused(format!("cannot start the thread of a client: {error}"))
+        })?;
+        Ok(Self {
+            driver: Arc::new(driver),
+            timeout,
+            machine: PhantomData,
+        })
+    }
+
+    /// Returns a client with another timeout, which shares connections and sessions with this one.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self {
+            driver: Arc::clone(&self.driver),
+            timeout,
+            machine: PhantomData,
+        }
+    }
+
+    /// Returns a client whose requests can be awaited on any executor. It shares connections and sessions with this one.
+    #[must_use]
+    pub fn to_async(&self) -> AsyncRemoteClient<S> {
+        AsyncRemoteClient::new(self.clone())
+    }
+
+    /// Returns the number of retries so far, of all clones.
+    #[must_use]
+    pub fn retries(&self) -> u64 {
+        self.driver.retries()
+    }
+}
+
+impl<S: StateMachine> RemoteClient<S> {
+    /// Replicates a command and waits for the state machine's reply.
+    ///
+    /// # Errors
+    ///
+    /// [`RemoteError::retry`] tells whether the command may be sent again.
+    pub fn propose(&self, command: &S::Command) -> Result<S::Reply, RemoteError> {
+        self.wait(Task::command(command))
+    }
+
+    /// Answers a linearizable query: it sees every command that any server answered before.
+    ///
+    /// # Errors
+    ///
+    /// If the cluster refuses the query or does not answer in time.
+    pub fn query(&self, query: &S::Query) -> Result<S::Reply, RemoteError>
+    where
+        S::Query: Serialize,
+    {
+        self.query_with(Consistency::Linearizable, query)
+    }
+
+    /// Answers a query with the given consistency, as [`Client::query_with`](crate::Client::query_with).
+    ///
+    /// # Errors
+    ///
+    /// As [`RemoteClient::query`].
+    pub fn query_with(
+        &self,
+        consistency: Consistency,
+        query: &S::Query,
+    ) -> Result<S::Reply, RemoteError>
+    where
+        S::Query: Serialize,
+    {
+        self.wait(Task::query(consistency, query))
+    }
+
+    /// Replicates a command without waiting. Calls `done` exactly once, with the state machine's reply or an error.
+    ///
+    /// `done` runs on the thread that serves all clones of this client, so it must not block or wait for one of them.
+    /// Pass the reply on, for example through a channel; submitting the next request is fine. It is called even if all
+    /// clones have been dropped.
+    ///
+    /// # Errors
+    ///
+    /// If too many requests of this client wait. The command was not sent, and `done` is not called.
+    pub fn submit<F>(&self, command: &S::Command, done: F) -> Result<(), RemoteError>
+    where
+        S: 'static,
+        F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
+    {
+        self.start(Task::command(command), done)
+    }
+
+    /// Answers a query without waiting, like [`RemoteClient::submit`].
+    ///
+    /// # Errors
+    ///
+    /// As [`RemoteClient::submit`].
+    pub fn submit_query<F>(
+        &self,
+        consistency: Consistency,
+        query: &S::Query,
+        done: F,
+    ) -> Result<(), RemoteError>
+    where
+        S: 'static,
+        S::Query: Serialize,
+        F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
+    {
+        self.start(Task::query(consistency, query), done)
+    }
+
+    fn start<F>(&self, task: Task, done: F) -> Result<(), RemoteError>
+    where
+        S: 'static,
+        F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
+    {
+        let read = reader::<S>(&task);
+        let done = move |reply: Result<Bytes, RemoteError>| done(reply.and_then(read));
+        self.driver.ask(task, self.timeout, Box::new(done))
+    }
+
+    fn wait(&self, task: Task) -> Result<S::Reply, RemoteError> {
+        let read = reader::<S>(&task);
+        read(self.pend(task, Ok).wait()?)
+    }
+
+    /// Starts a request whose reply can be awaited. `read` decodes it on the thread that serves all clones.
+    pub(super) fn pend<T: Send + 'static>(
+        &self,
+        task: Task,
+        read: fn(Bytes) -> Result<T, RemoteError>,
+    ) -> Pending<T, RemoteError> {
+        let outcome = Arc::new(Slot::new(None));
+        let answered = Answered::new(Arc::clone(&outcome), self.timeout);
+        let done = move |reply: Result<Bytes, RemoteError>| answered.with(reply.and_then(read));
+        if let Err(error) = self.driver.ask(task, self.timeout, Box::new(done)) {
+            outcome.change(|place| *place = Some(Err(error)));
+        }
+        Pending::new(outcome, None)
+    }
+}
+
+/// Returns a function that decodes the reply to a request.
+pub(super) fn reader<S: StateMachine>(task: &Task) -> fn(Bytes) -> Result<S::Reply, RemoteError> {
+    const OTHER: &str =
+        "this program cannot read the reply: run the same version on clients and servers";
+    match task {
+        Task::Command(_) | Task::Register => {
+            |reply| S::decode_reply(&reply).ok_or_else(|| RemoteError::ReplyLost(OTHER.to_string()))
+        }
+        Task::Query(..) => {
+            |reply| S::decode_reply(&reply).ok_or_else(|| RemoteError::Refused(OTHER.to_string()))
+        }
+    }
+}

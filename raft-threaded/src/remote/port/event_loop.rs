@@ -1,0 +1,539 @@
+//! The client port of a server: a thread with its own sockets, on top of the in-process [`AsyncClient`].
+//!
+//! Invariant: the thread that drives the server only passes results on; encoding and sockets cost it no time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use mio::net::{TcpListener, TcpStream};
+use mio::{Events, Interest, Poll, Registry, Token};
+use raft_core::replica::{Command, StateMachine, decode_reply};
+use raft_core::{Span, Time};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tracing::{error, warn};
+
+use super::Counts;
+use super::answering::{Outcome, PANICKED, answer, guarded};
+use super::connection::{Connection, Stage, Taken};
+use crate::base::clock;
+use crate::base::inbox::Bell;
+use crate::net::client_memory::Budget;
+use crate::net::socket_options::prepare_client;
+use crate::net::stream::Security;
+use crate::remote::framed::Stream;
+use crate::remote::options::ClientPort;
+use crate::remote::protocol::{
+    Answer, Hello, Received, Refusal, Request, Terms, VERSION, Welcome, put_frame,
+};
+use crate::runtime::front;
+use crate::runtime::group::calls::Call;
+use crate::runtime::group::replies::{Completion, Waiter};
+use crate::server::client::futures::AsyncClient;
+use crate::server::listen;
+use crate::transport::Refusals;
+use crate::types::error::{ClientError, StartError};
+use crate::types::retry::Failure;
+
+const WAKER: Token = Token(0);
+const LISTENER: Token = Token(1);
+const FIRST_CONNECTION: usize = 2;
+
+/// The number of messages that are taken from a connection before others get their turn.
+const TURN_MESSAGES: usize = 256;
+/// The number of connections of strangers beside those of clients. The oldest of them makes room for another.
+const STRANGERS_MAX: usize = 256;
+/// Pause after `accept` failed, usually because there are too many open files.
+const PAUSE: Span = Span::from_millis(200);
+/// The largest limit for requests. No larger command can be replicated.
+const REQUEST_BYTES_MAX: u64 = 256 << 20;
+const SCRATCH_BYTES: usize = 64 << 10;
+/// The memory for clients besides the largest request.
+const SPARE_BYTES: usize = 64 << 10;
+
+/// The result of a request, for the thread of the port.
+struct Done<R> {
+    token: Token,
+    id: u64,
+    /// The size of the request.
+    bytes: usize,
+    result: Result<Outcome<R>, ClientError>,
+}
+
+pub(super) struct Port<S: StateMachine> {
+    options: ClientPort,
+    client: AsyncClient<S>,
+    security: Security,
+    poll: Poll,
+    registry: Registry,
+    listener: TcpListener,
+    /// When to accept connections, unless there are none.
+    accept_at: Option<Time>,
+    bell: Arc<Bell>,
+    results: Receiver<Done<S::Reply>>,
+    /// For the completions of requests.
+    to_results: Sender<Done<S::Reply>>,
+    connections: BTreeMap<Token, Connection>,
+    next_token: usize,
+    /// Connections that may have work to do.
+    ready: BTreeSet<Token>,
+    budget: Budget,
+    /// Connections that wait for memory.
+    without_memory: BTreeSet<Token>,
+    /// Whether connections have released memory since these began to wait.
+    has_freed: bool,
+    /// The use and the limit of memory in the counters.
+    published: [u64; 2],
+    /// Whether the server has to be woken for requests.
+    has_passed_on: bool,
+    /// No connection ends on its own before this time.
+    look_at: Time,
+    refusals: Refusals,
+    counts: Arc<Counts>,
+    scratch: Vec<u8>,
+    now: Time,
+}
+
+impl<S> Port<S>
+where
+    S: StateMachine + 'static,
+    S::Query: Serialize + DeserializeOwned,
+    S::Reply: Send,
+{
+    pub(super) fn open(
+        mut options: ClientPort,
+        client: AsyncClient<S>,
+        security: Security,
+        counts: Arc<Counts>,
+    ) -> Result<Self, StartError> {
+        let mut listener = listen(options.listen, "clients")?;
+        let system = StartError::system("cannot poll the client port");
+        let poll = Poll::new().map_err(system)?;
+        let registry = poll.registry().try_clone().map_err(system)?;
+        let bell = Bell::new(&registry, WAKER).map_err(system)?;
+        registry
+            .register(&mut listener, LISTENER, Interest::READABLE)
+            .map_err(system)?;
+        // Without any, clients would wait until their deadlines.
+        options.requests_max = options.requests_max.max(1);
+        options.request_bytes_max = options.request_bytes_max.min(REQUEST_BYTES_MAX);
+        let request_bytes_max = usize::try_from(options.request_bytes_max).unwrap_or(usize::MAX);
+        let memory = options.memory_bytes_max;
+        let memory = memory.max(request_bytes_max.saturating_add(SPARE_BYTES));
+        let (to_results, results) = unbounded();
+        Ok(Self {
+            options,
+            client,
+            security,
+            poll,
+            registry,
+            listener,
+            accept_at: Some(Time(0)),
+            bell,
+            results,
+            to_results,
+            connections: BTreeMap::new(),
+            next_token: FIRST_CONNECTION,
+            ready: BTreeSet::new(),
+            budget: Budget::new(memory),
+            without_memory: BTreeSet::new(),
+            has_freed: false,
+            published: [0; 2],
+            has_passed_on: false,
+            look_at: Time(u64::MAX),
+            refusals: Refusals::default(),
+            counts,
+            scratch: vec![0; SCRATCH_BYTES],
+            now: clock::now(),
+        })
+    }
+
+    pub(super) fn address(&self) -> io::Result<SocketAddr> {
+        self.listener.local_addr()
+    }
+
+    pub(super) const fn bell(&self) -> &Arc<Bell> {
+        &self.bell
+    }
+
+    /// Serves clients until `stopping` is set, which happens after the server has completed all requests.
+    pub(super) fn run(mut self, stopping: &AtomicBool) {
+        let mut events = Events::with_capacity(1_024);
+        loop {
+            self.bell.answer();
+            let is_last = stopping.load(Ordering::SeqCst);
+            self.now = clock::now();
+            for event in &events {
+                if event.token() == LISTENER {
+                    self.accept_at = Some(Time(0));
+                } else if let Some(connection) = self.connections.get_mut(&event.token()) {
+                    connection.stream.on_ready(event);
+                    self.ready.insert(event.token());
+                }
+            }
+            self.take_results();
+            self.accept();
+            for token in core::mem::take(&mut self.ready) {
+                self.serve(token);
+            }
+            if core::mem::take(&mut self.has_passed_on) {
+                self.client.ring();
+            }
+            self.end_overdue();
+            if is_last {
+                return;
+            }
+            self.end_excessive();
+            if core::mem::take(&mut self.has_freed) {
+                self.ready.append(&mut self.without_memory);
+            }
+            self.counts
+                .occupied(&mut self.published, self.budget.in_use());
+            if let Err(error) = self.wait(&mut events)
+                && error.kind() != ErrorKind::Interrupted
+            {
+                error!(%error, "polling the client port failed");
+            }
+        }
+    }
+
+    fn wait(&mut self, events: &mut Events) -> io::Result<()> {
+        let dues = [Some(self.look_at), self.accept_at, self.budget.next_check()];
+        let due = dues.into_iter().flatten().min().unwrap_or(self.look_at);
+        let timeout = if !self.ready.is_empty() || !self.bell.sleep() {
+            Some(Duration::ZERO)
+        } else if due == Time(u64::MAX) {
+            None
+        } else {
+            // The poller counts in milliseconds, and must not wake up too early again and again.
+            Some(Duration::from_nanos((due - clock::now()).0) + Duration::from_millis(1))
+        };
+        self.poll.poll(events, timeout)
+    }
+
+    fn accept(&mut self) {
+        while self.accept_at.is_some_and(|at| at <= self.now) {
+            match self.listener.accept() {
+                Ok((socket, from)) => {
+                    if let Err(error) = self.set_up(socket, from) {
+                        warn!(client = %from, %error, "cannot set up a client connection");
+                    }
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.accept_at = None,
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::Interrupted | ErrorKind::ConnectionAborted
+                    ) => {}
+                Err(error) => {
+                    if (self.refusals).is_news(None, error.to_string(), self.now) {
+                        warn!(%error, "cannot accept a client; trying again");
+                    }
+                    self.accept_at = Some(self.now + PAUSE);
+                }
+            }
+        }
+    }
+
+    fn set_up(&mut self, socket: TcpStream, from: SocketAddr) -> io::Result<()> {
+        prepare_client(&socket)?;
+        let token = Token(self.next_token);
+        let wire = self.security.accept_client(socket)?;
+        let stream = Stream::new(wire, &self.registry, token)?;
+        self.next_token += 1;
+        self.make_room();
+        let connection = Connection::new(stream, from, &self.options, self.now);
+        let ends_at = connection.ends_at(&self.options, self.now);
+        self.look_at = self.look_at.min(ends_at);
+        self.connections.insert(token, connection);
+        self.ready.insert(token);
+        Ok(())
+    }
+
+    /// Ends the oldest connection of a stranger if there are too many connections.
+    fn make_room(&mut self) {
+        if self.connections.len() < self.options.clients_max.saturating_add(STRANGERS_MAX) {
+            return;
+        }
+        // Tokens ascend with time.
+        let mut connections = self.connections.iter();
+        let oldest = connections.find(|(_, it)| it.stage != Stage::Client);
+        if let Some(oldest) = oldest.map(|(token, _)| *token) {
+            self.end(oldest);
+        }
+    }
+
+    /// Reads and passes on requests of a client, and writes its answers.
+    fn serve(&mut self, token: Token) {
+        let Some(mut connection) = self.connections.remove(&token) else {
+            return;
+        };
+        self.count(&mut connection);
+        let (mut is_in_use, mut is_full) = (true, false);
+        let mut taken = 0;
+        while taken < TURN_MESSAGES && !matches!(connection.stage, Stage::Refused { .. }) {
+            taken += 1;
+            let message = connection.take(&self.options, &mut self.scratch, self.now);
+            let handled = match message {
+                Ok(Taken::Message(Received::Hello(hello))) => self.admit(&mut connection, &hello),
+                Ok(Taken::Message(Received::Request(id, request))) => {
+                    self.pass_on(token, &mut connection, id, request);
+                    Ok(())
+                }
+                Ok(Taken::Nothing) => break,
+                Ok(Taken::Full) => {
+                    is_full = true;
+                    break;
+                }
+                Ok(Taken::NoMemory(needed)) => {
+                    self.budget.lack(needed, self.now);
+                    self.without_memory.insert(token);
+                    break;
+                }
+                Ok(Taken::End) => {
+                    is_in_use = false;
+                    break;
+                }
+                Err(refusal) => Err(refusal),
+            };
+            if let Err(refusal) = handled {
+                self.refuse(&mut connection, &refusal);
+            }
+        }
+        is_in_use &= connection.flush(self.now).is_ok();
+        self.count(&mut connection);
+        let has_more = match connection.stage {
+            Stage::Refused { .. } => connection.discard(&mut self.scratch),
+            // Sent answers make room.
+            Stage::Stranger { .. } | Stage::Client => {
+                taken == TURN_MESSAGES || is_full && connection.has_room(&self.options)
+            }
+        };
+        if has_more {
+            self.ready.insert(token);
+        }
+        is_in_use &= !connection.stream.has_ended;
+        self.connections.insert(token, connection);
+        if !is_in_use {
+            self.end(token);
+        }
+    }
+
+    fn admit(&self, connection: &mut Connection, hello: &Hello) -> Result<(), Refusal> {
+        if let Some(password) = &self.options.password
+            && !password.is(&hello.password)
+        {
+            return Err(if hello.password.is_empty() {
+                Refusal::NoPassword
+            } else {
+                Refusal::WrongPassword
+            });
+        }
+        let is_client = |other: &&Connection| other.stage == Stage::Client;
+        if self.connections.values().filter(is_client).count() >= self.options.clients_max {
+            return Err(Refusal::Full(self.options.clients_max));
+        }
+        connection.stage = Stage::Client;
+        self.counts.connected();
+        let terms = Terms {
+            request_bytes_max: self.options.request_bytes_max,
+            requests_max: self.options.requests_max,
+        };
+        put_frame(&mut connection.stream.output, |out| {
+            Welcome::Accepted(terms).put(out);
+        });
+        Ok(())
+    }
+
+    fn refuse(&mut self, connection: &mut Connection, refusal: &Refusal) {
+        self.counts.refused();
+        let client = connection.from;
+        if self
+            .refusals
+            .is_news(Some(client.ip()), refusal.to_string(), self.now)
+        {
+            warn!(%client, "refused a client: {refusal}");
+        }
+        if connection.stage == Stage::Client {
+            self.counts.disconnected();
+        }
+        connection.refuse(refusal, self.now);
+        let ends_at = connection.ends_at(&self.options, self.now);
+        self.look_at = self.look_at.min(ends_at);
+    }
+
+    /// Passes a request on to the server, or answers it if that is impossible.
+    fn pass_on(&mut self, token: Token, connection: &mut Connection, id: u64, request: Request) {
+        self.counts.asked();
+        let refused = |why: String| Answer::Failed(Failure::Refused, why);
+        let unreadable = |what: &str, error: &dyn std::fmt::Display| {
+            refused(format!(
+                "the server's program cannot read the {what}: {error}; run the same version on clients and servers"
+            ))
+        };
+        let (call, bytes) = match request {
+            Request::Register => {
+                let done = self.completion(token, id, 0, Outcome::Registered);
+                (
+                    Call::Request(front::Request::Register, Waiter::Session(done)),
+                    0,
+                )
+            }
+            Request::Command(serial, command) => {
+                let bytes = command.len();
+                match guarded(|| S::Command::decode(&command)) {
+                    Some(Ok(command)) => {
+                        let done = self.completion(token, id, bytes, Outcome::Executed);
+                        let request = front::Request::ProposeIn(serial, command);
+                        (Call::Request(request, Waiter::Reply(done)), bytes)
+                    }
+                    Some(Err(error)) => {
+                        return connection.answer(id, &unreadable("command", &error));
+                    }
+                    None => return connection.answer(id, &unreadable("command", &PANICKED)),
+                }
+            }
+            Request::Query(consistency, query) => {
+                let bytes = query.len();
+                match guarded(|| decode_reply::<S::Query>(&query)) {
+                    Some(Some(query)) => {
+                        let done = self.completion(token, id, bytes, Outcome::Answered);
+                        let request = front::Request::Query(consistency, query);
+                        (Call::Request(request, Waiter::Reply(done)), bytes)
+                    }
+                    Some(None) => {
+                        let other = "it is of another type";
+                        return connection.answer(id, &unreadable("query", &other));
+                    }
+                    None => return connection.answer(id, &unreadable("query", &PANICKED)),
+                }
+            }
+            Request::Other(kind) => {
+                let (major, minor) = VERSION;
+                let why = format!(
+                    "the server has format client {major}.{minor}, which has no request of kind {kind}"
+                );
+                return connection.answer(id, &refused(why));
+            }
+        };
+        match self.client.put(call) {
+            Ok(()) => {
+                connection.asked(bytes);
+                self.has_passed_on = true;
+            }
+            // It was not accepted, so it has no effect.
+            Err(error) => {
+                connection.answer(id, &Answer::Failed(Failure::NotDone, error.to_string()));
+            }
+        }
+    }
+
+    /// Returns a completion that passes a result to the thread of this port.
+    fn completion<T: 'static>(
+        &self,
+        token: Token,
+        id: u64,
+        bytes: usize,
+        outcome: fn(T) -> Outcome<S::Reply>,
+    ) -> Completion<T> {
+        let (results, bell) = (self.to_results.clone(), Arc::clone(&self.bell));
+        Completion::call(move |result: Result<T, ClientError>| {
+            let result = result.map(outcome);
+            // The port may be closed.
+            let _ = results.send(Done {
+                token,
+                id,
+                bytes,
+                result,
+            });
+            bell.ring();
+        })
+    }
+
+    fn take_results(&mut self) {
+        while let Ok(done) = self.results.try_recv() {
+            // The client may have disconnected.
+            if let Some(connection) = self.connections.get_mut(&done.token) {
+                connection.answered(done.bytes);
+                if connection.stage == Stage::Client {
+                    connection.answer(done.id, &answer::<S>(done.result));
+                }
+                self.ready.insert(done.token);
+            }
+        }
+    }
+
+    fn end(&mut self, token: Token) {
+        if let Some(mut connection) = self.connections.remove(&token) {
+            connection.stream.close(&self.registry);
+            self.budget.release(connection.counted);
+            self.without_memory.remove(&token);
+            self.has_freed = true;
+            if connection.stage == Stage::Client {
+                self.counts.disconnected();
+            }
+        }
+    }
+
+    /// Counts the memory of a connection, and tells it how much it may occupy.
+    fn count(&mut self, connection: &mut Connection) {
+        let (bytes, needs_watch) = (connection.bytes(), connection.needs_watch());
+        self.has_freed |= bytes < connection.counted;
+        let counted = &mut connection.counted;
+        connection.share = self.budget.count(counted, bytes, needs_watch, self.now);
+    }
+
+    /// Ends the connections of clients that do not read, or that occupy too much memory.
+    fn end_excessive(&mut self) {
+        if !self.budget.is_due(self.now) {
+            return;
+        }
+        if self.without_memory.is_empty() {
+            self.budget.lack_nothing();
+        }
+        let clients = self.connections.iter();
+        let clients = clients.filter(|(_, connection)| connection.stage == Stage::Client);
+        let uses = clients.map(|(token, connection)| (*token, connection.usage(self.now)));
+        let uses: Vec<_> = uses.collect();
+        for (token, excess) in self.budget.over(self.now, &uses) {
+            if let Some(mut connection) = self.connections.remove(&token) {
+                self.refuse(&mut connection, &excess.into());
+                self.connections.insert(token, connection);
+                self.ready.insert(token);
+            }
+        }
+        // The next check follows if one of them still does not read, or still has no memory.
+        let unread = uses.iter().filter(|(_, used)| used.unread.is_some());
+        self.ready.extend(unread.map(|(token, _)| *token));
+        self.ready.append(&mut self.without_memory);
+    }
+
+    /// Ends connections whose time is over.
+    fn end_overdue(&mut self) {
+        if self.now < self.look_at {
+            return;
+        }
+        self.look_at = Time(u64::MAX);
+        let mut overdue = Vec::new();
+        for (token, connection) in &self.connections {
+            let ends_at = connection.ends_at(&self.options, self.now);
+            if ends_at <= self.now {
+                overdue.push(*token);
+            } else {
+                self.look_at = self.look_at.min(ends_at);
+            }
+        }
+        for token in overdue {
+            self.end(token);
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "tests.rs"]
+mod tests;

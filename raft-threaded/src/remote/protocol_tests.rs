@@ -1,0 +1,182 @@
+use quickcheck::{Arbitrary, Gen};
+
+use super::*;
+use crate::remote::protocol_check::{check_client_frames, read};
+use crate::transport::handshake::Opening;
+
+const SEEDS: u64 = 500;
+
+fn entry(choices: &mut Gen) -> EntryId {
+    EntryId {
+        term: Term(u64::arbitrary(choices)),
+        index: Index(u64::arbitrary(choices)),
+    }
+}
+
+fn request(choices: &mut Gen) -> Request {
+    let bytes = Bytes::from(Vec::<u8>::arbitrary(choices));
+    match u8::arbitrary(choices) % 4 {
+        0 => Request::Register,
+        1 => {
+            let serial = Serial {
+                session: SessionId(entry(choices)),
+                sequence: Sequence(u64::arbitrary(choices)),
+                lowest: Sequence(u64::arbitrary(choices)),
+            };
+            Request::Command(serial, bytes)
+        }
+        2 => Request::Query(Consistency::Lease, bytes),
+        _ => Request::Query(Consistency::Linearizable, bytes),
+    }
+}
+
+fn answer(choices: &mut Gen) -> Answer {
+    match u8::arbitrary(choices) % 3 {
+        0 => Answer::Reply(Bytes::from(Vec::<u8>::arbitrary(choices))),
+        1 => Answer::Registered(SessionId(entry(choices))),
+        _ => {
+            let failure = failure(2 + u8::arbitrary(choices) % 6).unwrap();
+            Answer::Failed(failure, String::arbitrary(choices))
+        }
+    }
+}
+
+fn frame(put: impl FnOnce(&mut BytesMut)) -> BytesMut {
+    let mut frame = BytesMut::new();
+    put_frame(&mut frame, put);
+    frame
+}
+
+fn hello() -> Hello {
+    Hello {
+        minor: VERSION.1,
+        password: Bytes::from("sesame"),
+    }
+}
+
+#[test]
+fn messages_decode_to_themselves_from_any_split_of_the_stream() {
+    for seed in 0..SEEDS {
+        let choices = &mut Gen::from_size_and_seed(20, seed);
+        let mut stream = frame(|out| hello().put(out));
+        let mut expected = vec![Received::Hello(hello())];
+        for id in 0..4 {
+            let request = request(choices);
+            stream.unsplit(frame(|out| request.put(id, out)));
+            expected.push(Received::Request(id, request));
+        }
+        for piece in [1, 7, stream.len()] {
+            assert_eq!(read(&stream, piece), (expected.clone(), None), "{seed}");
+        }
+        let answer = answer(choices);
+        let mut sent = frame(|out| answer.put(seed, out));
+        let body = take_frame(&mut sent, ANSWER_BYTES_MAX).unwrap().unwrap();
+        assert_eq!(Answer::decode(body), Ok((seed, answer)));
+    }
+}
+
+#[test]
+fn arbitrary_bytes_are_read_or_refused_within_the_limit() {
+    for seed in 0..SEEDS {
+        let choices = &mut Gen::from_size_and_seed(200, seed);
+        check_client_frames(&Vec::<u8>::arbitrary(choices), 5);
+    }
+}
+
+/// Regression: with a password of 776 bytes, the first bytes looked like a TLS handshake.
+#[test]
+fn a_password_may_have_any_length() {
+    for length in [0, 6, 776, 40_000, u16::MAX.into()] {
+        let hello = Hello {
+            password: vec![7; length].into(),
+            ..hello()
+        };
+        let stream = frame(|out| hello.put(out));
+        let found = read(&stream, stream.len());
+        assert_eq!(
+            found,
+            (vec![Received::Hello(hello)], None),
+            "{length} bytes"
+        );
+    }
+}
+
+/// A program on the wrong port learns it from the first answer, in its own protocol.
+#[test]
+fn clients_of_other_protocols_get_an_error_in_theirs() {
+    let peer = frame(|out| out.put_slice(&Opening::WhoAreYou.encode()));
+    for (stream, found, answer) in [
+        (&b"GET / HTTP/1.1\r\n\r\n"[..], HTTP, &b"HTTP/1.1 400 "[..]),
+        (b"*1\r\n$4\r\nPING\r\n", OTHER, b"-ERR this port is for"),
+        (b"PING\r\n", OTHER, b"-ERR "),
+        (&peer, PEER, b""),
+    ] {
+        let refusal = read(stream, stream.len()).1.unwrap();
+        assert_eq!(refusal, Refusal::Foreign(found));
+        assert!(refusal.answer().starts_with(answer), "{refusal}");
+    }
+    let tls = [22, 3, 1, 2, 0, 1, 0, 1];
+    assert_eq!(read(&tls, 8).1, Some(Refusal::Encrypted));
+}
+
+#[test]
+fn later_minor_versions_are_accepted_and_major_ones_refused() {
+    let later = |version: (u16, u16)| {
+        let mut body = BytesMut::new();
+        hello().put(&mut body);
+        body[8..10].copy_from_slice(&version.0.to_le_bytes());
+        body[10..12].copy_from_slice(&version.1.to_le_bytes());
+        body.put_slice(b"a field that this version does not know");
+        let mut stream = frame(|out| out.put_slice(&body));
+        stream.unsplit(frame(|out| Request::Other(99).put(7, out)));
+        read(&stream, stream.len())
+    };
+    let minor = VERSION.1 + 1;
+    let expected = vec![
+        Received::Hello(Hello { minor, ..hello() }),
+        Received::Request(7, Request::Other(99)),
+    ];
+    assert_eq!(later((VERSION.0, minor)), (expected, None));
+    let version = (VERSION.0 + 1, 0);
+    assert_eq!(later(version), (vec![], Some(Refusal::Version(version))));
+}
+
+/// Clients and servers of different releases talk to each other.
+#[test]
+fn the_encoding_of_version_1_0_is_stable() {
+    let terms = Terms {
+        request_bytes_max: 1 << 24,
+        requests_max: 1_024,
+    };
+    let serial = Serial {
+        session: SessionId(EntryId {
+            term: Term(2),
+            index: Index(5),
+        }),
+        sequence: Sequence(3),
+        lowest: Sequence(1),
+    };
+    let command = Request::Command(serial, Bytes::from("x"));
+    let refused = Answer::Failed(Failure::Refused, "no".to_string());
+    for (found, expected) in [
+        (
+            frame(|out| hello().put(out)),
+            &b"\x14\0\0\0\xda\x05~vraft-cli\x01\0\0\0\x06\0sesame"[..],
+        ),
+        (
+            frame(|out| Welcome::Accepted(terms).put(out)),
+            b"\x19\0\0\0\x80\x8f\x1d\x92raft-cli\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\x04\0\0",
+        ),
+        (
+            frame(|out| command.put(7, out)),
+            b"*\0\0\0\x1f\xa6O8\x07\0\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\
+              \x03\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0x",
+        ),
+        (
+            frame(|out| refused.put(7, out)),
+            b"\x0b\0\0\0\x0a\x88\x80a\x07\0\0\0\0\0\0\0\x07no",
+        ),
+    ] {
+        assert_eq!(found, expected);
+    }
+}

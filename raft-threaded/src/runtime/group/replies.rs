@@ -1,0 +1,163 @@
+//! Clients in this process that wait for the result of a request.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use crossbeam_channel::Sender;
+use raft_core::RequestId;
+use raft_core::replica::{RequestError, SessionId, Stale, StateMachine};
+use tracing::error;
+
+use crate::runtime::front::{Answer, Front};
+use crate::runtime::group::ReplicaThread;
+use crate::runtime::group::admin::Carried;
+use crate::server::client::pending::Outcome;
+use crate::types::error::ClientError;
+
+/// A channel for the replies of a [`crate::Queue`], with the tokens of their commands.
+pub(crate) type Replies<R> = Sender<(u64, Result<R, ClientError>)>;
+
+/// The client's end of a request. It receives exactly one result, on the thread that drives the replica, even if the
+/// server stops.
+pub(crate) struct Completion<R>(Option<Complete<R>>);
+
+enum Complete<R> {
+    Call(Box<dyn FnOnce(Result<R, ClientError>) + Send>),
+    Queue(u64, Arc<Replies<R>>),
+    Pending(Arc<Outcome<R>>),
+}
+
+impl<R> Complete<R> {
+    fn with(self, result: Result<R, ClientError>) {
+        match self {
+            // Catch a panic, which must not stop the server or affect other clients. If the thread is already
+            // unwinding, a second panic would abort the process.
+            Self::Call(complete) => {
+                if catch_unwind(AssertUnwindSafe(|| complete(result))).is_err() {
+                    error!("a callback of `Client::submit` panicked");
+                }
+            }
+            // The queue may have been dropped.
+            Self::Queue(token, replies) => drop(replies.send((token, result))),
+            Self::Pending(outcome) => outcome.change(|place| *place = Some(result)),
+        }
+    }
+}
+
+impl<R> Completion<R> {
+    pub(crate) fn call(complete: impl FnOnce(Result<R, ClientError>) + Send + 'static) -> Self {
+        Self(Some(Complete::Call(Box::new(complete))))
+    }
+
+    pub(crate) const fn queued(token: u64, replies: Arc<Replies<R>>) -> Self {
+        Self(Some(Complete::Queue(token, replies)))
+    }
+
+    pub(crate) const fn pending(outcome: Arc<Outcome<R>>) -> Self {
+        Self(Some(Complete::Pending(outcome)))
+    }
+
+    fn forget(mut self) {
+        self.0 = None;
+    }
+
+    pub(crate) fn end(mut self, result: Result<R, ClientError>) {
+        if let Some(complete) = self.0.take() {
+            complete.with(result);
+        }
+    }
+}
+
+impl<R> Drop for Completion<R> {
+    /// Reports that the server has stopped.
+    fn drop(&mut self) {
+        if let Some(complete) = self.0.take() {
+            complete.with(Err(ClientError::Stopped));
+        }
+    }
+}
+
+/// A waiting client, by the type of its request.
+pub(crate) enum Waiter<R> {
+    /// Waits for a reply of the state machine.
+    Reply(Completion<R>),
+    /// Waits for a reply from the state of this node, which may be stale.
+    Stale(Completion<Stale<R>>),
+    /// Waits for a new session.
+    Session(Completion<SessionId>),
+    /// Waits for the result of an administrative request.
+    Order(Completion<Carried>),
+}
+
+impl<R> Waiter<R> {
+    /// Drops the waiter without a result: the request was not accepted, and the caller receives an error instead.
+    pub(crate) fn forget(self) {
+        match self {
+            Self::Reply(client) => client.forget(),
+            Self::Stale(client) => client.forget(),
+            Self::Session(client) => client.forget(),
+            Self::Order(client) => client.forget(),
+        }
+    }
+
+    fn end(self, result: Result<Answer<R>, ClientError>) {
+        match (self, result) {
+            (Self::Reply(client), Ok(Answer::Reply(reply))) => client.end(Ok(reply)),
+            (Self::Stale(client), Ok(Answer::Stale(stale))) => client.end(Ok(stale)),
+            (Self::Session(client), Ok(Answer::Session(session))) => client.end(Ok(session)),
+            (Self::Order(client), Ok(Answer::Order(carried))) => client.end(Ok(carried)),
+            (_, Ok(_)) => unreachable!("an answer has the type of its request"),
+            (Self::Reply(client), Err(error)) => client.end(Err(error)),
+            (Self::Stale(client), Err(error)) => client.end(Err(error)),
+            (Self::Session(client), Err(error)) => client.end(Err(error)),
+            (Self::Order(client), Err(error)) => client.end(Err(error)),
+        }
+    }
+}
+
+impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
+    /// Sends the result of a request that has succeeded.
+    pub(crate) fn answer(&mut self, request: RequestId, answer: Answer<S::Reply>) {
+        match self.state.answers.remove(request) {
+            Some(waiter) => waiter.end(Ok(answer)),
+            None => self.front.answer(request, Ok(answer)),
+        }
+    }
+
+    /// Sends an error to the client, for any type of request.
+    pub(crate) fn fail(&mut self, request: RequestId, error: ClientError) {
+        let error = self.no_majority_left(request, &error).unwrap_or(error);
+        self.note_failed(request, &error);
+        if let Some(waiter) = self.state.answers.remove(request) {
+            waiter.end(Err(error));
+        } else if let Some(explained) = self.explain_change(&error) {
+            self.front.refuse_change(request, error, &explained);
+        } else {
+            self.front.answer(request, Err(error));
+        }
+    }
+
+    /// Sends the result of a command or query.
+    pub(super) fn reply(&mut self, request: RequestId, result: Result<S::Reply, RequestError>) {
+        match result {
+            Ok(reply) => self.answer(request, Answer::Reply(reply)),
+            Err(error) => self.fail(request, error.into()),
+        }
+    }
+
+    /// Sends the result of an administrative request.
+    pub(super) fn answer_order(
+        &mut self,
+        request: RequestId,
+        result: Result<Carried, ClientError>,
+    ) {
+        self.state.address_changes.remove(&request);
+        match result {
+            Ok(carried) => {
+                self.note_done(request, &carried);
+                self.answer(request, Answer::Order(carried));
+            }
+            Err(error) => self.fail(request, error),
+        }
+    }
+}

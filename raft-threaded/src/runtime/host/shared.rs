@@ -1,0 +1,375 @@
+//! Several servers on one thread, which waiting clients can also drive.
+//!
+//! Servers in one process with in-memory disks never wait for I/O, so the main cost of a request would be two thread
+//! switches: one to wake the server's thread, one to wake the client. A client that waits for a reply therefore runs
+//! the servers itself, unless another thread is already doing so. The host's own thread handles timers and clients
+//! that do not wait.
+//!
+//! Invariant: the thread that holds the lock clears the bell. It releases the lock only if the bell was not rung
+//! since, or if the host's thread will check. So no input is overlooked.
+
+use std::io::ErrorKind;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+
+use crossbeam_channel::Sender;
+use crossbeam_utils::Backoff;
+use mio::{Events, Poll};
+use raft_core::Time;
+use tracing::error;
+
+use crate::base::inbox::Bell;
+use crate::runtime::front::Front;
+use crate::runtime::group::{Hosted, Next, ReplicaThread, Turn, until};
+use crate::types::error::StopError;
+
+/// Maximum number of rounds that a client drives before the thread takes over. One request needs fewer.
+const ROUNDS: usize = 16;
+
+/// A server with any type of state machine.
+pub(crate) trait Guest: Send {
+    /// Runs one turn, see [`ReplicaThread::turn`].
+    fn turn(&mut self, events: &Events) -> Next;
+}
+
+impl<S, F> Guest for ReplicaThread<S, F>
+where
+    S: Hosted + Send,
+    F: Front<S>,
+{
+    fn turn(&mut self, events: &Events) -> Next {
+        // Without a log thread, nothing else checks whether a full disk has space again. Heartbeats ensure regular
+        // turns.
+        if self.state.is_full {
+            self.log.try_again();
+        }
+        let mut turn = Self::turn(self, events);
+        loop {
+            match turn {
+                // These servers share a thread, and none of them could go on alone.
+                Turn::Call(job) => {
+                    self.take_back(job.run());
+                    turn = self.resume();
+                }
+                Turn::Over(next) => return next,
+            }
+        }
+    }
+}
+
+/// A server, and the channel for its result.
+pub(crate) struct Seated {
+    pub(crate) guest: Box<dyn Guest>,
+    pub(crate) ended: Sender<Result<(), StopError>>,
+}
+
+/// Runs several servers.
+pub(crate) struct Host {
+    bell: Arc<Bell>,
+    house: Mutex<House>,
+    /// Whether a client holds the lock. Only a hint for the thread to stay out of the way.
+    driven: AtomicBool,
+}
+
+struct House {
+    guests: Vec<Seated>,
+    /// Whether no more servers can be added.
+    closed: bool,
+    /// Set while the thread waits in its poller, to its deadline if it has one.
+    asleep: Option<Option<Time>>,
+    /// An empty set of events: these servers have no sockets.
+    none: Events,
+}
+
+impl Host {
+    pub(crate) fn new(bell: Arc<Bell>) -> Self {
+        let house = House {
+            guests: Vec::new(),
+            closed: false,
+            asleep: None,
+            none: Events::with_capacity(1),
+        };
+        Self {
+            bell,
+            house: Mutex::new(house),
+            driven: AtomicBool::new(false),
+        }
+    }
+
+    pub(crate) const fn bell(&self) -> &Arc<Bell> {
+        &self.bell
+    }
+
+    fn lock(&self) -> MutexGuard<'_, House> {
+        // A panic of a guest is caught, so the state is consistent even after poisoning.
+        self.house.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds a server.
+    pub(crate) fn admit(&self, guest: Seated) {
+        self.lock().guests.push(guest);
+        self.bell.ring();
+    }
+
+    /// Lets the thread end after its last server has stopped.
+    pub(crate) fn close(&self) {
+        self.lock().closed = true;
+        self.bell.ring();
+    }
+
+    /// The main loop of the thread: runs until all servers have stopped and no more can be added.
+    pub(crate) fn run(&self, mut poll: Poll) {
+        let mut events = Events::with_capacity(1);
+        let mut lingered = false;
+        loop {
+            let mut house = self.lock();
+            house.asleep = None;
+            self.bell.answer();
+            let next = house.round();
+            if house.closed && house.guests.is_empty() {
+                return;
+            }
+            let timeout = match next {
+                Next::Later(_) if !lingered => {
+                    drop(house);
+                    lingered = !self.lingers();
+                    continue;
+                }
+                Next::Later(due) if self.bell.sleep() => {
+                    house.asleep = Some(due);
+                    due.map(until)
+                }
+                Next::Now | Next::Later(_) | Next::End(_) => continue,
+            };
+            drop(house);
+            lingered = false;
+            if let Err(failure) = poll.poll(&mut events, timeout)
+                && failure.kind() != ErrorKind::Interrupted
+            {
+                error!(error = %failure, "polling failed");
+            }
+        }
+    }
+
+    /// Spins briefly before sleeping, because a client often sends its next request right after a reply. Returns true
+    /// if the bell was rung.
+    fn lingers(&self) -> bool {
+        let backoff = Backoff::new();
+        // A client that drives the servers also rings the bell, so wait until it has finished.
+        while !self.bell.is_rung() || self.driven.load(Ordering::Relaxed) {
+            if backoff.is_completed() {
+                return false;
+            }
+            backoff.snooze();
+        }
+        true
+    }
+
+    /// Drives the servers on the thread of a client that is about to wait for a reply. If another thread holds the
+    /// lock, rings the bell instead.
+    pub(crate) fn drive(&self) {
+        let mut house = match self.house.try_lock() {
+            Ok(house) => house,
+            Err(TryLockError::Poisoned(house)) => house.into_inner(),
+            Err(TryLockError::WouldBlock) => {
+                self.bell.ring();
+                return;
+            }
+        };
+        let _driving = Driving::begin(&self.driven);
+        for _ in 0..ROUNDS {
+            self.bell.answer();
+            let Next::Later(due) = house.round() else {
+                continue;
+            };
+            match house.asleep {
+                // The thread is awake and will check anyway.
+                None if !self.bell.is_rung() => return,
+                Some(alarm) if is_before(due, alarm) => break,
+                Some(_) if self.bell.sleep() => return,
+                None | Some(_) => {}
+            }
+        }
+        self.bell.wake();
+    }
+}
+
+/// Returns whether a deadline is earlier than the thread's own.
+fn is_before(due: Option<Time>, alarm: Option<Time>) -> bool {
+    due.is_some_and(|due| alarm.is_none_or(|alarm| due < alarm))
+}
+
+/// Marks that a client drives the servers, until it is dropped.
+struct Driving<'a>(&'a AtomicBool);
+
+impl<'a> Driving<'a> {
+    fn begin(driven: &'a AtomicBool) -> Self {
+        driven.store(true, Ordering::Relaxed);
+        Self(driven)
+    }
+}
+
+impl Drop for Driving<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
+    }
+}
+
+impl House {
+    /// Runs one turn of each server. Returns when the next round is due.
+    fn round(&mut self) -> Next {
+        let (mut now, mut earliest, mut at) = (false, None::<Time>, 0);
+        while let Some(seated) = self.guests.get_mut(at) {
+            // A state machine that panics stops only its own server.
+            let turn = catch_unwind(AssertUnwindSafe(|| seated.guest.turn(&self.none)));
+            match turn.unwrap_or(Next::End(Err(PANICKED))) {
+                Next::Now => now = true,
+                Next::Later(due) => earliest = earliest.into_iter().chain(due).min(),
+                Next::End(result) => {
+                    now = true;
+                    self.guests.remove(at).end(result);
+                    continue;
+                }
+            }
+            at += 1;
+        }
+        if now {
+            Next::Now
+        } else {
+            Next::Later(earliest)
+        }
+    }
+}
+
+const PANICKED: StopError = StopError::Panicked { thread: "replica" };
+
+impl Seated {
+    /// Drops the server before sending its result, because the receiver may start another one on the same disk.
+    fn end(self, result: Result<(), StopError>) {
+        let Self { guest, ended } = self;
+        let gone = catch_unwind(AssertUnwindSafe(|| drop(guest)));
+        let _ = ended.send(gone.map_or(Err(PANICKED), |()| result));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::thread::{self, ThreadId};
+    use std::time::Duration;
+
+    use mio::Token;
+
+    use super::*;
+    use crate::base::clock;
+
+    /// A guest that reports the thread that drives it, and returns the results it is sent.
+    struct Told {
+        next: mpsc::Receiver<Next>,
+        turns: mpsc::Sender<ThreadId>,
+    }
+
+    impl Guest for Told {
+        fn turn(&mut self, _events: &Events) -> Next {
+            let _ = self.turns.send(thread::current().id());
+            self.next.try_recv().unwrap_or(Next::Later(None))
+        }
+    }
+
+    /// A host with one such guest, whose thread sleeps.
+    struct Asleep {
+        host: Arc<Host>,
+        thread: thread::JoinHandle<()>,
+        tell: mpsc::Sender<Next>,
+        turned: mpsc::Receiver<ThreadId>,
+        ended: crossbeam_channel::Receiver<Result<(), StopError>>,
+    }
+
+    fn asleep() -> Asleep {
+        let poll = Poll::new().unwrap();
+        let host = Arc::new(Host::new(Bell::new(poll.registry(), Token(0)).unwrap()));
+        let (tell, next) = mpsc::channel();
+        let (turns, turned) = mpsc::channel();
+        let (ends, ended) = crossbeam_channel::bounded(1);
+        host.admit(Seated {
+            guest: Box::new(Told { next, turns }),
+            ended: ends,
+        });
+        let driven = Arc::clone(&host);
+        let threads = thread::Builder::new();
+        let thread = threads.spawn(move || driven.run(poll)).unwrap();
+        while host.lock().asleep.is_none() {
+            thread::yield_now();
+        }
+        while turned.try_recv().is_ok() {}
+        Asleep {
+            host,
+            thread,
+            tell,
+            turned,
+            ended,
+        }
+    }
+
+    #[test]
+    fn a_waiting_client_drives_the_server_while_its_thread_sleeps() {
+        let Asleep {
+            host,
+            thread,
+            tell,
+            turned,
+            ended,
+        } = asleep();
+        tell.send(Next::Now).unwrap();
+        host.drive();
+        let drove: Vec<ThreadId> = turned.try_iter().collect();
+        assert_eq!(drove, [thread::current().id(); 2]);
+        assert!(host.lock().asleep.is_some());
+        tell.send(Next::End(Ok(()))).unwrap();
+        host.drive();
+        assert_eq!(ended.recv().unwrap(), Ok(()));
+        host.close();
+        thread.join().unwrap();
+    }
+
+    /// The thread sleeps without a deadline, then a client leaves one behind.
+    #[test]
+    fn the_thread_is_woken_for_an_earlier_deadline() {
+        let Asleep {
+            host,
+            thread,
+            tell,
+            turned,
+            ..
+        } = asleep();
+        let soon = clock::now() + raft_core::Span::from_millis(1);
+        tell.send(Next::Later(Some(soon))).unwrap();
+        host.drive();
+        let by_thread = || turned.recv_timeout(Duration::from_secs(60));
+        assert_eq!(by_thread(), Ok(thread::current().id()));
+        assert_eq!(
+            by_thread(),
+            Ok(thread.thread().id()),
+            "the thread was not woken"
+        );
+    }
+
+    #[test]
+    fn a_client_hands_over_to_the_thread_after_some_rounds() {
+        let Asleep {
+            host,
+            thread,
+            tell,
+            turned,
+            ..
+        } = asleep();
+        for _ in 0..=ROUNDS {
+            tell.send(Next::Now).unwrap();
+        }
+        host.drive();
+        let drove: Vec<ThreadId> = turned.iter().take(ROUNDS + 1).collect();
+        assert_eq!(drove[..ROUNDS], [thread::current().id(); ROUNDS]);
+        assert_eq!(drove[ROUNDS], thread.thread().id());
+    }
+}

@@ -1,0 +1,233 @@
+//! The threads that drive a server with sockets: one drives, and the other stands by for a slow call of the state machine.
+//!
+//! Invariant: the data folder stays locked while one of them may call the state machine, which can have files there, too.
+
+use std::convert::Infallible;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use mio::{Events, Poll};
+use raft_core::Options;
+use tracing::error;
+
+use crate::base::inbox::{Bell, Inbox, Outlet, inbox};
+use crate::runtime::front::Front;
+use crate::runtime::group::machine_calls::JobDone;
+use crate::runtime::group::{Hosted, Next, ReplicaThread, Turn, until};
+use crate::runtime::host::standby::Relay;
+use crate::storage::disk::file::KeptLocked;
+use crate::types::error::StopError;
+
+/// Maximum number of readiness events per round.
+const EVENTS: usize = 1_024;
+
+const PANICKED: StopError = StopError::Panicked { thread: "replica" };
+
+/// Everything that the driving thread needs.
+struct Driver<S: Hosted, F> {
+    server: ReplicaThread<S, F>,
+    poll: Poll,
+    events: Events,
+    bell: Arc<Bell>,
+    returned: Inbox<Returned<S>>,
+}
+
+/// The result of a call that was so slow that the other thread drives; `None` if it panicked.
+type Returned<S> = Option<JobDone<S>>;
+
+/// The state that both threads share.
+struct Shift<S: Hosted, F> {
+    relay: Relay<Driver<S, F>>,
+    returns: Outlet<Returned<S>>,
+    ends: Sender<Result<(), StopError>>,
+    is_calling: Arc<AtomicBool>,
+}
+
+/// The threads of a server.
+#[derive(Debug)]
+pub(crate) struct Threads {
+    threads: [JoinHandle<()>; 2],
+    /// Disconnected when both have ended.
+    alive: Receiver<Infallible>,
+    is_calling: Arc<AtomicBool>,
+    /// How long to wait for a call of the state machine.
+    patience: Duration,
+}
+
+/// Values that a thread drops when it ends, in this order.
+#[derive(Clone)]
+struct Presence {
+    _locked: KeptLocked,
+    _alive: Sender<Infallible>,
+}
+
+impl Threads {
+    /// Waits for the threads of a server that has ended. Returns false if a call of the state machine lasts too long: its
+    /// thread is left behind.
+    pub(crate) fn join(self) -> bool {
+        while let Err(RecvTimeoutError::Timeout) = self.alive.recv_timeout(self.patience) {
+            if self.is_calling.load(Ordering::Relaxed) {
+                return false;
+            }
+        }
+        for thread in self.threads {
+            // A panic was caught, and is the result of the server.
+            let _ = thread.join();
+        }
+        true
+    }
+}
+
+/// Starts the threads. Also returns a channel for the result of the server.
+pub(crate) fn start<S: Hosted + Send, F: Front<S> + 'static>(
+    server: ReplicaThread<S, F>,
+    poll: Poll,
+    bell: Arc<Bell>,
+    options: &Options,
+    locked: KeptLocked,
+) -> io::Result<(Receiver<Result<(), StopError>>, Threads)> {
+    let (returns, returned) = inbox(1, &bell);
+    let (ends, ended) = bounded(1);
+    let (alive, all_gone) = bounded(0);
+    let is_calling = Arc::new(AtomicBool::new(false));
+    let shift = Arc::new(Shift {
+        relay: Relay::new(options.heartbeat_interval),
+        returns,
+        ends,
+        is_calling: Arc::clone(&is_calling),
+    });
+    let driver = Box::new(Driver {
+        server,
+        poll,
+        events: Events::with_capacity(EVENTS),
+        bell,
+        returned,
+    });
+    let presence = Presence {
+        _locked: locked,
+        _alive: alive,
+    };
+    let start = |name: &str, driver| {
+        let (shift, presence) = (Arc::clone(&shift), presence.clone());
+        let thread = thread::Builder::new().name(name.to_string());
+        thread.spawn(move || {
+            let _presence = presence;
+            shift.work(driver);
+        })
+    };
+    let standby = start("raft-standby", None)?;
+    let replica = start("raft-replica", Some(driver)).inspect_err(|_| shift.relay.end())?;
+    let threads = Threads {
+        threads: [replica, standby],
+        alive: all_gone,
+        is_calling,
+        patience: Duration::from_nanos(options.request_timeout.0),
+    };
+    Ok((ended, threads))
+}
+
+impl<S: Hosted, F: Front<S>> Shift<S, F> {
+    /// Drives and stands by until the server ends.
+    fn work(&self, mut driver: Option<Box<Driver<S, F>>>) {
+        let worked = catch_unwind(AssertUnwindSafe(|| {
+            while let Some(driver) = driver.take().or_else(|| self.relay.stand_by()) {
+                self.drive(driver);
+            }
+        }));
+        if worked.is_err() {
+            if let Some(driver) = self.relay.take() {
+                driver.server.record_panic();
+            }
+            // If the other thread drives, it ends the server.
+            if !self.returns.send(None) {
+                self.end(Err(PANICKED));
+            }
+        }
+    }
+
+    /// Ends the server. The first result is kept.
+    fn end(&self, result: Result<(), StopError>) {
+        let _ = self.ends.try_send(result);
+        self.relay.end();
+    }
+
+    /// Drives until the server ends, or until the other thread has taken over.
+    fn drive(&self, mut driver: Box<Driver<S, F>>) {
+        let mut turn = driver.server.resume();
+        loop {
+            turn = match turn {
+                Turn::Call(job) => {
+                    let calling = Calling::begin(&self.is_calling);
+                    self.relay.leave(driver);
+                    let done = job.run();
+                    // The other thread may begin the next call as soon as it has the result.
+                    drop(calling);
+                    let Some(state) = self.relay.take() else {
+                        // If the server has ended, nobody needs the result.
+                        self.returns.send(Some(done));
+                        return;
+                    };
+                    driver = state;
+                    driver.server.take_back(done);
+                    driver.server.resume()
+                }
+                Turn::Over(Next::End(result)) => {
+                    drop(driver);
+                    self.end(result);
+                    return;
+                }
+                Turn::Over(Next::Now) => driver.turn(Some(Duration::ZERO)),
+                Turn::Over(Next::Later(due)) => {
+                    let sleeps = driver.bell.sleep();
+                    driver.turn(if sleeps {
+                        due.map(until)
+                    } else {
+                        Some(Duration::ZERO)
+                    })
+                }
+            };
+        }
+    }
+}
+
+/// Marks that the state machine is being called, until it is dropped.
+struct Calling<'a>(&'a AtomicBool);
+
+impl<'a> Calling<'a> {
+    fn begin(is_calling: &'a AtomicBool) -> Self {
+        is_calling.store(true, Ordering::Relaxed);
+        Self(is_calling)
+    }
+}
+
+impl Drop for Calling<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
+    }
+}
+
+impl<S: Hosted, F: Front<S>> Driver<S, F> {
+    /// Waits for input, and runs a turn.
+    fn turn(&mut self, timeout: Option<Duration>) -> Turn<S> {
+        match self.poll.poll(&mut self.events, timeout) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => error!(%error, "polling failed"),
+        }
+        self.bell.answer();
+        match self.returned.take() {
+            Some(Some(done)) => self.server.take_back(done),
+            Some(None) => {
+                self.server.record_panic();
+                self.server.stop(Err(PANICKED));
+            }
+            None => {}
+        }
+        self.server.turn(&self.events)
+    }
+}

@@ -1,0 +1,313 @@
+//! Reports about the node: log lines for operators, and changes of identity and membership for the transport.
+
+use raft_core::replica::{Divergence, StateMachine};
+use raft_core::{
+    Alert, ClusterId, Configuration, DiskHealth, HaltReason, Member, Observation, Refusal,
+    RoleKind, Span, Time,
+};
+use tracing::{Level, debug, error, info, warn};
+
+use crate::base::advice::Advised;
+use crate::runtime::group::ReplicaThread;
+use crate::runtime::group::attaching::note_configuration;
+
+impl<S: StateMachine, F> ReplicaThread<S, F> {
+    pub(crate) fn observe(&mut self, observation: Observation) {
+        match observation {
+            Observation::Role { term, role } => {
+                let before = self.state.role.replace(role);
+                let is_leadership = [Some(role), before].contains(&Some(RoleKind::Leader));
+                let (term, role) = (term.0, role.as_str());
+                // Elections take a node through other roles, over a bad link several times a minute.
+                if is_leadership {
+                    info!(term, role, "role");
+                } else {
+                    debug!(term, role, "role");
+                }
+            }
+            Observation::Leader { term, leader } => self.leader_changed(term, leader),
+            Observation::Configuration { id, configuration } => {
+                // Only the leader knows where the change was ordered, and only for changes that it began itself.
+                let status = self.replica.status();
+                let ordered_at = status.change_requested_at.map(|node| node.0);
+                // A node that catches up receives earlier changes now.
+                let is_earlier = status.role != RoleKind::Leader && id.index <= status.commit_index;
+                let already_committed = is_earlier.then_some(true);
+                info!(entry = %id, ordered_at, already_committed, "configuration: {configuration}");
+                note_configuration(&mut self.state.attachments, &configuration, id);
+                self.transport.set_members(&configuration, self.state.now);
+                self.look_for_self(&configuration, id.index <= status.commit_index);
+            }
+            Observation::HandsOver { to, reason } => {
+                let reason = reason.explain(self.transport.identity().member.node);
+                info!(to = to.node.0, reason, "transferring leadership");
+            }
+        }
+    }
+
+    /// Logs an alert, with instructions if the operator should act.
+    pub(crate) fn alert(&mut self, alert: &Alert) {
+        let status = self.replica.status();
+        let (own, disk) = (status.identity.member, status.disk);
+        if *alert == Alert::DiskStalled && disk == DiskHealth::Stalled {
+            self.state.stall = Some(Stall::Found(self.state.now));
+            return;
+        }
+        if let Alert::StatesDiffer { .. } = alert
+            && let Some(divergence) = self.replica.divergence()
+        {
+            error!("{}", advise(divergence, own));
+            return;
+        }
+        if matches!(alert, Alert::Forgot { peer, .. } if *peer == own) {
+            self.state.disk_losses += 1;
+        }
+        match urgency(alert) {
+            Level::ERROR => error!("{}", words(alert, own, disk)),
+            Level::WARN => warn!("{}", words(alert, own, disk)),
+            _ => debug!("{alert}"),
+        }
+    }
+
+    /// Logs that the disk stalls, and that it works again. After a pause of the process, the completion of a write can
+    /// arrive a moment after it is missed.
+    pub(crate) fn note_stall(&mut self) {
+        let Some(stall) = self.state.stall else {
+            return;
+        };
+        let status = self.replica.status();
+        match stall {
+            Stall::Found(_) if status.disk != DiskHealth::Stalled => self.state.stall = None,
+            Stall::Found(since) if self.state.now >= since + STALL_LASTS => {
+                self.state.stall = Some(Stall::Told);
+                let own = status.identity.member;
+                warn!("{}", words(&Alert::DiskStalled, own, status.disk));
+            }
+            Stall::Told if status.disk != DiskHealth::Stalled => {
+                self.state.stall = None;
+                info!("the disk does not stall any more");
+            }
+            Stall::Found(_) | Stall::Told => {}
+        }
+    }
+
+    /// Updates the transport after the node has joined or left a cluster.
+    pub(crate) fn follow_identity(&mut self) {
+        let identity = self.replica.identity();
+        if identity != self.transport.identity() {
+            info!(cluster = %identity.cluster, store = %identity.member.store, "the node's identity has changed");
+            let (now, registry) = (self.state.now, &self.registry);
+            self.transport.set_identity(identity, now, registry);
+        }
+    }
+
+    /// Reports the membership of this node when it starts.
+    pub(crate) fn look_around(&mut self) {
+        let status = self.replica.status();
+        let member = status.identity.member;
+        self.state.is_member = status.configuration.contains(member);
+        if status.identity.cluster == ClusterId::NONE {
+            info!("this node belongs to no cluster and waits to be attached to one");
+        } else if !self.state.is_member && !status.configuration.voters.is_empty() {
+            warn!(
+                "this node is not a member of its cluster; {} adds it again, {} empties it",
+                Advised::Attach,
+                Advised::Reset
+            );
+        }
+    }
+
+    fn look_for_self(&mut self, configuration: &Configuration, committed: bool) {
+        let is_member = configuration.contains(self.transport.identity().member);
+        if core::mem::replace(&mut self.state.is_member, is_member) && !is_member {
+            let removed = if committed {
+                "was removed from its cluster"
+            } else {
+                "will be removed from its cluster when the change is committed"
+            };
+            warn!(
+                "this node {removed}; {} adds it again, {} empties it",
+                Advised::Attach,
+                Advised::Reset
+            );
+        }
+    }
+}
+
+/// A write that takes too long.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Stall {
+    Found(Time),
+    Told,
+}
+
+/// The time after which a stall is logged.
+const STALL_LASTS: Span = Span::from_millis(200);
+
+fn urgency(alert: &Alert) -> Level {
+    match alert {
+        Alert::Removed { .. } | Alert::TwoLeaders { .. } | Alert::StatesDiffer { .. } => {
+            Level::ERROR
+        }
+        Alert::DiskStalled | Alert::Forgot { .. } | Alert::SnapshotOverdue { .. } => Level::WARN,
+        Alert::Refused { refusal, .. } => match refusal {
+            // Messages of earlier boots and sessions arrive after a restart, a pause or a change of leader. Appends are
+            // refused because of the state of the disk, which is logged separately.
+            Refusal::EarlierBoot | Refusal::StaleSession | Refusal::Undurable => Level::DEBUG,
+            Refusal::Foreign
+            | Refusal::Misaddressed
+            | Refusal::Malformed
+            | Refusal::SecondLeader => Level::WARN,
+        },
+    }
+}
+
+/// Returns what an alert of the node `own` means, and what to do.
+fn words(alert: &Alert, own: Member, disk: DiskHealth) -> String {
+    match alert {
+        Alert::Removed { by, configured } => format!(
+            "this node was removed from its cluster by entry {configured}, as node {} says; {} adds it again with its \
+             data, and {} empties it",
+            by.node,
+            Advised::Attach,
+            Advised::Reset
+        ),
+        Alert::TwoLeaders { .. } => format!(
+            "{alert}: a data folder was copied, or restored from a backup; stop both nodes, and find out which of them \
+             uses it"
+        ),
+        // A full disk also delays writes, but needs different advice than a slow one.
+        Alert::DiskStalled if disk == DiskHealth::Full => format!(
+            "the disk of this node, node {}, is full: a write to the log waits for space; free space in its data \
+             folder",
+            own.node
+        ),
+        Alert::DiskStalled => format!(
+            "the disk stalls: a write to the log takes too long; check the disk of this node, node {}; if it leads, it \
+             transfers leadership to a node with a healthy disk",
+            own.node
+        ),
+        Alert::Forgot { peer, .. } if *peer == own => format!(
+            "{alert}; until the leader has sent the entries again, this node does not lead, and votes only for nodes that \
+             have them; unless its data folder was restored from a backup, replace the disk"
+        ),
+        Alert::Forgot { .. } => {
+            format!("{alert}; this leader sends the entries again; check the disk of that node")
+        }
+        Alert::StatesDiffer { .. } => alert.to_string(),
+        Alert::SnapshotOverdue { peer } => format!(
+            "node {} waits for a snapshot, which this node has not taken yet; its state is large, or its disk is slow or full",
+            peer.node
+        ),
+        Alert::Refused {
+            refusal: Refusal::Malformed,
+            ..
+        } => format!("{alert}; run the same version on all nodes"),
+        Alert::Refused { .. } => format!(
+            "{alert}; compare the cluster and the store of both nodes with those in {}",
+            Advised::Members
+        ),
+    }
+}
+
+/// Returns what different states mean for the node `own`, and what to do.
+fn advise(divergence: &Divergence, own: Member) -> String {
+    let advice = if divergence.majority.is_empty() {
+        "nothing shows which state is right: compare the data"
+    } else if divergence.differ.contains(&own) {
+        "this node has wrong data, and answers no clients: replace it"
+    } else {
+        "replace the nodes that differ"
+    };
+    format!("states differ: {divergence}; {advice}")
+}
+
+/// Logs why the node halted, and what to do. A requested reset is not an error.
+pub(crate) fn report_halt(reason: HaltReason) {
+    match reason {
+        HaltReason::Emptied => info!(
+            "the store was emptied as requested: the server stops, and will wait to be attached after its next start"
+        ),
+        HaltReason::CommittedConflict { .. } => error!(
+            "the node halted: {reason}. A disk lost entries, or a data folder was copied. Keep this data folder: it may have \
+             the only copy of acknowledged writes, and {} makes them readable elsewhere. Replace this node: {}, then {} \
+             with an empty folder",
+            Advised::Salvage,
+            Advised::Detach,
+            Advised::Attach
+        ),
+        HaltReason::LogDamaged { .. } | HaltReason::SnapshotDamaged { .. } => {
+            error!("the node halted: {reason} with {}", Advised::Salvage)
+        }
+        HaltReason::StorageFailed
+        | HaltReason::CommandUnknown { .. }
+        | HaltReason::ProgramOutdated { .. }
+        | HaltReason::TermExhausted => error!("the node halted: {reason}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{EntryId, Index, NodeId, StorageId, Term};
+
+    use super::*;
+
+    fn member(node: u64) -> Member {
+        Member {
+            node: NodeId(node),
+            store: StorageId(node.into()),
+        }
+    }
+
+    /// Returns the log line of node 1 about an alert.
+    fn said(alert: &Alert, disk: DiskHealth) -> String {
+        words(alert, member(1), disk)
+    }
+
+    #[test]
+    fn a_full_disk_is_not_reported_as_slow() {
+        let said = |disk| said(&Alert::DiskStalled, disk);
+        assert!(said(DiskHealth::Full).contains("the disk of this node, node 1, is full"));
+        assert!(said(DiskHealth::Stalled).contains("the disk stalls"));
+    }
+
+    #[test]
+    fn lost_entries_are_explained_differently_on_the_affected_node() {
+        let forgot = |node| Alert::Forgot {
+            peer: member(node),
+            acknowledged: Index(9),
+            lacks: Index(5),
+        };
+        let own = said(&forgot(1), DiskHealth::Healthy);
+        let other = said(&forgot(2), DiskHealth::Healthy);
+        assert!(own.contains("this node does not lead"), "{own}");
+        assert!(other.contains("check the disk of that node"), "{other}");
+    }
+
+    /// Regression: after each restart and each pause, operators were told to compare the ids of clusters and stores.
+    #[test]
+    fn only_refusals_that_need_attention_are_warnings() {
+        for (refusal, expected) in [
+            (Refusal::Foreign, Level::WARN),
+            (Refusal::Misaddressed, Level::WARN),
+            (Refusal::Malformed, Level::WARN),
+            (Refusal::SecondLeader, Level::WARN),
+            (Refusal::EarlierBoot, Level::DEBUG),
+            (Refusal::StaleSession, Level::DEBUG),
+            (Refusal::Undurable, Level::DEBUG),
+        ] {
+            let from = member(2);
+            assert_eq!(urgency(&Alert::Refused { from, refusal }), expected);
+        }
+        let configured = EntryId {
+            term: Term(2),
+            index: Index(7),
+        };
+        let by = member(2);
+        let removed = said(&Alert::Removed { by, configured }, DiskHealth::Healthy);
+        assert!(
+            removed.contains("`Client::attach`") && removed.contains("2.7"),
+            "{removed}"
+        );
+    }
+}

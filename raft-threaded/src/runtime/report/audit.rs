@@ -1,0 +1,339 @@
+//! The audit log: who ordered which change of membership, leadership or store at this node, and the result.
+//!
+//! The other nodes log only the resulting configuration. Its entry connects their lines with these.
+
+use std::collections::BTreeMap;
+
+use raft_core::replica::{RequestError, StateMachine};
+use raft_core::{
+    ChangeRefusal, Configuration, EntryId, Member, MemberChange, Outcome, Rejection, RequestId,
+    Span, Time,
+};
+use tracing::info;
+
+use crate::base::advice::Advised;
+use crate::runtime::front::Front;
+use crate::runtime::group::ReplicaThread;
+use crate::runtime::group::admin::{Carried, LeaderOrder, LocalOrder, MembersOrder, Order};
+use crate::runtime::report::diagnosis::troubles;
+use crate::types::error::ClientError;
+use crate::types::membership::Part;
+use crate::types::retry::Failure;
+use crate::types::status::membership_change;
+
+/// How soon a client repeats a refused order. `raft-kv` does so five times a second, on a new connection each time.
+const REPEATED_WITHIN: Span = Span::from_millis(2_000);
+/// Maximum number of remembered refusals.
+const REFUSED_MAX: usize = 64;
+
+/// An order: its client, and what it does.
+#[derive(Clone, Debug)]
+struct Ordered {
+    by: String,
+    what: String,
+    changes_members: bool,
+    /// The voters that the order leaves, if it removes or demotes some.
+    remaining: Vec<Member>,
+}
+
+impl Ordered {
+    /// Returns what repetitions of the order have in common: all but the port of the client.
+    fn key(&self) -> (String, String) {
+        let host = self.by.rsplit_once(':').map_or(&*self.by, |(host, _)| host);
+        (host.to_string(), self.what.clone())
+    }
+}
+
+/// The orders to be logged. A client that waits repeats its order, but each order and each error is logged once.
+#[derive(Debug, Default)]
+pub(crate) struct Audit {
+    /// Orders without a result.
+    open: BTreeMap<RequestId, Ordered>,
+    /// Recent failures: the error, and its time.
+    failed: BTreeMap<(String, String), (String, Time)>,
+}
+
+impl Audit {
+    /// Adds an order. Returns whether it is to be logged.
+    fn add(&mut self, request: RequestId, order: Ordered, now: Time) -> bool {
+        self.failed.retain(|_, (_, at)| now < *at + REPEATED_WITHIN);
+        let is_new = !self.failed.contains_key(&order.key());
+        self.open.insert(request, order);
+        is_new
+    }
+
+    /// Removes an order that was carried out.
+    fn done(&mut self, request: RequestId) -> Option<Ordered> {
+        let order = self.open.remove(&request)?;
+        self.failed.remove(&order.key());
+        Some(order)
+    }
+
+    /// Removes an order that failed. Returns it if that is to be logged.
+    fn failed(&mut self, request: RequestId, error: &str, now: Time) -> Option<Ordered> {
+        let order = self.open.remove(&request)?;
+        if self.failed.len() >= REFUSED_MAX {
+            self.failed.clear();
+        }
+        let failure = (error.to_string(), now);
+        let before = self.failed.insert(order.key(), failure);
+        let is_new = before.is_none_or(|(before, _)| before != error);
+        is_new.then_some(order)
+    }
+}
+
+impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
+    /// Logs an order when it arrives, because its result may come much later, or never.
+    pub(crate) fn note_order(&mut self, request: RequestId, order: &Order) {
+        let Some(what) = describe(order) else {
+            return;
+        };
+        let client = self.front.client_of(request);
+        let by = client.unwrap_or_else(|| "this program".to_string());
+        let ordered = Ordered {
+            by,
+            what,
+            changes_members: matches!(order, Order::Members(_)),
+            remaining: remaining(order, self.replica.status().configuration).unwrap_or_default(),
+        };
+        if self
+            .state
+            .audit
+            .add(request, ordered.clone(), self.state.now)
+        {
+            let Ordered { by, what, .. } = ordered;
+            info!(by, "ordered: {what}");
+        }
+    }
+
+    pub(crate) fn note_done(&mut self, request: RequestId, carried: &Carried) {
+        if let Some(Ordered { by, what, .. }) = self.state.audit.done(request) {
+            let configuration = configuration(carried).map(tracing::field::display);
+            info!(by, configuration, "done: {what}");
+        }
+    }
+
+    /// Returns the error for a removal that the leader refused because it has no contact with a remaining voter. The
+    /// leader names one; this node adds those that it misses itself.
+    pub(crate) fn no_majority_left(
+        &self,
+        request: RequestId,
+        error: &ClientError,
+    ) -> Option<ClientError> {
+        let ChangeRefusal::NotCaughtUp(named) = *change_refusal(error)? else {
+            return None;
+        };
+        let status = self.replica.status();
+        let troubles = troubles(&status, &*self.transport, self.state.now);
+        let remaining = self.state.audit.open.get(&request)?.remaining.iter();
+        let missing = remaining.filter(|voter| voter.node == named || troubles.contains_key(voter));
+        let missing: Vec<_> = missing.map(|voter| voter.node).collect();
+        let runs = [Some(status.identity.member), status.leader]
+            .into_iter()
+            .flatten();
+        let answers = runs
+            .chain(status.full_disks())
+            .any(|member| member.node == named);
+        (missing.contains(&named) && !answers).then_some(ClientError::NoMajorityLeft { missing })
+    }
+
+    /// Explains why a change of membership failed, if this node knows more than the error says.
+    pub(crate) fn explain_change(&self, error: &ClientError) -> Option<String> {
+        let refusal = change_refusal(error)?;
+        if *refusal == ChangeRefusal::InProgress {
+            let change = self.change_in_progress();
+            return Some(format!(
+                "another membership change is in progress: {change}; try again when it is done"
+            ));
+        }
+        if let ChangeRefusal::AlreadyAMember(node) = refusal {
+            let detach = Advised::Detach;
+            return Some(format!(
+                "node {node} is a member already, with another store: check first that its disk is mounted, and that it was \
+                 started with the right data folder; if its data is lost, remove the node with {detach}, and repeat this"
+            ));
+        }
+        if let ChangeRefusal::NotALearner(node) = refusal {
+            return Some(format!(
+                "node {node} is a voter, not a learner; {} makes it a learner",
+                Advised::Demote
+            ));
+        }
+        let ChangeRefusal::NotCaughtUp(node) = refusal else {
+            return None;
+        };
+        let status = self.replica.status();
+        let is_full = status.full_disks().any(|member| member.node == *node);
+        if is_full {
+            let advice = "its disk is full; free space there, or use a larger one";
+            return Some(format!("{refusal}: {advice}"));
+        }
+        let troubles = troubles(&status, &*self.transport, self.state.now);
+        let mut troubles = troubles.iter();
+        let trouble = troubles.find(|(member, _)| member.node == *node);
+        Some(match trouble {
+            Some((_, trouble)) => format!("{refusal}: it {trouble}"),
+            None => format!("{refusal}: its log and its status give the reason"),
+        })
+    }
+
+    /// Describes the change of membership in progress.
+    fn change_in_progress(&self) -> String {
+        let mut orders = self.state.audit.open.values();
+        if let Some(Ordered { by, what, .. }) = orders.find(|order| order.changes_members) {
+            return format!("{what}, ordered by {by}");
+        }
+        let status = self.replica.status();
+        membership_change(&status).unwrap_or_else(|| match status.leader {
+            Some(leader) => format!("the status of the leader, node {}, shows it", leader.node),
+            None => "there is no leader any more".to_string(),
+        })
+    }
+
+    /// Logs why an order failed, or that it may still be carried out. Without effect for other requests.
+    pub(crate) fn note_failed(&mut self, request: RequestId, error: &ClientError) {
+        if !self.state.audit.open.contains_key(&request) {
+            return;
+        }
+        let outcome = match error.failure() {
+            Failure::Unknown | Failure::Stopped => "unknown outcome",
+            Failure::NotDone
+            | Failure::Refused
+            | Failure::NotHere
+            | Failure::ReplyLost
+            | Failure::SessionEnded => "failed",
+        };
+        let (error, now) = (error.to_string(), self.state.now);
+        if let Some(Ordered { by, what, .. }) = self.state.audit.failed(request, &error, now) {
+            info!(by, %error, "{outcome}: {what}");
+        }
+    }
+}
+
+const fn change_refusal(error: &ClientError) -> Option<&ChangeRefusal> {
+    let ClientError::Request(RequestError::Rejected(Rejection::Change(refusal))) = error else {
+        return None;
+    };
+    Some(refusal)
+}
+
+/// Returns the present voters that a change leaves; `None` if it leaves all, or is invalid.
+fn remaining(order: &Order, old: &Configuration) -> Option<Vec<Member>> {
+    let Order::Members(MembersOrder::Change(change)) = order else {
+        return None;
+    };
+    let new = old.changed(&change.changes).ok()?;
+    old.voters.difference(&new.voters).next()?;
+    let voters = new.voters.iter().copied();
+    Some(voters.filter(|voter| old.is_voter(*voter)).collect())
+}
+
+/// Returns the entry with the configuration that resulted from a change of membership.
+const fn configuration(carried: &Carried) -> Option<EntryId> {
+    match carried {
+        Carried::Out(Outcome::Changed(id)) => Some(*id),
+        Carried::Out(_)
+        | Carried::Existed
+        | Carried::Snapshot(_)
+        | Carried::Part(_)
+        | Carried::Recorded(_)
+        | Carried::Set => None,
+    }
+}
+
+/// Returns what an order does, or `None` for one that nobody gave, and for those that change nothing and are repeated many
+/// times.
+fn describe(order: &Order) -> Option<String> {
+    Some(match order {
+        Order::Members(MembersOrder::Attach { joiners, .. }) => {
+            let joiners = joiners.iter().map(|joiner| {
+                let (node, address) = (joiner.node, &joiner.address);
+                match joiner.part {
+                    Part::Voter => format!("add node {node} at {address}"),
+                    Part::Learner => format!("add node {node} at {address} as a learner"),
+                }
+            });
+            list(joiners)
+        }
+        Order::Members(MembersOrder::Move { to, .. }) => {
+            format!("move node {} to {}", to.node, to.address)
+        }
+        Order::Members(MembersOrder::Change(change)) => {
+            list(change.changes.iter().map(describe_change))
+        }
+        Order::Leader(LeaderOrder::Transfer(Some(node))) => {
+            format!("transfer leadership to node {node}")
+        }
+        Order::Leader(LeaderOrder::Transfer(None)) => "transfer leadership".to_string(),
+        Order::Leader(LeaderOrder::StepDown) => "make the leader step down".to_string(),
+        Order::Leader(LeaderOrder::Campaign) => "make this node the leader".to_string(),
+        Order::AgreeVersion(version) => format!("agree on version {version} of the commands"),
+        Order::Local(LocalOrder::Init { .. }) => "create a cluster".to_string(),
+        Order::Local(LocalOrder::Solo { .. }) => "make this node a cluster of its own".to_string(),
+        Order::Local(LocalOrder::Reset(_)) => "delete the data of this node".to_string(),
+        Order::Local(LocalOrder::Snapshot) => "take a snapshot".to_string(),
+        // `Server::stopper` logs it.
+        Order::Leader(LeaderOrder::Retire) => return None,
+        Order::Local(LocalOrder::ReadSnapshot(..))
+        | Order::Local(LocalOrder::Record)
+        | Order::Local(LocalOrder::Set(_)) => return None,
+    })
+}
+
+fn describe_change(change: &MemberChange) -> String {
+    match change {
+        MemberChange::AddVoter { member, address } => {
+            format!("add node {} at {address}", member.node)
+        }
+        MemberChange::AddLearner { member, address } => {
+            format!("add node {} at {address} as a learner", member.node)
+        }
+        MemberChange::Promote { node } => format!("promote node {node}"),
+        MemberChange::Demote { node } => format!("demote node {node}"),
+        MemberChange::Remove { node } => format!("remove node {node}"),
+        MemberChange::SetAddress { node, address } => format!("move node {node} to {address}"),
+    }
+}
+
+fn list(all: impl Iterator<Item = String>) -> String {
+    all.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a client that waited for another change filled the log with ten lines a second.
+    #[test]
+    fn a_retried_order_is_logged_once() {
+        let mut audit = Audit::default();
+        let mut lines = Vec::new();
+        let mut order = |at: u64, port: u64, error: Option<&str>| {
+            let (request, now) = (RequestId(at), Time(at * 200_000_000));
+            let ordered = Ordered {
+                by: format!("client 10.0.0.7:{port}"),
+                what: "remove node 4".to_string(),
+                changes_members: true,
+                remaining: Vec::new(),
+            };
+            if audit.add(request, ordered, now) {
+                lines.push("ordered");
+            }
+            match error {
+                Some(error) if audit.failed(request, error, now).is_some() => lines.push("failed"),
+                Some(_) => {}
+                None => lines.extend(audit.done(request).map(|_| "done")),
+            }
+        };
+        (1..20).for_each(|at| order(at, at, Some("busy")));
+        order(20, 20, Some("no leader"));
+        order(21, 21, None);
+        // Later, the same order is another one.
+        order(22, 22, Some("busy"));
+        order(60, 60, Some("busy"));
+        let expected = [
+            "ordered", "failed", "failed", "done", "ordered", "failed", "ordered", "failed",
+        ];
+        assert_eq!(lines, expected);
+    }
+}

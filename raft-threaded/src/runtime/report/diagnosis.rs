@@ -1,0 +1,191 @@
+//! Descriptions, for operators, of the problems between a node and the other members.
+//!
+//! Invariant: the texts contain no numbers that change while the cause stays the same, so each is logged once.
+
+use std::collections::BTreeMap;
+
+use raft_core::{DiskHealth, Member, NodeId, RoleKind, Span, Status, Time};
+
+use crate::base::advice::Advised;
+use crate::transport::{Contact, Transport};
+use crate::types::standing::Standing;
+
+/// The silence after which a connected member is reported. Heartbeats and requests for votes are answered more often.
+const SILENCE_MAX: Span = Span::from_millis(5_000);
+
+/// Returns the members with which this node cannot exchange messages. The texts follow the names of one or more nodes.
+pub(crate) fn troubles(
+    status: &Status<'_>,
+    transport: &dyn Transport,
+    now: Time,
+) -> BTreeMap<Member, String> {
+    let own = status.identity.member;
+    let members = status.configuration.members().into_iter();
+    let others = members.filter(|member| *member != own);
+    let found = others.filter_map(|member| {
+        let trouble = match transport.contact(member, now) {
+            Contact::Open => return None,
+            Contact::Heard(heard) if is_silent(status, member, heard, now) => {
+                "sent nothing in the last seconds".to_string()
+            }
+            Contact::Heard(_) => return None,
+            Contact::Unreachable(reason) => unreachable_for(reason),
+            Contact::Twins(hosts) => format!("runs twice, {hosts}: a data folder was copied"),
+            Contact::Unanswered => UNANSWERED.to_string(),
+            Contact::Rejected(reason) => format!("is rejected by this node: {reason}"),
+            Contact::Unheard => {
+                let address = status.configuration.addresses.get(&own);
+                let address = address.map_or("", |address| address);
+                let next = Advised::MoveFromMember(own.node);
+                format!(
+                    "cannot reach this node at {address}: check the network, start this node there again, or correct the \
+                     address with {next}"
+                )
+            }
+        };
+        Some((member, trouble))
+    });
+    found.collect()
+}
+
+const UNANSWERED: &str = "gave no answer to requests of this node";
+
+fn unreachable_for(reason: Option<String>) -> String {
+    let reason = reason.map_or(String::new(), |reason| format!(": {reason}"));
+    format!("cannot be reached{reason}")
+}
+
+/// Returns why requests of this node do not reach the leader, although it hears the leader.
+pub(crate) fn why_no_request(
+    leader: Member,
+    transport: &dyn Transport,
+    now: Time,
+) -> Option<String> {
+    let why = match transport.contact(leader, now) {
+        Contact::Unanswered => {
+            format!("{UNANSWERED}; check the network between it and this node")
+        }
+        Contact::Unreachable(reason) if !transport.reaches(leader) => unreachable_for(reason),
+        Contact::Unreachable(_)
+        | Contact::Open
+        | Contact::Heard(_)
+        | Contact::Unheard
+        | Contact::Rejected(_)
+        | Contact::Twins(_) => return None,
+    };
+    let node = leader.node;
+    Some(format!("the leader (node {node}) {why}"))
+}
+
+/// Returns whether a message of a member is overdue. Followers send each other nothing, and voters that cannot campaign
+/// only answer candidates.
+fn is_silent(status: &Status<'_>, member: Member, heard: Time, now: Time) -> bool {
+    let since = match status.leader {
+        Some(leader) if leader == member || leader == status.identity.member => heard,
+        Some(_) => return false,
+        None => match status.role {
+            RoleKind::Follower | RoleKind::Leader => return false,
+            RoleKind::PreCandidate | RoleKind::Candidate => {
+                let lost = status.leader_change.map_or(Time(0), |change| change.at);
+                heard.max(lost)
+            }
+        },
+    };
+    now >= since + SILENCE_MAX
+}
+
+/// Returns why a member knows no leader, as far as it can tell; `None` if it knows one, or belongs to no cluster.
+pub(crate) fn why_no_leader(
+    status: &Status<'_>,
+    troubles: &BTreeMap<Member, String>,
+) -> Option<String> {
+    if status.leader.is_some() || Standing::of(status) != Standing::Member {
+        return None;
+    }
+    let full = status
+        .full_disks()
+        .map(|member| (member, "has a full disk"));
+    let mut found: BTreeMap<Member, &str> = full.collect();
+    found.extend(
+        troubles
+            .iter()
+            .map(|(member, trouble)| (*member, &**trouble)),
+    );
+    found.retain(|member, _| status.configuration.is_voter(*member));
+    let listed = list(
+        found
+            .iter()
+            .map(|(member, trouble)| (member.node, *trouble)),
+    );
+    // A vote needs little space, but waits for earlier entries that need more.
+    let own = match status.disk {
+        DiskHealth::Full => Some("the disk of this node is full"),
+        DiskHealth::Stalled => Some("a write to the disk of this node takes too long"),
+        DiskHealth::Healthy => None,
+    };
+    let found: Vec<String> = own.map(str::to_string).into_iter().chain(listed).collect();
+    Some(if found.is_empty() {
+        "this node hears from none; the status of the other nodes shows whether they have one, or why they cannot vote"
+            .to_string()
+    } else {
+        found.join("; ")
+    })
+}
+
+/// Joins the troubles of several nodes in a sentence; `None` if there are none.
+pub(crate) fn list<'a>(troubles: impl Iterator<Item = (NodeId, &'a str)>) -> Option<String> {
+    let mut nodes: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    for (node, trouble) in troubles {
+        nodes.entry(trouble).or_default().push(node);
+    }
+    let mut parts: Vec<(Vec<NodeId>, &str)> = nodes
+        .into_iter()
+        .map(|(trouble, nodes)| (nodes, trouble))
+        .collect();
+    parts.sort_unstable();
+    let parts = parts
+        .iter()
+        .map(|(nodes, trouble)| match trouble.strip_prefix("has ") {
+            Some(what) if nodes.len() > 1 => format!("{} have {what}", names(nodes)),
+            Some(_) | None => format!("{} {trouble}", names(nodes)),
+        });
+    let parts: Vec<String> = parts.collect();
+    (!parts.is_empty()).then(|| parts.join("; "))
+}
+
+/// Returns the names of nodes, joined by "and".
+pub(crate) fn names(nodes: &[NodeId]) -> String {
+    let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
+    nodes.join(" and ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_with_the_same_problem_are_listed_together() {
+        let (refused, late) = (
+            "cannot be reached: Connection refused",
+            "cannot be reached: timed out",
+        );
+        let said = |troubles: &[(u64, &'static str)]| {
+            list(troubles.iter().map(|(node, why)| (NodeId(*node), *why)))
+        };
+        assert_eq!(said(&[]), None);
+        assert_eq!(
+            said(&[(1, refused), (3, refused)]).unwrap(),
+            "node 1 and node 3 cannot be reached: Connection refused"
+        );
+        assert_eq!(
+            said(&[(1, late), (3, refused)]).unwrap(),
+            "node 1 cannot be reached: timed out; node 3 cannot be reached: Connection refused"
+        );
+        let full = "has a full disk";
+        assert_eq!(said(&[(1, full)]).unwrap(), "node 1 has a full disk");
+        assert_eq!(
+            said(&[(1, full), (3, full)]).unwrap(),
+            "node 1 and node 3 have a full disk"
+        );
+    }
+}

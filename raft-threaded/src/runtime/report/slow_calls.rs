@@ -1,0 +1,106 @@
+//! Slow calls of the program's code. Those of its state machine only delay commands and queries. While another one lasts,
+//! such as a callback, the node sends no heartbeats.
+
+use core::fmt;
+
+use raft_core::replica::{MachineCall, StateMachine};
+use raft_core::{Input, RoleKind, Span, Time};
+use tracing::warn;
+
+use crate::base::clock;
+use crate::runtime::front::Front;
+use crate::runtime::group::replies::{Completion, Waiter};
+use crate::runtime::group::{Hosted, ReplicaThread};
+
+/// The interval between warnings of slow calls of the state machine.
+const QUIET: Span = Span::from_millis(10_000);
+
+/// The last turn that lasted longer than an election timeout.
+#[derive(Debug)]
+pub(crate) struct Busy {
+    until: Time,
+    took: Span,
+    /// The longest call of the state machine in that turn.
+    call: Option<MachineCall>,
+}
+
+impl Busy {
+    /// Returns whether this turn is the reason why the node was late by `late` at `at`.
+    pub(super) fn explains(&self, at: Time, late: Span) -> bool {
+        (at - self.until).0 < late.0 / 2
+    }
+}
+
+impl fmt::Display for Busy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let millis = |span: Span| span.0 / 1_000_000;
+        match self.call.filter(|call| call.took.0 > self.took.0 / 2) {
+            Some(call) => write!(
+                f,
+                "`StateMachine::{}` took {} ms, up to entry {}",
+                call.method,
+                millis(call.took),
+                call.applied
+            ),
+            // For example, a stale query, or a callback of `Client::submit`.
+            None => write!(
+                f,
+                "requests and replies took {} ms, or the process was paused meanwhile",
+                millis(self.took)
+            ),
+        }
+    }
+}
+
+impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
+    /// Transfers leadership if a call of the state machine lasts longer than the request timeout, after which commands
+    /// are refused. Repeated after the same time if it fails.
+    pub(crate) fn leave_hanging_machine(&mut self) {
+        let (now, patience) = (self.state.now, self.state.request_timeout);
+        if !self.replica.is_calling() {
+            self.state.calling_since = None;
+            self.state.leader_changes.machine_hangs = false;
+            return;
+        }
+        let since = *self.state.calling_since.get_or_insert(now);
+        if now < since + patience || self.replica.status().role != RoleKind::Leader {
+            return;
+        }
+        self.state.calling_since = Some(now);
+        warn!(
+            "a call of the state machine has not returned for {} ms; transferring leadership",
+            patience.0 / 1_000_000
+        );
+        self.state.leader_changes.machine_hangs = true;
+        let request = self.wait_for(Waiter::Order(Completion::call(drop)));
+        self.input(Input::TransferLeadership { request, to: None });
+    }
+}
+
+impl<S: StateMachine, F> ReplicaThread<S, F> {
+    /// Reports a turn that lasted so long that other nodes may have elected another leader, or a slow call of the state
+    /// machine during which another thread went on with the node.
+    pub(crate) fn note_duration(&mut self) {
+        let call = self.replica.take_longest_call();
+        let until = clock::now();
+        let (took, long) = (until - self.state.start, self.state.election_timeout);
+        if took >= long {
+            let busy = Busy { until, took, call };
+            warn!(
+                "{busy}; that is longer than the election timeout, and a leader loses its leadership by that"
+            );
+            self.state.busy = Some(busy);
+        } else if let Some(call) = call
+            && call.took >= long
+            && until >= self.state.quiet_until
+        {
+            self.state.quiet_until = until + QUIET;
+            warn!(
+                "`StateMachine::{}` took {} ms, up to entry {}; commands and queries had to wait",
+                call.method,
+                call.took.0 / 1_000_000,
+                call.applied
+            );
+        }
+    }
+}

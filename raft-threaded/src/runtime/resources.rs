@@ -1,0 +1,242 @@
+//! Disk space, memory and certificates of a server, measured regularly by a thread of their own.
+//!
+//! Invariant: the thread that drives the node never waits for a measurement, because a failing disk can block it.
+
+use std::convert::Infallible;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
+use raft_core::wal::DiskError;
+use rustix::process::{Resource, getrlimit};
+use tracing::warn;
+
+use crate::base::inbox::Outlet;
+use crate::net::certificate_expiry::Expiry;
+use crate::net::stream::Security;
+use crate::storage::disk::file::space_of;
+use crate::storage::folder::recordings::saved;
+use crate::storage::log::writer::LogEvent;
+use crate::transport::tcp::tls_probe::Reconnection;
+use crate::types::status::{CertificateStatus, SpaceStatus};
+
+/// Interval of the measurements.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The consequence of changed TLS files that do not match those of the other nodes.
+pub(crate) const ISOLATED: &str =
+    "no other node accepts a new connection since the TLS files of this node have changed";
+
+/// The results of one measurement; `None` for what a server does not have or the system does not report.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Measured {
+    pub(crate) space: Option<SpaceStatus>,
+    pub(crate) memory_bytes: Option<u64>,
+    pub(crate) memory_limit_bytes: Option<u64>,
+    pub(crate) certificates: Option<CertificateStatus>,
+    pub(crate) unused_passwords: Option<String>,
+    /// The recordings that the server has saved by itself.
+    pub(crate) recordings: Vec<String>,
+}
+
+/// Measures regularly, and logs what needs attention.
+struct Watch {
+    data: PathBuf,
+    /// The size of the next file of the log.
+    segment_bytes: u64,
+    security: Security,
+    unused_passwords: Box<dyn Fn() -> Option<String> + Send>,
+    reconnection: Reconnection,
+    expiry: Expiry,
+    /// Whether the disk was almost full at the last measurement.
+    almost_full: bool,
+    /// The last reason why other nodes accepted no new connections.
+    isolation: Option<String>,
+}
+
+impl Watch {
+    fn measure(&mut self) -> Measured {
+        let mut certificates = self.security.certificates();
+        if let Some(found) = &mut certificates {
+            found.isolation = self.reconnection.why_not(found, &self.security);
+        }
+        let measured = Measured {
+            space: space_of(&self.data, self.segment_bytes).ok(),
+            memory_bytes: memory_bytes(),
+            memory_limit_bytes: memory_limit_bytes(),
+            certificates,
+            unused_passwords: (self.unused_passwords)(),
+            recordings: saved(&self.data),
+        };
+        self.warn(&measured);
+        measured
+    }
+
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "certificates expire by the calendar"
+    )]
+    fn warn(&mut self, measured: &Measured) {
+        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+        if let (Some(certificates), Ok(now)) = (&measured.certificates, now) {
+            self.expiry.check(certificates, now.as_secs());
+            if self.isolation != certificates.isolation {
+                self.isolation.clone_from(&certificates.isolation);
+                if let Some(why) = &self.isolation {
+                    warn!("{ISOLATED}: {why}");
+                }
+            }
+        }
+        if let Some(space) = measured.space {
+            let was_known = core::mem::replace(&mut self.almost_full, space.almost_full);
+            if space.almost_full && !was_known {
+                let free_bytes = space.free_bytes;
+                warn!(
+                    free_bytes,
+                    "the disk of this node is almost full: free space before the node refuses writes"
+                );
+            }
+        }
+    }
+}
+
+/// The latest measurement. By default, nothing is measured.
+#[derive(Debug, Default)]
+pub(crate) struct Resources {
+    data: Option<PathBuf>,
+    latest: Arc<Mutex<Measured>>,
+    /// Ends the thread when it is dropped.
+    _in_use: Option<Sender<Infallible>>,
+}
+
+impl Resources {
+    /// Measures now, and starts a thread that does so regularly until this value is dropped.
+    ///
+    /// Reports a deleted data folder as a failure of the log, which would notice it only at its next write.
+    pub(crate) fn watch(
+        data: PathBuf,
+        segment_bytes: u64,
+        security: Security,
+        unused_passwords: Box<dyn Fn() -> Option<String> + Send>,
+        log: Outlet<LogEvent>,
+    ) -> Self {
+        let mut watch = Watch {
+            data: data.clone(),
+            segment_bytes,
+            security,
+            unused_passwords,
+            reconnection: Reconnection::default(),
+            expiry: Expiry::default(),
+            almost_full: false,
+            isolation: None,
+        };
+        let first = watch.measure();
+        let small = first.space.as_ref();
+        if let Some([available_bytes, needed_bytes]) =
+            small.and_then(|space| is_small(space, segment_bytes))
+        {
+            warn!(
+                available_bytes,
+                needed_bytes,
+                "the disk of this node is small, and may be full soon: use a larger one"
+            );
+        }
+        let latest = Arc::new(Mutex::new(first));
+        let (in_use, dropped) = bounded(0);
+        let written = Arc::clone(&latest);
+        let thread = thread::Builder::new().name("raft-resources".to_string());
+        let started = thread.spawn(move || {
+            while dropped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                let measured = watch.measure();
+                *written.lock().unwrap_or_else(PoisonError::into_inner) = measured;
+                if matches!(watch.data.try_exists(), Ok(false)) {
+                    let name = watch.data.display().to_string();
+                    log.send(LogEvent::Failed(DiskError::NotFound { name }));
+                    return;
+                }
+            }
+        });
+        if let Err(error) = started {
+            warn!(%error, "cannot start a thread: disk space, memory and certificates are reported as of now");
+        }
+        Self {
+            data: Some(data),
+            latest,
+            _in_use: Some(in_use),
+        }
+    }
+
+    /// Returns the data folder, if there is one.
+    pub(crate) fn data(&self) -> Option<&Path> {
+        self.data.as_deref()
+    }
+
+    /// Returns the latest measurement. `needed_bytes` must be free before a full disk accepts writes.
+    pub(crate) fn latest(&self, needed_bytes: Option<u64>) -> Measured {
+        let latest = self.latest.lock();
+        let mut latest = latest.unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(space) = &mut latest.space {
+            space.missing_bytes = needed_bytes.unwrap_or(0).saturating_sub(space.free_bytes);
+        }
+        latest
+    }
+}
+
+/// Returns the space that the node can use and the space that it needs, if it needs more: four files of the log and two
+/// snapshots.
+fn is_small(space: &SpaceStatus, segment_bytes: u64) -> Option<[u64; 2]> {
+    let available = space.free_bytes + space.log_bytes + space.snapshot_bytes;
+    let needed = 4 * segment_bytes + 2 * space.snapshot_bytes;
+    (available < needed).then_some([available, needed])
+}
+
+/// Returns the memory of this process that is in RAM, if the system is Linux.
+fn memory_bytes() -> Option<u64> {
+    let pages = fs::read_to_string("/proc/self/statm").ok()?;
+    let resident: u64 = pages.split(' ').nth(1)?.parse().ok()?;
+    Some(resident * rustix::param::page_size() as u64)
+}
+
+/// Returns the memory that this process may use, if the system is Linux.
+fn memory_limit_bytes() -> Option<u64> {
+    let machine = fs::read_to_string("/proc/meminfo").ok()?;
+    let total = machine
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let total: u64 = total.trim().strip_suffix(" kB")?.parse().ok()?;
+    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"));
+    // The limit of an outer group applies, too.
+    let outer = own.map(Path::new).into_iter().flat_map(Path::ancestors);
+    let limits = outer.filter_map(|group| {
+        let file = Path::new("/sys/fs/cgroup").join(group).join("memory.max");
+        fs::read_to_string(file).ok()?.trim().parse().ok()
+    });
+    let address_space = getrlimit(Resource::As).current;
+    Some(limits.chain(address_space).fold(total << 10, u64::min))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_is_small_without_room_for_four_files_and_two_snapshots() {
+        let mut space = SpaceStatus {
+            free_bytes: 300,
+            total_bytes: 1_000,
+            log_bytes: 100,
+            snapshot_bytes: 0,
+            almost_full: false,
+            missing_bytes: 0,
+        };
+        assert_eq!(is_small(&space, 100), None);
+        space.free_bytes = 299;
+        assert_eq!(is_small(&space, 100), Some([399, 400]));
+        space.snapshot_bytes = 1;
+        assert_eq!(is_small(&space, 100), Some([400, 402]));
+    }
+}

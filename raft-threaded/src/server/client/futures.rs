@@ -1,0 +1,381 @@
+//! Requests to a server in the same process that do not block.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use crossbeam_channel::TrySendError;
+use raft_core::replica::{Serial, SessionId, Stale, StateMachine};
+use raft_core::wal::{Chunk, SnapshotError};
+use raft_core::{
+    ClusterId, Consistency, EntryId, MemberChange, MembershipChange, NodeId, Outcome, Span, Term,
+};
+
+use crate::base::slot::Slot;
+use crate::remote::Counts;
+use crate::runtime::front::Request;
+use crate::runtime::group::admin::{
+    Carried, LeaderOrder, LocalOrder, MembersOrder, Order, Setting,
+};
+use crate::runtime::group::calls::Call;
+use crate::runtime::group::replies::{Completion, Waiter};
+use crate::runtime::host::start::Doors;
+use crate::server::client::pending::Pending;
+use crate::transport::identify::Move;
+use crate::types::error::ClientError;
+use crate::types::membership::{Alone, Force, Joiner};
+use crate::types::status::ServerStatus;
+
+/// A [`Client`](crate::Client) whose requests return a [`Pending`], which can be awaited on any executor. The methods
+/// and their errors are those of `Client`.
+///
+/// Created by [`Client::to_async`](crate::Client::to_async).
+///
+/// ```
+/// # use raft_core::replica::{Serde, StateMachine};
+/// # use raft_threaded::{AsyncClient, ClientError};
+/// async fn add_twice<S>(client: &AsyncClient<S>) -> Result<u64, ClientError>
+/// where
+///     S: StateMachine<Command = Serde<u64>, Reply = u64>,
+/// {
+///     // Both are under way before the first is awaited.
+///     let [first, second] = [2, 3].map(|number| client.propose(Serde(number)));
+///     Ok(first.await?.max(second.await?))
+/// }
+/// ```
+///
+/// In a [`Network`](crate::Network), a task that awaits an answer drives the servers on the executor's thread, like a
+/// thread that waits. If calls of your state machine take long there, use [`Client::submit`](crate::Client::submit). The
+/// servers start with a request when it is awaited or dropped, or at the latest with their next heartbeat.
+pub struct AsyncClient<S: StateMachine> {
+    doors: Doors<S>,
+}
+
+impl<S: StateMachine> Clone for AsyncClient<S> {
+    fn clone(&self) -> Self {
+        Self::new(self.doors.clone())
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for AsyncClient<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("AsyncClient").finish_non_exhaustive()
+    }
+}
+
+impl<S: StateMachine> AsyncClient<S> {
+    pub(crate) const fn new(doors: Doors<S>) -> Self {
+        Self { doors }
+    }
+
+    /// Replicates a command, as [`Client::propose`](crate::Client::propose).
+    pub fn propose(&self, command: S::Command) -> Pending<S::Reply> {
+        self.request(Request::Propose(command), Waiter::Reply)
+    }
+
+    /// Replicates a command in one term, as [`Client::propose_in_term`](crate::Client::propose_in_term).
+    pub fn propose_in_term(&self, term: Term, command: S::Command) -> Pending<S::Reply> {
+        self.request(Request::ProposeInTerm(term, command), Waiter::Reply)
+    }
+
+    /// Opens a session, as [`Client::register`](crate::Client::register).
+    pub fn register(&self) -> Pending<SessionId> {
+        self.request(Request::Register, Waiter::Session)
+    }
+
+    /// Replicates a command of a session, as [`Client::propose_in`](crate::Client::propose_in).
+    pub fn propose_in(&self, serial: Serial, command: S::Command) -> Pending<S::Reply> {
+        self.request(Request::ProposeIn(serial, command), Waiter::Reply)
+    }
+
+    /// Answers a linearizable query, as [`Client::query`](crate::Client::query).
+    pub fn query(&self, query: S::Query) -> Pending<S::Reply> {
+        self.query_with(Consistency::Linearizable, query)
+    }
+
+    /// Answers a query with the given consistency, as [`Client::query_with`](crate::Client::query_with).
+    pub fn query_with(&self, consistency: Consistency, query: S::Query) -> Pending<S::Reply> {
+        self.request(Request::Query(consistency, query), Waiter::Reply)
+    }
+
+    /// Answers a query from the state of this server, as [`Client::query_stale`](crate::Client::query_stale).
+    pub fn query_stale(&self, query: S::Query) -> Pending<Stale<S::Reply>> {
+        self.request(Request::QueryStale(query), Waiter::Stale)
+    }
+
+    /// Returns the status of the server, or an error once it has stopped.
+    pub fn status(&self) -> Pending<ServerStatus> {
+        let counts = Arc::clone(&self.doors.counts);
+        self.send(|answer: Completion<ServerStatus>| {
+            let answer = Completion::call(move |status| {
+                answer.end(status.map(|status| counts.added_to(status)));
+            });
+            Call::Status(answer)
+        })
+    }
+
+    /// Returns the counters of the server's ports for clients in other processes.
+    pub(crate) fn counts(&self) -> Arc<Counts> {
+        Arc::clone(&self.doors.counts)
+    }
+
+    /// Changes the membership, as [`Client::change_membership`](crate::Client::change_membership).
+    pub fn change_membership(&self, change: MembershipChange) -> Pending<EntryId> {
+        self.order(Order::Members(MembersOrder::Change(change)), changed)
+    }
+
+    /// Adds nodes, as [`Client::attach`](crate::Client::attach).
+    pub fn attach(&self, joiners: Vec<Joiner>) -> Pending<EntryId> {
+        let expect = None;
+        self.order(
+            Order::Members(MembersOrder::Attach { joiners, expect }),
+            changed,
+        )
+    }
+
+    /// Removes nodes from the cluster, as [`Client::detach`](crate::Client::detach).
+    pub fn detach(&self, nodes: &[NodeId]) -> Pending<EntryId> {
+        let nodes = nodes.iter();
+        let changes = nodes.map(|node| MemberChange::Remove { node: *node });
+        self.change_membership(MembershipChange::new(changes))
+    }
+
+    /// Makes a learner a voter, as [`Client::promote`](crate::Client::promote).
+    pub fn promote(&self, node: NodeId) -> Pending<EntryId> {
+        self.change_membership(MembershipChange::new([MemberChange::Promote { node }]))
+    }
+
+    /// Makes a voter a learner, as [`Client::demote`](crate::Client::demote).
+    pub fn demote(&self, node: NodeId) -> Pending<EntryId> {
+        self.change_membership(MembershipChange::new([MemberChange::Demote { node }]))
+    }
+
+    /// Changes the address of a member, as [`Client::set_address`](crate::Client::set_address).
+    pub fn set_address(
+        &self,
+        node: NodeId,
+        address: impl Into<String>,
+        force: Force,
+    ) -> Pending<EntryId> {
+        let address = address.into();
+        let order = Order::Members(MembersOrder::Move {
+            to: Move { node, address },
+            expect: None,
+            force,
+        });
+        self.order(order, changed)
+    }
+
+    /// Lets the members agree on a version of the commands, as
+    /// [`Client::agree_version`](crate::Client::agree_version).
+    pub fn agree_version(&self, version: u32) -> Pending<EntryId> {
+        self.order(Order::AgreeVersion(version), changed)
+    }
+
+    /// Transfers leadership, as [`Client::transfer_leadership`](crate::Client::transfer_leadership).
+    pub fn transfer_leadership(&self, to: Option<NodeId>) -> Pending<Term> {
+        self.order(Order::Leader(LeaderOrder::Transfer(to)), transferred)
+    }
+
+    /// Transfers leadership because this server is stopping.
+    pub(crate) fn retire(&self) -> Pending<Term> {
+        self.order(Order::Leader(LeaderOrder::Retire), transferred)
+    }
+
+    /// Makes the leader step down, as [`Client::step_down`](crate::Client::step_down).
+    pub fn step_down(&self) -> Pending<Term> {
+        self.order(Order::Leader(LeaderOrder::StepDown), transferred)
+    }
+
+    /// Makes this node the leader, as [`Client::campaign`](crate::Client::campaign).
+    pub fn campaign(&self) -> Pending<Term> {
+        self.order(Order::Leader(LeaderOrder::Campaign), transferred)
+    }
+
+    /// Creates a cluster with this node as its only voter, as [`Client::init`](crate::Client::init).
+    pub fn init(&self, node: NodeId, address: impl Into<String>) -> Pending<bool> {
+        let address = address.into();
+        self.order(
+            Order::Local(LocalOrder::Init { node, address }),
+            |carried| match carried {
+                Carried::Out(Outcome::Alone { .. }) => true,
+                Carried::Existed => false,
+                Carried::Out(_)
+                | Carried::Snapshot(_)
+                | Carried::Part(_)
+                | Carried::Recorded(_)
+                | Carried::Set => {
+                    unreachable!("expected a new cluster, got {carried:?}")
+                }
+            },
+        )
+    }
+
+    /// Makes this node a single-node cluster, as [`Client::solo`](crate::Client::solo).
+    pub fn solo(&self, expect: ClusterId, force: Force) -> Pending<Alone> {
+        let expect = Some(expect);
+        self.order(
+            Order::Local(LocalOrder::Solo { expect, force }),
+            |carried| {
+                let Carried::Out(Outcome::Alone { committed, last }) = carried else {
+                    unreachable!("expected `Alone`, got {carried:?}");
+                };
+                Alone {
+                    committed: committed.0,
+                    last: last.0,
+                }
+            },
+        )
+    }
+
+    /// Deletes all data of this node, as [`Client::reset`](crate::Client::reset).
+    pub fn reset(&self, force: Force) -> Pending<()> {
+        self.order(Order::Local(LocalOrder::Reset(force)), |carried| {
+            assert!(
+                matches!(carried, Carried::Out(Outcome::Emptied)),
+                "expected `Emptied`, got {carried:?}"
+            );
+        })
+    }
+
+    /// Takes a snapshot, as [`Client::snapshot`](crate::Client::snapshot).
+    pub fn snapshot(&self) -> Pending<EntryId> {
+        self.order(Order::Local(LocalOrder::Snapshot), |carried| {
+            let Carried::Snapshot(id) = carried else {
+                unreachable!("expected a snapshot, got {carried:?}");
+            };
+            id
+        })
+    }
+
+    /// Reads a snapshot from an offset on.
+    pub(crate) fn read_snapshot(
+        &self,
+        id: EntryId,
+        offset: u64,
+    ) -> Pending<Result<Chunk, SnapshotError>> {
+        self.order(
+            Order::Local(LocalOrder::ReadSnapshot(id, offset)),
+            |carried| {
+                let Carried::Part(part) = carried else {
+                    unreachable!("expected a part of a snapshot, got {carried:?}");
+                };
+                part
+            },
+        )
+    }
+
+    /// Returns the latest calls of the node, as the pieces of a recording.
+    pub(crate) fn record(&self) -> Pending<Vec<Bytes>> {
+        self.order(Order::Local(LocalOrder::Record), |carried| {
+            let Carried::Recorded(pieces) = carried else {
+                unreachable!("expected a recording, got {carried:?}");
+            };
+            pieces
+        })
+    }
+
+    /// Records the content of commands from now on.
+    pub(crate) fn record_commands(&self) -> Pending<()> {
+        self.order(
+            Order::Local(LocalOrder::Set(Setting::WholeCommands)),
+            |_| (),
+        )
+    }
+
+    /// Sets the interval at which the members compare their states.
+    pub(crate) fn compare_states(&self, interval: Span) -> Pending<()> {
+        self.order(
+            Order::Local(LocalOrder::Set(Setting::CompareInterval(interval))),
+            |_| (),
+        )
+    }
+
+    fn order<T: Send + 'static>(&self, order: Order, read: fn(Carried) -> T) -> Pending<T> {
+        self.request(Request::Order(order), |answer| {
+            Waiter::Order(Completion::call(move |result| answer.end(result.map(read))))
+        })
+    }
+
+    fn request<T>(
+        &self,
+        request: Request<S>,
+        waiter: impl FnOnce(Completion<T>) -> Waiter<S::Reply>,
+    ) -> Pending<T> {
+        self.send(|answer| Call::Request(request, waiter(answer)))
+    }
+
+    /// Sends a call to the server.
+    pub(crate) fn send<T>(&self, call: impl FnOnce(Completion<T>) -> Call<S>) -> Pending<T> {
+        let outcome = Arc::new(Slot::new(None));
+        let answer = Completion::pending(Arc::clone(&outcome));
+        let host = match self.put(call(answer)) {
+            Ok(()) if self.doors.host.is_none() => {
+                self.ring();
+                None
+            }
+            Ok(()) => self.doors.host.clone(),
+            Err(error) => {
+                outcome.change(|place| *place = Some(Err(error)));
+                None
+            }
+        };
+        Pending::new(outcome, host)
+    }
+
+    /// Queues a command without waking the server.
+    pub(crate) fn put_command(
+        &self,
+        command: S::Command,
+        done: Completion<S::Reply>,
+    ) -> Result<(), ClientError> {
+        self.put(Call::Request(
+            Request::Propose(command),
+            Waiter::Reply(done),
+        ))
+    }
+
+    /// Queues a call without waking the server.
+    pub(crate) fn put(&self, call: Call<S>) -> Result<(), ClientError> {
+        let (call, error) = match self.doors.calls.put(call) {
+            Ok(()) => return Ok(()),
+            Err(TrySendError::Full(call)) => {
+                // The queue may be full of calls for which the server was never woken.
+                self.ring();
+                (call, ClientError::Overloaded)
+            }
+            Err(TrySendError::Disconnected(call)) => (call, ClientError::Stopped),
+        };
+        if let Call::Request(_, waiter) = call {
+            waiter.forget();
+        }
+        Err(error)
+    }
+
+    /// Wakes the server.
+    pub(crate) fn ring(&self) {
+        self.doors.calls.ring();
+    }
+
+    /// Wakes the server, or drives it on this thread if a host allows that. The caller waits for an answer next.
+    pub(crate) fn drive(&self) {
+        match &self.doors.host {
+            Some(host) => host.drive(),
+            None => self.ring(),
+        }
+    }
+}
+
+fn changed(carried: Carried) -> EntryId {
+    let Carried::Out(Outcome::Changed(id)) = carried else {
+        unreachable!("expected `Changed`, got {carried:?}");
+    };
+    id
+}
+
+fn transferred(carried: Carried) -> Term {
+    let Carried::Out(Outcome::Transferred(term)) = carried else {
+        unreachable!("expected `Transferred`, got {carried:?}");
+    };
+    term
+}

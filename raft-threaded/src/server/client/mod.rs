@@ -1,0 +1,204 @@
+//! Calls to a server in the same process.
+
+mod admin;
+pub(crate) mod futures;
+pub(crate) mod pending;
+pub(crate) mod processors;
+pub(crate) mod queue;
+pub(crate) mod session;
+
+use std::fmt;
+use std::time::Duration;
+
+use raft_core::replica::{Serial, SessionId, Stale, StateMachine};
+use raft_core::{Consistency, Term};
+
+use crate::runtime::group::replies::Completion;
+use crate::runtime::host::start::Doors;
+use crate::server::client::futures::AsyncClient;
+use crate::server::client::queue::Queue;
+use crate::server::client::session::Session;
+use crate::types::error::ClientError;
+use crate::types::status::ServerStatus;
+
+/// A handle to a [`crate::Server`] in this process. Calls block, except [`Client::submit`], [`Client::queue`] and those of
+/// [`Client::to_async`].
+///
+/// Any node accepts any call: a follower forwards it to the leader.
+pub struct Client<S: StateMachine> {
+    pub(crate) requests: AsyncClient<S>,
+}
+
+impl<S: StateMachine> Clone for Client<S> {
+    fn clone(&self) -> Self {
+        Self {
+            requests: self.requests.clone(),
+        }
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for Client<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").finish_non_exhaustive()
+    }
+}
+
+impl<S: StateMachine> Client<S> {
+    pub(crate) const fn new(doors: Doors<S>) -> Self {
+        Self {
+            requests: AsyncClient::new(doors),
+        }
+    }
+
+    /// Returns a client whose requests can be awaited on any executor.
+    #[must_use]
+    pub fn to_async(&self) -> AsyncClient<S> {
+        self.requests.clone()
+    }
+
+    /// Replicates a command and waits for the state machine's reply.
+    ///
+    /// # Errors
+    ///
+    /// A rejected or superseded command had no effect. After `Unknown`, `ReplyLost` or `Stopped` it may have had one.
+    pub fn propose(&self, command: S::Command) -> Result<S::Reply, ClientError> {
+        self.requests.propose(command).wait()
+    }
+
+    /// Replicates a command that is appended in `term` or not at all, so only the leader of that term accepts it. Use it for a
+    /// command that the leader computed from its own state, with the [token](raft_core::Leadership::token) that it had then.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::propose`]. After `OtherTerm`, `NotLeader` or `Transferring`, compute the command again on the present leader.
+    pub fn propose_in_term(
+        &self,
+        term: Term,
+        command: S::Command,
+    ) -> Result<S::Reply, ClientError> {
+        self.requests.propose_in_term(term, command).wait()
+    }
+
+    /// Replicates a command without waiting. Calls `done` exactly once, with the state machine's reply or an error.
+    ///
+    /// `done` runs on the thread that drives the server and stops the server until it returns; in a
+    /// [`Network`](crate::Network) it stops all servers. It must therefore not block or wait for any of these
+    /// servers: no other call of a [`Client`] except this one, no [`Queue::wait`], no shutting down, waiting for or
+    /// dropping a [`Server`](crate::Server), and in a network no starting of a server and no dropping of the network.
+    /// Pass the reply on, for example through a channel; submitting the next command, here or to a queue, is fine.
+    /// For a future, use [`Client::to_async`]. For many commands in flight on one thread, use a [`Queue`]. `done` should
+    /// not panic: a panic is only logged.
+    ///
+    /// ```
+    /// # use raft_core::replica::{Serde, StateMachine};
+    /// # use raft_threaded::{Client, ClientError};
+    /// # fn all<S>(client: &Client<S>) -> Result<(), ClientError>
+    /// # where
+    /// #     S: StateMachine<Command = Serde<u64>, Reply = u64> + 'static,
+    /// # {
+    /// let (replies, replied) = std::sync::mpsc::channel();
+    /// for amount in 1..=10 {
+    ///     let replies = replies.clone();
+    ///     client.submit(Serde(amount), move |reply| {
+    ///         // The receiver is gone: nothing is left to do.
+    ///         let _ = replies.send((amount, reply));
+    ///     })?;
+    /// }
+    /// for (amount, reply) in replied.iter().take(10) {
+    ///     println!("{amount}: {}", reply?);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// If too many requests wait or the server has stopped. The command was not accepted and `done` is not called.
+    /// The errors passed to `done` mean the same as those of [`Client::propose`].
+    pub fn submit<F>(&self, command: S::Command, done: F) -> Result<(), ClientError>
+    where
+        F: FnOnce(Result<S::Reply, ClientError>) + Send + 'static,
+    {
+        self.requests.put_command(command, Completion::call(done))?;
+        self.requests.ring();
+        Ok(())
+    }
+
+    /// Creates a queue for many commands in flight whose replies one thread waits for.
+    #[must_use]
+    pub fn queue(&self) -> Queue<S> {
+        Queue::new(self.clone())
+    }
+
+    /// Creates a client that retries each command until it is answered or `timeout` has passed, and applies it at
+    /// most once.
+    #[must_use]
+    pub fn session(&self, timeout: Duration) -> Session<S> {
+        Session::new(self.clone(), timeout)
+    }
+
+    /// Opens a session, in which a retried command takes effect only once.
+    ///
+    /// # Errors
+    ///
+    /// The call can be repeated after any error: unused sessions expire.
+    pub fn register(&self) -> Result<SessionId, ClientError> {
+        self.requests.register().wait()
+    }
+
+    /// Replicates a command of a session; [`raft_core::replica::ClientSession`] assigns the serial numbers.
+    ///
+    /// # Errors
+    ///
+    /// After `Unknown`, `ReplyLost` or `Stopped` the same command may be sent again with the same serial number, to
+    /// any node, until it is answered. After `SessionExpired` its outcome can no longer be determined.
+    pub fn propose_in(&self, serial: Serial, command: S::Command) -> Result<S::Reply, ClientError> {
+        self.requests.propose_in(serial, command).wait()
+    }
+
+    /// Answers a linearizable query: it sees every command that any node acknowledged before.
+    ///
+    /// # Errors
+    ///
+    /// A query has no effect, so it can be repeated after any error.
+    pub fn query(&self, query: S::Query) -> Result<S::Reply, ClientError> {
+        self.query_with(Consistency::Linearizable, query)
+    }
+
+    /// Answers a query with the given consistency.
+    ///
+    /// With [`Consistency::Lease`], a leader that holds a lease answers without contacting a majority. This requires
+    /// a non-zero [`Options::lease_promise`](raft_core::Options::lease_promise) (its default is zero); without a
+    /// lease the query is answered as by [`Client::query`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::query`].
+    pub fn query_with(
+        &self,
+        consistency: Consistency,
+        query: S::Query,
+    ) -> Result<S::Reply, ClientError> {
+        self.requests.query_with(consistency, query).wait()
+    }
+
+    /// Answers a query immediately from the state applied on this server, without contacting other nodes. Also
+    /// returns its staleness in nanoseconds: the time since the leader was known to be no further than this state, or
+    /// `None` if that is not known.
+    ///
+    /// The query sees all commands that this server answered before. The staleness does not include the time that the
+    /// leader's message was in flight; see [`Node::staleness`](raft_core::Node::staleness).
+    ///
+    /// # Errors
+    ///
+    /// If the server has stopped, is overloaded, belongs to no cluster, or has a state that is known to be wrong.
+    pub fn query_stale(&self, query: S::Query) -> Result<Stale<S::Reply>, ClientError> {
+        self.requests.query_stale(query).wait()
+    }
+
+    /// Returns the status of the server, or `None` once it has stopped.
+    #[must_use]
+    pub fn status(&self) -> Option<ServerStatus> {
+        self.requests.status().wait().ok()
+    }
+}

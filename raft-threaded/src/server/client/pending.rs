@@ -1,0 +1,133 @@
+//! Requests under way, which a thread or a task can wait for.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use crate::base::slot::Slot;
+use crate::runtime::host::shared::Host;
+use crate::types::error::ClientError;
+
+/// The place for the result of a request.
+pub(crate) type Outcome<T, E = ClientError> = Slot<Option<Result<T, E>>>;
+
+/// A request that is under way. Await it on any executor, or block the thread with [`Pending::wait`].
+///
+/// The request is sent when it is made, not when this is first polled. Dropping this forgets the answer, not the
+/// request: a command may still take effect.
+///
+/// Created by [`AsyncClient`](crate::AsyncClient) and [`AsyncRemoteClient`](crate::AsyncRemoteClient).
+#[must_use = "the answer says whether the request succeeded"]
+pub struct Pending<T, E = ClientError> {
+    outcome: Arc<Outcome<T, E>>,
+    /// The host that this request was not announced to yet, if the servers share one.
+    host: Option<Arc<Host>>,
+    has_yielded: bool,
+}
+
+impl<T, E> fmt::Debug for Pending<T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pending").finish_non_exhaustive()
+    }
+}
+
+impl<T, E> Pending<T, E> {
+    /// Creates the client's side of a request that was announced to its server, unless there is a host.
+    pub(crate) const fn new(outcome: Arc<Outcome<T, E>>, host: Option<Arc<Host>>) -> Self {
+        Self {
+            outcome,
+            host,
+            has_yielded: false,
+        }
+    }
+
+    /// Blocks the thread until the answer arrives or the server has stopped.
+    ///
+    /// Must not be called from a callback of [`Client::submit`](crate::Client::submit), from a state machine, or on the
+    /// thread of an executor whose other tasks have to continue.
+    ///
+    /// # Errors
+    ///
+    /// As documented for the call with the same name of [`Client`](crate::Client) or
+    /// [`RemoteClient`](crate::RemoteClient).
+    pub fn wait(mut self) -> Result<T, E> {
+        if let Some(host) = self.host.take() {
+            host.drive();
+        }
+        self.outcome.wait(Option::take)
+    }
+}
+
+impl<T, E> Future for Pending<T, E> {
+    type Output = Result<T, E>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        if let Some(host) = self.host.take() {
+            if let Some(result) = self.outcome.look(Option::take) {
+                return Poll::Ready(result);
+            }
+            if !self.has_yielded {
+                // Let the other tasks make their requests first, so that the servers handle all of them together.
+                (self.host, self.has_yielded) = (Some(host), true);
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            host.drive();
+        }
+        self.outcome.poll(context, Option::take)
+    }
+}
+
+impl<T, E> Drop for Pending<T, E> {
+    fn drop(&mut self) {
+        if let Some(host) = &self.host {
+            host.bell().ring();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use mio::{Poll as Poller, Token};
+
+    use super::*;
+    use crate::base::inbox::Bell;
+
+    fn pending() -> (Arc<Host>, Pending<u8>, Poller) {
+        let poller = Poller::new().unwrap();
+        let bell = Bell::new(poller.registry(), Token(0)).unwrap();
+        let host = Arc::new(Host::new(bell));
+        let outcome = Arc::new(Slot::new(None));
+        let pending = Pending::new(outcome, Some(Arc::clone(&host)));
+        (host, pending, poller)
+    }
+
+    /// Otherwise the command would stay in the inbox until the servers have other work.
+    #[test]
+    fn a_dropped_request_still_wakes_the_host() {
+        let mut context = Context::from_waker(Waker::noop());
+        for polls in 0..2 {
+            let (host, mut pending, _poller) = pending();
+            for _ in 0..polls {
+                assert!(Pin::new(&mut pending).poll(&mut context).is_pending());
+            }
+            assert!(!host.bell().is_rung(), "woken too early");
+            drop(pending);
+            assert!(host.bell().is_rung());
+        }
+    }
+
+    #[test]
+    fn a_reply_before_the_first_poll_is_returned_at_once() {
+        let (host, mut pending, _poller) = pending();
+        pending.outcome.change(|place| *place = Some(Ok(7)));
+        let mut context = Context::from_waker(Waker::noop());
+        let polled = Pin::new(&mut pending).poll(&mut context);
+        assert_eq!(polled, Poll::Ready(Ok(7)));
+        drop(pending);
+        assert!(!host.bell().is_rung());
+    }
+}

@@ -1,0 +1,557 @@
+//! Starting and stopping a server in your own program.
+
+pub(crate) mod client;
+pub mod conformance;
+#[cfg(feature = "metrics")]
+pub(crate) mod metrics;
+pub(crate) mod network;
+
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use crossbeam_channel::Receiver;
+use mio::Registry;
+use mio::net::TcpListener;
+use raft_core::replica::{RequestError, StateMachine};
+use raft_core::wal::{Wal, WalOptions};
+use raft_core::{Configuration, Identity, Options, Rejection, Restored, TransferRefusal, Versions};
+use tracing::{info, warn};
+
+use crate::base::clock;
+use crate::base::inbox::{self, Bell};
+use crate::base::random::random;
+use crate::net::stream::Security;
+#[cfg(feature = "tls")]
+use crate::net::tls::TlsOptions;
+use crate::remote::Ports;
+use crate::runtime::front::{Front, NoFront};
+use crate::runtime::group::TCP_TOKENS;
+use crate::runtime::group::calls::Call;
+use crate::runtime::group::snapshots::{SnapshotThreads, Snapshots, Stored};
+use crate::runtime::host::start::{Around, Doors, poller};
+use crate::runtime::host::threads::{self, Threads};
+use crate::runtime::leadership::{LeadershipEvents, reports};
+use crate::runtime::resources::Resources;
+use crate::server::client::Client;
+#[cfg(feature = "tls")]
+use crate::storage::folder::identity_of;
+use crate::storage::folder::recordings::{RecordError, save_recording};
+use crate::storage::folder::{open, recovery};
+use crate::storage::log::writer;
+use crate::transport::custom::Post;
+use crate::transport::tcp::Tcp;
+use crate::transport::{Courier, Introduction, Mailbox, Transport};
+use crate::types::error::{ClientError, StartError, StopError};
+use crate::types::status::ServerStatus;
+
+/// Capacity of the queue of results from the log thread: more than the writes and reads that a node has in flight.
+pub(crate) const LOG_EVENTS_WAITING: usize = 1_024;
+/// How long a leader that stops keeps running after it transferred leadership: a few heartbeats.
+const GOODBYE: Duration = Duration::from_millis(150);
+const NOBODY_ELSE: RequestError =
+    RequestError::Rejected(Rejection::Transfer(TransferRefusal::NobodyElse));
+/// Number of unused log files kept for reuse. By default, two segments are written between two snapshots.
+const FILES_KEPT: usize = 2;
+
+/// The data folder, addresses and tunables of a server.
+///
+/// ```no_run
+/// use raft_threaded::ServerOptions;
+///
+/// let options = ServerOptions::new("data/node-1", "127.0.0.1:7101".parse().unwrap());
+/// ```
+#[derive(Clone, Debug)]
+pub struct ServerOptions {
+    /// The data folder, created by [`init`](crate::init) or [`init_joiner`](crate::init_joiner).
+    pub data: PathBuf,
+    /// The address to listen on for peers. Peers connect to the address in the configuration.
+    pub listen: SocketAddr,
+    /// Encryption of connections, and authentication of peers.
+    ///
+    /// Default none: every host that reaches the ports is trusted, and traffic can be read on the way.
+    #[cfg(feature = "tls")]
+    pub tls: Option<TlsOptions>,
+    /// Tunables of the node; times are in nanoseconds.
+    pub node: Options,
+    /// Tunables of the log.
+    pub log: WalOptions,
+}
+
+impl ServerOptions {
+    /// Creates options with every tunable at its default.
+    #[must_use]
+    pub fn new(data: impl Into<PathBuf>, listen: SocketAddr) -> Self {
+        Self {
+            data: data.into(),
+            listen,
+            #[cfg(feature = "tls")]
+            tls: None,
+            node: Options::default(),
+            log: WalOptions::default(),
+        }
+    }
+
+    #[cfg(feature = "tls")]
+    fn security(&self) -> Result<Security, StartError> {
+        let Some(tls) = self.tls.clone() else {
+            return Ok(Security::default());
+        };
+        let node = identity_of(&self.data)?.member.node;
+        Ok(tls.keys(node)?.into())
+    }
+
+    #[cfg(not(feature = "tls"))]
+    #[expect(
+        clippy::unnecessary_wraps,
+        reason = "fails only with the feature `tls`"
+    )]
+    fn security(&self) -> Result<Security, StartError> {
+        Ok(Security::default())
+    }
+}
+
+/// A running server: a node, its log, its state machine, and the threads that drive them.
+///
+/// Dropping it shuts it down cleanly, like [`Server::shutdown`].
+pub struct Server<S: StateMachine> {
+    identity: Identity,
+    doors: Doors<S>,
+    replica: Option<Driver>,
+    log: Option<JoinHandle<()>>,
+    snapshots: Vec<JoinHandle<()>>,
+    ports: Ports,
+}
+
+impl<S> Server<S>
+where
+    S: StateMachine + Send + 'static,
+    S::Command: Send,
+    S::Query: Send,
+    S::Reply: Send,
+{
+    /// Opens the data folder, recovers the log, and starts the node.
+    ///
+    /// # Errors
+    ///
+    /// If the folder is in use or holds no usable log, or if the address is in use.
+    pub fn start(options: ServerOptions, machine: S) -> Result<Self, StartError> {
+        Self::start_with_front(options, machine, NoFront)
+    }
+
+    /// Starts a server over a custom transport, for example HTTP. `connect` receives the mailbox for incoming letters
+    /// and returns the courier that delivers outgoing ones. [`ServerOptions::listen`] and the encryption options are
+    /// ignored. The addresses of the nodes can have any form that the courier understands.
+    ///
+    /// `examples/http.rs` is a complete transport.
+    ///
+    /// # Errors
+    ///
+    /// As [`Server::start`], or the error that `connect` returned.
+    pub fn start_with_courier<C: Courier + 'static>(
+        options: ServerOptions,
+        machine: S,
+        connect: impl FnOnce(Mailbox) -> io::Result<C>,
+    ) -> Result<Self, StartError> {
+        let letter_bytes_max = frame_bytes_max(&options.node);
+        let security = Security::default();
+        Self::start_over(options, machine, NoFront, security, |own, _, bell| {
+            let post = Post::open(own, letter_bytes_max, bell, connect);
+            let post = post.map_err(StartError::system("cannot set up the transport"))?;
+            Ok(Box::new(post))
+        })
+    }
+
+    pub(crate) fn start_with_front<F: Front<S> + 'static>(
+        options: ServerOptions,
+        machine: S,
+        mut front: F,
+    ) -> Result<Self, StartError> {
+        let security = options.security()?;
+        // Listen before opening the log: a start that fails because the port is in use must not consume a boot
+        // number.
+        let listener = listen(options.listen, "peers")?;
+        let frame_bytes_max = frame_bytes_max(&options.node);
+        front.secure(security.clone());
+        let keys = security.clone();
+        Self::start_over(options, machine, front, security, |own, registry, _| {
+            let listener = (listener, keys);
+            let tcp = Tcp::new(own, listener, TCP_TOKENS, frame_bytes_max, registry);
+            let tcp = tcp.map_err(StartError::system("cannot poll the peer port"))?;
+            Ok(Box::new(tcp))
+        })
+    }
+
+    fn start_over<F: Front<S> + 'static>(
+        mut options: ServerOptions,
+        machine: S,
+        mut front: F,
+        security: Security,
+        transport: impl FnOnce(
+            Introduction,
+            &Registry,
+            &Arc<Bell>,
+        ) -> Result<Box<dyn Transport>, StartError>,
+    ) -> Result<Self, StartError> {
+        options
+            .node
+            .validate()
+            .map_err(raft_core::RestoreError::from)?;
+        let disk = open(&options.data)?;
+        let (locked, snapshots) = (disk.keep_locked(), disk.in_steps());
+        let (mut wal, restored) =
+            Wal::recover(disk, options.log).map_err(|error| recovery(&options.data, error))?;
+        wal.keep_files(FILES_KEPT);
+        let identity = restored.identity;
+        // Mix in randomness, so that nodes with the same seed do not time out in step.
+        options.node.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
+
+        let (poll, registry, bell) = poller()?;
+        let own = Introduction {
+            identity,
+            boot: restored.boot,
+            versions: Versions::of_program(machine.commands_version()),
+        };
+        let mut transport = transport(own, &registry, &bell)?;
+        let members = latest(&restored);
+        warn_of_addresses(&members, &*transport);
+        transport.set_members(&members, clock::now());
+        front
+            .register(&registry)
+            .map_err(StartError::system("cannot poll the client port"))?;
+
+        report(&restored);
+        let snapshots =
+            Stored::open(snapshots).map_err(|error| recovery(&options.data, error.into()))?;
+        let (snapshots, snapshot_threads) = Snapshots::start(snapshots, &bell)
+            .map_err(StartError::system("cannot start the snapshot threads"))?;
+        let SnapshotThreads { threads, ended } = snapshot_threads;
+        let (log_outlet, log_events) = inbox::inbox(LOG_EVENTS_WAITING, &bell);
+        let jobs_waiting = options.node.inflight_persists_max as usize + 1_024;
+        let (jobs, jobs_taken) = crossbeam_channel::bounded(jobs_waiting);
+        let unused_passwords = front.unused_passwords();
+        let around = Around {
+            registry,
+            bell: Arc::clone(&bell),
+            transport,
+            front,
+            log: Box::new(jobs),
+            log_events,
+            snapshots,
+            resources: Resources::watch(
+                options.data,
+                options.log.segment_bytes,
+                security.clone(),
+                unused_passwords,
+                log_outlet.clone(),
+            ),
+            host: None,
+        };
+        let (thread, doors) = around.host(options.node, restored, machine)?;
+        let log = thread::Builder::new()
+            .name("raft-log".to_string())
+            .spawn(move || writer::run(wal, &jobs_taken, log_outlet, ended))
+            .map_err(StartError::system("cannot start the log thread"))?;
+        let (ended, driving) = threads::start(thread, poll, bell, &options.node, locked)
+            .map_err(StartError::system("cannot start the replica thread"))?;
+        let replica = Driver {
+            ended,
+            threads: Some(driving),
+        };
+        Ok(Self {
+            identity,
+            doors,
+            replica: Some(replica),
+            log: Some(log),
+            snapshots: threads,
+            ports: Ports::new(security),
+        })
+    }
+
+    /// Creates a server that is driven by a shared host; `ended` receives the result when the server has stopped.
+    pub(crate) fn hosted(
+        identity: Identity,
+        doors: Doors<S>,
+        ended: Receiver<Result<(), StopError>>,
+        snapshots: Vec<JoinHandle<()>>,
+    ) -> Self {
+        Self {
+            identity,
+            doors,
+            replica: Some(Driver {
+                ended,
+                threads: None,
+            }),
+            log: None,
+            snapshots,
+            ports: Ports::default(),
+        }
+    }
+
+    /// Returns the identity stored in the data folder.
+    #[must_use]
+    pub const fn identity(&self) -> Identity {
+        self.identity
+    }
+
+    /// Returns a handle for calls from this process. Clones are cheap and can be sent to any thread.
+    #[must_use]
+    pub fn client(&self) -> Client<S> {
+        Client::new(self.doors.clone())
+    }
+
+    /// Returns the status of the server, or `None` once it has stopped.
+    #[must_use]
+    pub fn status(&self) -> Option<ServerStatus> {
+        self.client().status()
+    }
+
+    /// Saves the latest calls of the node to a new file, to find out later what happened.
+    ///
+    /// Every server records itself in 32 MiB of memory. [`raft_core::record`] says what a recording contains, and how to
+    /// replay it.
+    ///
+    /// # Errors
+    ///
+    /// If the server has stopped, or the file exists or cannot be written.
+    pub fn record(&self, to: &Path) -> Result<(), RecordError> {
+        let pieces = self.client().requests.record().wait()?;
+        save_recording(to, &pieces)
+    }
+
+    /// Records whole commands until the server stops, so that a test can replay the state machine, too. Without this call,
+    /// recordings contain the sizes of commands only.
+    ///
+    /// # Errors
+    ///
+    /// If the server has stopped.
+    pub fn record_commands(&self) -> Result<(), ClientError> {
+        self.client().requests.record_commands().wait()
+    }
+
+    /// Sets the interval at which the members compare their states, if the state machine has a
+    /// [canonical image](StateMachine::canonical_image). Each comparison calls [`StateMachine::image`] on each member, at about
+    /// the same time.
+    ///
+    /// Default 10 minutes; the interval of the leader counts. With 0, this server takes no part, and begins no comparison
+    /// while it leads.
+    ///
+    /// # Errors
+    ///
+    /// If the server has stopped.
+    pub fn compare_states(&self, interval: Duration) -> Result<(), ClientError> {
+        let interval = clock::span(interval);
+        self.client().requests.compare_states(interval).wait()
+    }
+
+    /// Reports changes of role, term and leader, to act only while this node leads. Each call creates a receiver of its
+    /// own, which can be slow without delaying the node.
+    ///
+    /// A thread or task that runs a job on exactly one node:
+    ///
+    /// ```
+    /// # use raft_core::replica::StateMachine;
+    /// # use raft_threaded::Server;
+    /// # fn run<S>(server: &Server<S>, step: impl Fn(u64))
+    /// # where
+    /// #     S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static,
+    /// # {
+    /// let mut events = server.leadership();
+    /// while let Some(leadership) = events.wait() {
+    ///     let Some(token) = leadership.token else { continue };
+    ///     while events.token() == Some(token) {
+    ///         step(token.0);
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// [The guide](crate::guide::embedding) says what a token guarantees.
+    #[must_use]
+    pub fn leadership(&self) -> LeadershipEvents {
+        let (reporter, events) = reports();
+        self.doors.calls.send(Call::ReportLeadership(reporter));
+        events
+    }
+
+    /// Returns a function that stops the server from another thread, for example from a signal handler's, while this
+    /// thread waits in [`Server::wait`]. A leader first tries to transfer leadership, so that clients need not wait
+    /// for an election.
+    #[must_use]
+    pub fn stopper(&self) -> Box<dyn Fn() + Send> {
+        let client = self.client();
+        let calls = self.doors.calls.clone();
+        Box::new(move || {
+            let status = client.status();
+            if status.is_some_and(|status| status.is_leader() && status.voters.len() > 1) {
+                info!("this server is stopping and leads, so it transfers leadership first");
+                let pause = || crossbeam_channel::after(GOODBYE).recv().ok();
+                let mut next = client.requests.retire().wait();
+                if matches!(next, Err(ClientError::Request(NOBODY_ELSE))) {
+                    // A newly elected leader has not received a message from any follower yet: wait and try again.
+                    pause();
+                    next = client.requests.retire().wait();
+                }
+                match next {
+                    Ok(_) => {
+                        info!("transferred leadership");
+                        // Keep running while requests that other nodes forwarded to this one are returned to them.
+                        pause();
+                    }
+                    Err(error) => info!(%error, "stopping without a leadership transfer"),
+                }
+            }
+            calls.send(Call::Shutdown);
+        })
+    }
+
+    /// Returns whether the server has stopped on its own; [`Server::wait`] returns the reason.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.replica.as_ref().is_none_or(Driver::is_finished)
+    }
+
+    /// Shuts down cleanly: acknowledged commands are durable, and the log is closed. If this node leads, the others
+    /// hold an election; [`Server::stopper`] transfers leadership first.
+    ///
+    /// If a call of the state machine is running, this waits for it, but not longer than the request timeout (5 s by
+    /// default). Then the call goes on by itself. The servers of a [`Network`](crate::Network) share a thread, which waits as
+    /// long as the call lasts.
+    ///
+    /// # Errors
+    ///
+    /// [`StopError::MachineHangs`] if such a call did not return in time, or the reason why the server had already
+    /// stopped, if it had.
+    pub fn shutdown(mut self) -> Result<(), StopError> {
+        self.doors.calls.send(Call::Shutdown);
+        self.join()
+    }
+
+    /// Waits until the server stops.
+    ///
+    /// # Errors
+    ///
+    /// The reason why it stopped.
+    pub fn wait(mut self) -> Result<(), StopError> {
+        self.join()
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for Server<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut server = f.debug_struct("Server");
+        server
+            .field("identity", &self.identity)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The threads that drive the replica, and their result.
+struct Driver {
+    /// Receives the result when the server has ended.
+    ended: Receiver<Result<(), StopError>>,
+    /// `None` for a host shared with other servers.
+    threads: Option<Threads>,
+}
+
+impl Driver {
+    fn is_finished(&self) -> bool {
+        !self.ended.is_empty()
+    }
+
+    fn join(self) -> Result<(), StopError> {
+        let panicked = Err(StopError::Panicked { thread: "replica" });
+        let result = self.ended.recv().unwrap_or(panicked);
+        if self.threads.is_none_or(Threads::join) {
+            return result;
+        }
+        let hangs = StopError::MachineHangs;
+        warn!("{hangs}");
+        result.and(Err(hangs))
+    }
+}
+
+impl<S: StateMachine> Server<S> {
+    pub(crate) const fn ports(&self) -> &Ports {
+        &self.ports
+    }
+
+    fn join(&mut self) -> Result<(), StopError> {
+        let panicked = |thread| StopError::Panicked { thread };
+        let mut result = Ok(());
+        if let Some(replica) = self.replica.take() {
+            result = replica.join();
+        }
+        self.ports.close();
+        if let Some(log) = self.log.take()
+            && log.join().is_err()
+        {
+            result = Err(panicked("log"));
+        }
+        for snapshots in self.snapshots.drain(..) {
+            if snapshots.join().is_err() {
+                result = Err(panicked("snapshot"));
+            }
+        }
+        result
+    }
+}
+
+impl<S: StateMachine> Drop for Server<S> {
+    fn drop(&mut self) {
+        self.doors.calls.send(Call::Shutdown);
+        // There is no caller to report an error to.
+        let _ = self.join();
+    }
+}
+
+pub(crate) fn report(restored: &Restored) {
+    let identity = restored.identity;
+    info!(
+        node = identity.member.node.0,
+        cluster = %identity.cluster,
+        store = %identity.member.store,
+        boot = restored.boot.0,
+        term = restored.hard_state.term.0,
+        snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id.index.0),
+        last = restored.terms.last().index.0,
+        "recovered"
+    );
+}
+
+/// Returns the length limit of a message: its entries and some overhead.
+fn frame_bytes_max(options: &Options) -> u64 {
+    options.append_bytes_max.max(options.command_bytes_max) + (8 << 20)
+}
+
+/// Logs the addresses of members at which no peer can connect to them.
+fn warn_of_addresses(members: &Configuration, transport: &dyn Transport) {
+    for (member, address) in members.addresses.iter() {
+        if let Err(error) = transport.parse_address(address) {
+            let node = member.node;
+            warn!("peers cannot reach node {node} at '{address}': {error}");
+        }
+    }
+}
+
+/// Returns the latest configuration in the recovered log, committed or not.
+fn latest(restored: &Restored) -> Arc<Configuration> {
+    let newest = restored.configurations.last();
+    newest.map_or_else(|| restored.configuration.clone(), |(_, c)| c.clone())
+}
+
+/// Binds a listener, or returns an error that names the address and its purpose.
+pub(crate) fn listen(
+    address: SocketAddr,
+    purpose: &'static str,
+) -> Result<TcpListener, StartError> {
+    TcpListener::bind(address).map_err(|error| StartError::Listen {
+        address,
+        purpose,
+        error,
+    })
+}

@@ -1,0 +1,274 @@
+//! Clusters in one process, without sockets or files.
+
+use std::fmt;
+use std::sync::Arc;
+use std::thread;
+
+use mio::Registry;
+use raft_core::replica::StateMachine;
+use raft_core::wal::{Disk, RecoveryError, Wal, WalOptions};
+use raft_core::{Boot, NodeId, Options, Versions};
+
+use crate::base::inbox;
+use crate::base::random::random;
+use crate::runtime::front::NoFront;
+use crate::runtime::group::snapshots::{SnapshotThreads, Snapshots, Stored};
+use crate::runtime::host::shared::{Host, Seated};
+use crate::runtime::host::start::{Around, poller};
+use crate::runtime::resources::Resources;
+use crate::server::{LOG_EVENTS_WAITING, Server, report};
+use crate::storage::disk::memory::MemoryDisk;
+use crate::storage::folder::{init_in_memory, init_joiner_in_memory};
+use crate::storage::log::AtOnce;
+use crate::transport::Introduction;
+use crate::transport::in_process::{Exchange, address_of};
+use crate::types::error::StartError;
+
+/// Servers in one process that exchange messages in memory.
+///
+/// One thread drives all servers, so that neither messages nor disk writes need a thread switch. Use it for tests of
+/// a program that embeds a [`Server`], for state that need not survive the process, and to start with a single
+/// machine. Everything else works as with sockets and files: members can be added and removed, leaders fail over, and
+/// a server that was stopped recovers from its disk.
+///
+/// All servers pause while one of their state machines or a callback of [`Client::submit`](crate::Client::submit)
+/// runs. Neither may wait for one of these servers, or start, stop or drop one, or drop the network.
+///
+/// The servers keep running when the network is dropped, but no more servers can be started in it.
+///
+/// ```
+/// use raft_core::NodeId;
+/// # use raft_core::replica::{Applied, Serde, StateMachine};
+/// use raft_threaded::{Network, NetworkOptions, Server};
+/// #
+/// # #[derive(Default)]
+/// # struct Counter(u64);
+/// #
+/// # impl StateMachine for Counter {
+/// #     type Command = Serde<u64>;
+/// #     type Query = ();
+/// #     type Reply = u64;
+/// #     fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+/// #         self.0 += entry.command.0;
+/// #         self.0
+/// #     }
+/// #     fn query(&self, (): &()) -> u64 {
+/// #         self.0
+/// #     }
+/// #     type Image = Serde<u64>;
+/// #     fn image(&self) -> Serde<u64> {
+/// #         Serde(self.0)
+/// #     }
+/// #     fn restore(&mut self, image: Serde<u64>) {
+/// #         self.0 = image.0;
+/// #     }
+/// # }
+///
+/// # fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let network = Network::new()?;
+/// let mut servers = Vec::new();
+/// for disk in Network::init(&[NodeId(1), NodeId(2), NodeId(3)])? {
+///     servers.push(network.start(NetworkOptions::default(), disk, Counter::default())?);
+/// }
+/// # while !servers.iter().any(|server| server.status().is_some_and(|status| status.is_leader())) {}
+/// # while servers[2].client().query(()).is_err() {}
+/// assert_eq!(servers[2].client().propose(Serde(2))?, 2);
+/// assert_eq!(servers[0].client().query(())?, 2);
+/// # Ok(())
+/// # }
+/// ```
+pub struct Network {
+    exchange: Exchange,
+    host: Arc<Host>,
+    registry: Registry,
+}
+
+/// Options of a server in a [`Network`].
+///
+/// ```
+/// use raft_core::{Options, Span};
+/// use raft_threaded::NetworkOptions;
+///
+/// let defaults = NetworkOptions::default();
+/// let options = NetworkOptions {
+///     node: Options {
+///         election_timeout: Span::from_millis(500),
+///         ..defaults.node
+///     },
+///     ..defaults
+/// };
+/// assert!(options.node.validate().is_ok());
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct NetworkOptions {
+    /// Tunables of the node; times are in nanoseconds.
+    pub node: Options,
+    /// Tunables of the log. Segments are smaller than in files, because each log keeps a spare one in memory.
+    ///
+    /// Default: segments of 4 MiB.
+    pub log: WalOptions,
+}
+
+impl Default for NetworkOptions {
+    fn default() -> Self {
+        Self {
+            node: Options {
+                tail_bytes_max: 256 << 10,
+                ..Options::default()
+            },
+            log: WalOptions {
+                segment_bytes: 4 << 20,
+                ..WalOptions::default()
+            },
+        }
+    }
+}
+
+impl Network {
+    /// Creates a network without servers, and starts its thread.
+    ///
+    /// # Errors
+    ///
+    /// If the operating system cannot create a thread or a poller.
+    pub fn new() -> Result<Self, StartError> {
+        let (poll, registry, bell) = poller()?;
+        let host = Arc::new(Host::new(bell));
+        let driven = Arc::clone(&host);
+        thread::Builder::new()
+            .name("raft-network".to_string())
+            .spawn(move || driven.run(poll))
+            .map_err(StartError::system("cannot start the network thread"))?;
+        Ok(Self {
+            exchange: Exchange::default(),
+            host,
+            registry,
+        })
+    }
+
+    /// Creates the disks of a new cluster, in the order of `nodes`. Each gets its own store id, and all nodes are
+    /// voters of the first configuration.
+    ///
+    /// # Errors
+    ///
+    /// [`StartError::SameAddress`] if a node is given twice, because its id is also its address here;
+    /// [`StartError::System`] if the operating system provides no random numbers.
+    pub fn init(nodes: &[NodeId]) -> Result<Vec<MemoryDisk>, StartError> {
+        let twin = |(place, node)| nodes[..place].contains(node).then_some(*node);
+        if let Some(node) = nodes.iter().enumerate().find_map(twin) {
+            return Err(StartError::SameAddress {
+                address: address_of(node),
+                first: node,
+                second: node,
+            });
+        }
+        init_in_memory(nodes)
+    }
+
+    /// Creates the disk of a node that is to be attached to a cluster ([`Client::attach`](crate::Client::attach)).
+    /// The node has no log entries, belongs to no cluster, and does not vote before it is attached.
+    ///
+    /// # Errors
+    ///
+    /// If the operating system provides no random numbers.
+    pub fn init_joiner(node: NodeId) -> Result<MemoryDisk, StartError> {
+        init_joiner_in_memory(node)
+    }
+
+    /// Returns the address of a node in a network, for attaching it.
+    #[must_use]
+    pub fn address(node: NodeId) -> String {
+        address_of(node)
+    }
+
+    /// Recovers the log of a node and starts it.
+    ///
+    /// Disk operations block the network's thread and thereby all servers, so the disk should be fast: a
+    /// [`MemoryDisk`], or one provided by the program.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails or holds no usable log, an option is out of range, the node already runs in this network, or
+    /// the operating system cannot provide a thread, a poller or random numbers.
+    pub fn start<S, D>(
+        &self,
+        mut options: NetworkOptions,
+        mut disk: D,
+        machine: S,
+    ) -> Result<Server<S>, StartError>
+    where
+        S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static,
+        D: Disk<File: Send> + Clone + Send + 'static,
+    {
+        options
+            .node
+            .validate()
+            .map_err(raft_core::RestoreError::from)?;
+        let mut introduction = Introduction {
+            identity: Wal::peek(&mut disk)?,
+            boot: Boot(0),
+            versions: Versions::of_program(machine.commands_version()),
+        };
+        let node = introduction.identity.member.node;
+        // Join before opening the log: it may be in use by a running server of the same node.
+        let mut port = (self.exchange)
+            .join(introduction, Arc::clone(self.host.bell()))
+            .ok_or(StartError::Running { node })?;
+        let snapshots = Stored::open(disk.clone()).map_err(RecoveryError::from)?;
+        let (wal, restored) = Wal::recover(disk, options.log)?;
+        introduction.boot = restored.boot;
+        port.introduce(introduction);
+        // Mix in randomness, so that nodes with the same seed do not time out in step.
+        options.node.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
+
+        let registry = self
+            .registry
+            .try_clone()
+            .map_err(StartError::system("cannot create a poller"))?;
+        report(&restored);
+        let (snapshots, snapshot_threads) = Snapshots::start(snapshots, self.host.bell())
+            .map_err(StartError::system("cannot start the snapshot threads"))?;
+        let SnapshotThreads { threads, ended } = snapshot_threads;
+        let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);
+        let around = Around {
+            registry,
+            bell: Arc::clone(self.host.bell()),
+            transport: Box::new(port),
+            front: NoFront,
+            log: Box::new(AtOnce::new(wal, log_outlet, ended)),
+            log_events,
+            snapshots,
+            resources: Resources::default(),
+            host: Some(Arc::clone(&self.host)),
+        };
+        let (guest, doors) = around.host(options.node, restored, machine)?;
+        let (ends, ended) = crossbeam_channel::bounded(1);
+        self.host.admit(Seated {
+            guest: Box::new(guest),
+            ended: ends,
+        });
+        Ok(Server::hosted(introduction.identity, doors, ended, threads))
+    }
+
+    /// Disconnects a node from all others, as if its network were down. Messages in flight are lost, except those
+    /// that a server is already processing. Clients of the node can still reach it.
+    pub fn cut_off(&self, node: NodeId) {
+        self.exchange.cut_off(node);
+    }
+
+    /// Reconnects a node after [`Network::cut_off`].
+    pub fn reconnect(&self, node: NodeId) {
+        self.exchange.reconnect(node);
+    }
+}
+
+impl fmt::Debug for Network {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Network").finish_non_exhaustive()
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        self.host.close();
+    }
+}

@@ -1,0 +1,498 @@
+//! [`Disk`] on files. All access to the file system during operation goes through this module.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use raft_core::wal::{Disk, DiskError};
+
+use crate::types::error::StartError;
+use crate::types::status::SpaceStatus;
+
+const LOCK_NAME: &str = "lock";
+/// Bytes that a snapshot thread writes between two syncs. Small enough to delay a concurrent sync of the log by only
+/// a few milliseconds, and large enough to write at the speed of the device.
+const STEP_BYTES: u64 = 1 << 20;
+
+/// A directory that is usually locked against other processes until this value and all its clones are dropped.
+///
+/// The log and the snapshots share a directory. Each of their threads uses its own clone.
+#[derive(Clone, Debug)]
+pub struct FileDisk {
+    directory: PathBuf,
+    /// A handle of the directory itself, for syncing it.
+    handle: Arc<File>,
+    /// The unit in which the device or the page cache writes.
+    block_bytes: u64,
+    /// Whether files are opened read-only.
+    only_reads: bool,
+    lock: Option<Arc<Lock>>,
+    /// Number of written bytes after which a sync follows automatically, if any.
+    step: Option<u64>,
+    /// Bytes written since the last sync.
+    unsynced: u64,
+}
+
+/// A lock that keeps other processes out of a directory.
+///
+/// It is released explicitly: a child process inherits the file handle until it calls `exec`, and would keep the lock
+/// until then.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // If this fails, closing the handle releases the lock.
+        let _ = self.0.unlock();
+    }
+}
+
+/// Keeps a directory locked until it is dropped.
+#[derive(Clone, Debug)]
+pub(crate) struct KeptLocked {
+    _lock: Option<Arc<Lock>>,
+}
+
+/// An open file and its name, for error messages.
+#[derive(Debug)]
+pub struct NamedFile {
+    file: File,
+    /// The name with which it was opened.
+    name: String,
+}
+
+impl NamedFile {
+    /// Returns the present name, or the last one of a deleted file, as far as the system tells it. Segments are renamed
+    /// while they are open.
+    fn name(&self) -> String {
+        let link = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        let path = fs::read_link(link).unwrap_or_default();
+        let name = path.file_name().and_then(OsStr::to_str);
+        let name = name.map(|name| name.strip_suffix(" (deleted)").unwrap_or(name));
+        name.unwrap_or(&self.name).to_string()
+    }
+}
+
+impl FileDisk {
+    /// Lists a directory without locking it: a lock file must not be created in a directory that may not be a data
+    /// folder.
+    pub(crate) fn look_into(directory: &Path) -> Result<Vec<String>, StartError> {
+        list(directory).map_err(|error| StartError::data(directory, error))
+    }
+
+    /// Opens a directory and locks it.
+    ///
+    /// # Errors
+    ///
+    /// If the directory does not exist or cannot be used, or if another process has locked it.
+    pub fn open(directory: &Path) -> Result<Self, StartError> {
+        Self::lock(directory, false)
+    }
+
+    /// Opens and locks a directory for reading. This also works on a read-only file system, for example after a
+    /// device error, and without write permission.
+    pub(crate) fn open_to_read(directory: &Path) -> Result<Self, StartError> {
+        Self::lock(directory, true)
+    }
+
+    /// Opens a directory that is no data folder for reading, without a lock.
+    pub(crate) fn unlocked(directory: &Path) -> Result<Self, StartError> {
+        let handle = File::open(directory).map_err(|error| StartError::data(directory, error))?;
+        Self::of(directory, handle, true, None)
+    }
+
+    fn of(
+        directory: &Path,
+        handle: File,
+        only_reads: bool,
+        lock: Option<Arc<Lock>>,
+    ) -> Result<Self, StartError> {
+        let metadata = handle.metadata();
+        let device = metadata
+            .map_err(|error| StartError::data(directory, error))?
+            .dev();
+        Ok(Self {
+            directory: directory.to_path_buf(),
+            handle: Arc::new(handle),
+            block_bytes: block_bytes(device),
+            only_reads,
+            lock,
+            step: None,
+            unsynced: 0,
+        })
+    }
+
+    fn lock(directory: &Path, only_reads: bool) -> Result<Self, StartError> {
+        let data = |error| StartError::data(directory, error);
+        let handle = File::open(directory).map_err(data)?;
+        let metadata = handle.metadata().map_err(data)?;
+        if !metadata.is_dir() {
+            return Err(data(ErrorKind::NotADirectory.into()));
+        }
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(false);
+        let lock = match options.open(directory.join(LOCK_NAME)) {
+            Err(error) if only_reads && takes_no_writes(&error) => {
+                // Locking needs no write permission. Without a lock file no node has used the directory: lock the
+                // directory instead.
+                File::open(directory.join(LOCK_NAME)).or_else(|_| handle.try_clone())
+            }
+            lock => lock,
+        };
+        let lock = lock.map_err(data)?;
+        match lock.try_lock() {
+            Ok(()) => Self::of(directory, handle, only_reads, Some(Arc::new(Lock(lock)))),
+            Err(fs::TryLockError::WouldBlock) => Err(StartError::InUse {
+                directory: directory.to_path_buf(),
+            }),
+            Err(fs::TryLockError::Error(error)) => Err(data(error)),
+        }
+    }
+
+    /// Syncs the segments and the snapshots in the directory, and their names.
+    pub(crate) fn sync_files(&self) -> io::Result<()> {
+        for name in list(&self.directory)? {
+            if name.ends_with(".wal") || name.ends_with(".snap") {
+                File::open(self.directory.join(name))?.sync_all()?;
+            }
+        }
+        self.handle.sync_all()
+    }
+
+    /// Returns a value that keeps the directory locked, too.
+    pub(crate) fn keep_locked(&self) -> KeptLocked {
+        KeptLocked {
+            _lock: self.lock.clone(),
+        }
+    }
+
+    /// Returns a clone for writing large files, which syncs after each [`STEP_BYTES`]. Otherwise a sync of the log
+    /// would have to wait for the whole file, because file systems also write out earlier data.
+    pub(crate) fn in_steps(&self) -> Self {
+        Self {
+            step: Some(STEP_BYTES),
+            ..self.clone()
+        }
+    }
+
+    /// Syncs after each step, if steps are enabled.
+    fn pace(&mut self, file: &NamedFile, written: usize) -> Result<(), DiskError> {
+        self.unsynced = self.unsynced.saturating_add(written as u64);
+        match self.step {
+            Some(step) if self.unsynced >= step => self.sync(file),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Creates a directory and its missing parents durably. Existing parents are not synced.
+    ///
+    /// # Errors
+    ///
+    /// The error of the file system.
+    pub fn create_directory(directory: &Path) -> io::Result<()> {
+        let made = directory.ancestors();
+        let made = made.take_while(|above| !above.as_os_str().is_empty() && !above.is_dir());
+        let made: Vec<&Path> = made.collect();
+        fs::create_dir_all(directory)?;
+        for directory in made {
+            let above = directory
+                .parent()
+                .filter(|above| !above.as_os_str().is_empty());
+            File::open(above.unwrap_or(Path::new(".")))?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    fn opened(&self, options: &OpenOptions, name: &str) -> io::Result<NamedFile> {
+        let file = options.open(self.directory.join(name))?;
+        let name = name.to_string();
+        Ok(NamedFile { file, name })
+    }
+}
+
+/// Measures the space on the file system of a data folder, and the space that the folder takes. The next file of its log
+/// needs `segment_bytes`. Does not need the lock of the folder.
+pub(crate) fn space_of(directory: &Path, segment_bytes: u64) -> io::Result<SpaceStatus> {
+    let system = rustix::fs::statvfs(directory)?;
+    let mut space = SpaceStatus {
+        free_bytes: system.f_bavail.saturating_mul(system.f_frsize),
+        total_bytes: system.f_blocks.saturating_mul(system.f_frsize),
+        log_bytes: 0,
+        snapshot_bytes: 0,
+        almost_full: false,
+        missing_bytes: 0,
+    };
+    let mut largest_snapshot = 0;
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        // A file can be removed at any time.
+        let Ok(metadata) = entry.metadata() else {
+            continue;
+        };
+        let is_snapshot = entry.file_name().to_string_lossy().starts_with("snapshot-");
+        let bytes = metadata.blocks() * 512;
+        if is_snapshot {
+            space.snapshot_bytes += bytes;
+            largest_snapshot = bytes.max(largest_snapshot);
+        } else {
+            space.log_bytes += bytes;
+        }
+    }
+    // All snapshots but one are deleted soon.
+    let available = space.free_bytes + space.snapshot_bytes - largest_snapshot;
+    space.almost_full = available < segment_bytes + largest_snapshot;
+    Ok(space)
+}
+
+/// Returns whether an error means that the directory is not writable, as opposed to missing.
+fn takes_no_writes(error: &io::Error) -> bool {
+    let kinds = [
+        ErrorKind::ReadOnlyFilesystem,
+        ErrorKind::PermissionDenied,
+        ErrorKind::StorageFull,
+        ErrorKind::QuotaExceeded,
+    ];
+    kinds.contains(&error.kind())
+}
+
+/// Returns the larger of the page size and the physical block size of the device.
+fn block_bytes(device: u64) -> u64 {
+    let page = rustix::param::page_size() as u64;
+    page.max(physical_block(device).unwrap_or(0))
+}
+
+/// Returns the physical block size that the system reports for a device or for the disk that contains the partition;
+/// `None` for file systems without a device.
+#[cfg(target_os = "linux")]
+fn physical_block(device: u64) -> Option<u64> {
+    let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
+    let device = PathBuf::from(format!("/sys/dev/block/{major}:{minor}"));
+    let queues = ["queue", "../queue"].map(|queue| device.join(queue).join("physical_block_size"));
+    let text = queues
+        .iter()
+        .find_map(|file| fs::read_to_string(file).ok())?;
+    text.trim().parse().ok()
+}
+
+/// Returns `None`: only Linux reports it in a file.
+#[cfg(not(target_os = "linux"))]
+const fn physical_block(_device: u64) -> Option<u64> {
+    None
+}
+
+/// Lists the names in a directory, except that of the lock file.
+fn list(directory: &Path) -> io::Result<Vec<String>> {
+    let names = fs::read_dir(directory)?
+        .map(|entry| entry.map(|entry| entry.file_name().to_string_lossy().into_owned()));
+    let others = names.filter(|name| !matches!(name, Ok(name) if name == LOCK_NAME));
+    others.collect()
+}
+
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "a log treats all other kinds of errors alike"
+)]
+fn failed(operation: &'static str, name: &str, error: &io::Error) -> DiskError {
+    let name = name.to_string();
+    match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => DiskError::Full { name },
+        ErrorKind::NotFound => DiskError::NotFound { name },
+        _ => DiskError::Failed {
+            operation,
+            name,
+            message: error.to_string(),
+        },
+    }
+}
+
+impl Disk for FileDisk {
+    type File = NamedFile;
+
+    fn open(&mut self, name: &str) -> Result<NamedFile, DiskError> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(!self.only_reads);
+        let opened = self.opened(&options, name);
+        opened.map_err(|error| failed("opening", name, &error))
+    }
+
+    fn create(&mut self, name: &str) -> Result<NamedFile, DiskError> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(true).create(true).truncate(true);
+        let created = self.opened(&options, name);
+        created.map_err(|error| failed("creating", name, &error))
+    }
+
+    fn length(&mut self, file: &NamedFile) -> Result<u64, DiskError> {
+        match file.file.metadata() {
+            Ok(metadata) => Ok(metadata.len()),
+            Err(error) => Err(failed("reading the length of", &file.name(), &error)),
+        }
+    }
+
+    fn read_at(
+        &mut self,
+        file: &NamedFile,
+        offset: u64,
+        buffer: &mut [u8],
+    ) -> Result<usize, DiskError> {
+        let mut filled = 0;
+        while filled < buffer.len() {
+            match file
+                .file
+                .read_at(&mut buffer[filled..], offset + filled as u64)
+            {
+                Ok(0) => break,
+                Ok(count) => filled += count,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(failed("reading", &file.name(), &error)),
+            }
+        }
+        Ok(filled)
+    }
+
+    fn write_at(&mut self, file: &NamedFile, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        file.file
+            .write_all_at(bytes, offset)
+            .map_err(|error| failed("writing", &file.name(), &error))?;
+        self.pace(file, bytes.len())
+    }
+
+    fn sync(&mut self, file: &NamedFile) -> Result<(), DiskError> {
+        self.unsynced = 0;
+        // On macOS, this calls `F_FULLFSYNC`: there, `fsync` leaves the data in the cache of the device.
+        let synced = file.file.sync_data().and_then(|()| file.file.metadata());
+        let metadata = synced.map_err(|error| failed("syncing", &file.name(), &error))?;
+        if metadata.nlink() == 0 {
+            // The file was deleted, and its data ends with this process.
+            return Err(DiskError::NotFound { name: file.name() });
+        }
+        Ok(())
+    }
+
+    fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
+        fs::rename(self.directory.join(from), self.directory.join(to))
+            .map_err(|error| failed("renaming", from, &error))
+    }
+
+    fn remove(&mut self, name: &str) -> Result<(), DiskError> {
+        fs::remove_file(self.directory.join(name)).map_err(|error| failed("removing", name, &error))
+    }
+
+    fn list(&mut self) -> Result<Vec<String>, DiskError> {
+        list(&self.directory).map_err(|error| failed("listing", "the directory", &error))
+    }
+
+    fn block_bytes(&self) -> u64 {
+        self.block_bytes
+    }
+
+    fn free_bytes(&mut self) -> Option<u64> {
+        let room = rustix::fs::fstatvfs(&*self.handle).ok()?;
+        Some(room.f_bavail.saturating_mul(room.f_frsize))
+    }
+
+    fn sync_directory(&mut self) -> Result<(), DiskError> {
+        self.handle.sync_all().map_err(|error| DiskError::Failed {
+            operation: "syncing",
+            name: self.directory.display().to_string(),
+            message: error.to_string(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::wal::{Disk, DiskError};
+
+    use super::{FileDisk, STEP_BYTES};
+
+    /// Returns which writes of 64 KiB cause a sync, out of two and a half steps. The file is a device that accepts
+    /// all writes and cannot be synced.
+    fn synced_by(disk: &mut FileDisk) -> Vec<u64> {
+        let block = vec![0; 64 << 10];
+        let length = block.len() as u64;
+        let file = disk.open("device").unwrap();
+        let mut write = |place| disk.write_at(&file, place * length, &block);
+        let places = 1..=5 * STEP_BYTES / 2 / length;
+        let syncs = places.filter(|place| match write(*place) {
+            Ok(()) => false,
+            Err(DiskError::Failed { operation, .. }) => operation == "syncing",
+            Err(error @ (DiskError::Full { .. } | DiskError::NotFound { .. })) => panic!("{error}"),
+        });
+        syncs.collect()
+    }
+
+    /// Regression: syncing a snapshot of 128 MiB at once delayed all writes of its cluster by 0.2 s, and longer on
+    /// slow devices.
+    #[test]
+    fn snapshots_are_synced_in_steps_and_logs_on_request() {
+        let folder = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/dev/null", folder.path().join("device")).unwrap();
+        let mut log = FileDisk::open(folder.path()).unwrap();
+        let mut snapshots = log.in_steps();
+        let file = log.open("device").unwrap();
+        log.sync(&file).expect_err("the device cannot be synced");
+        assert_eq!(synced_by(&mut snapshots), [16, 32]);
+        assert_eq!(synced_by(&mut log), [0; 0]);
+    }
+
+    /// Regression: a node started with copied files, and voted. After a power cut, the files were empty.
+    #[test]
+    fn files_are_synced_before_a_node_relies_on_them() {
+        for (name, is_needed) in [("1.wal", true), ("1.snap", true), ("notes", false)] {
+            let folder = tempfile::tempdir().unwrap();
+            let disk = FileDisk::open(folder.path()).unwrap();
+            disk.sync_files().unwrap();
+            // This device cannot be synced.
+            std::os::unix::fs::symlink("/dev/null", folder.path().join(name)).unwrap();
+            assert_eq!(disk.sync_files().is_err(), is_needed, "{name}");
+        }
+    }
+
+    /// Regression: the data folder of a running node was deleted, and the node continued to acknowledge entries.
+    #[test]
+    fn a_deleted_file_cannot_be_synced() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut disk = FileDisk::open(folder.path()).unwrap();
+        let file = disk.create("log").unwrap();
+        disk.write_at(&file, 0, b"entry").unwrap();
+        disk.sync(&file).unwrap();
+        disk.rename("log", "renamed").unwrap();
+        disk.remove("renamed").unwrap();
+        // Other systems do not tell the present name.
+        let name = if cfg!(target_os = "linux") {
+            "renamed"
+        } else {
+            "log"
+        };
+        let name = name.to_string();
+        assert_eq!(disk.sync(&file), Err(DiskError::NotFound { name }));
+    }
+
+    #[test]
+    fn a_folder_is_locked_until_the_last_clone_is_gone() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = FileDisk::open(folder.path()).unwrap();
+        let snapshots = log.clone();
+        drop(log);
+        FileDisk::open(folder.path()).unwrap_err();
+        drop(snapshots);
+        FileDisk::open(folder.path()).unwrap();
+    }
+
+    /// Regression: a program that created a folder and started a server in it sometimes got the error that the folder
+    /// is in use. Another thread was starting a process, which briefly held a copy of the lock's handle.
+    #[test]
+    fn a_lock_inherited_by_a_child_process_is_released() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(folder.path()).unwrap();
+        let inherited = disk.lock.as_ref().unwrap().0.try_clone().unwrap();
+        drop(disk);
+        FileDisk::open(folder.path()).unwrap();
+        drop(inherited);
+    }
+}

@@ -1,0 +1,150 @@
+//! Backups of a running node, and new clusters made from them.
+//!
+//! A backup is a copy of a snapshot file.
+//!
+//! Invariant: a file has the name of a backup only once it is complete, verified and synced.
+
+use std::ffi::OsStr;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use raft_core::replica::StateMachine;
+use raft_core::wal::{self, Chunk, SnapshotError, WalOptions};
+use raft_core::{ClusterId, EntryId, GroupId, Identity, Member, NodeId, StorageId};
+
+use crate::base::random::random;
+use crate::server::client::Client;
+use crate::storage::disk::file::FileDisk;
+use crate::storage::disk::new_file::{NewFile, folder_of};
+use crate::storage::folder::recovery;
+use crate::storage::folder::salvage::Target;
+use crate::types::address::parse_address;
+use crate::types::error::{ClientError, StartError};
+
+/// The bytes of a snapshot that are read at a time.
+pub(crate) const PART_BYTES: u64 = 1 << 20;
+
+/// Reasons why a backup was not written or not restored. Nothing is left of it.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The node took no snapshot or stopped, or the address for a new one is invalid.
+    #[error(transparent)]
+    Node(#[from] ClientError),
+    /// The snapshot cannot be read, or is damaged.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    /// The file of the backup exists, or cannot be written.
+    #[error("{}: {error}", file.display())]
+    File {
+        /// The file.
+        file: PathBuf,
+        /// The error of the file system.
+        error: io::Error,
+    },
+    /// The folder of the backup, or the new data folder, cannot be used.
+    #[error(transparent)]
+    Folder(#[from] StartError),
+}
+
+impl<S: StateMachine> Client<S> {
+    /// Writes a backup of this node's state to a new file while the node goes on. Returns the last entry in it.
+    ///
+    /// The backup has everything that this node has applied. To be sure that it has all writes that were acknowledged
+    /// before, make a [`Client::query`] first. [`restore_backup`] makes a new cluster from it.
+    ///
+    /// # Errors
+    ///
+    /// If the node cannot take a snapshot, or the file cannot be written. An existing file is not replaced.
+    pub fn backup(&self, to: &Path) -> Result<EntryId, BackupError> {
+        let id = self.snapshot()?;
+        save_backup(to, |offset| {
+            let part = self.requests.read_snapshot(id, offset).wait()?;
+            Ok::<_, BackupError>(part?)
+        })?;
+        Ok(id)
+    }
+}
+
+/// Writes a backup from the parts of a snapshot, which `read` returns by their offset.
+///
+/// # Errors
+///
+/// The error of `read`, [`BackupError::File`] if the file exists or cannot be written, or the damage that was found.
+pub fn save_backup<E: From<BackupError>>(
+    to: &Path,
+    mut read: impl FnMut(u64) -> Result<Chunk, E>,
+) -> Result<(), E> {
+    let failed = |error| BackupError::File {
+        file: to.to_path_buf(),
+        error,
+    };
+    let mut file = NewFile::create(to).map_err(failed)?;
+    let mut written = 0;
+    loop {
+        let Chunk { total, bytes } = read(written)?;
+        file.append(&bytes).map_err(failed)?;
+        written += bytes.len() as u64;
+        // A file that ends too early is reported as damage.
+        if written >= total || bytes.is_empty() {
+            break;
+        }
+    }
+    verify(file.path())?;
+    file.publish().map_err(failed)?;
+    Ok(())
+}
+
+fn verify(backup: &Path) -> Result<(), BackupError> {
+    let (mut disk, name) = opened(backup)?;
+    wal::verify_backup(&mut disk, &name)?;
+    Ok(())
+}
+
+/// Returns the folder of a backup, and its name there.
+fn opened(backup: &Path) -> Result<(FileDisk, String), BackupError> {
+    let name = backup.file_name().map(OsStr::to_string_lossy);
+    let name = name.unwrap_or_default().into_owned();
+    Ok((FileDisk::unlocked(folder_of(backup))?, name))
+}
+
+/// Creates the data folder of a new cluster from a backup: with one node, which its peers will reach at `address`.
+/// Returns the new cluster and the last entry of the backup. Start the node, then attach others.
+///
+/// The replicated clock goes on, and all client sessions have ended.
+///
+/// # Errors
+///
+/// If the backup is damaged, the address is invalid, or the folder cannot be created or is not empty; it is then left as
+/// it was.
+pub fn restore_backup(
+    backup: &Path,
+    (node, address): (NodeId, &str),
+    data: &Path,
+) -> Result<(ClusterId, EntryId), BackupError> {
+    let address = parse_address(address).map_err(|error| ClientError::Address {
+        address: address.to_string(),
+        error,
+    })?;
+    let (mut disk, name) = opened(backup)?;
+    let identity = Identity {
+        group: GroupId(0),
+        cluster: ClusterId(random()?),
+        member: Member {
+            node,
+            store: StorageId(random()?),
+        },
+    };
+    let target = Target::claim(data)?;
+    let new = FileDisk::open(target.begun())?;
+    let from = (&mut disk, name.as_str());
+    let last = wal::restore_backup(from, new.clone(), identity, &address, WalOptions::default());
+    let last = last.map_err(|error| match error {
+        wal::SalvageError::Snapshot(error) => BackupError::Snapshot(error),
+        wal::SalvageError::Log(error) => recovery(data, error).into(),
+        wal::SalvageError::Strange { .. } => unreachable!("a backup is of one cluster"),
+    })?;
+    let filled = target.fill(new);
+    filled.map_err(|error| StartError::data(data, error))?;
+    Ok((identity.cluster, last))
+}

@@ -1,0 +1,395 @@
+//! Data folders: creating them, and reading the identity in them.
+
+pub(crate) mod backup;
+pub(crate) mod offline;
+pub(crate) mod recordings;
+pub(crate) mod salvage;
+
+use std::path::{Path, PathBuf};
+
+use raft_core::wal::{self, DiskError, InspectedFile, RecoveryError, Wal};
+use raft_core::{ClusterId, Configuration, GroupId, Identity, Member, NodeId, StorageId};
+
+use crate::base::random::random;
+use crate::storage::disk::file::FileDisk;
+use crate::storage::disk::memory::MemoryDisk;
+use crate::storage::folder::salvage::SALVAGING;
+use crate::transport::in_process::address_of;
+use crate::types::address::{is_one_place, parse_address};
+use crate::types::error::StartError;
+
+/// One node of a new cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Seat {
+    /// The node's id.
+    pub node: NodeId,
+    /// The node's data folder.
+    pub data: PathBuf,
+    /// The address at which peers connect to the node: `host:port`.
+    pub address: String,
+}
+
+/// Creates the data folders of a new cluster. Each gets its own store id, and all nodes are voters of the first
+/// configuration.
+///
+/// # Errors
+///
+/// If two nodes have the same id, or the same address in any spelling, or if a folder is not empty: no folder was
+/// created. If creating a folder fails, repeat the same call: it continues with the folders that were already
+/// created.
+pub fn init(seats: &[Seat]) -> Result<ClusterId, StartError> {
+    // A custom transport may understand other addresses. A server over TCP warns about them when it starts.
+    let read = |seat: &Seat| Seat {
+        address: parse_address(&seat.address).unwrap_or_else(|_| seat.address.clone()),
+        ..seat.clone()
+    };
+    let seats: Vec<Seat> = seats.iter().map(read).collect();
+    let seats = &seats[..];
+    check_places(seats)?;
+    let begun = match begun(seats) {
+        Some(begun) => begun,
+        None => plan(seats)?,
+    };
+    // Check all folders before creating the first one.
+    let missing = seats.iter().filter(|seat| !begun.is_made(seat));
+    let missing: Vec<&Seat> = missing.collect();
+    for seat in &missing {
+        if seat.data.is_dir() {
+            check_unused(&seat.data).map_err(|error| if_unused(seat, error))?;
+        }
+    }
+    for seat in missing {
+        let Some(member) = begun.configuration.member_of(seat.node) else {
+            unreachable!("each seat is a member of the configuration");
+        };
+        let identity = Identity {
+            group: GroupId(0),
+            cluster: begun.cluster,
+            member,
+        };
+        create(&seat.data, identity, &begun.configuration)?;
+    }
+    Ok(begun.cluster)
+}
+
+/// Returns a more precise error if the folder holds a store that never ran, which its owner may not know about.
+fn if_unused(seat: &Seat, error: StartError) -> StartError {
+    let mut found = open_to_read(&seat.data).ok();
+    let unused = found.as_mut().map(Wal::peek_unused);
+    if let Some(Ok(Some(_))) = unused {
+        let directory = seat.data.clone();
+        return StartError::NeverRan { directory };
+    }
+    error
+}
+
+/// A new cluster, of which some folders may already exist.
+struct Begun {
+    cluster: ClusterId,
+    configuration: Configuration,
+    /// The nodes whose folders exist.
+    made: Vec<NodeId>,
+}
+
+impl Begun {
+    fn is_made(&self, seat: &Seat) -> bool {
+        self.made.contains(&seat.node)
+    }
+}
+
+/// Creates the configuration of a cluster, with new ids.
+fn plan(seats: &[Seat]) -> Result<Begun, StartError> {
+    let mut configuration = Configuration::default();
+    for seat in seats {
+        let member = Member {
+            node: seat.node,
+            store: StorageId(random()?),
+        };
+        configuration.voters.insert(member);
+        configuration.addresses.insert(member, seat.address.clone());
+    }
+    Ok(Begun {
+        cluster: ClusterId(random()?),
+        configuration,
+        made: Vec::new(),
+    })
+}
+
+/// Finds the folders that an interrupted call for the same nodes created. Returns `None` if all folders exist: that
+/// cluster is complete and must not be created again.
+fn begun(seats: &[Seat]) -> Option<Begun> {
+    let mut found: Option<Begun> = None;
+    for seat in seats {
+        let Ok(mut disk) = open_to_read(&seat.data) else {
+            continue;
+        };
+        let (identity, configuration) = Wal::peek_unused(&mut disk).ok()??;
+        let begun = found.get_or_insert_with(|| Begun {
+            cluster: identity.cluster,
+            configuration: configuration.clone(),
+            made: Vec::new(),
+        });
+        let is_one = identity.cluster == begun.cluster && identity.member.node == seat.node;
+        if !is_one || configuration != begun.configuration {
+            return None;
+        }
+        begun.made.push(seat.node);
+    }
+    let is_seat = |member: &Member, address: &String| {
+        let mut seats = seats.iter();
+        seats.any(|seat| seat.node == member.node && seat.address == *address)
+    };
+    found.filter(|begun| {
+        let members = &begun.configuration.addresses;
+        let same = members.len() == seats.len()
+            && members
+                .iter()
+                .all(|(member, address)| is_seat(member, address));
+        same && begun.made.len() < seats.len()
+    })
+}
+
+/// Checks that all ids and addresses are distinct: with a shared address, one of the members could never be reached.
+fn check_places(seats: &[Seat]) -> Result<(), StartError> {
+    for (place, second) in seats.iter().enumerate() {
+        if seats[..place].iter().any(|first| first.node == second.node) {
+            return Err(StartError::SameNode { node: second.node });
+        }
+        let mut before = seats[..place].iter();
+        if let Some(first) = before.find(|seat| is_one_place(&seat.address, &second.address)) {
+            return Err(StartError::SameAddress {
+                address: second.address.clone(),
+                first: first.node,
+                second: second.node,
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Creates the data folder of a node that is to be attached to a cluster, with a new store id. The node has no log
+/// entries, belongs to no cluster, and does not vote before it is attached ([`crate::Client::attach`]).
+///
+/// # Errors
+///
+/// If the folder cannot be created or is not empty.
+pub fn init_joiner(node: NodeId, data: &Path) -> Result<Identity, StartError> {
+    let member = Member {
+        node,
+        store: StorageId(random()?),
+    };
+    let identity = Identity {
+        group: GroupId(0),
+        cluster: ClusterId::NONE,
+        member,
+    };
+    create(data, identity, &Configuration::default())?;
+    Ok(identity)
+}
+
+fn create(
+    data: &Path,
+    identity: Identity,
+    configuration: &Configuration,
+) -> Result<(), StartError> {
+    FileDisk::create_directory(data).map_err(|error| StartError::data(data, error))?;
+    check_unused(data)?;
+    let mut disk = FileDisk::open(data)?;
+    Wal::create(&mut disk, identity, configuration).map_err(|error| recovery(data, error))
+}
+
+/// Reads the identity of a node from its data folder, without recovering its log.
+///
+/// # Errors
+///
+/// If the folder holds no log, or is in use.
+pub fn identity_of(data: &Path) -> Result<Identity, StartError> {
+    let mut disk = open_to_read(data)?;
+    Wal::peek(&mut disk).map_err(|error| recovery(data, error))
+}
+
+/// Inspects the data folder of a stopped node without changing it: calls `show` for each segment of its log, then for
+/// each snapshot.
+///
+/// # Errors
+///
+/// If the folder is in use or holds no log, or if the files do not belong together. Other damage is reported with the
+/// file.
+pub fn inspect(data: &Path, show: impl FnMut(InspectedFile)) -> Result<(), StartError> {
+    let mut disk = open_to_read(data)?;
+    wal::inspect(&mut disk, show).map_err(|error| recovery(data, error))
+}
+
+/// Creates the in-memory disks of a new cluster, like [`init`] for folders.
+pub(crate) fn init_in_memory(nodes: &[NodeId]) -> Result<Vec<MemoryDisk>, StartError> {
+    let cluster = ClusterId(random()?);
+    let mut members = Vec::new();
+    let mut configuration = Configuration::default();
+    for &node in nodes {
+        let store = StorageId(random()?);
+        let member = Member { node, store };
+        if configuration.member_of(node).is_some() {
+            return Err(StartError::Running { node });
+        }
+        configuration.voters.insert(member);
+        configuration.addresses.insert(member, address_of(node));
+        members.push(member);
+    }
+    let disks = members.into_iter().map(|member| {
+        let group = GroupId(0);
+        let identity = Identity {
+            group,
+            cluster,
+            member,
+        };
+        in_memory(identity, &configuration)
+    });
+    disks.collect()
+}
+
+/// Creates the in-memory disk of a node that is to be attached, like [`init_joiner`] for a folder.
+pub(crate) fn init_joiner_in_memory(node: NodeId) -> Result<MemoryDisk, StartError> {
+    let store = StorageId(random()?);
+    let identity = Identity {
+        group: GroupId(0),
+        cluster: ClusterId::NONE,
+        member: Member { node, store },
+    };
+    in_memory(identity, &Configuration::default())
+}
+
+fn in_memory(identity: Identity, configuration: &Configuration) -> Result<MemoryDisk, StartError> {
+    let mut disk = MemoryDisk::new();
+    Wal::create(&mut disk, identity, configuration)?;
+    Ok(disk)
+}
+
+/// Opens a folder that holds a log. Other folders are not modified.
+///
+/// Syncs its files first: the node relies on them, and a program that copied or unpacked them has not done that.
+pub(crate) fn open(directory: &Path) -> Result<FileDisk, StartError> {
+    check_log(directory)?;
+    let disk = FileDisk::open(directory)?;
+    let synced = disk.sync_files();
+    synced.map_err(|error| StartError::data(directory, error))?;
+    Ok(disk)
+}
+
+/// Opens a folder that holds a log for reading, even on a read-only file system.
+pub(crate) fn open_to_read(directory: &Path) -> Result<FileDisk, StartError> {
+    check_log(directory)?;
+    FileDisk::open_to_read(directory)
+}
+
+fn check_log(directory: &Path) -> Result<(), StartError> {
+    let names = FileDisk::look_into(directory)?;
+    if names.iter().any(|name| is_log(name)) {
+        return Ok(());
+    }
+    Err(without_log(directory, &names).unwrap_or_else(|| recovery(directory, RecoveryError::Empty)))
+}
+
+/// Returns an error if a folder without a log belongs to a node: someone deleted or moved the log.
+fn without_log(directory: &Path, names: &[String]) -> Option<StartError> {
+    let file = names.iter().find(|name| name.ends_with(".snap"))?;
+    Some(StartError::LogMissing {
+        directory: directory.to_path_buf(),
+        file: file.clone(),
+    })
+}
+
+fn is_log(name: &str) -> bool {
+    name.ends_with(".wal")
+}
+
+/// Names that a new node's folder may already contain: remains of an interrupted first attempt, and a directory that
+/// file systems create.
+const NOBODYS: [&str; 3] = ["fresh", "lost+found", SALVAGING];
+
+/// Checks that a folder is free for a new log, which would overwrite files with the names that it uses.
+pub(crate) fn check_unused(directory: &Path) -> Result<(), StartError> {
+    let names = FileDisk::look_into(directory)?;
+    if let Some(file) = names.iter().find(|name| is_log(name)) {
+        let file = file.clone();
+        return Err(recovery(directory, RecoveryError::Exists { file }));
+    }
+    if let Some(error) = without_log(directory, &names) {
+        return Err(error);
+    }
+    let mut names = names.into_iter();
+    match names.find(|name| !NOBODYS.contains(&name.as_str())) {
+        Some(file) => Err(StartError::NotEmpty {
+            directory: directory.to_path_buf(),
+            file,
+        }),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn recovery(directory: &Path, error: RecoveryError) -> StartError {
+    let directory = directory.to_path_buf();
+    match error {
+        RecoveryError::Empty => StartError::NoLog { directory },
+        RecoveryError::Disk(DiskError::Full { .. }) => StartError::NoRoom { directory },
+        RecoveryError::Exists { .. }
+        | RecoveryError::NotALog { .. }
+        | RecoveryError::Version { .. }
+        | RecoveryError::UnknownRecord { .. }
+        | RecoveryError::Damaged { .. }
+        | RecoveryError::Foreign { .. }
+        | RecoveryError::Options(_)
+        | RecoveryError::Disk(_) => StartError::Recovery { directory, error },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: the error said that writing continues, so an operator waited for a node that had stopped.
+    #[test]
+    fn a_start_on_a_full_disk_advises_another_start() {
+        let name = "spare".to_string();
+        let full = RecoveryError::Disk(DiskError::Full { name });
+        let said = recovery(Path::new("node-1"), full).to_string();
+        assert!(
+            said.contains("node-1") && said.contains("free some space and start again"),
+            "{said}"
+        );
+    }
+
+    /// Regression: a node whose log had been deleted was told to create a new cluster, or to use an empty folder.
+    #[test]
+    fn a_snapshot_without_a_log_belongs_to_an_existing_node() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("snapshot-1.snap"), "").unwrap();
+        let opened = open(folder.path()).map(drop);
+        for checked in [opened, check_unused(folder.path())] {
+            let said = checked.unwrap_err().to_string();
+            assert!(said.contains("put the files back"), "{said}");
+        }
+    }
+
+    /// Regression: ` tcp://db1:7101/` became part of the host name, so no peer could connect.
+    #[test]
+    fn init_normalizes_tcp_addresses_and_keeps_others() {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let seat = |node, address: &str| Seat {
+            node: NodeId(node),
+            data: folder.path().join(format!("node-{node}")),
+            address: address.to_string(),
+        };
+        let seats = [seat(1, " tcp://db1:7101/"), seat(2, "queue/1")];
+        init(&seats).expect("two new folders");
+        let mut disk = open_to_read(&seats[0].data).expect("a new folder");
+        let (_, configuration) = Wal::peek_unused(&mut disk)
+            .expect("a log")
+            .expect("one that never ran");
+        let addresses: Vec<&str> = configuration
+            .addresses
+            .values()
+            .map(String::as_str)
+            .collect();
+        assert_eq!(addresses, ["db1:7101", "queue/1"]);
+    }
+}

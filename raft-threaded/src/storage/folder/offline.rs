@@ -1,0 +1,204 @@
+//! Administration of a stopped node through its data folder.
+//!
+//! Invariant: changes are made by the same code as on a running node, including the sync.
+
+use std::path::Path;
+
+use raft_core::replica::RequestError;
+use raft_core::wal::{DiskError, SnapshotError, SnapshotStore, Wal, WalOptions};
+use raft_core::{
+    Action, ClusterId, Event, Identity, Input, MemberChange, MembershipChange, Node, Options,
+    Outcome, Persist, RequestId, RestoreError, Restored, StorageId, Time,
+};
+
+use crate::base::random::random;
+use crate::runtime::group::admin::{check_reset, check_solo};
+use crate::storage::disk::file::FileDisk;
+use crate::storage::folder::{open, recovery};
+use crate::types::address::parse_address;
+use crate::types::error::{ClientError, StartError};
+use crate::types::membership::{Alone, Force};
+
+/// Reasons why a stopped node was not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum StoppedError {
+    /// The data folder cannot be used.
+    #[error(transparent)]
+    Folder(#[from] StartError),
+    /// The log could not be written.
+    #[error("the log could not be written: {0}; start again to see what is durable")]
+    Log(#[from] DiskError),
+    /// The snapshot cannot be read.
+    #[error("{0}; this node cannot restore its state, but another surviving node may")]
+    Snapshot(#[from] SnapshotError),
+    /// The request was refused.
+    #[error(transparent)]
+    Refused(#[from] ClientError),
+}
+
+impl StoppedError {
+    /// Returns whether the call would succeed with [`Force::Yes`].
+    #[must_use]
+    pub const fn could_be_forced(&self) -> bool {
+        match self {
+            Self::Refused(error) => error.could_be_forced(),
+            Self::Folder(_) | Self::Log(_) | Self::Snapshot(_) => false,
+        }
+    }
+}
+
+impl From<RestoreError> for StoppedError {
+    fn from(error: RestoreError) -> Self {
+        Self::Folder(error.into())
+    }
+}
+
+/// Makes a stopped node a single-node cluster with all entries in its log. `expect` is the cluster that the node must
+/// belong to, if given. Unless the node was the only voter, [`Alone::committed`] is only the last commit index that
+/// its log recorded.
+///
+/// # Errors
+///
+/// If the folder is in use or unreadable, including its snapshot, if the node belongs to another cluster, or if there
+/// are other voters and the call is not forced.
+pub fn solo_stopped(
+    data: &Path,
+    expect: Option<ClusterId>,
+    force: Force,
+) -> Result<Alone, StoppedError> {
+    solo_stopped_at(data, expect, force, None).map(|(alone, _)| alone)
+}
+
+/// Makes a stopped node a single-node cluster, as [`solo_stopped`] does, and changes the address at which other nodes
+/// reach it, if one is given. Returns the address, too. If it is `None`, no nodes can be attached: the log does not
+/// contain the address, as after a [`salvage`](crate::storage::folder::salvage) under a new id.
+///
+/// # Errors
+///
+/// As [`solo_stopped`], or if the address is invalid.
+pub fn solo_stopped_at(
+    data: &Path,
+    expect: Option<ClusterId>,
+    force: Force,
+    address: Option<&str>,
+) -> Result<(Alone, Option<String>), StoppedError> {
+    let address = address.map(|text| {
+        parse_address(text).map_err(|error| ClientError::Address {
+            address: text.to_string(),
+            error,
+        })
+    });
+    let address = address.transpose()?;
+    let mut stopped = Stopped::open(data)?;
+    check_solo(&stopped.node.status(), force)?;
+    // All durable entries of an only voter are committed.
+    let only_voter = check_solo(&stopped.node.status(), Force::No).is_ok();
+    let identity = stopped.node.status().identity;
+    let outcome = stopped.run(Input::Solo {
+        request: RequestId(1),
+        expect: expect.unwrap_or(identity.cluster),
+        cluster: ClusterId(random()?),
+        store: StorageId(random()?),
+    })?;
+    let Outcome::Alone { committed, last } = outcome else {
+        return Err(refused(outcome));
+    };
+    if let Some(address) = address {
+        let node = identity.member.node;
+        let change = MembershipChange::new([MemberChange::SetAddress { node, address }]);
+        let request = RequestId(2);
+        let outcome = stopped.run(Input::ChangeMembership { request, change })?;
+        if !matches!(outcome, Outcome::Changed(_)) {
+            return Err(refused(outcome));
+        }
+    }
+    let status = stopped.node.status();
+    let addresses = &status.configuration.addresses;
+    let address = addresses.get(&status.identity.member).cloned();
+    stopped.wal.close()?;
+    let alone = Alone {
+        committed: if only_voter { last.0 } else { committed.0 },
+        last: last.0,
+    };
+    Ok((alone, address.filter(|address| !address.is_empty())))
+}
+
+/// A stopped node that carries out requests by itself.
+struct Stopped {
+    wal: Wal<FileDisk>,
+    snapshots: SnapshotStore<FileDisk>,
+    node: Node,
+}
+
+impl Stopped {
+    fn open(data: &Path) -> Result<Self, StoppedError> {
+        let disk = open(data)?;
+        let (wal, restored) = recover(data, disk.clone())?;
+        Ok(Self {
+            wal,
+            snapshots: SnapshotStore::open(disk)?,
+            node: Node::new(Time(0), Options::default(), restored)?,
+        })
+    }
+
+    /// Carries out a request, including all writes that follow from it.
+    fn run(&mut self, request: Input) -> Result<Outcome, StoppedError> {
+        let mut outcome = None;
+        let mut inputs = vec![request, Input::Tick];
+        while let Some(input) = inputs.pop() {
+            for action in self.node.step(Event { at: Time(0), input }) {
+                // Other actions are ignored: there are no peers, clients or state machine.
+                if let Action::Persist(persist) = &action {
+                    inputs.push(write(&mut self.wal, persist)?);
+                } else if let Action::RestoreSnapshot { snapshot } = &action {
+                    // There is no state machine to restore, but check that the snapshot is readable.
+                    let id = snapshot.id;
+                    self.snapshots.read(id)?.finish()?;
+                    inputs.push(Input::SnapshotRestored { id });
+                } else if let Action::Resolve { outcome: found, .. } = action {
+                    outcome = Some(found);
+                }
+            }
+        }
+        Ok(outcome.unwrap_or(Outcome::Unknown))
+    }
+}
+
+/// Returns the error for a request that was not carried out.
+fn refused(outcome: Outcome) -> StoppedError {
+    let error = if let Outcome::Rejected(rejection) = outcome {
+        RequestError::Rejected(rejection)
+    } else {
+        RequestError::Unknown
+    };
+    ClientError::from(error).into()
+}
+
+/// Deletes all data of a stopped node and gives its store a new id, so that it can be attached to a cluster.
+///
+/// # Errors
+///
+/// If the folder is in use or unreadable, or if the node is a member according to its log and the call is not forced.
+pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError> {
+    let (mut wal, restored) = recover(data, open(data)?)?;
+    let node = Node::new(Time(0), Options::default(), restored)?;
+    check_reset(&node.status(), force)?;
+    wal.wipe(StorageId(random()?))?;
+    let emptied = wal.identity();
+    wal.close()?;
+    Ok(emptied)
+}
+
+fn recover(data: &Path, disk: FileDisk) -> Result<(Wal<FileDisk>, Restored), StartError> {
+    Wal::recover(disk, WalOptions::default()).map_err(|error| recovery(data, error))
+}
+
+fn write(wal: &mut Wal<FileDisk>, persist: &Persist) -> Result<Input, DiskError> {
+    wal.append(persist)?;
+    wal.sync()?;
+    Ok(Input::Persisted {
+        store: persist.store,
+        boot: persist.boot,
+        id: persist.id,
+    })
+}

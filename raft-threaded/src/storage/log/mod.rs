@@ -1,0 +1,89 @@
+//! Where log jobs are processed: on a separate thread, or immediately if the disk does not block.
+
+mod read_ahead;
+pub(crate) mod writer;
+
+use std::convert::Infallible;
+
+use crossbeam_channel::{Receiver, Sender};
+use raft_core::wal::{Disk, Wal};
+
+use crate::base::inbox::Outlet;
+use crate::storage::log::writer::{LogEvent, LogJob, LogWork};
+
+/// Processes log jobs in order. Results arrive as [`LogEvent`]s.
+pub(crate) trait Lane: Send {
+    /// Queues a job. Returns false if the log has failed or was closed.
+    fn ask(&mut self, job: LogJob) -> bool;
+
+    /// Processes queued jobs, unless a separate thread does.
+    fn work(&mut self);
+
+    /// Checks whether a full disk has space again and continues with queued jobs, unless a separate thread does.
+    fn try_again(&mut self);
+}
+
+/// A log with a thread of its own.
+impl Lane for Sender<LogJob> {
+    fn ask(&mut self, job: LogJob) -> bool {
+        self.send(job).is_ok()
+    }
+
+    fn work(&mut self) {}
+
+    fn try_again(&mut self) {}
+}
+
+/// A log that is written by the calling thread, for disks that do not block.
+///
+/// It writes no idle markers while the log is in use: they would cost as much as a record, and only protect the last
+/// record.
+pub(crate) struct AtOnce<D: Disk> {
+    /// `None` after the log has failed or was closed.
+    log: Option<LogWork<D>>,
+}
+
+impl<D: Disk> AtOnce<D> {
+    /// Takes ownership of a log. `events` must have capacity for the results of one round of jobs.
+    pub(crate) fn new(
+        wal: Wal<D>,
+        events: Outlet<LogEvent>,
+        snapshots: Receiver<Infallible>,
+    ) -> Self {
+        Self {
+            log: Some(LogWork::new(wal, events, snapshots)),
+        }
+    }
+}
+
+impl<D: Disk + Send> Lane for AtOnce<D>
+where
+    D::File: Send,
+{
+    fn ask(&mut self, job: LogJob) -> bool {
+        let Some(log) = &mut self.log else {
+            return false;
+        };
+        if log.take(job) {
+            self.work();
+            if let Some(log) = self.log.take() {
+                log.close();
+            }
+        }
+        true
+    }
+
+    fn work(&mut self) {
+        if self.log.as_ref().is_some_and(LogWork::is_asked) {
+            self.try_again();
+        }
+    }
+
+    fn try_again(&mut self) {
+        if let Some(log) = &mut self.log
+            && !log.work()
+        {
+            self.log = None;
+        }
+    }
+}

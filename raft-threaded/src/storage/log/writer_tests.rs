@@ -1,0 +1,110 @@
+//! Tests of the idle marker, with a disk in memory.
+
+use std::sync::Arc;
+
+use raft_core::wal::{RecoveryError, WalOptions};
+use raft_core::{
+    CompactLog, Configuration, Entry, EntryId, Index, NodeId, Payload, Persist, SnapshotMark,
+    SnapshotMeta, Term,
+};
+
+use super::*;
+use crate::base::inbox::silent;
+use crate::storage::disk::memory::MemoryDisk;
+use crate::storage::folder::init_in_memory;
+
+const OPTIONS: WalOptions = WalOptions {
+    segment_bytes: 64 << 10,
+    tail_bytes_max: 64 << 10,
+};
+
+/// Returns the name and the content of the current segment.
+fn current(disk: &mut MemoryDisk) -> (String, Vec<u8>) {
+    let names = disk.list().unwrap().into_iter();
+    let name = names.filter(|name| name.ends_with(".wal")).max().unwrap();
+    let file = disk.open(&name).unwrap();
+    let length = disk.length(&file).unwrap();
+    let mut bytes = vec![0; usize::try_from(length).unwrap()];
+    disk.read_at(&file, 0, &mut bytes).unwrap();
+    (name, bytes)
+}
+
+fn entry_id(index: u64) -> EntryId {
+    EntryId {
+        term: Term(1),
+        index: Index(index),
+    }
+}
+
+/// Runs the log until it has no more work, then lets it write the idle marker.
+fn become_idle(log: &mut LogWork<MemoryDisk>) {
+    while !log.prepared {
+        assert!(log.work(), "a disk in memory does not fail");
+    }
+    log.rest();
+}
+
+/// Regression: a compaction overwrote the idle marker, but the log thread assumed that it was still there. Damage to
+/// the record of the compaction was then taken for a torn tail. Damage to an idle log must always be detected.
+#[test]
+fn damage_to_a_compaction_is_detected_in_an_idle_log() {
+    let mut disk = init_in_memory(&[NodeId(1)]).unwrap().remove(0);
+    let (wal, restored) = Wal::recover(disk.clone(), OPTIONS).unwrap();
+    let (events, _inbox) = silent(64);
+    let (_, nobody) = crossbeam_channel::bounded(0);
+    let mut log = LogWork::new(wal, events, nobody);
+
+    let configuration = Arc::new(Configuration::default());
+    let taken = SnapshotMeta {
+        id: entry_id(2),
+        term: Term(1),
+        configured: entry_id(1),
+        configuration: Arc::clone(&configuration),
+    };
+    let entries = [1, 2].map(|index| Entry {
+        id: entry_id(index),
+        payload: Payload::Noop,
+    });
+    log.take(LogJob::Write(LogTask::Persist(Persist {
+        id: PersistId(1),
+        store: restored.identity.member.store,
+        boot: restored.boot,
+        hard_state: None,
+        snapshot: None,
+        identity: None,
+        entries: entries.into(),
+    })));
+    log.take(LogJob::Write(LogTask::Persist(Persist {
+        id: PersistId(2),
+        store: restored.identity.member.store,
+        boot: restored.boot,
+        hard_state: None,
+        snapshot: Some(Box::new(SnapshotMark::Taken(taken))),
+        identity: None,
+        entries: Vec::new().into(),
+    })));
+    become_idle(&mut log);
+    let (name, before) = current(&mut disk);
+
+    log.take(LogJob::Write(LogTask::Compact(CompactLog {
+        base: entry_id(2),
+        configured: entry_id(1),
+        configuration,
+    })));
+    assert!(log.work(), "a disk in memory does not fail");
+    become_idle(&mut log);
+    drop(log);
+
+    let (same, after) = current(&mut disk);
+    assert_eq!(name, same, "the compaction is in the same file");
+    let written = before.iter().zip(&after).position(|(old, new)| old != new);
+    let place = written.expect("the compaction is written");
+    let file = disk.open(&name).unwrap();
+    disk.write_at(&file, place as u64, &[!after[place]])
+        .unwrap();
+    match Wal::recover(disk, OPTIONS) {
+        Err(RecoveryError::Damaged { .. }) => {}
+        Err(other) => panic!("expected an error about damage, got: {other}"),
+        Ok(_) => panic!("damage to an idle log was taken for a torn tail"),
+    }
+}

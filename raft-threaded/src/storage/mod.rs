@@ -1,0 +1,6 @@
+//! Files: disks, data folders, and the threads that write the log and snapshots.
+
+pub(crate) mod disk;
+pub(crate) mod folder;
+pub(crate) mod log;
+pub(crate) mod snapshots;

@@ -1,0 +1,334 @@
+//! Custom transports: the program provides a way to send bytes to an address, for example HTTP or a message queue.
+//!
+//! Each letter contains the sender's address for replies, so a new node needs to know no addresses.
+//!
+//! Invariant: the courier need not understand letters, and may lose, repeat or reorder them.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use crossbeam_channel::Sender;
+use mio::Registry;
+use raft_core::{Configuration, Identity, Member, Time, codec};
+use serde::{Deserialize, Serialize};
+use tracing::debug;
+
+use super::handshake::{Introduction, decode_with_more, encode};
+use super::tcp::who_is::AskError;
+use super::{Inquiry, Transport, TransportEvent};
+use crate::base::inbox::{Bell, Inbox, Outlet, inbox};
+use crate::net::frame::{Encoder, small_frame, take_frame};
+
+/// Capacity of a server's mailbox, in letters.
+const LETTERS_WAITING: usize = 4_096;
+/// Maximum number of letters that are processed in one round.
+const TURN_LETTERS: usize = 256;
+/// Capacity of the queue of identity requests.
+const QUESTIONS_WAITING: usize = 64;
+/// Maximum length of a letter's head.
+const HEAD_BYTES_MAX: u64 = 4 << 10;
+/// Maximum number of non-members whose addresses are kept.
+const GUESTS_MAX: usize = 64;
+/// Interval at which an unanswered identity request is repeated.
+const QUESTION_PATIENCE: Duration = Duration::from_millis(200);
+
+/// Sends letters, which are opaque byte strings, to other servers. These receive them through their [`Mailbox`].
+///
+/// Pass an implementation to [`Server::start_with_courier`](crate::Server::start_with_courier), and test it with
+/// [`conformance`](crate::server::conformance). `examples/http.rs` sends letters over HTTP. The courier is dropped when the
+/// server stops. It must then release its address, so that another one can use it.
+pub trait Courier: Send {
+    /// Sends a letter to an address, or drops it.
+    ///
+    /// Must not block, because the server waits for it to return. It must also bound the letters that it queues.
+    fn send(&mut self, address: &str, letter: Bytes);
+}
+
+/// The entrance for letters to a server. Clones are cheap and can be sent to any thread.
+#[derive(Clone, Debug)]
+pub struct Mailbox {
+    letters: Outlet<Bytes>,
+    letter_bytes_max: u64,
+    /// The number of bytes in the mailbox.
+    waiting: Arc<AtomicU64>,
+}
+
+/// The byte limit of the mailbox, as a multiple of the largest letter.
+const LARGEST_WAITING: u64 = 4;
+
+impl Mailbox {
+    /// Delivers a letter with exactly the bytes that a [`Courier`] received. Returns false if the mailbox is full or
+    /// the server has stopped: the letter is then lost, which is allowed. Invalid bytes are ignored.
+    #[must_use = "the sender can be told that the letter was lost"]
+    pub fn deliver(&self, letter: Bytes) -> bool {
+        let bytes = letter.len() as u64;
+        let waiting = self.waiting.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let fits =
+            bytes <= self.letter_bytes_max && waiting <= LARGEST_WAITING * self.letter_bytes_max;
+        let delivered = fits && self.letters.put(letter).is_ok();
+        if !delivered {
+            self.waiting.fetch_sub(bytes, Ordering::Relaxed);
+        }
+        self.letters.ring();
+        delivered
+    }
+}
+
+/// The start of a letter.
+#[derive(Debug, Serialize, Deserialize)]
+enum Head {
+    /// A message follows; replies go to this address.
+    Message(String),
+    /// A request for the identity of the receiver, with an id and the address for the answer.
+    WhoAreYou(u64, String),
+    /// The answer to such a request, with its id.
+    Here(u64, Introduction),
+}
+
+/// The addresses of a member.
+#[derive(Debug, Default)]
+struct Place {
+    configured: Option<String>,
+    told: Option<String>,
+}
+
+/// A transport that sends letters through a courier.
+pub(crate) struct Post {
+    own: Introduction,
+    /// The address of this node in the configuration.
+    address: String,
+    places: BTreeMap<Member, Place>,
+    courier: Box<dyn Courier>,
+    letters: Inbox<Bytes>,
+    /// The number of bytes in `letters`.
+    waiting: Arc<AtomicU64>,
+    letter_bytes_max: u64,
+    asked: Inbox<(String, u64)>,
+    questions: Questions,
+    encoder: Encoder,
+    /// Whether more letters may be waiting than were processed in the last round.
+    more: bool,
+}
+
+impl Post {
+    pub(crate) fn open<C: Courier + 'static>(
+        own: Introduction,
+        letter_bytes_max: u64,
+        bell: &Arc<Bell>,
+        connect: impl FnOnce(Mailbox) -> io::Result<C>,
+    ) -> io::Result<Self> {
+        let (outlet, letters) = inbox(LETTERS_WAITING, bell);
+        let (asks, asked) = inbox(QUESTIONS_WAITING, bell);
+        let waiting = Arc::new(AtomicU64::new(0));
+        let mailbox = Mailbox {
+            letters: outlet,
+            letter_bytes_max,
+            waiting: Arc::clone(&waiting),
+        };
+        Ok(Self {
+            own,
+            address: String::new(),
+            places: BTreeMap::new(),
+            courier: Box::new(connect(mailbox)?),
+            letters,
+            waiting,
+            letter_bytes_max,
+            asked,
+            questions: Questions {
+                asks,
+                open: Arc::default(),
+            },
+            encoder: Encoder::default(),
+            more: false,
+        })
+    }
+
+    fn take(&mut self, letter: Bytes, events: &mut Vec<TransportEvent>) -> Result<(), String> {
+        let mut letter = BytesMut::from(letter);
+        let mut next = |limit| match take_frame(&mut letter, limit) {
+            Ok(frame) => frame.ok_or_else(|| "truncated letter".to_string()),
+            Err(error) => Err(error.to_string()),
+        };
+        let head = decode_with_more(&next(HEAD_BYTES_MAX)?);
+        let (head, versions) = head.map_err(|error| error.to_string())?;
+        match head {
+            Head::Message(answer_to) => {
+                let message = next(self.letter_bytes_max)?;
+                let envelope = codec::decode_envelope(&message).map_err(|e| e.to_string())?;
+                self.told(envelope.from.member, answer_to);
+                events.push(TransportEvent::Received(Box::new(envelope)));
+            }
+            Head::WhoAreYou(question, answer_to) => {
+                let answer = self.letter_of(&Head::Here(question, self.own));
+                self.courier.send(&answer_to, answer);
+            }
+            Head::Here(question, who) => {
+                let who = Introduction { versions, ..who };
+                self.questions.answered(question, who);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the start of a letter, which also contains the versions that this program knows.
+    fn letter_of(&self, head: &Head) -> Bytes {
+        small_frame(&encode(&(head, self.own.versions)))
+    }
+
+    /// Stores the address for replies to a node.
+    fn told(&mut self, member: Member, address: String) {
+        if address.is_empty() {
+            return;
+        }
+        let guests = self.places.values().filter(|p| p.configured.is_none());
+        if guests.count() >= GUESTS_MAX && !self.places.contains_key(&member) {
+            self.places.retain(|_, place| place.configured.is_some());
+        }
+        self.places.entry(member).or_default().told = Some(address);
+    }
+
+    /// Returns the possible addresses of a member: the one in the configuration and the one that the member last
+    /// sent. Either may be outdated.
+    fn places(&self, member: Member) -> impl Iterator<Item = &String> {
+        let place = self.places.get(&member);
+        let configured = place.and_then(|place| place.configured.as_ref());
+        let told = place.and_then(|place| place.told.as_ref());
+        configured
+            .into_iter()
+            .chain(told.filter(|told| Some(*told) != configured))
+    }
+}
+
+impl Transport for Post {
+    fn set_members(&mut self, configuration: &Configuration, _now: Time) {
+        let own = configuration.addresses.get(&self.own.identity.member);
+        self.address = own.cloned().unwrap_or_default();
+        for place in self.places.values_mut() {
+            place.configured = None;
+        }
+        for (member, address) in &configuration.addresses {
+            self.places.entry(*member).or_default().configured = Some(address.clone());
+        }
+    }
+
+    fn set_identity(&mut self, identity: Identity, _now: Time, _registry: &Registry) {
+        self.own.identity = identity;
+    }
+
+    fn identity(&self) -> Identity {
+        self.own.identity
+    }
+
+    fn reaches(&self, member: Member) -> bool {
+        self.places(member).next().is_some()
+    }
+
+    fn send(&mut self, envelope: Box<raft_core::Envelope>, events: &mut Vec<TransportEvent>) {
+        let to = envelope.to;
+        let addresses: Vec<String> = self.places(to).cloned().collect();
+        if addresses.is_empty() {
+            events.push(TransportEvent::Unreachable(to));
+            return;
+        }
+        let mut letter = BytesMut::from(self.letter_of(&Head::Message(self.address.clone())));
+        let message = self.encoder.encode(&envelope);
+        message.put_head(&mut letter);
+        letter.extend_from_slice(&message.bulk);
+        let letter = letter.freeze();
+        for address in &addresses {
+            self.courier.send(address, letter.clone());
+        }
+    }
+
+    fn flush(&mut self, _now: Time, _registry: &Registry, _events: &mut Vec<TransportEvent>) {
+        self.encoder.forget();
+    }
+
+    fn receive(&mut self, _now: Time, _registry: &Registry, events: &mut Vec<TransportEvent>) {
+        while let Some((address, question)) = self.asked.take() {
+            let ask = self.letter_of(&Head::WhoAreYou(question, self.address.clone()));
+            self.courier.send(&address, ask);
+        }
+        self.more = true;
+        for _ in 0..TURN_LETTERS {
+            let Some(letter) = self.letters.take() else {
+                self.more = false;
+                break;
+            };
+            (self.waiting).fetch_sub(letter.len() as u64, Ordering::Relaxed);
+            if let Err(error) = self.take(letter, events) {
+                debug!(%error, "discarded an invalid letter");
+            }
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Time> {
+        self.more.then_some(Time(0))
+    }
+
+    fn inquiry(&self) -> Box<dyn Inquiry> {
+        Box::new(self.questions.clone())
+    }
+}
+
+impl fmt::Debug for Post {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Post").finish_non_exhaustive()
+    }
+}
+
+/// Asks for identities by letter. The caller waits on another thread.
+#[derive(Clone)]
+struct Questions {
+    asks: Outlet<(String, u64)>,
+    open: Arc<Open>,
+}
+
+/// The requests that are not answered yet.
+#[derive(Default)]
+struct Open {
+    last: AtomicU64,
+    waiting: Mutex<BTreeMap<u64, Sender<Introduction>>>,
+}
+
+impl Questions {
+    fn answered(&self, question: u64, who: Introduction) {
+        let mut waiting = (self.open.waiting)
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(waits) = waiting.remove(&question) {
+            // The caller may have given up.
+            let _ = waits.try_send(who);
+        }
+    }
+}
+
+impl Inquiry for Questions {
+    fn who_is(&self, address: &str, patience: Duration) -> Result<Introduction, AskError> {
+        let question = self.open.last.fetch_add(1, Ordering::Relaxed) + 1;
+        let (answers, answered) = crossbeam_channel::bounded(1);
+        let waiting = || {
+            (self.open.waiting)
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        waiting().insert(question, answers);
+        let mut answer = Err(AskError::Io(ErrorKind::TimedOut.into()));
+        // Repeat the request, because letters may be lost.
+        for _ in 0..patience.as_millis().div_ceil(QUESTION_PATIENCE.as_millis()) {
+            let _ = self.asks.put((address.to_string(), question));
+            self.asks.ring();
+            if let Ok(who) = answered.recv_timeout(QUESTION_PATIENCE) {
+                answer = Ok(who);
+                break;
+            }
+        }
+        waiting().remove(&question);
+        answer
+    }
+}

@@ -1,0 +1,432 @@
+//! An accepted connection: authenticates the dialer and receives its messages.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::IpAddr;
+
+use bytes::{Bytes, BytesMut};
+use mio::net::TcpStream;
+use raft_core::{Envelope, Member, NodeId, Time, codec};
+use tracing::warn;
+
+use crate::net::certificate_expiry::NO_CERTIFICATE;
+use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, small_frame, take_frame};
+use crate::net::stream::Wire;
+use crate::net::wrong_protocol::{is_http, is_tls, refuse_http};
+use crate::transport::handshake::{
+    Hello, HelloError, Introduction, Opening, Situation, is_of_later_version,
+};
+
+/// Maximum length of a frame before the dialer has sent its hello.
+const HELLO_BYTES_MAX: u64 = 4 << 10;
+/// Maximum number of bytes read from one connection before others get their turn.
+const TURN_BYTES: usize = 1 << 20;
+
+/// An accepted connection.
+#[derive(Debug)]
+pub(super) struct Incoming {
+    stream: Wire<TcpStream>,
+    buffer: BytesMut,
+    /// The time at which it was accepted.
+    pub(super) since: Time,
+    /// The time at which data last arrived.
+    pub(super) heard: Time,
+    /// The dialer, once it has sent its hello.
+    pub(super) from: Option<Member>,
+    /// The latest hello, until it was processed.
+    pub(super) hello: Option<Hello>,
+    /// The situation of the dialer according to it.
+    pub(super) situation: Situation,
+    /// The number of messages that were skipped because this version does not know them. `None` unless the dialer
+    /// runs a later version.
+    unknown: Option<u64>,
+    /// Whether the dialer has closed its side. The remaining data is still read.
+    pub(super) ending: bool,
+}
+
+/// Reasons why a connection ends.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum IncomingError {
+    #[error("the connection was closed")]
+    Closed,
+    #[error("the request for the node's identity was answered")]
+    Told,
+    #[error("no hello arrived in time")]
+    Silent,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// The first frame is invalid.
+    #[error(transparent)]
+    Frame(FrameError),
+    #[error("a message of the peer exceeds the limit of this node, {0} bytes")]
+    TooLong(u64),
+    #[error("a message of the peer was damaged on the way")]
+    Damaged,
+    #[error(transparent)]
+    Hello(#[from] HelloError),
+    #[error(transparent)]
+    Decode(#[from] codec::DecodeError),
+    /// The dialer does not use TLS, but this node does.
+    #[error("{0}")]
+    Unsafe(String),
+    /// The TLS handshake failed, usually because of a certificate.
+    #[error("{0}")]
+    Distrusted(String),
+    /// The dialer showed no certificate.
+    #[error("{NO_CERTIFICATE}")]
+    Nameless,
+    /// The dialer ended the TLS handshake, usually because of the certificate of this node.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Certificate(String),
+    /// Two processes with the data of one node, at these addresses, take turns in connecting.
+    #[error("two processes act as node {0}, {hosts}", hosts = hosts(.1))]
+    Twins(NodeId, [Option<IpAddr>; 2]),
+    /// A second process with the data of a node connects, which does not run at the configured address.
+    #[error(
+        "node {0} also runs at its address in the cluster, and the connecting process uses a copy of its data"
+    )]
+    Copy(NodeId),
+    #[error("received a message from node {} on the connection of node {}", found.node, expected.node)]
+    Impostor { expected: Member, found: Member },
+}
+
+/// Says where two processes run.
+pub(super) fn hosts(hosts: &[Option<IpAddr>; 2]) -> String {
+    match hosts {
+        [Some(one), Some(other)] if one == other => format!("both on {one}"),
+        [Some(one), Some(other)] => format!("on {one} and {other}"),
+        [Some(one), None] | [None, Some(one)] => format!("one of them on {one}"),
+        [None, None] => "on unknown machines".to_string(),
+    }
+}
+
+/// Whether more data may be waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Turn {
+    /// All available data was read.
+    Done,
+    /// The limit for one turn was reached; there may be more.
+    More,
+}
+
+impl Incoming {
+    pub(super) fn new(stream: Wire<TcpStream>, since: Time) -> Self {
+        Self {
+            stream,
+            buffer: BytesMut::new(),
+            since,
+            heard: since,
+            from: None,
+            hello: None,
+            situation: Situation::default(),
+            unknown: None,
+            ending: false,
+        }
+    }
+
+    pub(super) fn stream(&mut self) -> &mut TcpStream {
+        self.stream.socket_mut()
+    }
+
+    /// Reads available data up to the limit for one turn, and passes on each message.
+    pub(super) fn read(
+        &mut self,
+        scratch: &mut [u8],
+        own: &Introduction,
+        frame_bytes_max: u64,
+        mut receive: impl FnMut(Box<Envelope>),
+    ) -> Result<Turn, IncomingError> {
+        let mut taken = 0;
+        while taken < TURN_BYTES {
+            let read = match self.stream.read(scratch) {
+                Ok(0) => return Err(IncomingError::Closed),
+                Ok(count) => {
+                    taken += count;
+                    self.buffer.extend_from_slice(&scratch[..count]);
+                    count
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Turn::Done),
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == ErrorKind::InvalidData => {
+                    let error = error.to_string();
+                    return Err(if self.stream.found_plain_data() {
+                        IncomingError::Unsafe(error)
+                    } else if self.stream.was_refused() {
+                        IncomingError::Refused(error)
+                    } else if error == NO_CERTIFICATE {
+                        IncomingError::Nameless
+                    } else {
+                        IncomingError::Distrusted(error)
+                    });
+                }
+                Err(error) => return Err(error.into()),
+            };
+            self.check_magic()?;
+            loop {
+                let limit = self.limit(frame_bytes_max);
+                let taken = take_frame(&mut self.buffer, limit);
+                let Some(body) = taken.map_err(|error| self.explain(error))? else {
+                    break;
+                };
+                self.take(own, &body, &mut receive)?;
+            }
+            if read < scratch.len() && !self.ending && !self.stream.is_encrypted() {
+                // A short read means that the socket is drained, which saves another system call.
+                return Ok(Turn::Done);
+            }
+        }
+        Ok(Turn::More)
+    }
+
+    /// Returns the length limit of a frame, which is low before the hello.
+    const fn limit(&self, frame_bytes_max: u64) -> u64 {
+        match self.from {
+            Some(_) => frame_bytes_max,
+            None => HELLO_BYTES_MAX,
+        }
+    }
+
+    fn explain(&self, error: FrameError) -> IncomingError {
+        match error {
+            _ if self.from.is_none() => IncomingError::Frame(error),
+            FrameError::TooLong { limit, .. } => IncomingError::TooLong(limit),
+            FrameError::Checksum { .. } => IncomingError::Damaged,
+        }
+    }
+
+    /// Detects clients that are not peers before their first bytes are interpreted as a length.
+    fn check_magic(&self) -> Result<(), IncomingError> {
+        if self.from.is_some() {
+            return Ok(());
+        }
+        if is_tls(&self.buffer) {
+            return Err(HelloError::Encrypted.into());
+        }
+        let length = first_length(&self.buffer).unwrap_or(0);
+        let magic = self.buffer.get(FRAME_HEADER_BYTES..).unwrap_or_default();
+        let expected = &b"raft-tcp"[..magic.len().min(8)];
+        if u64::from(length) > HELLO_BYTES_MAX || !magic.starts_with(expected) {
+            return Err(HelloError::NotAPeer.into());
+        }
+        Ok(())
+    }
+
+    fn take(
+        &mut self,
+        own: &Introduction,
+        body: &Bytes,
+        receive: &mut impl FnMut(Box<Envelope>),
+    ) -> Result<(), IncomingError> {
+        let from = match self.from {
+            Some(from) if !Opening::is_one(body) => from,
+            Some(_) | None => {
+                let opening = Opening::decode(body)?;
+                self.unknown = is_of_later_version(body).then_some(0);
+                return self.open(own, opening);
+            }
+        };
+        let envelope = match (codec::decode_envelope(body), &mut self.unknown) {
+            (Err(error), Some(unknown)) => {
+                if *unknown == 0 {
+                    let node = from.node.0;
+                    warn!(node, %error, "received an unknown message from a node with a later version: upgrade this \
+                     node, too");
+                }
+                *unknown += 1;
+                return Ok(());
+            }
+            (decoded, _) => decoded?,
+        };
+        if envelope.from.member != from {
+            return Err(IncomingError::Impostor {
+                expected: from,
+                found: envelope.from.member,
+            });
+        }
+        receive(Box::new(envelope));
+        Ok(())
+    }
+
+    /// Handles the first frame, or another hello from a dialer whose address has changed or that is stopping.
+    fn open(
+        &mut self,
+        own: &Introduction,
+        (opening, situation): (Opening, Situation),
+    ) -> Result<(), IncomingError> {
+        match opening {
+            Opening::Peer(hello) => {
+                hello.check(own.identity)?;
+                let found = hello.from.member;
+                (self.stream)
+                    .check_node(found.node)
+                    .map_err(|error| IncomingError::Certificate(error.to_string()))?;
+                let expected = *self.from.get_or_insert(found);
+                if found != expected {
+                    return Err(IncomingError::Impostor { expected, found });
+                }
+                (self.hello, self.situation) = (Some(hello), situation);
+                Ok(())
+            }
+            Opening::WhoAreYou => {
+                // This is short enough for the buffer of any socket.
+                let _ = self.stream.write(&small_frame(&own.encode()));
+                Err(IncomingError::Told)
+            }
+        }
+    }
+
+    /// Sends the reason to the dialer before the connection is closed.
+    pub(super) fn refuse(&mut self, error: &IncomingError) {
+        let sentence = error.to_string();
+        let answer = match error {
+            // The dialer is not a peer and does not understand frames, so answer in its protocol.
+            IncomingError::Hello(HelloError::NotAPeer) if is_http(&self.buffer) => {
+                Bytes::from(refuse_http(&sentence))
+            }
+            IncomingError::Hello(HelloError::NotAPeer) => {
+                Bytes::from(format!("-ERR {sentence}\r\n"))
+            }
+            IncomingError::Frame(_) if self.from.is_none() => {
+                Bytes::from(format!("-ERR {}\r\n", HelloError::NotAPeer))
+            }
+            // Send it without TLS: a dialer without TLS can read it, and others ignore it.
+            IncomingError::Unsafe(_) => {
+                let _ = self.stream().write(&small_frame(sentence.as_bytes()));
+                return;
+            }
+            IncomingError::Closed
+            | IncomingError::Told
+            | IncomingError::Silent
+            // The dialer has received a TLS alert.
+            | IncomingError::Distrusted(_)
+            | IncomingError::Nameless
+            | IncomingError::Refused(_)
+            | IncomingError::Io(_) => return,
+            IncomingError::Hello(_)
+            | IncomingError::Frame(_)
+            | IncomingError::TooLong(_)
+            | IncomingError::Damaged
+            | IncomingError::Decode(_)
+            | IncomingError::Certificate(_)
+            | IncomingError::Twins(..)
+            | IncomingError::Copy(_)
+            | IncomingError::Impostor { .. } => small_frame(sentence.as_bytes()),
+        };
+        let _ = self.stream.write(&answer);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, TcpListener};
+
+    use raft_core::{Body, Boot, ClusterId, GroupId, Identity, Session, StorageId, Term, Versions};
+
+    use super::*;
+    use crate::net::frame::Encoder;
+    use crate::net::stream::Security;
+
+    const fn identity(node: u64) -> Identity {
+        Identity {
+            group: GroupId(0),
+            cluster: ClusterId(7),
+            member: Member {
+                node: NodeId(node),
+                store: StorageId(node as u128),
+            },
+        }
+    }
+
+    fn opening() -> Vec<u8> {
+        let hello = Hello {
+            from: identity(1),
+            boot: Boot(1),
+            to: identity(2).member,
+            address: String::new(),
+        };
+        Opening::Peer(hello).encode()
+    }
+
+    fn message() -> Bytes {
+        let envelope = Envelope {
+            from: identity(1),
+            boot: Boot(1),
+            to: identity(2).member,
+            term: Term(1),
+            session: Session::default(),
+            body: Body::StaleTerm,
+        };
+        let mut frame = BytesMut::new();
+        Encoder::default().encode(&envelope).put_head(&mut frame);
+        frame.freeze()
+    }
+
+    /// Returns how many messages are received from a peer that sends these frames, and the error that ends the
+    /// connection.
+    fn hear(said: &[Bytes]) -> (usize, IncomingError) {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let mut peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        peer.write_all(&said.concat()).unwrap();
+        peer.shutdown(std::net::Shutdown::Write).unwrap();
+        // Blocks until data arrives.
+        let stream = TcpStream::from_std(listener.accept().unwrap().0);
+        let stream = Security::default().accept_peer(stream).unwrap();
+        let mut incoming = Incoming::new(stream, Time(0));
+        incoming.ending = true;
+        let own = Introduction {
+            identity: identity(2),
+            boot: Boot(1),
+            versions: Versions::default(),
+        };
+        let mut count = 0;
+        let mut scratch = vec![0; 1 << 10];
+        let ended = incoming.read(&mut scratch, &own, 1 << 20, |_| count += 1);
+        (count, ended.expect_err("the connection ends"))
+    }
+
+    /// A short request got no answer for five seconds.
+    #[test]
+    fn clients_of_other_protocols_are_recognized_by_four_bytes() {
+        for said in [
+            &b"PING\r\n"[..],
+            b"GET / HTTP/1.1\r\n\r\n",
+            b"*1\r\n$4\r\nPING\r\n",
+        ] {
+            let heard = hear(&[Bytes::copy_from_slice(said)]);
+            let is_foreign = matches!(heard, (0, IncomingError::Hello(HelloError::NotAPeer)));
+            assert!(is_foreign, "{heard:?}");
+        }
+        let heard = hear(&[Bytes::from_static(&[22, 3, 1, 2, 0, 1])]);
+        assert!(matches!(
+            heard,
+            (0, IncomingError::Hello(HelloError::Encrypted))
+        ));
+    }
+
+    #[test]
+    fn invalid_messages_of_a_peer_are_explained_without_changing_numbers() {
+        let hello = small_frame(&opening());
+        let long = Bytes::from_static(&[0, 0, 0, 1, 0, 0, 0, 0]);
+        let mut damaged = message().to_vec();
+        damaged[4] ^= 1;
+        let heard = hear(&[hello.clone(), long]);
+        assert!(matches!(heard, (0, IncomingError::TooLong(_))), "{heard:?}");
+        let heard = hear(&[hello, damaged.into()]);
+        assert!(matches!(heard, (0, IncomingError::Damaged)), "{heard:?}");
+    }
+
+    /// During a rolling upgrade, newer nodes may send messages that older ones do not know. This must not end the
+    /// connection.
+    #[test]
+    fn unknown_messages_of_a_later_version_are_skipped() {
+        let (unknown, message) = (small_frame(&[0xff; 9]), message());
+        let mut later = opening();
+        later[10] += 1;
+        let [now, later] = [opening(), later].map(|words| small_frame(&words));
+        let heard = hear(&[later, unknown.clone(), message.clone()]);
+        assert!(matches!(heard, (1, IncomingError::Closed)), "{heard:?}");
+        let heard = hear(&[now, unknown, message]);
+        assert!(matches!(heard, (0, IncomingError::Decode(_))), "{heard:?}");
+    }
+}

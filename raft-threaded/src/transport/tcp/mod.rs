@@ -1,0 +1,512 @@
+//! The TCP transport, which runs on the replica thread.
+
+mod address_order;
+mod copied_store;
+mod incoming;
+mod link_health;
+mod outgoing;
+mod peers;
+mod rejected;
+pub(crate) mod rejections;
+mod resolved;
+mod send_queue;
+pub(crate) mod tls_probe;
+mod unanswered;
+pub(crate) mod who_is;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+
+use mio::event::Event;
+use mio::net::TcpListener;
+use mio::{Interest, Registry, Token};
+use raft_core::{Body, Configuration, Envelope, Identity, Member, NodeId, Refusal, Span, Time};
+use tracing::field::display;
+use tracing::{debug, info, warn};
+
+use self::copied_store::{Place, Twins, copy_of};
+use self::incoming::{Incoming, IncomingError, Turn, hosts};
+use self::outgoing::{Need, Outgoing, PEER_INTERVAL, PEER_SILENCE};
+use self::peers::Peers;
+use self::rejected::Rejected;
+use self::rejections::{Refusals, advice, refusal};
+use self::who_is::AskOverTcp;
+use super::handshake::{HelloError, Introduction};
+use super::{Contact, Inquiry, Transport, TransportEvent};
+use crate::net::dns::{Found, Names};
+use crate::net::frame::Encoder;
+use crate::net::socket_options::keep_alive;
+use crate::net::stream::Security;
+use crate::types::address::{InvalidAddress, parse_address};
+
+/// Maximum number of accepted connections. A cluster needs one for each peer.
+const INCOMING_MAX: usize = 256;
+
+/// Size of the read buffer.
+const READ_BYTES: usize = 256 << 10;
+/// Time within which a running peer connects to this node, if it has the right address.
+const CONNECTS_WITHIN: Span = Span::from_millis(3_000);
+/// Time after which members that look for an earlier store of this node have given up. They connect every second.
+const WANTED_FOR: Span = Span::from_millis(5_000);
+/// Time limit for the hello of a dialer.
+const HELLO_PATIENCE: Span = Span(5_000_000_000);
+
+/// All connections to and from peers.
+#[derive(Debug)]
+pub(crate) struct Tcp {
+    listener: TcpListener,
+    listener_token: Token,
+    tokens: Tokens,
+    frame_bytes_max: u64,
+    queue_bytes_max: u64,
+    security: Security,
+    peers: Peers,
+    incoming: BTreeMap<Token, Incoming>,
+    /// Accepted connections that may have more data to read.
+    ready: BTreeSet<Token>,
+    unsent: BTreeSet<Member>,
+    refusals: Refusals,
+    rejected: Rejected,
+    twins: Twins,
+    encoder: Encoder,
+    /// The read buffer, shared by all connections.
+    scratch: Vec<u8>,
+    /// When a member last looked for an earlier store of this node.
+    wanted_at: Option<Time>,
+    /// Whether accepting a connection failed and has to be retried.
+    accept_again: bool,
+}
+
+/// A generator of poller tokens.
+#[derive(Debug)]
+struct Tokens {
+    range: core::ops::Range<usize>,
+    next: usize,
+}
+
+impl Tokens {
+    const fn take(&mut self) -> Token {
+        let token = Token(self.next);
+        self.next += 1;
+        if self.next >= self.range.end {
+            // By the time a token is reused, its earlier connection is long closed: more than 10⁹ connections lie
+            // between.
+            self.next = self.range.start;
+        }
+        token
+    }
+}
+
+impl Tcp {
+    /// Takes ownership of a listener. `tokens` are the poller tokens for it and its connections.
+    pub(crate) fn new(
+        own: Introduction,
+        (mut listener, security): (TcpListener, Security),
+        tokens: core::ops::Range<usize>,
+        frame_bytes_max: u64,
+        registry: &Registry,
+    ) -> std::io::Result<Self> {
+        let (listener_token, port) = (Token(tokens.start), listener.local_addr()?.port());
+        registry.register(&mut listener, listener_token, Interest::READABLE)?;
+        Ok(Self {
+            listener,
+            listener_token,
+            tokens: Tokens {
+                next: tokens.start + 1,
+                range: tokens.start + 1..tokens.end,
+            },
+            frame_bytes_max,
+            queue_bytes_max: 4 * frame_bytes_max,
+            peers: Peers::new(own, port, security.clone()),
+            security,
+            incoming: BTreeMap::new(),
+            ready: BTreeSet::new(),
+            unsent: BTreeSet::new(),
+            refusals: Refusals::default(),
+            rejected: Rejected::default(),
+            twins: Twins::default(),
+            encoder: Encoder::default(),
+            scratch: vec![0; READ_BYTES],
+            wanted_at: None,
+            accept_again: false,
+        })
+    }
+}
+
+impl Transport for Tcp {
+    fn owns(&self, token: Token) -> bool {
+        token == self.listener_token || self.tokens.range.contains(&token.0)
+    }
+
+    fn set_members(&mut self, configuration: &Configuration, now: Time) {
+        let tokens = &mut self.tokens;
+        self.peers.set_members(configuration, now, || tokens.take());
+        // If this node's own address has changed, connected peers are told immediately.
+        self.unsent.extend(self.peers.listening());
+    }
+
+    fn set_identity(&mut self, identity: Identity, now: Time, registry: &Registry) {
+        if self.peers.own().identity.member != identity.member {
+            for token in self.incoming.keys().copied().collect::<Vec<_>>() {
+                self.end(token, &IncomingError::Closed, now, registry);
+            }
+        }
+        self.peers.set_identity(identity);
+    }
+
+    fn identity(&self) -> Identity {
+        self.peers.own().identity
+    }
+
+    fn reaches(&self, member: Member) -> bool {
+        self.peers.reaches(member)
+    }
+
+    fn contact(&self, member: Member, now: Time) -> Contact {
+        if let Some(found) = self.twins.of(member, now) {
+            return Contact::Twins(hosts(&found));
+        }
+        let since = match self.peers.reached_since(member, now) {
+            Ok(since) => since,
+            Err(reason) => return Contact::Unreachable(reason),
+        };
+        if self.peers.is_unanswered(member, now) {
+            return Contact::Unanswered;
+        }
+        let incoming = self.incoming.values();
+        let from = incoming.filter(|incoming| incoming.from == Some(member));
+        match from.map(|incoming| incoming.heard).max() {
+            Some(heard) => Contact::Heard(heard),
+            None if now < since + CONNECTS_WITHIN => Contact::Open,
+            None => {
+                let fits = |machine| self.peers.fits(member, (Some(machine), 0))[0];
+                let why = self.rejected.last(fits, now);
+                why.map_or(Contact::Unheard, Contact::Rejected)
+            }
+        }
+    }
+
+    fn say_goodbye(&mut self) {
+        self.peers.stop();
+        self.unsent.extend(self.peers.listening());
+    }
+
+    fn is_stopping(&self, node: NodeId) -> bool {
+        self.peers.is_stopping(node)
+    }
+
+    fn is_wanted(&self, now: Time) -> bool {
+        self.wanted_at.is_some_and(|at| now < at + WANTED_FOR)
+    }
+
+    fn send(&mut self, envelope: Box<Envelope>, events: &mut Vec<TransportEvent>) {
+        let Some(peer) = self.peers.addressed(envelope.to) else {
+            return;
+        };
+        if !peer.is_open() {
+            events.push(TransportEvent::Unreachable(envelope.to));
+            return;
+        }
+        let frame = self.encoder.encode(&envelope);
+        if peer.push(frame, self.queue_bytes_max) {
+            // Other requests are answered late, or only sometimes: a new leader holds reads back until it commits an entry.
+            if let Body::ForwardProposals { .. } = envelope.body {
+                peer.ask();
+            }
+            self.unsent.insert(envelope.to);
+        } else {
+            events.push(TransportEvent::Unreachable(envelope.to));
+        }
+    }
+
+    fn flush(&mut self, now: Time, registry: &Registry, events: &mut Vec<TransportEvent>) {
+        self.encoder.forget();
+        for member in core::mem::take(&mut self.unsent) {
+            if let Some(peer) = self.peers.get_mut(member)
+                && !peer.flush(now, registry)
+            {
+                events.push(TransportEvent::Unreachable(member));
+            }
+        }
+    }
+
+    fn tick(&mut self, now: Time, registry: &Registry, events: &mut Vec<TransportEvent>) {
+        if self.accept_again {
+            self.accept(now, registry);
+        }
+        let strangers = self.incoming.iter().filter(|(_, i)| i.from.is_none());
+        let silent = strangers.filter(|(_, i)| now >= i.since + HELLO_PATIENCE);
+        let silent: Vec<Token> = silent.map(|(token, _)| *token).collect();
+        for token in silent {
+            self.end(token, &IncomingError::Silent, now, registry);
+        }
+        let incoming = &self.incoming;
+        let speaking = |member| incoming.values().any(|i| i.from == Some(member));
+        self.peers.forget_guests(now, speaking);
+        for (member, peer) in self.peers.connections_mut() {
+            match peer.dial(now, registry) {
+                Need::Nothing => {}
+                Need::Resolve(name) => events.push(TransportEvent::Resolve(member, name)),
+                Need::Identify(place) => events.push(TransportEvent::Identify(member, place)),
+            }
+            // Received messages are processed first. A peer that still sends is not down, even if its address refuses
+            // connections.
+            if !speaking(member) && peer.is_down_now() {
+                events.push(TransportEvent::Down(member));
+            }
+        }
+    }
+
+    fn resolved(
+        &mut self,
+        (member, name): (Member, &str),
+        addresses: &Found,
+        now: Time,
+        registry: &Registry,
+    ) {
+        if let Some(peer) = self.peers.get_mut(member) {
+            peer.resolved(name, addresses, now, registry);
+        }
+    }
+
+    fn found(&mut self, member: Member, address: &str, now: Time) {
+        if let Some(peer) = self.peers.get_mut(member) {
+            peer.found(address, now);
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Time> {
+        let dials = self.peers.connections().filter_map(Outgoing::retry_at);
+        let reads = (!self.ready.is_empty()).then_some(Time(0));
+        dials.chain(reads).min()
+    }
+
+    fn on_ready(
+        &mut self,
+        event: &Event,
+        now: Time,
+        registry: &Registry,
+        events: &mut Vec<TransportEvent>,
+    ) {
+        let token = event.token();
+        if token == self.listener_token {
+            self.accept(now, registry);
+        } else if let Some(incoming) = self.incoming.get_mut(&token) {
+            incoming.ending |= event.is_read_closed() || event.is_error();
+            self.ready.insert(token);
+        } else if let Some((member, peer)) = self.peers.by_token(token) {
+            // TLS may need received data before it can continue to write.
+            let alive =
+                (!event.is_readable() || peer.read(now, registry)) && peer.flush(now, registry);
+            if !alive {
+                events.push(TransportEvent::Unreachable(member));
+            }
+        }
+    }
+
+    fn receive(&mut self, now: Time, registry: &Registry, events: &mut Vec<TransportEvent>) {
+        let limit = self.frame_bytes_max;
+        for token in core::mem::take(&mut self.ready) {
+            let Some(incoming) = self.incoming.get_mut(&token) else {
+                continue;
+            };
+            incoming.heard = now;
+            let before = events.len();
+            let mut answer = None;
+            let turn = incoming.read(&mut self.scratch, self.peers.own(), limit, |envelope| {
+                if envelope.body.is_answer() {
+                    answer = Some(envelope.from.member);
+                }
+                events.push(TransportEvent::Received(envelope));
+            });
+            if let Some(peer) = answer.and_then(|member| self.peers.get_mut(member)) {
+                peer.answered(now);
+            }
+            let hello = incoming.hello.take();
+            if let Some(hello) = &hello {
+                let (tokens, stops) = (&mut self.tokens, incoming.situation.is_stopping);
+                self.peers.greeted(hello, now, || tokens.take());
+                self.peers.note_stopping(hello.from.member, stops);
+            }
+            match turn {
+                Ok(Turn::Done) => {}
+                Ok(Turn::More) => {
+                    self.ready.insert(token);
+                }
+                Err(error) => {
+                    if let IncomingError::Hello(HelloError::Misaddressed { wanted, found }) = &error
+                        && wanted.node == found.node
+                    {
+                        self.wanted_at = Some(now);
+                    }
+                    events.extend(refusal(&error).map(TransportEvent::Refused));
+                    self.end(token, &error, now, registry);
+                }
+            }
+            let was_open = self.incoming.contains_key(&token);
+            if let Some(hello) = hello
+                && self.supersede(token, hello.from.member, now, registry)
+            {
+                if was_open && !self.incoming.contains_key(&token) {
+                    // Nothing that a process with a copy of the data says may count.
+                    events.truncate(before);
+                }
+                events.push(TransportEvent::Refused(Refusal::Malformed));
+            }
+        }
+    }
+
+    fn parse_address(&self, text: &str) -> Result<String, InvalidAddress> {
+        parse_address(text)
+    }
+
+    fn inquiry(&self) -> Box<dyn Inquiry> {
+        Box::new(AskOverTcp {
+            names: Names::of_system(),
+            security: self.security.clone(),
+        })
+    }
+}
+
+impl Tcp {
+    fn accept(&mut self, now: Time, registry: &Registry) {
+        let failed = core::mem::take(&mut self.accept_again);
+        loop {
+            match self.listener.accept() {
+                Ok((mut stream, address)) => {
+                    if self.incoming.len() >= INCOMING_MAX && !self.evict_stranger(now, registry) {
+                        warn!(%address, "rejected a connection: {INCOMING_MAX} are already open");
+                        continue;
+                    }
+                    let token = self.tokens.take();
+                    // Writable only matters for the TLS handshake and for sending a refusal.
+                    let interest = Interest::READABLE | Interest::WRITABLE;
+                    let set_up = keep_alive(&stream, PEER_SILENCE, PEER_INTERVAL)
+                        .and_then(|()| registry.register(&mut stream, token, interest))
+                        .and_then(|()| self.security.accept_peer(stream));
+                    if let Ok(stream) = set_up {
+                        self.incoming.insert(token, Incoming::new(stream, now));
+                        self.ready.insert(token);
+                    }
+                }
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                Err(error) => {
+                    if !failed {
+                        warn!(%error, "cannot accept a peer's connection; trying again");
+                    }
+                    self.accept_again = true;
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Closes the oldest connection that has not sent a hello, to make space for a new one.
+    fn evict_stranger(&mut self, now: Time, registry: &Registry) -> bool {
+        let strangers = self.incoming.iter().filter(|(_, i)| i.from.is_none());
+        let oldest = strangers
+            .min_by_key(|(_, i)| i.since)
+            .map(|(token, _)| *token);
+        if let Some(token) = oldest {
+            self.end(token, &IncomingError::Silent, now, registry);
+        }
+        oldest.is_some()
+    }
+
+    /// Closes earlier connections of a peer that has connected again. Returns whether two processes act as this peer. If the
+    /// new connection belongs to the one with a copy of the data, it is closed instead.
+    fn supersede(&mut self, newest: Token, member: Member, now: Time, registry: &Registry) -> bool {
+        let earlier = self.incoming.iter();
+        let earlier = earlier.filter(|(token, i)| **token != newest && i.from == Some(member));
+        let earlier: Vec<(Token, bool)> = earlier.map(|(token, i)| (*token, i.ending)).collect();
+        let mut are_twins = false;
+        for (token, is_closed) in earlier {
+            let places = [token, newest].map(|token| self.place_of(token));
+            let is_proved = self.twins.of(member, now).is_some() && places[0] != places[1];
+            if is_closed || !(self.twins.replaced(member, now) || is_proved) {
+                self.end(token, &IncomingError::Closed, now, registry);
+                continue;
+            }
+            are_twins = true;
+            let copy = copy_of(places, |place| self.peers.fits(member, place));
+            let mut hosts = places.map(|(host, _)| host);
+            // They take turns, and the message should stay the same.
+            hosts.sort_unstable();
+            self.twins.prove(member, hosts, now);
+            let error = match copy {
+                Some(_) => IncomingError::Copy(member.node),
+                None => IncomingError::Twins(member.node, hosts),
+            };
+            let ended = if copy == Some(1) { newest } else { token };
+            self.end(ended, &error, now, registry);
+        }
+        are_twins
+    }
+
+    /// Returns where the dialer runs: its IP address, if the connection is still open, and the port on which it listens.
+    fn place_of(&mut self, token: Token) -> Place {
+        let Some(incoming) = self.incoming.get_mut(&token) else {
+            return (None, 0);
+        };
+        let host = incoming.stream().peer_addr().ok();
+        (host.map(|host| host.ip()), incoming.situation.port)
+    }
+
+    fn end(&mut self, token: Token, error: &IncomingError, now: Time, registry: &Registry) {
+        let Some(mut incoming) = self.incoming.remove(&token) else {
+            return;
+        };
+        let address = incoming.stream().peer_addr().ok();
+        match error {
+            IncomingError::Closed
+            | IncomingError::Told
+            | IncomingError::Silent
+            | IncomingError::Io(_) => {
+                if let Some(member) = incoming.from {
+                    let node = member.node.0;
+                    // Over a bad link, this would be logged every few seconds.
+                    if self.refusals.is_news(None, format!("{node}: {error}"), now) {
+                        info!(node, %error, "a peer's connection ended");
+                    } else {
+                        debug!(node, %error, "a peer's connection ended");
+                    }
+                }
+            }
+            IncomingError::Frame(_)
+            | IncomingError::TooLong(_)
+            | IncomingError::Damaged
+            | IncomingError::Hello(_)
+            | IncomingError::Decode(_)
+            | IncomingError::Unsafe(_)
+            | IncomingError::Distrusted(_)
+            | IncomingError::Nameless
+            | IncomingError::Refused(_)
+            | IncomingError::Certificate(_)
+            | IncomingError::Twins(..)
+            | IncomingError::Copy(_)
+            | IncomingError::Impostor { .. } => {
+                let from = address.map(|address| address.ip());
+                if let Some(machine) = from {
+                    self.rejected.note(machine, error.to_string(), now);
+                }
+                // One line is enough for both processes.
+                let from = from.filter(|_| !matches!(error, IncomingError::Twins(..)));
+                if self.refusals.is_news(from, error.to_string(), now) {
+                    let next = advice(error);
+                    let address = address.map(display);
+                    if matches!(error, IncomingError::Refused(_)) {
+                        warn!(address, %error, next, "a peer rejected a connection");
+                    } else {
+                        warn!(address, %error, next, "rejected a connection");
+                    }
+                }
+            }
+        }
+        incoming.refuse(error);
+        let _ = registry.deregister(incoming.stream());
+    }
+}
+
+#[cfg(test)]
+mod tests;

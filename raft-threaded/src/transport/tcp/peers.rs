@@ -1,0 +1,433 @@
+//! All peers that this node sends to: the members of its configuration, and others that have contacted it ("guests").
+//!
+//! A node that is being attached knows no addresses, and one that was offline for long has outdated ones. So nodes
+//! send their own address when they connect, and replies go there. Removed members are kept for a while, so that they
+//! can be notified.
+//!
+//! Invariant: a member is first contacted at its address in the configuration. Alternatives are the address that it
+//! sent itself, the one where it last answered, and those with stable connections since.
+
+use std::collections::BTreeMap;
+
+use mio::Token;
+use raft_core::{ClusterId, Configuration, Identity, Member, NodeId, Span, Time};
+
+use super::copied_store::Place;
+use super::outgoing::Outgoing;
+use crate::net::stream::Security;
+use crate::transport::handshake::{Hello, Introduction, Opening, Situation};
+
+/// How long a guest is kept after the last message from or to it.
+const GUEST_PATIENCE: Span = Span(30_000_000_000);
+
+/// A peer and its known addresses.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    pub(crate) connection: Outgoing,
+    /// The address in the configuration; `None` for a guest.
+    configured: Option<String>,
+    /// The address that the peer sent itself.
+    told: Option<String>,
+    /// The cluster that the peer belongs to. A node without a cluster uses it in its hello.
+    cluster: ClusterId,
+    /// Whether the peer is stopping, as it said when it led.
+    is_stopping: bool,
+    /// Whether a message was sent to the peer since the last check.
+    used: bool,
+    /// The time at which the peer is removed if it is a guest.
+    until: Time,
+}
+
+/// All peers that this node sends to.
+#[derive(Debug)]
+pub(super) struct Peers {
+    own: Introduction,
+    security: Security,
+    /// The address of this node in the configuration.
+    address: String,
+    /// The situation of this node.
+    situation: Situation,
+    peers: BTreeMap<Member, Peer>,
+    owners: BTreeMap<Token, Member>,
+}
+
+impl Peers {
+    /// `port` is where this node listens.
+    pub(crate) const fn new(own: Introduction, port: u16, security: Security) -> Self {
+        Self {
+            own,
+            security,
+            address: String::new(),
+            situation: Situation {
+                port,
+                is_stopping: false,
+            },
+            peers: BTreeMap::new(),
+            owners: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the identity of this node.
+    pub(crate) const fn own(&self) -> &Introduction {
+        &self.own
+    }
+
+    pub(crate) fn get_mut(&mut self, member: Member) -> Option<&mut Outgoing> {
+        let peer = self.peers.get_mut(&member)?;
+        Some(&mut peer.connection)
+    }
+
+    /// Returns the connection for sending a message, which extends the lifetime of a guest.
+    pub(super) fn addressed(&mut self, member: Member) -> Option<&mut Outgoing> {
+        let peer = self.peers.get_mut(&member)?;
+        peer.used = true;
+        Some(&mut peer.connection)
+    }
+
+    pub(super) fn by_token(&mut self, token: Token) -> Option<(Member, &mut Outgoing)> {
+        let member = *self.owners.get(&token)?;
+        let peer = self.peers.get_mut(&member)?;
+        Some((member, &mut peer.connection))
+    }
+
+    /// Returns whether a message to this member is likely to arrive.
+    pub(crate) fn reaches(&self, member: Member) -> bool {
+        let peer = self.peers.get(&member);
+        peer.is_some_and(|peer| peer.connection.is_established())
+    }
+
+    /// Returns whether the configuration has a member on this machine, and whether it has this port.
+    pub(super) fn fits(&self, member: Member, (host, port): Place) -> [bool; 2] {
+        let peer = self.peers.get(&member);
+        let Some((peer, place)) = peer.and_then(|peer| Some((peer, peer.configured.as_deref()?)))
+        else {
+            return [false; 2];
+        };
+        let configured = place.rsplit_once(':').map(|(_, port)| port);
+        [
+            host.is_some_and(|host| peer.connection.knows(place, host)),
+            configured == Some(&*port.to_string()),
+        ]
+    }
+
+    /// Returns since when messages reach a member, and otherwise the reason, if it is known.
+    pub(super) fn reached_since(&self, member: Member, now: Time) -> Result<Time, Option<String>> {
+        match self.peers.get(&member) {
+            Some(peer) => peer.connection.reached_since(now),
+            None => Err(Some("its address is not known".to_string())),
+        }
+    }
+
+    /// Returns whether a member has not answered requests for some time.
+    pub(super) fn is_unanswered(&self, member: Member, now: Time) -> bool {
+        let peer = self.peers.get(&member);
+        peer.is_some_and(|peer| peer.connection.is_unanswered(now))
+    }
+
+    /// Returns the peers with an open connection.
+    pub(super) fn listening(&self) -> impl Iterator<Item = Member> {
+        let open = self.peers.iter().filter(|(_, p)| p.connection.is_open());
+        open.map(|(member, _)| *member)
+    }
+
+    pub(super) fn connections(&self) -> impl Iterator<Item = &Outgoing> {
+        self.peers.values().map(|peer| &peer.connection)
+    }
+
+    pub(super) fn connections_mut(&mut self) -> impl Iterator<Item = (Member, &mut Outgoing)> {
+        let peers = self.peers.iter_mut();
+        peers.map(|(member, peer)| (*member, &mut peer.connection))
+    }
+
+    /// Tells all peers that this node is stopping.
+    pub(super) fn stop(&mut self) {
+        self.situation.is_stopping = true;
+        self.refresh_hellos();
+    }
+
+    /// Records whether a peer is stopping, as its latest hello says.
+    pub(super) fn note_stopping(&mut self, member: Member, is_stopping: bool) {
+        if let Some(peer) = self.peers.get_mut(&member) {
+            peer.is_stopping = is_stopping;
+        }
+    }
+
+    pub(crate) fn is_stopping(&self, node: NodeId) -> bool {
+        let mut peers = self.peers.iter();
+        peers.any(|(member, peer)| member.node == node && peer.is_stopping)
+    }
+
+    /// Changes the identity of this node. If it becomes another member, all earlier peers are removed.
+    pub(crate) fn set_identity(&mut self, identity: Identity) {
+        if self.own.identity.member != identity.member {
+            self.peers.clear();
+            self.owners.clear();
+        }
+        self.own.identity = identity;
+        self.refresh_hellos();
+    }
+
+    /// Updates the members and their addresses from a configuration.
+    ///
+    /// A node that is not in it may have an old one: a new node that has not caught up, or a removed one. It waits until its
+    /// leader connects, because another store may use the address of a former member.
+    pub(super) fn set_members(
+        &mut self,
+        configuration: &Configuration,
+        now: Time,
+        mut token: impl FnMut() -> Token,
+    ) {
+        let own = self.own.identity.member;
+        let address = configuration.addresses.get(&own);
+        self.address = address.cloned().unwrap_or_default();
+        let is_member = configuration.contains(own);
+        for (member, peer) in &mut self.peers {
+            let place = configuration.addresses.get(member);
+            peer.set_place(place.filter(|_| is_member), now);
+        }
+        for (member, address) in &configuration.addresses {
+            if is_member && *member != own && !self.peers.contains_key(member) {
+                let guard = (member.node, self.security.clone());
+                let mut peer = Peer::new(address, token(), guard);
+                peer.configured = Some(address.clone());
+                self.owners.insert(peer.connection.token(), *member);
+                self.peers.insert(*member, peer);
+            }
+        }
+        self.refresh_hellos();
+    }
+
+    /// Records the address in the hello of a peer that has connected to this node.
+    pub(super) fn greeted(&mut self, hello: &Hello, now: Time, token: impl FnOnce() -> Token) {
+        if hello.address.is_empty() || hello.from.member == self.own.identity.member {
+            return;
+        }
+        let member = hello.from.member;
+        let (owners, security) = (&mut self.owners, &self.security);
+        let peer = self.peers.entry(member).or_insert_with(|| {
+            let guard = (member.node, security.clone());
+            let peer = Peer::new(&hello.address, token(), guard);
+            owners.insert(peer.connection.token(), member);
+            peer
+        });
+        peer.cluster = hello.from.cluster;
+        peer.told = Some(hello.address.clone());
+        let place = peer.configured.as_deref().unwrap_or(&hello.address);
+        peer.connection.set_places(place, peer.told.as_deref(), now);
+        peer.connection.hurry(now);
+        self.refresh_hellos();
+    }
+
+    /// Removes guests after a time without messages from or to them, or when their connection fails: another store may use
+    /// their address next. A guest that connects again is dialed again.
+    pub(super) fn forget_guests(&mut self, now: Time, speaking: impl Fn(Member) -> bool) {
+        if self.peers.values().all(|peer| peer.configured.is_some()) {
+            return;
+        }
+        self.peers.retain(|member, peer| {
+            let is_speaking = speaking(*member);
+            if core::mem::take(&mut peer.used) || is_speaking || peer.until == Time(0) {
+                peer.until = now + GUEST_PATIENCE;
+            }
+            let is_gone = !is_speaking && peer.connection.has_failed();
+            peer.configured.is_some() || (now < peer.until && !is_gone)
+        });
+        if self.owners.len() > self.peers.len() {
+            let peers = &self.peers;
+            self.owners.retain(|_, member| peers.contains_key(member));
+        }
+    }
+
+    /// Updates the hello for all peers. Connected peers receive it immediately if it has changed.
+    fn refresh_hellos(&mut self) {
+        for (member, peer) in &mut self.peers {
+            let own = self.own.identity;
+            let cluster = match own.cluster {
+                ClusterId::NONE => peer.cluster,
+                cluster => cluster,
+            };
+            let hello = Hello {
+                from: Identity { cluster, ..own },
+                boot: self.own.boot,
+                to: *member,
+                address: self.address.clone(),
+            };
+            peer.connection
+                .set_hello(&Opening::Peer(hello).encode_with(self.situation));
+        }
+    }
+}
+
+impl Peer {
+    fn new(address: &str, token: Token, guard: (NodeId, Security)) -> Self {
+        Self {
+            connection: Outgoing::new(address.to_string(), token, guard),
+            configured: None,
+            told: None,
+            cluster: ClusterId::NONE,
+            is_stopping: false,
+            used: false,
+            until: Time(0),
+        }
+    }
+
+    /// Updates the address from the latest configuration, or marks the peer as a guest if it has none.
+    fn set_place(&mut self, address: Option<&String>, now: Time) {
+        if let Some(address) = address
+            && self.configured.as_ref() != Some(address)
+        {
+            self.connection.move_to(address, self.told.as_deref(), now);
+        }
+        self.configured = address.cloned();
+        self.until = Time(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use raft_core::{Boot, GroupId, StorageId, Versions};
+
+    const SECOND: u64 = 1_000_000_000;
+
+    fn member(node: u64) -> Member {
+        Member {
+            node: NodeId(node),
+            store: StorageId(node.into()),
+        }
+    }
+
+    fn identity(cluster: u128, node: u64) -> Identity {
+        Identity {
+            group: GroupId(0),
+            cluster: ClusterId(cluster),
+            member: member(node),
+        }
+    }
+
+    fn own(cluster: u128) -> Introduction {
+        Introduction {
+            identity: identity(cluster, 1),
+            boot: Boot(1),
+            versions: Versions::default(),
+        }
+    }
+
+    fn members(places: &[(u64, &str)]) -> Configuration {
+        let ids = places.iter().map(|(node, _)| member(*node));
+        let mut configuration = Configuration::of_voters(ids);
+        for (node, place) in places {
+            let place = (*place).to_string();
+            configuration.addresses.insert(member(*node), place);
+        }
+        configuration
+    }
+
+    fn hello(node: u64, address: &str) -> Hello {
+        Hello {
+            from: identity(7, node),
+            boot: Boot(1),
+            to: member(1),
+            address: address.to_string(),
+        }
+    }
+
+    fn place(peers: &Peers, node: u64) -> Option<Vec<&str>> {
+        let peer = peers.peers.get(&member(node))?;
+        Some(peer.connection.places())
+    }
+
+    fn at<const N: usize>(places: [&'static str; N]) -> Option<Vec<&'static str>> {
+        Some(places.to_vec())
+    }
+
+    #[test]
+    fn a_member_has_its_configured_and_its_announced_address() {
+        let mut peers = Peers::new(own(7), 1, Security::default());
+        let configuration = members(&[(1, "a:1"), (2, "b:1")]);
+        peers.set_members(&configuration, Time(0), || Token(2));
+        assert_eq!(place(&peers, 1), None, "a node has no connection to itself");
+        assert_eq!(place(&peers, 2), at(["b:1"]));
+        peers.greeted(&hello(2, "b:2"), Time(0), || unreachable!("it is known"));
+        assert_eq!(place(&peers, 2), at(["b:1", "b:2"]));
+        peers.set_members(&members(&[(1, "a:1"), (2, "b:3")]), Time(0), || Token(3));
+        assert_eq!(place(&peers, 2), at(["b:3", "b:2"]));
+    }
+
+    #[test]
+    fn a_sender_outside_the_configuration_is_kept_until_long_silent() {
+        let mut peers = Peers::new(own(0), 1, Security::default());
+        peers.greeted(&hello(2, ""), Time(0), || {
+            unreachable!("the hello has no address")
+        });
+        peers.greeted(&hello(2, "b:2"), Time(0), || Token(2));
+        assert_eq!(place(&peers, 2), at(["b:2"]));
+        let speaking = |asked| asked == member(2);
+        peers.forget_guests(Time(SECOND), speaking);
+        peers.forget_guests(Time(100 * SECOND), speaking);
+        peers.forget_guests(Time(120 * SECOND), |_| false);
+        assert!(place(&peers, 2).is_some(), "removed too early");
+        peers.forget_guests(Time(131 * SECOND), |_| false);
+        assert_eq!(place(&peers, 2), None);
+        assert!(peers.by_token(Token(2)).is_none());
+    }
+
+    /// A removed member still has to be notified.
+    #[test]
+    fn a_removed_member_is_kept_for_a_while() {
+        let mut peers = Peers::new(own(7), 1, Security::default());
+        peers.set_members(&members(&[(1, "a:1"), (2, "b:1")]), Time(0), || Token(2));
+        peers.set_members(&members(&[(1, "a:1")]), Time(0), || Token(3));
+        peers.forget_guests(Time(SECOND), |_| false);
+        assert!(peers.addressed(member(2)).is_some());
+        // A message was just sent to it.
+        peers.forget_guests(Time(40 * SECOND), |_| false);
+        assert!(place(&peers, 2).is_some());
+        // Name resolution and reconnecting do not count as messages.
+        assert!(peers.get_mut(member(2)).is_some());
+        peers.forget_guests(Time(71 * SECOND), |_| false);
+        assert_eq!(place(&peers, 2), None);
+    }
+
+    /// Regression: a node was replaced by one with an empty disk. Its peers kept dialing the former store, and the
+    /// metric of refused messages grew.
+    #[test]
+    fn a_removed_member_is_not_dialed_after_a_failed_connection() {
+        let poll = mio::Poll::new().unwrap();
+        let registry = poll.registry();
+        let mut peers = Peers::new(own(7), 1, Security::default());
+        peers.set_members(&members(&[(1, "a:1"), (2, "b:1")]), Time(0), || Token(2));
+        let connection = peers.get_mut(member(2)).unwrap();
+        connection.dial(Time(0), registry);
+        connection.resolved("b:1", &Err("no such name".to_string()), Time(0), registry);
+        peers.forget_guests(Time(SECOND), |_| false);
+        assert!(place(&peers, 2).is_some(), "it is a member");
+        peers.set_members(&members(&[(1, "a:1")]), Time(0), || Token(3));
+        peers.forget_guests(Time(SECOND), |_| true);
+        assert!(place(&peers, 2).is_some(), "it waits for a reply");
+        peers.forget_guests(Time(SECOND), |_| false);
+        assert_eq!(place(&peers, 2), None);
+    }
+
+    /// Regression: a new node restarted with an old configuration, and dialed former members forever.
+    #[test]
+    fn a_node_outside_its_configuration_waits_for_its_leader() {
+        let mut peers = Peers::new(own(7), 1, Security::default());
+        let old = members(&[(2, "b:1"), (3, "c:1")]);
+        peers.set_members(&old, Time(0), || unreachable!("nobody is dialed"));
+        peers.greeted(&hello(3, "c:1"), Time(0), || Token(2));
+        assert_eq!(place(&peers, 2), None);
+        assert_eq!(place(&peers, 3), at(["c:1"]), "it is the leader");
+    }
+
+    #[test]
+    fn a_node_that_left_its_cluster_forgets_its_peers() {
+        let mut peers = Peers::new(own(7), 1, Security::default());
+        peers.set_members(&members(&[(1, "a:1"), (2, "b:1")]), Time(0), || Token(2));
+        let mut alone = identity(8, 1);
+        alone.member.store = StorageId(99);
+        peers.set_identity(alone);
+        assert_eq!(place(&peers, 2), None);
+        assert!(peers.by_token(Token(2)).is_none());
+    }
+}

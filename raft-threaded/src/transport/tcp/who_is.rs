@@ -1,0 +1,173 @@
+//! Asks for the identity of the node at an address, on a thread that may block.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use bytes::BytesMut;
+
+use crate::base::clock;
+use crate::net::dns::Names;
+use crate::net::frame::{FrameError, small_frame, take_frame};
+use crate::net::stream::Security;
+use crate::transport::Inquiry;
+use crate::transport::handshake::{HelloError, Introduction, Opening};
+
+/// Maximum length of an answer, which may also be the text of an error.
+const ANSWER_BYTES_MAX: u64 = 4 << 10;
+
+/// Reasons why the identity is not known.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AskError {
+    /// No connection, or no answer.
+    #[error(transparent)]
+    Io(io::Error),
+    /// The answer is not from a peer, or the peer rejected the request.
+    #[error("{0}")]
+    Strange(String),
+    /// Only one end uses TLS, or one of them refuses the other's certificate.
+    #[error("{0}")]
+    Untrusted(String),
+}
+
+impl From<io::Error> for AskError {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == ErrorKind::InvalidData {
+            Self::Untrusted(error.to_string())
+        } else {
+            Self::Io(error)
+        }
+    }
+}
+
+impl From<FrameError> for AskError {
+    fn from(_: FrameError) -> Self {
+        Self::Strange(not_a_peer())
+    }
+}
+
+/// Describes a service that answers in another protocol.
+pub(super) fn not_a_peer() -> String {
+    elsewhere("is not a raft peer")
+}
+
+fn elsewhere(found: &str) -> String {
+    format!(
+        "the service at this address {found}; give the address at which the node listens for peers"
+    )
+}
+
+/// Asks at the addresses of a name until a node answers.
+#[derive(Debug)]
+pub(super) struct AskOverTcp {
+    pub(super) names: Names,
+    pub(super) security: Security,
+}
+
+impl Inquiry for AskOverTcp {
+    fn who_is(&self, address: &str, patience: Duration) -> Result<Introduction, AskError> {
+        let security = self.security.clone();
+        self.names
+            .reach(address, patience.into(), move |address, patience| {
+                let stream = TcpStream::connect_timeout(&address, patience)?;
+                ask(stream, &security, patience)
+            })
+    }
+}
+
+/// Asks for the identity of the node at the other end.
+pub(crate) fn ask(
+    stream: TcpStream,
+    security: &Security,
+    patience: Duration,
+) -> Result<Introduction, AskError> {
+    let until = clock::after(patience);
+    stream.set_write_timeout(Some(patience))?;
+    let mut stream = security.inquire(stream)?;
+    stream.write_all(&small_frame(&Opening::WhoAreYou.encode()))?;
+    let mut buffer = BytesMut::new();
+    let mut chunk = [0; 512];
+    loop {
+        if let Some(answer) = take_frame(&mut buffer, ANSWER_BYTES_MAX)? {
+            return match Introduction::decode(&answer) {
+                Ok(introduction) => {
+                    let node = introduction.identity.member.node;
+                    let checked = stream.check_node(node);
+                    checked.map_err(|error| AskError::Untrusted(error.to_string()))?;
+                    Ok(introduction)
+                }
+                // The answer is a peer's reason for rejecting the request.
+                Err(HelloError::NotAPeer) => {
+                    let sentence = String::from_utf8_lossy(&answer).into_owned();
+                    Err(AskError::Strange(sentence))
+                }
+                Err(error) => Err(AskError::Strange(error.to_string())),
+            };
+        }
+        // Sockets do not accept a timeout of zero.
+        let left = Duration::from_nanos((until - clock::now()).0).max(Duration::from_millis(1));
+        stream.socket().set_read_timeout(Some(left))?;
+        let read = stream.read(&mut chunk).map_err(|error| {
+            // A client port, for example, waits for the rest of a request that it does not understand.
+            if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) {
+                AskError::Strange(elsewhere("did not identify itself"))
+            } else {
+                error.into()
+            }
+        });
+        match read? {
+            0 => return Err(io::Error::from(ErrorKind::UnexpectedEof).into()),
+            count => buffer.extend_from_slice(&chunk[..count]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, TcpListener};
+    use std::thread::{self, JoinHandle};
+
+    use raft_core::{Boot, ClusterId, GroupId, Identity, Member, NodeId, StorageId, Versions};
+
+    use super::*;
+
+    /// Answers one connection with these bytes.
+    fn answering(answer: Vec<u8>) -> (std::net::SocketAddr, JoinHandle<()>) {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let address = listener.local_addr().unwrap();
+        let work = move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            stream.write_all(&answer).unwrap();
+            let _ = stream.read(&mut [0; 64]);
+        };
+        let thread = thread::Builder::new().spawn(work).unwrap();
+        (address, thread)
+    }
+
+    #[test]
+    fn a_node_is_found_at_any_address_of_its_name() {
+        let member = Member {
+            node: NodeId(3),
+            store: StorageId(7),
+        };
+        let introduction = Introduction {
+            identity: Identity {
+                group: GroupId(0),
+                cluster: ClusterId(9),
+                member,
+            },
+            boot: Boot(1),
+            versions: Versions::default(),
+        };
+        let (other, first) = answering(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec());
+        let (node, second) = answering(small_frame(&introduction.encode()).to_vec());
+        let inquiry = AskOverTcp {
+            names: Names::new(move |_| Ok(vec![other, node])),
+            security: Security::default(),
+        };
+        let found = inquiry.who_is("db3:7103", Duration::from_secs(60)).unwrap();
+        assert_eq!(found.identity.member, member);
+        first.join().unwrap();
+        second.join().unwrap();
+    }
+}

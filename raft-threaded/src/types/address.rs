@@ -1,0 +1,326 @@
+//! Parsing of node ids and addresses, shared by all interfaces.
+//!
+//! Invariant: a parsed address is parsed again as itself.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+
+use raft_core::NodeId;
+
+use crate::base::text::{number, trimmed};
+
+/// The text is not an address at which a node can be reached. [`parse_address`] also returns the cause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", EXPECTED)]
+pub struct AddressError;
+
+/// The text is not a node id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "expected the id of a node, a number from 0 to {}, for instance 3",
+    NODE_ID_MAX
+)]
+pub struct NodeIdError;
+
+/// The text is not an address to listen on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected IP:PORT of an address of this machine, for instance 0.0.0.0:7101")]
+pub struct ListenAddressError;
+
+const EXPECTED: &str = "expected HOST:PORT with a port from 1 to 65535, for instance 10.0.0.1:7101";
+
+/// Reasons why a text is not an address at which a node can be reached.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidAddress {
+    /// The text is empty.
+    #[error("{expected}; found nothing", expected = EXPECTED)]
+    Empty,
+    /// There is no port.
+    #[error("{expected}; found no port", expected = EXPECTED)]
+    NoPort,
+    /// There is no host before the port.
+    #[error("{expected}; found no host", expected = EXPECTED)]
+    NoHost,
+    /// The port is not a number, or out of range.
+    #[error("{expected}; found the port '{0}'", expected = EXPECTED)]
+    Port(String),
+    /// The text is a list.
+    #[error("{expected}; found a list: give a single address", expected = EXPECTED)]
+    List,
+    /// The text is a URL of another protocol than TCP.
+    #[error("{expected}; found '{0}://': leave it out", expected = EXPECTED)]
+    Scheme(String),
+    /// Something follows the port, as in a URL.
+    #[error("{expected}; found the path '{0}': leave it out", expected = EXPECTED)]
+    Path(String),
+    /// An IPv6 address has no port.
+    #[error("{expected}; found an IPv6 address without a port: write [::1]:7101", expected = EXPECTED)]
+    NoBrackets,
+    /// The text in brackets is not an IPv6 address.
+    #[error("{expected}; found '{0}', which is no IPv6 address", expected = EXPECTED)]
+    Ipv6(String),
+    /// The host is not a valid IPv4 address, although it consists of four numbers.
+    #[error("{expected}; found '{0}', which is no IPv4 address", expected = EXPECTED)]
+    Ipv4(String),
+    /// The host contains a character that no host name has.
+    #[error("{expected}; found {0:?}, which no host name contains", expected = EXPECTED)]
+    Character(char),
+    /// A part of the host name is empty or longer than DNS allows.
+    #[error(
+        "{expected}; found a part of {0} characters in the host name, DNS allows 1 to {max}",
+        expected = EXPECTED,
+        max = LABEL_MAX
+    )]
+    Label(usize),
+    /// The host name is longer than DNS allows.
+    #[error(
+        "{expected}; found a host name of {0} characters, DNS allows {max}",
+        expected = EXPECTED,
+        max = NAME_MAX
+    )]
+    Name(usize),
+}
+
+/// Reasons why a text is not a list of nodes with their addresses.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidNode {
+    /// A node is not given as `ID=HOST:PORT`.
+    #[error("expected ID=HOST:PORT, for instance 1=10.0.0.1:7101; found '{0}'")]
+    Syntax(String),
+    /// The part before `=` is not a node id.
+    #[error("'{found}' names no node: {error}")]
+    Id {
+        /// The text.
+        found: String,
+        /// The expected format.
+        error: NodeIdError,
+    },
+    /// The part after `=` is not an address.
+    #[error("'{found}' is no address: {error}")]
+    Address {
+        /// The text.
+        found: String,
+        /// The cause.
+        error: InvalidAddress,
+    },
+}
+
+/// RESP integers are signed, so ids must fit into an `i64`.
+const NODE_ID_MAX: u64 = i64::MAX as u64;
+/// The maximum length of a host name in DNS, without a trailing dot.
+const NAME_MAX: usize = 253;
+/// The maximum length of each part of a host name.
+const LABEL_MAX: usize = 63;
+
+/// Checks that a text is an address at which other nodes can connect to a node, in a form that [`parse_address`]
+/// accepts.
+///
+/// # Errors
+///
+/// A description of the expected format.
+pub fn check_address(text: &str) -> Result<(), AddressError> {
+    parse_address(text).map(drop).map_err(|_| AddressError)
+}
+
+/// Parses an address at which other nodes can connect to a node, and returns it as `host:port`.
+///
+/// Spaces around the address, `tcp://` before it and a slash after it are dropped. IPv6 addresses get brackets. Port 0
+/// is rejected, because it is valid only for listening. The host name is not resolved.
+///
+/// ```
+/// use raft_threaded::{InvalidAddress, parse_address};
+///
+/// assert_eq!(parse_address("tcp://db1:7101/"), Ok("db1:7101".to_string()));
+/// assert_eq!(parse_address("db1"), Err(InvalidAddress::NoPort));
+/// ```
+///
+/// # Errors
+///
+/// The cause, with the expected format.
+pub fn parse_address(text: &str) -> Result<String, InvalidAddress> {
+    let text = bare(text);
+    if text.is_empty() {
+        return Err(InvalidAddress::Empty);
+    }
+    if text.contains([',', ';']) {
+        return Err(InvalidAddress::List);
+    }
+    if let Some(space) = text.chars().find(|c| c.is_whitespace()) {
+        return Err(InvalidAddress::Character(space));
+    }
+    if let Some((scheme, _)) = text.split_once("://") {
+        return Err(InvalidAddress::Scheme(scheme.to_string()));
+    }
+    if let Some(start) = text.find('/') {
+        return Err(InvalidAddress::Path(text[start..].to_string()));
+    }
+    let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
+    let (host, port) = match text.rsplit_once(':') {
+        Some((host, port)) if is_ipv6(host) => (format!("[{host}]"), port),
+        // Only the resolver knows the number of an interface, and it expects no brackets.
+        Some((host, port)) if host.split_once('%').is_some_and(|(ip, _)| is_ipv6(ip)) => {
+            (host.to_string(), port)
+        }
+        _ if is_ipv6(text) => return Err(InvalidAddress::NoBrackets),
+        None => return Err(InvalidAddress::NoPort),
+        Some(_) if text.ends_with(']') => return Err(InvalidAddress::NoPort),
+        Some((host, port)) => {
+            check_host(host)?;
+            (host.to_string(), port)
+        }
+    };
+    let wrong = || InvalidAddress::Port(port.to_string());
+    let port = port.parse().ok().filter(|port: &u16| *port != 0);
+    let port = port.ok_or_else(wrong)?;
+    Ok(format!("{host}:{port}"))
+}
+
+/// Parses an address to listen on: `ip:port`, or `localhost:port` for 127.0.0.1. The same characters around it are
+/// dropped as by [`parse_address`].
+///
+/// # Errors
+///
+/// A description of the expected format.
+pub fn parse_listen_address(text: &str) -> Result<SocketAddr, ListenAddressError> {
+    let text = bare(text);
+    if let Some((host, port)) = text.rsplit_once(':')
+        && host.eq_ignore_ascii_case("localhost")
+        && let Ok(port) = port.parse::<u16>()
+    {
+        return Ok((Ipv4Addr::LOCALHOST, port).into());
+    }
+    text.parse().map_err(|_| ListenAddressError)
+}
+
+/// Parses a node id: a number from 0 to 2⁶³ - 1. `node-3`, the name of a node's data folder, is also accepted.
+///
+/// # Errors
+///
+/// A description of the expected format.
+pub fn parse_node_id(text: &str) -> Result<NodeId, NodeIdError> {
+    let id = number(without_prefix(trimmed(text), "node-"));
+    let id = id.filter(|id| *id <= NODE_ID_MAX);
+    id.map(NodeId).ok_or(NodeIdError)
+}
+
+/// Parses a list of nodes with the addresses at which their peers reach them: `1=db1:7101,2=db2:7101`. Commas,
+/// semicolons, spaces and line ends separate the nodes.
+///
+/// ```
+/// use raft_core::NodeId;
+/// use raft_threaded::parse_nodes;
+///
+/// let nodes = parse_nodes("1=db1:7101, 2=db2:7101")?;
+/// assert_eq!(nodes[1], (NodeId(2), "db2:7101".to_string()));
+/// # Ok::<(), raft_threaded::InvalidNode>(())
+/// ```
+///
+/// # Errors
+///
+/// The first invalid node, or an empty list.
+pub fn parse_nodes(text: &str) -> Result<Vec<(NodeId, String)>, InvalidNode> {
+    let sides: Vec<&str> = text.split('=').map(trimmed).collect();
+    let text = sides.join("=");
+    let nodes = listed(&text).map(parse_node);
+    let nodes = nodes.collect::<Result<Vec<_>, _>>()?;
+    if nodes.is_empty() {
+        return Err(InvalidNode::Syntax(text));
+    }
+    Ok(nodes)
+}
+
+/// Splits a list.
+pub(crate) fn listed(text: &str) -> impl Iterator<Item = &str> {
+    let items = text.split(|c: char| c.is_whitespace() || matches!(c, ',' | ';'));
+    items.map(trimmed).filter(|item| !item.is_empty())
+}
+
+fn parse_node(text: &str) -> Result<(NodeId, String), InvalidNode> {
+    let (id, address) = text
+        .split_once('=')
+        .ok_or_else(|| InvalidNode::Syntax(text.to_string()))?;
+    let node = parse_node_id(id).map_err(|error| InvalidNode::Id {
+        found: id.to_string(),
+        error,
+    })?;
+    let address = parse_address(address).map_err(|error| InvalidNode::Address {
+        found: address.to_string(),
+        error,
+    })?;
+    Ok((node, address))
+}
+
+/// Returns whether two addresses are certainly the same. Names are not resolved, because they may mean something else
+/// on another machine.
+pub(crate) fn is_one_place(one: &str, other: &str) -> bool {
+    let place = |text| {
+        let address = parse_address(text).ok()?;
+        let (host, port) = address.rsplit_once(':')?;
+        Some((plain_host(host), port.to_string()))
+    };
+    one == other || place(one).is_some_and(|one| Some(one) == place(other))
+}
+
+/// Removes everything around an address that does not change its meaning.
+fn bare(text: &str) -> &str {
+    let text = without_prefix(trimmed(text), "tcp://");
+    text.strip_suffix('/').unwrap_or(text)
+}
+
+/// Removes a prefix in any letter case.
+fn without_prefix<'a>(text: &'a str, prefix: &str) -> &'a str {
+    match text.split_at_checked(prefix.len()) {
+        Some((start, rest)) if start.eq_ignore_ascii_case(prefix) => rest,
+        _ => text,
+    }
+}
+
+fn check_host(host: &str) -> Result<(), InvalidAddress> {
+    if host.is_empty() {
+        return Err(InvalidAddress::NoHost);
+    }
+    if host.starts_with('[') {
+        // A scope, as in `[fe80::1%2]`, is part of a socket address only.
+        let valid = format!("{host}:1").parse::<SocketAddrV6>().is_ok();
+        let wrong = || InvalidAddress::Ipv6(host.to_string());
+        return valid.then_some(()).ok_or_else(wrong);
+    }
+    let is_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if let Some(strange) = host.chars().find(|c| !is_name(*c)) {
+        return Err(InvalidAddress::Character(strange));
+    }
+    // A trailing dot marks a full name.
+    let name = host.strip_suffix('.').unwrap_or(host);
+    if name.len() > NAME_MAX {
+        return Err(InvalidAddress::Name(name.len()));
+    }
+    let mut lengths = name.split('.').map(str::len);
+    if let Some(length) = lengths.find(|length| !(1..=LABEL_MAX).contains(length)) {
+        return Err(InvalidAddress::Label(length));
+    }
+    // Resolvers read 010.0.0.1 as an octal number.
+    let is_ipv4 = name.split('.').count() == 4 && !name.contains(|c: char| !is_digit_or_dot(c));
+    if is_ipv4 && host.parse::<Ipv4Addr>().is_err() {
+        return Err(InvalidAddress::Ipv4(host.to_string()));
+    }
+    Ok(())
+}
+
+const fn is_digit_or_dot(c: char) -> bool {
+    c.is_ascii_digit() || c == '.'
+}
+
+/// Returns the canonical spelling of a host.
+fn plain_host(host: &str) -> String {
+    let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
+    match bare.unwrap_or(host).parse::<IpAddr>() {
+        Ok(ip) if ip == Ipv4Addr::LOCALHOST => "localhost".to_string(),
+        Ok(ip) => ip.to_string(),
+        Err(_) => host.trim_end_matches('.').to_ascii_lowercase(),
+    }
+}
+
+#[cfg(test)]
+#[path = "address_tests.rs"]
+mod tests;

@@ -1,0 +1,569 @@
+//! Errors of servers and clients.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use raft_core::replica::{RequestError, SnapshotRefusal};
+use raft_core::wal::{DiskError, RecoveryError, SnapshotError};
+use raft_core::{ClusterId, HaltReason, Index, NodeId, Rejection, RestoreError};
+
+use crate::base::advice::Advised;
+use crate::transport::identify::MoveError;
+use crate::types::address::InvalidAddress;
+use crate::types::retry::{Failure, Retry};
+
+/// Reasons why a server cannot start; the operator must act.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The data folder cannot be used.
+    #[error(
+        "the data folder {directory} cannot be used: {error}{made}",
+        directory = directory.display(),
+        made = made_by(error)
+    )]
+    Data {
+        /// The folder.
+        directory: PathBuf,
+        /// The error of the file system.
+        error: io::Error,
+    },
+    /// Another process uses the data folder, or another server of this process. A server whose state machine hangs uses
+    /// it until the call returns ([`StopError::MachineHangs`]).
+    #[error(
+        "the data folder {directory} is in use by another process, or by another server in this process; stop it, or \
+         use a different folder",
+        directory = directory.display()
+    )]
+    InUse {
+        /// The folder.
+        directory: PathBuf,
+    },
+    /// The data folder holds no log.
+    #[error(
+        "the data folder {directory} holds no log; {init} creates a new cluster, and {join} a node that is to be \
+         attached to an existing one (an empty folder never becomes a voter automatically)",
+        directory = directory.display(),
+        init = Advised::CreateFolders,
+        join = Advised::CreateJoiner
+    )]
+    NoLog {
+        /// The folder.
+        directory: PathBuf,
+    },
+    /// The data folder holds files of a node, but not its log.
+    #[error(
+        "the data folder {directory} contains {file}, but no log: put the files back whose names end in .wal, or replace the \
+         node: {detach}, then {attach} with an empty folder",
+        directory = directory.display(),
+        detach = Advised::Detach,
+        attach = Advised::Attach
+    )]
+    LogMissing {
+        /// The folder.
+        directory: PathBuf,
+        /// A file of the node.
+        file: String,
+    },
+    /// The folder for a new node is not empty.
+    #[error(
+        "the data folder {directory} contains {file}, but the folder of a new node must be empty; use another \
+         folder, or move its contents away",
+        directory = directory.display()
+    )]
+    NotEmpty {
+        /// The folder.
+        directory: PathBuf,
+        /// A file in the folder.
+        file: String,
+    },
+    /// The folder for a new node was already created, and its node has never run.
+    #[error(
+        "the data folder {directory} was already created and its node has never run: start that node, or remove the \
+         folder to create another cluster",
+        directory = directory.display()
+    )]
+    NeverRan {
+        /// The folder.
+        directory: PathBuf,
+    },
+    /// The disk is full.
+    #[error(
+        "no space left for the log in {directory}: each start writes a small record. No data is lost: free some \
+         space and start again",
+        directory = directory.display()
+    )]
+    NoRoom {
+        /// The folder.
+        directory: PathBuf,
+    },
+    /// The log is damaged or unreadable.
+    #[error(
+        "the log in {directory} cannot be used: {error}{left}",
+        directory = directory.display(),
+        left = left_by(error)
+    )]
+    Recovery {
+        /// The folder.
+        directory: PathBuf,
+        /// The cause.
+        error: RecoveryError,
+    },
+    /// The log on a disk provided by the program cannot be used, or there is none.
+    #[error("the log on the provided disk cannot be used: {0}")]
+    Disk(#[from] RecoveryError),
+    /// A server with the same id already runs in this network.
+    #[error("node {node} already runs in this network; stop that server first, or use another id")]
+    Running {
+        /// The id.
+        node: NodeId,
+    },
+    /// The recovered state or an option is invalid.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+    /// The folder belongs to a different node than requested.
+    #[error(
+        "the data folder {directory} belongs to node {found}, but node {asked} was requested",
+        directory = directory.display()
+    )]
+    WrongNode {
+        /// The folder.
+        directory: PathBuf,
+        /// The node that the folder belongs to.
+        found: u64,
+        /// The requested node.
+        asked: u64,
+    },
+    /// Two nodes of a new cluster have the same id.
+    #[error("node {node} is given twice; give each node its own id")]
+    SameNode {
+        /// The id.
+        node: NodeId,
+    },
+    /// Two nodes of a new cluster have the same address.
+    #[error(
+        "node {second} at {address} has the same address as node {first}; give each node the address at which it \
+         alone listens for peers"
+    )]
+    SameAddress {
+        /// The address of the second node. It may be spelled differently from that of the first.
+        address: String,
+        /// The first node.
+        first: NodeId,
+        /// The second node.
+        second: NodeId,
+    },
+    /// The server cannot listen on an address.
+    #[error("cannot listen on {address} for {purpose}: {error}{hint}", hint = hint(error))]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The purpose of the listener.
+        purpose: &'static str,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+    /// A file of keys or certificates cannot be used.
+    #[error("{}: {error}", file.display())]
+    Tls {
+        /// The file.
+        file: PathBuf,
+        /// The problem with the file.
+        error: String,
+    },
+    /// The operating system refused a resource.
+    #[error("{what}: {error}")]
+    System {
+        /// The action that failed.
+        what: &'static str,
+        /// The error of the operating system.
+        error: io::Error,
+    },
+}
+
+impl StartError {
+    /// Returns the conversion of an error of the operating system.
+    pub(crate) fn system(what: &'static str) -> impl Fn(io::Error) -> Self + Copy {
+        move |error| Self::System { what, error }
+    }
+
+    pub(crate) fn data(directory: &Path, error: io::Error) -> Self {
+        let directory = directory.to_path_buf();
+        Self::Data { directory, error }
+    }
+}
+
+fn made_by(error: &io::Error) -> String {
+    if error.kind() == io::ErrorKind::NotFound {
+        format!(
+            "; {} creates the folders of a new cluster, and {} the folder of a node that is to be attached to one",
+            Advised::CreateFolders,
+            Advised::CreateJoiner
+        )
+    } else {
+        String::new()
+    }
+}
+
+fn left_by(error: &RecoveryError) -> String {
+    match error {
+        RecoveryError::Damaged { .. } => {
+            let (detach, attach) = (Advised::Detach, Advised::Attach);
+            format!(
+                "; if a majority of the other nodes runs, replace this node: {detach}, then {attach} with an empty folder; \
+                 otherwise use {}",
+                Advised::Salvage
+            )
+        }
+        RecoveryError::Disk(_) => {
+            "; there is no sign of damage: start again when the cause is gone".to_string()
+        }
+        RecoveryError::Empty
+        | RecoveryError::Exists { .. }
+        | RecoveryError::NotALog { .. }
+        | RecoveryError::Version { .. }
+        | RecoveryError::UnknownRecord { .. }
+        | RecoveryError::Foreign { .. }
+        | RecoveryError::Options(_) => String::new(),
+    }
+}
+
+fn hint(error: &io::Error) -> &'static str {
+    if error.kind() == io::ErrorKind::AddrInUse {
+        "; another process listens there, or this one already does: choose another port"
+    } else {
+        ""
+    }
+}
+
+/// Reasons why no data folder could be salvaged from others.
+#[derive(Debug, thiserror::Error)]
+pub enum SalvageError {
+    /// A folder cannot be used, or none of the logs can be read.
+    #[error(transparent)]
+    Folder(#[from] StartError),
+    /// The folders belong to different clusters.
+    #[error(
+        "{folder} belongs to cluster {found}, but the folders before it belong to cluster {expected}; give folders \
+         of one cluster",
+        folder = folder.display()
+    )]
+    Strange {
+        /// The folder.
+        folder: PathBuf,
+        /// The cluster of the folders before it.
+        expected: ClusterId,
+        /// The cluster of this folder.
+        found: ClusterId,
+    },
+    /// A snapshot could not be copied.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+}
+
+/// Returns the next step after a failure of the log.
+fn after(error: &DiskError) -> String {
+    match error {
+        DiskError::NotFound { .. } => format!(
+            "files of this node were deleted or moved: if you cannot put them back, replace the node: {}, then {} with an \
+             empty folder",
+            Advised::Detach,
+            Advised::Attach
+        ),
+        DiskError::Full { .. } | DiskError::Failed { .. } => "restart to recover".to_string(),
+    }
+}
+
+/// Reasons why a running server stopped.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StopError {
+    /// The node halted.
+    #[error("the node halted: {0}")]
+    Halted(HaltReason),
+    /// The log failed.
+    #[error("the log failed and nothing was acknowledged since then: {0}; {next}", next = after(.0))]
+    Log(DiskError),
+    /// A thread of the server panicked, which is a bug.
+    #[error("the {thread} thread panicked; please report this")]
+    Panicked {
+        /// The name of the thread.
+        thread: &'static str,
+    },
+    /// The server has stopped, and the log is closed, but a call of its state machine has not returned within
+    /// [`Options::request_timeout`](raft_core::Options#structfield.request_timeout). The thread of the call is left
+    /// behind, and the data folder stays locked, because the state machine may have files of its own.
+    #[error(
+        "the server has stopped, but a call of its state machine has not returned; the data folder stays locked until it \
+         returns, or until the process ends"
+    )]
+    MachineHangs,
+}
+
+/// Reasons why a call of a [`crate::Client`] has no reply.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClientError {
+    /// The request was rejected or superseded, or its outcome is not known.
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    /// Too many requests wait for the server; this one was not accepted.
+    #[error("too many requests wait for the server")]
+    Overloaded,
+    /// The server stopped before it answered: the outcome of a command is not known.
+    #[error("the server stopped before it answered")]
+    Stopped,
+    /// The node belongs to no cluster.
+    #[error(
+        "node {node} is in no cluster and waits to be attached to one with {attach}; {init} creates a new cluster",
+        attach = Advised::AttachNode(*node),
+        init = Advised::Init
+    )]
+    NoCluster {
+        /// The node.
+        node: NodeId,
+    },
+    /// The node is not a member of its cluster: it was removed, or it is still being attached.
+    #[error(
+        "node {node} was removed from its cluster, or is still being attached: ask a member; {attach} adds it \
+         again with its data, and {reset} empties it",
+        attach = Advised::Attach,
+        reset = Advised::Reset
+    )]
+    NotAMember {
+        /// The node.
+        node: NodeId,
+    },
+    /// The node was removed from its cluster while it was offline, as other nodes report.
+    #[error(
+        "node {node} was removed from its cluster by entry {index} while it was offline: ask a member; {attach} \
+         adds it again with its data, and {reset} empties it",
+        attach = Advised::Attach,
+        reset = Advised::Reset
+    )]
+    Removed {
+        /// The node.
+        node: NodeId,
+        /// The entry with the configuration that removed it.
+        index: Index,
+    },
+    /// No snapshot was taken.
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotRefusal),
+    /// The new address of a node is invalid; nothing was changed.
+    #[error("'{address}' is no address: {error}")]
+    Address {
+        /// The text.
+        address: String,
+        /// The cause.
+        error: InvalidAddress,
+    },
+    /// A node that was to be attached did not answer as expected; nothing was changed.
+    #[error(transparent)]
+    Joiner(#[from] JoinerError),
+    /// Nodes were to be added, but could not connect to the leader; nothing was changed.
+    #[error(
+        "node {node} leads the cluster and has no address at which new nodes can reach it: set it with {}, then try \
+         again",
+        Advised::MoveNode(*node)
+    )]
+    NoAddress {
+        /// The leader.
+        node: NodeId,
+    },
+    /// Too few of the voters that would remain after a change answer the leader and can store entries; nothing was changed.
+    #[error(
+        "the remaining voters would have no majority, because the leader has no contact with {}; nothing was changed: start \
+         the missing nodes and let them catch up, or remove them first with {}",
+        crate::runtime::report::diagnosis::names(missing),
+        Advised::Detach
+    )]
+    NoMajorityLeft {
+        /// The remaining voters that do not answer, have lost their data, or lack committed entries.
+        missing: Vec<NodeId>,
+    },
+    /// A member was not found at its new address; nothing was changed.
+    #[error(transparent)]
+    Move(#[from] MoveError),
+    /// A request was meant for another node.
+    #[error("this is node {found}, but node {node} was requested")]
+    OtherNode {
+        /// The requested node.
+        node: NodeId,
+        /// The node that received the request.
+        found: NodeId,
+    },
+    /// The node was to create a cluster, but belongs to one, with another address.
+    #[error(
+        "node {node} already belongs to cluster {cluster}, where it has the address {address}; {} changes it",
+        Advised::Move
+    )]
+    Occupied {
+        /// The node.
+        node: NodeId,
+        /// The cluster that it belongs to.
+        cluster: ClusterId,
+        /// Its address there.
+        address: String,
+    },
+    /// The node was to create a cluster, but members of another one still connect to it: it has lost its data.
+    #[error(
+        "the members of a cluster connect to node {node}, which is one of them and has lost its data: {detach} removes it \
+         there, and {attach} adds it again; for a cluster of its own, remove it there first, or stop the others",
+        detach = Advised::Detach,
+        attach = Advised::Attach
+    )]
+    Wanted {
+        /// The node.
+        node: NodeId,
+    },
+    /// The node was to become a single-node cluster, but other voters may still be running.
+    #[error(
+        "{others} {}: if a majority of the voters is still running, two clusters will serve diverging histories; \
+         stop the others permanently, or make sure that they never start again, then use force",
+        if *others == 1 { "other voter exists" } else { "other voters exist" }
+    )]
+    OtherVoters {
+        /// The number of other voters.
+        others: u64,
+    },
+    /// The node's data was to be deleted, but the node is still a member.
+    #[error(
+        "node {node} is a member according to its log: a reset would delete its data, and the cluster would lose \
+         its vote; detach it first, or use force if it was detached while it was offline, or is the only member"
+    )]
+    StillAMember {
+        /// The node.
+        node: NodeId,
+    },
+    /// New ids could not be generated.
+    #[error("the operating system provides no random numbers")]
+    NoRandomness,
+}
+
+impl ClientError {
+    /// Returns whether the request may be sent again. [`Client::session`](crate::Client::session) does so where it helps.
+    #[must_use]
+    pub const fn retry(&self) -> Retry {
+        self.failure().retry()
+    }
+
+    /// Returns what the error says about the attempt.
+    pub(crate) const fn failure(&self) -> Failure {
+        match self {
+            Self::Request(error) => match error {
+                RequestError::Rejected(Rejection::WrongState) => Failure::NotHere,
+                RequestError::Rejected(
+                    Rejection::TooLarge { .. } | Rejection::OtherTerm { .. },
+                )
+                | RequestError::Unreadable
+                | RequestError::VersionNotAgreed { .. }
+                | RequestError::SequencePassed { .. } => Failure::Refused,
+                RequestError::Rejected(_)
+                | RequestError::Superseded(_)
+                | RequestError::WindowFull { .. } => Failure::NotDone,
+                RequestError::Unknown => Failure::Unknown,
+                RequestError::ReplyLost(_) => Failure::ReplyLost,
+                RequestError::SessionExpired => Failure::SessionEnded,
+            },
+            Self::Overloaded => Failure::NotDone,
+            Self::Stopped => Failure::Stopped,
+            Self::NoCluster { .. } | Self::NotAMember { .. } | Self::Removed { .. } => {
+                Failure::NotHere
+            }
+            Self::Snapshot(_)
+            | Self::Address { .. }
+            | Self::Joiner(_)
+            | Self::NoAddress { .. }
+            | Self::NoMajorityLeft { .. }
+            | Self::Move(_)
+            | Self::OtherNode { .. }
+            | Self::Occupied { .. }
+            | Self::OtherVoters { .. }
+            | Self::StillAMember { .. }
+            | Self::Wanted { .. }
+            | Self::NoRandomness => Failure::Refused,
+        }
+    }
+
+    /// Returns whether the call would succeed with [`crate::Force::Yes`].
+    #[must_use]
+    pub const fn could_be_forced(&self) -> bool {
+        match self {
+            Self::OtherVoters { .. }
+            | Self::StillAMember { .. }
+            | Self::Move(MoveError::Silent { .. }) => true,
+            // Another node or service is at that address: force would only send peers to the wrong place.
+            Self::Move(
+                MoveError::NotAPeer { .. }
+                | MoveError::OtherNode { .. }
+                | MoveError::OtherStore { .. },
+            ) => false,
+            Self::Request(_)
+            | Self::Overloaded
+            | Self::Stopped
+            | Self::NoCluster { .. }
+            | Self::NotAMember { .. }
+            | Self::Removed { .. }
+            | Self::OtherNode { .. }
+            | Self::Occupied { .. }
+            | Self::Wanted { .. }
+            | Self::Snapshot(_)
+            | Self::Address { .. }
+            | Self::NoAddress { .. }
+            | Self::NoMajorityLeft { .. }
+            | Self::Joiner(_)
+            | Self::NoRandomness => false,
+        }
+    }
+}
+
+/// Reasons why a node cannot be attached; its operator must act.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JoinerError {
+    /// The node does not answer.
+    #[error(
+        "node {node} does not answer at {address}: {error}; start it there first, with {}",
+        Advised::StartJoiner(*node)
+    )]
+    Silent {
+        /// The node to attach.
+        node: NodeId,
+        /// The address at which it was expected.
+        address: String,
+        /// The error of the operating system.
+        error: String,
+    },
+    /// The address does not belong to a node.
+    #[error("node {node} was expected at {address}: {error}")]
+    NotAPeer {
+        /// The node to attach.
+        node: NodeId,
+        /// The address at which it was expected.
+        address: String,
+        /// A description of what answered instead.
+        error: String,
+    },
+    /// A different node answers at the address.
+    #[error("expected node {node} at {address}, found node {found}")]
+    OtherNode {
+        /// The node to attach.
+        node: NodeId,
+        /// The address at which it was expected.
+        address: String,
+        /// The node that answered.
+        found: NodeId,
+    },
+    /// The node belongs to another cluster.
+    #[error(
+        "node {node} at {address} belongs to cluster {cluster}; reset it with {} before attaching it to another \
+         cluster",
+        Advised::Reset
+    )]
+    Occupied {
+        /// The node to attach.
+        node: NodeId,
+        /// Its address.
+        address: String,
+        /// The cluster that it belongs to.
+        cluster: ClusterId,
+    },
+}

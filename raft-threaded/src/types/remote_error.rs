@@ -1,0 +1,77 @@
+//! Errors of clients in other processes.
+
+use std::time::Duration;
+
+use crate::types::address::InvalidAddress;
+use crate::types::retry::{Failure, Next, Retry};
+
+/// The reason why a command or query has no reply.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RemoteError {
+    /// The address of a node is invalid. Nothing was sent.
+    #[error("'{address}' is no address: {error}")]
+    Address {
+        /// The text.
+        address: String,
+        /// The cause.
+        error: InvalidAddress,
+    },
+    /// The cluster refuses the request, and a retry would not help. The request had no effect.
+    #[error("{0}")]
+    Refused(String),
+    /// No node executed the request in time. It had no effect, and will have none.
+    #[error("nothing was done within {timeout:?}: {last}")]
+    NotDone {
+        /// The time limit that was exceeded.
+        timeout: Duration,
+        /// The error of the last attempt.
+        last: String,
+    },
+    /// The outcome is unknown: the command may have taken effect, and may still do so until a later command in the same
+    /// session is answered.
+    #[error("the outcome is not known after {timeout:?}: {last}")]
+    Unknown {
+        /// The time limit that was exceeded.
+        timeout: Duration,
+        /// The error of the last attempt.
+        last: String,
+    },
+    /// The command took effect, but its reply is not available.
+    #[error("it took effect, and its reply is lost: {0}")]
+    ReplyLost(String),
+}
+
+impl RemoteError {
+    /// Returns whether the request may be sent again. The client has already done so for as long as it was allowed to.
+    #[must_use]
+    pub const fn retry(&self) -> Retry {
+        match self {
+            Self::NotDone { .. } => Retry::Safe,
+            Self::Unknown { .. } => Retry::IfIdempotent,
+            Self::Address { .. } | Self::Refused(_) | Self::ReplyLost(_) => Retry::Never,
+        }
+    }
+
+    /// Returns the pause before the next attempt, or the error if there is none.
+    pub(crate) fn unless_again(
+        next: Next,
+        failure: Failure,
+        timeout: Duration,
+        last: &str,
+    ) -> Result<Duration, Self> {
+        let last = || last.to_string();
+        Err(match next {
+            Next::Again(pause) => return Ok(pause),
+            Next::Unknown => Self::Unknown {
+                timeout,
+                last: last(),
+            },
+            Next::NotDone => Self::NotDone {
+                timeout,
+                last: last(),
+            },
+            Next::Fail if failure == Failure::ReplyLost => Self::ReplyLost(last()),
+            Next::Fail => Self::Refused(last()),
+        })
+    }
+}
