@@ -3,7 +3,8 @@
 //! | question | page |
 //! | --- | --- |
 //! | How do I replicate my own state machine? | [`embedding`] |
-//! | What do nodes need, what should be monitored, and what to do after a failure? | [`operations`] |
+//! | What do nodes need, and what to do after a failure? | [`operations`] |
+//! | What do the health checks, metrics and log messages mean? | [`monitoring`] |
 //! | How do I restart, upgrade, repair, back up or change a cluster, step by step? | [`procedures`] |
 //! | Which commands does `raft-kv` support, and what do its errors mean? | [`raft_kv`] |
 //! | Which settings do Redis clients need, and how do locks work? | [`clients`] |
@@ -17,15 +18,40 @@
 #[doc = include_str!("../docs/embedding.md")]
 pub mod embedding {}
 
-/// [leases]: raft_kv#leases
+/// [administration]: embedding#administration
+/// [monitoring]: monitoring
 /// [procedures]: procedures
-/// [reasons]: procedures#check-the-cluster
 /// [encrypt]: procedures#turn-on-encryption
+/// [full-disk]: procedures#free-a-full-disk
 /// [lost-disk]: procedures#replace-a-lost-disk
+/// [salvage]: procedures#salvage-damaged-logs
+/// [wrong-data]: procedures#replace-a-node-with-wrong-data
+/// [restore]: procedures#restore-a-backup
 /// [majority]: procedures#continue-after-the-loss-of-a-majority
+/// [leases]: raft_kv#leases
 #[doc = ""]
 #[doc = include_str!("../docs/operations.md")]
 pub mod operations {}
+
+/// [administration]: embedding#administration
+/// [operations]: operations
+/// [requirements]: operations#requirements
+/// [repair]: operations#repair
+/// [disks]: operations#full-or-stalled-disks
+/// [back-in-time]: operations#a-disk-that-went-back-in-time
+/// [different-data]: operations#different-data-on-the-nodes
+/// [incident]: operations#analyze-an-incident
+/// [procedures]: procedures
+/// [reasons]: procedures#check-the-cluster
+/// [renew]: procedures#renew-a-certificate
+/// [authority]: procedures#replace-the-authority
+/// [full-disk]: procedures#free-a-full-disk
+/// [move]: procedures#move-a-node
+/// [lost-disk]: procedures#replace-a-lost-disk
+/// [salvage]: procedures#salvage-damaged-logs
+#[doc = ""]
+#[doc = include_str!("../docs/monitoring.md")]
+pub mod monitoring {}
 
 /// [requirements]: operations#requirements
 #[doc = ""]
@@ -34,18 +60,19 @@ pub mod procedures {}
 
 /// [clients]: clients
 /// [operations]: operations
-/// [encryption]: operations#encryption
 /// [procedures]: procedures
 /// [password]: procedures#change-the-password
-/// [watching]: operations#what-to-watch
-/// [incident]: operations#something-went-wrong-last-night
+/// [agree]: procedures#enable-new-features
+/// [encryption]: operations#encryption
+/// [monitoring]: monitoring
+/// [incident]: operations#analyze-an-incident
 /// [`KvClient`]: crate::kv::KvClient
 #[doc = ""]
 #[doc = include_str!("../docs/raft-kv.md")]
 pub mod raft_kv {}
 
 /// [sessions]: raft_kv#sessions
-/// [watching]: operations#what-to-watch
+/// [health]: monitoring#health-checks
 #[doc = ""]
 #[doc = include_str!("../docs/clients.md")]
 pub mod clients {}
