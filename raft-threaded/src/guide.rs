@@ -54,6 +54,7 @@ pub mod operations {}
 pub mod monitoring {}
 
 /// [requirements]: operations#requirements
+/// [leader]: operations#choosing-the-leader
 #[doc = ""]
 #[doc = include_str!("../docs/procedures.md")]
 pub mod procedures {}
@@ -63,6 +64,14 @@ pub mod procedures {}
 /// [procedures]: procedures
 /// [password]: procedures#change-the-password
 /// [agree]: procedures#enable-new-features
+/// [add]: procedures#add-nodes
+/// [remove]: procedures#remove-nodes
+/// [move]: procedures#move-a-node
+/// [lost-disk]: procedures#replace-a-lost-disk
+/// [backup]: procedures#take-a-backup
+/// [salvage]: procedures#salvage-damaged-logs
+/// [majority]: procedures#continue-after-the-loss-of-a-majority
+/// [leader]: operations#choosing-the-leader
 /// [encryption]: operations#encryption
 /// [monitoring]: monitoring
 /// [incident]: operations#analyze-an-incident
