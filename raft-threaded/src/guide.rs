@@ -14,6 +14,7 @@
 // Link targets within rustdoc. The pages have their own definitions for readers of the files.
 /// [encrypt]: procedures#turn-on-encryption
 /// [leases]: raft_kv#leases
+/// [different-data]: operations#different-data-on-the-nodes
 #[doc = ""]
 #[doc = include_str!("../docs/embedding.md")]
 pub mod embedding {}
