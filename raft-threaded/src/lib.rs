@@ -102,6 +102,8 @@
 //! [`raft_core`]; this crate connects it to disks, sockets and threads.
 
 #![forbid(unsafe_code)]
+// The lower layers do not know which of their items only `kv` uses. A build with it finds unused ones.
+#![cfg_attr(not(feature = "raft-kv"), allow(dead_code, unreachable_pub))]
 
 mod base;
 #[cfg(any(doc, doctest))]
@@ -155,7 +157,6 @@ pub use self::storage::folder::offline::{
 pub use self::storage::folder::recordings::{RecordError, save_recording};
 pub use self::storage::folder::salvage::salvage;
 pub use self::storage::folder::{Seat, identity_of, init, init_joiner, inspect};
-pub use self::transport::identify::MoveError;
 pub use self::transport::{Courier, FrameError, Hello, HelloError, Introduction, Mailbox, Opening};
 pub use self::types::address::{
     AddressError, InvalidAddress, InvalidNode, ListenAddressError, NodeIdError, check_address,
@@ -163,6 +164,7 @@ pub use self::types::address::{
 };
 pub use self::types::error::{ClientError, JoinerError, SalvageError, StartError, StopError};
 pub use self::types::log_stats::SyncTimes;
+pub use self::types::membership::MoveError;
 pub use self::types::membership::{Alone, Force, Joiner, Part};
 pub use self::types::retry::Retry;
 pub use self::types::status::{

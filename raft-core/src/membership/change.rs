@@ -213,6 +213,20 @@ pub const MEMBERS_MAX: usize = 256;
 /// The largest length of an address, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 1_024;
 
+impl MemberChange {
+    /// Returns the member that this change adds, as a voter or as a learner.
+    #[must_use]
+    pub const fn added(&self) -> Option<Member> {
+        match self {
+            Self::AddVoter { member, .. } | Self::AddLearner { member, .. } => Some(*member),
+            Self::Promote { .. }
+            | Self::Demote { .. }
+            | Self::Remove { .. }
+            | Self::SetAddress { .. } => None,
+        }
+    }
+}
+
 impl MembershipChange {
     /// Creates a change with a joint phase, for any configuration in force.
     pub fn new(changes: impl IntoIterator<Item = MemberChange>) -> Self {

@@ -12,7 +12,6 @@ use raft_core::NodeId;
 static HAS_COMMANDS: AtomicBool = AtomicBool::new(false);
 
 /// Makes errors and log lines of this process name the commands of `raft-kv` instead of the calls of this crate.
-#[cfg(feature = "raft-kv")]
 pub fn name_commands() {
     HAS_COMMANDS.store(true, Ordering::Relaxed);
 }
@@ -110,47 +109,6 @@ impl fmt::Display for Advised {
             self.command(f)
         } else {
             f.write_str(self.call())
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::types::error::{ClientError, JoinerError, StartError};
-
-    /// Regression: programs that embed a server were told to use `raft-kv`, which they do not have.
-    #[test]
-    fn errors_of_the_library_name_its_calls() {
-        let node = NodeId(3);
-        let address = String::new;
-        let directory = std::path::PathBuf::new;
-        let errors: [(&str, &dyn fmt::Display); 6] = [
-            ("`Client::attach`", &ClientError::NoCluster { node }),
-            ("`Client::reset`", &ClientError::NotAMember { node }),
-            ("`Client::set_address`", &ClientError::NoAddress { node }),
-            (
-                "`init_joiner`",
-                &JoinerError::Silent {
-                    node,
-                    address: address(),
-                    error: address(),
-                },
-            ),
-            (
-                "`init`",
-                &StartError::NoLog {
-                    directory: directory(),
-                },
-            ),
-            (
-                "`init`",
-                &StartError::data(&directory(), std::io::ErrorKind::NotFound.into()),
-            ),
-        ];
-        for (call, error) in errors {
-            let said = error.to_string();
-            assert!(said.contains(call) && !said.contains("raft-kv"), "{said}");
         }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Outlet<T> {
     sender: Sender<T>,
     gate: Arc<Gate>,
     /// `None` if the receiver polls the inbox anyway.
-    bell: Option<Arc<Bell>>,
+    wakeup: Option<Arc<Wakeup>>,
 }
 
 impl<T> Clone for Outlet<T> {
@@ -28,7 +28,7 @@ impl<T> Clone for Outlet<T> {
         Self {
             sender: self.sender.clone(),
             gate: Arc::clone(&self.gate),
-            bell: self.bell.clone(),
+            wakeup: self.wakeup.clone(),
         }
     }
 }
@@ -80,7 +80,7 @@ impl Drop for Within<'_> {
 /// Wakes the replica thread. A wake-up is the most expensive part of sending, so one serves any number of items, and
 /// none is needed while the thread is awake.
 #[derive(Debug)]
-pub(crate) struct Bell {
+pub(crate) struct Wakeup {
     state: AtomicU8,
     waker: Waker,
 }
@@ -92,7 +92,7 @@ const RUNG: u8 = 1;
 /// The thread waits in its poller.
 const ASLEEP: u8 = 2;
 
-impl Bell {
+impl Wakeup {
     pub(crate) fn new(registry: &Registry, token: Token) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             state: AtomicU8::new(AWAKE),
@@ -100,7 +100,7 @@ impl Bell {
         }))
     }
 
-    pub(crate) fn ring(&self) {
+    pub(crate) fn notify(&self) {
         if self.state.swap(RUNG, Ordering::SeqCst) == ASLEEP {
             // If this fails, the poller wakes at its next deadline.
             let _ = self.waker.wake();
@@ -114,17 +114,17 @@ impl Bell {
     }
 
     /// Clears the bell. Call this before checking the inboxes, so that later items ring again.
-    pub(crate) fn answer(&self) {
+    pub(crate) fn clear(&self) {
         self.state.swap(AWAKE, Ordering::SeqCst);
     }
 
-    /// Returns whether an item was sent since the last [`Bell::answer`].
-    pub(crate) fn is_rung(&self) -> bool {
+    /// Returns whether an item was sent since the last [`Wakeup::answer`].
+    pub(crate) fn is_notified(&self) -> bool {
         self.state.load(Ordering::Relaxed) == RUNG
     }
 
     /// Marks the thread as asleep, before it waits in the poller. Returns false if an item was sent since the last
-    /// [`Bell::answer`].
+    /// [`Wakeup::answer`].
     pub(crate) fn sleep(&self) -> bool {
         let asleep = self
             .state
@@ -134,23 +134,30 @@ impl Bell {
 }
 
 /// Creates a channel with the given capacity that rings the bell.
-pub(crate) fn inbox<T>(capacity: usize, bell: &Arc<Bell>) -> (Outlet<T>, Inbox<T>) {
-    with_bell(capacity, Some(Arc::clone(bell)))
+pub(crate) fn inbox<T>(capacity: usize, wakeup: &Arc<Wakeup>) -> (Outlet<T>, Inbox<T>) {
+    with_wakeup(capacity, Some(Arc::clone(wakeup)))
 }
 
 /// Creates a channel without a bell, for items that a thread sends to itself.
 pub(crate) fn silent<T>(capacity: usize) -> (Outlet<T>, Inbox<T>) {
-    with_bell(capacity, None)
+    with_wakeup(capacity, None)
 }
 
-fn with_bell<T>(capacity: usize, bell: Option<Arc<Bell>>) -> (Outlet<T>, Inbox<T>) {
+fn with_wakeup<T>(capacity: usize, wakeup: Option<Arc<Wakeup>>) -> (Outlet<T>, Inbox<T>) {
     let (sender, receiver) = bounded(capacity);
     let gate = Arc::new(Gate::default());
     let inbox = Inbox {
         receiver,
         gate: Arc::clone(&gate),
     };
-    (Outlet { sender, gate, bell }, inbox)
+    (
+        Outlet {
+            sender,
+            gate,
+            wakeup,
+        },
+        inbox,
+    )
 }
 
 impl<T> Outlet<T> {
@@ -161,7 +168,7 @@ impl<T> Outlet<T> {
         };
         let sent = self.sender.send(thing).is_ok();
         drop(within);
-        self.ring();
+        self.notify();
         sent
     }
 
@@ -181,7 +188,7 @@ impl<T> Outlet<T> {
             }
         };
         drop(within);
-        self.ring();
+        self.notify();
         sent
     }
 
@@ -194,9 +201,9 @@ impl<T> Outlet<T> {
     }
 
     /// Rings the bell, if there is one.
-    pub(crate) fn ring(&self) {
-        if let Some(bell) = &self.bell {
-            bell.ring();
+    pub(crate) fn notify(&self) {
+        if let Some(wakeup) = &self.wakeup {
+            wakeup.notify();
         }
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod clock;
 pub(crate) mod inbox;
 #[cfg(test)]
 mod inbox_tests;
+pub(crate) mod log_limit;
 pub(crate) mod random;
 pub(crate) mod request_map;
 pub(crate) mod slot;

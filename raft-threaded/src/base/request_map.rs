@@ -12,7 +12,7 @@ const PLACES: usize = 4_096;
 
 /// A map from request ids to waiting clients.
 #[derive(Debug)]
-pub(crate) struct Answers<W> {
+pub(crate) struct RequestMap<W> {
     /// The id of the first request in `late`.
     first: u64,
     /// Clients of recent requests. The first one is never `None`.
@@ -21,7 +21,7 @@ pub(crate) struct Answers<W> {
     early: BTreeMap<RequestId, W>,
 }
 
-impl<W> Default for Answers<W> {
+impl<W> Default for RequestMap<W> {
     fn default() -> Self {
         Self {
             first: 0,
@@ -31,7 +31,7 @@ impl<W> Default for Answers<W> {
     }
 }
 
-impl<W> Answers<W> {
+impl<W> RequestMap<W> {
     /// Returns the index of a request in `late`, or `None` if the request is too old.
     fn place(&self, request: RequestId) -> Option<usize> {
         let place = request.0.checked_sub(self.first)?;
@@ -39,7 +39,6 @@ impl<W> Answers<W> {
     }
 
     /// Returns the client of a request, if it still waits.
-    #[cfg(feature = "raft-kv")]
     pub(crate) fn get(&self, request: RequestId) -> Option<&W> {
         match self.place(request) {
             Some(place) => self.late.get(place)?.as_ref(),
@@ -93,7 +92,7 @@ mod tests {
     #[test]
     fn pending_answers_match_a_plain_map() {
         fn holds(steps: Vec<(u16, u16)>) -> bool {
-            let (mut answers, mut map) = (Answers::default(), BTreeMap::new());
+            let (mut answers, mut map) = (RequestMap::default(), BTreeMap::new());
             let mut last = 0;
             steps.into_iter().all(|(skip, back)| {
                 // Some ids belong to requests without a client here.
@@ -113,7 +112,7 @@ mod tests {
 
     #[test]
     fn an_unanswered_request_does_not_grow_the_table() {
-        let mut answers = Answers::default();
+        let mut answers = RequestMap::default();
         answers.insert(RequestId(1), 'a');
         for request in 2..100_000 {
             answers.insert(RequestId(request), 'b');

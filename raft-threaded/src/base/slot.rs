@@ -85,6 +85,9 @@ impl<T> Slot<T> {
     }
 }
 
+/// The place for the result of a request.
+pub(crate) type Outcome<T, E> = Slot<Option<Result<T, E>>>;
+
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};

@@ -7,12 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::Time;
 
+/// The reason why a command has no reply.
+pub use crate::RemoteError as KvClientError;
 use crate::base::clock::{self, after};
 use crate::kv::resp::{Link, Reply, write_request};
 use crate::net::dns::Patience;
 use crate::net::password::Password;
-/// The reason why a command has no reply.
-pub use crate::remote::RemoteError as KvClientError;
 use crate::types::address::parse_address;
 use crate::types::retry::{Attempts, Failure, Retry, wait};
 
@@ -173,7 +173,7 @@ impl KvClient {
             | Parsed::Watch(_)
             | Parsed::Exec
             | Parsed::Wait(_)
-            | Parsed::Order(_)
+            | Parsed::Admin(_)
             | Parsed::Local(_) => Err(KvClientError::Refused(
                 "ERR this client retries commands at any node: send this one on a connection of its own"
                     .to_string(),

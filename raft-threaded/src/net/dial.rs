@@ -11,7 +11,6 @@ use crate::net::tls::client_session;
 use crate::types::address::parse_address;
 
 /// Connects to the first address of a name that accepts a connection.
-#[cfg(feature = "raft-kv")]
 pub(crate) fn dial_plain(address: &str, patience: Duration) -> io::Result<TcpStream> {
     Names::of_system().reach(&parsed(address)?, patience.into(), |address, patience| {
         open(&address, patience)

@@ -83,7 +83,6 @@ impl Password {
     }
 
     /// Returns why the changed file is not used, if there is one.
-    #[cfg(feature = "raft-kv")]
     pub(crate) fn unused(&self) -> Option<String> {
         match &self.0 {
             Passwords::Given(_) => None,

@@ -37,7 +37,6 @@ impl From<Keys> for Security {
 }
 
 impl Security {
-    #[cfg(feature = "raft-kv")]
     pub(crate) const fn encrypts(&self) -> bool {
         self.keys.is_some()
     }

@@ -13,6 +13,5 @@ mod protocol_check;
 pub use self::client::RemoteClient;
 pub use self::client::async_client::AsyncRemoteClient;
 pub use self::options::{ClientPort, RemoteOptions};
-pub(crate) use self::port::{Counts, Ports};
 pub use self::protocol_check::check_client_frames;
 pub use crate::types::remote_error::RemoteError;

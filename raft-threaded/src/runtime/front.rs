@@ -5,53 +5,13 @@ use std::io;
 
 use mio::Registry;
 use mio::event::Event;
-use raft_core::replica::{Replica, Serial, SessionId, Stale, StateMachine};
-use raft_core::{Consistency, RequestId, Term, Time};
+use raft_core::replica::{Replica, StateMachine};
+use raft_core::{RequestId, Time};
 
 use crate::net::stream::Security;
-use crate::runtime::group::admin::{Carried, Order};
+use crate::runtime::request::{Answer, Request, RequestIds};
 use crate::types::error::ClientError;
 use crate::types::status::ServerStatus;
-
-/// A request for the replica.
-#[derive(Debug)]
-pub(crate) enum Request<S: StateMachine> {
-    /// Replicate a command.
-    Propose(S::Command),
-    /// Replicate a command in this term or not at all.
-    ProposeInTerm(Term, S::Command),
-    /// Open a session.
-    Register,
-    /// Replicate a command of a session.
-    ProposeIn(Serial, S::Command),
-    /// Answer a query with the given consistency.
-    Query(Consistency, S::Query),
-    /// Answer a query immediately from the state of this node, which may be stale.
-    QueryStale(S::Query),
-    /// Carry out an administrative request.
-    Order(Order),
-}
-
-/// The result of a request that has succeeded.
-#[derive(Debug)]
-pub(crate) enum Answer<R> {
-    /// The reply to a command or a query.
-    Reply(R),
-    Stale(Stale<R>),
-    Session(SessionId),
-    Order(Carried),
-}
-
-/// A generator of unique request ids.
-#[derive(Debug, Default)]
-pub(crate) struct RequestIds(u64);
-
-impl RequestIds {
-    pub(crate) const fn next(&mut self) -> RequestId {
-        self.0 += 1;
-        RequestId(self.0)
-    }
-}
 
 /// Counters of a front.
 #[derive(Clone, Copy, Debug, Default)]

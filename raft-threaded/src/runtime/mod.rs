@@ -5,4 +5,5 @@ pub(crate) mod group;
 pub(crate) mod host;
 pub(crate) mod leadership;
 pub(crate) mod report;
+pub(crate) mod request;
 pub(crate) mod resources;

@@ -5,6 +5,7 @@ pub mod conformance;
 #[cfg(feature = "metrics")]
 pub(crate) mod metrics;
 pub(crate) mod network;
+pub(crate) mod ports;
 
 use std::fmt;
 use std::io;
@@ -23,21 +24,21 @@ use raft_core::{Configuration, Identity, Options, Rejection, Restored, TransferR
 use tracing::{info, warn};
 
 use crate::base::clock;
-use crate::base::inbox::{self, Bell};
+use crate::base::inbox::{self, Wakeup};
 use crate::base::random::random;
 use crate::net::stream::Security;
 #[cfg(feature = "tls")]
 use crate::net::tls::TlsOptions;
-use crate::remote::Ports;
 use crate::runtime::front::{Front, NoFront};
 use crate::runtime::group::TCP_TOKENS;
 use crate::runtime::group::calls::Call;
-use crate::runtime::group::snapshots::{SnapshotThreads, Snapshots, Stored};
-use crate::runtime::host::start::{Around, Doors, poller};
+use crate::runtime::group::snapshots::{AbortableStore, SnapshotThreads, Snapshots};
+use crate::runtime::host::start::{Around, ServerHandle, poller};
 use crate::runtime::host::threads::{self, Threads};
 use crate::runtime::leadership::{LeadershipEvents, reports};
 use crate::runtime::resources::Resources;
 use crate::server::client::Client;
+use crate::server::ports::Ports;
 #[cfg(feature = "tls")]
 use crate::storage::folder::identity_of;
 use crate::storage::folder::recordings::{RecordError, save_recording};
@@ -120,7 +121,7 @@ impl ServerOptions {
 /// Dropping it shuts it down cleanly, like [`Server::shutdown`].
 pub struct Server<S: StateMachine> {
     identity: Identity,
-    doors: Doors<S>,
+    handle: ServerHandle<S>,
     replica: Option<Driver>,
     log: Option<JoinHandle<()>>,
     snapshots: Vec<JoinHandle<()>>,
@@ -159,8 +160,8 @@ where
     ) -> Result<Self, StartError> {
         let letter_bytes_max = frame_bytes_max(&options.node);
         let security = Security::default();
-        Self::start_over(options, machine, NoFront, security, |own, _, bell| {
-            let post = Post::open(own, letter_bytes_max, bell, connect);
+        Self::start_over(options, machine, NoFront, security, |own, _, wakeup| {
+            let post = Post::open(own, letter_bytes_max, wakeup, connect);
             let post = post.map_err(StartError::system("cannot set up the transport"))?;
             Ok(Box::new(post))
         })
@@ -194,7 +195,7 @@ where
         transport: impl FnOnce(
             Introduction,
             &Registry,
-            &Arc<Bell>,
+            &Arc<Wakeup>,
         ) -> Result<Box<dyn Transport>, StartError>,
     ) -> Result<Self, StartError> {
         options
@@ -210,13 +211,13 @@ where
         // Mix in randomness, so that nodes with the same seed do not time out in step.
         options.node.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
 
-        let (poll, registry, bell) = poller()?;
+        let (poll, registry, wakeup) = poller()?;
         let own = Introduction {
             identity,
             boot: restored.boot,
             versions: Versions::of_program(machine.commands_version()),
         };
-        let mut transport = transport(own, &registry, &bell)?;
+        let mut transport = transport(own, &registry, &wakeup)?;
         let members = latest(&restored);
         warn_of_addresses(&members, &*transport);
         transport.set_members(&members, clock::now());
@@ -225,18 +226,18 @@ where
             .map_err(StartError::system("cannot poll the client port"))?;
 
         report(&restored);
-        let snapshots =
-            Stored::open(snapshots).map_err(|error| recovery(&options.data, error.into()))?;
-        let (snapshots, snapshot_threads) = Snapshots::start(snapshots, &bell)
+        let snapshots = AbortableStore::open(snapshots)
+            .map_err(|error| recovery(&options.data, error.into()))?;
+        let (snapshots, snapshot_threads) = Snapshots::start(snapshots, &wakeup)
             .map_err(StartError::system("cannot start the snapshot threads"))?;
         let SnapshotThreads { threads, ended } = snapshot_threads;
-        let (log_outlet, log_events) = inbox::inbox(LOG_EVENTS_WAITING, &bell);
+        let (log_outlet, log_events) = inbox::inbox(LOG_EVENTS_WAITING, &wakeup);
         let jobs_waiting = options.node.inflight_persists_max as usize + 1_024;
         let (jobs, jobs_taken) = crossbeam_channel::bounded(jobs_waiting);
         let unused_passwords = front.unused_passwords();
         let around = Around {
             registry,
-            bell: Arc::clone(&bell),
+            wakeup: Arc::clone(&wakeup),
             transport,
             front,
             log: Box::new(jobs),
@@ -249,14 +250,14 @@ where
                 unused_passwords,
                 log_outlet.clone(),
             ),
-            host: None,
+            shared: None,
         };
-        let (thread, doors) = around.host(options.node, restored, machine)?;
+        let (thread, handle) = around.host(options.node, restored, machine)?;
         let log = thread::Builder::new()
             .name("raft-log".to_string())
             .spawn(move || writer::run(wal, &jobs_taken, log_outlet, ended))
             .map_err(StartError::system("cannot start the log thread"))?;
-        let (ended, driving) = threads::start(thread, poll, bell, &options.node, locked)
+        let (ended, driving) = threads::start(thread, poll, wakeup, &options.node, locked)
             .map_err(StartError::system("cannot start the replica thread"))?;
         let replica = Driver {
             ended,
@@ -264,7 +265,7 @@ where
         };
         Ok(Self {
             identity,
-            doors,
+            handle,
             replica: Some(replica),
             log: Some(log),
             snapshots: threads,
@@ -275,13 +276,13 @@ where
     /// Creates a server that is driven by a shared host; `ended` receives the result when the server has stopped.
     pub(crate) fn hosted(
         identity: Identity,
-        doors: Doors<S>,
+        handle: ServerHandle<S>,
         ended: Receiver<Result<(), StopError>>,
         snapshots: Vec<JoinHandle<()>>,
     ) -> Self {
         Self {
             identity,
-            doors,
+            handle,
             replica: Some(Driver {
                 ended,
                 threads: None,
@@ -301,7 +302,7 @@ where
     /// Returns a handle for calls from this process. Clones are cheap and can be sent to any thread.
     #[must_use]
     pub fn client(&self) -> Client<S> {
-        Client::new(self.doors.clone())
+        Client::new(self.handle.clone())
     }
 
     /// Returns the status of the server, or `None` once it has stopped.
@@ -374,7 +375,7 @@ where
     #[must_use]
     pub fn leadership(&self) -> LeadershipEvents {
         let (reporter, events) = reports();
-        self.doors.calls.send(Call::ReportLeadership(reporter));
+        self.handle.calls.send(Call::ReportLeadership(reporter));
         events
     }
 
@@ -384,7 +385,7 @@ where
     #[must_use]
     pub fn stopper(&self) -> Box<dyn Fn() + Send> {
         let client = self.client();
-        let calls = self.doors.calls.clone();
+        let calls = self.handle.calls.clone();
         Box::new(move || {
             let status = client.status();
             if status.is_some_and(|status| status.is_leader() && status.voters.len() > 1) {
@@ -427,7 +428,7 @@ where
     /// [`StopError::MachineHangs`] if such a call did not return in time, or the reason why the server had already
     /// stopped, if it had.
     pub fn shutdown(mut self) -> Result<(), StopError> {
-        self.doors.calls.send(Call::Shutdown);
+        self.handle.calls.send(Call::Shutdown);
         self.join()
     }
 
@@ -503,7 +504,7 @@ impl<S: StateMachine> Server<S> {
 
 impl<S: StateMachine> Drop for Server<S> {
     fn drop(&mut self) {
-        self.doors.calls.send(Call::Shutdown);
+        self.handle.calls.send(Call::Shutdown);
         // There is no caller to report an error to.
         let _ = self.join();
     }

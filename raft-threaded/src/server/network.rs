@@ -7,19 +7,20 @@ use std::thread;
 use mio::Registry;
 use raft_core::replica::StateMachine;
 use raft_core::wal::{Disk, RecoveryError, Wal, WalOptions};
-use raft_core::{Boot, NodeId, Options, Versions};
+use raft_core::{
+    Boot, ClusterId, Configuration, GroupId, Identity, Member, NodeId, Options, StorageId, Versions,
+};
 
 use crate::base::inbox;
 use crate::base::random::random;
 use crate::runtime::front::NoFront;
-use crate::runtime::group::snapshots::{SnapshotThreads, Snapshots, Stored};
-use crate::runtime::host::shared::{Host, Seated};
+use crate::runtime::group::snapshots::{AbortableStore, SnapshotThreads, Snapshots};
+use crate::runtime::host::shared::{Entry, SharedThread};
 use crate::runtime::host::start::{Around, poller};
 use crate::runtime::resources::Resources;
 use crate::server::{LOG_EVENTS_WAITING, Server, report};
 use crate::storage::disk::memory::MemoryDisk;
-use crate::storage::folder::{init_in_memory, init_joiner_in_memory};
-use crate::storage::log::AtOnce;
+use crate::storage::log::InlineLog;
 use crate::transport::Introduction;
 use crate::transport::in_process::{Exchange, address_of};
 use crate::types::error::StartError;
@@ -79,7 +80,7 @@ use crate::types::error::StartError;
 /// ```
 pub struct Network {
     exchange: Exchange,
-    host: Arc<Host>,
+    shared: Arc<SharedThread>,
     registry: Registry,
 }
 
@@ -131,16 +132,16 @@ impl Network {
     ///
     /// If the operating system cannot create a thread or a poller.
     pub fn new() -> Result<Self, StartError> {
-        let (poll, registry, bell) = poller()?;
-        let host = Arc::new(Host::new(bell));
-        let driven = Arc::clone(&host);
+        let (poll, registry, wakeup) = poller()?;
+        let shared = Arc::new(SharedThread::new(wakeup));
+        let driven = Arc::clone(&shared);
         thread::Builder::new()
             .name("raft-network".to_string())
             .spawn(move || driven.run(poll))
             .map_err(StartError::system("cannot start the network thread"))?;
         Ok(Self {
             exchange: Exchange::default(),
-            host,
+            shared,
             registry,
         })
     }
@@ -161,7 +162,22 @@ impl Network {
                 second: node,
             });
         }
-        init_in_memory(nodes)
+        let (cluster, mut configuration) = (ClusterId(random()?), Configuration::default());
+        let members: Vec<Member> = nodes
+            .iter()
+            .copied()
+            .map(new_member)
+            .collect::<Result<_, _>>()?;
+        for member in &members {
+            configuration.voters.insert(*member);
+            configuration
+                .addresses
+                .insert(*member, address_of(member.node));
+        }
+        let disks = members.into_iter();
+        disks
+            .map(|member| Ok(MemoryDisk::with_log(cluster, member, &configuration)?))
+            .collect()
     }
 
     /// Creates the disk of a node that is to be attached to a cluster ([`Client::attach`](crate::Client::attach)).
@@ -171,7 +187,11 @@ impl Network {
     ///
     /// If the operating system provides no random numbers.
     pub fn init_joiner(node: NodeId) -> Result<MemoryDisk, StartError> {
-        init_joiner_in_memory(node)
+        MemoryDisk::with_log(
+            ClusterId::NONE,
+            new_member(node)?,
+            &Configuration::default(),
+        )
     }
 
     /// Returns the address of a node in a network, for attaching it.
@@ -211,9 +231,9 @@ impl Network {
         let node = introduction.identity.member.node;
         // Join before opening the log: it may be in use by a running server of the same node.
         let mut port = (self.exchange)
-            .join(introduction, Arc::clone(self.host.bell()))
+            .join(introduction, Arc::clone(self.shared.wakeup()))
             .ok_or(StartError::Running { node })?;
-        let snapshots = Stored::open(disk.clone()).map_err(RecoveryError::from)?;
+        let snapshots = AbortableStore::open(disk.clone()).map_err(RecoveryError::from)?;
         let (wal, restored) = Wal::recover(disk, options.log)?;
         introduction.boot = restored.boot;
         port.introduce(introduction);
@@ -225,28 +245,33 @@ impl Network {
             .try_clone()
             .map_err(StartError::system("cannot create a poller"))?;
         report(&restored);
-        let (snapshots, snapshot_threads) = Snapshots::start(snapshots, self.host.bell())
+        let (snapshots, snapshot_threads) = Snapshots::start(snapshots, self.shared.wakeup())
             .map_err(StartError::system("cannot start the snapshot threads"))?;
         let SnapshotThreads { threads, ended } = snapshot_threads;
         let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);
         let around = Around {
             registry,
-            bell: Arc::clone(self.host.bell()),
+            wakeup: Arc::clone(self.shared.wakeup()),
             transport: Box::new(port),
             front: NoFront,
-            log: Box::new(AtOnce::new(wal, log_outlet, ended)),
+            log: Box::new(InlineLog::new(wal, log_outlet, ended)),
             log_events,
             snapshots,
             resources: Resources::default(),
-            host: Some(Arc::clone(&self.host)),
+            shared: Some(Arc::clone(&self.shared)),
         };
-        let (guest, doors) = around.host(options.node, restored, machine)?;
+        let (shared, handle) = around.host(options.node, restored, machine)?;
         let (ends, ended) = crossbeam_channel::bounded(1);
-        self.host.admit(Seated {
-            guest: Box::new(guest),
+        self.shared.admit(Entry {
+            host: Box::new(shared),
             ended: ends,
         });
-        Ok(Server::hosted(introduction.identity, doors, ended, threads))
+        Ok(Server::hosted(
+            introduction.identity,
+            handle,
+            ended,
+            threads,
+        ))
     }
 
     /// Disconnects a node from all others, as if its network were down. Messages in flight are lost, except those
@@ -269,6 +294,11 @@ impl fmt::Debug for Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        self.host.close();
+        self.shared.close();
     }
+}
+
+fn new_member(node: NodeId) -> Result<Member, StartError> {
+    let store = StorageId(random()?);
+    Ok(Member { node, store })
 }

@@ -16,9 +16,9 @@ use tracing::{debug, error, info, warn};
 
 use crate::base::clock;
 use crate::base::inbox::Outlet;
+use crate::base::log_limit::LogLimit;
 use crate::storage::folder::backup::PART_BYTES;
 use crate::storage::log::writer::{PATIENCE, RETRY};
-use crate::transport::Refusals;
 
 /// Jobs for the snapshot threads.
 #[derive(Debug)]
@@ -79,7 +79,7 @@ pub(crate) fn run<I: Image, D: Disk>(
     events: &Outlet<SnapshotEvent<I>>,
     ending: &Arc<AtomicBool>,
 ) {
-    let mut told = Refusals::default();
+    let mut told = LogLimit::default();
     for job in jobs {
         if ending.load(Ordering::SeqCst) {
             break;
@@ -95,7 +95,7 @@ pub(crate) fn run<I: Image, D: Disk>(
 
 fn carry_out<I: Image, D: Disk>(
     store: &mut SnapshotStore<D>,
-    told: &mut Refusals,
+    told: &mut LogLimit,
     job: SnapshotJob<I>,
     ending: &AtomicBool,
 ) -> Option<SnapshotEvent<I>> {
@@ -126,7 +126,7 @@ fn carry_out<I: Image, D: Disk>(
         SnapshotJob::FinishReceive(id) => {
             let whole = store.finish_receive(id);
             if whole.is_ok() {
-                *told = Refusals::default();
+                *told = LogLimit::default();
             }
             received(told, id, whole.map(SnapshotEvent::ReceivedAll))
         }
@@ -171,7 +171,7 @@ fn restore<I: Image, D: Disk>(
 }
 
 /// Logs why a snapshot of this node cannot be read. The replica takes another one.
-fn tell_unreadable(told: &mut Refusals, failure: &SnapshotError) {
+fn tell_unreadable(told: &mut LogLimit, failure: &SnapshotError) {
     // Usually, a later snapshot has replaced a missing one.
     let is_gone = matches!(failure, SnapshotError::Missing { .. });
     if !is_gone && is_news(told, "read", failure, clock::now()) {
@@ -185,7 +185,7 @@ fn tell_unreadable(told: &mut Refusals, failure: &SnapshotError) {
 
 /// Returns whether to log a failure: once for each cause, and again after a long time. While a disk is
 /// full, there is an attempt every few seconds, each with another file.
-fn is_news(told: &mut Refusals, what: &str, failure: &SnapshotError, now: Time) -> bool {
+fn is_news(told: &mut LogLimit, what: &str, failure: &SnapshotError, now: Time) -> bool {
     let cause = match failure {
         SnapshotError::Full { .. } => "full".to_string(),
         SnapshotError::Missing { .. }
@@ -197,18 +197,18 @@ fn is_news(told: &mut Refusals, what: &str, failure: &SnapshotError, now: Time) 
         | SnapshotError::Image(_)
         | SnapshotError::Disk(_) => failure.to_string(),
     };
-    told.is_news(None, format!("{what}: {cause}"), now)
+    told.allows(None, format!("{what}: {cause}"), now)
 }
 
 fn take<I: Image, D: Disk>(
     store: &mut SnapshotStore<D>,
-    told: &mut Refusals,
+    told: &mut LogLimit,
     meta: SnapshotMeta,
     image: &ReplicaImage<I>,
 ) -> SnapshotEvent<I> {
     match store.take(&meta, &mut |sink| image.write(sink)) {
         Ok(bytes) => {
-            *told = Refusals::default();
+            *told = LogLimit::default();
             info!(index = meta.id.index.0, bytes, "took a snapshot");
             SnapshotEvent::Taken(meta)
         }
@@ -222,7 +222,7 @@ fn take<I: Image, D: Disk>(
 }
 
 fn received<I>(
-    told: &mut Refusals,
+    told: &mut LogLimit,
     id: EntryId,
     result: Result<SnapshotEvent<I>, SnapshotError>,
 ) -> SnapshotEvent<I> {
@@ -258,7 +258,7 @@ mod tests {
     /// Regression: while a disk was full, the log got the same line every five seconds.
     #[test]
     fn repeated_snapshot_failures_are_logged_once_per_cause() {
-        let mut told = Refusals::default();
+        let mut told = LogLimit::default();
         let full = |name: &str| SnapshotError::Full { name: name.into() };
         assert!(is_news(&mut told, "take", &full("a"), Time(0)));
         let later = Time(0) + Span::from_millis(5_000);

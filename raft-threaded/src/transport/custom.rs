@@ -21,7 +21,7 @@ use tracing::debug;
 use super::handshake::{Introduction, decode_with_more, encode};
 use super::tcp::who_is::AskError;
 use super::{Inquiry, Transport, TransportEvent};
-use crate::base::inbox::{Bell, Inbox, Outlet, inbox};
+use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::net::frame::{Encoder, small_frame, take_frame};
 
 /// Capacity of a server's mailbox, in letters.
@@ -74,7 +74,7 @@ impl Mailbox {
         if !delivered {
             self.waiting.fetch_sub(bytes, Ordering::Relaxed);
         }
-        self.letters.ring();
+        self.letters.notify();
         delivered
     }
 }
@@ -119,11 +119,11 @@ impl Post {
     pub(crate) fn open<C: Courier + 'static>(
         own: Introduction,
         letter_bytes_max: u64,
-        bell: &Arc<Bell>,
+        wakeup: &Arc<Wakeup>,
         connect: impl FnOnce(Mailbox) -> io::Result<C>,
     ) -> io::Result<Self> {
-        let (outlet, letters) = inbox(LETTERS_WAITING, bell);
-        let (asks, asked) = inbox(QUESTIONS_WAITING, bell);
+        let (outlet, letters) = inbox(LETTERS_WAITING, wakeup);
+        let (asks, asked) = inbox(QUESTIONS_WAITING, wakeup);
         let waiting = Arc::new(AtomicU64::new(0));
         let mailbox = Mailbox {
             letters: outlet,
@@ -322,7 +322,7 @@ impl Inquiry for Questions {
         // Repeat the request, because letters may be lost.
         for _ in 0..patience.as_millis().div_ceil(QUESTION_PATIENCE.as_millis()) {
             let _ = self.asks.put((address.to_string(), question));
-            self.asks.ring();
+            self.asks.notify();
             if let Ok(who) = answered.recv_timeout(QUESTION_PATIENCE) {
                 answer = Ok(who);
                 break;

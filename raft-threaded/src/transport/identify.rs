@@ -1,79 +1,21 @@
-//! Changing a member's address, after checking which node answers there.
+//! Checks which node answers at an address, before it is attached or moved there.
 
 use std::time::Duration;
 
-use raft_core::{ClusterId, Identity, MemberChange, NodeId, StorageId};
+use raft_core::{ClusterId, Identity, Member, MemberChange, Versions};
 
+use crate::base::clock;
 use crate::transport::Inquiry;
 use crate::transport::tcp::who_is::AskError;
-use crate::types::membership::PATIENCE;
+use crate::types::error::JoinerError;
+use crate::types::membership::{Joiner, Move, MoveError, Part};
 
+/// Time limit for a node's answer to the question for its identity.
+pub(crate) const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause before the question is repeated.
+const PAUSE: Duration = Duration::from_millis(100);
 /// Time limit for the answer of a node to itself.
-const OWN_PATIENCE: Duration = Duration::from_secs(1);
-
-/// A member and its new address.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Move {
-    pub(crate) node: NodeId,
-    pub(crate) address: String,
-}
-
-/// Reasons why a member's address was not changed: the member was not found at the new one.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum MoveError {
-    /// The node does not answer.
-    #[error(
-        "node {node} does not answer at {address}: {error}; start it there first, or use force if it will start \
-         there later"
-    )]
-    Silent {
-        /// The member whose address was to be changed.
-        node: NodeId,
-        /// The new address.
-        address: String,
-        /// The error of the operating system.
-        error: String,
-    },
-    /// The address does not belong to a node.
-    #[error("node {node} was expected at {address}: {error}")]
-    NotAPeer {
-        /// The member whose address was to be changed.
-        node: NodeId,
-        /// The new address.
-        address: String,
-        /// A description of what answered instead.
-        error: String,
-    },
-    /// A different node answers at the address.
-    #[error(
-        "expected node {node} at {address}, found node {found}; give the address at which node {node} listens for \
-         peers"
-    )]
-    OtherNode {
-        /// The member whose address was to be changed.
-        node: NodeId,
-        /// The new address.
-        address: String,
-        /// The node that answered.
-        found: NodeId,
-    },
-    /// The node has another store: it was created again, or belongs to another cluster.
-    #[error(
-        "node {node} at {address} has store {} of cluster {}, expected the member with store {} of cluster {}; \
-         detach node {node} and attach the node at this address instead, or give the address of the member",
-        found.0, found.1, expected.0, expected.1
-    )]
-    OtherStore {
-        /// The member whose address was to be changed.
-        node: NodeId,
-        /// The new address.
-        address: String,
-        /// The store and the cluster of the member.
-        expected: (StorageId, ClusterId),
-        /// The store and the cluster of the node that answered.
-        found: (StorageId, ClusterId),
-    },
-}
+const SELF_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Move {
     /// Checks that `member` answers at the new address. Blocks while it waits for the answer.
@@ -83,7 +25,7 @@ impl Move {
         member: Identity,
     ) -> Result<MemberChange, MoveError> {
         let (node, address) = (self.node, self.address.clone());
-        match inquiry.who_is(&address, PATIENCE) {
+        match inquiry.who_is(&address, IDENTIFY_TIMEOUT) {
             Ok(introduction) => self.compare(member, introduction.identity),
             Err(AskError::Io(error)) => {
                 let error = error.to_string();
@@ -106,7 +48,7 @@ impl Move {
     /// Checks that nobody else answers at the address of the node itself, which has the identity `own`. The node need not
     /// reach itself there: an address may lead to it only from outside, and only peers check certificates.
     pub(crate) fn ask_itself(&self, inquiry: &dyn Inquiry, own: Identity) -> Result<(), MoveError> {
-        match inquiry.who_is(&self.address, OWN_PATIENCE) {
+        match inquiry.who_is(&self.address, SELF_TIMEOUT) {
             Ok(introduction) => self.compare(own, introduction.identity).map(drop),
             Err(AskError::Strange(error)) => Err(MoveError::NotAPeer {
                 node: self.node,
@@ -137,12 +79,67 @@ impl Move {
             found: (found.member.store, found.cluster),
         })
     }
+}
 
-    /// Returns the change of membership, without a check.
-    pub(crate) fn change(&self) -> MemberChange {
-        MemberChange::SetAddress {
-            node: self.node,
-            address: self.address.clone(),
+impl Joiner {
+    /// Asks the node for its identity, and returns the change that adds it, with the versions that it knows. Blocks while it waits for the answer.
+    pub(crate) fn ask(
+        &self,
+        inquiry: &dyn Inquiry,
+        own: ClusterId,
+    ) -> Result<(MemberChange, Versions), JoinerError> {
+        let (node, address) = (self.node, self.address.clone());
+        let until = clock::after(IDENTIFY_TIMEOUT);
+        let mut answer = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
+        // The node may have been started a moment ago.
+        while matches!(answer, Err(AskError::Io(_))) && clock::now() < until {
+            let _ = crossbeam_channel::after(PAUSE).recv();
+            answer = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
+        }
+        let introduction = match answer {
+            Ok(introduction) => introduction,
+            Err(AskError::Io(error)) => {
+                let error = error.to_string();
+                return Err(JoinerError::Silent {
+                    node,
+                    address,
+                    error,
+                });
+            }
+            Err(AskError::Strange(error) | AskError::Untrusted(error)) => {
+                return Err(JoinerError::NotAPeer {
+                    node,
+                    address,
+                    error,
+                });
+            }
+        };
+        let found = introduction.identity;
+        if found.member.node != node {
+            let found = found.member.node;
+            return Err(JoinerError::OtherNode {
+                node,
+                address,
+                found,
+            });
+        }
+        // A node of this cluster may be a former or a current member: the leader checks that.
+        if found.cluster != ClusterId::NONE && found.cluster != own {
+            let cluster = found.cluster;
+            return Err(JoinerError::Occupied {
+                node,
+                address,
+                cluster,
+            });
+        }
+        Ok((self.change(found.member), introduction.versions))
+    }
+
+    fn change(&self, member: Member) -> MemberChange {
+        let address = self.address.clone();
+        match self.part {
+            Part::Voter => MemberChange::AddVoter { member, address },
+            Part::Learner => MemberChange::AddLearner { member, address },
         }
     }
 }
@@ -150,7 +147,7 @@ impl Move {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft_core::{GroupId, Member};
+    use raft_core::{GroupId, NodeId, StorageId};
 
     fn identity(node: u64, store: u128, cluster: u128) -> Identity {
         Identity {

@@ -15,7 +15,7 @@ use raft_core::{Configuration, Envelope, Identity, Member, NodeId, Time};
 use super::handshake::Introduction;
 use super::tcp::who_is::AskError;
 use super::{Inquiry, Transport, TransportEvent};
-use crate::base::inbox::Bell;
+use crate::base::inbox::Wakeup;
 
 /// Capacity of a node's mailbox, in messages. Most messages share the entries of the sender's log, so their number
 /// determines the memory use. Forwarded commands and snapshot chunks have their own bytes, but the node's options
@@ -47,7 +47,7 @@ struct Desk {
     waiting: VecDeque<Box<Envelope>>,
     /// Nodes that stopped since the owner last checked.
     left: Vec<Member>,
-    bell: Arc<Bell>,
+    wakeup: Arc<Wakeup>,
 }
 
 impl Desks {
@@ -76,7 +76,7 @@ impl Exchange {
     }
 
     /// Registers a mailbox, or returns `None` if the node already has one.
-    pub(crate) fn join(&self, owner: Introduction, bell: Arc<Bell>) -> Option<Port> {
+    pub(crate) fn join(&self, owner: Introduction, wakeup: Arc<Wakeup>) -> Option<Port> {
         let mut desks = self.desks();
         if desks.at(&address_of(owner.identity.member.node)).is_some() {
             return None;
@@ -85,7 +85,7 @@ impl Exchange {
             owner,
             waiting: VecDeque::new(),
             left: Vec::new(),
-            bell,
+            wakeup,
         };
         desks.desks.insert(owner.identity.member, desk);
         Some(Port {
@@ -162,7 +162,7 @@ impl Drop for Port {
             // Disconnected nodes do not notice.
             if let Some(desk) = desks.reached(own.node, other) {
                 desk.left.push(own);
-                desk.bell.ring();
+                desk.wakeup.notify();
             }
         }
     }
@@ -210,7 +210,7 @@ impl Transport for Port {
             match desks.reached(from, to) {
                 Some(desk) if desk.waiting.len() < WAITING_MAX => {
                     desk.waiting.push_back(envelope);
-                    desk.bell.ring();
+                    desk.wakeup.notify();
                 }
                 Some(_) | None => events.push(TransportEvent::Unreachable(to)),
             }
@@ -254,7 +254,7 @@ mod tests {
     /// Creates a network of nodes with the given ids, which are also their store ids.
     fn exchange<const N: usize>(nodes: [u64; N]) -> (Exchange, Poll, [Port; N]) {
         let poll = Poll::new().unwrap();
-        let bell = Bell::new(poll.registry(), Token(0)).unwrap();
+        let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
         let exchange = Exchange::default();
         let ports = nodes.map(|node| {
             let owner = Introduction {
@@ -262,7 +262,7 @@ mod tests {
                 boot: Boot(1),
                 versions: Versions::default(),
             };
-            exchange.join(owner, Arc::clone(&bell)).unwrap()
+            exchange.join(owner, Arc::clone(&wakeup)).unwrap()
         });
         (exchange, poll, ports)
     }
@@ -389,9 +389,9 @@ mod tests {
             versions: Versions::default(),
         };
         let poll = Poll::new().unwrap();
-        let bell = Bell::new(poll.registry(), Token(0)).unwrap();
-        assert!(exchange.join(twin, Arc::clone(&bell)).is_none());
+        let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
+        assert!(exchange.join(twin, Arc::clone(&wakeup)).is_none());
         drop(one);
-        assert!(exchange.join(twin, bell).is_some());
+        assert!(exchange.join(twin, wakeup).is_some());
     }
 }

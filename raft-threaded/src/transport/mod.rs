@@ -22,7 +22,6 @@ use raft_core::{Configuration, Envelope, Identity, Member, NodeId, Refusal, Time
 
 pub use self::custom::{Courier, Mailbox};
 pub use self::handshake::{Hello, HelloError, Introduction, Opening};
-pub(crate) use self::tcp::rejections::Refusals;
 use self::tcp::who_is::AskError;
 use crate::net::dns::Found;
 pub use crate::net::frame::FrameError;

@@ -9,8 +9,9 @@ use raft_core::wal::{DiskError, RecoveryError, SnapshotError};
 use raft_core::{ClusterId, HaltReason, Index, NodeId, Rejection, RestoreError};
 
 use crate::base::advice::Advised;
-use crate::transport::identify::MoveError;
+use crate::base::random::NoRandomness;
 use crate::types::address::InvalidAddress;
+use crate::types::membership::MoveError;
 use crate::types::retry::{Failure, Retry};
 
 /// Reasons why a server cannot start; the operator must act.
@@ -179,6 +180,12 @@ pub enum StartError {
         /// The error of the operating system.
         error: io::Error,
     },
+}
+
+impl From<NoRandomness> for StartError {
+    fn from(NoRandomness(error): NoRandomness) -> Self {
+        Self::system("the operating system provides no random numbers")(io::Error::other(error))
+    }
 }
 
 impl StartError {
@@ -373,7 +380,7 @@ pub enum ClientError {
     #[error(
         "the remaining voters would have no majority, because the leader has no contact with {}; nothing was changed: start \
          the missing nodes and let them catch up, or remove them first with {}",
-        crate::runtime::report::diagnosis::names(missing),
+        names(missing),
         Advised::Detach
     )]
     NoMajorityLeft {
@@ -566,4 +573,52 @@ pub enum JoinerError {
         /// The cluster that it belongs to.
         cluster: ClusterId,
     },
+}
+
+/// Returns the names of nodes, joined by "and".
+pub(crate) fn names(nodes: &[NodeId]) -> String {
+    let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
+    nodes.join(" and ")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fmt;
+
+    use super::*;
+
+    /// Regression: programs that embed a server were told to use `raft-kv`, which they do not have.
+    #[test]
+    fn errors_of_the_library_name_its_calls() {
+        let node = NodeId(3);
+        let address = String::new;
+        let directory = std::path::PathBuf::new;
+        let errors: [(&str, &dyn fmt::Display); 6] = [
+            ("`Client::attach`", &ClientError::NoCluster { node }),
+            ("`Client::reset`", &ClientError::NotAMember { node }),
+            ("`Client::set_address`", &ClientError::NoAddress { node }),
+            (
+                "`init_joiner`",
+                &JoinerError::Silent {
+                    node,
+                    address: address(),
+                    error: address(),
+                },
+            ),
+            (
+                "`init`",
+                &StartError::NoLog {
+                    directory: directory(),
+                },
+            ),
+            (
+                "`init`",
+                &StartError::data(&directory(), std::io::ErrorKind::NotFound.into()),
+            ),
+        ];
+        for (call, error) in errors {
+            let said = error.to_string();
+            assert!(said.contains(call) && !said.contains("raft-kv"), "{said}");
+        }
+    }
 }

@@ -1,18 +1,6 @@
 //! Types for changes of membership.
 
-use std::time::Duration;
-
-use raft_core::{ClusterId, Member, MemberChange, NodeId, Versions};
-
-use crate::base::clock;
-use crate::transport::Inquiry;
-use crate::transport::tcp::who_is::AskError;
-use crate::types::error::JoinerError;
-
-/// Time limit for a node's answer to the question for its identity.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(3);
-/// The pause before the question is repeated.
-const PAUSE: Duration = Duration::from_millis(100);
+use raft_core::{ClusterId, MemberChange, NodeId, StorageId};
 
 /// A node that is to join a cluster. Either it runs on an empty store ([`crate::init_joiner`]) and waits, or it is a
 /// former member that joins again with its data.
@@ -61,65 +49,76 @@ pub struct Alone {
     pub last: u64,
 }
 
-impl Joiner {
-    /// Asks the node for its identity, and returns the change that adds it, with the versions that it knows. Blocks while it waits for the answer.
-    pub(crate) fn ask(
-        &self,
-        inquiry: &dyn Inquiry,
-        own: ClusterId,
-    ) -> Result<(MemberChange, Versions), JoinerError> {
-        let (node, address) = (self.node, self.address.clone());
-        let until = clock::after(PATIENCE);
-        let mut answer = inquiry.who_is(&address, PATIENCE);
-        // The node may have been started a moment ago.
-        while matches!(answer, Err(AskError::Io(_))) && clock::now() < until {
-            let _ = crossbeam_channel::after(PAUSE).recv();
-            answer = inquiry.who_is(&address, PATIENCE);
-        }
-        let introduction = match answer {
-            Ok(introduction) => introduction,
-            Err(AskError::Io(error)) => {
-                let error = error.to_string();
-                return Err(JoinerError::Silent {
-                    node,
-                    address,
-                    error,
-                });
-            }
-            Err(AskError::Strange(error) | AskError::Untrusted(error)) => {
-                return Err(JoinerError::NotAPeer {
-                    node,
-                    address,
-                    error,
-                });
-            }
-        };
-        let found = introduction.identity;
-        if found.member.node != node {
-            let found = found.member.node;
-            return Err(JoinerError::OtherNode {
-                node,
-                address,
-                found,
-            });
-        }
-        // A node of this cluster may be a former or a current member: the leader checks that.
-        if found.cluster != ClusterId::NONE && found.cluster != own {
-            let cluster = found.cluster;
-            return Err(JoinerError::Occupied {
-                node,
-                address,
-                cluster,
-            });
-        }
-        Ok((self.change(found.member), introduction.versions))
-    }
+/// A member and its new address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Move {
+    pub(crate) node: NodeId,
+    pub(crate) address: String,
+}
 
-    fn change(&self, member: Member) -> MemberChange {
-        let address = self.address.clone();
-        match self.part {
-            Part::Voter => MemberChange::AddVoter { member, address },
-            Part::Learner => MemberChange::AddLearner { member, address },
+/// Reasons why a member's address was not changed: the member was not found at the new one.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MoveError {
+    /// The node does not answer.
+    #[error(
+        "node {node} does not answer at {address}: {error}; start it there first, or use force if it will start \
+         there later"
+    )]
+    Silent {
+        /// The member whose address was to be changed.
+        node: NodeId,
+        /// The new address.
+        address: String,
+        /// The error of the operating system.
+        error: String,
+    },
+    /// The address does not belong to a node.
+    #[error("node {node} was expected at {address}: {error}")]
+    NotAPeer {
+        /// The member whose address was to be changed.
+        node: NodeId,
+        /// The new address.
+        address: String,
+        /// A description of what answered instead.
+        error: String,
+    },
+    /// A different node answers at the address.
+    #[error(
+        "expected node {node} at {address}, found node {found}; give the address at which node {node} listens for \
+         peers"
+    )]
+    OtherNode {
+        /// The member whose address was to be changed.
+        node: NodeId,
+        /// The new address.
+        address: String,
+        /// The node that answered.
+        found: NodeId,
+    },
+    /// The node has another store: it was created again, or belongs to another cluster.
+    #[error(
+        "node {node} at {address} has store {} of cluster {}, expected the member with store {} of cluster {}; \
+         detach node {node} and attach the node at this address instead, or give the address of the member",
+        found.0, found.1, expected.0, expected.1
+    )]
+    OtherStore {
+        /// The member whose address was to be changed.
+        node: NodeId,
+        /// The new address.
+        address: String,
+        /// The store and the cluster of the member.
+        expected: (StorageId, ClusterId),
+        /// The store and the cluster of the node that answered.
+        found: (StorageId, ClusterId),
+    },
+}
+
+impl Move {
+    /// Returns the change of membership, without a check.
+    pub(crate) fn change(&self) -> MemberChange {
+        MemberChange::SetAddress {
+            node: self.node,
+            address: self.address.clone(),
         }
     }
 }

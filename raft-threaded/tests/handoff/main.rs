@@ -10,7 +10,7 @@
 mod inbox;
 mod sync;
 
-use inbox::{Bell, inbox, silent};
+use inbox::{Wakeup, inbox, silent};
 use sync::{Arc, AtomicUsize, Ordering, Registry, Token};
 
 const ORDERS: usize = 5_000;
@@ -27,19 +27,19 @@ fn in_many_orders(test: impl Fn() + Send + Sync + Copy + 'static) {
 fn a_thread_never_sleeps_while_items_wait_in_its_inbox() {
     in_many_orders(|| {
         let poller = Registry::default();
-        let bell = Bell::new(&poller, Token(0)).unwrap();
-        let (outlet, inbox) = inbox(1, &bell);
+        let wakeup = Wakeup::new(&poller, Token(0)).unwrap();
+        let (outlet, inbox) = inbox(1, &wakeup);
         let senders = [1, 2].map(|count| {
             let outlet = outlet.clone();
             shuttle::thread::spawn(move || assert!((0..count).all(|thing| outlet.send(thing))))
         });
         let mut taken = 0;
         while taken < 3 {
-            bell.answer();
+            wakeup.clear();
             while inbox.take().is_some() {
                 taken += 1;
             }
-            if taken < 3 && bell.sleep() {
+            if taken < 3 && wakeup.sleep() {
                 poller.poll();
             }
         }

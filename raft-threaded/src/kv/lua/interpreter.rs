@@ -359,7 +359,7 @@ fn execute(words: Option<Vec<Bytes>>, state: &mut Overlay<'_>) -> Result<Reply, 
             | Parsed::Watch(_)
             | Parsed::Exec
             | Parsed::Wait(_)
-            | Parsed::Order(_)
+            | Parsed::Admin(_)
             | Parsed::Program(_)
             | Parsed::Local(_),
         ) => Reply::Error("ERR This Redis command is not allowed from script".to_string()),

@@ -7,8 +7,8 @@ use raft_core::{ChangeRefusal, ClusterId, EntryId, MemberChange, NodeId, Outcome
 
 use crate::base::text::trimmed;
 use crate::kv::resp::Reply;
-use crate::runtime::group::admin::{Carried, LeaderOrder, LocalOrder, MembersOrder, Order};
-use crate::transport::identify::Move;
+use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
+use crate::types::membership::Move;
 use crate::types::membership::{Joiner, Part};
 use crate::types::status::ServerStatus;
 
@@ -39,7 +39,7 @@ pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
         part,
     });
     let joiners = joiners.collect();
-    Ok(Parsed::Order(Order::Members(MembersOrder::Attach {
+    Ok(Parsed::Admin(AdminOp::Members(MemberOp::Attach {
         joiners,
         expect: words.expected()?,
     })))
@@ -89,7 +89,7 @@ pub(super) fn set_address(arguments: &[Bytes]) -> Result<Parsed, String> {
     let Ok([(node, address)]) = <[_; 1]>::try_from(nodes) else {
         return Err(words.wrong());
     };
-    Ok(Parsed::Order(Order::Members(MembersOrder::Move {
+    Ok(Parsed::Admin(AdminOp::Members(MemberOp::Move {
         to: Move { node, address },
         expect: words.expected()?,
         force: words.force,
@@ -103,19 +103,19 @@ pub(super) fn transfer(arguments: &[Bytes]) -> Result<Parsed, String> {
         [] => None,
         [_, ..] => Some(words.one_node()?),
     };
-    Ok(Parsed::Order(Order::Leader(LeaderOrder::Transfer(to))))
+    Ok(Parsed::Admin(AdminOp::Leader(LeaderOp::Transfer(to))))
 }
 
 /// Parses `RAFT.STEPDOWN`.
 pub(super) fn step_down(arguments: &[Bytes]) -> Result<Parsed, String> {
     Words::new(arguments, &[], "RAFT.STEPDOWN").nothing_more()?;
-    Ok(Parsed::Order(Order::Leader(LeaderOrder::StepDown)))
+    Ok(Parsed::Admin(AdminOp::Leader(LeaderOp::StepDown)))
 }
 
 /// Parses `RAFT.CAMPAIGN`.
 pub(super) fn campaign(arguments: &[Bytes]) -> Result<Parsed, String> {
     Words::new(arguments, &[], "RAFT.CAMPAIGN").nothing_more()?;
-    Ok(Parsed::Order(Order::Leader(LeaderOrder::Campaign)))
+    Ok(Parsed::Admin(AdminOp::Leader(LeaderOp::Campaign)))
 }
 
 /// Parses `RAFT.INIT id host:port`.
@@ -125,7 +125,7 @@ pub(crate) fn init(arguments: &[Bytes]) -> Result<Parsed, String> {
     let Ok([(node, address)]) = <[_; 1]>::try_from(nodes) else {
         return Err(words.wrong());
     };
-    Ok(Parsed::Order(Order::Local(LocalOrder::Init {
+    Ok(Parsed::Admin(AdminOp::Local(LocalOp::Init {
         node,
         address,
     })))
@@ -145,7 +145,7 @@ pub(super) fn solo(arguments: &[Bytes]) -> Result<Parsed, String> {
         let expected = "ERR EXPECT takes a cluster's id, as RAFT.STATUS shows it";
         id.and_then(Result::ok).ok_or_else(|| expected.to_string())
     };
-    Ok(Parsed::Order(Order::Local(LocalOrder::Solo {
+    Ok(Parsed::Admin(AdminOp::Local(LocalOp::Solo {
         expect: words.expect.map(cluster).transpose()?,
         force: words.force,
     })))
@@ -155,56 +155,62 @@ pub(super) fn solo(arguments: &[Bytes]) -> Result<Parsed, String> {
 pub(crate) fn reset(arguments: &[Bytes]) -> Result<Parsed, String> {
     let words = Words::new(arguments, &["FORCE"], "RAFT.RESET [FORCE]");
     words.nothing_more()?;
-    Ok(Parsed::Order(Order::Local(LocalOrder::Reset(words.force))))
+    Ok(Parsed::Admin(AdminOp::Local(LocalOp::Reset(words.force))))
 }
 
 /// Parses `RAFT.SNAPSHOT [READ term.index offset]`.
 pub(crate) fn snapshot(arguments: &[Bytes]) -> Result<Parsed, String> {
     let words = Words::new(arguments, &[], "RAFT.SNAPSHOT [READ term.index offset]");
     let order = match words.rest {
-        [] => Some(Order::Local(LocalOrder::Snapshot)),
+        [] => Some(AdminOp::Local(LocalOp::Snapshot)),
         [verb, id, offset] if is(verb, "READ") => entry_id(id)
             .zip(number(offset))
-            .map(|(id, offset)| Order::Local(LocalOrder::ReadSnapshot(id, offset))),
+            .map(|(id, offset)| AdminOp::Local(LocalOp::ReadSnapshot(id, offset))),
         [_, ..] => None,
     };
-    order.map(Parsed::Order).ok_or_else(|| words.wrong())
+    order.map(Parsed::Admin).ok_or_else(|| words.wrong())
 }
 
 /// Parses `RAFT.RECORD`.
 pub(super) fn record(arguments: &[Bytes]) -> Result<Parsed, String> {
     Words::new(arguments, &[], "RAFT.RECORD").nothing_more()?;
-    Ok(Parsed::Order(Order::Local(LocalOrder::Record)))
+    Ok(Parsed::Admin(AdminOp::Local(LocalOp::Record)))
 }
 
 /// Parses `RAFT.AGREE`.
 pub(super) fn agree(arguments: &[Bytes]) -> Result<Parsed, String> {
     Words::new(arguments, &[], "RAFT.AGREE").nothing_more()?;
-    Ok(Parsed::Order(Order::AgreeVersion(COMMANDS_VERSION)))
+    Ok(Parsed::Admin(AdminOp::AgreeVersion(COMMANDS_VERSION)))
 }
 
 /// Returns the reply to `RAFT.INIT`: 1 for a new cluster, 0 if an earlier request created it.
-pub(crate) fn created(carried: Carried) -> Reply {
-    Reply::Integer(i64::from(carried != Carried::Existed))
+pub(crate) fn created(carried: AdminOutcome) -> Reply {
+    Reply::Integer(i64::from(carried != AdminOutcome::Existed))
 }
 
 /// Returns the reply to a request that was carried out.
-pub(crate) fn outcome(carried: Carried) -> Reply {
+pub(crate) fn outcome(carried: AdminOutcome) -> Reply {
     match carried {
         // In the format that `EXPECT` accepts.
-        Carried::Snapshot(id) | Carried::Out(Outcome::Changed(id)) => Reply::text(id.to_string()),
-        Carried::Out(Outcome::Transferred(_) | Outcome::Emptied) | Carried::Set => Reply::OK,
-        Carried::Out(Outcome::Alone { committed, last }) => Reply::Map(vec![
+        AdminOutcome::Snapshot(id) | AdminOutcome::Node(Outcome::Changed(id)) => {
+            Reply::text(id.to_string())
+        }
+        AdminOutcome::Node(Outcome::Transferred(_) | Outcome::Emptied) | AdminOutcome::Set => {
+            Reply::OK
+        }
+        AdminOutcome::Node(Outcome::Alone { committed, last }) => Reply::Map(vec![
             (Reply::text("committed"), Reply::number(committed.0)),
             (Reply::text("last"), Reply::number(last.0)),
         ]),
-        Carried::Part(Ok(Chunk { total, bytes })) => {
+        AdminOutcome::Part(Ok(Chunk { total, bytes })) => {
             Reply::Array(vec![Reply::number(total), Reply::Bulk(bytes)])
         }
-        Carried::Recorded(pieces) => Reply::Array(pieces.into_iter().map(Reply::Bulk).collect()),
-        Carried::Part(Err(error)) => Reply::Error(format!("ERR {error}")),
-        Carried::Existed
-        | Carried::Out(
+        AdminOutcome::Recorded(pieces) => {
+            Reply::Array(pieces.into_iter().map(Reply::Bulk).collect())
+        }
+        AdminOutcome::Part(Err(error)) => Reply::Error(format!("ERR {error}")),
+        AdminOutcome::Existed
+        | AdminOutcome::Node(
             Outcome::Committed(_)
             | Outcome::ReadReady(_)
             | Outcome::Rejected(_)

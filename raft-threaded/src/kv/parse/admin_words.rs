@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raft_core::{EntryId, Index, MemberChange, MembershipChange, NodeId, Term};
 
 use crate::base::text;
-use crate::runtime::group::admin::{MembersOrder, Order};
+use crate::runtime::request::{AdminOp, MemberOp};
 use crate::types::address::{InvalidNode, listed, parse_address, parse_node_id, parse_nodes};
 use crate::types::membership::Force;
 
@@ -66,7 +66,7 @@ impl<'a> Words<'a> {
             expect: self.expected()?,
             ..MembershipChange::new(changes)
         };
-        Ok(Parsed::Order(Order::Members(MembersOrder::Change(change))))
+        Ok(Parsed::Admin(AdminOp::Members(MemberOp::Change(change))))
     }
 
     pub(super) fn one_node(&self) -> Result<NodeId, String> {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raft_core::Span;
 use raft_core::replica::Serial;
 
-use crate::runtime::group::admin::Order;
+use crate::runtime::request::AdminOp;
 
 use super::admin;
 use super::keys;
@@ -81,7 +81,7 @@ pub(crate) enum Parsed {
     /// A command whose writes this node computes.
     Program(Program),
     /// An administrative request.
-    Order(Order),
+    Admin(AdminOp),
     /// A command that this node answers alone.
     Local(Local),
 }

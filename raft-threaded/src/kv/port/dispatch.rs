@@ -7,8 +7,7 @@ use raft_core::replica::{Serial, Stale};
 use raft_core::{Consistency, EntryId, Time};
 
 use crate::kv::resp::{Reply, Request as Words};
-use crate::runtime::front::{Answer, Request};
-use crate::runtime::group::admin::{LocalOrder, Order};
+use crate::runtime::request::{AdminOp, Answer, LocalOp, Request};
 use crate::types::error::ClientError;
 
 use super::commands::consistency::{self, Reads};
@@ -65,8 +64,8 @@ impl About {
                 }
             }
             (_, Ok(Answer::Session(session))) => Reply::text(session.to_string()),
-            (Self::Init, Ok(Answer::Order(carried))) => admin::created(carried),
-            (_, Ok(Answer::Order(carried))) => admin::outcome(carried),
+            (Self::Init, Ok(Answer::Admin(carried))) => admin::created(carried),
+            (_, Ok(Answer::Admin(carried))) => admin::outcome(carried),
             (_, Err(error)) => self.refusal(&error),
         }
     }
@@ -145,7 +144,7 @@ pub(crate) fn send(
         return Ok((connection.asked_log(query), About::Nothing, request));
     }
     let kind = Waiting::of(&parsed);
-    if let Parsed::Order(_) = parsed {
+    if let Parsed::Admin(_) = parsed {
         // The log of the node has its start and its end.
         connection.take_your_time();
     }
@@ -181,13 +180,15 @@ fn request(
             Reads::Stale(age_max) => (About::Stale(age_max), Request::QueryStale(query)),
         },
         Parsed::StaleRead(query) => (About::StaleTold, Request::QueryStale(query)),
-        Parsed::Order(order) => {
+        Parsed::Admin(order) => {
             let about = match &order {
-                Order::Local(LocalOrder::Init { .. }) => About::Init,
-                Order::Members(order) => order.expected().map_or(About::Nothing, About::Expecting),
-                Order::Leader(_) | Order::AgreeVersion(_) | Order::Local(_) => About::Nothing,
+                AdminOp::Local(LocalOp::Init { .. }) => About::Init,
+                AdminOp::Members(order) => {
+                    order.expected().map_or(About::Nothing, About::Expecting)
+                }
+                AdminOp::Leader(_) | AdminOp::AgreeVersion(_) | AdminOp::Local(_) => About::Nothing,
             };
-            (about, Request::Order(order))
+            (about, Request::Admin(order))
         }
         Parsed::Local(_) | Parsed::Wait(_) | Parsed::Program(_) => {
             unreachable!("the replica does not receive local commands")

@@ -101,7 +101,7 @@ mod tests {
     use raft_core::{NodeId, Quota};
 
     use super::*;
-    use crate::transport::identify::MoveError;
+    use crate::types::membership::MoveError;
 
     #[test]
     fn force_is_offered_only_if_the_node_is_silent() {

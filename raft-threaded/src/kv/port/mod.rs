@@ -19,13 +19,14 @@ use raft_core::{Consistency, Index, RequestId, Span, Time};
 use tracing::warn;
 
 use crate::base::clock::{self, span};
-use crate::base::request_map::Answers;
+use crate::base::log_limit::LogLimit;
+use crate::base::request_map::RequestMap;
 use crate::kv::resp::{Limits, Reply};
 use crate::net::client_memory::Excess;
 use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
-use crate::runtime::front::{Answer, FRONT_TOKENS, Front, Request, RequestIds, Served};
-use crate::transport::Refusals;
+use crate::runtime::front::{FRONT_TOKENS, Front, Served};
+use crate::runtime::request::{Answer, Request, RequestIds};
 use crate::types::error::ClientError;
 use crate::types::status::ServerStatus;
 
@@ -84,12 +85,12 @@ pub(super) struct RespFront {
     /// Until when further ones are not logged.
     refused_quietly: Time,
     /// Which refused requests were logged.
-    refusals: Refusals,
+    refusals: LogLimit,
     /// The end of the initial wait for a leader.
     shut_until: Option<Time>,
     connections: BTreeMap<Token, Connection>,
     last_token: usize,
-    asked: Answers<Asked>,
+    asked: RequestMap<Asked>,
     waits: Waits,
     programs: Programs,
     due: Due,
@@ -125,11 +126,11 @@ impl RespFront {
             accept_failed: false,
             refused: 0,
             refused_quietly: now,
-            refusals: Refusals::default(),
+            refusals: LogLimit::default(),
             shut_until: Some(now + SHUT_MAX),
             connections: BTreeMap::new(),
             last_token: FRONT_TOKENS,
-            asked: Answers::default(),
+            asked: RequestMap::default(),
             waits: Waits::default(),
             programs: Programs::default(),
             due: Due::new(now, limits_of_all.memory_bytes_max),
@@ -412,7 +413,7 @@ impl RespFront {
         } else if let Parsed::Wait(wait) = parsed {
             if let Some(connection) = self.connections.get_mut(&token) {
                 connection.take_your_time();
-                let slot = connection.asked(Waiting::Order);
+                let slot = connection.asked(Waiting::Admin);
                 self.waits.begin(token, slot, wait);
             }
         } else if let Parsed::Program(program) = parsed {
@@ -501,11 +502,7 @@ impl Front<KvStore> for RespFront {
             self.take_turn(token, ids, status, requests);
             if let Some(connection) = self.connections.get_mut(&token) {
                 if let Some(why) = connection.complaint.take()
-                    && (self.refusals).is_news(
-                        Some(connection.from.ip()),
-                        why.clone(),
-                        self.due.now,
-                    )
+                    && (self.refusals).allows(Some(connection.from.ip()), why.clone(), self.due.now)
                 {
                     warn!(client = %connection.from, "a client was not served: {why}");
                 }

@@ -355,7 +355,7 @@ impl World {
     fn answer(&mut self, request: &(RequestId, Request<KvStore>)) {
         let error = (self.below(4) == 0).then(|| self.error());
         match (request, error) {
-            ((id, Request::Order(_)), _) => {
+            ((id, Request::Admin(_)), _) => {
                 let error = self.error();
                 self.front.answer(*id, Err(error));
             }

@@ -13,6 +13,7 @@ use crate::base::clock::{self, span};
 use crate::net::dial::dial;
 use crate::net::dns::Patience;
 use crate::net::frame::take_frame;
+use crate::net::password::Password;
 use crate::net::socket_options::{give_up, keep_alive};
 use crate::net::stream::Wire;
 use crate::remote::framed::Stream;
@@ -124,7 +125,7 @@ pub(crate) fn connect(address: &str, options: &RemoteOptions) -> Result<Accepted
     let mut wire = dial(address, ca, within)?;
     let hello = Hello {
         minor: VERSION.1,
-        password: (options.password.as_ref()).map_or_else(Bytes::new, crate::Password::first),
+        password: (options.password.as_ref()).map_or_else(Bytes::new, Password::first),
     };
     let mut frame = BytesMut::new();
     put_frame(&mut frame, |out| hello.put(out));

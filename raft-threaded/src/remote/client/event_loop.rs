@@ -18,10 +18,10 @@ use raft_core::{Bytes, Span, Time};
 use tracing::error;
 
 use super::connection::{Accepted, Failed, Link, Node, Open, SILENT, connect};
-use super::handle::{Counts, Done, Order, Task};
+use super::handle::{Counts, Done, Submission, Task};
 use super::sessions::Sessions;
 use crate::base::clock::{self, after, span};
-use crate::base::inbox::Bell;
+use crate::base::inbox::Wakeup;
 use crate::remote::options::RemoteOptions;
 use crate::remote::protocol::{Answer, Request, put_frame};
 use crate::types::remote_error::RemoteError;
@@ -63,8 +63,8 @@ enum Stage {
 pub(super) struct Driver {
     options: Arc<RemoteOptions>,
     registry: Registry,
-    bell: Arc<Bell>,
-    orders: Receiver<Order>,
+    wakeup: Arc<Wakeup>,
+    orders: Receiver<Submission>,
     counts: Arc<Counts>,
     /// For threads that connect.
     connected: (Sender<Connected>, Receiver<Connected>),
@@ -91,8 +91,8 @@ impl Driver {
     pub(crate) fn new(
         options: RemoteOptions,
         registry: Registry,
-        bell: Arc<Bell>,
-        orders: Receiver<Order>,
+        wakeup: Arc<Wakeup>,
+        orders: Receiver<Submission>,
         counts: Arc<Counts>,
     ) -> Self {
         let node = |address: &String| Node {
@@ -104,7 +104,7 @@ impl Driver {
             nodes: options.nodes.iter().map(node).collect(),
             options: Arc::new(options),
             registry,
-            bell,
+            wakeup,
             orders,
             counts,
             connected: unbounded(),
@@ -127,7 +127,7 @@ impl Driver {
     pub(crate) fn run(mut self, mut poll: Poll) {
         let mut events = Events::with_capacity(64);
         loop {
-            self.bell.answer();
+            self.wakeup.clear();
             self.now = clock::now();
             for event in &events {
                 let place = event.token().0.checked_sub(FIRST_NODE);
@@ -165,7 +165,7 @@ impl Driver {
     }
 
     fn time_to_wait(&self) -> Option<Duration> {
-        if self.has_room || !self.bell.sleep() {
+        if self.has_room || !self.wakeup.sleep() {
             return Some(Duration::ZERO);
         }
         let (due, _) = self.timers.first()?;
@@ -319,7 +319,7 @@ impl Driver {
         let node = &mut self.nodes[place];
         node.link = Link::Connecting;
         let address = node.address.clone();
-        let (options, bell) = (Arc::clone(&self.options), Arc::clone(&self.bell));
+        let (options, wakeup) = (Arc::clone(&self.options), Arc::clone(&self.wakeup));
         let connected = self.connected.0.clone();
         let started = thread::Builder::new()
             .name("raft-connect".to_string())
@@ -327,13 +327,13 @@ impl Driver {
                 let result = connect(&address, &options);
                 // The driver may have ended.
                 let _ = connected.send((place, result));
-                bell.ring();
+                wakeup.notify();
             });
         if let Err(error) = started {
             // It is handled later, because the caller may be handling another failure.
             let failed = Err(Failed::from(error));
             let _ = self.connected.0.send((place, failed));
-            self.bell.ring();
+            self.wakeup.notify();
         }
     }
 

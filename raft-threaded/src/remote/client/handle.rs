@@ -13,9 +13,9 @@ use raft_core::{Bytes, Consistency};
 use serde::Serialize;
 
 use super::event_loop::{Driver, WAKER};
-use crate::base::inbox::Bell;
+use crate::base::inbox::Wakeup;
+use crate::base::slot::Outcome;
 use crate::remote::options::RemoteOptions;
-use crate::server::client::pending::Outcome;
 use crate::types::remote_error::RemoteError;
 
 /// Receives the encoded reply, or an error.
@@ -74,7 +74,7 @@ impl Task {
 }
 
 /// A request for the driver.
-pub(super) struct Order {
+pub(super) struct Submission {
     pub(super) task: Task,
     pub(crate) timeout: Duration,
     pub(crate) done: Done,
@@ -83,8 +83,8 @@ pub(super) struct Order {
 /// The clients' side of a driver. The driver ends after the last client was dropped and all its requests are complete.
 #[derive(Debug)]
 pub(super) struct Handle {
-    orders: Option<Sender<Order>>,
-    bell: Arc<Bell>,
+    orders: Option<Sender<Submission>>,
+    wakeup: Arc<Wakeup>,
     counts: Arc<Counts>,
     requests_max: usize,
 }
@@ -110,16 +110,16 @@ impl Handle {
     pub(crate) fn start(options: RemoteOptions) -> Result<Self, io::Error> {
         let poll = Poll::new()?;
         let registry = poll.registry().try_clone()?;
-        let bell = Bell::new(&registry, WAKER)?;
+        let wakeup = Wakeup::new(&registry, WAKER)?;
         let (sender, orders) = unbounded();
         let counts = Arc::new(Counts::default());
         let handle = Self {
             orders: Some(sender),
-            bell: Arc::clone(&bell),
+            wakeup: Arc::clone(&wakeup),
             counts: Arc::clone(&counts),
             requests_max: options.requests_max,
         };
-        let driver = Driver::new(options, registry, bell, orders, counts);
+        let driver = Driver::new(options, registry, wakeup, orders, counts);
         thread::Builder::new()
             .name("raft-remote".to_string())
             .spawn(move || driver.run(poll))?;
@@ -137,7 +137,7 @@ impl Handle {
         if waiting >= self.requests_max {
             return refused(format!("{waiting} requests of this client wait already"));
         }
-        let order = Order {
+        let order = Submission {
             task,
             timeout,
             done,
@@ -146,7 +146,7 @@ impl Handle {
         if orders.is_none_or(|orders| orders.send(order).is_err()) {
             return refused("the thread of this client has ended".to_string());
         }
-        self.bell.ring();
+        self.wakeup.notify();
         Ok(())
     }
 
@@ -158,6 +158,6 @@ impl Handle {
 impl Drop for Handle {
     fn drop(&mut self) {
         self.orders = None;
-        self.bell.ring();
+        self.wakeup.notify();
     }
 }

@@ -18,11 +18,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::{error, warn};
 
-use super::Counts;
 use super::answering::{Outcome, PANICKED, answer, guarded};
 use super::connection::{Connection, Stage, Taken};
 use crate::base::clock;
-use crate::base::inbox::Bell;
+use crate::base::inbox::Wakeup;
+use crate::base::log_limit::LogLimit;
 use crate::net::client_memory::Budget;
 use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
@@ -31,12 +31,12 @@ use crate::remote::options::ClientPort;
 use crate::remote::protocol::{
     Answer, Hello, Received, Refusal, Request, Terms, VERSION, Welcome, put_frame,
 };
-use crate::runtime::front;
 use crate::runtime::group::calls::Call;
 use crate::runtime::group::replies::{Completion, Waiter};
+use crate::runtime::request;
 use crate::server::client::futures::AsyncClient;
 use crate::server::listen;
-use crate::transport::Refusals;
+use crate::server::ports::Counts;
 use crate::types::error::{ClientError, StartError};
 use crate::types::retry::Failure;
 
@@ -74,7 +74,7 @@ pub(super) struct Port<S: StateMachine> {
     listener: TcpListener,
     /// When to accept connections, unless there are none.
     accept_at: Option<Time>,
-    bell: Arc<Bell>,
+    wakeup: Arc<Wakeup>,
     results: Receiver<Done<S::Reply>>,
     /// For the completions of requests.
     to_results: Sender<Done<S::Reply>>,
@@ -93,7 +93,7 @@ pub(super) struct Port<S: StateMachine> {
     has_passed_on: bool,
     /// No connection ends on its own before this time.
     look_at: Time,
-    refusals: Refusals,
+    refusals: LogLimit,
     counts: Arc<Counts>,
     scratch: Vec<u8>,
     now: Time,
@@ -115,7 +115,7 @@ where
         let system = StartError::system("cannot poll the client port");
         let poll = Poll::new().map_err(system)?;
         let registry = poll.registry().try_clone().map_err(system)?;
-        let bell = Bell::new(&registry, WAKER).map_err(system)?;
+        let wakeup = Wakeup::new(&registry, WAKER).map_err(system)?;
         registry
             .register(&mut listener, LISTENER, Interest::READABLE)
             .map_err(system)?;
@@ -134,7 +134,7 @@ where
             registry,
             listener,
             accept_at: Some(Time(0)),
-            bell,
+            wakeup,
             results,
             to_results,
             connections: BTreeMap::new(),
@@ -146,7 +146,7 @@ where
             published: [0; 2],
             has_passed_on: false,
             look_at: Time(u64::MAX),
-            refusals: Refusals::default(),
+            refusals: LogLimit::default(),
             counts,
             scratch: vec![0; SCRATCH_BYTES],
             now: clock::now(),
@@ -157,15 +157,15 @@ where
         self.listener.local_addr()
     }
 
-    pub(super) const fn bell(&self) -> &Arc<Bell> {
-        &self.bell
+    pub(super) const fn wakeup(&self) -> &Arc<Wakeup> {
+        &self.wakeup
     }
 
     /// Serves clients until `stopping` is set, which happens after the server has completed all requests.
     pub(super) fn run(mut self, stopping: &AtomicBool) {
         let mut events = Events::with_capacity(1_024);
         loop {
-            self.bell.answer();
+            self.wakeup.clear();
             let is_last = stopping.load(Ordering::SeqCst);
             self.now = clock::now();
             for event in &events {
@@ -182,7 +182,7 @@ where
                 self.serve(token);
             }
             if core::mem::take(&mut self.has_passed_on) {
-                self.client.ring();
+                self.client.notify();
             }
             self.end_overdue();
             if is_last {
@@ -205,7 +205,7 @@ where
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
         let dues = [Some(self.look_at), self.accept_at, self.budget.next_check()];
         let due = dues.into_iter().flatten().min().unwrap_or(self.look_at);
-        let timeout = if !self.ready.is_empty() || !self.bell.sleep() {
+        let timeout = if !self.ready.is_empty() || !self.wakeup.sleep() {
             Some(Duration::ZERO)
         } else if due == Time(u64::MAX) {
             None
@@ -231,7 +231,7 @@ where
                         ErrorKind::Interrupted | ErrorKind::ConnectionAborted
                     ) => {}
                 Err(error) => {
-                    if (self.refusals).is_news(None, error.to_string(), self.now) {
+                    if (self.refusals).allows(None, error.to_string(), self.now) {
                         warn!(%error, "cannot accept a client; trying again");
                     }
                     self.accept_at = Some(self.now + PAUSE);
@@ -355,7 +355,7 @@ where
         let client = connection.from;
         if self
             .refusals
-            .is_news(Some(client.ip()), refusal.to_string(), self.now)
+            .allows(Some(client.ip()), refusal.to_string(), self.now)
         {
             warn!(%client, "refused a client: {refusal}");
         }
@@ -380,7 +380,7 @@ where
             Request::Register => {
                 let done = self.completion(token, id, 0, Outcome::Registered);
                 (
-                    Call::Request(front::Request::Register, Waiter::Session(done)),
+                    Call::Request(request::Request::Register, Waiter::Session(done)),
                     0,
                 )
             }
@@ -389,7 +389,7 @@ where
                 match guarded(|| S::Command::decode(&command)) {
                     Some(Ok(command)) => {
                         let done = self.completion(token, id, bytes, Outcome::Executed);
-                        let request = front::Request::ProposeIn(serial, command);
+                        let request = request::Request::ProposeIn(serial, command);
                         (Call::Request(request, Waiter::Reply(done)), bytes)
                     }
                     Some(Err(error)) => {
@@ -403,7 +403,7 @@ where
                 match guarded(|| decode_reply::<S::Query>(&query)) {
                     Some(Some(query)) => {
                         let done = self.completion(token, id, bytes, Outcome::Answered);
-                        let request = front::Request::Query(consistency, query);
+                        let request = request::Request::Query(consistency, query);
                         (Call::Request(request, Waiter::Reply(done)), bytes)
                     }
                     Some(None) => {
@@ -441,7 +441,7 @@ where
         bytes: usize,
         outcome: fn(T) -> Outcome<S::Reply>,
     ) -> Completion<T> {
-        let (results, bell) = (self.to_results.clone(), Arc::clone(&self.bell));
+        let (results, wakeup) = (self.to_results.clone(), Arc::clone(&self.wakeup));
         Completion::call(move |result: Result<T, ClientError>| {
             let result = result.map(outcome);
             // The port may be closed.
@@ -451,7 +451,7 @@ where
                 bytes,
                 result,
             });
-            bell.ring();
+            wakeup.notify();
         })
     }
 

@@ -1,14 +1,13 @@
-//! The client ports of a server, and their counters.
+//! The port that serves clients in other processes.
 
 mod answering;
 mod connection;
 mod event_loop;
 
-use std::fmt;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::{self, JoinHandle};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self};
 
 use raft_core::replica::StateMachine;
 use serde::Serialize;
@@ -16,111 +15,9 @@ use serde::de::DeserializeOwned;
 
 use self::event_loop::Port;
 use super::options::ClientPort;
-use crate::base::inbox::Bell;
-use crate::net::stream::Security;
 use crate::server::Server;
+use crate::server::ports::Open;
 use crate::types::error::StartError;
-use crate::types::status::ServerStatus;
-
-/// Counters of all client ports of a server.
-#[derive(Debug, Default)]
-pub(crate) struct Counts {
-    /// Whether there has been a port.
-    exist: AtomicBool,
-    clients: AtomicU64,
-    requests: AtomicU64,
-    refused: AtomicU64,
-    /// The memory in use by clients, and its limit.
-    memory: [AtomicU64; 2],
-}
-
-impl Counts {
-    pub(super) fn connected(&self) {
-        self.clients.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(super) fn disconnected(&self) {
-        self.clients.fetch_sub(1, Ordering::Relaxed);
-    }
-
-    pub(super) fn asked(&self) {
-        self.requests.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(super) fn refused(&self) {
-        self.refused.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Notes the memory of one port, which was `before` in the last call.
-    pub(super) fn occupied(&self, before: &mut [u64; 2], now: [u64; 2]) {
-        for ((all, before), now) in self.memory.iter().zip(before).zip(now) {
-            // Wraps around if there is less than before.
-            all.fetch_add(now.wrapping_sub(*before), Ordering::Relaxed);
-            *before = now;
-        }
-    }
-
-    /// Adds the clients of the ports to those that the server counts itself.
-    pub(crate) fn added_to(&self, mut status: ServerStatus) -> ServerStatus {
-        if self.exist.load(Ordering::Relaxed) {
-            status.clients += self.clients.load(Ordering::Relaxed);
-            status.commands += self.requests.load(Ordering::Relaxed);
-            let refused = self.refused.load(Ordering::Relaxed);
-            status.refused_clients = Some(status.refused_clients.unwrap_or(0) + refused);
-            let [bytes, limit] = &self.memory;
-            for (all, own) in [
-                (&mut status.client_memory_bytes, bytes),
-                (&mut status.client_memory_limit_bytes, limit),
-            ] {
-                *all = Some(all.unwrap_or(0) + own.load(Ordering::Relaxed));
-            }
-        }
-        status
-    }
-}
-
-/// The client ports of a server, which close with it.
-#[derive(Default)]
-pub(crate) struct Ports {
-    security: Security,
-    open: Mutex<Vec<Open>>,
-}
-
-struct Open {
-    stopping: Arc<AtomicBool>,
-    bell: Arc<Bell>,
-    thread: JoinHandle<()>,
-}
-
-impl fmt::Debug for Ports {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Ports").finish_non_exhaustive()
-    }
-}
-
-impl Ports {
-    pub(crate) fn new(security: Security) -> Self {
-        Self {
-            security,
-            open: Mutex::default(),
-        }
-    }
-
-    fn open(&self) -> MutexGuard<'_, Vec<Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Sends the last answers and closes all ports. The server must have stopped.
-    pub(crate) fn close(&self) {
-        let open = core::mem::take(&mut *self.open());
-        for port in open {
-            port.stopping.store(true, Ordering::SeqCst);
-            port.bell.wake();
-            // A panic was logged, and ended no more than the port.
-            let _ = port.thread.join();
-        }
-    }
-}
 
 impl<S> Server<S>
 where
@@ -201,7 +98,7 @@ where
             .address()
             .map_err(StartError::system("cannot read an address"))?;
         let stopping = Arc::new(AtomicBool::new(false));
-        let (bell, flag) = (Arc::clone(port.bell()), Arc::clone(&stopping));
+        let (wakeup, flag) = (Arc::clone(port.wakeup()), Arc::clone(&stopping));
         let thread = thread::Builder::new()
             .name("raft-clients".to_string())
             .spawn(move || port.run(&flag))
@@ -210,7 +107,7 @@ where
             ))?;
         ports.open().push(Open {
             stopping,
-            bell,
+            wakeup,
             thread,
         });
         Ok(address)

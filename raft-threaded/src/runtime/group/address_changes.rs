@@ -15,8 +15,8 @@ use raft_core::{Status, Time};
 
 use crate::runtime::front::Front;
 use crate::runtime::group::{Hosted, ReplicaThread};
-use crate::transport::identify::Move;
 use crate::types::membership::Force;
+use crate::types::membership::Move;
 
 /// How long to wait for the configuration of the leader.
 const PATIENCE: Span = Span::from_millis(5_000);

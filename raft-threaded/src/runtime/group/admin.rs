@@ -2,13 +2,11 @@
 
 use std::thread;
 
-use bytes::Bytes;
 use raft_core::replica::{RequestError, SnapshotRefusal};
-use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{
     ChangeRefusal, ClusterId, Configuration, EntryId, Identity, IdentityRefusal, Input, Member,
-    MemberChange, MembershipChange, NodeId, Outcome, Quota, Rejection, RequestId, RoleKind, Span,
-    Status, StorageId, Versions,
+    MemberChange, MembershipChange, Outcome, Quota, Rejection, RequestId, RoleKind, Status,
+    StorageId, Versions,
 };
 use tracing::warn;
 
@@ -18,155 +16,21 @@ use crate::runtime::group::attaching::joiner;
 use crate::runtime::group::calls::Call;
 use crate::runtime::group::creation::Checked;
 use crate::runtime::group::{Hosted, ReplicaThread};
-use crate::transport::identify::Move;
+use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp, Setting};
 use crate::types::error::{ClientError, JoinerError};
-use crate::types::membership::{Force, Joiner};
+use crate::types::membership::Force;
+use crate::types::membership::Move;
 use crate::types::standing::Standing;
 
 /// Maximum number of requests that wait for the identity of other nodes at a time. Each uses a thread.
 const ASKING_MAX: usize = 8;
 
-/// An administrative request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Order {
-    Members(MembersOrder),
-    Leader(LeaderOrder),
-    /// Let the members agree on a version of the commands.
-    AgreeVersion(u32),
-    Local(LocalOrder),
-}
-
-/// A change of the members.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum MembersOrder {
-    /// Ask these nodes for the ids of their stores, then add them.
-    Attach {
-        joiners: Vec<Joiner>,
-        expect: Option<EntryId>,
-    },
-    /// Check that a member answers at its new address, then change the address in the configuration.
-    Move {
-        to: Move,
-        expect: Option<EntryId>,
-        force: Force,
-    },
-    /// Change the membership.
-    Change(MembershipChange),
-}
-
-/// A change of the leader.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LeaderOrder {
-    /// Transfer leadership to the given voter, or to the most suitable one.
-    Transfer(Option<NodeId>),
-    /// Transfer leadership because this node, which leads, is stopping.
-    Retire,
-    /// Make the leader step down.
-    StepDown,
-    /// Make this node the leader.
-    Campaign,
-}
-
-/// A request that this node carries out without others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum LocalOrder {
-    /// Create a cluster with this node as its only voter.
-    Init {
-        /// The node that was meant.
-        node: NodeId,
-        /// The address at which peers reach it.
-        address: String,
-    },
-    /// Make this node a single-node cluster.
-    Solo {
-        /// The cluster that the node must belong to, or `None` for any.
-        expect: Option<ClusterId>,
-        force: Force,
-    },
-    /// Delete all data of this node.
-    Reset(Force),
-    /// Take a snapshot of the applied state.
-    Snapshot,
-    /// Read a snapshot from an offset on, for a backup.
-    ReadSnapshot(EntryId, u64),
-    /// Return the latest calls of the node.
-    Record,
-    /// Change a setting of this server.
-    Set(Setting),
-}
-
-/// A setting that a program changes while the server runs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Setting {
-    /// Record the content of commands, too.
-    WholeCommands,
-    /// Compare the states of the members at this interval.
-    CompareInterval(Span),
-}
-
-impl MembersOrder {
-    /// Returns the entry that must have created the current configuration, if the request requires one.
-    #[cfg(feature = "raft-kv")]
-    pub(crate) const fn expected(&self) -> Option<EntryId> {
-        match self {
-            Self::Attach { expect, .. } | Self::Move { expect, .. } => *expect,
-            Self::Change(change) => change.expect,
-        }
-    }
-
-    /// Returns the new addresses of members.
-    fn addresses_mut(&mut self) -> Vec<&mut String> {
-        match self {
-            Self::Attach { joiners, .. } => joiners.iter_mut().map(|j| &mut j.address).collect(),
-            Self::Move { to, .. } => vec![&mut to.address],
-            Self::Change(change) => change.changes.iter_mut().filter_map(address_mut).collect(),
-        }
-    }
-
-    /// Returns whether the request adds nodes to the cluster.
-    fn adds_nodes(&self) -> bool {
-        match self {
-            Self::Attach { .. } => true,
-            Self::Move { .. } => false,
-            Self::Change(change) => change.changes.iter().any(|change| joiner(change).is_some()),
-        }
-    }
-}
-
-const fn address_mut(change: &mut MemberChange) -> Option<&mut String> {
-    match change {
-        MemberChange::AddVoter { address, .. }
-        | MemberChange::AddLearner { address, .. }
-        | MemberChange::SetAddress { address, .. } => Some(address),
-        MemberChange::Promote { .. }
-        | MemberChange::Demote { .. }
-        | MemberChange::Remove { .. } => None,
-    }
-}
-
-/// The result of a request that succeeded.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Carried {
-    /// The outcome that the node returned.
-    Out(Outcome),
-    /// The cluster that was to be created exists already, with this node as a member.
-    Existed,
-    /// The last entry in the snapshot, which is durable.
-    Snapshot(EntryId),
-    /// A part of a snapshot.
-    Part(Result<Chunk, SnapshotError>),
-    /// The pieces of a recording.
-    Recorded(Vec<Bytes>),
-    /// A setting of this server was changed.
-    Set,
-}
-
 /// The result of asking nodes for their identity.
-pub(crate) type Asked = Result<Certain, ClientError>;
+pub(crate) type Asked = Result<Verified, ClientError>;
 
 /// A request that the identities of the nodes have confirmed.
 #[derive(Debug)]
-pub(crate) enum Certain {
+pub(crate) enum Verified {
     /// These changes of membership are right. The versions are those that new members know.
     Changes(Vec<(MemberChange, Versions)>),
     /// No other node answers at the address at which this one is to create a cluster.
@@ -174,91 +38,90 @@ pub(crate) enum Certain {
 }
 
 impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
-    pub(super) fn on_order(&mut self, request: RequestId, order: Order) {
+    pub(super) fn on_admin(&mut self, request: RequestId, order: AdminOp) {
         self.note_order(request, &order);
         let begun = match order {
-            Order::Members(order) => self.change_members(request, order),
-            Order::Leader(order) => return self.change_leader(request, &order),
-            Order::AgreeVersion(version) => return self.agree(request, version),
-            Order::Local(order) => self.work_alone(request, order),
+            AdminOp::Members(order) => self.change_members(request, order),
+            AdminOp::Leader(order) => return self.change_leader(request, &order),
+            AdminOp::AgreeVersion(version) => return self.agree(request, version),
+            AdminOp::Local(order) => self.work_alone(request, order),
         };
         if let Err(error) = begun {
-            self.answer_order(request, Err(error));
+            self.answer_admin(request, Err(error));
         }
     }
 
     fn change_members(
         &mut self,
         request: RequestId,
-        mut order: MembersOrder,
+        mut order: MemberOp,
     ) -> Result<(), ClientError> {
         for address in order.addresses_mut() {
             *address = self.parse_address(address)?;
         }
         self.check_leader_address(&order)?;
         match order {
-            MembersOrder::Attach { joiners, expect } => {
+            MemberOp::Attach { joiners, expect } => {
                 let own = self.transport.identity().cluster;
                 let inquiry = self.transport.inquiry();
                 self.ask_first(request, expect, move || {
                     let asked = joiners.iter().map(|joiner| joiner.ask(&*inquiry, own));
                     let changes = asked.collect::<Result<_, JoinerError>>()?;
-                    Ok(Certain::Changes(changes))
+                    Ok(Verified::Changes(changes))
                 });
             }
-            MembersOrder::Move { to, expect, force } => {
-                self.set_address(request, to, expect, force)
-            }
-            MembersOrder::Change(change) => {
+            MemberOp::Move { to, expect, force } => self.set_address(request, to, expect, force),
+            MemberOp::Change(change) => {
                 self.hand_over(request, Input::ChangeMembership { request, change })
             }
         }
         Ok(())
     }
 
-    fn change_leader(&mut self, request: RequestId, order: &LeaderOrder) {
+    fn change_leader(&mut self, request: RequestId, order: &LeaderOp) {
         let status = self.replica.status();
         let (own, term) = (status.identity.member.node, status.term);
         let to = match (order, status.role == RoleKind::Leader) {
-            (LeaderOrder::StepDown, _) => {
+            (LeaderOp::StepDown, _) => {
                 return self.hand_over(request, Input::StepDown { request });
             }
-            (LeaderOrder::Retire, false) | (LeaderOrder::Campaign, true) => {
-                return self.answer_order(request, Ok(Carried::Out(Outcome::Transferred(term))));
+            (LeaderOp::Retire, false) | (LeaderOp::Campaign, true) => {
+                return self
+                    .answer_admin(request, Ok(AdminOutcome::Node(Outcome::Transferred(term))));
             }
-            (LeaderOrder::Retire, true) => {
+            (LeaderOp::Retire, true) => {
                 // Tell the other nodes that this one is stopping.
                 self.state.leader_changes.is_stopping = true;
                 self.transport.say_goodbye();
                 None
             }
-            (LeaderOrder::Campaign, false) => Some(own),
-            (LeaderOrder::Transfer(to), _) => *to,
+            (LeaderOp::Campaign, false) => Some(own),
+            (LeaderOp::Transfer(to), _) => *to,
         };
         self.hand_over(request, Input::TransferLeadership { request, to });
     }
 
-    fn work_alone(&mut self, request: RequestId, order: LocalOrder) -> Result<(), ClientError> {
+    fn work_alone(&mut self, request: RequestId, order: LocalOp) -> Result<(), ClientError> {
         match order {
-            LocalOrder::Init { node, address } => {
+            LocalOp::Init { node, address } => {
                 let address = self.parse_address(&address)?;
                 self.create_cluster(request, Move { node, address }, Checked::No);
             }
-            LocalOrder::Solo { expect, force } => self.input(self.solo(request, expect, force)?),
-            LocalOrder::Reset(force) => self.input(self.reset(request, force)?),
-            LocalOrder::Snapshot => self.replica.snapshot(self.state.now, request),
+            LocalOp::Solo { expect, force } => self.input(self.solo(request, expect, force)?),
+            LocalOp::Reset(force) => self.input(self.reset(request, force)?),
+            LocalOp::Snapshot => self.replica.snapshot(self.state.now, request),
             // The snapshot may have been taken before the verdict.
-            LocalOrder::ReadSnapshot(..) if self.replica.is_wrong() => {
+            LocalOp::ReadSnapshot(..) if self.replica.is_wrong() => {
                 return Err(SnapshotRefusal::WrongState.into());
             }
-            LocalOrder::ReadSnapshot(id, offset) => self.copy_snapshot(request, id, offset),
-            LocalOrder::Record => {
+            LocalOp::ReadSnapshot(id, offset) => self.copy_snapshot(request, id, offset),
+            LocalOp::Record => {
                 let pieces = self.recording("an operator asked for it");
-                self.answer_order(request, Ok(Carried::Recorded(pieces)));
+                self.answer_admin(request, Ok(AdminOutcome::Recorded(pieces)));
             }
-            LocalOrder::Set(setting) => {
+            LocalOp::Set(setting) => {
                 self.set(setting);
-                self.answer_order(request, Ok(Carried::Set));
+                self.answer_admin(request, Ok(AdminOutcome::Set));
             }
         }
         Ok(())
@@ -289,7 +152,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
 
     /// Refuses to add nodes if the transport needs the leader's address and the configuration has none: the new nodes
     /// could not reply to the leader.
-    fn check_leader_address(&self, order: &MembersOrder) -> Result<(), ClientError> {
+    fn check_leader_address(&self, order: &MemberOp) -> Result<(), ClientError> {
         let status = self.replica.status();
         let Some(leader) = status.leader.filter(|_| order.adds_nodes()) else {
             return Ok(());
@@ -347,7 +210,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             let inquiry = self.transport.inquiry();
             self.ask_first(request, Some(found), move || {
                 let change = to.ask(&*inquiry, member)?;
-                Ok(Certain::Changes(vec![(change, Versions::default())]))
+                Ok(Verified::Changes(vec![(change, Versions::default())]))
             });
         } else {
             self.change(request, vec![to.change()], Some(found));
@@ -363,7 +226,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
     ) {
         let busy = || RequestError::Rejected(Rejection::Busy(Quota::Requests));
         if self.state.asking >= ASKING_MAX {
-            self.answer_order(request, Err(busy().into()));
+            self.answer_admin(request, Err(busy().into()));
             return;
         }
         let (outlet, cluster) = (self.outlet.clone(), self.transport.identity().cluster);
@@ -381,7 +244,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             Ok(_) => self.state.asking += 1,
             Err(error) => {
                 warn!(%error, "cannot start a thread to ask other nodes for their identity");
-                self.answer_order(request, Err(busy().into()));
+                self.answer_admin(request, Err(busy().into()));
             }
         }
     }
@@ -404,8 +267,8 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                 };
                 self.failed(request, RequestError::Rejected(Rejection::Identity(left)));
             }
-            Ok(Certain::Place(place)) => self.create_cluster(request, place, Checked::Yes),
-            Ok(Certain::Changes(changes)) => {
+            Ok(Verified::Place(place)) => self.create_cluster(request, place, Checked::Yes),
+            Ok(Verified::Changes(changes)) => {
                 for (change, versions) in &changes {
                     if let Some((member, _)) = joiner(change) {
                         self.replica.introduce(member, *versions);
@@ -414,7 +277,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                 let changes = changes.into_iter().map(|(change, _)| change);
                 self.change(request, changes.collect(), expect);
             }
-            Err(error) => self.answer_order(request, Err(error)),
+            Err(error) => self.answer_admin(request, Err(error)),
         }
     }
 

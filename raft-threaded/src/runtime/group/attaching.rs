@@ -16,8 +16,8 @@ use raft_core::{
 use tracing::info;
 
 use crate::runtime::front::Front;
-use crate::runtime::group::admin::Carried;
 use crate::runtime::group::{Hosted, ReplicaThread};
+use crate::runtime::request::AdminOutcome;
 
 /// How long to wait for a leader with which the attachment can continue.
 const PATIENCE: Span = Span(30_000_000_000);
@@ -268,8 +268,8 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             }
             if attachment.changes.is_empty() {
                 // The operator repeats a command that was interrupted.
-                let carried = Carried::Out(Outcome::Changed(status.configured));
-                self.answer_order(attachment.asker, Ok(carried));
+                let carried = AdminOutcome::Node(Outcome::Changed(status.configured));
+                self.answer_admin(attachment.asker, Ok(carried));
                 return;
             }
             if attachment.changes.len() < count {
@@ -333,8 +333,8 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         match next {
             Next::Leave => self.reply(attachment.asker, Err(RequestError::Unknown)),
             Next::Done(id) => {
-                let carried = Carried::Out(Outcome::Changed(id));
-                self.answer_order(attachment.asker, Ok(carried));
+                let carried = AdminOutcome::Node(Outcome::Changed(id));
+                self.answer_admin(attachment.asker, Ok(carried));
             }
             Next::Again(expect) => {
                 info!(index = expect.index.0, "resuming an interrupted attachment");

@@ -7,13 +7,14 @@ use raft_core::{ClusterId, EntryId, Member, RequestId};
 use tracing::warn;
 
 use crate::net::dns::{Found, Names};
-use crate::runtime::front::{Front, Request};
+use crate::runtime::front::Front;
 use crate::runtime::group::admin::Asked;
-use crate::runtime::group::machine_calls::Look;
+use crate::runtime::group::machine_calls::Inspect;
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::group::{Hosted, ReplicaThread};
 use crate::runtime::leadership::Reporter;
-use crate::types::membership::PATIENCE;
+use crate::runtime::request::Request;
+use crate::transport::identify::IDENTIFY_TIMEOUT;
 use crate::types::status::ServerStatus;
 
 /// Calls from other threads to the replica thread.
@@ -21,7 +22,7 @@ pub(crate) enum Call<S: StateMachine> {
     /// A request of a client in this process.
     Request(Request<S>, Waiter<S::Reply>),
     /// Call a function with the state machine.
-    Look(Look<S>),
+    Inspect(Inspect<S>),
     /// Continue with an administrative request after other nodes were asked for their identity.
     Asked {
         request: RequestId,
@@ -49,7 +50,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                 let id = self.wait_for(waiter);
                 self.on_request(id, request);
             }
-            Call::Look(look) => self.state.visits.looks.push(look),
+            Call::Inspect(look) => self.state.reads.inspections.push(look),
             Call::Asked {
                 request,
                 cluster,
@@ -62,7 +63,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                 let served = self.front.served();
                 let (measured, transport) =
                     (self.resources.latest(self.needed_bytes()), &*self.transport);
-                let writes_fail = self.state.vacancy.writes_fail();
+                let writes_fail = self.state.outage.writes_fail();
                 let (replica, changes) = (&self.replica, (&self.state.leader_changes, writes_fail));
                 let status =
                     ServerStatus::new(replica, changes, stored, served, measured, transport);
@@ -97,7 +98,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         let (outlet, inquiry) = (self.outlet.clone(), self.transport.inquiry());
         let asking = thread::Builder::new().name("raft-asking".to_string());
         let spawned = asking.spawn(move || {
-            let found = inquiry.who_is(&address, PATIENCE);
+            let found = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
             if found.is_ok_and(|found| found.identity.member == member) {
                 outlet.send(Call::Identified(member, address));
             }

@@ -6,11 +6,12 @@ use raft_core::replica::RequestError;
 use raft_core::{ClusterId, Input, Rejection, RequestId, Status, StorageId};
 
 use crate::runtime::front::Front;
-use crate::runtime::group::admin::{Carried, Certain, draw};
+use crate::runtime::group::admin::{Verified, draw};
 use crate::runtime::group::{Hosted, ReplicaThread};
-use crate::transport::identify::Move;
+use crate::runtime::request::AdminOutcome;
 use crate::types::address::is_one_place;
 use crate::types::error::ClientError;
+use crate::types::membership::Move;
 use crate::types::standing::Standing;
 
 /// Whether it was checked that no other node answers at an address.
@@ -27,7 +28,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         let identity = status.identity;
         let input = match is_created(&status, &place) {
             Ok(true) => {
-                self.answer_order(request, Ok(Carried::Existed));
+                self.answer_admin(request, Ok(AdminOutcome::Existed));
                 return;
             }
             Ok(false) if self.transport.is_wanted(self.state.now) => {
@@ -37,7 +38,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                 let inquiry = self.transport.inquiry();
                 self.ask_first(request, None, move || {
                     place.ask_itself(&*inquiry, identity)?;
-                    Ok(Certain::Place(place))
+                    Ok(Verified::Place(place))
                 });
                 return;
             }
@@ -46,7 +47,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         };
         match input {
             Ok(input) => self.input(input),
-            Err(error) => self.answer_order(request, Err(error)),
+            Err(error) => self.answer_admin(request, Err(error)),
         }
     }
 }

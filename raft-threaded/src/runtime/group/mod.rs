@@ -25,22 +25,22 @@ use tracing::error;
 
 use crate::base::clock;
 use crate::base::inbox::{Inbox, Outlet};
-use crate::base::request_map::Answers;
-use crate::runtime::front::{Answer, FRONT_TOKENS, Front, Request, RequestIds};
+use crate::base::request_map::RequestMap;
+use crate::runtime::front::{FRONT_TOKENS, Front};
 use crate::runtime::group::address_changes::{AddressChanges, next_check};
-use crate::runtime::group::admin::Carried;
 use crate::runtime::group::attaching::{Attachments, next_look};
 use crate::runtime::group::calls::Call;
-use crate::runtime::group::machine_calls::{Job, Visits};
+use crate::runtime::group::machine_calls::{Job, MachineReads};
 use crate::runtime::group::replies::Waiter;
 use crate::runtime::group::snapshots::Snapshots;
 use crate::runtime::leadership::Reporters;
 use crate::runtime::report::alerts::{Stall, report_halt};
 use crate::runtime::report::audit::Audit;
-use crate::runtime::report::leader_changes::{Flapping, LeaderChanges, Vacancy};
+use crate::runtime::report::leader_changes::{Flapping, LeaderChanges, Outage};
 use crate::runtime::report::slow_calls::Busy;
+use crate::runtime::request::{AdminOutcome, Answer, Request, RequestIds};
 use crate::runtime::resources::Resources;
-use crate::storage::log::Lane;
+use crate::storage::log::LogWriter;
 use crate::storage::log::writer::{LogEvent, LogJob, WriteId};
 use crate::storage::snapshots::SnapshotJob;
 use crate::transport::{Transport, TransportEvent};
@@ -104,7 +104,7 @@ pub(crate) struct ReplicaThread<S: StateMachine, F> {
     pub(crate) replica: Replica<S>,
     pub(crate) transport: Box<dyn Transport>,
     pub(crate) front: F,
-    pub(crate) log: Box<dyn Lane>,
+    pub(crate) log: Box<dyn LogWriter>,
     pub(crate) log_events: Inbox<LogEvent>,
     pub(crate) snapshots: Snapshots<S::Image>,
     pub(crate) resources: Resources,
@@ -117,7 +117,7 @@ pub(crate) struct ReplicaThread<S: StateMachine, F> {
 /// State that is kept between rounds.
 pub(crate) struct State<S: StateMachine> {
     pub(super) ids: RequestIds,
-    pub(super) answers: Answers<Waiter<S::Reply>>,
+    pub(super) answers: RequestMap<Waiter<S::Reply>>,
     /// Attachments of nodes that are in progress.
     pub(super) attachments: Attachments,
     /// Changes of addresses that are in progress.
@@ -128,7 +128,7 @@ pub(crate) struct State<S: StateMachine> {
     /// Whether the latest configuration contains this node.
     pub(super) is_member: bool,
     pub(super) leader_changes: LeaderChanges,
-    pub(super) vacancy: Vacancy,
+    pub(super) outage: Outage,
     pub(super) flapping: Flapping,
     /// The last role that was observed.
     pub(super) role: Option<RoleKind>,
@@ -141,7 +141,7 @@ pub(crate) struct State<S: StateMachine> {
     /// No slow call of the state machine is logged before this time.
     pub(super) quiet_until: Time,
     /// Calls of the state machine that are not the replica's.
-    pub(super) visits: Visits<S>,
+    pub(super) reads: MachineReads<S>,
     /// The start of the present turn.
     pub(super) start: Time,
     /// Whether more calls of clients may be waiting.
@@ -174,14 +174,14 @@ impl<S: StateMachine> State<S> {
     pub(super) fn new(election_timeout: Span, request_timeout: Span) -> Self {
         Self {
             ids: RequestIds::default(),
-            answers: Answers::default(),
+            answers: RequestMap::default(),
             attachments: Attachments::new(),
             address_changes: AddressChanges::new(),
             audit: Audit::default(),
             asking: 0,
             is_member: false,
             leader_changes: LeaderChanges::default(),
-            vacancy: Vacancy::default(),
+            outage: Outage::default(),
             flapping: Flapping::default(),
             role: None,
             leadership: Reporters::default(),
@@ -190,7 +190,7 @@ impl<S: StateMachine> State<S> {
             calling_since: None,
             busy: None,
             quiet_until: Time(0),
-            visits: Visits::default(),
+            reads: MachineReads::default(),
             start: clock::now(),
             more_calls: false,
             rounds: 0,
@@ -311,7 +311,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         {
             self.input(Input::Tick);
         }
-        self.note_vacancy();
+        self.note_outage();
         self.note_stall();
         taken == CALLS
     }
@@ -352,7 +352,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
         let stored = (self.state.log_stats, self.state.disk_losses, untaken);
         let (resources, needed, transport) =
             (&self.resources, self.needed_bytes(), &*self.transport);
-        let changes = (&self.state.leader_changes, self.state.vacancy.writes_fail());
+        let changes = (&self.state.leader_changes, self.state.outage.writes_fail());
         let status = || {
             let measured = resources.latest(needed);
             ServerStatus::new(replica, changes, stored, served, measured, transport)
@@ -424,11 +424,13 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                     },
                     Output::Done { request, outcome } => {
                         let asker = self.asker_of(request);
-                        self.answer_order(asker, Ok(Carried::Out(outcome)));
+                        self.answer_admin(asker, Ok(AdminOutcome::Node(outcome)));
                     }
                     Output::Snapshot { request, result } => {
-                        let result = result.map(Carried::Snapshot).map_err(ClientError::from);
-                        self.answer_order(request, result);
+                        let result = result
+                            .map(AdminOutcome::Snapshot)
+                            .map_err(ClientError::from);
+                        self.answer_admin(request, result);
                     }
                     output @ (Output::TakeSnapshot { .. }
                     | Output::RestoreSnapshot { .. }

@@ -8,10 +8,10 @@ use raft_core::RequestId;
 use raft_core::replica::{RequestError, SessionId, Stale, StateMachine};
 use tracing::error;
 
-use crate::runtime::front::{Answer, Front};
+use crate::base::slot::Outcome;
+use crate::runtime::front::Front;
 use crate::runtime::group::ReplicaThread;
-use crate::runtime::group::admin::Carried;
-use crate::server::client::pending::Outcome;
+use crate::runtime::request::{AdminOutcome, Answer};
 use crate::types::error::ClientError;
 
 /// A channel for the replies of a [`crate::Queue`], with the tokens of their commands.
@@ -24,7 +24,7 @@ pub(crate) struct Completion<R>(Option<Complete<R>>);
 enum Complete<R> {
     Call(Box<dyn FnOnce(Result<R, ClientError>) + Send>),
     Queue(u64, Arc<Replies<R>>),
-    Pending(Arc<Outcome<R>>),
+    Pending(Arc<Outcome<R, ClientError>>),
 }
 
 impl<R> Complete<R> {
@@ -53,7 +53,7 @@ impl<R> Completion<R> {
         Self(Some(Complete::Queue(token, replies)))
     }
 
-    pub(crate) const fn pending(outcome: Arc<Outcome<R>>) -> Self {
+    pub(crate) const fn pending(outcome: Arc<Outcome<R, ClientError>>) -> Self {
         Self(Some(Complete::Pending(outcome)))
     }
 
@@ -86,7 +86,7 @@ pub(crate) enum Waiter<R> {
     /// Waits for a new session.
     Session(Completion<SessionId>),
     /// Waits for the result of an administrative request.
-    Order(Completion<Carried>),
+    Admin(Completion<AdminOutcome>),
 }
 
 impl<R> Waiter<R> {
@@ -96,7 +96,7 @@ impl<R> Waiter<R> {
             Self::Reply(client) => client.forget(),
             Self::Stale(client) => client.forget(),
             Self::Session(client) => client.forget(),
-            Self::Order(client) => client.forget(),
+            Self::Admin(client) => client.forget(),
         }
     }
 
@@ -105,12 +105,12 @@ impl<R> Waiter<R> {
             (Self::Reply(client), Ok(Answer::Reply(reply))) => client.end(Ok(reply)),
             (Self::Stale(client), Ok(Answer::Stale(stale))) => client.end(Ok(stale)),
             (Self::Session(client), Ok(Answer::Session(session))) => client.end(Ok(session)),
-            (Self::Order(client), Ok(Answer::Order(carried))) => client.end(Ok(carried)),
+            (Self::Admin(client), Ok(Answer::Admin(carried))) => client.end(Ok(carried)),
             (_, Ok(_)) => unreachable!("an answer has the type of its request"),
             (Self::Reply(client), Err(error)) => client.end(Err(error)),
             (Self::Stale(client), Err(error)) => client.end(Err(error)),
             (Self::Session(client), Err(error)) => client.end(Err(error)),
-            (Self::Order(client), Err(error)) => client.end(Err(error)),
+            (Self::Admin(client), Err(error)) => client.end(Err(error)),
         }
     }
 }
@@ -146,16 +146,16 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
     }
 
     /// Sends the result of an administrative request.
-    pub(super) fn answer_order(
+    pub(super) fn answer_admin(
         &mut self,
         request: RequestId,
-        result: Result<Carried, ClientError>,
+        result: Result<AdminOutcome, ClientError>,
     ) {
         self.state.address_changes.remove(&request);
         match result {
             Ok(carried) => {
                 self.note_done(request, &carried);
-                self.answer(request, Answer::Order(carried));
+                self.answer(request, Answer::Admin(carried));
             }
             Err(error) => self.fail(request, error),
         }

@@ -3,9 +3,9 @@
 use raft_core::replica::RequestError;
 use raft_core::{Quota, Rejection, RequestId};
 
-use crate::runtime::front::{Front, Request};
-use crate::runtime::group::admin::Order;
+use crate::runtime::front::Front;
 use crate::runtime::group::{Hosted, ReplicaThread};
+use crate::runtime::request::{AdminOp, Request};
 use crate::types::error::ClientError;
 use crate::types::standing::Standing;
 
@@ -28,20 +28,20 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             Request::Query(consistency, query) => {
                 self.replica.query_with(now, id, consistency, query);
             }
-            Request::QueryStale(query) if self.state.visits.has_room() => {
-                self.state.visits.stale.push((id, query));
+            Request::QueryStale(query) if self.state.reads.has_room() => {
+                self.state.reads.stale.push((id, query));
             }
             Request::QueryStale(_) => {
                 let busy = Rejection::Busy(Quota::StateMachine);
                 self.fail(id, RequestError::Rejected(busy).into());
             }
-            Request::Order(order) => self.on_order(id, order),
+            Request::Admin(order) => self.on_admin(id, order),
         }
     }
 
     /// Returns an error if the request would probably stay unanswered.
     fn refusal(&mut self, request: &Request<S>) -> Option<ClientError> {
-        if self.state.takes_writes && !matches!(request, Request::Order(..)) {
+        if self.state.takes_writes && !matches!(request, Request::Admin(..)) {
             return None;
         }
         let status = self.replica.status();
@@ -59,7 +59,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             }
             // Lost queries can be repeated.
             Request::Query(..) | Request::QueryStale(..) => outside,
-            Request::Order(order) => outside.filter(|_| !matches!(order, Order::Local(_))),
+            Request::Admin(order) => outside.filter(|_| !matches!(order, AdminOp::Local(_))),
         }
     }
 }

@@ -12,12 +12,12 @@ use raft_core::replica::{Image, Output};
 use raft_core::wal::{Disk, DiskError, SnapshotStore};
 use raft_core::{EntryId, Input, RequestId, Span, Time};
 
-use crate::base::inbox::{Bell, Inbox, Outlet, inbox};
+use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::runtime::front::Front;
-use crate::runtime::group::admin::Carried;
 use crate::runtime::group::receive_failures::ReceiveFailures;
 use crate::runtime::group::{Hosted, ReplicaThread};
-use crate::storage::disk::abortable::Ending;
+use crate::runtime::request::AdminOutcome;
+use crate::storage::disk::abortable::AbortableDisk;
 use crate::storage::snapshots::{SnapshotEvent, SnapshotJob, run};
 use crate::types::error::StopError;
 
@@ -29,15 +29,15 @@ const COPIED_KEPT: Span = Span::from_millis(60_000);
 
 /// The snapshot store of a server, on a disk whose operations can be aborted.
 #[derive(Debug)]
-pub(crate) struct Stored<D: Disk> {
-    store: SnapshotStore<Ending<D>>,
+pub(crate) struct AbortableStore<D: Disk> {
+    store: SnapshotStore<AbortableDisk<D>>,
     ending: Arc<AtomicBool>,
 }
 
-impl<D: Disk> Stored<D> {
+impl<D: Disk> AbortableStore<D> {
     /// Opens the store. Must be called only once for each start of a server.
     pub(crate) fn open(disk: D) -> Result<Self, DiskError> {
-        let disk = Ending::new(disk);
+        let disk = AbortableDisk::new(disk);
         let ending = Arc::clone(disk.flag());
         let store = SnapshotStore::open(disk)?;
         Ok(Self { store, ending })
@@ -71,10 +71,10 @@ pub(crate) struct SnapshotThreads {
 impl<I: Image> Snapshots<I> {
     /// Starts the threads.
     pub(crate) fn start<D: Disk + Clone + Send + 'static>(
-        Stored { store, ending }: Stored<D>,
-        bell: &Arc<Bell>,
+        AbortableStore { store, ending }: AbortableStore<D>,
+        wakeup: &Arc<Wakeup>,
     ) -> io::Result<(Self, SnapshotThreads)> {
-        let (outlet, events) = inbox(EVENTS_WAITING, bell);
+        let (outlet, events) = inbox(EVENTS_WAITING, wakeup);
         let (alive, ended) = crossbeam_channel::bounded(0);
         let mut threads = Vec::new();
         let mut start = |name: &str| {
@@ -230,7 +230,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
                 if part.is_err() {
                     replica.snapshot_damaged(at, id);
                 }
-                self.answer_order(request, Ok(Carried::Part(part)));
+                self.answer_admin(request, Ok(AdminOutcome::Part(part)));
             }
             SnapshotEvent::ReceiveBegun(id, offset) => {
                 self.snapshots.failures.begun(id);

@@ -19,7 +19,7 @@ use mio::{Events, Poll};
 use raft_core::Time;
 use tracing::error;
 
-use crate::base::inbox::Bell;
+use crate::base::inbox::Wakeup;
 use crate::runtime::front::Front;
 use crate::runtime::group::{Hosted, Next, ReplicaThread, Turn, until};
 use crate::types::error::StopError;
@@ -28,12 +28,12 @@ use crate::types::error::StopError;
 const ROUNDS: usize = 16;
 
 /// A server with any type of state machine.
-pub(crate) trait Guest: Send {
+pub(crate) trait AnyHost: Send {
     /// Runs one turn, see [`ReplicaThread::turn`].
     fn turn(&mut self, events: &Events) -> Next;
 }
 
-impl<S, F> Guest for ReplicaThread<S, F>
+impl<S, F> AnyHost for ReplicaThread<S, F>
 where
     S: Hosted + Send,
     F: Front<S>,
@@ -59,21 +59,21 @@ where
 }
 
 /// A server, and the channel for its result.
-pub(crate) struct Seated {
-    pub(crate) guest: Box<dyn Guest>,
+pub(crate) struct Entry {
+    pub(crate) host: Box<dyn AnyHost>,
     pub(crate) ended: Sender<Result<(), StopError>>,
 }
 
 /// Runs several servers.
-pub(crate) struct Host {
-    bell: Arc<Bell>,
-    house: Mutex<House>,
+pub(crate) struct SharedThread {
+    wakeup: Arc<Wakeup>,
+    servers: Mutex<Servers>,
     /// Whether a client holds the lock. Only a hint for the thread to stay out of the way.
     driven: AtomicBool,
 }
 
-struct House {
-    guests: Vec<Seated>,
+struct Servers {
+    entries: Vec<Entry>,
     /// Whether no more servers can be added.
     closed: bool,
     /// Set while the thread waits in its poller, to its deadline if it has one.
@@ -82,40 +82,40 @@ struct House {
     none: Events,
 }
 
-impl Host {
-    pub(crate) fn new(bell: Arc<Bell>) -> Self {
-        let house = House {
-            guests: Vec::new(),
+impl SharedThread {
+    pub(crate) fn new(wakeup: Arc<Wakeup>) -> Self {
+        let servers = Servers {
+            entries: Vec::new(),
             closed: false,
             asleep: None,
             none: Events::with_capacity(1),
         };
         Self {
-            bell,
-            house: Mutex::new(house),
+            wakeup,
+            servers: Mutex::new(servers),
             driven: AtomicBool::new(false),
         }
     }
 
-    pub(crate) const fn bell(&self) -> &Arc<Bell> {
-        &self.bell
+    pub(crate) const fn wakeup(&self) -> &Arc<Wakeup> {
+        &self.wakeup
     }
 
-    fn lock(&self) -> MutexGuard<'_, House> {
+    fn lock(&self) -> MutexGuard<'_, Servers> {
         // A panic of a guest is caught, so the state is consistent even after poisoning.
-        self.house.lock().unwrap_or_else(PoisonError::into_inner)
+        self.servers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a server.
-    pub(crate) fn admit(&self, guest: Seated) {
-        self.lock().guests.push(guest);
-        self.bell.ring();
+    pub(crate) fn admit(&self, host: Entry) {
+        self.lock().entries.push(host);
+        self.wakeup.notify();
     }
 
     /// Lets the thread end after its last server has stopped.
     pub(crate) fn close(&self) {
         self.lock().closed = true;
-        self.bell.ring();
+        self.wakeup.notify();
     }
 
     /// The main loop of the thread: runs until all servers have stopped and no more can be added.
@@ -123,26 +123,26 @@ impl Host {
         let mut events = Events::with_capacity(1);
         let mut lingered = false;
         loop {
-            let mut house = self.lock();
-            house.asleep = None;
-            self.bell.answer();
-            let next = house.round();
-            if house.closed && house.guests.is_empty() {
+            let mut servers = self.lock();
+            servers.asleep = None;
+            self.wakeup.clear();
+            let next = servers.round();
+            if servers.closed && servers.entries.is_empty() {
                 return;
             }
             let timeout = match next {
                 Next::Later(_) if !lingered => {
-                    drop(house);
+                    drop(servers);
                     lingered = !self.lingers();
                     continue;
                 }
-                Next::Later(due) if self.bell.sleep() => {
-                    house.asleep = Some(due);
+                Next::Later(due) if self.wakeup.sleep() => {
+                    servers.asleep = Some(due);
                     due.map(until)
                 }
                 Next::Now | Next::Later(_) | Next::End(_) => continue,
             };
-            drop(house);
+            drop(servers);
             lingered = false;
             if let Err(failure) = poll.poll(&mut events, timeout)
                 && failure.kind() != ErrorKind::Interrupted
@@ -157,7 +157,7 @@ impl Host {
     fn lingers(&self) -> bool {
         let backoff = Backoff::new();
         // A client that drives the servers also rings the bell, so wait until it has finished.
-        while !self.bell.is_rung() || self.driven.load(Ordering::Relaxed) {
+        while !self.wakeup.is_notified() || self.driven.load(Ordering::Relaxed) {
             if backoff.is_completed() {
                 return false;
             }
@@ -169,29 +169,29 @@ impl Host {
     /// Drives the servers on the thread of a client that is about to wait for a reply. If another thread holds the
     /// lock, rings the bell instead.
     pub(crate) fn drive(&self) {
-        let mut house = match self.house.try_lock() {
-            Ok(house) => house,
-            Err(TryLockError::Poisoned(house)) => house.into_inner(),
+        let mut servers = match self.servers.try_lock() {
+            Ok(servers) => servers,
+            Err(TryLockError::Poisoned(servers)) => servers.into_inner(),
             Err(TryLockError::WouldBlock) => {
-                self.bell.ring();
+                self.wakeup.notify();
                 return;
             }
         };
         let _driving = Driving::begin(&self.driven);
         for _ in 0..ROUNDS {
-            self.bell.answer();
-            let Next::Later(due) = house.round() else {
+            self.wakeup.clear();
+            let Next::Later(due) = servers.round() else {
                 continue;
             };
-            match house.asleep {
+            match servers.asleep {
                 // The thread is awake and will check anyway.
-                None if !self.bell.is_rung() => return,
+                None if !self.wakeup.is_notified() => return,
                 Some(alarm) if is_before(due, alarm) => break,
-                Some(_) if self.bell.sleep() => return,
+                Some(_) if self.wakeup.sleep() => return,
                 None | Some(_) => {}
             }
         }
-        self.bell.wake();
+        self.wakeup.wake();
     }
 }
 
@@ -216,19 +216,19 @@ impl Drop for Driving<'_> {
     }
 }
 
-impl House {
+impl Servers {
     /// Runs one turn of each server. Returns when the next round is due.
     fn round(&mut self) -> Next {
         let (mut now, mut earliest, mut at) = (false, None::<Time>, 0);
-        while let Some(seated) = self.guests.get_mut(at) {
+        while let Some(entry) = self.entries.get_mut(at) {
             // A state machine that panics stops only its own server.
-            let turn = catch_unwind(AssertUnwindSafe(|| seated.guest.turn(&self.none)));
+            let turn = catch_unwind(AssertUnwindSafe(|| entry.host.turn(&self.none)));
             match turn.unwrap_or(Next::End(Err(PANICKED))) {
                 Next::Now => now = true,
                 Next::Later(due) => earliest = earliest.into_iter().chain(due).min(),
                 Next::End(result) => {
                     now = true;
-                    self.guests.remove(at).end(result);
+                    self.entries.remove(at).end(result);
                     continue;
                 }
             }
@@ -244,11 +244,11 @@ impl House {
 
 const PANICKED: StopError = StopError::Panicked { thread: "replica" };
 
-impl Seated {
+impl Entry {
     /// Drops the server before sending its result, because the receiver may start another one on the same disk.
     fn end(self, result: Result<(), StopError>) {
-        let Self { guest, ended } = self;
-        let gone = catch_unwind(AssertUnwindSafe(|| drop(guest)));
+        let Self { host, ended } = self;
+        let gone = catch_unwind(AssertUnwindSafe(|| drop(host)));
         let _ = ended.send(gone.map_or(Err(PANICKED), |()| result));
     }
 }
@@ -270,7 +270,7 @@ mod tests {
         turns: mpsc::Sender<ThreadId>,
     }
 
-    impl Guest for Told {
+    impl AnyHost for Told {
         fn turn(&mut self, _events: &Events) -> Next {
             let _ = self.turns.send(thread::current().id());
             self.next.try_recv().unwrap_or(Next::Later(None))
@@ -279,7 +279,7 @@ mod tests {
 
     /// A host with one such guest, whose thread sleeps.
     struct Asleep {
-        host: Arc<Host>,
+        host: Arc<SharedThread>,
         thread: thread::JoinHandle<()>,
         tell: mpsc::Sender<Next>,
         turned: mpsc::Receiver<ThreadId>,
@@ -288,12 +288,14 @@ mod tests {
 
     fn asleep() -> Asleep {
         let poll = Poll::new().unwrap();
-        let host = Arc::new(Host::new(Bell::new(poll.registry(), Token(0)).unwrap()));
+        let host = Arc::new(SharedThread::new(
+            Wakeup::new(poll.registry(), Token(0)).unwrap(),
+        ));
         let (tell, next) = mpsc::channel();
         let (turns, turned) = mpsc::channel();
         let (ends, ended) = crossbeam_channel::bounded(1);
-        host.admit(Seated {
-            guest: Box::new(Told { next, turns }),
+        host.admit(Entry {
+            host: Box::new(Told { next, turns }),
             ended: ends,
         });
         let driven = Arc::clone(&host);

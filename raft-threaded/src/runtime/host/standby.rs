@@ -17,14 +17,14 @@ const QUIET_CHECKS: u32 = 64;
 const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// The place where the state of a server is left.
-pub(super) struct Relay<D> {
-    place: Mutex<Place<D>>,
+pub(super) struct Standby<D> {
+    parked: Mutex<Parked<D>>,
     changed: Condvar,
     /// A call that lasts for one interval, and at most for two, is slow.
     interval: Duration,
 }
 
-struct Place<D> {
+struct Parked<D> {
     state: Option<Box<D>>,
     /// How often the state was left here.
     calls: u64,
@@ -33,34 +33,34 @@ struct Place<D> {
     has_ended: bool,
 }
 
-impl<D> Relay<D> {
+impl<D> Standby<D> {
     /// Creates a place from which the state is taken after at most half a heartbeat interval.
     pub(super) fn new(heartbeat_interval: Span) -> Self {
-        let place = Place {
+        let parked = Parked {
             state: None,
             calls: 0,
             asleep: false,
             has_ended: false,
         };
         Self {
-            place: Mutex::new(place),
+            parked: Mutex::new(parked),
             changed: Condvar::new(),
             interval: Duration::from_nanos(heartbeat_interval.0 / 4).max(INTERVAL_MIN),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Place<D>> {
+    fn lock(&self) -> MutexGuard<'_, Parked<D>> {
         // Nothing panics while it holds the lock.
-        self.place.lock().unwrap_or_else(PoisonError::into_inner)
+        self.parked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Leaves the state here during a call.
     pub(super) fn leave(&self, state: Box<D>) {
-        let mut place = self.lock();
-        place.state = Some(state);
-        place.calls += 1;
-        if core::mem::take(&mut place.asleep) {
-            drop(place);
+        let mut parked = self.lock();
+        parked.state = Some(state);
+        parked.calls += 1;
+        if core::mem::take(&mut parked.asleep) {
+            drop(parked);
             self.changed.notify_all();
         }
     }
@@ -72,24 +72,24 @@ impl<D> Relay<D> {
 
     /// Waits until a call is slow, and returns the state that was left meanwhile; `None` if the server has ended.
     pub(super) fn stand_by(&self) -> Option<Box<D>> {
-        let mut place = self.lock();
+        let mut parked = self.lock();
         let mut quiet = 0;
-        while !place.has_ended {
+        while !parked.has_ended {
             if quiet == QUIET_CHECKS {
                 quiet = 0;
-                place.asleep = true;
-                place = (self.changed)
-                    .wait_while(place, |place| place.asleep && !place.has_ended)
+                parked.asleep = true;
+                parked = (self.changed)
+                    .wait_while(parked, |parked| parked.asleep && !parked.has_ended)
                     .unwrap_or_else(PoisonError::into_inner);
             }
-            let calls = place.calls;
-            (place, _) = (self.changed)
-                .wait_timeout_while(place, self.interval, |place| !place.has_ended)
+            let calls = parked.calls;
+            (parked, _) = (self.changed)
+                .wait_timeout_while(parked, self.interval, |parked| !parked.has_ended)
                 .unwrap_or_else(PoisonError::into_inner);
-            if place.calls != calls {
+            if parked.calls != calls {
                 quiet = 0;
-            } else if place.state.is_some() {
-                return place.state.take();
+            } else if parked.state.is_some() {
+                return parked.state.take();
             } else {
                 quiet += 1;
             }
@@ -111,45 +111,45 @@ mod tests {
 
     use super::*;
 
-    fn relay() -> Arc<Relay<u8>> {
-        Arc::new(Relay::new(Span::from_millis(4)))
+    fn standby() -> Arc<Standby<u8>> {
+        Arc::new(Standby::new(Span::from_millis(4)))
     }
 
-    fn stand_by(relay: &Arc<Relay<u8>>) -> JoinHandle<Option<Box<u8>>> {
-        let relay = Arc::clone(relay);
+    fn stand_by(standby: &Arc<Standby<u8>>) -> JoinHandle<Option<Box<u8>>> {
+        let standby = Arc::clone(standby);
         let thread = thread::Builder::new();
-        thread.spawn(move || relay.stand_by()).unwrap()
+        thread.spawn(move || standby.stand_by()).unwrap()
     }
 
     #[test]
     fn the_state_is_taken_over_only_during_a_slow_call() {
-        let relay = relay();
-        relay.leave(Box::new(7));
-        assert_eq!(relay.take(), Some(Box::new(7)));
-        let waits = stand_by(&relay);
-        relay.leave(Box::new(8));
+        let standby = standby();
+        standby.leave(Box::new(7));
+        assert_eq!(standby.take(), Some(Box::new(7)));
+        let waits = stand_by(&standby);
+        standby.leave(Box::new(8));
         assert_eq!(waits.join().unwrap(), Some(Box::new(8)));
-        assert_eq!(relay.take(), None);
+        assert_eq!(standby.take(), None);
     }
 
     /// After a quiet time, the waiting thread does not wake on its own.
     #[test]
     fn a_sleeping_thread_is_woken_for_the_next_call() {
-        let relay = relay();
-        let waits = stand_by(&relay);
-        while !relay.lock().asleep {
+        let standby = standby();
+        let waits = stand_by(&standby);
+        while !standby.lock().asleep {
             thread::yield_now();
         }
-        relay.leave(Box::new(9));
+        standby.leave(Box::new(9));
         assert_eq!(waits.join().unwrap(), Some(Box::new(9)));
     }
 
     #[test]
     fn the_standby_thread_ends_with_the_server() {
-        let relay = relay();
-        let waits = stand_by(&relay);
-        relay.end();
+        let standby = standby();
+        let waits = stand_by(&standby);
+        standby.end();
         assert_eq!(waits.join().unwrap(), None);
-        assert_eq!(relay.stand_by(), None);
+        assert_eq!(standby.stand_by(), None);
     }
 }

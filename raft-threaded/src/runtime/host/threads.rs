@@ -15,11 +15,11 @@ use mio::{Events, Poll};
 use raft_core::Options;
 use tracing::error;
 
-use crate::base::inbox::{Bell, Inbox, Outlet, inbox};
+use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::runtime::front::Front;
 use crate::runtime::group::machine_calls::JobDone;
 use crate::runtime::group::{Hosted, Next, ReplicaThread, Turn, until};
-use crate::runtime::host::standby::Relay;
+use crate::runtime::host::standby::Standby;
 use crate::storage::disk::file::KeptLocked;
 use crate::types::error::StopError;
 
@@ -33,7 +33,7 @@ struct Driver<S: Hosted, F> {
     server: ReplicaThread<S, F>,
     poll: Poll,
     events: Events,
-    bell: Arc<Bell>,
+    wakeup: Arc<Wakeup>,
     returned: Inbox<Returned<S>>,
 }
 
@@ -41,8 +41,8 @@ struct Driver<S: Hosted, F> {
 type Returned<S> = Option<JobDone<S>>;
 
 /// The state that both threads share.
-struct Shift<S: Hosted, F> {
-    relay: Relay<Driver<S, F>>,
+struct Drivers<S: Hosted, F> {
+    standby: Standby<Driver<S, F>>,
     returns: Outlet<Returned<S>>,
     ends: Sender<Result<(), StopError>>,
     is_calling: Arc<AtomicBool>,
@@ -87,16 +87,16 @@ impl Threads {
 pub(crate) fn start<S: Hosted + Send, F: Front<S> + 'static>(
     server: ReplicaThread<S, F>,
     poll: Poll,
-    bell: Arc<Bell>,
+    wakeup: Arc<Wakeup>,
     options: &Options,
     locked: KeptLocked,
 ) -> io::Result<(Receiver<Result<(), StopError>>, Threads)> {
-    let (returns, returned) = inbox(1, &bell);
+    let (returns, returned) = inbox(1, &wakeup);
     let (ends, ended) = bounded(1);
     let (alive, all_gone) = bounded(0);
     let is_calling = Arc::new(AtomicBool::new(false));
-    let shift = Arc::new(Shift {
-        relay: Relay::new(options.heartbeat_interval),
+    let drivers = Arc::new(Drivers {
+        standby: Standby::new(options.heartbeat_interval),
         returns,
         ends,
         is_calling: Arc::clone(&is_calling),
@@ -105,7 +105,7 @@ pub(crate) fn start<S: Hosted + Send, F: Front<S> + 'static>(
         server,
         poll,
         events: Events::with_capacity(EVENTS),
-        bell,
+        wakeup,
         returned,
     });
     let presence = Presence {
@@ -113,17 +113,17 @@ pub(crate) fn start<S: Hosted + Send, F: Front<S> + 'static>(
         _alive: alive,
     };
     let start = |name: &str, driver| {
-        let (shift, presence) = (Arc::clone(&shift), presence.clone());
+        let (drivers, presence) = (Arc::clone(&drivers), presence.clone());
         let thread = thread::Builder::new().name(name.to_string());
         thread.spawn(move || {
             let _presence = presence;
-            shift.work(driver);
+            drivers.work(driver);
         })
     };
-    let standby = start("raft-standby", None)?;
-    let replica = start("raft-replica", Some(driver)).inspect_err(|_| shift.relay.end())?;
+    let second = start("raft-standby", None)?;
+    let replica = start("raft-replica", Some(driver)).inspect_err(|_| drivers.standby.end())?;
     let threads = Threads {
-        threads: [replica, standby],
+        threads: [replica, second],
         alive: all_gone,
         is_calling,
         patience: Duration::from_nanos(options.request_timeout.0),
@@ -131,16 +131,16 @@ pub(crate) fn start<S: Hosted + Send, F: Front<S> + 'static>(
     Ok((ended, threads))
 }
 
-impl<S: Hosted, F: Front<S>> Shift<S, F> {
+impl<S: Hosted, F: Front<S>> Drivers<S, F> {
     /// Drives and stands by until the server ends.
     fn work(&self, mut driver: Option<Box<Driver<S, F>>>) {
         let worked = catch_unwind(AssertUnwindSafe(|| {
-            while let Some(driver) = driver.take().or_else(|| self.relay.stand_by()) {
+            while let Some(driver) = driver.take().or_else(|| self.standby.stand_by()) {
                 self.drive(driver);
             }
         }));
         if worked.is_err() {
-            if let Some(driver) = self.relay.take() {
+            if let Some(driver) = self.standby.take() {
                 driver.server.record_panic();
             }
             // If the other thread drives, it ends the server.
@@ -153,7 +153,7 @@ impl<S: Hosted, F: Front<S>> Shift<S, F> {
     /// Ends the server. The first result is kept.
     fn end(&self, result: Result<(), StopError>) {
         let _ = self.ends.try_send(result);
-        self.relay.end();
+        self.standby.end();
     }
 
     /// Drives until the server ends, or until the other thread has taken over.
@@ -163,11 +163,11 @@ impl<S: Hosted, F: Front<S>> Shift<S, F> {
             turn = match turn {
                 Turn::Call(job) => {
                     let calling = Calling::begin(&self.is_calling);
-                    self.relay.leave(driver);
+                    self.standby.leave(driver);
                     let done = job.run();
                     // The other thread may begin the next call as soon as it has the result.
                     drop(calling);
-                    let Some(state) = self.relay.take() else {
+                    let Some(state) = self.standby.take() else {
                         // If the server has ended, nobody needs the result.
                         self.returns.send(Some(done));
                         return;
@@ -183,7 +183,7 @@ impl<S: Hosted, F: Front<S>> Shift<S, F> {
                 }
                 Turn::Over(Next::Now) => driver.turn(Some(Duration::ZERO)),
                 Turn::Over(Next::Later(due)) => {
-                    let sleeps = driver.bell.sleep();
+                    let sleeps = driver.wakeup.sleep();
                     driver.turn(if sleeps {
                         due.map(until)
                     } else {
@@ -219,7 +219,7 @@ impl<S: Hosted, F: Front<S>> Driver<S, F> {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => error!(%error, "polling failed"),
         }
-        self.bell.answer();
+        self.wakeup.clear();
         match self.returned.take() {
             Some(Some(done)) => self.server.take_back(done),
             Some(None) => {

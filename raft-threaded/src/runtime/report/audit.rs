@@ -14,8 +14,8 @@ use tracing::info;
 use crate::base::advice::Advised;
 use crate::runtime::front::Front;
 use crate::runtime::group::ReplicaThread;
-use crate::runtime::group::admin::{Carried, LeaderOrder, LocalOrder, MembersOrder, Order};
 use crate::runtime::report::diagnosis::troubles;
+use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
 use crate::types::error::ClientError;
 use crate::types::membership::Part;
 use crate::types::retry::Failure;
@@ -84,7 +84,7 @@ impl Audit {
 
 impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
     /// Logs an order when it arrives, because its result may come much later, or never.
-    pub(crate) fn note_order(&mut self, request: RequestId, order: &Order) {
+    pub(crate) fn note_order(&mut self, request: RequestId, order: &AdminOp) {
         let Some(what) = describe(order) else {
             return;
         };
@@ -93,7 +93,7 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
         let ordered = Ordered {
             by,
             what,
-            changes_members: matches!(order, Order::Members(_)),
+            changes_members: matches!(order, AdminOp::Members(_)),
             remaining: remaining(order, self.replica.status().configuration).unwrap_or_default(),
         };
         if self
@@ -106,7 +106,7 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
         }
     }
 
-    pub(crate) fn note_done(&mut self, request: RequestId, carried: &Carried) {
+    pub(crate) fn note_done(&mut self, request: RequestId, carried: &AdminOutcome) {
         if let Some(Ordered { by, what, .. }) = self.state.audit.done(request) {
             let configuration = configuration(carried).map(tracing::field::display);
             info!(by, configuration, "done: {what}");
@@ -218,8 +218,8 @@ const fn change_refusal(error: &ClientError) -> Option<&ChangeRefusal> {
 }
 
 /// Returns the present voters that a change leaves; `None` if it leaves all, or is invalid.
-fn remaining(order: &Order, old: &Configuration) -> Option<Vec<Member>> {
-    let Order::Members(MembersOrder::Change(change)) = order else {
+fn remaining(order: &AdminOp, old: &Configuration) -> Option<Vec<Member>> {
+    let AdminOp::Members(MemberOp::Change(change)) = order else {
         return None;
     };
     let new = old.changed(&change.changes).ok()?;
@@ -229,23 +229,23 @@ fn remaining(order: &Order, old: &Configuration) -> Option<Vec<Member>> {
 }
 
 /// Returns the entry with the configuration that resulted from a change of membership.
-const fn configuration(carried: &Carried) -> Option<EntryId> {
+const fn configuration(carried: &AdminOutcome) -> Option<EntryId> {
     match carried {
-        Carried::Out(Outcome::Changed(id)) => Some(*id),
-        Carried::Out(_)
-        | Carried::Existed
-        | Carried::Snapshot(_)
-        | Carried::Part(_)
-        | Carried::Recorded(_)
-        | Carried::Set => None,
+        AdminOutcome::Node(Outcome::Changed(id)) => Some(*id),
+        AdminOutcome::Node(_)
+        | AdminOutcome::Existed
+        | AdminOutcome::Snapshot(_)
+        | AdminOutcome::Part(_)
+        | AdminOutcome::Recorded(_)
+        | AdminOutcome::Set => None,
     }
 }
 
 /// Returns what an order does, or `None` for one that nobody gave, and for those that change nothing and are repeated many
 /// times.
-fn describe(order: &Order) -> Option<String> {
+fn describe(order: &AdminOp) -> Option<String> {
     Some(match order {
-        Order::Members(MembersOrder::Attach { joiners, .. }) => {
+        AdminOp::Members(MemberOp::Attach { joiners, .. }) => {
             let joiners = joiners.iter().map(|joiner| {
                 let (node, address) = (joiner.node, &joiner.address);
                 match joiner.part {
@@ -255,28 +255,28 @@ fn describe(order: &Order) -> Option<String> {
             });
             list(joiners)
         }
-        Order::Members(MembersOrder::Move { to, .. }) => {
+        AdminOp::Members(MemberOp::Move { to, .. }) => {
             format!("move node {} to {}", to.node, to.address)
         }
-        Order::Members(MembersOrder::Change(change)) => {
+        AdminOp::Members(MemberOp::Change(change)) => {
             list(change.changes.iter().map(describe_change))
         }
-        Order::Leader(LeaderOrder::Transfer(Some(node))) => {
+        AdminOp::Leader(LeaderOp::Transfer(Some(node))) => {
             format!("transfer leadership to node {node}")
         }
-        Order::Leader(LeaderOrder::Transfer(None)) => "transfer leadership".to_string(),
-        Order::Leader(LeaderOrder::StepDown) => "make the leader step down".to_string(),
-        Order::Leader(LeaderOrder::Campaign) => "make this node the leader".to_string(),
-        Order::AgreeVersion(version) => format!("agree on version {version} of the commands"),
-        Order::Local(LocalOrder::Init { .. }) => "create a cluster".to_string(),
-        Order::Local(LocalOrder::Solo { .. }) => "make this node a cluster of its own".to_string(),
-        Order::Local(LocalOrder::Reset(_)) => "delete the data of this node".to_string(),
-        Order::Local(LocalOrder::Snapshot) => "take a snapshot".to_string(),
+        AdminOp::Leader(LeaderOp::Transfer(None)) => "transfer leadership".to_string(),
+        AdminOp::Leader(LeaderOp::StepDown) => "make the leader step down".to_string(),
+        AdminOp::Leader(LeaderOp::Campaign) => "make this node the leader".to_string(),
+        AdminOp::AgreeVersion(version) => format!("agree on version {version} of the commands"),
+        AdminOp::Local(LocalOp::Init { .. }) => "create a cluster".to_string(),
+        AdminOp::Local(LocalOp::Solo { .. }) => "make this node a cluster of its own".to_string(),
+        AdminOp::Local(LocalOp::Reset(_)) => "delete the data of this node".to_string(),
+        AdminOp::Local(LocalOp::Snapshot) => "take a snapshot".to_string(),
         // `Server::stopper` logs it.
-        Order::Leader(LeaderOrder::Retire) => return None,
-        Order::Local(LocalOrder::ReadSnapshot(..))
-        | Order::Local(LocalOrder::Record)
-        | Order::Local(LocalOrder::Set(_)) => return None,
+        AdminOp::Leader(LeaderOp::Retire) => return None,
+        AdminOp::Local(LocalOp::ReadSnapshot(..))
+        | AdminOp::Local(LocalOp::Record)
+        | AdminOp::Local(LocalOp::Set(_)) => return None,
     })
 }
 

@@ -8,6 +8,7 @@ use raft_core::{DiskHealth, Member, NodeId, RoleKind, Span, Status, Time};
 
 use crate::base::advice::Advised;
 use crate::transport::{Contact, Transport};
+use crate::types::error::names;
 use crate::types::standing::Standing;
 
 /// The silence after which a connected member is reported. Heartbeats and requests for votes are answered more often.
@@ -151,12 +152,6 @@ pub(crate) fn list<'a>(troubles: impl Iterator<Item = (NodeId, &'a str)>) -> Opt
         });
     let parts: Vec<String> = parts.collect();
     (!parts.is_empty()).then(|| parts.join("; "))
-}
-
-/// Returns the names of nodes, joined by "and".
-pub(crate) fn names(nodes: &[NodeId]) -> String {
-    let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
-    nodes.join(" and ")
 }
 
 #[cfg(test)]

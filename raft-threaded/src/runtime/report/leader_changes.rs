@@ -9,17 +9,17 @@ use raft_core::{
 };
 use tracing::{debug, info, warn};
 
+use crate::base::log_limit::LogLimit;
 use crate::runtime::group::ReplicaThread;
 use crate::runtime::report::diagnosis::{troubles, why_no_leader};
-use crate::transport::Refusals;
 use crate::types::status::writes_fail;
 
 /// An ongoing time in which clients are not served: without a leader, or with one that cannot write.
 #[derive(Debug, Default)]
-pub(crate) struct Vacancy {
+pub(crate) struct Outage {
     /// When the last leader was lost, or missed for the first time; `None` while there is one.
     since: Option<Time>,
-    told: Refusals,
+    told: LogLimit,
     /// The reason why writes fail although there is a leader, as logged.
     writes_fail: Option<String>,
     /// A change of this reason, and when it was found. It is logged if it lasts.
@@ -33,7 +33,7 @@ pub(crate) struct Vacancy {
 }
 
 /// Election timeouts without a leader after which the reason is logged. Most elections take one or two.
-const VACANCY_TIMEOUTS: u64 = 4;
+const OUTAGE_TIMEOUTS: u64 = 4;
 /// The minimum time between two looks for reasons. Heartbeats and elections wake the thread more often.
 const LOOK_INTERVAL: Span = Span::from_millis(250);
 /// The time after which a change is logged. It takes less to connect again, or to notice that a leader is lost.
@@ -41,7 +41,7 @@ const LASTS: Span = Span::from_millis(1_000);
 /// The time without a newly committed entry after which writes are said to fail.
 const STUCK: Span = Span::from_millis(2_000);
 
-impl Vacancy {
+impl Outage {
     /// Records that a leader was found or lost.
     fn note(&mut self, has_leader: bool, now: Time) {
         if !has_leader {
@@ -99,7 +99,7 @@ const FLAPPING: u32 = 3;
 /// The time after which it is logged again.
 const FLAPPING_QUIET: Span = Span::from_millis(600_000);
 /// The time without a leader that is logged until then.
-const FLAPPING_VACANCY: Span = Span::from_millis(15_000);
+const FLAPPING_OUTAGE: Span = Span::from_millis(15_000);
 
 /// Contact with a leader that is lost and found again, as over a bad link.
 #[derive(Debug, Default)]
@@ -142,36 +142,36 @@ impl Flapping {
 
 impl<S: StateMachine, F> ReplicaThread<S, F> {
     /// Logs why there is no leader if that lasts, or why writes fail, and again when the reason changes.
-    pub(crate) fn note_vacancy(&mut self) {
+    pub(crate) fn note_outage(&mut self) {
         let now = self.state.now;
-        if now < self.state.vacancy.look_at {
+        if now < self.state.outage.look_at {
             return;
         }
         let status = self.replica.status();
-        let vacancy = &mut self.state.vacancy;
-        vacancy.note(status.leader.is_some(), now);
-        vacancy.look_at = now + LOOK_INTERVAL;
+        let outage = &mut self.state.outage;
+        outage.note(status.leader.is_some(), now);
+        outage.look_at = now + LOOK_INTERVAL;
         if status.leader.is_some() {
-            vacancy.note_commits(status.commit_index, status.last.index, now);
-            let why = writes_fail(&status, &*self.transport, vacancy.is_stuck(now));
-            if vacancy.note_writes(why, now) {
-                match &vacancy.writes_fail {
+            outage.note_commits(status.commit_index, status.last.index, now);
+            let why = writes_fail(&status, &*self.transport, outage.is_stuck(now));
+            if outage.note_writes(why, now) {
+                match &outage.writes_fail {
                     Some(why) => warn!("writes fail: {why}"),
                     None => info!("writes succeed again"),
                 }
             }
             return;
         }
-        let mut usual = Span(VACANCY_TIMEOUTS * self.state.election_timeout.0);
+        let mut usual = Span(OUTAGE_TIMEOUTS * self.state.election_timeout.0);
         if self.state.flapping.is_quiet(now) {
-            usual = usual.max(FLAPPING_VACANCY);
+            usual = usual.max(FLAPPING_OUTAGE);
         }
-        if !vacancy.lasts(usual, now) {
+        if !outage.lasts(usual, now) {
             return;
         }
         let troubles = troubles(&status, &*self.transport, now);
         if let Some(why) = why_no_leader(&status, &troubles)
-            && vacancy.told.is_news(None, why.clone(), now)
+            && outage.told.allows(None, why.clone(), now)
         {
             warn!("no leader: {why}");
         }
@@ -180,7 +180,7 @@ impl<S: StateMachine, F> ReplicaThread<S, F> {
     /// Logs that this node has found or lost a leader. The reason is logged for each change, but not when the same
     /// leader is heard again.
     pub(super) fn leader_changed(&mut self, term: Term, leader: Option<Member>) {
-        self.state.vacancy.note(leader.is_some(), self.state.now);
+        self.state.outage.note(leader.is_some(), self.state.now);
         let status = self.replica.status();
         let own = status.identity.member.node;
         let leader = leader.map(|leader| leader.node);
@@ -349,15 +349,15 @@ mod tests {
     fn the_time_without_a_leader_restarts_with_each_loss() {
         let usual = Span::from_millis(4_000);
         let at = |millis| Time(0) + Span::from_millis(millis);
-        let mut vacancy = Vacancy::default();
-        vacancy.note(false, at(0));
-        vacancy.note(false, at(3_000));
-        assert!(!vacancy.lasts(usual, at(3_999)));
-        assert!(vacancy.lasts(usual, at(4_000)));
-        vacancy.note(true, at(4_100));
-        vacancy.note(false, at(9_000));
-        assert!(!vacancy.lasts(usual, at(9_100)));
-        assert!(vacancy.lasts(usual, at(13_000)));
+        let mut outage = Outage::default();
+        outage.note(false, at(0));
+        outage.note(false, at(3_000));
+        assert!(!outage.lasts(usual, at(3_999)));
+        assert!(outage.lasts(usual, at(4_000)));
+        outage.note(true, at(4_100));
+        outage.note(false, at(9_000));
+        assert!(!outage.lasts(usual, at(9_100)));
+        assert!(outage.lasts(usual, at(13_000)));
     }
 
     /// Regression: a bad link caused 16,000 lines an hour.
@@ -381,7 +381,7 @@ mod tests {
     /// A node that waits for a snapshot has old entries that it does not know to be committed.
     #[test]
     fn writes_are_stuck_if_new_entries_wait_and_none_is_committed() {
-        let mut vacancy = Vacancy::default();
+        let mut outage = Outage::default();
         for (millis, commit, last, expected) in [
             (0, 3, 5, false),
             (8_999, 3, 5, false),
@@ -394,14 +394,14 @@ mod tests {
             (13_002, 7, 7, false),
         ] {
             let now = Time(0) + Span::from_millis(millis);
-            vacancy.note_commits(Index(commit), Index(last), now);
-            assert_eq!(vacancy.is_stuck(now), expected, "after {millis} ms");
+            outage.note_commits(Index(commit), Index(last), now);
+            assert_eq!(outage.is_stuck(now), expected, "after {millis} ms");
         }
     }
 
     #[test]
     fn only_lasting_reasons_are_logged() {
-        let mut vacancy = Vacancy::default();
+        let mut outage = Outage::default();
         let full = || Some("the disk is full".to_string());
         let lost = || Some("the leader cannot be reached".to_string());
         let found = [
@@ -418,7 +418,7 @@ mod tests {
         ];
         for (millis, why, expected) in found {
             let now = Time(0) + Span::from_millis(millis);
-            assert_eq!(vacancy.note_writes(why, now), expected, "after {millis} ms");
+            assert_eq!(outage.note_writes(why, now), expected, "after {millis} ms");
         }
     }
 }

@@ -72,7 +72,7 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             patience.0 / 1_000_000
         );
         self.state.leader_changes.machine_hangs = true;
-        let request = self.wait_for(Waiter::Order(Completion::call(drop)));
+        let request = self.wait_for(Waiter::Admin(Completion::call(drop)));
         self.input(Input::TransferLeadership { request, to: None });
     }
 }

@@ -1,9 +1,12 @@
 //! Administration of a node by a program that embeds it: membership, leadership and the store.
 
+use std::path::Path;
+
 use raft_core::replica::StateMachine;
 use raft_core::{ClusterId, EntryId, MembershipChange, NodeId, Term};
 
 use crate::server::client::Client;
+use crate::storage::folder::backup::{BackupError, save_backup};
 use crate::types::error::ClientError;
 use crate::types::membership::{Alone, Force, Joiner};
 use crate::types::status::MemberStatus;
@@ -126,7 +129,7 @@ impl<S: StateMachine> Client<S> {
     /// ([`crate::init_joiner`]), when an operator says so: a program that creates a cluster because its data is missing
     /// creates a second one after the loss of a disk. Add the other nodes with [`Client::attach`].
     ///
-    /// `address` is where peers reach this node: `host:port`. Returns false if the node already is a member at this
+    /// `address` is where peers reach this node: `shared:port`. Returns false if the node already is a member at this
     /// address, so an interrupted call can be repeated.
     ///
     /// # Errors
@@ -171,5 +174,22 @@ impl<S: StateMachine> Client<S> {
     /// Returns the members according to this node's log, or `None` once the server has stopped.
     pub fn members(&self) -> Option<Vec<MemberStatus>> {
         self.status().map(|status| status.members)
+    }
+
+    /// Writes a backup of this node's state to a new file while the node goes on. Returns the last entry in it.
+    ///
+    /// The backup has everything that this node has applied. To be sure that it has all writes that were acknowledged
+    /// before, make a [`Client::query`] first. [`restore_backup`](crate::restore_backup) makes a new cluster from it.
+    ///
+    /// # Errors
+    ///
+    /// If the node cannot take a snapshot, or the file cannot be written. An existing file is not replaced.
+    pub fn backup(&self, to: &Path) -> Result<EntryId, BackupError> {
+        let id = self.snapshot()?;
+        save_backup(to, |offset| {
+            let part = self.requests.read_snapshot(id, offset).wait()?;
+            Ok::<_, BackupError>(part?)
+        })?;
+        Ok(id)
     }
 }

@@ -12,17 +12,16 @@ use raft_core::{
 };
 
 use crate::base::slot::Slot;
-use crate::remote::Counts;
-use crate::runtime::front::Request;
-use crate::runtime::group::admin::{
-    Carried, LeaderOrder, LocalOrder, MembersOrder, Order, Setting,
-};
 use crate::runtime::group::calls::Call;
 use crate::runtime::group::replies::{Completion, Waiter};
-use crate::runtime::host::start::Doors;
+use crate::runtime::host::start::ServerHandle;
+use crate::runtime::request::{
+    AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp, Request, Setting,
+};
 use crate::server::client::pending::Pending;
-use crate::transport::identify::Move;
+use crate::server::ports::Counts;
 use crate::types::error::ClientError;
+use crate::types::membership::Move;
 use crate::types::membership::{Alone, Force, Joiner};
 use crate::types::status::ServerStatus;
 
@@ -48,12 +47,12 @@ use crate::types::status::ServerStatus;
 /// thread that waits. If calls of your state machine take long there, use [`Client::submit`](crate::Client::submit). The
 /// servers start with a request when it is awaited or dropped, or at the latest with their next heartbeat.
 pub struct AsyncClient<S: StateMachine> {
-    doors: Doors<S>,
+    handle: ServerHandle<S>,
 }
 
 impl<S: StateMachine> Clone for AsyncClient<S> {
     fn clone(&self) -> Self {
-        Self::new(self.doors.clone())
+        Self::new(self.handle.clone())
     }
 }
 
@@ -64,8 +63,8 @@ impl<S: StateMachine> fmt::Debug for AsyncClient<S> {
 }
 
 impl<S: StateMachine> AsyncClient<S> {
-    pub(crate) const fn new(doors: Doors<S>) -> Self {
-        Self { doors }
+    pub(crate) const fn new(handle: ServerHandle<S>) -> Self {
+        Self { handle }
     }
 
     /// Replicates a command, as [`Client::propose`](crate::Client::propose).
@@ -105,7 +104,7 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Returns the status of the server, or an error once it has stopped.
     pub fn status(&self) -> Pending<ServerStatus> {
-        let counts = Arc::clone(&self.doors.counts);
+        let counts = Arc::clone(&self.handle.counts);
         self.send(|answer: Completion<ServerStatus>| {
             let answer = Completion::call(move |status| {
                 answer.end(status.map(|status| counts.added_to(status)));
@@ -116,19 +115,19 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Returns the counters of the server's ports for clients in other processes.
     pub(crate) fn counts(&self) -> Arc<Counts> {
-        Arc::clone(&self.doors.counts)
+        Arc::clone(&self.handle.counts)
     }
 
     /// Changes the membership, as [`Client::change_membership`](crate::Client::change_membership).
     pub fn change_membership(&self, change: MembershipChange) -> Pending<EntryId> {
-        self.order(Order::Members(MembersOrder::Change(change)), changed)
+        self.order(AdminOp::Members(MemberOp::Change(change)), changed)
     }
 
     /// Adds nodes, as [`Client::attach`](crate::Client::attach).
     pub fn attach(&self, joiners: Vec<Joiner>) -> Pending<EntryId> {
         let expect = None;
         self.order(
-            Order::Members(MembersOrder::Attach { joiners, expect }),
+            AdminOp::Members(MemberOp::Attach { joiners, expect }),
             changed,
         )
     }
@@ -158,7 +157,7 @@ impl<S: StateMachine> AsyncClient<S> {
         force: Force,
     ) -> Pending<EntryId> {
         let address = address.into();
-        let order = Order::Members(MembersOrder::Move {
+        let order = AdminOp::Members(MemberOp::Move {
             to: Move { node, address },
             expect: None,
             force,
@@ -169,42 +168,42 @@ impl<S: StateMachine> AsyncClient<S> {
     /// Lets the members agree on a version of the commands, as
     /// [`Client::agree_version`](crate::Client::agree_version).
     pub fn agree_version(&self, version: u32) -> Pending<EntryId> {
-        self.order(Order::AgreeVersion(version), changed)
+        self.order(AdminOp::AgreeVersion(version), changed)
     }
 
     /// Transfers leadership, as [`Client::transfer_leadership`](crate::Client::transfer_leadership).
     pub fn transfer_leadership(&self, to: Option<NodeId>) -> Pending<Term> {
-        self.order(Order::Leader(LeaderOrder::Transfer(to)), transferred)
+        self.order(AdminOp::Leader(LeaderOp::Transfer(to)), transferred)
     }
 
     /// Transfers leadership because this server is stopping.
     pub(crate) fn retire(&self) -> Pending<Term> {
-        self.order(Order::Leader(LeaderOrder::Retire), transferred)
+        self.order(AdminOp::Leader(LeaderOp::Retire), transferred)
     }
 
     /// Makes the leader step down, as [`Client::step_down`](crate::Client::step_down).
     pub fn step_down(&self) -> Pending<Term> {
-        self.order(Order::Leader(LeaderOrder::StepDown), transferred)
+        self.order(AdminOp::Leader(LeaderOp::StepDown), transferred)
     }
 
     /// Makes this node the leader, as [`Client::campaign`](crate::Client::campaign).
     pub fn campaign(&self) -> Pending<Term> {
-        self.order(Order::Leader(LeaderOrder::Campaign), transferred)
+        self.order(AdminOp::Leader(LeaderOp::Campaign), transferred)
     }
 
     /// Creates a cluster with this node as its only voter, as [`Client::init`](crate::Client::init).
     pub fn init(&self, node: NodeId, address: impl Into<String>) -> Pending<bool> {
         let address = address.into();
         self.order(
-            Order::Local(LocalOrder::Init { node, address }),
+            AdminOp::Local(LocalOp::Init { node, address }),
             |carried| match carried {
-                Carried::Out(Outcome::Alone { .. }) => true,
-                Carried::Existed => false,
-                Carried::Out(_)
-                | Carried::Snapshot(_)
-                | Carried::Part(_)
-                | Carried::Recorded(_)
-                | Carried::Set => {
+                AdminOutcome::Node(Outcome::Alone { .. }) => true,
+                AdminOutcome::Existed => false,
+                AdminOutcome::Node(_)
+                | AdminOutcome::Snapshot(_)
+                | AdminOutcome::Part(_)
+                | AdminOutcome::Recorded(_)
+                | AdminOutcome::Set => {
                     unreachable!("expected a new cluster, got {carried:?}")
                 }
             },
@@ -214,25 +213,22 @@ impl<S: StateMachine> AsyncClient<S> {
     /// Makes this node a single-node cluster, as [`Client::solo`](crate::Client::solo).
     pub fn solo(&self, expect: ClusterId, force: Force) -> Pending<Alone> {
         let expect = Some(expect);
-        self.order(
-            Order::Local(LocalOrder::Solo { expect, force }),
-            |carried| {
-                let Carried::Out(Outcome::Alone { committed, last }) = carried else {
-                    unreachable!("expected `Alone`, got {carried:?}");
-                };
-                Alone {
-                    committed: committed.0,
-                    last: last.0,
-                }
-            },
-        )
+        self.order(AdminOp::Local(LocalOp::Solo { expect, force }), |carried| {
+            let AdminOutcome::Node(Outcome::Alone { committed, last }) = carried else {
+                unreachable!("expected `Alone`, got {carried:?}");
+            };
+            Alone {
+                committed: committed.0,
+                last: last.0,
+            }
+        })
     }
 
     /// Deletes all data of this node, as [`Client::reset`](crate::Client::reset).
     pub fn reset(&self, force: Force) -> Pending<()> {
-        self.order(Order::Local(LocalOrder::Reset(force)), |carried| {
+        self.order(AdminOp::Local(LocalOp::Reset(force)), |carried| {
             assert!(
-                matches!(carried, Carried::Out(Outcome::Emptied)),
+                matches!(carried, AdminOutcome::Node(Outcome::Emptied)),
                 "expected `Emptied`, got {carried:?}"
             );
         })
@@ -240,8 +236,8 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Takes a snapshot, as [`Client::snapshot`](crate::Client::snapshot).
     pub fn snapshot(&self) -> Pending<EntryId> {
-        self.order(Order::Local(LocalOrder::Snapshot), |carried| {
-            let Carried::Snapshot(id) = carried else {
+        self.order(AdminOp::Local(LocalOp::Snapshot), |carried| {
+            let AdminOutcome::Snapshot(id) = carried else {
                 unreachable!("expected a snapshot, got {carried:?}");
             };
             id
@@ -255,9 +251,9 @@ impl<S: StateMachine> AsyncClient<S> {
         offset: u64,
     ) -> Pending<Result<Chunk, SnapshotError>> {
         self.order(
-            Order::Local(LocalOrder::ReadSnapshot(id, offset)),
+            AdminOp::Local(LocalOp::ReadSnapshot(id, offset)),
             |carried| {
-                let Carried::Part(part) = carried else {
+                let AdminOutcome::Part(part) = carried else {
                     unreachable!("expected a part of a snapshot, got {carried:?}");
                 };
                 part
@@ -267,8 +263,8 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Returns the latest calls of the node, as the pieces of a recording.
     pub(crate) fn record(&self) -> Pending<Vec<Bytes>> {
-        self.order(Order::Local(LocalOrder::Record), |carried| {
-            let Carried::Recorded(pieces) = carried else {
+        self.order(AdminOp::Local(LocalOp::Record), |carried| {
+            let AdminOutcome::Recorded(pieces) = carried else {
                 unreachable!("expected a recording, got {carried:?}");
             };
             pieces
@@ -277,23 +273,20 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Records the content of commands from now on.
     pub(crate) fn record_commands(&self) -> Pending<()> {
-        self.order(
-            Order::Local(LocalOrder::Set(Setting::WholeCommands)),
-            |_| (),
-        )
+        self.order(AdminOp::Local(LocalOp::Set(Setting::WholeCommands)), |_| ())
     }
 
     /// Sets the interval at which the members compare their states.
     pub(crate) fn compare_states(&self, interval: Span) -> Pending<()> {
         self.order(
-            Order::Local(LocalOrder::Set(Setting::CompareInterval(interval))),
+            AdminOp::Local(LocalOp::Set(Setting::CompareInterval(interval))),
             |_| (),
         )
     }
 
-    fn order<T: Send + 'static>(&self, order: Order, read: fn(Carried) -> T) -> Pending<T> {
-        self.request(Request::Order(order), |answer| {
-            Waiter::Order(Completion::call(move |result| answer.end(result.map(read))))
+    fn order<T: Send + 'static>(&self, order: AdminOp, read: fn(AdminOutcome) -> T) -> Pending<T> {
+        self.request(Request::Admin(order), |answer| {
+            Waiter::Admin(Completion::call(move |result| answer.end(result.map(read))))
         })
     }
 
@@ -309,18 +302,18 @@ impl<S: StateMachine> AsyncClient<S> {
     pub(crate) fn send<T>(&self, call: impl FnOnce(Completion<T>) -> Call<S>) -> Pending<T> {
         let outcome = Arc::new(Slot::new(None));
         let answer = Completion::pending(Arc::clone(&outcome));
-        let host = match self.put(call(answer)) {
-            Ok(()) if self.doors.host.is_none() => {
-                self.ring();
+        let shared = match self.put(call(answer)) {
+            Ok(()) if self.handle.shared.is_none() => {
+                self.notify();
                 None
             }
-            Ok(()) => self.doors.host.clone(),
+            Ok(()) => self.handle.shared.clone(),
             Err(error) => {
                 outcome.change(|place| *place = Some(Err(error)));
                 None
             }
         };
-        Pending::new(outcome, host)
+        Pending::new(outcome, shared)
     }
 
     /// Queues a command without waking the server.
@@ -337,11 +330,11 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Queues a call without waking the server.
     pub(crate) fn put(&self, call: Call<S>) -> Result<(), ClientError> {
-        let (call, error) = match self.doors.calls.put(call) {
+        let (call, error) = match self.handle.calls.put(call) {
             Ok(()) => return Ok(()),
             Err(TrySendError::Full(call)) => {
                 // The queue may be full of calls for which the server was never woken.
-                self.ring();
+                self.notify();
                 (call, ClientError::Overloaded)
             }
             Err(TrySendError::Disconnected(call)) => (call, ClientError::Stopped),
@@ -353,28 +346,28 @@ impl<S: StateMachine> AsyncClient<S> {
     }
 
     /// Wakes the server.
-    pub(crate) fn ring(&self) {
-        self.doors.calls.ring();
+    pub(crate) fn notify(&self) {
+        self.handle.calls.notify();
     }
 
     /// Wakes the server, or drives it on this thread if a host allows that. The caller waits for an answer next.
     pub(crate) fn drive(&self) {
-        match &self.doors.host {
-            Some(host) => host.drive(),
-            None => self.ring(),
+        match &self.handle.shared {
+            Some(shared) => shared.drive(),
+            None => self.notify(),
         }
     }
 }
 
-fn changed(carried: Carried) -> EntryId {
-    let Carried::Out(Outcome::Changed(id)) = carried else {
+fn changed(carried: AdminOutcome) -> EntryId {
+    let AdminOutcome::Node(Outcome::Changed(id)) = carried else {
         unreachable!("expected `Changed`, got {carried:?}");
     };
     id
 }
 
-fn transferred(carried: Carried) -> Term {
-    let Carried::Out(Outcome::Transferred(term)) = carried else {
+fn transferred(carried: AdminOutcome) -> Term {
+    let AdminOutcome::Node(Outcome::Transferred(term)) = carried else {
         unreachable!("expected `Transferred`, got {carried:?}");
     };
     term

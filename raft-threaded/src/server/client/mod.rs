@@ -14,7 +14,7 @@ use raft_core::replica::{Serial, SessionId, Stale, StateMachine};
 use raft_core::{Consistency, Term};
 
 use crate::runtime::group::replies::Completion;
-use crate::runtime::host::start::Doors;
+use crate::runtime::host::start::ServerHandle;
 use crate::server::client::futures::AsyncClient;
 use crate::server::client::queue::Queue;
 use crate::server::client::session::Session;
@@ -44,9 +44,9 @@ impl<S: StateMachine> fmt::Debug for Client<S> {
 }
 
 impl<S: StateMachine> Client<S> {
-    pub(crate) const fn new(doors: Doors<S>) -> Self {
+    pub(crate) const fn new(handle: ServerHandle<S>) -> Self {
         Self {
-            requests: AsyncClient::new(doors),
+            requests: AsyncClient::new(handle),
         }
     }
 
@@ -120,7 +120,7 @@ impl<S: StateMachine> Client<S> {
         F: FnOnce(Result<S::Reply, ClientError>) + Send + 'static,
     {
         self.requests.put_command(command, Completion::call(done))?;
-        self.requests.ring();
+        self.requests.notify();
         Ok(())
     }
 

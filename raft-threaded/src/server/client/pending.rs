@@ -5,12 +5,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use crate::base::slot::Slot;
-use crate::runtime::host::shared::Host;
+use crate::base::slot::Outcome;
+use crate::runtime::host::shared::SharedThread;
 use crate::types::error::ClientError;
-
-/// The place for the result of a request.
-pub(crate) type Outcome<T, E = ClientError> = Slot<Option<Result<T, E>>>;
 
 /// A request that is under way. Await it on any executor, or block the thread with [`Pending::wait`].
 ///
@@ -22,7 +19,7 @@ pub(crate) type Outcome<T, E = ClientError> = Slot<Option<Result<T, E>>>;
 pub struct Pending<T, E = ClientError> {
     outcome: Arc<Outcome<T, E>>,
     /// The host that this request was not announced to yet, if the servers share one.
-    host: Option<Arc<Host>>,
+    shared: Option<Arc<SharedThread>>,
     has_yielded: bool,
 }
 
@@ -34,10 +31,13 @@ impl<T, E> fmt::Debug for Pending<T, E> {
 
 impl<T, E> Pending<T, E> {
     /// Creates the client's side of a request that was announced to its server, unless there is a host.
-    pub(crate) const fn new(outcome: Arc<Outcome<T, E>>, host: Option<Arc<Host>>) -> Self {
+    pub(crate) const fn new(
+        outcome: Arc<Outcome<T, E>>,
+        shared: Option<Arc<SharedThread>>,
+    ) -> Self {
         Self {
             outcome,
-            host,
+            shared,
             has_yielded: false,
         }
     }
@@ -52,8 +52,8 @@ impl<T, E> Pending<T, E> {
     /// As documented for the call with the same name of [`Client`](crate::Client) or
     /// [`RemoteClient`](crate::RemoteClient).
     pub fn wait(mut self) -> Result<T, E> {
-        if let Some(host) = self.host.take() {
-            host.drive();
+        if let Some(shared) = self.shared.take() {
+            shared.drive();
         }
         self.outcome.wait(Option::take)
     }
@@ -63,17 +63,17 @@ impl<T, E> Future for Pending<T, E> {
     type Output = Result<T, E>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Some(host) = self.host.take() {
+        if let Some(shared) = self.shared.take() {
             if let Some(result) = self.outcome.look(Option::take) {
                 return Poll::Ready(result);
             }
             if !self.has_yielded {
                 // Let the other tasks make their requests first, so that the servers handle all of them together.
-                (self.host, self.has_yielded) = (Some(host), true);
+                (self.shared, self.has_yielded) = (Some(shared), true);
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            host.drive();
+            shared.drive();
         }
         self.outcome.poll(context, Option::take)
     }
@@ -81,8 +81,8 @@ impl<T, E> Future for Pending<T, E> {
 
 impl<T, E> Drop for Pending<T, E> {
     fn drop(&mut self) {
-        if let Some(host) = &self.host {
-            host.bell().ring();
+        if let Some(shared) = &self.shared {
+            shared.wakeup().notify();
         }
     }
 }
@@ -94,15 +94,16 @@ mod tests {
     use mio::{Poll as Poller, Token};
 
     use super::*;
-    use crate::base::inbox::Bell;
+    use crate::base::inbox::Wakeup;
+    use crate::base::slot::Slot;
 
-    fn pending() -> (Arc<Host>, Pending<u8>, Poller) {
+    fn pending() -> (Arc<SharedThread>, Pending<u8>, Poller) {
         let poller = Poller::new().unwrap();
-        let bell = Bell::new(poller.registry(), Token(0)).unwrap();
-        let host = Arc::new(Host::new(bell));
+        let wakeup = Wakeup::new(poller.registry(), Token(0)).unwrap();
+        let shared = Arc::new(SharedThread::new(wakeup));
         let outcome = Arc::new(Slot::new(None));
-        let pending = Pending::new(outcome, Some(Arc::clone(&host)));
-        (host, pending, poller)
+        let pending = Pending::new(outcome, Some(Arc::clone(&shared)));
+        (shared, pending, poller)
     }
 
     /// Otherwise the command would stay in the inbox until the servers have other work.
@@ -110,24 +111,24 @@ mod tests {
     fn a_dropped_request_still_wakes_the_host() {
         let mut context = Context::from_waker(Waker::noop());
         for polls in 0..2 {
-            let (host, mut pending, _poller) = pending();
+            let (shared, mut pending, _poller) = pending();
             for _ in 0..polls {
                 assert!(Pin::new(&mut pending).poll(&mut context).is_pending());
             }
-            assert!(!host.bell().is_rung(), "woken too early");
+            assert!(!shared.wakeup().is_notified(), "woken too early");
             drop(pending);
-            assert!(host.bell().is_rung());
+            assert!(shared.wakeup().is_notified());
         }
     }
 
     #[test]
     fn a_reply_before_the_first_poll_is_returned_at_once() {
-        let (host, mut pending, _poller) = pending();
+        let (shared, mut pending, _poller) = pending();
         pending.outcome.change(|place| *place = Some(Ok(7)));
         let mut context = Context::from_waker(Waker::noop());
         let polled = Pin::new(&mut pending).poll(&mut context);
         assert_eq!(polled, Poll::Ready(Ok(7)));
         drop(pending);
-        assert!(!host.bell().is_rung());
+        assert!(!shared.wakeup().is_notified());
     }
 }

@@ -141,7 +141,7 @@ where
         make: impl FnOnce(&Processors<State>) -> Result<Call, EnqueueError> + Send + 'static,
     ) -> Pending<Result<Call, EnqueueError>> {
         self.send(|answer| {
-            calls::Call::Look(Box::new(move |processors| {
+            calls::Call::Inspect(Box::new(move |processors| {
                 answer.end(Ok(make(processors)));
             }))
         })

@@ -93,7 +93,7 @@ impl<S: StateMachine> Queue<S> {
     /// Wakes the server for the submitted commands, without waiting for replies.
     pub fn flush(&mut self) {
         if core::mem::take(&mut self.untold) > 0 {
-            self.client.requests.ring();
+            self.client.requests.notify();
         }
     }
 
@@ -128,9 +128,9 @@ mod tests {
     use raft_core::replica::{Applied, Serde};
 
     use super::*;
-    use crate::base::inbox::{self, Bell, Inbox};
+    use crate::base::inbox::{self, Inbox, Wakeup};
     use crate::runtime::group::calls::Call;
-    use crate::runtime::host::start::Doors;
+    use crate::runtime::host::start::ServerHandle;
 
     struct Nothing;
 
@@ -155,23 +155,23 @@ mod tests {
     /// A server with a bounded inbox that reads it only when woken.
     struct Subject {
         queue: Queue<Nothing>,
-        bell: Arc<Bell>,
+        wakeup: Arc<Wakeup>,
         calls: Inbox<Call<Nothing>>,
         _poll: Poll,
     }
 
     fn subject(room: usize) -> Subject {
         let poll = Poll::new().unwrap();
-        let bell = Bell::new(poll.registry(), Token(0)).unwrap();
-        let (outlet, calls) = inbox::inbox(room, &bell);
-        let doors = Doors {
+        let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
+        let (outlet, calls) = inbox::inbox(room, &wakeup);
+        let handle = ServerHandle {
             calls: outlet,
-            host: None,
+            shared: None,
             counts: Arc::default(),
         };
         Subject {
-            queue: Client::new(doors).queue(),
-            bell,
+            queue: Client::new(handle).queue(),
+            wakeup,
             calls,
             _poll: poll,
         }
@@ -182,13 +182,13 @@ mod tests {
     fn many_submitted_commands_wake_the_server_without_a_wait() {
         let mut subject = subject(2 * UNTOLD_MAX);
         for _ in 0..2 {
-            subject.bell.answer();
+            subject.wakeup.clear();
             for token in 1..UNTOLD_MAX {
                 subject.queue.submit(token as u64, Serde(1)).unwrap();
             }
-            assert!(!subject.bell.is_rung(), "woken before the limit");
+            assert!(!subject.wakeup.is_notified(), "woken before the limit");
             subject.queue.submit(0, Serde(1)).unwrap();
-            assert!(subject.bell.is_rung());
+            assert!(subject.wakeup.is_notified());
         }
     }
 
@@ -196,14 +196,14 @@ mod tests {
     fn a_submission_to_a_full_inbox_wakes_the_server() {
         let Subject {
             mut queue,
-            bell,
+            wakeup,
             calls,
             ..
         } = subject(1);
         queue.submit(1, Serde(1)).unwrap();
-        assert!(!bell.is_rung());
+        assert!(!wakeup.is_notified());
         assert_eq!(queue.submit(2, Serde(1)), Err(ClientError::Overloaded));
-        assert!(bell.is_rung());
+        assert!(wakeup.is_notified());
         drop(calls.take());
         queue.submit(2, Serde(1)).unwrap();
         assert_eq!(queue.wait(), Some((1, Err(ClientError::Stopped))));

@@ -7,12 +7,12 @@ use raft_core::wal::{Disk, DiskError};
 
 /// Forwards operations to a disk until the flag is set. After that, operations fail.
 #[derive(Clone, Debug)]
-pub(crate) struct Ending<D> {
+pub(crate) struct AbortableDisk<D> {
     disk: D,
     ending: Arc<AtomicBool>,
 }
 
-impl<D: Disk> Ending<D> {
+impl<D: Disk> AbortableDisk<D> {
     pub(crate) fn new(disk: D) -> Self {
         Self {
             disk,
@@ -39,7 +39,7 @@ impl<D: Disk> Ending<D> {
 
 const FILE: &str = "a snapshot";
 
-impl<D: Disk> Disk for Ending<D> {
+impl<D: Disk> Disk for AbortableDisk<D> {
     type File = D::File;
 
     fn open(&mut self, name: &str) -> Result<D::File, DiskError> {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use raft_core::wal::{Disk, DiskError};
+use raft_core::wal::{Disk, DiskError, RecoveryError, Wal};
+use raft_core::{ClusterId, Configuration, GroupId, Identity, Member};
 
 /// A directory of files in memory. Clones share the files, which exist until the last clone is dropped.
 ///
@@ -44,6 +45,30 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl MemoryDisk {
+    /// Creates a disk with the empty log of a member.
+    pub(crate) fn with_log(
+        cluster: ClusterId,
+        member: Member,
+        configuration: &Configuration,
+    ) -> Result<Self, RecoveryError> {
+        let identity = Identity {
+            group: GroupId(0),
+            cluster,
+            member,
+        };
+        let mut disk = Self::new();
+        Wal::create(&mut disk, identity, configuration)?;
+        Ok(disk)
+    }
+
+    /// Creates the disk of a cluster of one.
+    #[cfg(test)]
+    pub(crate) fn of_one_voter() -> Self {
+        let (node, store) = (raft_core::NodeId(1), raft_core::StorageId(1));
+        let member = Member { node, store };
+        Self::with_log(ClusterId(1), member, &Configuration::of_voters([member])).unwrap()
+    }
+
     /// Creates an empty disk.
     #[must_use]
     pub fn new() -> Self {

@@ -8,12 +8,10 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use raft_core::replica::StateMachine;
 use raft_core::wal::{self, Chunk, SnapshotError, WalOptions};
 use raft_core::{ClusterId, EntryId, GroupId, Identity, Member, NodeId, StorageId};
 
 use crate::base::random::random;
-use crate::server::client::Client;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::new_file::{NewFile, folder_of};
 use crate::storage::folder::recovery;
@@ -45,25 +43,6 @@ pub enum BackupError {
     /// The folder of the backup, or the new data folder, cannot be used.
     #[error(transparent)]
     Folder(#[from] StartError),
-}
-
-impl<S: StateMachine> Client<S> {
-    /// Writes a backup of this node's state to a new file while the node goes on. Returns the last entry in it.
-    ///
-    /// The backup has everything that this node has applied. To be sure that it has all writes that were acknowledged
-    /// before, make a [`Client::query`] first. [`restore_backup`] makes a new cluster from it.
-    ///
-    /// # Errors
-    ///
-    /// If the node cannot take a snapshot, or the file cannot be written. An existing file is not replaced.
-    pub fn backup(&self, to: &Path) -> Result<EntryId, BackupError> {
-        let id = self.snapshot()?;
-        save_backup(to, |offset| {
-            let part = self.requests.read_snapshot(id, offset).wait()?;
-            Ok::<_, BackupError>(part?)
-        })?;
-        Ok(id)
-    }
 }
 
 /// Writes a backup from the parts of a snapshot, which `read` returns by their offset.
@@ -129,10 +108,10 @@ pub fn restore_backup(
     let (mut disk, name) = opened(backup)?;
     let identity = Identity {
         group: GroupId(0),
-        cluster: ClusterId(random()?),
+        cluster: ClusterId(random().map_err(StartError::from)?),
         member: Member {
             node,
-            store: StorageId(random()?),
+            store: StorageId(random().map_err(StartError::from)?),
         },
     };
     let target = Target::claim(data)?;

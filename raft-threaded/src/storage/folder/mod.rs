@@ -12,9 +12,7 @@ use raft_core::{ClusterId, Configuration, GroupId, Identity, Member, NodeId, Sto
 
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
-use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::folder::salvage::SALVAGING;
-use crate::transport::in_process::address_of;
 use crate::types::address::{is_one_place, parse_address};
 use crate::types::error::StartError;
 
@@ -218,50 +216,6 @@ pub fn identity_of(data: &Path) -> Result<Identity, StartError> {
 pub fn inspect(data: &Path, show: impl FnMut(InspectedFile)) -> Result<(), StartError> {
     let mut disk = open_to_read(data)?;
     wal::inspect(&mut disk, show).map_err(|error| recovery(data, error))
-}
-
-/// Creates the in-memory disks of a new cluster, like [`init`] for folders.
-pub(crate) fn init_in_memory(nodes: &[NodeId]) -> Result<Vec<MemoryDisk>, StartError> {
-    let cluster = ClusterId(random()?);
-    let mut members = Vec::new();
-    let mut configuration = Configuration::default();
-    for &node in nodes {
-        let store = StorageId(random()?);
-        let member = Member { node, store };
-        if configuration.member_of(node).is_some() {
-            return Err(StartError::Running { node });
-        }
-        configuration.voters.insert(member);
-        configuration.addresses.insert(member, address_of(node));
-        members.push(member);
-    }
-    let disks = members.into_iter().map(|member| {
-        let group = GroupId(0);
-        let identity = Identity {
-            group,
-            cluster,
-            member,
-        };
-        in_memory(identity, &configuration)
-    });
-    disks.collect()
-}
-
-/// Creates the in-memory disk of a node that is to be attached, like [`init_joiner`] for a folder.
-pub(crate) fn init_joiner_in_memory(node: NodeId) -> Result<MemoryDisk, StartError> {
-    let store = StorageId(random()?);
-    let identity = Identity {
-        group: GroupId(0),
-        cluster: ClusterId::NONE,
-        member: Member { node, store },
-    };
-    in_memory(identity, &Configuration::default())
-}
-
-fn in_memory(identity: Identity, configuration: &Configuration) -> Result<MemoryDisk, StartError> {
-    let mut disk = MemoryDisk::new();
-    Wal::create(&mut disk, identity, configuration)?;
-    Ok(disk)
 }
 
 /// Opens a folder that holds a log. Other folders are not modified.

@@ -97,8 +97,8 @@ pub fn solo_stopped_at(
     let outcome = stopped.run(Input::Solo {
         request: RequestId(1),
         expect: expect.unwrap_or(identity.cluster),
-        cluster: ClusterId(random()?),
-        store: StorageId(random()?),
+        cluster: ClusterId(random().map_err(StartError::from)?),
+        store: StorageId(random().map_err(StartError::from)?),
     })?;
     let Outcome::Alone { committed, last } = outcome else {
         return Err(refused(outcome));
@@ -183,7 +183,7 @@ pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError
     let (mut wal, restored) = recover(data, open(data)?)?;
     let node = Node::new(Time(0), Options::default(), restored)?;
     check_reset(&node.status(), force)?;
-    wal.wipe(StorageId(random()?))?;
+    wal.wipe(StorageId(random().map_err(StartError::from)?))?;
     let emptied = wal.identity();
     wal.close()?;
     Ok(emptied)

@@ -30,7 +30,7 @@ pub fn salvage(folders: &[PathBuf], node: NodeId, to: &Path) -> Result<Salvaged,
     let mut disks = disks.collect::<Result<Vec<FileDisk>, StartError>>()?;
     let member = Member {
         node,
-        store: StorageId(random()?),
+        store: StorageId(random().map_err(StartError::from)?),
     };
     let target = Target::claim(to)?;
     let new = FileDisk::open(target.begun())?;

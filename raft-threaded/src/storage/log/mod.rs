@@ -12,7 +12,7 @@ use crate::base::inbox::Outlet;
 use crate::storage::log::writer::{LogEvent, LogJob, LogWork};
 
 /// Processes log jobs in order. Results arrive as [`LogEvent`]s.
-pub(crate) trait Lane: Send {
+pub(crate) trait LogWriter: Send {
     /// Queues a job. Returns false if the log has failed or was closed.
     fn ask(&mut self, job: LogJob) -> bool;
 
@@ -24,7 +24,7 @@ pub(crate) trait Lane: Send {
 }
 
 /// A log with a thread of its own.
-impl Lane for Sender<LogJob> {
+impl LogWriter for Sender<LogJob> {
     fn ask(&mut self, job: LogJob) -> bool {
         self.send(job).is_ok()
     }
@@ -38,12 +38,12 @@ impl Lane for Sender<LogJob> {
 ///
 /// It writes no idle markers while the log is in use: they would cost as much as a record, and only protect the last
 /// record.
-pub(crate) struct AtOnce<D: Disk> {
+pub(crate) struct InlineLog<D: Disk> {
     /// `None` after the log has failed or was closed.
     log: Option<LogWork<D>>,
 }
 
-impl<D: Disk> AtOnce<D> {
+impl<D: Disk> InlineLog<D> {
     /// Takes ownership of a log. `events` must have capacity for the results of one round of jobs.
     pub(crate) fn new(
         wal: Wal<D>,
@@ -56,7 +56,7 @@ impl<D: Disk> AtOnce<D> {
     }
 }
 
-impl<D: Disk + Send> Lane for AtOnce<D>
+impl<D: Disk + Send> LogWriter for InlineLog<D>
 where
     D::File: Send,
 {

@@ -94,7 +94,6 @@ mod tests {
 
     use super::*;
     use crate::storage::disk::memory::MemoryDisk;
-    use crate::storage::folder::init_in_memory;
 
     const OPTIONS: WalOptions = WalOptions {
         segment_bytes: 64 << 10,
@@ -110,7 +109,7 @@ mod tests {
 
     impl Reading {
         fn new() -> Self {
-            let disk = init_in_memory(&[NodeId(1)]).unwrap().remove(0);
+            let disk = MemoryDisk::of_one_voter();
             let (wal, restored) = Wal::recover(disk, OPTIONS).unwrap();
             let persist = Persist {
                 id: PersistId(0),

@@ -11,7 +11,6 @@ use raft_core::{
 use super::*;
 use crate::base::inbox::silent;
 use crate::storage::disk::memory::MemoryDisk;
-use crate::storage::folder::init_in_memory;
 
 const OPTIONS: WalOptions = WalOptions {
     segment_bytes: 64 << 10,
@@ -48,7 +47,7 @@ fn become_idle(log: &mut LogWork<MemoryDisk>) {
 /// the record of the compaction was then taken for a torn tail. Damage to an idle log must always be detected.
 #[test]
 fn damage_to_a_compaction_is_detected_in_an_idle_log() {
-    let mut disk = init_in_memory(&[NodeId(1)]).unwrap().remove(0);
+    let mut disk = MemoryDisk::of_one_voter();
     let (wal, restored) = Wal::recover(disk.clone(), OPTIONS).unwrap();
     let (events, _inbox) = silent(64);
     let (_, nobody) = crossbeam_channel::bounded(0);

@@ -6,7 +6,6 @@ mod incoming;
 mod link_health;
 mod outgoing;
 mod peers;
-mod rejected;
 pub(crate) mod rejections;
 mod resolved;
 mod send_queue;
@@ -28,11 +27,12 @@ use self::copied_store::{Place, Twins, copy_of};
 use self::incoming::{Incoming, IncomingError, Turn, hosts};
 use self::outgoing::{Need, Outgoing, PEER_INTERVAL, PEER_SILENCE};
 use self::peers::Peers;
-use self::rejected::Rejected;
-use self::rejections::{Refusals, advice, refusal};
+use self::rejections::Rejected;
+use self::rejections::{advice, refusal};
 use self::who_is::AskOverTcp;
 use super::handshake::{HelloError, Introduction};
 use super::{Contact, Inquiry, Transport, TransportEvent};
+use crate::base::log_limit::LogLimit;
 use crate::net::dns::{Found, Names};
 use crate::net::frame::Encoder;
 use crate::net::socket_options::keep_alive;
@@ -65,7 +65,7 @@ pub(crate) struct Tcp {
     /// Accepted connections that may have more data to read.
     ready: BTreeSet<Token>,
     unsent: BTreeSet<Member>,
-    refusals: Refusals,
+    refusals: LogLimit,
     rejected: Rejected,
     twins: Twins,
     encoder: Encoder,
@@ -122,7 +122,7 @@ impl Tcp {
             incoming: BTreeMap::new(),
             ready: BTreeSet::new(),
             unsent: BTreeSet::new(),
-            refusals: Refusals::default(),
+            refusals: LogLimit::default(),
             rejected: Rejected::default(),
             twins: Twins::default(),
             encoder: Encoder::default(),
@@ -466,7 +466,7 @@ impl Tcp {
                 if let Some(member) = incoming.from {
                     let node = member.node.0;
                     // Over a bad link, this would be logged every few seconds.
-                    if self.refusals.is_news(None, format!("{node}: {error}"), now) {
+                    if self.refusals.allows(None, format!("{node}: {error}"), now) {
                         info!(node, %error, "a peer's connection ended");
                     } else {
                         debug!(node, %error, "a peer's connection ended");
@@ -492,7 +492,7 @@ impl Tcp {
                 }
                 // One line is enough for both processes.
                 let from = from.filter(|_| !matches!(error, IncomingError::Twins(..)));
-                if self.refusals.is_news(from, error.to_string(), now) {
+                if self.refusals.allows(from, error.to_string(), now) {
                     let next = advice(error);
                     let address = address.map(display);
                     if matches!(error, IncomingError::Refused(_)) {

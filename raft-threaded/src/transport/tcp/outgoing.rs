@@ -12,11 +12,11 @@ use tracing::{debug, info, warn};
 
 use super::address_order::Places;
 use super::link_health::Lossy;
-use super::rejections::Refusals;
 use super::resolved::Addresses;
 use super::send_queue::Queue;
 use super::unanswered::Unanswered;
 use super::who_is::not_a_peer;
+use crate::base::log_limit::LogLimit;
 use crate::net::dns::Found;
 use crate::net::frame::{Encoded, FrameError, small_frame, take_frame};
 use crate::net::socket_options::{give_up, keep_alive};
@@ -63,7 +63,7 @@ pub(super) struct Outgoing {
     /// Recent errors that were logged at a higher level; repetitions are not.
     told: Vec<String>,
     /// Rejections that were logged. A peer can reject one stable connection after another.
-    rejections: Refusals,
+    rejections: LogLimit,
     /// Requests without an answer on the current connection.
     unanswered: Unanswered,
     /// The latest error, until a connection shows that its cause is gone. Errors at former addresses do not replace it.
@@ -150,7 +150,7 @@ impl Outgoing {
             down_said: false,
             queue: Queue::default(),
             told: Vec::new(),
-            rejections: Refusals::default(),
+            rejections: LogLimit::default(),
             unanswered: Unanswered::default(),
             failure: None,
             lossy: Lossy::default(),
@@ -555,7 +555,7 @@ impl Outgoing {
         let sentence = error.to_string();
         let is_known = self.places.is_former()
             || self.told.contains(&sentence)
-            || (is_rejection(error) && !self.rejections.is_news(None, sentence.clone(), now));
+            || (is_rejection(error) && !self.rejections.allows(None, sentence.clone(), now));
         if is_known {
             debug!(peer = self.places.now(), %error, "still not connected");
         } else {

@@ -1,6 +1,4 @@
-//! Log lines about rejected connections: each reason is logged once, and again only after a long time.
-//!
-//! A rejected node retries every second for as long as its own cluster waits for replies.
+//! Rejected connections: how they are counted, advice for operators, and the machines that were rejected lately.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -11,35 +9,6 @@ use crate::base::advice::Advised;
 
 use super::incoming::IncomingError;
 use crate::transport::handshake::HelloError;
-
-/// Time after which the same reason is logged again.
-const AGAIN_AFTER: Span = Span(600_000_000_000);
-/// Maximum number of remembered reasons. There are a few for each peer, unless something abuses the port.
-const REMEMBERED_MAX: usize = 256;
-
-/// The reasons that were logged, by address and text, with their times.
-#[derive(Debug, Default)]
-pub(crate) struct Refusals {
-    told: BTreeMap<(Option<IpAddr>, String), Time>,
-}
-
-impl Refusals {
-    /// Returns whether a reason has not been logged recently, and records it as logged.
-    pub(crate) fn is_news(&mut self, from: Option<IpAddr>, why: String, now: Time) -> bool {
-        self.told.retain(|_, since| now < *since + AGAIN_AFTER);
-        if self.told.contains_key(&(from, why.clone())) {
-            return false;
-        }
-        if self.told.len() >= REMEMBERED_MAX
-            && let Some(oldest) = self.told.iter().min_by_key(|(_, since)| **since)
-        {
-            let oldest = oldest.0.clone();
-            self.told.remove(&oldest);
-        }
-        self.told.insert((from, why), now);
-        true
-    }
-}
 
 /// Returns how to count a connection that ended with this error; `None` if that can happen in normal operation.
 pub(super) const fn refusal(error: &IncomingError) -> Option<Refusal> {
@@ -136,42 +105,28 @@ pub(crate) fn advice(error: &IncomingError) -> String {
     advice.to_string()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// The time for which a rejection is known. Members connect again every second.
+const LATELY: Span = Span::from_millis(5_000);
+/// Maximum number of machines that are remembered.
+const REMEMBERED_MAX: usize = 256;
 
-    const SECOND: u64 = 1_000_000_000;
+/// The reason and the time of the last rejection, by machine, to tell why a member there sends nothing.
+#[derive(Debug, Default)]
+pub(crate) struct Rejected(BTreeMap<IpAddr, (String, Time)>);
 
-    fn ip(last: u8) -> Option<IpAddr> {
-        Some(IpAddr::from([10, 0, 0, last]))
-    }
-
-    #[test]
-    fn a_refused_peer_that_retries_each_second_is_logged_every_ten_minutes() {
-        let mut refusals = Refusals::default();
-        let mut is_logged =
-            |at: u64, from, why: &str| refusals.is_news(from, why.to_string(), Time(at * SECOND));
-        let logged = (0..1_200).filter(|at| is_logged(*at, ip(1), "expected store a"));
-        assert_eq!(logged.collect::<Vec<_>>(), [0, 600]);
-        assert!(
-            is_logged(1_200, ip(2), "expected store a"),
-            "another address"
-        );
-        assert!(
-            is_logged(1_201, ip(2), "expected store b"),
-            "another reason"
-        );
-        assert!(!is_logged(1_202, ip(2), "expected store a"));
-    }
-
-    #[test]
-    fn the_number_of_remembered_refusals_is_bounded() {
-        let mut refusals = Refusals::default();
-        for at in 0..1_000 {
-            assert!(refusals.is_news(ip(1), at.to_string(), Time(at)));
+impl Rejected {
+    pub(super) fn note(&mut self, machine: IpAddr, why: String, now: Time) {
+        self.0.retain(|_, (_, at)| now < *at + LATELY);
+        if self.0.len() < REMEMBERED_MAX {
+            self.0.insert(machine, (why, now));
         }
-        assert_eq!(refusals.told.len(), REMEMBERED_MAX);
-        assert!(!refusals.is_news(ip(1), "999".to_string(), Time(1_000)));
-        assert!(refusals.is_news(ip(1), "0".to_string(), Time(1_000)));
+    }
+
+    /// Returns the reason of the last rejection of a machine that fits.
+    pub(crate) fn last(&self, fits: impl Fn(IpAddr) -> bool, now: Time) -> Option<String> {
+        let lately = self.0.iter().filter(|(_, (_, at))| now < *at + LATELY);
+        let fitting = lately.filter(|(machine, _)| fits(**machine));
+        let last = fitting.map(|(_, (why, at))| (at, why)).max();
+        last.map(|(_, why)| why.clone())
     }
 }

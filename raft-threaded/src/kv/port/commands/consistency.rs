@@ -110,7 +110,7 @@ pub(crate) fn stale(arguments: &[Bytes]) -> Result<Parsed, String> {
         | Parsed::Watch(_)
         | Parsed::Exec
         | Parsed::Wait(_)
-        | Parsed::Order(_)
+        | Parsed::Admin(_)
         | Parsed::Local(_) => Err(other()),
     }
 }

@@ -196,7 +196,7 @@ impl Item {
             | Parsed::Watch(_)
             | Parsed::Exec
             | Parsed::Wait(_)
-            | Parsed::Order(_)
+            | Parsed::Admin(_)
             | Parsed::Local(_) => Err("the command does not read or write the store"),
         }
     }

@@ -104,7 +104,7 @@ fn write(words: &[Bytes]) -> Result<KvCommand, String> {
         | Parsed::Watch(_)
         | Parsed::Exec
         | Parsed::Wait(_)
-        | Parsed::Order(_)
+        | Parsed::Admin(_)
         | Parsed::Local(_) => Err(other()),
     }
 }

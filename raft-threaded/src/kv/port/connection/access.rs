@@ -93,7 +93,7 @@ impl Standing {
                 Ok(())
             }
             (Self::Nobody, _) => Err("NOAUTH Authentication required.".to_string()),
-            (Self::Far, Parsed::Order(_)) => Err(
+            (Self::Far, Parsed::Admin(_)) => Err(
                 "DENIED changes and backups of the cluster from other machines need a password: start the node with \
                  --require-pass-file, or with --open-orders if everybody who can connect may change the cluster; or run \
                  the command on the node's machine"

@@ -46,7 +46,7 @@ impl Database {
             Parsed::Session
             | Parsed::Exec
             | Parsed::Wait(_)
-            | Parsed::Order(_)
+            | Parsed::Admin(_)
             | Parsed::Local(_) => false,
         };
         let number = self.0;

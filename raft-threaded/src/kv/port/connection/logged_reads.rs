@@ -8,7 +8,7 @@ use raft_core::RequestId;
 use raft_core::replica::RequestError;
 
 use crate::kv::resp::Reply;
-use crate::runtime::front::Request;
+use crate::runtime::request::Request;
 use crate::types::error::ClientError;
 use crate::types::retry::Failure;
 

@@ -20,7 +20,7 @@ use raft_core::{RequestId, Time};
 use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
 use crate::net::client_memory::Use;
 use crate::net::stream::Wire;
-use crate::runtime::front::Request;
+use crate::runtime::request::Request;
 
 use self::access::{Access, Standing};
 use self::database::Database;
@@ -127,7 +127,7 @@ pub(super) enum Waiting {
     /// Commands that this node computes, and that may write.
     Programs,
     /// A request that must be pending alone.
-    Order,
+    Admin,
 }
 
 impl Waiting {
@@ -139,7 +139,7 @@ impl Waiting {
             }
             Parsed::Read(_) | Parsed::StaleRead(_) => Some(Self::Reads),
             // Later commands depend on the result.
-            Parsed::Order(_) | Parsed::Watch(_) | Parsed::Wait(_) => Some(Self::Order),
+            Parsed::Admin(_) | Parsed::Watch(_) | Parsed::Wait(_) => Some(Self::Admin),
             Parsed::Program(program) => Some(program.waiting()),
             Parsed::Local(_) => None,
         }
@@ -500,7 +500,7 @@ impl Connection {
     /// Whether a request of this kind may be sent now.
     fn may_ask(&self, kind: Waiting) -> bool {
         let is_alone = self.pending == 0 && !self.replies.has_failed();
-        is_alone || self.is_waiting_for(kind) && kind != Waiting::Order
+        is_alone || self.is_waiting_for(kind) && kind != Waiting::Admin
     }
 
     fn is_waiting_for(&self, kind: Waiting) -> bool {

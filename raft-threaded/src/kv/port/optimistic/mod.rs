@@ -25,7 +25,7 @@ use raft_core::{Consistency, Rejection, RequestId, Span, Time};
 
 use crate::base::clock;
 use crate::kv::resp::Reply;
-use crate::runtime::front::{Answer, Request, RequestIds};
+use crate::runtime::request::{Answer, Request, RequestIds};
 use crate::types::error::ClientError;
 
 use super::commands::consistency::{self, Reads};

@@ -1,0 +1,185 @@
+//! Requests to a replica, and their answers. Clients in this process and [fronts](super::front) use the same ones.
+
+use bytes::Bytes;
+use raft_core::replica::{Serial, SessionId, Stale, StateMachine};
+use raft_core::wal::{Chunk, SnapshotError};
+use raft_core::{
+    ClusterId, Consistency, EntryId, MemberChange, MembershipChange, NodeId, Outcome, RequestId,
+    Span, Term,
+};
+
+use crate::types::membership::{Force, Joiner, Move};
+
+/// A request for the replica.
+#[derive(Debug)]
+pub(crate) enum Request<S: StateMachine> {
+    /// Replicate a command.
+    Propose(S::Command),
+    /// Replicate a command in this term or not at all.
+    ProposeInTerm(Term, S::Command),
+    /// Open a session.
+    Register,
+    /// Replicate a command of a session.
+    ProposeIn(Serial, S::Command),
+    /// Answer a query with the given consistency.
+    Query(Consistency, S::Query),
+    /// Answer a query immediately from the state of this node, which may be stale.
+    QueryStale(S::Query),
+    /// Carry out an administrative request.
+    Admin(AdminOp),
+}
+
+/// The result of a request that has succeeded.
+#[derive(Debug)]
+pub(crate) enum Answer<R> {
+    /// The reply to a command or a query.
+    Reply(R),
+    Stale(Stale<R>),
+    Session(SessionId),
+    Admin(AdminOutcome),
+}
+
+/// A generator of unique request ids.
+#[derive(Debug, Default)]
+pub(crate) struct RequestIds(u64);
+
+impl RequestIds {
+    pub(crate) const fn next(&mut self) -> RequestId {
+        self.0 += 1;
+        RequestId(self.0)
+    }
+}
+
+/// An administrative request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum AdminOp {
+    Members(MemberOp),
+    Leader(LeaderOp),
+    /// Let the members agree on a version of the commands.
+    AgreeVersion(u32),
+    Local(LocalOp),
+}
+
+/// A change of the members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum MemberOp {
+    /// Ask these nodes for the ids of their stores, then add them.
+    Attach {
+        joiners: Vec<Joiner>,
+        expect: Option<EntryId>,
+    },
+    /// Check that a member answers at its new address, then change the address in the configuration.
+    Move {
+        to: Move,
+        expect: Option<EntryId>,
+        force: Force,
+    },
+    /// Change the membership.
+    Change(MembershipChange),
+}
+
+/// A change of the leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LeaderOp {
+    /// Transfer leadership to the given voter, or to the most suitable one.
+    Transfer(Option<NodeId>),
+    /// Transfer leadership because this node, which leads, is stopping.
+    Retire,
+    /// Make the leader step down.
+    StepDown,
+    /// Make this node the leader.
+    Campaign,
+}
+
+/// A request that this node carries out without others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LocalOp {
+    /// Create a cluster with this node as its only voter.
+    Init {
+        /// The node that was meant.
+        node: NodeId,
+        /// The address at which peers reach it.
+        address: String,
+    },
+    /// Make this node a single-node cluster.
+    Solo {
+        /// The cluster that the node must belong to, or `None` for any.
+        expect: Option<ClusterId>,
+        force: Force,
+    },
+    /// Delete all data of this node.
+    Reset(Force),
+    /// Take a snapshot of the applied state.
+    Snapshot,
+    /// Read a snapshot from an offset on, for a backup.
+    ReadSnapshot(EntryId, u64),
+    /// Return the latest calls of the node.
+    Record,
+    /// Change a setting of this server.
+    Set(Setting),
+}
+
+/// A setting that a program changes while the server runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setting {
+    /// Record the content of commands, too.
+    WholeCommands,
+    /// Compare the states of the members at this interval.
+    CompareInterval(Span),
+}
+
+impl MemberOp {
+    /// Returns the entry that must have created the current configuration, if the request requires one.
+    pub(crate) const fn expected(&self) -> Option<EntryId> {
+        match self {
+            Self::Attach { expect, .. } | Self::Move { expect, .. } => *expect,
+            Self::Change(change) => change.expect,
+        }
+    }
+
+    /// Returns the new addresses of members.
+    pub(super) fn addresses_mut(&mut self) -> Vec<&mut String> {
+        match self {
+            Self::Attach { joiners, .. } => joiners.iter_mut().map(|j| &mut j.address).collect(),
+            Self::Move { to, .. } => vec![&mut to.address],
+            Self::Change(change) => change.changes.iter_mut().filter_map(address_mut).collect(),
+        }
+    }
+
+    /// Returns whether the request adds nodes to the cluster.
+    pub(super) fn adds_nodes(&self) -> bool {
+        match self {
+            Self::Attach { .. } => true,
+            Self::Move { .. } => false,
+            Self::Change(change) => change.changes.iter().any(|change| change.added().is_some()),
+        }
+    }
+}
+
+const fn address_mut(change: &mut MemberChange) -> Option<&mut String> {
+    match change {
+        MemberChange::AddVoter { address, .. }
+        | MemberChange::AddLearner { address, .. }
+        | MemberChange::SetAddress { address, .. } => Some(address),
+        MemberChange::Promote { .. }
+        | MemberChange::Demote { .. }
+        | MemberChange::Remove { .. } => None,
+    }
+}
+
+/// The result of a request that succeeded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum AdminOutcome {
+    /// The outcome that the node returned.
+    Node(Outcome),
+    /// The cluster that was to be created exists already, with this node as a member.
+    Existed,
+    /// The last entry in the snapshot, which is durable.
+    Snapshot(EntryId),
+    /// A part of a snapshot.
+    Part(Result<Chunk, SnapshotError>),
+    /// The pieces of a recording.
+    Recorded(Vec<Bytes>),
+    /// A setting of this server was changed.
+    Set,
+}

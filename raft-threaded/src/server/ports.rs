@@ -1,0 +1,104 @@
+//! The ports for clients in other processes, as far as a server knows them: their threads and their counters.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+
+use crate::base::inbox::Wakeup;
+use crate::net::stream::Security;
+use crate::types::status::ServerStatus;
+
+/// Counters of all client ports of a server.
+#[derive(Debug, Default)]
+pub(crate) struct Counts {
+    /// Whether there has been a port.
+    pub(crate) exist: AtomicBool,
+    clients: AtomicU64,
+    requests: AtomicU64,
+    refused: AtomicU64,
+    /// The memory in use by clients, and its limit.
+    memory: [AtomicU64; 2],
+}
+
+impl Counts {
+    pub(crate) fn connected(&self) {
+        self.clients.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn disconnected(&self) {
+        self.clients.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn asked(&self) {
+        self.requests.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn refused(&self) {
+        self.refused.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Notes the memory of one port, which was `before` in the last call.
+    pub(crate) fn occupied(&self, before: &mut [u64; 2], now: [u64; 2]) {
+        for ((all, before), now) in self.memory.iter().zip(before).zip(now) {
+            // Wraps around if there is less than before.
+            all.fetch_add(now.wrapping_sub(*before), Ordering::Relaxed);
+            *before = now;
+        }
+    }
+
+    /// Adds the clients of the ports to those that the server counts itself.
+    pub(crate) fn added_to(&self, mut status: ServerStatus) -> ServerStatus {
+        if self.exist.load(Ordering::Relaxed) {
+            status.clients += self.clients.load(Ordering::Relaxed);
+            status.commands += self.requests.load(Ordering::Relaxed);
+            let refused = self.refused.load(Ordering::Relaxed);
+            status.refused_clients = Some(status.refused_clients.unwrap_or(0) + refused);
+            let [bytes, limit] = &self.memory;
+            for (all, own) in [
+                (&mut status.client_memory_bytes, bytes),
+                (&mut status.client_memory_limit_bytes, limit),
+            ] {
+                *all = Some(all.unwrap_or(0) + own.load(Ordering::Relaxed));
+            }
+        }
+        status
+    }
+}
+
+/// The client ports of a server, which close with it.
+#[derive(Default)]
+pub(crate) struct Ports {
+    pub(crate) security: Security,
+    open: Mutex<Vec<Open>>,
+}
+
+/// The thread of a port.
+pub(crate) struct Open {
+    pub(crate) stopping: Arc<AtomicBool>,
+    pub(crate) wakeup: Arc<Wakeup>,
+    pub(crate) thread: JoinHandle<()>,
+}
+
+impl Ports {
+    pub(crate) fn new(security: Security) -> Self {
+        Self {
+            security,
+            open: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn open(&self) -> MutexGuard<'_, Vec<Open>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sends the last answers and closes all ports. The server must have stopped.
+    pub(crate) fn close(&self) {
+        let open = core::mem::take(&mut *self.open());
+        for port in open {
+            port.stopping.store(true, Ordering::SeqCst);
+            port.wakeup.wake();
+            // A panic was logged, and ended no more than the port.
+            let _ = port.thread.join();
+        }
+    }
+}
