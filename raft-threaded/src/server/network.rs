@@ -7,9 +7,7 @@ use std::thread;
 use mio::Registry;
 use raft_core::replica::StateMachine;
 use raft_core::wal::{Disk, RecoveryError, Wal, WalOptions};
-use raft_core::{
-    Boot, ClusterId, Configuration, GroupId, Identity, Member, NodeId, Options, StorageId, Versions,
-};
+use raft_core::{Boot, ClusterId, Configuration, Member, NodeId, Options, StorageId, Versions};
 
 use crate::base::inbox;
 use crate::base::random::random;
@@ -187,11 +185,8 @@ impl Network {
     ///
     /// If the operating system provides no random numbers.
     pub fn init_joiner(node: NodeId) -> Result<MemoryDisk, StartError> {
-        MemoryDisk::with_log(
-            ClusterId::NONE,
-            new_member(node)?,
-            &Configuration::default(),
-        )
+        let (member, nobody) = (new_member(node)?, Configuration::default());
+        Ok(MemoryDisk::with_log(ClusterId::NONE, member, &nobody)?)
     }
 
     /// Returns the address of a node in a network, for attaching it.
