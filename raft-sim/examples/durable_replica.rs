@@ -13,7 +13,7 @@
 
 use std::error::Error;
 
-use raft_core::replica::{Applied, Image, Output, Replica, RequestError, Serde, StateMachine};
+use raft_core::replica::{Applied, Output, Replica, RequestError, Serde, StateMachine};
 use raft_core::wal::{SnapshotStore, Wal, WalOptions};
 use raft_core::{
     Action, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, NodeId, Options,
@@ -124,37 +124,13 @@ impl Server {
             Output::Action(action) => self.act(action)?,
             Output::Reply { result, .. } => self.answer = Some(result),
             Output::Done { .. } | Output::Registered { .. } | Output::Snapshot { .. } => {}
-            Output::TakeSnapshot { snapshot, image } => {
-                self.snapshots
-                    .take(&snapshot, &mut |sink| image.write(sink))?;
-                let input = Input::SnapshotTaken { snapshot };
-                self.replica.handle(Event { at: now, input });
-            }
-            Output::RestoreSnapshot { snapshot } => {
-                let image = self.snapshots.image(snapshot.id)?;
-                self.replica.restored(now, snapshot.id, image);
-            }
-            Output::RetainSnapshots { keep } => self.snapshots.retain(&keep)?,
-            // A peer lacks entries that were compacted, and fetches a snapshot in chunks.
-            Output::ReadChunk(read) => {
-                let chunk = self.snapshots.chunk(read.id, read.offset, read.bytes_max);
-                self.replica.chunk_read(now, &read, chunk.ok());
-            }
-            // This node lacks entries that its leader has compacted, and receives a snapshot.
-            Output::BeginReceive { id, total } => match self.snapshots.begin_receive(id, total) {
-                Ok(offset) => self.replica.receive_begun(now, id, offset),
-                Err(_) => self.replica.receive_failed(now, id),
-            },
-            Output::WriteChunk { id, offset, bytes } => {
-                match self.snapshots.receive(id, offset, &bytes) {
-                    Ok(end) => self.replica.chunk_written(now, id, end),
-                    Err(_) => self.replica.receive_failed(now, id),
+            // All other outputs concern snapshot files. A server does this work on another thread.
+            other => {
+                if let Some(job) = other.into_snapshot_job() {
+                    self.replica
+                        .snapshot_done(now, job.run(&mut self.snapshots));
                 }
             }
-            Output::FinishReceive { id } => match self.snapshots.finish_receive(id) {
-                Ok(snapshot) => self.replica.received(now, snapshot),
-                Err(_) => self.replica.receive_failed(now, id),
-            },
         }
         Ok(())
     }

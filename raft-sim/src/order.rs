@@ -9,7 +9,7 @@ use raft_core::{
     RequestId, StorageId,
 };
 
-/// A command that changes the membership or the leader. Its text is one of `add 4`, `learner 4`, `remove 3`,
+/// A command that changes the membership or the leader. Its text is one of `add 4`, `attach 4`, `learner 4`, `remove 3`,
 /// `promote 4`, `demote 3`, `replace 3 4`, `add 4 at-once`, `remove 3 at-once`, `transfer 2`, `transfer`,
 /// `step-down`, `reset`, `solo`, `agree 1`, `install 1`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,12 +49,15 @@ pub enum Order {
     /// Stops the receiving node, and replaces its program by one that knows the commands up to this version. The node
     /// uses it when it is started again.
     Install { version: u32 },
+    /// Adds a node as a voter as servers do, with [`Admin`](raft_core::replica::Admin): the receiving node waits for a leader,
+    /// and continues with the next one.
+    Attach { node: NodeId },
 }
 
 /// A text that is not a command.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "expected add N [at-once], learner N, remove N [at-once], promote N, demote N, replace N M, \
+    "expected add N [at-once], attach N, learner N, remove N [at-once], promote N, demote N, replace N M, \
      transfer [N], step-down, reset, solo, agree V or install V, found {0:?}"
 )]
 pub struct OrderError(pub String);
@@ -88,6 +91,7 @@ impl Order {
             Self::Agree { .. } => "agreement",
             Self::Install { .. } => "upgrade",
             Self::Add { .. }
+            | Self::Attach { .. }
             | Self::Learner { .. }
             | Self::Remove { .. }
             | Self::Promote { .. }
@@ -128,7 +132,9 @@ impl Order {
             Self::Transfer { to } => return Some(Input::TransferLeadership { request, to }),
             Self::StepDown => return Some(Input::StepDown { request }),
             Self::Agree { .. } | Self::Install { .. } => return None,
-            Self::Add { node } | Self::AddAtOnce { node } => vec![add(node)],
+            Self::Add { node } | Self::Attach { node } | Self::AddAtOnce { node } => {
+                vec![add(node)]
+            }
             Self::Learner { node } => vec![MemberChange::AddLearner {
                 member: member(node),
                 address: String::new(),
@@ -151,6 +157,7 @@ impl Order {
     pub(crate) const fn joins(&self) -> Option<NodeId> {
         match *self {
             Self::Add { node }
+            | Self::Attach { node }
             | Self::AddAtOnce { node }
             | Self::Learner { node }
             | Self::Replace { new: node, .. } => Some(node),
@@ -176,6 +183,7 @@ impl Order {
     pub(crate) fn rename(&mut self, number: &dyn Fn(NodeId) -> Option<NodeId>) -> Option<()> {
         match self {
             Self::Add { node }
+            | Self::Attach { node }
             | Self::Learner { node }
             | Self::Remove { node }
             | Self::Promote { node }
@@ -202,6 +210,7 @@ impl fmt::Display for Order {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Add { node } => write!(f, "add {node}"),
+            Self::Attach { node } => write!(f, "attach {node}"),
             Self::Learner { node } => write!(f, "learner {node}"),
             Self::Remove { node } => write!(f, "remove {node}"),
             Self::Promote { node } => write!(f, "promote {node}"),
@@ -229,6 +238,7 @@ impl FromStr for Order {
         let words: Vec<&str> = text.split_whitespace().collect();
         match words[..] {
             ["add", node] => Ok(Self::Add { node: id(node)? }),
+            ["attach", node] => Ok(Self::Attach { node: id(node)? }),
             ["learner", node] => Ok(Self::Learner { node: id(node)? }),
             ["remove", node] => Ok(Self::Remove { node: id(node)? }),
             ["promote", node] => Ok(Self::Promote { node: id(node)? }),
@@ -265,6 +275,7 @@ mod tests {
     fn parsed_orders_print_the_same_text() {
         for text in [
             "add 4",
+            "attach 4",
             "learner 4",
             "remove 3",
             "promote 4",

@@ -6,6 +6,7 @@
 //! Invariant: every request ends in exactly one reply, and a linearizable query sees every write that was acknowledged
 //! before the query was made.
 
+mod admin;
 mod apply;
 mod comparison;
 mod machine;
@@ -21,6 +22,8 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+pub use self::admin::standing::{LeaveRefusal, Standing};
+pub use self::admin::{Admin, AdminStep};
 use self::apply::agreed_version::Agreed;
 use self::apply::executor::Executor;
 pub use self::apply::stopwatch::{MachineCall, MachineCalls, MethodCalls};
@@ -53,9 +56,11 @@ pub use self::sessions::table::Sessions;
 use self::sessions::{Bound, SessionRequest};
 pub use self::snapshots::SnapshotRefusal;
 use self::snapshots::Snapshots;
+pub use self::snapshots::backoff::SnapshotBackoff;
 pub use self::snapshots::fetch::Receiving;
 pub use self::snapshots::image::ReplicaImage;
 pub(crate) use self::snapshots::image::copy_without_sessions;
+pub use self::snapshots::jobs::{SnapshotDone, SnapshotJob};
 pub use self::snapshots::transfer::ReadChunk;
 use self::snapshots::transfer::Transfer;
 

@@ -134,6 +134,21 @@ impl<S: Machine> Judge<S> {
         }
     }
 
+    /// Checks that the entry which a node reports for an attachment is committed, and makes the member a voter.
+    pub(crate) fn check_attached(&mut self, node: NodeId, member: Member, id: EntryId) {
+        let known = self.ghost(node).configured_at(id.index);
+        let votes = known.is_none_or(|known| {
+            known.index < id.index || known.configuration.voters.contains(&member)
+        });
+        if !self.is_stranger(node) && (id.index > self.commit_index() || !votes) {
+            let text = format!(
+                "reports that entry {} has attached node {}",
+                id.index, member.node
+            );
+            self.report(Some(node), Invariant::MembershipChanges, text);
+        }
+    }
+
     /// Checks that a campaigning node is a voter in a configuration that may be in effect.
     pub(super) fn check_campaign(&mut self, node: NodeId) {
         let Some(since) = self.ghost(node).removed_at else {

@@ -196,11 +196,13 @@ impl<W: Workload> Run<'_, W> {
         else {
             return;
         };
-        match Draw::new(self.plan.seed, PATTERNS).below(5) {
+        let mut draw = Draw::new(self.plan.seed, PATTERNS);
+        match draw.below(5) {
             0 if self.plan.has_orders() => self.damage_state(leader, follower),
             1 if self.plan.profile != Profile::Quiet => {
                 self.fail_after_a_repeated_read(leader, follower);
             }
+            2 | 3 if self.plan.has_orders() => self.attach_despite_failovers(follower, &mut draw),
             _ => {}
         }
     }

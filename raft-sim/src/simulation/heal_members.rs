@@ -2,13 +2,14 @@
 //!
 //! Invariant: a change is requested only if enough stores are left to complete it.
 
+use raft_core::replica::Admin;
 use raft_core::{ClusterId, Member, NodeId, Span};
 
 use super::heal::Electorate;
 use super::run::Run;
 use crate::judge::Invariant;
 use crate::order::Order;
-use crate::workload::Workload;
+use crate::workload::{Draw, Workload};
 
 impl<W: Workload> Run<'_, W> {
     /// Checks that membership changes and a leadership transfer complete in a healed cluster (V6).
@@ -47,6 +48,86 @@ impl<W: Workload> Run<'_, W> {
         {
             self.carry_out(Order::Add { node });
         }
+    }
+
+    /// Removes a voter, and attaches it again through another node while leaders fail at random moments. One command must
+    /// be enough (V6), and must not undo the work of a second operator.
+    pub(super) fn attach_despite_failovers(&mut self, node: NodeId, draw: &mut Draw) {
+        self.carry_out(Order::Remove { node });
+        let may_reset = |run: &mut Self| {
+            let status = run.cluster.world.status(node);
+            status.is_some_and(|status| Admin::check_reset(&status).is_ok())
+        };
+        if draw.percent(50) && self.wait(8, may_reset) && self.reset(node) {
+            self.wait(2, |_| false);
+        }
+        let Some(Electorate { others, .. }) = self.electorate() else {
+            return;
+        };
+        let is_free = self.cluster.is_running(node) && self.cluster.world.orders.is_empty();
+        let Some(&asked) = others.first().filter(|_| is_free && !self.is_over()) else {
+            return;
+        };
+        self.hit("attach");
+        if draw.percent(30) {
+            self.restart_leader(asked);
+            self.run_until(
+                self.cluster.now() + Span(draw.below(self.longest_timeout().0)),
+                |_| false,
+            );
+        }
+        let before = self.cluster.status(asked).configured;
+        let request = self.cluster.order(asked, Order::Attach { node });
+        for _ in 0..draw.below(3) {
+            // Each step of the change adds at least one entry.
+            let step = self.cluster.status(asked).last.index.0 + draw.below(4);
+            self.wait(4, |run| run.cluster.status(asked).last.index.0 >= step);
+            self.restart_leader(asked);
+        }
+        let demoted = draw.percent(30) && self.demote_once_it_votes(node);
+        let end = self.cluster.now() + self.patience() + self.patience();
+        self.run_until(end, |run| !run.cluster.world.orders.contains_key(&request));
+        let is_done = self.cluster.world.carried_out == Some(request);
+        self.wait(8, Self::has_converged);
+        if self.is_over() {
+            return;
+        }
+        if demoted && self.is_as_ordered(Order::Attach { node }) {
+            self.report(
+                Invariant::MembershipChanges,
+                "an attachment reverts a later demotion",
+            );
+        } else if !demoted && !is_done && self.cluster.status(asked).configured == before {
+            self.report(
+                Invariant::MembershipChanges,
+                "an attachment does not wait for the next leader",
+            );
+        } else if !demoted && self.is_as_ordered(Order::Learner { node }) {
+            self.report(
+                Invariant::MembershipChanges,
+                "an attachment leaves a learner behind",
+            );
+        }
+    }
+
+    /// Kills the leader and starts it again, unless it is this node.
+    fn restart_leader(&mut self, spared: NodeId) {
+        if let Some(leader) = self.cluster.leader().filter(|leader| *leader != spared) {
+            self.cluster.kill(leader);
+            self.start(leader);
+        }
+    }
+
+    /// Demotes a node as soon as it is a voter. Returns whether that has succeeded.
+    fn demote_once_it_votes(&mut self, node: NodeId) -> bool {
+        self.wait(8, |run| {
+            run.is_as_ordered(Order::Add { node }) && run.leader_has_committed_all()
+        });
+        let Some(leader) = self.cluster.leader() else {
+            return false;
+        };
+        let request = self.cluster.order(leader, Order::Demote { node });
+        self.wait(8, |run| run.cluster.world.carried_out == Some(request))
     }
 
     /// Replaces voters whose stores were emptied with new members on the same nodes.
@@ -133,9 +214,10 @@ impl<W: Workload> Run<'_, W> {
         };
         let member = |node| world.server(node).member;
         match order {
-            Order::Add { node } | Order::AddAtOnce { node } | Order::Promote { node } => {
-                configuration.is_voter(member(node))
-            }
+            Order::Add { node }
+            | Order::Attach { node }
+            | Order::AddAtOnce { node }
+            | Order::Promote { node } => configuration.is_voter(member(node)),
             Order::Replace { old, new } => {
                 configuration.is_voter(member(new))
                     && (old == new || !configuration.contains(member(old)))

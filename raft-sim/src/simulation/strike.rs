@@ -102,6 +102,7 @@ impl<W: Workload> Run<'_, W> {
             Order::Install { version } => self.install(node, version),
             Order::Agree { version } => self.agree(node, version),
             Order::Add { .. }
+            | Order::Attach { .. }
             | Order::AddAtOnce { .. }
             | Order::Learner { .. }
             | Order::Remove { .. }

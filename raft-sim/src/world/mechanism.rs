@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raft_core::replica::{Output, Replica, RequestError, SessionId, SnapshotRefusal};
+use raft_core::replica::{Admin, Output, Replica, RequestError, SessionId, SnapshotRefusal};
 use raft_core::wal::{DiskError, RecoveryError, Wal, WalOptions};
 use raft_core::{
     Alert, Boot, ClusterId, Configuration, Consistency, Entry, EntryId, Envelope, Event, GroupId,
@@ -190,6 +190,9 @@ impl<S: Machine> Setup<S> {
 /// The number of unneeded log files that are kept for reuse, in every other run.
 const FILES_KEPT: usize = 2;
 
+/// The election timeouts for which an attachment waits for a leader, as in servers with the default options.
+const LEADER_TIMEOUTS: u64 = 120;
+
 /// The messages that nodes have forwarded before they start, in every eighth run: almost those of a whole boot.
 const NUMBERS_USED: u64 = (1 << 32) - 20;
 
@@ -339,7 +342,7 @@ impl<S: Machine> World<S> {
         if self.options.seed.is_multiple_of(2) {
             wal.keep_files(FILES_KEPT);
         }
-        let snapshots = SnapshotLane::new(disk.clone())?;
+        let snapshots = SnapshotLane::new(disk.clone(), &self.options)?;
         self.recovered(node, &restored);
         self.counts.starts += 1;
         self.note(|| Happening::up(node, &restored));
@@ -366,9 +369,11 @@ impl<S: Machine> World<S> {
                 }
                 replica.record(self.recordings.bytes_max);
                 replica.compare_states(self.compare_interval);
+                let admin =
+                    Admin::new(&options, Span(LEADER_TIMEOUTS * options.election_timeout.0));
                 let server = self.server_mut(node);
                 server.halted = None;
-                server.process = Some(Process::new(replica, wal, snapshots, boot));
+                server.process = Some(Process::new(replica, admin, wal, snapshots, boot));
                 self.drain(node);
             }
             Err(RestoreError::ProgramOutdated { agreed, known }) => {
@@ -468,12 +473,17 @@ impl<S: Machine> World<S> {
     /// Passes an input to a node. Its actions follow with the next drain.
     pub(crate) fn handle(&mut self, at: Time, node: NodeId, input: Input) {
         let leases = self.options.lease_promise > Span(0);
+        let is_tick = matches!(input, Input::Tick);
         self.judge.given(node, at, &input);
-        if let Some(replica) = self.given(node) {
-            replica.handle(Event { at, input });
-            if leases && let Some(token) = replica.leadership(at).token {
+        if let Some(process) = self.process_mut(node) {
+            (process.inputs, process.now) = (process.inputs + 1, at);
+            process.replica.handle(Event { at, input });
+            if leases && let Some(token) = process.replica.leadership(at).token {
                 self.judge.acts(node, token);
             }
+        }
+        if is_tick {
+            self.poll_helpers(at, node);
         }
     }
 
@@ -542,7 +552,13 @@ impl<S: Machine> World<S> {
         for (ticket, outcome) in done.read {
             self.handle(at, node, Input::LogRead { ticket, outcome });
         }
-        if let Some(input) = done.changed {
+        if let Some(mut input) = done.changed {
+            if let Some(process) = self.process_mut(node)
+                && !matches!(input, Input::StorageFailed)
+            {
+                let needs = matches!(input, Input::StorageFull).then_some(0);
+                input = process.snapshots.backoff.log_needs(needs);
+            }
             self.counts.full += u64::from(matches!(input, Input::StorageFull));
             self.note(|| Happening::disk(node, &input));
             self.handle(at, node, input);
@@ -625,7 +641,12 @@ impl<S: Machine> World<S> {
     /// Returns the node's next deadline, in its local time.
     pub(crate) fn next_deadline(&self, node: NodeId) -> Option<Time> {
         let process = self.server(node).process.as_ref()?;
-        process.replica.next_deadline()
+        let deadlines = [
+            process.replica.next_deadline(),
+            process.admin.next_deadline(),
+            process.snapshots.backoff.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
     }
 
     /// Reports a connection problem from a node's transport.

@@ -2,11 +2,11 @@
 //!
 //! Invariant: the checker learns of a new store or cluster before it has any effect.
 
-use raft_core::replica::RequestError;
+use raft_core::replica::{AdminStep, RequestError};
 use raft_core::wal::{self, Wal};
 use raft_core::{
-    ClusterId, Configuration, EntryId, LogReadOutcome, Member, NodeId, Outcome, Persist, PersistId,
-    ReadLog, ReadTicket, RequestId, SnapshotMark, Time,
+    ClusterId, Configuration, EntryId, Input, LogReadOutcome, Member, NodeId, Outcome, Persist,
+    PersistId, ReadLog, ReadTicket, RequestId, SnapshotMark, Time,
 };
 
 use super::disk::MemoryDisk;
@@ -48,6 +48,14 @@ impl<S: Machine> World<S> {
             }
             let members = |other| self.server(other).member;
             match order.input(request, &members, next, clusters) {
+                Some(Input::ChangeMembership { change, .. })
+                    if matches!(order, Order::Attach { .. }) =>
+                {
+                    let process = self.process_mut(node).expect("the node runs");
+                    let step =
+                        (process.admin).attach(at, &process.replica.status(), request, change);
+                    self.take_step(at, node, request, step);
+                }
                 Some(input) => self.handle(at, node, input),
                 None => self.agree(at, node, request, order),
             }
@@ -132,8 +140,45 @@ impl<S: Machine> World<S> {
         }
     }
 
+    /// Continues with delayed failures of snapshots, and with attachments that wait.
+    pub(super) fn poll_helpers(&mut self, at: Time, node: NodeId) {
+        while let Some(process) = self.process_mut(node) {
+            process.snapshots.backoff.poll(&mut process.replica, at);
+            let Some((request, step)) = process.admin.poll(at, &process.replica.status()) else {
+                return;
+            };
+            self.take_step(at, node, request, step);
+        }
+    }
+
+    /// Continues after the node has ended a request of an operator.
+    pub(super) fn finished(
+        &mut self,
+        node: NodeId,
+        request: RequestId,
+        result: Result<Outcome, RequestError>,
+    ) {
+        let Some(process) = self.process_mut(node) else {
+            return;
+        };
+        let (at, status) = (process.now, process.replica.status());
+        if let Some(step) = process.admin.finished(at, &status, request, result) {
+            self.take_step(at, node, request, step);
+        }
+    }
+
+    fn take_step(&mut self, at: Time, node: NodeId, request: RequestId, step: AdminStep) {
+        match step {
+            // Simulated nodes have no addresses.
+            AdminStep::Change(change) | AdminStep::Verify { change, .. } => {
+                self.handle(at, node, Input::ChangeMembership { request, change });
+            }
+            AdminStep::Answer(result) => self.ordered(request, result),
+        }
+    }
+
     /// Records the outcome of a command.
-    pub(super) fn ordered(&mut self, request: RequestId, outcome: Result<Outcome, RequestError>) {
+    fn ordered(&mut self, request: RequestId, outcome: Result<Outcome, RequestError>) {
         match self.orders.remove(&request) {
             Some((node, order, _)) => {
                 if outcome.is_ok() {
@@ -144,6 +189,11 @@ impl<S: Machine> World<S> {
                         .to_string();
                     self.judge
                         .report(Some(node), Invariant::DurablePromises, text);
+                }
+                if let (Order::Attach { node: joiner }, Ok(Outcome::Changed(id))) = (order, outcome)
+                {
+                    let joiner = self.server(joiner).member;
+                    self.judge.check_attached(node, joiner, id);
                 }
                 self.note(|| Happening::ordered(node, order, &outcome));
                 self.effects.ordered.push((request, order, outcome));

@@ -2,7 +2,7 @@
 //!
 //! Invariant: all actions of one drain are checked before any of them has an effect.
 
-use raft_core::replica::{Output, RequestError};
+use raft_core::replica::{Output, RequestError, SnapshotJob};
 use raft_core::wal::LogTask;
 use raft_core::{
     Action, Alert, ChangeRefusal, ClusterId, HaltReason, NodeId, Observation, Persist, Rejection,
@@ -21,7 +21,7 @@ impl<S: Machine> World<S> {
         if let Some(process) = self.process_mut(node) {
             process.replica.drain(&mut outputs);
             if let Some(state) = process.replica.take_frozen() {
-                process.snapshots.hash(state);
+                process.snapshots.jobs.push_back(SnapshotJob::Hash(state));
             }
             self.judge_outputs(node, &outputs);
             self.check_agreed(node);
@@ -116,10 +116,10 @@ impl<S: Machine> World<S> {
         match output {
             Output::Reply { request, result } if request.0 > ORDERS => {
                 let refused = result.err().unwrap_or(RequestError::Unknown);
-                self.ordered(request, Err(refused));
+                self.finished(node, request, Err(refused));
             }
             Output::Reply { request, result } => self.answer(node, request.0, result),
-            Output::Done { request, outcome } => self.ordered(request, Ok(outcome)),
+            Output::Done { request, outcome } => self.finished(node, request, Ok(outcome)),
             Output::Registered { request, session } => {
                 // A session ID from another cluster could belong to a different client here.
                 if !self.judge.is_stranger(node) {
@@ -228,6 +228,10 @@ impl<S: Machine> World<S> {
                 role: *role,
                 term: *term,
             });
+        } else if let Observation::Configuration { id, configuration } = observation
+            && let Some(process) = self.process_mut(node)
+        {
+            process.admin.configured(*id, configuration);
         }
     }
 

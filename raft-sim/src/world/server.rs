@@ -6,11 +6,11 @@
 
 use std::collections::VecDeque;
 
-use raft_core::replica::{Replica, Task};
+use raft_core::replica::{Admin, Replica, Task};
 use raft_core::wal::{DiskError, LogTask, Wal};
 use raft_core::{
     Boot, EntryId, HaltReason, Input, LogReadOutcome, Member, PersistId, ReadLog, ReadTicket,
-    StorageId,
+    StorageId, Time,
 };
 
 use super::disk::MemoryDisk;
@@ -44,6 +44,9 @@ pub struct Death {
 /// A running process of a server.
 pub(crate) struct Process<S: Machine> {
     pub(crate) replica: Replica<Watched<S>>,
+    pub(super) admin: Admin,
+    /// The time of the latest input, on the clock of the node.
+    pub(super) now: Time,
     /// The call of the state machine that is under way.
     pub(super) call: Option<Task<Watched<S>>>,
     /// The snapshot that the state machine restores with a later call, and the hash of its image.
@@ -96,12 +99,15 @@ impl<S: Machine> Server<S> {
 impl<S: Machine> Process<S> {
     pub(crate) const fn new(
         replica: Replica<Watched<S>>,
+        admin: Admin,
         wal: Wal<MemoryDisk>,
         snapshots: SnapshotLane<S>,
         boot: Boot,
     ) -> Self {
         Self {
             replica,
+            admin,
+            now: Time(0),
             call: None,
             restoring: None,
             boot,

@@ -6,11 +6,9 @@
 
 use std::collections::VecDeque;
 
-use raft_core::replica::{
-    FrozenState, Image, Output, ReadChunk, ReplicaImage, StateHash, StateMachine,
-};
-use raft_core::wal::{Chunk, DiskError, SnapshotStore};
-use raft_core::{Bytes, EntryId, NodeId, SnapshotMeta, Time};
+use raft_core::replica::{Output, SnapshotBackoff, SnapshotDone, SnapshotJob, StateMachine};
+use raft_core::wal::{DiskError, SnapshotStore};
+use raft_core::{NodeId, Options, Time};
 
 use super::disk::MemoryDisk;
 use super::mechanism::World;
@@ -18,46 +16,22 @@ use crate::judge::image_hash;
 use crate::machine::{Machine, Watched};
 use crate::trace::Happening;
 
-/// The image of a simulated replica.
-pub(crate) type Contents<S> = ReplicaImage<<Watched<S> as StateMachine>::Image>;
+/// The image of a simulated state machine.
+type Image<S> = <Watched<S> as StateMachine>::Image;
 
 /// A server's snapshots, and the waiting jobs.
 pub(crate) struct SnapshotLane<S: Machine> {
     store: SnapshotStore<MemoryDisk>,
-    jobs: VecDeque<Job<S>>,
-}
-
-enum Job<S: Machine> {
-    Take(SnapshotMeta, Contents<S>),
-    Restore(EntryId),
-    Read(ReadChunk),
-    Begin(EntryId, u64),
-    Write(EntryId, u64, Bytes),
-    Finish(EntryId),
-    Retain(Vec<EntryId>),
-    Hash(FrozenState<<Watched<S> as StateMachine>::Image>),
-}
-
-/// The result of a job.
-enum Done<S: Machine> {
-    Taken(SnapshotMeta),
-    NotTaken(EntryId),
-    Restored(EntryId, Contents<S>),
-    NotRestored(EntryId),
-    Read(ReadChunk, Option<Chunk>),
-    Begun(EntryId, u64),
-    Written(EntryId, u64),
-    Received(SnapshotMeta),
-    NotReceived(EntryId),
-    Hashed(StateHash),
-    Nothing,
+    pub(super) jobs: VecDeque<SnapshotJob<Image<S>>>,
+    pub(super) backoff: SnapshotBackoff,
 }
 
 impl<S: Machine> SnapshotLane<S> {
-    pub(crate) fn new(disk: MemoryDisk) -> Result<Self, DiskError> {
+    pub(crate) fn new(disk: MemoryDisk, options: &Options) -> Result<Self, DiskError> {
         Ok(Self {
             store: SnapshotStore::open(disk)?,
             jobs: VecDeque::new(),
+            backoff: SnapshotBackoff::new(options),
         })
     }
 
@@ -72,69 +46,9 @@ impl<S: Machine> SnapshotLane<S> {
 
     /// Whether a received snapshot waits to be verified.
     pub(super) fn verifies(&self) -> bool {
-        self.jobs.iter().any(|job| matches!(job, Job::Finish(_)))
-    }
-
-    /// Adds the job for an output.
-    fn push(&mut self, output: Output<Watched<S>>) {
-        self.jobs.push_back(match output {
-            Output::TakeSnapshot { snapshot, image } => Job::Take(snapshot, image),
-            Output::RestoreSnapshot { snapshot } => Job::Restore(snapshot.id),
-            Output::ReadChunk(read) => Job::Read(read),
-            Output::BeginReceive { id, total } => Job::Begin(id, total),
-            Output::WriteChunk { id, offset, bytes } => Job::Write(id, offset, bytes),
-            Output::FinishReceive { id } => Job::Finish(id),
-            Output::RetainSnapshots { keep } => Job::Retain(keep),
-            Output::Action(_)
-            | Output::Reply { .. }
-            | Output::Done { .. }
-            | Output::Registered { .. }
-            | Output::Snapshot { .. } => unreachable!("only snapshot jobs come here"),
-        });
-    }
-
-    /// Adds the job to hash a state.
-    pub(super) fn hash(&mut self, state: FrozenState<<Watched<S> as StateMachine>::Image>) {
-        self.jobs.push_back(Job::Hash(state));
-    }
-
-    fn step(&mut self) -> Done<S> {
-        let Some(job) = self.jobs.pop_front() else {
-            return Done::Nothing;
-        };
-        let store = &mut self.store;
-        match job {
-            Job::Take(meta, image) => match store.take(&meta, &mut |sink| image.write(sink)) {
-                Ok(_) => Done::Taken(meta),
-                Err(_) => Done::NotTaken(meta.id),
-            },
-            Job::Restore(id) => match store.image(id) {
-                Ok(image) => Done::Restored(id, image),
-                Err(_) => Done::NotRestored(id),
-            },
-            Job::Read(read) => {
-                let chunk = store.chunk(read.id, read.offset, read.bytes_max);
-                Done::Read(read, chunk.ok())
-            }
-            Job::Begin(id, total) => match store.begin_receive(id, total) {
-                Ok(offset) => Done::Begun(id, offset),
-                Err(_) => Done::NotReceived(id),
-            },
-            Job::Write(id, offset, bytes) => match store.receive(id, offset, &bytes) {
-                Ok(end) => Done::Written(id, end),
-                Err(_) => Done::NotReceived(id),
-            },
-            Job::Finish(id) => match store.finish_receive(id) {
-                Ok(meta) => Done::Received(meta),
-                Err(_) => Done::NotReceived(id),
-            },
-            Job::Retain(keep) => {
-                // Files that could not be removed are removed later.
-                let _ = store.retain(&keep);
-                Done::Nothing
-            }
-            Job::Hash(state) => Done::Hashed(state.hash()),
-        }
+        self.jobs
+            .iter()
+            .any(|job| matches!(job, SnapshotJob::FinishReceive(_)))
     }
 }
 
@@ -145,7 +59,7 @@ impl<S: Machine> World<S> {
             self.judge.freezing(node, snapshot, image);
         }
         if let Some(process) = self.process_mut(node) {
-            process.snapshots.push(output);
+            process.snapshots.jobs.extend(output.into_snapshot_job());
         }
     }
 
@@ -155,60 +69,37 @@ impl<S: Machine> World<S> {
             return;
         };
         process.inputs += 1;
-        let done = process.snapshots.step();
-        let replica = &mut process.replica;
-        let text = match done {
-            Done::Taken(snapshot) => {
-                let text = format!("took a snapshot up to {}", snapshot.id.index);
-                let input = raft_core::Input::SnapshotTaken { snapshot };
-                replica.handle(raft_core::Event { at, input });
-                Some(text)
-            }
-            Done::NotTaken(id) => {
-                replica.snapshot_failed(at, id);
-                Some(format!("could not take a snapshot up to {}", id.index))
-            }
-            Done::Restored(id, image) => {
-                let read = image_hash(image.machine());
-                replica.restored(at, id, image);
-                process.restoring = Some((id, read));
-                self.check_restored(node);
-                Some(format!("restored a snapshot up to {}", id.index))
-            }
-            Done::NotRestored(id) => {
-                replica.restore_failed(at, id);
-                Some(format!("could not restore a snapshot up to {}", id.index))
-            }
-            Done::Read(read, chunk) => {
-                replica.chunk_read(at, &read, chunk);
-                None
-            }
-            Done::Begun(id, offset) => {
-                replica.receive_begun(at, id, offset);
-                None
-            }
-            Done::Written(id, end) => {
-                replica.chunk_written(at, id, end);
-                None
-            }
-            Done::Received(snapshot) => {
-                let text = format!("received a snapshot up to {}", snapshot.id.index);
-                replica.received(at, snapshot);
-                Some(text)
-            }
-            Done::NotReceived(id) => {
-                replica.receive_failed(at, id);
-                Some(format!("could not receive a snapshot up to {}", id.index))
-            }
-            Done::Hashed(hash) => {
-                replica.hashed(at, hash);
-                self.counts.hashed += 1;
-                None
-            }
-            Done::Nothing => None,
+        let lane = &mut process.snapshots;
+        let Some(job) = lane.jobs.pop_front() else {
+            return;
         };
+        let done = job.run(&mut lane.store);
+        let (text, is_hash) = (describe(&done), matches!(done, SnapshotDone::Hashed(_)));
+        let mut restoring = None;
+        if let SnapshotDone::Restored(id, Ok(image)) = &done {
+            restoring = Some((*id, image_hash(image.machine())));
+        }
+        lane.backoff.report(&mut process.replica, at, done);
+        if restoring.is_some() {
+            process.restoring = restoring;
+            self.check_restored(node);
+        }
+        self.counts.hashed += u64::from(is_hash);
         if let Some(text) = text {
             self.note(|| Happening::Disk { node, text });
         }
     }
+}
+
+/// Describes a result for the trace, unless it concerns only a part of a snapshot.
+fn describe<I>(done: &SnapshotDone<I>) -> Option<String> {
+    let (what, id) = match done {
+        SnapshotDone::Taken(snapshot, Ok(_)) => ("took", snapshot.id),
+        SnapshotDone::Taken(snapshot, Err(_)) => ("could not take", snapshot.id),
+        SnapshotDone::Restored(id, Ok(_)) => ("restored", *id),
+        SnapshotDone::Restored(id, Err(_)) => ("could not restore", *id),
+        SnapshotDone::ReceivedAll(id, Ok(_)) => ("received", *id),
+        other => ("could not receive", other.receive_failure()?.0),
+    };
+    Some(format!("{what} a snapshot up to {}", id.index))
 }

@@ -36,3 +36,8 @@ pub(crate) fn span(duration: Duration) -> Span {
 pub(crate) fn after(period: Duration) -> Time {
     now() + span(period)
 }
+
+/// Returns the time left until a deadline.
+pub(crate) fn until(due: Time) -> Duration {
+    Duration::from_nanos((due - now()).0)
+}

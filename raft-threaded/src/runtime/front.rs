@@ -1,5 +1,7 @@
-//! The interface for client protocols other than the in-process client. A front has sockets of its own, which the
-//! replica thread polls.
+//! The extension point for client protocols, such as that of `raft-kv`. A front has sockets of its own, which the
+//! replica thread polls. It turns their input into [`Request`]s, and gets one [`Answer`] for each.
+//!
+//! Start a server with one by `Server::start_with_front`. No method may block.
 
 use std::io;
 

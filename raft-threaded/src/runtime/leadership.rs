@@ -103,9 +103,9 @@ impl LeadershipEvents {
 }
 
 /// The server's end of one receiver's reports.
-pub(crate) struct Reporter(Arc<Slot<Report>>);
+pub(crate) struct Subscriber(Arc<Slot<Report>>);
 
-impl Reporter {
+impl Subscriber {
     /// Returns false if the receiver was dropped.
     fn report(&self, state: Leadership, until: Option<Time>) -> bool {
         // The clock is read under the lock, so after every time at which the receiver looked.
@@ -117,7 +117,7 @@ impl Reporter {
     }
 }
 
-impl Drop for Reporter {
+impl Drop for Subscriber {
     fn drop(&mut self) {
         self.0.change(|report| {
             report.until = None;
@@ -127,26 +127,26 @@ impl Drop for Reporter {
 }
 
 /// Creates the two ends of a receiver.
-pub(crate) fn reports() -> (Reporter, LeadershipEvents) {
+pub(crate) fn reports() -> (Subscriber, LeadershipEvents) {
     let report = Arc::new(Slot::new(Report::default()));
     let events = LeadershipEvents {
         report: Arc::clone(&report),
         known: None,
     };
-    (Reporter(report), events)
+    (Subscriber(report), events)
 }
 
 /// The receivers of a server.
 #[derive(Default)]
-pub(crate) struct Reporters {
-    all: Vec<Reporter>,
+pub(crate) struct Subscribers {
+    all: Vec<Subscriber>,
     /// The end of the token that was reported last.
     until: Option<Time>,
 }
 
-impl Reporters {
-    pub(crate) fn add(&mut self, reporter: Reporter) {
-        self.all.push(reporter);
+impl Subscribers {
+    pub(crate) fn add(&mut self, subscriber: Subscriber) {
+        self.all.push(subscriber);
     }
 
     /// Reports the present state to all receivers. Call this before messages are sent, because the leader gives up its
@@ -158,7 +158,7 @@ impl Reporters {
         let state = replica.leadership(now);
         self.until = replica.leads_until().filter(|_| state.token.is_some());
         self.all
-            .retain(|reporter| reporter.report(state, self.until));
+            .retain(|subscriber| subscriber.report(state, self.until));
     }
 
     /// Returns when the token has to be withdrawn unless it is extended.
@@ -221,12 +221,12 @@ mod tests {
 
     #[test]
     fn stopping_the_server_ends_the_token_first() {
-        let (reporter, mut events) = reports();
+        let (subscriber, mut events) = reports();
         let (leads, idle) = (state(Some(3)), state(None));
-        assert!(reporter.report(leads, Some(Time(u64::MAX))));
+        assert!(subscriber.report(leads, Some(Time(u64::MAX))));
         assert_eq!(events.token(), Some(Term(3)));
         assert_eq!(events.wait(), Some(leads));
-        drop(reporter);
+        drop(subscriber);
         assert_eq!(events.wait(), Some(idle));
         assert_eq!([events.wait(), events.wait()], [None; 2]);
         assert_eq!(events.token(), None);
@@ -234,9 +234,9 @@ mod tests {
 
     #[test]
     fn a_dropped_receiver_is_forgotten() {
-        let (reporter, events) = reports();
-        assert!(reporter.report(state(None), None));
+        let (subscriber, events) = reports();
+        assert!(subscriber.report(state(None), None));
         drop(events);
-        assert!(!reporter.report(state(None), None));
+        assert!(!subscriber.report(state(None), None));
     }
 }

@@ -6,6 +6,7 @@ pub mod conformance;
 pub(crate) mod metrics;
 pub(crate) mod network;
 pub(crate) mod ports;
+mod start;
 
 use std::fmt;
 use std::io;
@@ -25,33 +26,31 @@ use tracing::{info, warn};
 
 use crate::base::clock;
 use crate::base::inbox::{self, Wakeup};
-use crate::base::random::random;
 use crate::net::stream::Security;
 #[cfg(feature = "tls")]
 use crate::net::tls::TlsOptions;
 use crate::runtime::front::{Front, NoFront};
-use crate::runtime::group::TCP_TOKENS;
 use crate::runtime::group::calls::Call;
-use crate::runtime::group::snapshots::{AbortableStore, SnapshotThreads, Snapshots};
-use crate::runtime::host::start::{Around, ServerHandle, poller};
+use crate::runtime::host::io::Io;
 use crate::runtime::host::threads::{self, Threads};
+use crate::runtime::host::{Host, TCP_TOKENS};
 use crate::runtime::leadership::{LeadershipEvents, reports};
 use crate::runtime::resources::Resources;
 use crate::server::client::Client;
 use crate::server::ports::Ports;
+use crate::server::start::{LOG_EVENTS_WAITING, ServerHandle, poller, start_group};
 #[cfg(feature = "tls")]
 use crate::storage::folder::identity_of;
 use crate::storage::folder::recordings::{RecordError, save_recording};
 use crate::storage::folder::{open, recovery};
 use crate::storage::log::writer;
+use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
 use crate::transport::custom::Post;
 use crate::transport::tcp::Tcp;
 use crate::transport::{Courier, Introduction, Mailbox, Transport};
 use crate::types::error::{ClientError, StartError, StopError};
 use crate::types::status::ServerStatus;
 
-/// Capacity of the queue of results from the log thread: more than the writes and reads that a node has in flight.
-pub(crate) const LOG_EVENTS_WAITING: usize = 1_024;
 /// How long a leader that stops keeps running after it transferred leadership: a few heartbeats.
 const GOODBYE: Duration = Duration::from_millis(150);
 const NOBODY_ELSE: RequestError =
@@ -188,7 +187,7 @@ where
     }
 
     fn start_over<F: Front<S> + 'static>(
-        mut options: ServerOptions,
+        options: ServerOptions,
         machine: S,
         mut front: F,
         security: Security,
@@ -208,8 +207,6 @@ where
             Wal::recover(disk, options.log).map_err(|error| recovery(&options.data, error))?;
         wal.keep_files(FILES_KEPT);
         let identity = restored.identity;
-        // Mix in randomness, so that nodes with the same seed do not time out in step.
-        options.node.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
 
         let (poll, registry, wakeup) = poller()?;
         let own = Introduction {
@@ -225,39 +222,32 @@ where
             .register(&registry)
             .map_err(StartError::system("cannot poll the client port"))?;
 
-        report(&restored);
-        let snapshots = AbortableStore::open(snapshots)
+        let store = AbortableStore::open(snapshots)
             .map_err(|error| recovery(&options.data, error.into()))?;
-        let (snapshots, snapshot_threads) = Snapshots::start(snapshots, &wakeup)
-            .map_err(StartError::system("cannot start the snapshot threads"))?;
-        let SnapshotThreads { threads, ended } = snapshot_threads;
         let (log_outlet, log_events) = inbox::inbox(LOG_EVENTS_WAITING, &wakeup);
         let jobs_waiting = options.node.inflight_persists_max as usize + 1_024;
         let (jobs, jobs_taken) = crossbeam_channel::bounded(jobs_waiting);
-        let unused_passwords = front.unused_passwords();
-        let around = Around {
-            registry,
-            wakeup: Arc::clone(&wakeup),
-            transport,
-            front,
-            log: Box::new(jobs),
-            log_events,
-            snapshots,
-            resources: Resources::watch(
-                options.data,
-                options.log.segment_bytes,
-                security.clone(),
-                unused_passwords,
-                log_outlet.clone(),
-            ),
-            shared: None,
-        };
-        let (thread, handle) = around.host(options.node, restored, machine)?;
+        let resources = Resources::watch(
+            options.data,
+            options.log.segment_bytes,
+            security.clone(),
+            front.unused_passwords(),
+            log_outlet.clone(),
+        );
+        let (group, handle, SnapshotThreads { threads, ended }) = start_group(
+            (options.node, restored),
+            (machine, front),
+            store,
+            &wakeup,
+            None,
+        )?;
+        let io = Io::new(registry, transport, resources);
+        let host = Host::new(io, (Box::new(jobs), log_events), group, &wakeup);
         let log = thread::Builder::new()
             .name("raft-log".to_string())
             .spawn(move || writer::run(wal, &jobs_taken, log_outlet, ended))
             .map_err(StartError::system("cannot start the log thread"))?;
-        let (ended, driving) = threads::start(thread, poll, wakeup, &options.node, locked)
+        let (ended, driving) = threads::start(host, poll, wakeup, &options.node, locked)
             .map_err(StartError::system("cannot start the replica thread"))?;
         let replica = Driver {
             ended,
@@ -273,7 +263,7 @@ where
         })
     }
 
-    /// Creates a server that is driven by a shared host; `ended` receives the result when the server has stopped.
+    /// Creates a server that is driven by a shared thread; `ended` receives the result when the server has stopped.
     pub(crate) fn hosted(
         identity: Identity,
         handle: ServerHandle<S>,
@@ -374,8 +364,8 @@ where
     /// [The guide](crate::guide::embedding) says what a token guarantees.
     #[must_use]
     pub fn leadership(&self) -> LeadershipEvents {
-        let (reporter, events) = reports();
-        self.handle.calls.send(Call::ReportLeadership(reporter));
+        let (subscriber, events) = reports();
+        self.handle.calls.send(Call::ReportLeadership(subscriber));
         events
     }
 
@@ -455,7 +445,7 @@ impl<S: StateMachine> fmt::Debug for Server<S> {
 struct Driver {
     /// Receives the result when the server has ended.
     ended: Receiver<Result<(), StopError>>,
-    /// `None` for a host shared with other servers.
+    /// `None` for a thread shared with other servers.
     threads: Option<Threads>,
 }
 
@@ -508,20 +498,6 @@ impl<S: StateMachine> Drop for Server<S> {
         // There is no caller to report an error to.
         let _ = self.join();
     }
-}
-
-pub(crate) fn report(restored: &Restored) {
-    let identity = restored.identity;
-    info!(
-        node = identity.member.node.0,
-        cluster = %identity.cluster,
-        store = %identity.member.store,
-        boot = restored.boot.0,
-        term = restored.hard_state.term.0,
-        snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id.index.0),
-        last = restored.terms.last().index.0,
-        "recovered"
-    );
 }
 
 /// Returns the length limit of a message: its entries and some overhead.

@@ -12,13 +12,15 @@ use raft_core::{Boot, ClusterId, Configuration, Member, NodeId, Options, Storage
 use crate::base::inbox;
 use crate::base::random::random;
 use crate::runtime::front::NoFront;
-use crate::runtime::group::snapshots::{AbortableStore, SnapshotThreads, Snapshots};
+use crate::runtime::host::Host;
+use crate::runtime::host::io::Io;
 use crate::runtime::host::shared::{Entry, SharedThread};
-use crate::runtime::host::start::{Around, poller};
 use crate::runtime::resources::Resources;
-use crate::server::{LOG_EVENTS_WAITING, Server, report};
+use crate::server::Server;
+use crate::server::start::{LOG_EVENTS_WAITING, poller, start_group};
 use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::log::InlineLog;
+use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
 use crate::transport::Introduction;
 use crate::transport::in_process::{Exchange, address_of};
 use crate::types::error::StartError;
@@ -206,7 +208,7 @@ impl Network {
     /// the operating system cannot provide a thread, a poller or random numbers.
     pub fn start<S, D>(
         &self,
-        mut options: NetworkOptions,
+        options: NetworkOptions,
         mut disk: D,
         machine: S,
     ) -> Result<Server<S>, StartError>
@@ -232,33 +234,26 @@ impl Network {
         let (wal, restored) = Wal::recover(disk, options.log)?;
         introduction.boot = restored.boot;
         port.introduce(introduction);
-        // Mix in randomness, so that nodes with the same seed do not time out in step.
-        options.node.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
 
         let registry = self
             .registry
             .try_clone()
             .map_err(StartError::system("cannot create a poller"))?;
-        report(&restored);
-        let (snapshots, snapshot_threads) = Snapshots::start(snapshots, self.shared.wakeup())
-            .map_err(StartError::system("cannot start the snapshot threads"))?;
-        let SnapshotThreads { threads, ended } = snapshot_threads;
-        let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);
-        let around = Around {
-            registry,
-            wakeup: Arc::clone(self.shared.wakeup()),
-            transport: Box::new(port),
-            front: NoFront,
-            log: Box::new(InlineLog::new(wal, log_outlet, ended)),
-            log_events,
+        let (wakeup, shared) = (self.shared.wakeup(), Some(Arc::clone(&self.shared)));
+        let (group, handle, SnapshotThreads { threads, ended }) = start_group(
+            (options.node, restored),
+            (machine, NoFront),
             snapshots,
-            resources: Resources::default(),
-            shared: Some(Arc::clone(&self.shared)),
-        };
-        let (shared, handle) = around.host(options.node, restored, machine)?;
+            wakeup,
+            shared,
+        )?;
+        let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);
+        let log = Box::new(InlineLog::new(wal, log_outlet, ended));
+        let io = Io::new(registry, Box::new(port), Resources::default());
+        let host = Host::new(io, (log, log_events), group, wakeup);
         let (ends, ended) = crossbeam_channel::bounded(1);
         self.shared.admit(Entry {
-            host: Box::new(shared),
+            host: Box::new(host),
             ended: ends,
         });
         Ok(Server::hosted(

@@ -3,79 +3,150 @@
 //!
 //! Invariant: each thread processes its jobs in order, so that no snapshot is removed while a job uses it.
 
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
+use std::thread::{self, JoinHandle};
 
-use bytes::Bytes;
-use crossbeam_channel::Receiver;
-use raft_core::replica::{FrozenState, Image, ReadChunk, ReplicaImage, StateHash};
+use crossbeam_channel::{Receiver, Sender};
+use raft_core::replica::{Image, SnapshotDone, SnapshotJob};
 use raft_core::wal::{Chunk, Disk, DiskError, SnapshotError, SnapshotStore};
-use raft_core::{EntryId, RequestId, SnapshotMeta, Time};
+use raft_core::{EntryId, RequestId, Span, Time};
 use tracing::{debug, error, info, warn};
 
 use crate::base::clock;
-use crate::base::inbox::Outlet;
+use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::log_limit::LogLimit;
+use crate::storage::disk::abortable::AbortableDisk;
 use crate::storage::folder::backup::PART_BYTES;
 use crate::storage::log::writer::{PATIENCE, RETRY};
 
-/// Jobs for the snapshot threads.
+/// Capacity of the queue of events from the snapshot threads, which wait while it is full.
+const EVENTS_WAITING: usize = 64;
+
+/// How long a snapshot is kept after a request for a part of it.
+const COPIED_KEPT: Span = Span::from_millis(60_000);
+
+/// Work for the snapshot threads.
 #[derive(Debug)]
-pub(crate) enum SnapshotJob<I> {
-    /// Write this image to a new snapshot.
-    Take(SnapshotMeta, ReplicaImage<I>),
-    /// Read the image in a snapshot.
-    Restore(EntryId),
-    /// Read a chunk for a peer.
-    Read(ReadChunk),
-    /// Read a part for a backup, for this request.
+pub(crate) enum Work<I> {
+    Job(SnapshotJob<I>),
+    /// Read the part at an offset for a backup, and keep the snapshot until the next request.
     Copy(RequestId, EntryId, u64),
-    /// Start to receive a snapshot of this many bytes.
-    BeginReceive(EntryId, u64),
-    /// Write a received chunk at this offset.
-    Receive(EntryId, u64, Bytes),
-    /// Verify and install the received snapshot.
-    FinishReceive(EntryId),
-    /// Remove all other snapshots.
-    Retain(Vec<EntryId>),
-    /// Hash this state, to compare it with those of other members.
-    Hash(FrozenState<I>),
 }
 
-/// Results of the jobs.
+/// The result of [`Work`].
 #[derive(Debug)]
 pub(crate) enum SnapshotEvent<I> {
-    /// The snapshot is durable.
-    Taken(SnapshotMeta),
-    /// The snapshot could not be written.
-    NotTaken(EntryId, SnapshotError),
-    /// The hash of a state.
-    Hashed(StateHash),
-    /// The image to restore the state machine from.
-    Restored(EntryId, ReplicaImage<I>),
-    /// The snapshot is damaged, missing or of another version.
-    NotRestored(EntryId),
-    /// The snapshot could not be read, but there is no sign of damage.
-    Unreadable(DiskError),
-    /// A chunk, or `None` if it could not be read.
-    Read(ReadChunk, Option<Chunk>),
-    /// The part for a backup.
+    Done(SnapshotDone<I>),
     Copied(RequestId, EntryId, Result<Chunk, SnapshotError>),
-    /// Receiving can start at this offset; everything before it is already on the disk.
-    ReceiveBegun(EntryId, u64),
-    /// Everything before this offset was received.
-    Received(EntryId, u64),
-    /// The snapshot is complete, verified and durable.
-    ReceivedAll(SnapshotMeta),
-    /// The snapshot could not be received, because the disk is full or for another reason.
-    NotReceived { id: EntryId, is_full: bool },
+}
+
+/// The snapshot store of a server, on a disk whose operations can be aborted.
+#[derive(Debug)]
+pub(crate) struct AbortableStore<D: Disk> {
+    store: SnapshotStore<AbortableDisk<D>>,
+    ending: Arc<AtomicBool>,
+}
+
+impl<D: Disk> AbortableStore<D> {
+    /// Opens the store. Must be called only once for each start of a server.
+    pub(crate) fn open(disk: D) -> Result<Self, DiskError> {
+        let disk = AbortableDisk::new(disk);
+        let ending = Arc::clone(disk.flag());
+        let store = SnapshotStore::open(disk)?;
+        Ok(Self { store, ending })
+    }
+}
+
+/// The handle to the snapshot threads, which end when it is dropped.
+#[derive(Debug)]
+pub(crate) struct SnapshotWorkers<I> {
+    /// For taking, receiving and restoring snapshots; `None` after [`SnapshotWorkers::end`].
+    jobs: Option<Sender<Work<I>>>,
+    /// For reading chunks that are sent to peers.
+    reads: Option<Sender<Work<I>>>,
+    pub(crate) events: Inbox<SnapshotEvent<I>>,
+    /// SnapshotWorkers of which backups are being made, with the time of the last request for each.
+    copied: BTreeMap<EntryId, Time>,
+    ending: Arc<AtomicBool>,
+}
+
+/// Handles for joining the snapshot threads.
+#[derive(Debug)]
+pub(crate) struct SnapshotThreads {
+    pub(crate) threads: Vec<JoinHandle<()>>,
+    /// Disconnected when all threads have ended.
+    pub(crate) ended: Receiver<Infallible>,
+}
+
+impl<I: Image> SnapshotWorkers<I> {
+    /// Starts the threads.
+    pub(crate) fn start<D: Disk + Clone + Send + 'static>(
+        AbortableStore { store, ending }: AbortableStore<D>,
+        wakeup: &Arc<Wakeup>,
+    ) -> io::Result<(Self, SnapshotThreads)> {
+        let (outlet, events) = inbox(EVENTS_WAITING, wakeup);
+        let (alive, ended) = crossbeam_channel::bounded(0);
+        let mut threads = Vec::new();
+        let mut start = |name: &str| {
+            // Unbounded, but the replica limits the jobs: one snapshot at a time, and few chunks in flight.
+            let (jobs, taken) = crossbeam_channel::unbounded();
+            let (store, ending, alive) = (store.clone(), Arc::clone(&ending), alive.clone());
+            let outlet: Outlet<_> = outlet.clone();
+            let thread = thread::Builder::new().name(name.to_string());
+            threads.push(thread.spawn(move || {
+                let _alive: Sender<Infallible> = alive;
+                run(store, &taken, &outlet, &ending);
+            })?);
+            Ok::<_, io::Error>(Some(jobs))
+        };
+        let (jobs, reads) = (start("raft-snapshots")?, start("raft-chunks")?);
+        let snapshots = Self {
+            jobs,
+            reads,
+            events,
+            copied: BTreeMap::new(),
+            ending,
+        };
+        Ok((snapshots, SnapshotThreads { threads, ended }))
+    }
+
+    /// Queues a job. Returns false if the thread has panicked. After [`SnapshotWorkers::end`] the job is dropped.
+    pub(crate) fn queue(&mut self, now: Time, mut work: Work<I>) -> bool {
+        if let Work::Copy(_, id, _) = work {
+            self.copied.insert(id, now);
+        } else if let Work::Job(SnapshotJob::Retain(keep)) = &mut work {
+            self.copied.retain(|_, asked| now < *asked + COPIED_KEPT);
+            keep.extend(self.copied.keys());
+        }
+        let is_read = matches!(work, Work::Job(SnapshotJob::Read(_)) | Work::Copy(..));
+        let jobs = if is_read { &self.reads } else { &self.jobs };
+        jobs.as_ref().is_none_or(|jobs| jobs.send(work).is_ok())
+    }
+}
+
+impl<I> SnapshotWorkers<I> {
+    /// Makes the threads end and aborts their current work.
+    pub(crate) fn end(&mut self) {
+        self.ending.store(true, Ordering::SeqCst);
+        self.jobs = None;
+        self.reads = None;
+    }
+}
+
+impl<I> Drop for SnapshotWorkers<I> {
+    fn drop(&mut self) {
+        self.end();
+    }
 }
 
 /// Processes jobs until all senders are gone or the server stops.
-pub(crate) fn run<I: Image, D: Disk>(
+fn run<I: Image, D: Disk>(
     mut store: SnapshotStore<D>,
-    jobs: &Receiver<SnapshotJob<I>>,
+    jobs: &Receiver<Work<I>>,
     events: &Outlet<SnapshotEvent<I>>,
     ending: &Arc<AtomicBool>,
 ) {
@@ -86,85 +157,71 @@ pub(crate) fn run<I: Image, D: Disk>(
         }
         let event = carry_out(&mut store, &mut told, job, ending);
         // The replica thread may be waiting for this thread to end instead of receiving events.
-        let ended = || ending.load(Ordering::SeqCst);
-        if event.is_some_and(|event| !events.send_until(event, ended)) {
+        if event.is_none_or(|event| !events.send_until(event, || ending.load(Ordering::SeqCst))) {
             break;
         }
     }
 }
 
+/// Returns `None` if the server stops in the meantime.
 fn carry_out<I: Image, D: Disk>(
     store: &mut SnapshotStore<D>,
     told: &mut LogLimit,
-    job: SnapshotJob<I>,
+    work: Work<I>,
     ending: &AtomicBool,
 ) -> Option<SnapshotEvent<I>> {
-    Some(match job {
-        SnapshotJob::Take(meta, image) => take(store, told, meta, &image),
-        SnapshotJob::Restore(id) => return restore(store, id, ending),
-        SnapshotJob::Read(read) => {
-            let chunk = store.chunk(read.id, read.offset, read.bytes_max);
-            let chunk = chunk.inspect_err(|failure| tell_unreadable(told, failure));
-            SnapshotEvent::Read(read, chunk.ok())
-        }
-        SnapshotJob::Copy(request, id, offset) => {
+    let has_ended = || ending.load(Ordering::SeqCst);
+    let mut done = match work {
+        Work::Copy(request, id, offset) => {
             let part = store.chunk(id, offset, PART_BYTES);
             let part = part.inspect_err(|failure| tell_unreadable(told, failure));
-            SnapshotEvent::Copied(request, id, part)
+            return Some(SnapshotEvent::Copied(request, id, part));
         }
-        SnapshotJob::BeginReceive(id, total) => {
-            let begun = store.begin_receive(id, total).map(|offset| {
-                info!(index = id.index.0, bytes = total, "receiving a snapshot");
-                SnapshotEvent::ReceiveBegun(id, offset)
-            });
-            received(told, id, begun)
-        }
-        SnapshotJob::Receive(id, offset, bytes) => {
-            let end = store.receive(id, offset, &bytes);
-            received(told, id, end.map(|end| SnapshotEvent::Received(id, end)))
-        }
-        SnapshotJob::FinishReceive(id) => {
-            let whole = store.finish_receive(id);
-            if whole.is_ok() {
-                *told = LogLimit::default();
-            }
-            received(told, id, whole.map(SnapshotEvent::ReceivedAll))
-        }
-        SnapshotJob::Retain(keep) => {
-            if let Err(failure) = store.retain(&keep) {
-                warn!(%failure, "cannot remove old snapshots; trying again after the next snapshot");
-            }
+        Work::Job(SnapshotJob::Hash(state)) => SnapshotDone::Hashed(state.hash_unless(&has_ended)),
+        Work::Job(job) => job.run(store),
+    };
+    // Errors that are unrelated to the file, such as too many open files, may end soon.
+    let end = clock::now() + PATIENCE;
+    while let SnapshotDone::Restored(id, Err(failure)) = &done {
+        if has_ended() {
             return None;
         }
-        SnapshotJob::Hash(state) => {
-            SnapshotEvent::Hashed(state.hash_unless(&|| ending.load(Ordering::SeqCst)))
+        if !matches!(failure, SnapshotError::Disk(_)) || clock::now() >= end {
+            break;
         }
-    })
+        warn!(%failure, "cannot read a snapshot; trying again");
+        thread::park_timeout(RETRY);
+        done = SnapshotJob::Restore(*id).run(store);
+    }
+    tell(told, &done);
+    Some(SnapshotEvent::Done(done))
 }
 
-/// Reads the image in a snapshot. Retries for a while after errors that are unrelated to the file, such as too many
-/// open files. Returns `None` if the server stops in the meantime.
-fn restore<I: Image, D: Disk>(
-    store: &mut SnapshotStore<D>,
-    id: EntryId,
-    ending: &AtomicBool,
-) -> Option<SnapshotEvent<I>> {
-    let end = clock::now() + PATIENCE;
-    loop {
-        match store.image(id) {
-            Ok(image) => {
-                info!(index = id.index.0, "read a snapshot");
-                return Some(SnapshotEvent::Restored(id, image));
-            }
-            Err(_) if ending.load(Ordering::SeqCst) => return None,
-            Err(SnapshotError::Disk(failure)) if clock::now() < end => {
-                warn!(%failure, "cannot read a snapshot; trying again");
-                thread::park_timeout(RETRY);
-            }
-            Err(SnapshotError::Disk(failure)) => return Some(SnapshotEvent::Unreadable(failure)),
-            Err(failure) => {
-                error!(%failure, "cannot restore the snapshot");
-                return Some(SnapshotEvent::NotRestored(id));
+/// Logs the result of a job.
+fn tell<I>(told: &mut LogLimit, done: &SnapshotDone<I>) {
+    match done {
+        SnapshotDone::Taken(meta, Ok(bytes)) => {
+            *told = LogLimit::default();
+            info!(index = meta.id.index.0, bytes, "took a snapshot");
+        }
+        SnapshotDone::Taken(_, Err(failure)) if is_news(told, "take", failure, clock::now()) => {
+            warn!(%failure, "cannot take a snapshot; trying again every few seconds");
+        }
+        SnapshotDone::Restored(id, Ok(_)) => info!(index = id.index.0, "read a snapshot"),
+        // The server logs it when it stops.
+        SnapshotDone::Restored(_, Err(SnapshotError::Disk(_))) => {}
+        SnapshotDone::Restored(_, Err(failure)) => error!(%failure, "cannot restore the snapshot"),
+        SnapshotDone::Read(_, Err(failure)) => tell_unreadable(told, failure),
+        SnapshotDone::ReceiveBegun(id, bytes, Ok(_)) => {
+            info!(index = id.index.0, bytes, "receiving a snapshot")
+        }
+        SnapshotDone::ReceivedAll(_, Ok(_)) => *told = LogLimit::default(),
+        SnapshotDone::Retained(Err(failure)) => {
+            warn!(%failure, "cannot remove old snapshots; trying again after the next snapshot");
+        }
+        other => {
+            if let Some((_, failure)) = other.receive_failure() {
+                tell_unreceived(told, failure);
             }
         }
     }
@@ -200,56 +257,24 @@ fn is_news(told: &mut LogLimit, what: &str, failure: &SnapshotError, now: Time) 
     told.allows(None, format!("{what}: {cause}"), now)
 }
 
-fn take<I: Image, D: Disk>(
-    store: &mut SnapshotStore<D>,
-    told: &mut LogLimit,
-    meta: SnapshotMeta,
-    image: &ReplicaImage<I>,
-) -> SnapshotEvent<I> {
-    match store.take(&meta, &mut |sink| image.write(sink)) {
-        Ok(bytes) => {
-            *told = LogLimit::default();
-            info!(index = meta.id.index.0, bytes, "took a snapshot");
-            SnapshotEvent::Taken(meta)
-        }
-        Err(failure) => {
-            if is_news(told, "take", &failure, clock::now()) {
-                warn!(%failure, "cannot take a snapshot; trying again every few seconds");
-            }
-            SnapshotEvent::NotTaken(meta.id, failure)
-        }
-    }
-}
-
-fn received<I>(
-    told: &mut LogLimit,
-    id: EntryId,
-    result: Result<SnapshotEvent<I>, SnapshotError>,
-) -> SnapshotEvent<I> {
-    match result {
-        Ok(event) => event,
-        Err(failure) => {
-            // Chunks that were in flight when an earlier one failed. That failure was already reported.
-            let is_late = matches!(failure, SnapshotError::NotReceiving { .. });
-            if is_late || !is_news(told, "receive", &failure, clock::now()) {
-                debug!(%failure, "cannot receive a snapshot");
-            } else if matches!(failure, SnapshotError::Damaged { .. }) {
-                // The file that the other node sent may have been damaged before.
-                let next = "if it happens again, take a new snapshot at the node that sends it";
-                warn!(%failure, next, "received a damaged snapshot; trying again");
-            } else {
-                warn!(%failure, "cannot receive a snapshot; trying again");
-            }
-            let is_full = matches!(failure, SnapshotError::Full { .. });
-            SnapshotEvent::NotReceived { id, is_full }
-        }
+fn tell_unreceived(told: &mut LogLimit, failure: &SnapshotError) {
+    // Chunks that were in flight when an earlier one failed. That failure was already reported.
+    let is_late = matches!(failure, SnapshotError::NotReceiving { .. });
+    if is_late || !is_news(told, "receive", failure, clock::now()) {
+        debug!(%failure, "cannot receive a snapshot");
+    } else if matches!(failure, SnapshotError::Damaged { .. }) {
+        // The file that the other node sent may have been damaged before.
+        let next = "if it happens again, take a new snapshot at the node that sends it";
+        warn!(%failure, next, "received a damaged snapshot; trying again");
+    } else {
+        warn!(%failure, "cannot receive a snapshot; trying again");
     }
 }
 
 #[cfg(test)]
 mod tests {
     use raft_core::replica::Serde;
-    use raft_core::{Index, Span, Term};
+    use raft_core::{Index, Term};
 
     use super::*;
     use crate::base::inbox::silent;
@@ -271,13 +296,13 @@ mod tests {
     #[test]
     fn the_thread_ends_although_its_events_are_not_received() {
         let store = SnapshotStore::open(MemoryDisk::new()).unwrap();
-        let (jobs, taken) = crossbeam_channel::unbounded::<SnapshotJob<Serde<()>>>();
+        let (jobs, taken) = crossbeam_channel::unbounded::<Work<Serde<()>>>();
         let (outlet, inbox) = silent(1);
         let ending = Arc::new(AtomicBool::new(false));
         for index in 1..=3 {
             let (term, index) = (Term(1), Index(index));
-            jobs.send(SnapshotJob::BeginReceive(EntryId { term, index }, 10))
-                .unwrap();
+            let job = SnapshotJob::BeginReceive(EntryId { term, index }, 10);
+            jobs.send(Work::Job(job)).unwrap();
         }
         thread::scope(|scope| {
             let working = scope.spawn(|| run(store, &taken, &outlet, &ending));

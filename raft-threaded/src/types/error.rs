@@ -182,6 +182,12 @@ pub enum StartError {
     },
 }
 
+impl From<Rejection> for ClientError {
+    fn from(rejection: Rejection) -> Self {
+        RequestError::Rejected(rejection).into()
+    }
+}
+
 impl From<NoRandomness> for StartError {
     fn from(NoRandomness(error): NoRandomness) -> Self {
         Self::system("the operating system provides no random numbers")(io::Error::other(error))
@@ -583,8 +589,6 @@ pub(crate) fn names(nodes: &[NodeId]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::fmt;
-
     use super::*;
 
     /// Regression: programs that embed a server were told to use `raft-kv`, which they do not have.
@@ -592,8 +596,8 @@ mod tests {
     fn errors_of_the_library_name_its_calls() {
         let node = NodeId(3);
         let address = String::new;
-        let directory = std::path::PathBuf::new;
-        let errors: [(&str, &dyn fmt::Display); 6] = [
+        let directory = PathBuf::new;
+        let errors: [(&str, &dyn std::fmt::Display); 6] = [
             ("`Client::attach`", &ClientError::NoCluster { node }),
             ("`Client::reset`", &ClientError::NotAMember { node }),
             ("`Client::set_address`", &ClientError::NoAddress { node }),
@@ -613,7 +617,7 @@ mod tests {
             ),
             (
                 "`init`",
-                &StartError::data(&directory(), std::io::ErrorKind::NotFound.into()),
+                &StartError::data(&directory(), io::ErrorKind::NotFound.into()),
             ),
         ];
         for (call, error) in errors {

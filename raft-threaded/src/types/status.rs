@@ -2,23 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::codec::{FORMAT_MINOR, FORMAT_VERSION};
-use raft_core::replica::{Receiving, Replica, StateMachine};
-use raft_core::wal::{LOG_VERSION, SNAPSHOT_VERSION};
+use raft_core::replica::Receiving;
+#[cfg(doc)]
+use raft_core::replica::StateMachine;
 use raft_core::{
-    Configuration, DiskHealth, EntryId, HaltReason, Identity, Leadership, Member, Members, NodeId,
-    ProgressState, RoleKind, Span, Status,
+    Configuration, DiskHealth, EntryId, HaltReason, Identity, Leadership, NodeId, RoleKind,
 };
 use serde::Serialize;
 
-use crate::base::clock;
-use crate::runtime::front::Served;
-use crate::runtime::report::diagnosis::{troubles, why_no_leader, why_no_request};
-use crate::runtime::report::leader_changes::LeaderChanges;
-use crate::runtime::resources::Measured;
-use crate::transport::Transport;
-use crate::types::log_stats::{LogStats, SyncTimes};
-use crate::types::standing::Standing;
+use crate::types::log_stats::SyncTimes;
 
 /// A snapshot of a server's state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -176,21 +168,6 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    fn new<S: StateMachine>(replica: &Replica<S>) -> Self {
-        let status = replica.status();
-        Self {
-            identity: status.identity,
-            leadership: replica.leadership(clock::now()),
-            configuration: status.configuration.clone(),
-            configured: status.configured,
-            snapshot: status.snapshot,
-            disk: status.disk,
-            halted: status.halted,
-            commands_version: replica.known_versions().commands,
-            agreed_version: replica.agreed_version(),
-        }
-    }
-
     /// Returns the address of a member for its peers, if the configuration has one.
     #[must_use]
     pub fn address_of(&self, node: NodeId) -> Option<&str> {
@@ -214,17 +191,6 @@ pub struct MachineCallsStatus {
     pub longest_micros: u64,
 }
 
-fn machine_calls<S: StateMachine>(replica: &Replica<S>) -> Vec<MachineCallsStatus> {
-    let methods = replica.machine_calls();
-    let methods = methods.iter().map(|(method, calls)| MachineCallsStatus {
-        method,
-        calls: calls.calls,
-        micros: calls.took.0 / 1_000,
-        longest_micros: calls.longest.0 / 1_000,
-    });
-    methods.collect()
-}
-
 /// A change of leader as one node has seen it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct LeaderChangeStatus {
@@ -238,18 +204,6 @@ pub struct LeaderChangeStatus {
     pub seconds_ago: u64,
     /// The reason, as in the log.
     pub reason: String,
-}
-
-fn leader_change(status: &Status<'_>, changes: &LeaderChanges) -> Option<LeaderChangeStatus> {
-    let change = status.leader_change?;
-    let reason = changes.reason_of(change).map(str::to_string);
-    Some(LeaderChangeStatus {
-        from: change.from.0,
-        to: change.to.map(|node| node.0),
-        term: change.term.0,
-        seconds_ago: (clock::now() - change.at).0 / 1_000_000_000,
-        reason: reason.unwrap_or_else(|| change.explain(status.identity.member.node)),
-    })
 }
 
 /// Members whose states differ, although they applied the same entries. The cause is an entry between the two comparisons,
@@ -275,18 +229,6 @@ impl DivergenceStatus {
     pub fn is_wrong(&self, node: u64) -> bool {
         !self.majority.is_empty() && self.nodes.contains(&node)
     }
-}
-
-fn divergence<S: StateMachine>(replica: &Replica<S>) -> Option<DivergenceStatus> {
-    let divergence = replica.divergence()?;
-    let ids = |members: &[Member]| members.iter().map(|member| member.node.0).collect();
-    Some(DivergenceStatus {
-        nodes: ids(&divergence.differ),
-        majority: ids(&divergence.majority),
-        index: divergence.index.0,
-        equal_index: divergence.equal.0,
-        text: divergence.to_string(),
-    })
 }
 
 /// Space on the disk of a data folder.
@@ -341,16 +283,6 @@ pub struct FormatsStatus {
     pub snapshot: u16,
     /// The format of messages between nodes, such as `1.0`.
     pub wire: String,
-}
-
-impl FormatsStatus {
-    fn of_this_version() -> Self {
-        Self {
-            log: LOG_VERSION,
-            snapshot: SNAPSHOT_VERSION,
-            wire: format!("{FORMAT_VERSION}.{FORMAT_MINOR}"),
-        }
-    }
 }
 
 /// Progress of a snapshot that is being received.
@@ -408,229 +340,7 @@ pub struct ReplicationStatus {
     pub disk: &'static str,
 }
 
-fn replication(status: &Status<'_>) -> BTreeMap<Member, ReplicationStatus> {
-    let (now, last) = (clock::now(), status.last.index.0);
-    let peers = status.peers().zip(status.replication());
-    let peers = peers.zip(status.contacts());
-    let peers = peers.map(|(((member, matched, _), (_, state)), (_, contact, disk))| {
-        let replication = ReplicationStatus {
-            behind: last.saturating_sub(matched.0),
-            state: match state {
-                ProgressState::Probe | ProgressState::Paused => "probe",
-                ProgressState::Replicate => "replicate",
-                ProgressState::Snapshot => "snapshot",
-            },
-            silent_ms: (now - contact).0 / 1_000_000,
-            disk: disk.as_str(),
-        };
-        (member, replication)
-    });
-    peers.collect()
-}
-
-/// The silence after which a leader does not count on a voter. Voters answer several heartbeats per second.
-const SILENCE_MAX: Span = Span::from_millis(2_000);
-
-/// Returns why writes through this node fail: the leader does not answer it, the disk of the leader is full, or too few
-/// voters can store entries. Every node knows of full disks, but only the leader knows which voters are silent or have a
-/// stalled disk. The other nodes count those that they cannot reach instead, and see when nothing is committed.
-pub(crate) fn writes_fail(
-    status: &Status<'_>,
-    transport: &dyn Transport,
-    is_stuck: bool,
-) -> Option<String> {
-    const FULL: &str = "has a full disk";
-    let (leader, own) = (status.leader?, status.identity.member);
-    let now = clock::now();
-    if own != leader
-        && let Some(why) = why_no_request(leader, transport, now)
-    {
-        return Some(why);
-    }
-    let configuration = status.configuration;
-    let mut unable: BTreeMap<Member, &str> =
-        status.full_disks().map(|member| (member, FULL)).collect();
-    for (member, contact, disk) in status.contacts().chain([(own, now, status.disk)]) {
-        let why = match disk {
-            _ if now >= contact + SILENCE_MAX => "does not answer",
-            DiskHealth::Full => FULL,
-            DiskHealth::Stalled => "has a stalled disk",
-            DiskHealth::Healthy => continue,
-        };
-        unable.insert(member, why);
-    }
-    unable.retain(|member, _| configuration.is_voter(*member));
-    let leader_is_full = unable.get(&leader) == Some(&FULL);
-    let fail = |unable: &BTreeMap<Member, &str>| {
-        let halves = [&configuration.voters, &configuration.outgoing];
-        let mut halves = halves.into_iter().filter(|voters| !voters.is_empty());
-        let missing = |voters: &Members| voters.iter().filter(|v| unable.contains_key(v)).count();
-        leader_is_full || halves.any(|voters| 2 * missing(voters) >= voters.len())
-    };
-    // A leader hears from a majority. So voters out of reach matter only together with unusable disks.
-    if own != leader && !unable.is_empty() && !fail(&unable) {
-        let others = configuration.members().into_iter();
-        let others = others.filter(|other| *other != own && *other != leader);
-        let lost =
-            others.filter(|other| configuration.is_voter(*other) && !transport.reaches(*other));
-        unable.extend(lost.map(|other| (other, "cannot be reached")));
-    }
-    if fail(&unable) {
-        let named = unable.iter().map(|(member, why)| match member.node {
-            node if *member == leader && leader_is_full => {
-                format!("the disk of the leader (node {node}) is full")
-            }
-            node => format!("node {node} {why}"),
-        });
-        return Some(named.collect::<Vec<_>>().join(", "));
-    }
-    // Nodes with version 0.1 do not tell the others that their disk is full.
-    if status.leader_full {
-        let node = leader.node;
-        return Some(format!(
-            "the disk of the leader (node {node}), or of too many voters, is full"
-        ));
-    }
-    // The log of a node whose own disk has failed says nothing about the others.
-    let is_stuck = is_stuck && status.disk == DiskHealth::Healthy;
-    is_stuck.then(|| {
-        let node = leader.node;
-        format!(
-            "too few voters store new entries in time; the leader (node {node}) knows their disks"
-        )
-    })
-}
-
-/// Describes the change of membership in progress, as far as this node knows.
-pub(crate) fn membership_change(status: &Status<'_>) -> Option<String> {
-    let (present, to) = (status.configuration, status.change_to?);
-    let before = if present.is_joint() {
-        &present.outgoing
-    } else {
-        &present.voters
-    };
-    let list = |voters: &Members| {
-        let ids = voters.iter().map(|voter| voter.node.to_string());
-        ids.collect::<Vec<_>>().join(", ")
-    };
-    let change = if *before == to.voters {
-        format!("configuration {} is not committed yet", status.configured)
-    } else {
-        let (before, after) = (list(before), list(&to.voters));
-        format!("the voters change from {before} to {after}")
-    };
-    let place = status.change_requested_at;
-    let place = place.map(|node| format!(", as ordered at node {node}"));
-    Some(change + &place.unwrap_or_default())
-}
-
-fn ids(members: &Members) -> Vec<u64> {
-    members.iter().map(|member| member.node.0).collect()
-}
-
-fn members(status: &Status<'_>, troubles: &BTreeMap<Member, String>) -> Vec<MemberStatus> {
-    let configuration = status.configuration;
-    let mut matched: BTreeMap<Member, u64> = status
-        .peers()
-        .map(|(member, matched, _)| (member, matched.0))
-        .collect();
-    let replication = replication(status);
-    // A node also knows its own durable index.
-    matched.insert(status.identity.member, status.durable.0);
-    let members = configuration.members().into_iter().map(|member| {
-        let role = if configuration.voters.contains(&member) {
-            "voter"
-        } else if configuration.outgoing.contains(&member) {
-            "outgoing"
-        } else {
-            "learner"
-        };
-        MemberStatus {
-            id: member.node.0,
-            role,
-            store: member.store.to_string(),
-            address: configuration.addresses.get(&member).cloned(),
-            match_index: matched.get(&member).copied(),
-            leader: status.leader == Some(member),
-            trouble: troubles.get(&member).cloned(),
-            replication: replication.get(&member).copied(),
-        }
-    });
-    members.collect()
-}
-
 impl ServerStatus {
-    pub(crate) fn new<S: StateMachine>(
-        replica: &Replica<S>,
-        (changes, writes_fail): (&LeaderChanges, Option<&str>),
-        (log, disk_losses, untaken): (LogStats, u64, Option<&str>),
-        served: Served,
-        measured: Measured,
-        transport: &dyn Transport,
-    ) -> Self {
-        let status = &replica.status();
-        let troubles = troubles(status, transport, clock::now());
-        Self {
-            node: NodeStatus::new(replica),
-            id: status.identity.member.node.0,
-            role: status.role.as_str().to_string(),
-            standing: Standing::of(status).as_str(),
-            term: status.term.0,
-            leader: status.leader.map(|leader| leader.node.0),
-            no_leader: why_no_leader(status, &troubles),
-            writes_fail: writes_fail.map(str::to_string),
-            leader_change: leader_change(status, changes),
-            leader_changes: changes.counts.clone(),
-            commit_index: status.commit_index.0,
-            applied_index: status.last_applied.0,
-            awaited_index: status.awaits.map(|index| index.0),
-            first_index: status.first.0,
-            last_index: status.last.index.0,
-            snapshot_id: status.snapshot.map(|id| id.to_string()),
-            snapshot_failure: untaken.map(str::to_string),
-            receiving: replica.receiving().map(ReceivingStatus::from),
-            durable_index: status.durable.0,
-            recovering: status.recovering.map(|index| index.0),
-            disk_losses,
-            disk: status.disk.as_str(),
-            cluster_id: status.identity.cluster.to_string(),
-            store_id: status.identity.member.store.to_string(),
-            boot: status.boot.0,
-            process_id: std::process::id(),
-            voters: ids(&status.configuration.voters),
-            outgoing: ids(&status.configuration.outgoing),
-            learners: ids(&status.configuration.learners),
-            configuration_id: status.configured.to_string(),
-            membership_change: membership_change(status),
-            members: members(status, &troubles),
-            divergence: divergence(replica),
-            compared_index: replica.compared().map(|index| index.0),
-            pending_requests: status.pending_requests,
-            clients: served.clients,
-            commands: served.commands,
-            client_memory_bytes: served.memory.map(|[bytes, _]| bytes),
-            client_memory_limit_bytes: served.memory.map(|[_, limit]| limit),
-            log_syncs: log.wal.syncs,
-            log_writes: log.wal.persists,
-            log_bytes: log.wal.bytes,
-            log_sync_times: log.sync_times,
-            machine_calls: machine_calls(replica),
-            refused_messages: status.refused.unexpected(),
-            refused_clients: served.refused,
-            refuses_clients: served.is_full,
-            halted: status.halted.map(|reason| reason.to_string()),
-            keys: served.keys,
-            space: measured.space,
-            memory_bytes: measured.memory_bytes,
-            memory_limit_bytes: measured.memory_limit_bytes,
-            certificates: measured.certificates,
-            unused_passwords: measured.unused_passwords,
-            recordings: measured.recordings,
-            version: env!("CARGO_PKG_VERSION"),
-            formats: FormatsStatus::of_this_version(),
-        }
-    }
-
     /// Returns whether this node is the leader.
     #[must_use]
     pub fn is_leader(&self) -> bool {

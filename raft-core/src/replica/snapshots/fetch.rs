@@ -13,8 +13,8 @@ use bytes::Bytes;
 use crate::options::Options;
 use crate::types::{EntryId, Index, Member, SnapshotTicket, Time};
 
-use super::pace::Pace;
 use super::rate::Flow;
+use super::rate::Pace;
 
 /// How often a part is awaited in vain before its source is given up.
 const SILENT_TIMEOUTS: u64 = 4;

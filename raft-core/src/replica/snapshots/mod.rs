@@ -5,9 +5,10 @@
 //! Invariant: only one snapshot is taken at a time, and none before the mark of the previous one is durable. The state
 //! machine is replaced only by an image that was read and verified completely.
 
+pub(crate) mod backoff;
 pub(crate) mod fetch;
 pub(crate) mod image;
-mod pace;
+pub(crate) mod jobs;
 mod rate;
 mod serve;
 pub(crate) mod transfer;

@@ -1,11 +1,13 @@
 //! Calls of the program's state machine. They run apart from the state of the server, which can go on meanwhile.
 
-use raft_core::replica::{Done, Stale, StateMachine, Task};
-use raft_core::{Rejection, RequestId};
+use raft_core::replica::{Done, Stale, StateMachine};
+use raft_core::{Input, Rejection, RequestId, RoleKind};
+use tracing::warn;
 
-use crate::base::clock;
+use super::replies::{Completion, Waiter};
+use super::{Group, Hosted};
 use crate::runtime::front::Front;
-use crate::runtime::group::{Hosted, ReplicaThread};
+use crate::runtime::host::io::{AnyGroup, Io, Job, JobDone};
 use crate::runtime::request::Answer;
 
 /// Calls that may wait for the state machine beside those of the replica.
@@ -15,7 +17,7 @@ const READS_MAX: usize = 4_096;
 pub(crate) type Inspect<S> = Box<dyn FnOnce(&S) + Send>;
 
 /// Calls of the state machine that are not the replica's.
-pub(crate) struct MachineReads<S: StateMachine> {
+pub(super) struct MachineReads<S: StateMachine> {
     pub(super) inspections: Vec<Inspect<S>>,
     /// Queries to answer from the present state.
     pub(super) stale: Vec<(RequestId, S::Query)>,
@@ -40,57 +42,64 @@ impl<S: StateMachine> MachineReads<S> {
     }
 }
 
-/// The state machine with the calls that are due.
-pub(crate) struct Job<S: StateMachine> {
-    task: Task<S>,
-    reads: MachineReads<S>,
-}
+/// The state machine after a job, and its replies to stale queries.
+type Results<S> = (Done<S>, Vec<(RequestId, <S as StateMachine>::Reply)>);
 
-/// The state machine with the results of a job.
-pub(crate) struct JobDone<S: StateMachine> {
-    done: Done<S>,
-    stale: Vec<(RequestId, S::Reply)>,
-}
-
-impl<S: StateMachine> Job<S> {
-    /// Calls the state machine. This takes as long as the program's code does.
-    pub(crate) fn run(self) -> JobDone<S> {
-        let mut done = self.task.run();
-        for look in self.reads.inspections {
-            look(done.machine());
-        }
-        let stale = self.reads.stale.into_iter();
-        let stale = stale.map(|(request, query)| (request, done.answer(&query)));
-        let stale = stale.collect();
-        JobDone { done, stale }
-    }
-}
-
-impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
-    /// Returns the calls that are due, unless earlier ones are running.
-    pub(super) fn next_job(&mut self) -> Option<Job<S>> {
-        if !self.replica.has_calls() && self.state.reads.is_empty() {
+impl<S: Hosted, F: Front<S>> Group<S, F> {
+    pub(super) fn due_calls(&mut self) -> Option<Job> {
+        if !self.replica.has_calls() && self.reads.is_empty() {
             return None;
         }
         let task = self.replica.take_task()?;
-        let reads = core::mem::take(&mut self.state.reads);
-        Some(Job { task, reads })
+        let reads = core::mem::take(&mut self.reads);
+        Some(Box::new(move || {
+            let mut done = task.run();
+            for inspect in reads.inspections {
+                inspect(done.machine());
+            }
+            let stale = reads.stale.into_iter();
+            let stale = stale.map(|(request, query)| (request, done.answer(&query)));
+            let stale = stale.collect();
+            Box::<Results<S>>::new((done, stale))
+        }))
     }
 
-    /// Takes the state machine back, with the results of its calls.
-    pub(crate) fn take_back(&mut self, job: JobDone<S>) {
-        self.state.now = clock::now();
-        self.replica.put_back(self.state.now, job.done);
-        if job.stale.is_empty() {
+    pub(super) fn finish_calls(&mut self, io: &Io, done: JobDone) {
+        let results = done.downcast::<Results<S>>();
+        let (done, stale) = *results.expect("a job returns to its group");
+        self.replica.put_back(io.now, done);
+        if stale.is_empty() {
             return;
         }
-        let age = self.replica.staleness(self.state.now);
-        for (request, reply) in job.stale {
+        let age = self.replica.staleness(io.now);
+        for (request, reply) in stale {
             if self.replica.is_wrong() {
-                self.reply(request, Err(Rejection::WrongState.into()));
+                self.fail(io, request, Rejection::WrongState.into());
             } else {
                 self.answer(request, Answer::Stale(Stale { reply, age }));
             }
         }
+    }
+
+    /// Transfers leadership if a call of the state machine lasts longer than the request timeout, after which commands
+    /// are refused. Repeated after the same time if it fails.
+    pub(super) fn leave_hanging_machine(&mut self, io: &Io) {
+        if !self.replica.is_calling() {
+            self.calling_since = None;
+            self.reporter.leader_changes.machine_hangs = false;
+            return;
+        }
+        let since = *self.calling_since.get_or_insert(io.now);
+        if io.now < since + self.request_timeout || self.replica.status().role != RoleKind::Leader {
+            return;
+        }
+        self.calling_since = Some(io.now);
+        warn!(
+            "a call of the state machine has not returned for {} ms; transferring leadership",
+            self.request_timeout.0 / 1_000_000
+        );
+        self.reporter.leader_changes.machine_hangs = true;
+        let request = self.wait_for(Waiter::Admin(Completion::call(drop)));
+        self.input(io.now, Input::TransferLeadership { request, to: None });
     }
 }

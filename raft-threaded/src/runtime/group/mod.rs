@@ -1,498 +1,209 @@
-//! The main loop of a server: drives the replica in the thread that also owns all sockets.
+//! What each replica has: the replica itself, its clients, its snapshots and its administration.
 //!
-//! Each round collects all input that has arrived, passes it to the replica, drains its actions once, and writes once
-//! to each connection. This batches proposals and syncs (group commit). Messages are sent before the log thread
-//! starts to write, so that followers sync in parallel with the leader.
+//! Read first: [`AnyGroup`], through which the host drives it.
 
-mod address_changes;
-pub(crate) mod admin;
-pub(crate) mod attaching;
+mod admin;
 pub(crate) mod calls;
-mod creation;
 pub(crate) mod machine_calls;
-mod receive_failures;
+mod membership;
 pub(crate) mod replies;
 mod requests;
-pub(crate) mod snapshots;
+mod snapshots;
 
-use std::time::Duration;
+use std::sync::Arc;
 
-use mio::{Events, Registry, Token};
-use raft_core::replica::{Output, Replica, StateMachine};
+use mio::Registry;
+use raft_core::replica::{Admin, Output, Replica, SnapshotBackoff, SnapshotJob, StateMachine};
 use raft_core::wal::{DiskError, LogTask};
-use raft_core::{Action, Event, Input, RequestId, RoleKind, Span, Time};
-use tracing::error;
+use raft_core::{
+    Action, Event, Input, Observation, Options, Refusal, RequestId, RestoreError, Restored, Span,
+    Time,
+};
+use tracing::{error, info};
 
+use self::calls::Call;
+use self::machine_calls::MachineReads;
+use self::replies::Waiter;
 use crate::base::clock;
-use crate::base::inbox::{Inbox, Outlet};
+use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::request_map::RequestMap;
-use crate::runtime::front::{FRONT_TOKENS, Front};
-use crate::runtime::group::address_changes::{AddressChanges, next_check};
-use crate::runtime::group::attaching::{Attachments, next_look};
-use crate::runtime::group::calls::Call;
-use crate::runtime::group::machine_calls::{Job, MachineReads};
-use crate::runtime::group::replies::Waiter;
-use crate::runtime::group::snapshots::Snapshots;
-use crate::runtime::leadership::Reporters;
-use crate::runtime::report::alerts::{Stall, report_halt};
-use crate::runtime::report::audit::Audit;
-use crate::runtime::report::leader_changes::{Flapping, LeaderChanges, Outage};
-use crate::runtime::report::slow_calls::Busy;
+use crate::runtime::front::Front;
+use crate::runtime::host::io::{AnyGroup, Io, Job, JobDone};
+use crate::runtime::leadership::Subscribers;
+use crate::runtime::report::Reporter;
+use crate::runtime::report::alerts::report_halt;
+use crate::runtime::report::incidents::{self, MEMORY_BYTES};
 use crate::runtime::request::{AdminOutcome, Answer, Request, RequestIds};
-use crate::runtime::resources::Resources;
-use crate::storage::log::LogWriter;
 use crate::storage::log::writer::{LogEvent, LogJob, WriteId};
-use crate::storage::snapshots::SnapshotJob;
-use crate::transport::{Transport, TransportEvent};
+use crate::storage::snapshots::{SnapshotWorkers, Work};
 use crate::types::error::{ClientError, StopError};
-use crate::types::log_stats::LogStats;
-use crate::types::status::ServerStatus;
-
-/// The poller token of the waker.
-pub(crate) const WAKER: Token = Token(0);
-/// The poller tokens of the transport.
-pub(crate) const TCP_TOKENS: core::ops::Range<usize> = 1..FRONT_TOKENS;
 
 /// Maximum number of calls from in-process clients per round.
 const CALLS: usize = 4_096;
+/// Capacity of the queue of these calls.
+const CALLS_WAITING: usize = 8_192;
+/// The interval between two comparisons of the members' states, unless `Server::compare_states` sets another one.
+const COMPARE_INTERVAL: Span = Span::from_millis(600_000);
+/// How long an attachment waits for a leader.
+const LEADER_TIMEOUT: Span = Span::from_millis(30_000);
 
-/// Maximum number of times per round that follow-up actions are carried out before sockets are polled again.
-const SETTLE_ROUNDS: usize = 8;
-
-/// A state machine whose commands, queries and replies can be sent between threads.
+/// A state machine that can be sent between threads, with its commands, queries and replies.
 ///
 /// Implemented automatically for every such [`StateMachine`].
 pub(crate) trait Hosted:
-    StateMachine<Command: Send, Query: Send, Reply: Send> + 'static
+    StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static
 {
 }
 
-impl<S> Hosted for S where S: StateMachine<Command: Send, Query: Send, Reply: Send> + 'static {}
+impl<S> Hosted for S where S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static {}
 
-/// How far a turn has come.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "moving a job costs less than an allocation for each"
-)]
-pub(crate) enum Turn<S: StateMachine> {
-    /// The state machine has to be called. Then the turn goes on: see [`ReplicaThread::take_back`] and
-    /// [`ReplicaThread::resume`].
-    Call(Job<S>),
-    Over(Next),
-}
-
-/// The next step after a turn.
-#[derive(Debug)]
-pub(crate) enum Next {
-    /// Run another turn immediately.
-    Now,
-    /// Run another turn when input arrives, or at the given time.
-    Later(Option<Time>),
-    /// Stop with this result.
-    End(Result<(), StopError>),
-}
-
-/// Returns the time left until a deadline.
-pub(super) fn until(due: Time) -> Duration {
-    Duration::from_nanos((due - clock::now()).0)
-}
-
-/// The state that the driving thread owns.
-pub(crate) struct ReplicaThread<S: StateMachine, F> {
-    /// For registering sockets with the thread's poller.
-    pub(crate) registry: Registry,
-    pub(crate) replica: Replica<S>,
-    pub(crate) transport: Box<dyn Transport>,
-    pub(crate) front: F,
-    pub(crate) log: Box<dyn LogWriter>,
-    pub(crate) log_events: Inbox<LogEvent>,
-    pub(crate) snapshots: Snapshots<S::Image>,
-    pub(crate) resources: Resources,
-    pub(crate) calls: Inbox<Call<S>>,
-    /// For threads that resolve names or query other nodes.
+/// A replica, and the state that a server keeps for it.
+pub(crate) struct Group<S: StateMachine, F> {
+    replica: Replica<S>,
+    front: F,
+    snapshots: SnapshotWorkers<S::Image>,
+    backoff: SnapshotBackoff,
+    admin: Admin,
+    reporter: Reporter,
+    leadership: Subscribers,
+    calls: Inbox<Call<S>>,
+    /// For clients, and for threads that query other nodes.
     pub(crate) outlet: Outlet<Call<S>>,
-    pub(crate) state: State<S>,
-}
-
-/// State that is kept between rounds.
-pub(crate) struct State<S: StateMachine> {
-    pub(super) ids: RequestIds,
-    pub(super) answers: RequestMap<Waiter<S::Reply>>,
-    /// Attachments of nodes that are in progress.
-    pub(super) attachments: Attachments,
-    /// Changes of addresses that are in progress.
-    pub(super) address_changes: AddressChanges,
-    pub(super) audit: Audit,
-    /// Number of administrative requests for which other nodes are being asked for their identity.
-    pub(super) asking: usize,
-    /// Whether the latest configuration contains this node.
-    pub(super) is_member: bool,
-    pub(super) leader_changes: LeaderChanges,
-    pub(super) outage: Outage,
-    pub(super) flapping: Flapping,
-    /// The last role that was observed.
-    pub(super) role: Option<RoleKind>,
-    pub(super) leadership: Reporters,
-    pub(super) election_timeout: Span,
-    pub(super) request_timeout: Span,
-    /// The start of the calls of the state machine that are running.
-    pub(super) calling_since: Option<Time>,
-    pub(super) busy: Option<Busy>,
-    /// No slow call of the state machine is logged before this time.
-    pub(super) quiet_until: Time,
+    ids: RequestIds,
+    waiters: RequestMap<Waiter<S::Reply>>,
     /// Calls of the state machine that are not the replica's.
-    pub(super) reads: MachineReads<S>,
-    /// The start of the present turn.
-    pub(super) start: Time,
-    /// Whether more calls of clients may be waiting.
-    more_calls: bool,
-    /// How often actions were carried out in the present turn.
-    rounds: usize,
-    outputs: Vec<Output<S>>,
-    transport_events: Vec<TransportEvent>,
-    requests: Vec<(RequestId, Request<S>)>,
-    /// Jobs for the log thread, passed on after messages were sent.
-    jobs: Vec<LogJob>,
-    pub(super) log_stats: LogStats,
-    /// How often the disk had lost acknowledged entries.
-    pub(super) disk_losses: u64,
+    reads: MachineReads<S>,
+    /// Number of administrative requests for which other nodes are being asked for their identity.
+    asking: usize,
+    request_timeout: Span,
+    /// The start of the calls of the state machine that are running.
+    calling_since: Option<Time>,
     /// Whether a write was accepted since the last input of the node, so that further requests need no check.
-    pub(super) takes_writes: bool,
-    /// If the log has no space: how much must be free before it accepts writes.
-    pub(super) log_needs: Option<u64>,
-    /// The present stall of the disk, if any.
-    pub(super) stall: Option<Stall>,
-    /// Whether the node was told that its disk is full.
-    pub(super) is_full: bool,
-    /// When an alert last caused a recording.
-    pub(crate) recorded: Option<Time>,
-    pub(super) stopping: Option<Result<(), StopError>>,
-    pub(crate) now: Time,
+    takes_writes: bool,
+    outputs: Vec<Output<S>>,
+    requests: Vec<(RequestId, Request<S>)>,
 }
 
-impl<S: StateMachine> State<S> {
-    pub(super) fn new(election_timeout: Span, request_timeout: Span) -> Self {
-        Self {
-            ids: RequestIds::default(),
-            answers: RequestMap::default(),
-            attachments: Attachments::new(),
-            address_changes: AddressChanges::new(),
-            audit: Audit::default(),
-            asking: 0,
-            is_member: false,
-            leader_changes: LeaderChanges::default(),
-            outage: Outage::default(),
-            flapping: Flapping::default(),
-            role: None,
-            leadership: Reporters::default(),
-            election_timeout,
-            request_timeout,
-            calling_since: None,
-            busy: None,
-            quiet_until: Time(0),
-            reads: MachineReads::default(),
-            start: clock::now(),
-            more_calls: false,
-            rounds: 0,
-            outputs: Vec::new(),
-            transport_events: Vec::new(),
-            requests: Vec::new(),
-            jobs: Vec::new(),
-            log_stats: LogStats::default(),
-            disk_losses: 0,
-            takes_writes: false,
-            log_needs: None,
-            stall: None,
-            is_full: false,
-            recorded: None,
-            stopping: None,
-            now: clock::now(),
+impl<S: Hosted, F: Front<S>> Group<S, F> {
+    /// Creates the replica. If the host has threads of its own, it goes on during calls of the state machine.
+    pub(crate) fn new(
+        (options, restored): (Options, Restored),
+        (machine, front): (S, F),
+        snapshots: SnapshotWorkers<S::Image>,
+        wakeup: &Arc<Wakeup>,
+        has_threads: bool,
+    ) -> Result<Self, RestoreError> {
+        let mut replica = Replica::new(clock::now(), options, restored, machine)?;
+        replica.time_calls(clock::now);
+        if has_threads {
+            replica.defer_calls();
         }
-    }
-}
-
-impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
-    /// Runs one round: collects input, passes it to the replica, and carries out the resulting actions.
-    pub(crate) fn turn(&mut self, events: &Events) -> Turn<S> {
-        self.take_in(events);
-        self.state.start = clock::now();
-        self.state.now = self.state.start;
-        self.leave_hanging_machine();
-        self.state.more_calls = self.hand_in();
-        self.state.rounds = 0;
-        self.settle()
-    }
-
-    /// Goes on with a turn during or after a call of the state machine.
-    pub(crate) fn resume(&mut self) -> Turn<S> {
-        self.state.now = clock::now();
-        self.settle()
-    }
-
-    /// Ends a turn in which nothing is left to do, or for which there is no more time.
-    fn end_turn(&mut self, quiet: bool) -> Next {
-        // The front also reads the state machine.
-        let at_hand = !self.replica.is_calling();
-        if at_hand {
-            self.front.settled(&self.replica);
-        }
-        self.front.flush(&self.registry);
-        self.note_duration();
-        if let Some(result) = self.state.stopping.take() {
-            self.front.flush(&self.registry);
-            // The log thread ends when `self.log` is dropped. Tell it to close the log first.
-            self.log.ask(LogJob::Close);
-            return Next::End(result);
-        }
-        if quiet && !self.state.more_calls && !(at_hand && self.front.has_work()) {
-            Next::Later(self.next_deadline())
-        } else {
-            Next::Now
-        }
-    }
-
-    fn next_deadline(&self) -> Option<Time> {
-        // Overdue work of the front waits for the state machine, which is being called.
-        let front = self.front.next_deadline();
-        let front = front.filter(|due| !self.replica.is_calling() || *due > self.state.now);
-        let deadlines = [
-            self.replica.next_deadline(),
-            self.transport.next_deadline(),
-            self.snapshots.next_deadline(),
-            next_look(&self.state.attachments),
-            next_check(&self.state.address_changes),
+        replica.record(MEMORY_BYTES);
+        replica.compare_states(COMPARE_INTERVAL);
+        let (outlet, calls) = inbox(CALLS_WAITING, wakeup);
+        Ok(Self {
+            reporter: Reporter::new(&replica.status(), options.election_timeout),
+            replica,
             front,
-            self.state.leadership.next_deadline(),
-        ];
-        deadlines.into_iter().flatten().min()
-    }
-
-    /// Processes readiness events and reads from the transport. Nothing is passed to the replica yet.
-    fn take_in(&mut self, events: &Events) {
-        let registry = &self.registry;
-        self.state.now = clock::now();
-        for event in events {
-            if event.token() == WAKER {
-                // The inboxes are always checked.
-            } else if self.transport.owns(event.token()) {
-                let (now, found) = (self.state.now, &mut self.state.transport_events);
-                self.transport.on_ready(event, now, registry, found);
-            } else {
-                self.front.on_ready(event, registry);
-            }
-        }
-        let now = self.state.now;
-        self.transport
-            .receive(now, registry, &mut self.state.transport_events);
-        self.transport
-            .tick(clock::now(), registry, &mut self.state.transport_events);
-    }
-
-    /// Passes all collected input to the replica. Returns true if more calls may be waiting.
-    fn hand_in(&mut self) -> bool {
-        self.hand_in_log_events();
-        self.hand_in_snapshots();
-        self.hand_in_transport_events();
-        let mut taken = 0;
-        while taken < CALLS
-            && let Some(call) = self.calls.take()
-        {
-            self.on_call(call);
-            taken += 1;
-        }
-        self.hand_in_requests();
-        self.look_at_attachments();
-        self.check_address_changes();
-        // Tick last, so that a message from the leader that has arrived prevents an election timeout.
-        if self
-            .replica
-            .next_deadline()
-            .is_some_and(|due| due <= self.state.now)
-        {
-            self.input(Input::Tick);
-        }
-        self.note_outage();
-        self.note_stall();
-        taken == CALLS
-    }
-
-    /// Passes events of the log to the replica. Returns true if there were any.
-    fn hand_in_log_events(&mut self) -> bool {
-        let mut found = false;
-        while let Some(event) = self.log_events.take() {
-            if !found {
-                // Read the clock after receiving the event, never before.
-                self.state.now = clock::now();
-            }
-            self.on_log_event(event);
-            found = true;
-        }
-        found
-    }
-
-    fn hand_in_transport_events(&mut self) {
-        let mut found = core::mem::take(&mut self.state.transport_events);
-        for event in found.drain(..) {
-            match event {
-                TransportEvent::Received(envelope) => self.input(Input::Receive(envelope)),
-                TransportEvent::Unreachable(peer) => self.input(Input::PeerUnreachable { peer }),
-                TransportEvent::Down(peer) => self.input(Input::PeerDown { peer }),
-                TransportEvent::Refused(refusal) => self.replica.count_refused(refusal),
-                TransportEvent::Resolve(member, name) => self.look_up(member, &name),
-                TransportEvent::Identify(member, address) => self.identify(member, address),
-            }
-        }
-        self.state.transport_events = found;
-    }
-
-    fn hand_in_requests(&mut self) {
-        let mut requests = core::mem::take(&mut self.state.requests);
-        let (replica, served) = (&self.replica, self.front.served());
-        let untaken = self.snapshots.untaken.as_deref();
-        let stored = (self.state.log_stats, self.state.disk_losses, untaken);
-        let (resources, needed, transport) =
-            (&self.resources, self.needed_bytes(), &*self.transport);
-        let changes = (&self.state.leader_changes, self.state.outage.writes_fail());
-        let status = || {
-            let measured = resources.latest(needed);
-            ServerStatus::new(replica, changes, stored, served, measured, transport)
-        };
-        self.front
-            .take_requests(&mut self.state.ids, &status, &mut requests);
-        for (id, request) in requests.drain(..) {
-            self.on_request(id, request);
-        }
-        self.state.requests = requests;
-    }
-
-    pub(super) fn input(&mut self, input: Input) {
-        let at = self.state.now;
-        self.state.takes_writes = false;
-        self.replica.handle(Event { at, input });
-    }
-
-    fn on_log_event(&mut self, event: LogEvent) {
-        match event {
-            LogEvent::Persisted(write, stats) => {
-                self.state.log_stats = stats;
-                let WriteId { store, boot, id } = write;
-                self.input(Input::Persisted { store, boot, id });
-            }
-            LogEvent::Read(ticket, outcome) => self.input(Input::LogRead { ticket, outcome }),
-            LogEvent::Wiped(store) => self.input(Input::Wiped { store }),
-            LogEvent::RunningOut => self.replica.make_room(self.state.now),
-            LogEvent::Full(needed) => {
-                self.state.log_needs = Some(needed);
-                self.note_space();
-            }
-            LogEvent::Available => {
-                self.state.log_needs = None;
-                self.note_space();
-            }
-            LogEvent::Failed(error) => self.lose_disk(error),
-        }
+            snapshots,
+            backoff: SnapshotBackoff::new(&options),
+            admin: Admin::new(&options, LEADER_TIMEOUT),
+            leadership: Subscribers::default(),
+            calls,
+            outlet,
+            ids: RequestIds::default(),
+            waiters: RequestMap::default(),
+            reads: MachineReads::default(),
+            asking: 0,
+            request_timeout: options.request_timeout,
+            calling_since: None,
+            takes_writes: false,
+            outputs: Vec::new(),
+            requests: Vec::new(),
+        })
     }
 
     /// Stops the server after a fatal disk error.
-    pub(super) fn lose_disk(&mut self, error: DiskError) {
+    fn lose_disk(&mut self, io: &mut Io, error: DiskError) {
         error!(%error, "the log failed; nothing more will be acknowledged");
-        self.input(Input::StorageFailed);
-        self.state.stopping = Some(Err(StopError::Log(error)));
+        self.input(io.now, Input::StorageFailed);
+        io.stopping = Some(Err(StopError::Log(error)));
     }
 
-    /// Carries out the replica's actions until there are none left, until the state machine has to be called, or until
-    /// the limit of [`SETTLE_ROUNDS`].
-    fn settle(&mut self) -> Turn<S> {
-        let mut quiet = false;
-        self.state.takes_writes = false;
-        while !quiet && self.state.rounds < SETTLE_ROUNDS {
-            self.state.rounds += 1;
-            let mut outputs = core::mem::take(&mut self.state.outputs);
-            self.replica.drain(&mut outputs);
-            self.follow_identity();
-            self.state.leadership.report(self.state.now, &self.replica);
-            if let Some(state) = self.replica.take_frozen() {
-                self.ask_snapshots(SnapshotJob::Hash(state));
+    /// Updates the transport after the node has joined or left a cluster.
+    fn follow_identity(&self, io: &mut Io) {
+        let identity = self.replica.identity();
+        if identity != io.transport.identity() {
+            info!(cluster = %identity.cluster, store = %identity.member.store, "the node's identity has changed");
+            io.transport.set_identity(identity, io.now, &io.registry);
+        }
+    }
+
+    fn on_output(&mut self, io: &mut Io, output: Output<S>) {
+        match output {
+            Output::Action(action) => self.on_action(io, action),
+            Output::Reply { request, result } => match result {
+                Ok(reply) => self.answer(request, Answer::Reply(reply)),
+                Err(error) => self.finished(io, request, Err(error)),
+            },
+            Output::Done { request, outcome } => self.finished(io, request, Ok(outcome)),
+            Output::Registered { request, session } => {
+                self.answer(request, Answer::Session(session))
             }
-            quiet = outputs.is_empty();
-            for output in outputs.drain(..) {
-                match output {
-                    Output::Action(action) => self.carry_out(action),
-                    Output::Reply { request, result } => match result {
-                        Ok(reply) => self.reply(request, Ok(reply)),
-                        Err(error) => self.failed(request, error),
-                    },
-                    Output::Done { request, outcome } => {
-                        let asker = self.asker_of(request);
-                        self.answer_admin(asker, Ok(AdminOutcome::Node(outcome)));
-                    }
-                    Output::Snapshot { request, result } => {
-                        let result = result
-                            .map(AdminOutcome::Snapshot)
-                            .map_err(ClientError::from);
-                        self.answer_admin(request, result);
-                    }
-                    output @ (Output::TakeSnapshot { .. }
-                    | Output::RestoreSnapshot { .. }
-                    | Output::ReadChunk(_)
-                    | Output::BeginReceive { .. }
-                    | Output::WriteChunk { .. }
-                    | Output::FinishReceive { .. }
-                    | Output::RetainSnapshots { .. }) => self.move_snapshot(output),
-                    Output::Registered { request, session } => {
-                        self.answer(request, Answer::Session(session))
-                    }
-                }
+            Output::Snapshot { request, result } => {
+                let result = result.map(AdminOutcome::Snapshot);
+                self.answer_admin(io, request, result.map_err(ClientError::from));
             }
-            self.state.outputs = outputs;
-            let (now, registry) = (self.state.now, &self.registry);
-            self.transport
-                .flush(now, registry, &mut self.state.transport_events);
-            // Write after sending messages, so that followers sync in parallel with the leader.
-            self.ask_log();
-            self.hand_in_transport_events();
-            self.log.work();
-            quiet &= !self.hand_in_log_events();
-            if let Some(job) = self.next_job() {
-                return Turn::Call(job);
-            }
-            if !quiet {
-                // A client may already have sent its next command after a reply.
-                self.hand_in_requests();
+            Output::TakeSnapshot { .. }
+            | Output::RestoreSnapshot { .. }
+            | Output::ReadChunk(_)
+            | Output::BeginReceive { .. }
+            | Output::WriteChunk { .. }
+            | Output::FinishReceive { .. }
+            | Output::RetainSnapshots { .. } => {
+                let job = output.into_snapshot_job().expect("each of them has a job");
+                self.queue_snapshot_work(io, Work::Job(job));
             }
         }
-        Turn::Over(self.end_turn(quiet))
     }
 
-    fn carry_out(&mut self, action: Action) {
+    fn on_action(&mut self, io: &mut Io, action: Action) {
         match action {
-            Action::Send(envelope) => self
-                .transport
-                .send(envelope, &mut self.state.transport_events),
-            Action::Persist(persist) => self
-                .state
-                .jobs
-                .push(LogJob::Write(LogTask::Persist(persist))),
-            Action::ReadLog(read) => self.state.jobs.push(LogJob::Read(read)),
-            Action::CompactLog(compact) => {
-                self.state
-                    .jobs
-                    .push(LogJob::Write(LogTask::Compact(compact)));
-            }
+            Action::Send(envelope) => io.transport.send(envelope, &mut io.transport_events),
+            Action::Persist(persist) => io.log_jobs.push(LogJob::Write(LogTask::Persist(persist))),
+            Action::ReadLog(read) => io.log_jobs.push(LogJob::Read(read)),
+            Action::CompactLog(up_to) => io.log_jobs.push(LogJob::Write(LogTask::Compact(up_to))),
             Action::Wipe { store } => {
                 // The log is wiped only after all work on snapshots has ended.
                 self.snapshots.end();
-                self.state.jobs.push(LogJob::Write(LogTask::Wipe(store)));
+                io.log_jobs.push(LogJob::Write(LogTask::Wipe(store)));
             }
-            Action::Observed(observation) => self.observe(observation),
+            Action::Observed(observation) => {
+                self.reporter
+                    .observe(&io.view(self.replica.status()), &observation);
+                if let Observation::Configuration { id, configuration } = observation {
+                    self.admin.configured(id, &configuration);
+                    io.transport.set_members(&configuration, io.now);
+                }
+            }
             Action::Alert(alert) => {
-                self.alert(&alert);
-                self.record_alert(&alert);
+                let view = io.view(self.replica.status());
+                self.reporter
+                    .alert(&view, &alert, self.replica.divergence());
+                if self.reporter.is_incident(&alert, io.now)
+                    && let Some(incident) = self.incident(io, &alert.to_string())
+                {
+                    incident.save_in_background();
+                }
             }
             Action::Halt(reason) => {
                 report_halt(reason);
-                self.record_halt(reason);
-                self.stop(Err(StopError::Halted(reason)));
+                if incidents::is_recorded(reason)
+                    && let Some(incident) = self.incident(io, &format!("the node halted: {reason}"))
+                {
+                    incident.save();
+                }
+                io.stop(Err(StopError::Halted(reason)));
             }
             Action::Apply { .. }
             | Action::Resolve { .. }
@@ -504,31 +215,137 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             other => unreachable!("unknown action: {other:?}"),
         }
     }
+}
 
-    fn ask_log(&mut self) {
-        // The queue is bounded by the node, which limits its writes in flight and reads once for each peer.
-        let mut jobs = self.state.jobs.drain(..);
-        let asked = jobs.all(|job| self.log.ask(job));
-        drop(jobs);
-        if !asked && self.state.stopping.is_none() {
-            // The log thread has ended. Its last event may contain the reason.
-            let failure =
-                core::iter::from_fn(|| self.log_events.take()).find_map(|event| match event {
-                    LogEvent::Failed(error) => Some(StopError::Log(error)),
-                    LogEvent::Persisted(..)
-                    | LogEvent::Read(..)
-                    | LogEvent::Wiped(_)
-                    | LogEvent::RunningOut
-                    | LogEvent::Full(_)
-                    | LogEvent::Available => None,
-                });
-            let failure = failure.unwrap_or(StopError::Panicked { thread: "log" });
-            self.stop(Err(failure));
-        }
+impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
+    fn on_ready(&mut self, event: &mio::event::Event, registry: &Registry) {
+        self.front.on_ready(event, registry);
     }
 
-    /// Stops after this round. The first result is kept.
-    pub(super) fn stop(&mut self, result: Result<(), StopError>) {
-        self.state.stopping.get_or_insert(result);
+    fn input(&mut self, at: Time, input: Input) {
+        self.takes_writes = false;
+        self.replica.handle(Event { at, input });
+    }
+
+    fn on_log_event(&mut self, io: &mut Io, event: LogEvent) {
+        let input = match event {
+            LogEvent::Persisted(WriteId { store, boot, id }, stats) => {
+                io.log_stats = stats;
+                Input::Persisted { store, boot, id }
+            }
+            LogEvent::Read(ticket, outcome) => Input::LogRead { ticket, outcome },
+            LogEvent::Wiped(store) => Input::Wiped { store },
+            LogEvent::Full(needed) => self.backoff.log_needs(Some(needed)),
+            LogEvent::Available => self.backoff.log_needs(None),
+            LogEvent::RunningOut => return self.replica.make_room(io.now),
+            LogEvent::Failed(error) => return self.lose_disk(io, error),
+        };
+        self.input(io.now, input);
+    }
+
+    fn count_refused(&mut self, refusal: Refusal) {
+        self.replica.count_refused(refusal);
+    }
+
+    fn take_input(&mut self, io: &mut Io) -> bool {
+        self.leave_hanging_machine(io);
+        self.take_snapshot_events(io);
+        let mut taken = 0;
+        while taken < CALLS
+            && let Some(call) = self.calls.take()
+        {
+            self.on_call(io, call);
+            taken += 1;
+        }
+        self.take_requests(io);
+        if self.admin.next_deadline().is_some() {
+            self.poll_admin(io);
+        }
+        // Tick last, so that a message from the leader that has arrived prevents an election timeout.
+        if self
+            .replica
+            .next_deadline()
+            .is_some_and(|due| due <= io.now)
+        {
+            self.input(io.now, Input::Tick);
+        }
+        if self.reporter.is_due(io.now) {
+            self.reporter.check(&io.view(self.replica.status()));
+        }
+        taken == CALLS
+    }
+
+    fn take_requests(&mut self, io: &mut Io) {
+        let mut requests = core::mem::take(&mut self.requests);
+        let (replica, served, backoff) = (&self.replica, self.front.served(), &self.backoff);
+        let status = || {
+            self.reporter
+                .status(io, replica.into(), served, backoff.needed_bytes())
+        };
+        self.front
+            .take_requests(&mut self.ids, &status, &mut requests);
+        for (id, request) in requests.drain(..) {
+            self.on_request(io, id, request);
+        }
+        self.requests = requests;
+    }
+
+    fn carry_out(&mut self, io: &mut Io) -> bool {
+        self.takes_writes = false;
+        let mut outputs = core::mem::take(&mut self.outputs);
+        self.replica.drain(&mut outputs);
+        self.follow_identity(io);
+        self.leadership.report(io.now, &self.replica);
+        if let Some(state) = self.replica.take_frozen() {
+            self.queue_snapshot_work(io, Work::Job(SnapshotJob::Hash(state)));
+        }
+        let has_outputs = !outputs.is_empty();
+        for output in outputs.drain(..) {
+            self.on_output(io, output);
+        }
+        self.outputs = outputs;
+        has_outputs
+    }
+
+    fn next_job(&mut self) -> Option<Job> {
+        self.due_calls()
+    }
+
+    fn take_back(&mut self, io: &mut Io, done: JobDone) {
+        self.finish_calls(io, done);
+    }
+
+    fn end_turn(&mut self, io: &Io, start: Time) -> bool {
+        // The front also reads the state machine.
+        let at_hand = !self.replica.is_calling();
+        if at_hand {
+            self.front.settled(&self.replica);
+        }
+        self.front.flush(&io.registry);
+        self.reporter
+            .note_turn(start, self.replica.take_longest_call());
+        if io.stopping.is_some() {
+            self.front.flush(&io.registry);
+        }
+        at_hand && self.front.has_work()
+    }
+
+    fn next_deadline(&self, now: Time) -> Option<Time> {
+        // Overdue work of the front waits for the state machine, which is being called.
+        let front = self.front.next_deadline();
+        let deadlines = [
+            self.replica.next_deadline(),
+            self.backoff.next_deadline(),
+            self.admin.next_deadline(),
+            self.leadership.next_deadline(),
+            front.filter(|due| !self.replica.is_calling() || *due > now),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    fn record_panic(&self, io: &Io) {
+        if let Some(incident) = self.incident(io, "the server panicked") {
+            incident.save();
+        }
     }
 }

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use crossbeam_channel::Sender;
 use raft_core::RequestId;
-use raft_core::replica::{RequestError, SessionId, Stale, StateMachine};
+use raft_core::replica::{SessionId, Stale};
 use tracing::error;
 
+use super::{Group, Hosted};
 use crate::base::slot::Outcome;
 use crate::runtime::front::Front;
-use crate::runtime::group::ReplicaThread;
+use crate::runtime::host::io::Io;
 use crate::runtime::request::{AdminOutcome, Answer};
 use crate::types::error::ClientError;
 
@@ -115,49 +116,45 @@ impl<R> Waiter<R> {
     }
 }
 
-impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
+impl<S: Hosted, F: Front<S>> Group<S, F> {
     /// Sends the result of a request that has succeeded.
-    pub(crate) fn answer(&mut self, request: RequestId, answer: Answer<S::Reply>) {
-        match self.state.answers.remove(request) {
+    pub(super) fn answer(&mut self, request: RequestId, answer: Answer<S::Reply>) {
+        match self.waiters.remove(request) {
             Some(waiter) => waiter.end(Ok(answer)),
             None => self.front.answer(request, Ok(answer)),
         }
     }
 
     /// Sends an error to the client, for any type of request.
-    pub(crate) fn fail(&mut self, request: RequestId, error: ClientError) {
-        let error = self.no_majority_left(request, &error).unwrap_or(error);
-        self.note_failed(request, &error);
-        if let Some(waiter) = self.state.answers.remove(request) {
+    pub(super) fn fail(&mut self, io: &Io, request: RequestId, error: ClientError) {
+        let (view, audit) = (io.view(self.replica.status()), &mut self.reporter.audit);
+        let error = audit
+            .no_majority_left(&view, request, &error)
+            .unwrap_or(error);
+        audit.note_failed(request, &error, io.now);
+        if let Some(waiter) = self.waiters.remove(request) {
             waiter.end(Err(error));
-        } else if let Some(explained) = self.explain_change(&error) {
+        } else if let Some(explained) = audit.explain_change(&view, &error) {
             self.front.refuse_change(request, error, &explained);
         } else {
             self.front.answer(request, Err(error));
         }
     }
 
-    /// Sends the result of a command or query.
-    pub(super) fn reply(&mut self, request: RequestId, result: Result<S::Reply, RequestError>) {
-        match result {
-            Ok(reply) => self.answer(request, Answer::Reply(reply)),
-            Err(error) => self.fail(request, error.into()),
-        }
-    }
-
     /// Sends the result of an administrative request.
     pub(super) fn answer_admin(
         &mut self,
+        io: &Io,
         request: RequestId,
         result: Result<AdminOutcome, ClientError>,
     ) {
-        self.state.address_changes.remove(&request);
+        self.admin.cancel(request);
         match result {
-            Ok(carried) => {
-                self.note_done(request, &carried);
-                self.answer(request, Answer::Admin(carried));
+            Ok(outcome) => {
+                self.reporter.audit.note_done(request, &outcome);
+                self.answer(request, Answer::Admin(outcome));
             }
-            Err(error) => self.fail(request, error),
+            Err(error) => self.fail(io, request, error),
         }
     }
 }

@@ -1,21 +1,21 @@
 //! Client requests, and the checks before they are passed to the replica.
 
-use raft_core::replica::RequestError;
 use raft_core::{Quota, Rejection, RequestId};
 
+use super::{Group, Hosted};
 use crate::runtime::front::Front;
-use crate::runtime::group::{Hosted, ReplicaThread};
+use crate::runtime::host::io::Io;
 use crate::runtime::request::{AdminOp, Request};
 use crate::types::error::ClientError;
-use crate::types::standing::Standing;
+use crate::types::standing;
 
-impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
-    pub(super) fn on_request(&mut self, id: RequestId, request: Request<S>) {
-        if let Some(error) = self.refusal(&request) {
-            self.fail(id, error);
+impl<S: Hosted, F: Front<S>> Group<S, F> {
+    pub(super) fn on_request(&mut self, io: &mut Io, id: RequestId, request: Request<S>) {
+        if let Some(error) = self.refusal(io, &request) {
+            self.fail(io, id, error);
             return;
         }
-        let now = self.state.now;
+        let now = io.now;
         match request {
             Request::Propose(command) => self.replica.propose(now, id, &command),
             Request::ProposeInTerm(term, command) => {
@@ -28,38 +28,47 @@ impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
             Request::Query(consistency, query) => {
                 self.replica.query_with(now, id, consistency, query);
             }
-            Request::QueryStale(query) if self.state.reads.has_room() => {
-                self.state.reads.stale.push((id, query));
+            Request::QueryStale(query) if self.reads.has_room() => {
+                self.reads.stale.push((id, query));
             }
             Request::QueryStale(_) => {
                 let busy = Rejection::Busy(Quota::StateMachine);
-                self.fail(id, RequestError::Rejected(busy).into());
+                self.fail(io, id, busy.into());
             }
-            Request::Admin(order) => self.on_admin(id, order),
+            Request::Admin(order) => self.on_admin(io, id, order),
         }
     }
 
     /// Returns an error if the request would probably stay unanswered.
-    fn refusal(&mut self, request: &Request<S>) -> Option<ClientError> {
-        if self.state.takes_writes && !matches!(request, Request::Admin(..)) {
+    fn refusal(&mut self, io: &Io, request: &Request<S>) -> Option<ClientError> {
+        if self.takes_writes && !matches!(request, Request::Admin(..)) {
             return None;
         }
         let status = self.replica.status();
-        let outside = Standing::of(&status).refusal(&status);
+        let outside = standing::refusal(&status, io.now);
         match request {
             // If a write is lost on the way to the leader, its outcome stays unknown, so reject it instead.
             Request::Propose(..)
             | Request::ProposeInTerm(..)
             | Request::Register
             | Request::ProposeIn(..) => {
-                let lost = || self.out_of_reach().map(RequestError::Rejected);
-                let refusal = outside.or_else(|| lost().map(ClientError::from));
-                self.state.takes_writes = refusal.is_none();
+                let refusal = outside.or_else(|| Some(self.out_of_reach(io)?.into()));
+                self.takes_writes = refusal.is_none();
                 refusal
             }
             // Lost queries can be repeated.
             Request::Query(..) | Request::QueryStale(..) => outside,
             Request::Admin(order) => outside.filter(|_| !matches!(order, AdminOp::Local(_))),
         }
+    }
+
+    /// Returns an error if the leader is known but not connected to this node. Another node may be connected to it.
+    pub(super) fn out_of_reach(&self, io: &Io) -> Option<Rejection> {
+        let status = self.replica.status();
+        let (own, leader) = (status.identity.member, status.leader?);
+        let reached = leader == own || io.transport.reaches(leader);
+        (!reached).then_some(Rejection::NotLeader {
+            leader: Some(leader.node),
+        })
     }
 }

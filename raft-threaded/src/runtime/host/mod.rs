@@ -1,6 +1,281 @@
-//! What a server has once, and the threads that drive it.
+//! What a server has once: its poller, transport and log, and the main loop that drives its group.
+//!
+//! Each round collects all input that has arrived, passes it to the replica, drains its actions once, and writes once
+//! to each connection. This batches proposals and syncs (group commit). Messages are sent before the log thread
+//! starts to write, so that followers sync in parallel with the leader.
 
+pub(crate) mod io;
 pub(crate) mod shared;
 mod standby;
-pub(crate) mod start;
 pub(crate) mod threads;
+
+use std::sync::Arc;
+use std::thread;
+
+use mio::{Events, Token};
+use raft_core::{Input, Member, Time};
+use tracing::warn;
+
+use self::io::{AnyGroup, Io, Job, JobDone};
+use crate::base::clock;
+use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
+use crate::net::dns::{Found, Names};
+use crate::runtime::front::FRONT_TOKENS;
+use crate::storage::log::LogWriter;
+use crate::storage::log::writer::{LogEvent, LogJob};
+use crate::transport::TransportEvent;
+use crate::transport::identify::IDENTIFY_TIMEOUT;
+use crate::types::error::StopError;
+
+/// The poller token of the waker.
+pub(crate) const WAKER: Token = Token(0);
+/// The poller tokens of the transport.
+pub(crate) const TCP_TOKENS: core::ops::Range<usize> = 1..FRONT_TOKENS;
+
+/// Maximum number of times per round that follow-up actions are carried out before sockets are polled again.
+const SETTLE_ROUNDS: usize = 8;
+/// Capacity of the queue of lookups that have ended. Their threads wait while it is full.
+const LOOKUPS_WAITING: usize = 64;
+
+const PANICKED: StopError = StopError::Panicked { thread: "replica" };
+
+/// How far a turn has come.
+enum Turn {
+    /// The state machine has to be called. Then the turn goes on: see [`Host::take_back`] and [`Host::resume`].
+    Call(Job),
+    Over(Next),
+}
+
+/// The next step after a turn.
+#[derive(Debug)]
+pub(crate) enum Next {
+    /// Run another turn immediately.
+    Now,
+    /// Run another turn when input arrives, or at the given time.
+    Later(Option<Time>),
+    /// Stop with this result.
+    End(Result<(), StopError>),
+}
+
+/// The result of a search for a member, on another thread.
+enum Lookup {
+    /// A name was resolved.
+    Resolved(Member, String, Found),
+    /// The member has identified itself at this address.
+    Identified(Member, String),
+}
+
+/// The state that the driving thread owns.
+pub(crate) struct Host {
+    io: Io,
+    log: Box<dyn LogWriter>,
+    log_events: Inbox<LogEvent>,
+    lookups: (Outlet<Lookup>, Inbox<Lookup>),
+    group: Box<dyn AnyGroup>,
+    /// The start of the present turn.
+    start: Time,
+    /// Whether more calls of clients may be waiting.
+    more_calls: bool,
+    /// How often actions were carried out in the present turn.
+    rounds: usize,
+    is_log_full: bool,
+}
+
+impl Host {
+    pub(crate) fn new(
+        io: Io,
+        (log, log_events): (Box<dyn LogWriter>, Inbox<LogEvent>),
+        group: Box<dyn AnyGroup>,
+        wakeup: &Arc<Wakeup>,
+    ) -> Self {
+        Self {
+            start: io.now,
+            io,
+            log,
+            log_events,
+            lookups: inbox(LOOKUPS_WAITING, wakeup),
+            group,
+            more_calls: false,
+            rounds: 0,
+            is_log_full: false,
+        }
+    }
+
+    /// Runs one round: collects input, passes it to the group, and carries out the resulting actions.
+    fn turn(&mut self, events: &Events) -> Turn {
+        self.read_sockets(events);
+        self.start = clock::now();
+        self.io.now = self.start;
+        self.pass_log_events();
+        self.pass_transport_events();
+        while let Some(lookup) = self.lookups.1.take() {
+            self.on_lookup(lookup);
+        }
+        self.more_calls = self.group.take_input(&mut self.io);
+        self.rounds = 0;
+        self.settle()
+    }
+
+    /// Takes the state machine back, with the results of its calls.
+    fn take_back(&mut self, done: JobDone) {
+        self.io.now = clock::now();
+        self.group.take_back(&mut self.io, done);
+    }
+
+    /// Goes on with a turn during or after a call of the state machine.
+    fn resume(&mut self) -> Turn {
+        self.io.now = clock::now();
+        self.settle()
+    }
+
+    /// Carries out the group's actions until there are none left, until the state machine has to be called, or until
+    /// the limit of [`SETTLE_ROUNDS`].
+    fn settle(&mut self) -> Turn {
+        let mut quiet = false;
+        while !quiet && self.rounds < SETTLE_ROUNDS {
+            self.rounds += 1;
+            let io = &mut self.io;
+            quiet = !self.group.carry_out(io);
+            io.transport
+                .flush(io.now, &io.registry, &mut io.transport_events);
+            // Write after sending messages, so that followers sync in parallel with the leader.
+            self.pass_log_jobs();
+            self.pass_transport_events();
+            self.log.work();
+            quiet &= !self.pass_log_events();
+            if let Some(job) = self.group.next_job() {
+                return Turn::Call(job);
+            }
+            if !quiet {
+                // A client may already have sent its next command after a reply.
+                self.group.take_requests(&mut self.io);
+            }
+        }
+        Turn::Over(self.end_turn(quiet))
+    }
+
+    /// Ends a turn in which nothing is left to do, or for which there is no more time.
+    fn end_turn(&mut self, quiet: bool) -> Next {
+        let has_work = self.group.end_turn(&self.io, self.start);
+        if let Some(result) = self.io.stopping.take() {
+            // The log thread ends when `self.log` is dropped. Tell it to close the log first.
+            self.log.ask(LogJob::Close);
+            return Next::End(result);
+        }
+        if !quiet || self.more_calls || has_work {
+            return Next::Now;
+        }
+        let due = self.group.next_deadline(self.io.now).into_iter();
+        Next::Later(due.chain(self.io.transport.next_deadline()).min())
+    }
+
+    /// Processes readiness events and reads from the transport. Nothing is passed to the replica yet.
+    fn read_sockets(&mut self, events: &Events) {
+        let (now, io) = (clock::now(), &mut self.io);
+        let (registry, found) = (&io.registry, &mut io.transport_events);
+        // The inboxes are always checked.
+        for event in events.iter().filter(|event| event.token() != WAKER) {
+            if io.transport.owns(event.token()) {
+                io.transport.on_ready(event, now, registry, found);
+            } else {
+                self.group.on_ready(event, registry);
+            }
+        }
+        io.transport.receive(now, registry, found);
+        io.transport.tick(clock::now(), registry, found);
+    }
+
+    /// Passes events of the log to the group. Returns true if there were any.
+    fn pass_log_events(&mut self) -> bool {
+        let mut found = false;
+        while let Some(event) = self.log_events.take() {
+            if !core::mem::replace(&mut found, true) {
+                // Read the clock after receiving the event, never before.
+                self.io.now = clock::now();
+            }
+            if matches!(event, LogEvent::Full(_) | LogEvent::Available) {
+                self.is_log_full = matches!(event, LogEvent::Full(_));
+            }
+            self.group.on_log_event(&mut self.io, event);
+        }
+        found
+    }
+
+    fn pass_transport_events(&mut self) {
+        let (now, mut found) = (self.io.now, core::mem::take(&mut self.io.transport_events));
+        for event in found.drain(..) {
+            match event {
+                TransportEvent::Received(envelope) => {
+                    self.group.input(now, Input::Receive(envelope))
+                }
+                TransportEvent::Unreachable(peer) => {
+                    self.group.input(now, Input::PeerUnreachable { peer })
+                }
+                TransportEvent::Down(peer) => self.group.input(now, Input::PeerDown { peer }),
+                TransportEvent::Refused(refusal) => self.group.count_refused(refusal),
+                TransportEvent::Resolve(member, name) => self.resolve(member, name),
+                TransportEvent::Identify(member, address) => self.identify(member, address),
+            }
+        }
+        self.io.transport_events = found;
+    }
+
+    fn pass_log_jobs(&mut self) {
+        // The queue is bounded by the node, which limits its writes in flight and reads once for each peer.
+        let is_open = self.io.log_jobs.drain(..).all(|job| self.log.ask(job));
+        if !is_open && self.io.stopping.is_none() {
+            // The log thread has ended. Its last event may contain the reason.
+            while let Some(event) = self.log_events.take() {
+                if let LogEvent::Failed(error) = event {
+                    self.io.stop(Err(StopError::Log(error)));
+                }
+            }
+            self.io.stop(Err(StopError::Panicked { thread: "log" }));
+        }
+    }
+
+    /// Looks up the name of a peer.
+    fn resolve(&mut self, member: Member, name: String) {
+        let (outlet, wanted) = (self.lookups.0.clone(), name.clone());
+        let asked = Names::of_system().look_up(&name, move |addresses| {
+            outlet.send(Lookup::Resolved(member, wanted, addresses));
+        });
+        if let Err(error) = asked {
+            self.on_lookup(Lookup::Resolved(member, name, Err(error)));
+        }
+    }
+
+    /// Asks the node at an address whether it is the member.
+    fn identify(&self, member: Member, address: String) {
+        let (outlet, inquiry) = (self.lookups.0.clone(), self.io.transport.inquiry());
+        let asking = thread::Builder::new().name("raft-asking".to_string());
+        let spawned = asking.spawn(move || {
+            let found = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
+            if found.is_ok_and(|found| found.identity.member == member) {
+                outlet.send(Lookup::Identified(member, address));
+            }
+        });
+        if let Err(error) = spawned {
+            warn!(%error, "cannot start a thread to ask another node for its identity");
+        }
+    }
+
+    fn on_lookup(&mut self, lookup: Lookup) {
+        let io = &mut self.io;
+        match lookup {
+            Lookup::Resolved(member, name, found) => {
+                (io.transport).resolved((member, &name), &found, io.now, &io.registry)
+            }
+            Lookup::Identified(member, at) => io.transport.found(member, &at, io.now),
+        }
+    }
+}
+
+/// Saves a recording if the thread panics. Its last call is the one that panicked.
+impl Drop for Host {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            self.group.record_panic(&self.io);
+        }
+    }
+}

@@ -2,11 +2,11 @@
 //!
 //! Servers in one process with in-memory disks never wait for I/O, so the main cost of a request would be two thread
 //! switches: one to wake the server's thread, one to wake the client. A client that waits for a reply therefore runs
-//! the servers itself, unless another thread is already doing so. The host's own thread handles timers and clients
+//! the servers itself, unless another thread is already doing so. The shared thread itself handles timers and clients
 //! that do not wait.
 //!
-//! Invariant: the thread that holds the lock clears the bell. It releases the lock only if the bell was not rung
-//! since, or if the host's thread will check. So no input is overlooked.
+//! Invariant: the thread that holds the lock clears the wakeup. It releases the lock only if there was no notification
+//! since, or if the shared thread will check. So no input is overlooked.
 
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,29 +19,25 @@ use mio::{Events, Poll};
 use raft_core::Time;
 use tracing::error;
 
+use crate::base::clock::until;
 use crate::base::inbox::Wakeup;
-use crate::runtime::front::Front;
-use crate::runtime::group::{Hosted, Next, ReplicaThread, Turn, until};
+use crate::runtime::host::{Host, Next, PANICKED, Turn};
 use crate::types::error::StopError;
 
 /// Maximum number of rounds that a client drives before the thread takes over. One request needs fewer.
 const ROUNDS: usize = 16;
 
-/// A server with any type of state machine.
+/// A server on the shared thread.
 pub(crate) trait AnyHost: Send {
-    /// Runs one turn, see [`ReplicaThread::turn`].
+    /// Runs one turn, with its calls of the state machine.
     fn turn(&mut self, events: &Events) -> Next;
 }
 
-impl<S, F> AnyHost for ReplicaThread<S, F>
-where
-    S: Hosted + Send,
-    F: Front<S>,
-{
+impl AnyHost for Host {
     fn turn(&mut self, events: &Events) -> Next {
         // Without a log thread, nothing else checks whether a full disk has space again. Heartbeats ensure regular
         // turns.
-        if self.state.is_full {
+        if self.is_log_full {
             self.log.try_again();
         }
         let mut turn = Self::turn(self, events);
@@ -49,7 +45,7 @@ where
             match turn {
                 // These servers share a thread, and none of them could go on alone.
                 Turn::Call(job) => {
-                    self.take_back(job.run());
+                    self.take_back(job());
                     turn = self.resume();
                 }
                 Turn::Over(next) => return next,
@@ -102,7 +98,7 @@ impl SharedThread {
     }
 
     fn lock(&self) -> MutexGuard<'_, Servers> {
-        // A panic of a guest is caught, so the state is consistent even after poisoning.
+        // A panic of a server is caught, so the state is consistent even after poisoning.
         self.servers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -153,10 +149,10 @@ impl SharedThread {
     }
 
     /// Spins briefly before sleeping, because a client often sends its next request right after a reply. Returns true
-    /// if the bell was rung.
+    /// if there was a notification.
     fn lingers(&self) -> bool {
         let backoff = Backoff::new();
-        // A client that drives the servers also rings the bell, so wait until it has finished.
+        // A client that drives the servers also notifies, so wait until it has finished.
         while !self.wakeup.is_notified() || self.driven.load(Ordering::Relaxed) {
             if backoff.is_completed() {
                 return false;
@@ -167,7 +163,7 @@ impl SharedThread {
     }
 
     /// Drives the servers on the thread of a client that is about to wait for a reply. If another thread holds the
-    /// lock, rings the bell instead.
+    /// lock, notifies it instead.
     pub(crate) fn drive(&self) {
         let mut servers = match self.servers.try_lock() {
             Ok(servers) => servers,
@@ -242,8 +238,6 @@ impl Servers {
     }
 }
 
-const PANICKED: StopError = StopError::Panicked { thread: "replica" };
-
 impl Entry {
     /// Drops the server before sending its result, because the receiver may start another one on the same disk.
     fn end(self, result: Result<(), StopError>) {
@@ -264,7 +258,7 @@ mod tests {
     use super::*;
     use crate::base::clock;
 
-    /// A guest that reports the thread that drives it, and returns the results it is sent.
+    /// A server that reports the thread that drives it, and returns the results it is sent.
     struct Told {
         next: mpsc::Receiver<Next>,
         turns: mpsc::Sender<ThreadId>,
@@ -277,7 +271,7 @@ mod tests {
         }
     }
 
-    /// A host with one such guest, whose thread sleeps.
+    /// A shared thread with one such server, which sleeps.
     struct Asleep {
         host: Arc<SharedThread>,
         thread: thread::JoinHandle<()>,

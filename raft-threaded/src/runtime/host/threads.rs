@@ -15,35 +15,33 @@ use mio::{Events, Poll};
 use raft_core::Options;
 use tracing::error;
 
+use crate::base::clock::until;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
-use crate::runtime::front::Front;
-use crate::runtime::group::machine_calls::JobDone;
-use crate::runtime::group::{Hosted, Next, ReplicaThread, Turn, until};
+use crate::runtime::host::io::JobDone;
 use crate::runtime::host::standby::Standby;
+use crate::runtime::host::{Host, Next, PANICKED, Turn};
 use crate::storage::disk::file::KeptLocked;
 use crate::types::error::StopError;
 
 /// Maximum number of readiness events per round.
 const EVENTS: usize = 1_024;
 
-const PANICKED: StopError = StopError::Panicked { thread: "replica" };
-
 /// Everything that the driving thread needs.
-struct Driver<S: Hosted, F> {
-    server: ReplicaThread<S, F>,
+struct Driver {
+    host: Host,
     poll: Poll,
     events: Events,
     wakeup: Arc<Wakeup>,
-    returned: Inbox<Returned<S>>,
+    returned: Inbox<Returned>,
 }
 
 /// The result of a call that was so slow that the other thread drives; `None` if it panicked.
-type Returned<S> = Option<JobDone<S>>;
+type Returned = Option<JobDone>;
 
 /// The state that both threads share.
-struct Drivers<S: Hosted, F> {
-    standby: Standby<Driver<S, F>>,
-    returns: Outlet<Returned<S>>,
+struct Drivers {
+    standby: Standby<Driver>,
+    returns: Outlet<Returned>,
     ends: Sender<Result<(), StopError>>,
     is_calling: Arc<AtomicBool>,
 }
@@ -84,8 +82,8 @@ impl Threads {
 }
 
 /// Starts the threads. Also returns a channel for the result of the server.
-pub(crate) fn start<S: Hosted + Send, F: Front<S> + 'static>(
-    server: ReplicaThread<S, F>,
+pub(crate) fn start(
+    host: Host,
     poll: Poll,
     wakeup: Arc<Wakeup>,
     options: &Options,
@@ -102,7 +100,7 @@ pub(crate) fn start<S: Hosted + Send, F: Front<S> + 'static>(
         is_calling: Arc::clone(&is_calling),
     });
     let driver = Box::new(Driver {
-        server,
+        host,
         poll,
         events: Events::with_capacity(EVENTS),
         wakeup,
@@ -131,9 +129,9 @@ pub(crate) fn start<S: Hosted + Send, F: Front<S> + 'static>(
     Ok((ended, threads))
 }
 
-impl<S: Hosted, F: Front<S>> Drivers<S, F> {
+impl Drivers {
     /// Drives and stands by until the server ends.
-    fn work(&self, mut driver: Option<Box<Driver<S, F>>>) {
+    fn work(&self, mut driver: Option<Box<Driver>>) {
         let worked = catch_unwind(AssertUnwindSafe(|| {
             while let Some(driver) = driver.take().or_else(|| self.standby.stand_by()) {
                 self.drive(driver);
@@ -141,7 +139,7 @@ impl<S: Hosted, F: Front<S>> Drivers<S, F> {
         }));
         if worked.is_err() {
             if let Some(driver) = self.standby.take() {
-                driver.server.record_panic();
+                driver.host.group.record_panic(&driver.host.io);
             }
             // If the other thread drives, it ends the server.
             if !self.returns.send(None) {
@@ -157,14 +155,14 @@ impl<S: Hosted, F: Front<S>> Drivers<S, F> {
     }
 
     /// Drives until the server ends, or until the other thread has taken over.
-    fn drive(&self, mut driver: Box<Driver<S, F>>) {
-        let mut turn = driver.server.resume();
+    fn drive(&self, mut driver: Box<Driver>) {
+        let mut turn = driver.host.resume();
         loop {
             turn = match turn {
                 Turn::Call(job) => {
                     let calling = Calling::begin(&self.is_calling);
                     self.standby.leave(driver);
-                    let done = job.run();
+                    let done = job();
                     // The other thread may begin the next call as soon as it has the result.
                     drop(calling);
                     let Some(state) = self.standby.take() else {
@@ -173,8 +171,8 @@ impl<S: Hosted, F: Front<S>> Drivers<S, F> {
                         return;
                     };
                     driver = state;
-                    driver.server.take_back(done);
-                    driver.server.resume()
+                    driver.host.take_back(done);
+                    driver.host.resume()
                 }
                 Turn::Over(Next::End(result)) => {
                     drop(driver);
@@ -211,9 +209,9 @@ impl Drop for Calling<'_> {
     }
 }
 
-impl<S: Hosted, F: Front<S>> Driver<S, F> {
+impl Driver {
     /// Waits for input, and runs a turn.
-    fn turn(&mut self, timeout: Option<Duration>) -> Turn<S> {
+    fn turn(&mut self, timeout: Option<Duration>) -> Turn {
         match self.poll.poll(&mut self.events, timeout) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -221,13 +219,13 @@ impl<S: Hosted, F: Front<S>> Driver<S, F> {
         }
         self.wakeup.clear();
         match self.returned.take() {
-            Some(Some(done)) => self.server.take_back(done),
+            Some(Some(done)) => self.host.take_back(done),
             Some(None) => {
-                self.server.record_panic();
-                self.server.stop(Err(PANICKED));
+                self.host.group.record_panic(&self.host.io);
+                self.host.io.stop(Err(PANICKED));
             }
             None => {}
         }
-        self.server.turn(&self.events)
+        self.host.turn(&self.events)
     }
 }

@@ -1,22 +1,21 @@
-//! Reports about the node: log lines for operators, and changes of identity and membership for the transport.
+//! Log lines about alerts and observations of the node, with advice for operators.
 
-use raft_core::replica::{Divergence, StateMachine};
+use raft_core::replica::Divergence;
 use raft_core::{
-    Alert, ClusterId, Configuration, DiskHealth, HaltReason, Member, Observation, Refusal,
-    RoleKind, Span, Time,
+    Alert, Configuration, DiskHealth, HaltReason, Member, Observation, Refusal, RoleKind, Span,
+    Time,
 };
 use tracing::{Level, debug, error, info, warn};
 
+use super::{Reporter, View};
 use crate::base::advice::Advised;
-use crate::runtime::group::ReplicaThread;
-use crate::runtime::group::attaching::note_configuration;
 
-impl<S: StateMachine, F> ReplicaThread<S, F> {
-    pub(crate) fn observe(&mut self, observation: Observation) {
+impl Reporter {
+    pub(crate) fn observe(&mut self, view: &View<'_>, observation: &Observation) {
         match observation {
             Observation::Role { term, role } => {
-                let before = self.state.role.replace(role);
-                let is_leadership = [Some(role), before].contains(&Some(RoleKind::Leader));
+                let before = self.role.replace(*role);
+                let is_leadership = [Some(*role), before].contains(&Some(RoleKind::Leader));
                 let (term, role) = (term.0, role.as_str());
                 // Elections take a node through other roles, over a bad link several times a minute.
                 if is_leadership {
@@ -25,42 +24,45 @@ impl<S: StateMachine, F> ReplicaThread<S, F> {
                     debug!(term, role, "role");
                 }
             }
-            Observation::Leader { term, leader } => self.leader_changed(term, leader),
+            Observation::Leader { term, leader } => self.leader_changed(view, *term, *leader),
             Observation::Configuration { id, configuration } => {
                 // Only the leader knows where the change was ordered, and only for changes that it began itself.
-                let status = self.replica.status();
+                let status = &view.status;
                 let ordered_at = status.change_requested_at.map(|node| node.0);
                 // A node that catches up receives earlier changes now.
                 let is_earlier = status.role != RoleKind::Leader && id.index <= status.commit_index;
                 let already_committed = is_earlier.then_some(true);
                 info!(entry = %id, ordered_at, already_committed, "configuration: {configuration}");
-                note_configuration(&mut self.state.attachments, &configuration, id);
-                self.transport.set_members(&configuration, self.state.now);
-                self.look_for_self(&configuration, id.index <= status.commit_index);
+                self.look_for_self(view, configuration, id.index <= status.commit_index);
             }
             Observation::HandsOver { to, reason } => {
-                let reason = reason.explain(self.transport.identity().member.node);
+                let reason = reason.explain(view.transport.identity().member.node);
                 info!(to = to.node.0, reason, "transferring leadership");
             }
         }
     }
 
     /// Logs an alert, with instructions if the operator should act.
-    pub(crate) fn alert(&mut self, alert: &Alert) {
-        let status = self.replica.status();
+    pub(crate) fn alert(
+        &mut self,
+        view: &View<'_>,
+        alert: &Alert,
+        divergence: Option<&Divergence>,
+    ) {
+        let status = &view.status;
         let (own, disk) = (status.identity.member, status.disk);
         if *alert == Alert::DiskStalled && disk == DiskHealth::Stalled {
-            self.state.stall = Some(Stall::Found(self.state.now));
+            self.stall = Some(Stall::Found(view.now));
             return;
         }
         if let Alert::StatesDiffer { .. } = alert
-            && let Some(divergence) = self.replica.divergence()
+            && let Some(divergence) = divergence
         {
             error!("{}", advise(divergence, own));
             return;
         }
         if matches!(alert, Alert::Forgot { peer, .. } if *peer == own) {
-            self.state.disk_losses += 1;
+            self.disk_losses += 1;
         }
         match urgency(alert) {
             Level::ERROR => error!("{}", words(alert, own, disk)),
@@ -71,55 +73,29 @@ impl<S: StateMachine, F> ReplicaThread<S, F> {
 
     /// Logs that the disk stalls, and that it works again. After a pause of the process, the completion of a write can
     /// arrive a moment after it is missed.
-    pub(crate) fn note_stall(&mut self) {
-        let Some(stall) = self.state.stall else {
+    pub(super) fn note_stall(&mut self, view: &View<'_>) {
+        let Some(stall) = self.stall else {
             return;
         };
-        let status = self.replica.status();
+        let status = &view.status;
         match stall {
-            Stall::Found(_) if status.disk != DiskHealth::Stalled => self.state.stall = None,
-            Stall::Found(since) if self.state.now >= since + STALL_LASTS => {
-                self.state.stall = Some(Stall::Told);
+            Stall::Found(_) if status.disk != DiskHealth::Stalled => self.stall = None,
+            Stall::Found(since) if view.now >= since + STALL_LASTS => {
+                self.stall = Some(Stall::Told);
                 let own = status.identity.member;
                 warn!("{}", words(&Alert::DiskStalled, own, status.disk));
             }
             Stall::Told if status.disk != DiskHealth::Stalled => {
-                self.state.stall = None;
+                self.stall = None;
                 info!("the disk does not stall any more");
             }
             Stall::Found(_) | Stall::Told => {}
         }
     }
 
-    /// Updates the transport after the node has joined or left a cluster.
-    pub(crate) fn follow_identity(&mut self) {
-        let identity = self.replica.identity();
-        if identity != self.transport.identity() {
-            info!(cluster = %identity.cluster, store = %identity.member.store, "the node's identity has changed");
-            let (now, registry) = (self.state.now, &self.registry);
-            self.transport.set_identity(identity, now, registry);
-        }
-    }
-
-    /// Reports the membership of this node when it starts.
-    pub(crate) fn look_around(&mut self) {
-        let status = self.replica.status();
-        let member = status.identity.member;
-        self.state.is_member = status.configuration.contains(member);
-        if status.identity.cluster == ClusterId::NONE {
-            info!("this node belongs to no cluster and waits to be attached to one");
-        } else if !self.state.is_member && !status.configuration.voters.is_empty() {
-            warn!(
-                "this node is not a member of its cluster; {} adds it again, {} empties it",
-                Advised::Attach,
-                Advised::Reset
-            );
-        }
-    }
-
-    fn look_for_self(&mut self, configuration: &Configuration, committed: bool) {
-        let is_member = configuration.contains(self.transport.identity().member);
-        if core::mem::replace(&mut self.state.is_member, is_member) && !is_member {
+    fn look_for_self(&mut self, view: &View<'_>, configuration: &Configuration, committed: bool) {
+        let is_member = configuration.contains(view.transport.identity().member);
+        if core::mem::replace(&mut self.is_member, is_member) && !is_member {
             let removed = if committed {
                 "was removed from its cluster"
             } else {
@@ -136,7 +112,7 @@ impl<S: StateMachine, F> ReplicaThread<S, F> {
 
 /// A write that takes too long.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Stall {
+pub(super) enum Stall {
     Found(Time),
     Told,
 }

@@ -4,22 +4,21 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::replica::{RequestError, StateMachine};
+use raft_core::replica::RequestError;
 use raft_core::{
     ChangeRefusal, Configuration, EntryId, Member, MemberChange, Outcome, Rejection, RequestId,
     Span, Time,
 };
 use tracing::info;
 
+use super::View;
+use super::diagnosis::membership_change;
 use crate::base::advice::Advised;
-use crate::runtime::front::Front;
-use crate::runtime::group::ReplicaThread;
 use crate::runtime::report::diagnosis::troubles;
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
 use crate::types::error::ClientError;
 use crate::types::membership::Part;
 use crate::types::retry::Failure;
-use crate::types::status::membership_change;
 
 /// How soon a client repeats a refused order. `raft-kv` does so five times a second, on a new connection each time.
 const REPEATED_WITHIN: Span = Span::from_millis(2_000);
@@ -80,35 +79,34 @@ impl Audit {
         let is_new = before.is_none_or(|(before, _)| before != error);
         is_new.then_some(order)
     }
-}
 
-impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
     /// Logs an order when it arrives, because its result may come much later, or never.
-    pub(crate) fn note_order(&mut self, request: RequestId, order: &AdminOp) {
+    pub(crate) fn note_order(
+        &mut self,
+        view: &View<'_>,
+        request: RequestId,
+        order: &AdminOp,
+        client: Option<String>,
+    ) {
         let Some(what) = describe(order) else {
             return;
         };
-        let client = self.front.client_of(request);
         let by = client.unwrap_or_else(|| "this program".to_string());
         let ordered = Ordered {
             by,
             what,
             changes_members: matches!(order, AdminOp::Members(_)),
-            remaining: remaining(order, self.replica.status().configuration).unwrap_or_default(),
+            remaining: remaining(order, view.status.configuration).unwrap_or_default(),
         };
-        if self
-            .state
-            .audit
-            .add(request, ordered.clone(), self.state.now)
-        {
+        if self.add(request, ordered.clone(), view.now) {
             let Ordered { by, what, .. } = ordered;
             info!(by, "ordered: {what}");
         }
     }
 
-    pub(crate) fn note_done(&mut self, request: RequestId, carried: &AdminOutcome) {
-        if let Some(Ordered { by, what, .. }) = self.state.audit.done(request) {
-            let configuration = configuration(carried).map(tracing::field::display);
+    pub(crate) fn note_done(&mut self, request: RequestId, outcome: &AdminOutcome) {
+        if let Some(Ordered { by, what, .. }) = self.done(request) {
+            let configuration = configuration(outcome).map(tracing::field::display);
             info!(by, configuration, "done: {what}");
         }
     }
@@ -117,15 +115,16 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
     /// leader names one; this node adds those that it misses itself.
     pub(crate) fn no_majority_left(
         &self,
+        view: &View<'_>,
         request: RequestId,
         error: &ClientError,
     ) -> Option<ClientError> {
         let ChangeRefusal::NotCaughtUp(named) = *change_refusal(error)? else {
             return None;
         };
-        let status = self.replica.status();
-        let troubles = troubles(&status, &*self.transport, self.state.now);
-        let remaining = self.state.audit.open.get(&request)?.remaining.iter();
+        let status = &view.status;
+        let troubles = troubles(status, view.transport, view.now);
+        let remaining = self.open.get(&request)?.remaining.iter();
         let missing = remaining.filter(|voter| voter.node == named || troubles.contains_key(voter));
         let missing: Vec<_> = missing.map(|voter| voter.node).collect();
         let runs = [Some(status.identity.member), status.leader]
@@ -138,10 +137,10 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
     }
 
     /// Explains why a change of membership failed, if this node knows more than the error says.
-    pub(crate) fn explain_change(&self, error: &ClientError) -> Option<String> {
+    pub(crate) fn explain_change(&self, view: &View<'_>, error: &ClientError) -> Option<String> {
         let refusal = change_refusal(error)?;
         if *refusal == ChangeRefusal::InProgress {
-            let change = self.change_in_progress();
+            let change = self.change_in_progress(view);
             return Some(format!(
                 "another membership change is in progress: {change}; try again when it is done"
             ));
@@ -162,13 +161,13 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
         let ChangeRefusal::NotCaughtUp(node) = refusal else {
             return None;
         };
-        let status = self.replica.status();
+        let status = &view.status;
         let is_full = status.full_disks().any(|member| member.node == *node);
         if is_full {
             let advice = "its disk is full; free space there, or use a larger one";
             return Some(format!("{refusal}: {advice}"));
         }
-        let troubles = troubles(&status, &*self.transport, self.state.now);
+        let troubles = troubles(status, view.transport, view.now);
         let mut troubles = troubles.iter();
         let trouble = troubles.find(|(member, _)| member.node == *node);
         Some(match trouble {
@@ -178,21 +177,21 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
     }
 
     /// Describes the change of membership in progress.
-    fn change_in_progress(&self) -> String {
-        let mut orders = self.state.audit.open.values();
+    fn change_in_progress(&self, view: &View<'_>) -> String {
+        let mut orders = self.open.values();
         if let Some(Ordered { by, what, .. }) = orders.find(|order| order.changes_members) {
             return format!("{what}, ordered by {by}");
         }
-        let status = self.replica.status();
-        membership_change(&status).unwrap_or_else(|| match status.leader {
+        let status = &view.status;
+        membership_change(status).unwrap_or_else(|| match status.leader {
             Some(leader) => format!("the status of the leader, node {}, shows it", leader.node),
             None => "there is no leader any more".to_string(),
         })
     }
 
     /// Logs why an order failed, or that it may still be carried out. Without effect for other requests.
-    pub(crate) fn note_failed(&mut self, request: RequestId, error: &ClientError) {
-        if !self.state.audit.open.contains_key(&request) {
+    pub(crate) fn note_failed(&mut self, request: RequestId, error: &ClientError, now: Time) {
+        if !self.open.contains_key(&request) {
             return;
         }
         let outcome = match error.failure() {
@@ -203,8 +202,8 @@ impl<S: StateMachine, F: Front<S>> ReplicaThread<S, F> {
             | Failure::ReplyLost
             | Failure::SessionEnded => "failed",
         };
-        let (error, now) = (error.to_string(), self.state.now);
-        if let Some(Ordered { by, what, .. }) = self.state.audit.failed(request, &error, now) {
+        let error = error.to_string();
+        if let Some(Ordered { by, what, .. }) = self.failed(request, &error, now) {
             info!(by, %error, "{outcome}: {what}");
         }
     }
@@ -229,8 +228,8 @@ fn remaining(order: &AdminOp, old: &Configuration) -> Option<Vec<Member>> {
 }
 
 /// Returns the entry with the configuration that resulted from a change of membership.
-const fn configuration(carried: &AdminOutcome) -> Option<EntryId> {
-    match carried {
+const fn configuration(outcome: &AdminOutcome) -> Option<EntryId> {
+    match outcome {
         AdminOutcome::Node(Outcome::Changed(id)) => Some(*id),
         AdminOutcome::Node(_)
         | AdminOutcome::Existed

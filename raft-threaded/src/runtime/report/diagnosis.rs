@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{DiskHealth, Member, NodeId, RoleKind, Span, Status, Time};
+use raft_core::{DiskHealth, Member, Members, NodeId, RoleKind, Span, Status, Time};
 
 use crate::base::advice::Advised;
+use crate::base::clock;
 use crate::transport::{Contact, Transport};
 use crate::types::error::names;
-use crate::types::standing::Standing;
+use crate::types::standing;
 
 /// The silence after which a connected member is reported. Heartbeats and requests for votes are answered more often.
 const SILENCE_MAX: Span = Span::from_millis(5_000);
@@ -100,7 +101,7 @@ pub(crate) fn why_no_leader(
     status: &Status<'_>,
     troubles: &BTreeMap<Member, String>,
 ) -> Option<String> {
-    if status.leader.is_some() || Standing::of(status) != Standing::Member {
+    if status.leader.is_some() || standing::refusal(status, clock::now()).is_some() {
         return None;
     }
     let full = status
@@ -152,6 +153,102 @@ pub(crate) fn list<'a>(troubles: impl Iterator<Item = (NodeId, &'a str)>) -> Opt
         });
     let parts: Vec<String> = parts.collect();
     (!parts.is_empty()).then(|| parts.join("; "))
+}
+
+/// The silence after which a leader does not count on a voter. Voters answer several heartbeats per second.
+const VOTER_SILENCE_MAX: Span = Span::from_millis(2_000);
+
+/// Returns why writes through this node fail: the leader does not answer it, the disk of the leader is full, or too few
+/// voters can store entries. Every node knows of full disks, but only the leader knows which voters are silent or have a
+/// stalled disk. The other nodes count those that they cannot reach instead, and see when nothing is committed.
+pub(crate) fn writes_fail(
+    status: &Status<'_>,
+    transport: &dyn Transport,
+    is_stuck: bool,
+) -> Option<String> {
+    const FULL: &str = "has a full disk";
+    let (leader, own) = (status.leader?, status.identity.member);
+    let now = clock::now();
+    if own != leader
+        && let Some(why) = why_no_request(leader, transport, now)
+    {
+        return Some(why);
+    }
+    let configuration = status.configuration;
+    let mut unable: BTreeMap<Member, &str> =
+        status.full_disks().map(|member| (member, FULL)).collect();
+    for (member, contact, disk) in status.contacts().chain([(own, now, status.disk)]) {
+        let why = match disk {
+            _ if now >= contact + VOTER_SILENCE_MAX => "does not answer",
+            DiskHealth::Full => FULL,
+            DiskHealth::Stalled => "has a stalled disk",
+            DiskHealth::Healthy => continue,
+        };
+        unable.insert(member, why);
+    }
+    unable.retain(|member, _| configuration.is_voter(*member));
+    let leader_is_full = unable.get(&leader) == Some(&FULL);
+    let fail = |unable: &BTreeMap<Member, &str>| {
+        let halves = [&configuration.voters, &configuration.outgoing];
+        let mut halves = halves.into_iter().filter(|voters| !voters.is_empty());
+        let missing = |voters: &Members| voters.iter().filter(|v| unable.contains_key(v)).count();
+        leader_is_full || halves.any(|voters| 2 * missing(voters) >= voters.len())
+    };
+    // A leader hears from a majority. So voters out of reach matter only together with unusable disks.
+    if own != leader && !unable.is_empty() && !fail(&unable) {
+        let others = configuration.members().into_iter();
+        let others = others.filter(|other| *other != own && *other != leader);
+        let lost =
+            others.filter(|other| configuration.is_voter(*other) && !transport.reaches(*other));
+        unable.extend(lost.map(|other| (other, "cannot be reached")));
+    }
+    if fail(&unable) {
+        let named = unable.iter().map(|(member, why)| match member.node {
+            node if *member == leader && leader_is_full => {
+                format!("the disk of the leader (node {node}) is full")
+            }
+            node => format!("node {node} {why}"),
+        });
+        return Some(named.collect::<Vec<_>>().join(", "));
+    }
+    // Nodes with version 0.1 do not tell the others that their disk is full.
+    if status.leader_full {
+        let node = leader.node;
+        return Some(format!(
+            "the disk of the leader (node {node}), or of too many voters, is full"
+        ));
+    }
+    // The log of a node whose own disk has failed says nothing about the others.
+    let is_stuck = is_stuck && status.disk == DiskHealth::Healthy;
+    is_stuck.then(|| {
+        let node = leader.node;
+        format!(
+            "too few voters store new entries in time; the leader (node {node}) knows their disks"
+        )
+    })
+}
+
+/// Describes the change of membership in progress, as far as this node knows.
+pub(crate) fn membership_change(status: &Status<'_>) -> Option<String> {
+    let (present, to) = (status.configuration, status.change_to?);
+    let before = if present.is_joint() {
+        &present.outgoing
+    } else {
+        &present.voters
+    };
+    let list = |voters: &Members| {
+        let ids = voters.iter().map(|voter| voter.node.to_string());
+        ids.collect::<Vec<_>>().join(", ")
+    };
+    let change = if *before == to.voters {
+        format!("configuration {} is not committed yet", status.configured)
+    } else {
+        let (before, after) = (list(before), list(&to.voters));
+        format!("the voters change from {before} to {after}")
+    };
+    let place = status.change_requested_at;
+    let place = place.map(|node| format!(", as ordered at node {node}"));
+    Some(change + &place.unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -2,17 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::replica::StateMachine;
 use raft_core::{
     HandOverReason, Index, LeaderChange, LeaderChangeReason, Member, NodeId, Span, Term, Time,
     TransferCause,
 };
 use tracing::{debug, info, warn};
 
+use super::{Reporter, View};
 use crate::base::log_limit::LogLimit;
-use crate::runtime::group::ReplicaThread;
-use crate::runtime::report::diagnosis::{troubles, why_no_leader};
-use crate::types::status::writes_fail;
+use crate::runtime::report::diagnosis::{troubles, why_no_leader, writes_fail};
 
 /// An ongoing time in which clients are not served: without a leader, or with one that cannot write.
 #[derive(Debug, Default)]
@@ -25,7 +23,7 @@ pub(crate) struct Outage {
     /// A change of this reason, and when it was found. It is logged if it lasts.
     changed: Option<(Option<String>, Time)>,
     /// When to look for reasons again.
-    look_at: Time,
+    pub(super) check_at: Time,
     /// The last entry of the log when the leader was found. It may be the leader's or not.
     found_at: Option<Index>,
     /// The commit index, and since when later entries of the leader wait to be committed.
@@ -140,20 +138,20 @@ impl Flapping {
     }
 }
 
-impl<S: StateMachine, F> ReplicaThread<S, F> {
+impl Reporter {
     /// Logs why there is no leader if that lasts, or why writes fail, and again when the reason changes.
-    pub(crate) fn note_outage(&mut self) {
-        let now = self.state.now;
-        if now < self.state.outage.look_at {
+    pub(super) fn note_outage(&mut self, view: &View<'_>) {
+        let now = view.now;
+        if now < self.outage.check_at {
             return;
         }
-        let status = self.replica.status();
-        let outage = &mut self.state.outage;
+        let status = &view.status;
+        let outage = &mut self.outage;
         outage.note(status.leader.is_some(), now);
-        outage.look_at = now + LOOK_INTERVAL;
+        outage.check_at = now + LOOK_INTERVAL;
         if status.leader.is_some() {
             outage.note_commits(status.commit_index, status.last.index, now);
-            let why = writes_fail(&status, &*self.transport, outage.is_stuck(now));
+            let why = writes_fail(status, view.transport, outage.is_stuck(now));
             if outage.note_writes(why, now) {
                 match &outage.writes_fail {
                     Some(why) => warn!("writes fail: {why}"),
@@ -162,15 +160,15 @@ impl<S: StateMachine, F> ReplicaThread<S, F> {
             }
             return;
         }
-        let mut usual = Span(OUTAGE_TIMEOUTS * self.state.election_timeout.0);
-        if self.state.flapping.is_quiet(now) {
+        let mut usual = Span(OUTAGE_TIMEOUTS * self.election_timeout.0);
+        if self.flapping.is_quiet(now) {
             usual = usual.max(FLAPPING_OUTAGE);
         }
         if !outage.lasts(usual, now) {
             return;
         }
-        let troubles = troubles(&status, &*self.transport, now);
-        if let Some(why) = why_no_leader(&status, &troubles)
+        let troubles = troubles(status, view.transport, now);
+        if let Some(why) = why_no_leader(status, &troubles)
             && outage.told.allows(None, why.clone(), now)
         {
             warn!("no leader: {why}");
@@ -179,20 +177,20 @@ impl<S: StateMachine, F> ReplicaThread<S, F> {
 
     /// Logs that this node has found or lost a leader. The reason is logged for each change, but not when the same
     /// leader is heard again.
-    pub(super) fn leader_changed(&mut self, term: Term, leader: Option<Member>) {
-        self.state.outage.note(leader.is_some(), self.state.now);
-        let status = self.replica.status();
+    pub(super) fn leader_changed(&mut self, view: &View<'_>, term: Term, leader: Option<Member>) {
+        self.outage.note(leader.is_some(), view.now);
+        let status = &view.status;
         let own = status.identity.member.node;
         let leader = leader.map(|leader| leader.node);
         let change = status.leader_change.filter(|change| change.to == leader);
         let (term, leader) = (term.0, leader.map(|leader| leader.0));
         let title = leader.map_or("no leader", |_| "leader");
-        let changes = &self.state.leader_changes;
+        let changes = &self.leader_changes;
         let (before, reason) = match change.filter(|change| changes.is_news(change)) {
             Some(change) => {
-                let (kind, reason) = self.explain_change_of_leader(change, own);
+                let (kind, reason) = self.explain_change_of_leader(view, change, own);
                 let (before, change) = (change.from.0, change.clone());
-                self.state.leader_changes.add(change, kind, reason.clone());
+                self.leader_changes.add(change, kind, reason.clone());
                 (Some(before), Some(reason))
             }
             // The first leader since the start.
@@ -205,7 +203,7 @@ impl<S: StateMachine, F> ReplicaThread<S, F> {
             }
         };
         let reason = reason.as_deref();
-        let found = self.state.flapping.note(term, leader, self.state.now);
+        let found = self.flapping.note(term, leader, view.now);
         if found < FLAPPING {
             info!(term, leader, before, reason, "{title}");
         } else {
@@ -223,12 +221,13 @@ impl<S: StateMachine, F> ReplicaThread<S, F> {
     /// Returns the reason for a change in a word and in a sentence. This server knows more than the node.
     fn explain_change_of_leader(
         &self,
+        view: &View<'_>,
         change: &LeaderChange,
         own: NodeId,
     ) -> (&'static str, String) {
-        let (from, changes) = (change.from, &self.state.leader_changes);
+        let (from, changes) = (change.from, &self.leader_changes);
         let is_own = from == own;
-        if is_own && changes.is_stopping || !is_own && self.transport.is_stopping(from) {
+        if is_own && changes.is_stopping || !is_own && view.transport.is_stopping(from) {
             return ("stopping", format!("node {from} was stopping"));
         }
         let is_asked = matches!(&change.reason, LeaderChangeReason::Transferred(TransferCause::Requested(node)) if *node == own);
@@ -237,7 +236,7 @@ impl<S: StateMachine, F> ReplicaThread<S, F> {
             return ("machine", reason);
         }
         let (kind, mut reason) = (kind(&change.reason), change.explain(own));
-        if let (LeaderChangeReason::Delayed(late), Some(busy)) = (&change.reason, &self.state.busy)
+        if let (LeaderChangeReason::Delayed(late), Some(busy)) = (&change.reason, &self.busy)
             && busy.explains(change.at, *late)
         {
             reason = format!("{reason}: {busy}");
@@ -276,7 +275,7 @@ pub(crate) struct LeaderChanges {
     /// Whether this node transfers its leadership because it is stopping.
     pub(crate) is_stopping: bool,
     /// Whether this node transfers its leadership because its state machine hangs.
-    pub(super) machine_hangs: bool,
+    pub(crate) machine_hangs: bool,
 }
 
 impl Default for LeaderChanges {

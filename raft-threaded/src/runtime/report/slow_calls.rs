@@ -3,14 +3,12 @@
 
 use core::fmt;
 
-use raft_core::replica::{MachineCall, StateMachine};
-use raft_core::{Input, RoleKind, Span, Time};
+use raft_core::replica::MachineCall;
+use raft_core::{Span, Time};
 use tracing::warn;
 
+use super::Reporter;
 use crate::base::clock;
-use crate::runtime::front::Front;
-use crate::runtime::group::replies::{Completion, Waiter};
-use crate::runtime::group::{Hosted, ReplicaThread};
 
 /// The interval between warnings of slow calls of the state machine.
 const QUIET: Span = Span::from_millis(10_000);
@@ -52,49 +50,23 @@ impl fmt::Display for Busy {
     }
 }
 
-impl<S: Hosted, F: Front<S>> ReplicaThread<S, F> {
-    /// Transfers leadership if a call of the state machine lasts longer than the request timeout, after which commands
-    /// are refused. Repeated after the same time if it fails.
-    pub(crate) fn leave_hanging_machine(&mut self) {
-        let (now, patience) = (self.state.now, self.state.request_timeout);
-        if !self.replica.is_calling() {
-            self.state.calling_since = None;
-            self.state.leader_changes.machine_hangs = false;
-            return;
-        }
-        let since = *self.state.calling_since.get_or_insert(now);
-        if now < since + patience || self.replica.status().role != RoleKind::Leader {
-            return;
-        }
-        self.state.calling_since = Some(now);
-        warn!(
-            "a call of the state machine has not returned for {} ms; transferring leadership",
-            patience.0 / 1_000_000
-        );
-        self.state.leader_changes.machine_hangs = true;
-        let request = self.wait_for(Waiter::Admin(Completion::call(drop)));
-        self.input(Input::TransferLeadership { request, to: None });
-    }
-}
-
-impl<S: StateMachine, F> ReplicaThread<S, F> {
+impl Reporter {
     /// Reports a turn that lasted so long that other nodes may have elected another leader, or a slow call of the state
     /// machine during which another thread went on with the node.
-    pub(crate) fn note_duration(&mut self) {
-        let call = self.replica.take_longest_call();
+    pub(crate) fn note_turn(&mut self, start: Time, call: Option<MachineCall>) {
         let until = clock::now();
-        let (took, long) = (until - self.state.start, self.state.election_timeout);
+        let (took, long) = (until - start, self.election_timeout);
         if took >= long {
             let busy = Busy { until, took, call };
             warn!(
                 "{busy}; that is longer than the election timeout, and a leader loses its leadership by that"
             );
-            self.state.busy = Some(busy);
+            self.busy = Some(busy);
         } else if let Some(call) = call
             && call.took >= long
-            && until >= self.state.quiet_until
+            && until >= self.quiet_until
         {
-            self.state.quiet_until = until + QUIET;
+            self.quiet_until = until + QUIET;
             warn!(
                 "`StateMachine::{}` took {} ms, up to entry {}; commands and queries had to wait",
                 call.method,

@@ -14,12 +14,12 @@ use raft_core::{
 use crate::base::slot::Slot;
 use crate::runtime::group::calls::Call;
 use crate::runtime::group::replies::{Completion, Waiter};
-use crate::runtime::host::start::ServerHandle;
 use crate::runtime::request::{
     AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp, Request, Setting,
 };
 use crate::server::client::pending::Pending;
 use crate::server::ports::Counts;
+use crate::server::start::ServerHandle;
 use crate::types::error::ClientError;
 use crate::types::membership::Move;
 use crate::types::membership::{Alone, Force, Joiner};

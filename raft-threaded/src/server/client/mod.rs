@@ -14,10 +14,10 @@ use raft_core::replica::{Serial, SessionId, Stale, StateMachine};
 use raft_core::{Consistency, Term};
 
 use crate::runtime::group::replies::Completion;
-use crate::runtime::host::start::ServerHandle;
 use crate::server::client::futures::AsyncClient;
 use crate::server::client::queue::Queue;
 use crate::server::client::session::Session;
+use crate::server::start::ServerHandle;
 use crate::types::error::ClientError;
 use crate::types::status::ServerStatus;
 

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
     use crate::base::inbox::{self, Inbox, Wakeup};
     use crate::runtime::group::calls::Call;
-    use crate::runtime::host::start::ServerHandle;
+    use crate::server::start::ServerHandle;
 
     struct Nothing;
 

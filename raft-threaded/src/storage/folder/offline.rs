@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use raft_core::replica::RequestError;
+use raft_core::replica::{Admin, RequestError};
 use raft_core::wal::{DiskError, SnapshotError, SnapshotStore, Wal, WalOptions};
 use raft_core::{
     Action, ClusterId, Event, Identity, Input, MemberChange, MembershipChange, Node, Options,
@@ -12,7 +12,6 @@ use raft_core::{
 };
 
 use crate::base::random::random;
-use crate::runtime::group::admin::{check_reset, check_solo};
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::{open, recovery};
 use crate::types::address::parse_address;
@@ -90,9 +89,9 @@ pub fn solo_stopped_at(
     });
     let address = address.transpose()?;
     let mut stopped = Stopped::open(data)?;
-    check_solo(&stopped.node.status(), force)?;
+    force.check(Admin::check_solo(&stopped.node.status()))?;
     // All durable entries of an only voter are committed.
-    let only_voter = check_solo(&stopped.node.status(), Force::No).is_ok();
+    let only_voter = Admin::check_solo(&stopped.node.status()).is_ok();
     let identity = stopped.node.status().identity;
     let outcome = stopped.run(Input::Solo {
         request: RequestId(1),
@@ -182,7 +181,7 @@ fn refused(outcome: Outcome) -> StoppedError {
 pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError> {
     let (mut wal, restored) = recover(data, open(data)?)?;
     let node = Node::new(Time(0), Options::default(), restored)?;
-    check_reset(&node.status(), force)?;
+    force.check(Admin::check_reset(&node.status()))?;
     wal.wipe(StorageId(random().map_err(StartError::from)?))?;
     let emptied = wal.identity();
     wal.close()?;

@@ -1,7 +1,12 @@
 //! Tests of interrupted attachments and the configurations that follow.
 
+use alloc::string::String;
+use alloc::vec;
+
 use super::*;
-use raft_core::{Index, NodeId, StorageId, Term};
+use crate::types::{Index, StorageId, Term};
+
+const TIMEOUT: Span = Span(1_000);
 
 fn member(node: u64) -> Member {
     Member {
@@ -32,14 +37,14 @@ fn attachment() -> Attachment {
         address: String::new(),
     };
     Attachment {
-        asker: RequestId(1),
         cluster: ClusterId(1),
-        changes: vec![add(2), add(3)],
+        change: MembershipChange::new([add(2), add(3)]),
         before: id(5),
         noted: id(5),
-        look_at: None,
-        ordered: Time(0),
+        check_at: None,
+        requested: Time(0),
         until: None,
+        is_interrupted: false,
         done_by: None,
     }
 }
@@ -95,7 +100,7 @@ fn truncated_changes_are_repeated() {
 #[test]
 fn a_mixed_attachment_continues_after_its_first_step() {
     let mut attachment = attachment();
-    attachment.changes.push(MemberChange::AddLearner {
+    attachment.change.changes.push(MemberChange::AddLearner {
         member: member(4),
         address: String::new(),
     });
@@ -110,7 +115,7 @@ fn a_mixed_attachment_continues_after_its_first_step() {
 #[test]
 fn an_attachment_of_learners_is_not_repeated_after_any_change() {
     let mut attachment = attachment();
-    attachment.changes = vec![MemberChange::AddLearner {
+    attachment.change.changes = vec![MemberChange::AddLearner {
         member: member(4),
         address: String::new(),
     }];
@@ -125,7 +130,7 @@ fn an_error_after_an_interruption_is_an_unknown_outcome() {
     let mut attachment = attachment();
     let refused = RequestError::Rejected(Rejection::OwnStorageFull);
     assert_eq!(attachment.final_error(refused), refused);
-    attachment.until = Some(Time(1));
+    attachment.is_interrupted = true;
     assert_eq!(attachment.final_error(refused), RequestError::Unknown);
 }
 
@@ -135,12 +140,12 @@ fn the_wait_for_a_leader_restarts_after_progress() {
     let after = |span: Span| Time(0) + span;
     let mut attachment = attachment();
     let first = after(Span(1));
-    assert_eq!(attachment.wait_for_leader(first), first + PATIENCE);
-    attachment.ordered = after(Span(10));
+    assert_eq!(attachment.wait_for_leader(first, TIMEOUT), first + TIMEOUT);
+    attachment.requested = after(Span(10));
     let soon = after(Span(20));
-    assert_eq!(attachment.wait_for_leader(soon), first + PATIENCE);
-    let late = attachment.ordered + PATIENCE + PATIENCE;
-    assert_eq!(attachment.wait_for_leader(late), late + PATIENCE);
+    assert_eq!(attachment.wait_for_leader(soon, TIMEOUT), first + TIMEOUT);
+    let late = attachment.requested + TIMEOUT + TIMEOUT;
+    assert_eq!(attachment.wait_for_leader(late, TIMEOUT), late + TIMEOUT);
 }
 
 /// Regression: the error claimed that the node had another store, and advised to remove it.

@@ -1,0 +1,138 @@
+//! Requests of operators that take several steps, and the checks that protect other members.
+//!
+//! Invariant: each request ends in one answer, and no repetition reverts another change.
+
+mod attach;
+mod move_member;
+pub(crate) mod standing;
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+
+use crate::action::Outcome;
+use crate::membership::change::MembershipChange;
+use crate::membership::configuration::Configuration;
+use crate::node::Status;
+use crate::options::Options;
+use crate::types::{EntryId, Identity, RequestId, Span, Time};
+
+use self::attach::Attachment;
+use self::move_member::AddressChange;
+use super::RequestError;
+
+/// Attaches nodes and moves members, and continues if the leader changes. A driver may keep one beside its replica.
+///
+/// Carry out each [`AdminStep`] that it returns. Report each new configuration with [`Admin::configured`], and call
+/// [`Admin::poll`] at [`Admin::next_deadline`]. The [guide](crate::guide::membership) has an example.
+#[derive(Debug)]
+pub struct Admin {
+    /// The interval between checks of a waiting request.
+    pause: Span,
+    leader_timeout: Span,
+    request_timeout: Span,
+    attachments: BTreeMap<RequestId, Attachment>,
+    moves: BTreeMap<RequestId, AddressChange>,
+}
+
+/// The next step of a request to [`Admin`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AdminStep {
+    /// Pass this to the replica as `Input::ChangeMembership`, with the id of the request. Report the result with
+    /// [`Admin::finished`].
+    Change(MembershipChange),
+    /// Ask the node at an address for its identity. If it is the expected one, continue as with `Change`; otherwise call
+    /// [`Admin::cancel`].
+    Verify {
+        /// The expected identity.
+        member: Identity,
+        /// The new address of the member.
+        address: String,
+        /// The change that moves it there.
+        change: MembershipChange,
+    },
+    /// The request has ended with this result.
+    Answer(Result<Outcome, RequestError>),
+}
+
+impl Admin {
+    /// Creates it for a replica with these options. An attachment waits up to `leader_timeout` for each new leader.
+    #[must_use]
+    pub const fn new(options: &Options, leader_timeout: Span) -> Self {
+        Self {
+            pause: options.heartbeat_interval,
+            leader_timeout,
+            request_timeout: options.request_timeout,
+            attachments: BTreeMap::new(),
+            moves: BTreeMap::new(),
+        }
+    }
+
+    /// Reports an `Observation::Configuration`. Each one counts, even if it is replaced at once.
+    pub fn configured(&mut self, id: EntryId, configuration: &Configuration) {
+        for attachment in self.attachments.values_mut() {
+            attachment.note(configuration, id);
+        }
+    }
+
+    /// Reports the `Output::Done` or the error of a request. Returns `None` if the request waits for [`Admin::poll`]. The
+    /// result of a request that did not begin here is its answer.
+    pub fn finished(
+        &mut self,
+        now: Time,
+        status: &Status<'_>,
+        request: RequestId,
+        result: Result<Outcome, RequestError>,
+    ) -> Option<AdminStep> {
+        let step = match result {
+            Err(error) if self.attachments.contains_key(&request) => {
+                self.attachment_failed(now, status, request, error)
+            }
+            Err(error) if self.awaits_configuration(now, request, error) => None,
+            Ok(_) | Err(_) => Some(AdminStep::Answer(result)),
+        };
+        step.inspect(|step| self.end_if_answered(request, step))
+    }
+
+    /// Returns the next step of a waiting request. Call it until it returns `None`.
+    pub fn poll(&mut self, now: Time, status: &Status<'_>) -> Option<(RequestId, AdminStep)> {
+        while let Some((_, request)) = self.next_check().filter(|(at, _)| *at <= now) {
+            let attachment = self.continue_attachment(now, status, request);
+            if let Some(step) = attachment.or_else(|| self.continue_move(now, status, request)) {
+                self.end_if_answered(request, &step);
+                return Some((request, step));
+            }
+        }
+        None
+    }
+
+    /// Returns the time at which [`Admin::poll`] is due.
+    #[inline]
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Time> {
+        let is_idle = self.attachments.is_empty() && self.moves.is_empty();
+        if is_idle {
+            None
+        } else {
+            Some(self.next_check()?.0)
+        }
+    }
+
+    /// Forgets a request that the driver has answered itself.
+    pub fn cancel(&mut self, request: RequestId) {
+        self.attachments.remove(&request);
+        self.moves.remove(&request);
+    }
+
+    fn next_check(&self) -> Option<(Time, RequestId)> {
+        let attachments = self.attachments.iter().map(|(id, it)| (it.check_at, id));
+        let moves = self.moves.iter().map(|(id, it)| (it.check_at, id));
+        let checks = attachments.chain(moves);
+        checks.filter_map(|(at, id)| Some((at?, *id))).min()
+    }
+
+    fn end_if_answered(&mut self, request: RequestId, step: &AdminStep) {
+        if matches!(step, AdminStep::Answer(_)) {
+            self.cancel(request);
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Whether a node is a member of a cluster, and whether it may leave it.
+
+use crate::node::Status;
+use crate::types::{ClusterId, EntryId, NodeId, Span, Time};
+
+use super::Admin;
+
+/// The relation of a node to its cluster, as far as the node knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// The node is in its latest configuration.
+    Member,
+    /// The node belongs to no cluster yet.
+    Waiting,
+    /// A leader sends the node its log, which does not contain the entry yet that adds the node.
+    Joining,
+    /// The node is not in the latest configuration of its log.
+    Outside,
+    /// Other nodes report that this entry removed the node; the entry is not in its log.
+    RemovedBy(EntryId),
+}
+
+impl Standing {
+    /// Returns the standing of a node. An attachment counts as abandoned after its leader was silent for `silence_max`.
+    #[must_use]
+    pub fn of(status: &Status<'_>, now: Time, silence_max: Span) -> Self {
+        if status.identity.cluster == ClusterId::NONE {
+            Self::Waiting
+        } else if !status.configuration.contains(status.identity.member) {
+            // The leader of a removed node falls silent. One behind a slow link may do so for a while.
+            let lost = status.leader_change.filter(|_| !status.was_member());
+            let may_resume = lost.is_some_and(|lost| now < lost.at + silence_max);
+            if status.awaits.is_some() && (status.leader.is_some() || may_resume) {
+                Self::Joining
+            } else {
+                Self::Outside
+            }
+        } else {
+            // A node that has a leader is a member, regardless of earlier reports.
+            let removed = status.removed.filter(|_| status.leader.is_none());
+            removed.map_or(Self::Member, Self::RemovedBy)
+        }
+    }
+}
+
+/// Reason why a node should not leave its cluster unless an operator forces it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LeaveRefusal {
+    /// If these voters still run, two clusters would serve diverging histories. Only the operator can know.
+    #[error("the cluster has {0} other voters")]
+    OtherVoters(u64),
+    /// The cluster would lose the vote of the node, and the entries that it acknowledged.
+    #[error("node {0} is still a member of its cluster")]
+    StillAMember(NodeId),
+}
+
+impl Admin {
+    /// Checks that `Input::Solo` harms no other member.
+    ///
+    /// # Errors
+    ///
+    /// If there are other voters, in either half of a joint configuration.
+    pub fn check_solo(status: &Status<'_>) -> Result<(), LeaveRefusal> {
+        let (own, configuration) = (status.identity.member, status.configuration);
+        let members = configuration.members().into_iter();
+        let others = members.filter(|member| *member != own && configuration.is_voter(*member));
+        match others.count() {
+            0 => Ok(()),
+            others => Err(LeaveRefusal::OtherVoters(others as u64)),
+        }
+    }
+
+    /// Checks that `Input::Reset` harms no other member.
+    ///
+    /// # Errors
+    ///
+    /// If the node is a member. One that was removed while it was offline learns that from the others.
+    pub fn check_reset(status: &Status<'_>) -> Result<(), LeaveRefusal> {
+        // The time only tells the nodes apart that are no members.
+        if Standing::of(status, Time(0), Span(0)) == Standing::Member {
+            return Err(LeaveRefusal::StillAMember(status.identity.member.node));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::boxed::Box;
+
+    use crate::{
+        Body, Boot, Configuration, Envelope, Event, GroupId, Identity, Index, Input, Member, Node,
+        Options, Restored, Round, Session, StorageId, Term,
+    };
+
+    use super::*;
+
+    fn identity(node: u64) -> Identity {
+        let (node, store) = (NodeId(node), StorageId(node.into()));
+        Identity {
+            group: GroupId(0),
+            cluster: ClusterId(1),
+            member: Member { node, store },
+        }
+    }
+
+    /// Regression: a new node behind a slow link was called removed whenever a heartbeat was late.
+    #[test]
+    fn a_new_node_is_still_joining_after_a_short_silence_of_the_leader() {
+        let (leader, own) = (identity(1), identity(2));
+        let restored = Restored::new(own, Configuration::of_voters([leader.member]));
+        let mut node = Node::new(Time(0), Options::default(), restored).unwrap();
+        let mut after = |seconds: u64, input| {
+            let at = Time(0) + Span::from_millis(seconds * 1_000);
+            let _ = node.step(Event { at, input });
+            let status = node.status();
+            (
+                status.leader.is_some(),
+                Standing::of(&status, at, Span::from_millis(120_000)),
+            )
+        };
+        let heartbeat = Input::Receive(Box::new(Envelope {
+            from: leader,
+            boot: Boot(1),
+            to: own.member,
+            term: Term(1),
+            session: Session {
+                term: Term(1),
+                ..Session::default()
+            },
+            body: Body::Heartbeat {
+                commit: Index(0),
+                read_index: Index(9),
+                round: Round(1),
+                promise: Span(0),
+                priority: 1,
+            },
+        }));
+        assert_eq!(after(1, heartbeat), (true, Standing::Joining));
+        assert_eq!(after(10, Input::Tick), (false, Standing::Joining));
+        assert_eq!(after(200, Input::Tick), (false, Standing::Outside));
+    }
+}

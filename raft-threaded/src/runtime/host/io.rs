@@ -1,0 +1,92 @@
+//! The interface between a host and its group.
+
+use std::any::Any;
+
+use mio::Registry;
+use mio::event::Event;
+use raft_core::{Input, Refusal, Status, Time};
+
+use crate::base::clock;
+use crate::runtime::report::View;
+use crate::runtime::resources::Resources;
+use crate::storage::log::writer::{LogEvent, LogJob};
+use crate::transport::{Transport, TransportEvent};
+use crate::types::error::StopError;
+use crate::types::log_stats::LogStats;
+
+/// Calls of the state machine, which take as long as the program's code does.
+pub(crate) type Job = Box<dyn FnOnce() -> JobDone>;
+/// The state machine with the results of its calls. Only its group knows the type.
+pub(crate) type JobDone = Box<dyn Any + Send>;
+
+/// What a host lends to its group.
+pub(crate) struct Io {
+    pub(crate) now: Time,
+    /// For registering sockets with the poller.
+    pub(crate) registry: Registry,
+    pub(crate) transport: Box<dyn Transport>,
+    pub(crate) transport_events: Vec<TransportEvent>,
+    /// Jobs for the log, passed on after messages were sent.
+    pub(crate) log_jobs: Vec<LogJob>,
+    pub(crate) log_stats: LogStats,
+    pub(crate) resources: Resources,
+    pub(crate) stopping: Option<Result<(), StopError>>,
+}
+
+impl Io {
+    pub(crate) fn new(
+        registry: Registry,
+        transport: Box<dyn Transport>,
+        resources: Resources,
+    ) -> Self {
+        Self {
+            now: clock::now(),
+            registry,
+            transport,
+            transport_events: Vec::new(),
+            log_jobs: Vec::new(),
+            log_stats: LogStats::default(),
+            resources,
+            stopping: None,
+        }
+    }
+
+    /// Stops after this round. The first result is kept.
+    pub(crate) fn stop(&mut self, result: Result<(), StopError>) {
+        self.stopping.get_or_insert(result);
+    }
+
+    /// Returns what reports about a node need.
+    pub(crate) fn view<'a>(&'a self, status: Status<'a>) -> View<'a> {
+        let (transport, now) = (&*self.transport, self.now);
+        View {
+            status,
+            transport,
+            now,
+        }
+    }
+}
+
+/// A group with any state machine.
+pub(crate) trait AnyGroup: Send {
+    /// Handles an event of a client's socket.
+    fn on_ready(&mut self, event: &Event, registry: &Registry);
+    fn input(&mut self, now: Time, input: Input);
+    fn on_log_event(&mut self, io: &mut Io, event: LogEvent);
+    /// Counts a message that the transport has refused.
+    fn count_refused(&mut self, refusal: Refusal);
+    /// Passes its own input to the replica, and runs its timers. Returns true if more calls of clients may be waiting.
+    fn take_input(&mut self, io: &mut Io) -> bool;
+    /// Passes the requests of its front to the replica.
+    fn take_requests(&mut self, io: &mut Io);
+    /// Carries out the outputs of the replica. Returns true if there were any.
+    fn carry_out(&mut self, io: &mut Io) -> bool;
+    /// Returns the calls of the state machine that are due, unless earlier ones are running.
+    fn next_job(&mut self) -> Option<Job>;
+    fn take_back(&mut self, io: &mut Io, done: JobDone);
+    /// Writes replies at the end of the turn that began at `start`. Returns true if requests are left.
+    fn end_turn(&mut self, io: &Io, start: Time) -> bool;
+    fn next_deadline(&self, now: Time) -> Option<Time>;
+    /// Saves a recording after a panic.
+    fn record_panic(&self, io: &Io);
+}

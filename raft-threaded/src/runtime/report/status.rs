@@ -1,0 +1,232 @@
+//! Assembles the status of a server.
+
+use std::collections::BTreeMap;
+
+use raft_core::codec::{FORMAT_MINOR, FORMAT_VERSION};
+use raft_core::replica::{
+    Divergence, MachineCalls, Receiving, Replica, SnapshotDone, StateMachine,
+};
+use raft_core::wal::{LOG_VERSION, SNAPSHOT_VERSION};
+use raft_core::{Index, Member, Members, ProgressState, Status};
+
+use super::Reporter;
+use super::diagnosis::{membership_change, troubles, why_no_leader};
+use super::leader_changes::LeaderChanges;
+use crate::base::clock;
+use crate::runtime::front::Served;
+use crate::runtime::host::io::Io;
+use crate::types::standing;
+use crate::types::status::{
+    DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus, MemberStatus,
+    NodeStatus, ReceivingStatus, ReplicationStatus, ServerStatus,
+};
+
+/// The state of a replica with any state machine.
+pub(crate) struct ReplicaStatus<'a> {
+    status: Status<'a>,
+    node: NodeStatus,
+    receiving: Option<Receiving>,
+    divergence: Option<&'a Divergence>,
+    compared: Option<Index>,
+    machine_calls: MachineCalls,
+}
+
+impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
+    fn from(replica: &'a Replica<S>) -> Self {
+        let status = replica.status();
+        let node = NodeStatus {
+            identity: status.identity,
+            leadership: replica.leadership(clock::now()),
+            configuration: status.configuration.clone(),
+            configured: status.configured,
+            snapshot: status.snapshot,
+            disk: status.disk,
+            halted: status.halted,
+            commands_version: replica.known_versions().commands,
+            agreed_version: replica.agreed_version(),
+        };
+        Self {
+            status,
+            node,
+            receiving: replica.receiving(),
+            divergence: replica.divergence(),
+            compared: replica.compared(),
+            machine_calls: replica.machine_calls(),
+        }
+    }
+}
+
+impl Reporter {
+    /// Notes whether the latest snapshot could be taken. One that was received replaces the log, so no other attempt is due.
+    pub(crate) fn note_snapshot<I>(&mut self, done: &SnapshotDone<I>) {
+        if let SnapshotDone::Taken(_, result) = done {
+            self.snapshot_failure = result.as_ref().err().map(ToString::to_string);
+        } else if let SnapshotDone::ReceivedAll(_, Ok(_)) = done {
+            self.snapshot_failure = None;
+        }
+    }
+
+    /// Returns the status. `needed_bytes` must be free before a full disk accepts writes.
+    pub(crate) fn status(
+        &self,
+        io: &Io,
+        replica: ReplicaStatus<'_>,
+        served: Served,
+        needed_bytes: Option<u64>,
+    ) -> ServerStatus {
+        let (status, now) = (&replica.status, clock::now());
+        let (log, measured) = (io.log_stats, io.resources.latest(needed_bytes));
+        let troubles = troubles(status, &*io.transport, now);
+        ServerStatus {
+            node: replica.node,
+            id: status.identity.member.node.0,
+            role: status.role.as_str().to_string(),
+            standing: standing::name(status, now),
+            term: status.term.0,
+            leader: status.leader.map(|leader| leader.node.0),
+            no_leader: why_no_leader(status, &troubles),
+            writes_fail: self.outage.writes_fail().map(str::to_string),
+            leader_change: leader_change(status, &self.leader_changes),
+            leader_changes: self.leader_changes.counts.clone(),
+            commit_index: status.commit_index.0,
+            applied_index: status.last_applied.0,
+            awaited_index: status.awaits.map(|index| index.0),
+            first_index: status.first.0,
+            last_index: status.last.index.0,
+            snapshot_id: status.snapshot.map(|id| id.to_string()),
+            snapshot_failure: self.snapshot_failure.clone(),
+            receiving: replica.receiving.map(ReceivingStatus::from),
+            durable_index: status.durable.0,
+            recovering: status.recovering.map(|index| index.0),
+            disk_losses: self.disk_losses,
+            disk: status.disk.as_str(),
+            cluster_id: status.identity.cluster.to_string(),
+            store_id: status.identity.member.store.to_string(),
+            boot: status.boot.0,
+            process_id: std::process::id(),
+            voters: ids(&status.configuration.voters),
+            outgoing: ids(&status.configuration.outgoing),
+            learners: ids(&status.configuration.learners),
+            configuration_id: status.configured.to_string(),
+            membership_change: membership_change(status),
+            members: members(status, &troubles),
+            divergence: replica.divergence.map(divergence),
+            compared_index: replica.compared.map(|index| index.0),
+            pending_requests: status.pending_requests,
+            clients: served.clients,
+            commands: served.commands,
+            client_memory_bytes: served.memory.map(|[bytes, _]| bytes),
+            client_memory_limit_bytes: served.memory.map(|[_, limit]| limit),
+            log_syncs: log.wal.syncs,
+            log_writes: log.wal.persists,
+            log_bytes: log.wal.bytes,
+            log_sync_times: log.sync_times,
+            machine_calls: machine_calls(&replica.machine_calls),
+            refused_messages: status.refused.unexpected(),
+            refused_clients: served.refused,
+            refuses_clients: served.is_full,
+            halted: status.halted.map(|reason| reason.to_string()),
+            keys: served.keys,
+            space: measured.space,
+            memory_bytes: measured.memory_bytes,
+            memory_limit_bytes: measured.memory_limit_bytes,
+            certificates: measured.certificates,
+            unused_passwords: measured.unused_passwords,
+            recordings: measured.recordings,
+            version: env!("CARGO_PKG_VERSION"),
+            formats: FormatsStatus {
+                log: LOG_VERSION,
+                snapshot: SNAPSHOT_VERSION,
+                wire: format!("{FORMAT_VERSION}.{FORMAT_MINOR}"),
+            },
+        }
+    }
+}
+
+fn machine_calls(methods: &MachineCalls) -> Vec<MachineCallsStatus> {
+    let methods = methods.iter().map(|(method, calls)| MachineCallsStatus {
+        method,
+        calls: calls.calls,
+        micros: calls.took.0 / 1_000,
+        longest_micros: calls.longest.0 / 1_000,
+    });
+    methods.collect()
+}
+
+fn leader_change(status: &Status<'_>, changes: &LeaderChanges) -> Option<LeaderChangeStatus> {
+    let change = status.leader_change?;
+    let reason = changes.reason_of(change).map(str::to_string);
+    Some(LeaderChangeStatus {
+        from: change.from.0,
+        to: change.to.map(|node| node.0),
+        term: change.term.0,
+        seconds_ago: (clock::now() - change.at).0 / 1_000_000_000,
+        reason: reason.unwrap_or_else(|| change.explain(status.identity.member.node)),
+    })
+}
+
+fn divergence(divergence: &Divergence) -> DivergenceStatus {
+    let ids = |members: &[Member]| members.iter().map(|member| member.node.0).collect();
+    DivergenceStatus {
+        nodes: ids(&divergence.differ),
+        majority: ids(&divergence.majority),
+        index: divergence.index.0,
+        equal_index: divergence.equal.0,
+        text: divergence.to_string(),
+    }
+}
+
+fn replication(status: &Status<'_>) -> BTreeMap<Member, ReplicationStatus> {
+    let (now, last) = (clock::now(), status.last.index.0);
+    let peers = status.peers().zip(status.replication());
+    let peers = peers.zip(status.contacts());
+    let peers = peers.map(|(((member, matched, _), (_, state)), (_, contact, disk))| {
+        let replication = ReplicationStatus {
+            behind: last.saturating_sub(matched.0),
+            state: match state {
+                ProgressState::Probe | ProgressState::Paused => "probe",
+                ProgressState::Replicate => "replicate",
+                ProgressState::Snapshot => "snapshot",
+            },
+            silent_ms: (now - contact).0 / 1_000_000,
+            disk: disk.as_str(),
+        };
+        (member, replication)
+    });
+    peers.collect()
+}
+
+fn ids(members: &Members) -> Vec<u64> {
+    members.iter().map(|member| member.node.0).collect()
+}
+
+fn members(status: &Status<'_>, troubles: &BTreeMap<Member, String>) -> Vec<MemberStatus> {
+    let configuration = status.configuration;
+    let mut matched: BTreeMap<Member, u64> = status
+        .peers()
+        .map(|(member, matched, _)| (member, matched.0))
+        .collect();
+    let replication = replication(status);
+    // A node also knows its own durable index.
+    matched.insert(status.identity.member, status.durable.0);
+    let members = configuration.members().into_iter().map(|member| {
+        let role = if configuration.voters.contains(&member) {
+            "voter"
+        } else if configuration.outgoing.contains(&member) {
+            "outgoing"
+        } else {
+            "learner"
+        };
+        MemberStatus {
+            id: member.node.0,
+            role,
+            store: member.store.to_string(),
+            address: configuration.addresses.get(&member).cloned(),
+            match_index: matched.get(&member).copied(),
+            leader: status.leader == Some(member),
+            trouble: troubles.get(&member).cloned(),
+            replication: replication.get(&member).copied(),
+        }
+    });
+    members.collect()
+}

@@ -1,0 +1,93 @@
+//! The steps that start every server, with sockets or in one process.
+
+use std::sync::Arc;
+
+use mio::{Poll, Registry};
+use raft_core::replica::StateMachine;
+use raft_core::wal::Disk;
+use raft_core::{Options, Restored};
+use tracing::info;
+
+use crate::base::inbox::{Outlet, Wakeup};
+use crate::base::random::random;
+use crate::runtime::front::Front;
+use crate::runtime::group::calls::Call;
+use crate::runtime::group::{Group, Hosted};
+use crate::runtime::host::WAKER;
+use crate::runtime::host::io::AnyGroup;
+use crate::runtime::host::shared::SharedThread;
+use crate::server::ports::Counts;
+use crate::storage::snapshots::{AbortableStore, SnapshotThreads, SnapshotWorkers};
+use crate::types::error::StartError;
+
+/// Capacity of the queue of results from the log thread: more than the writes and reads that a node has in flight.
+pub(crate) const LOG_EVENTS_WAITING: usize = 1_024;
+
+/// The client's side of a server.
+pub(crate) struct ServerHandle<S: StateMachine> {
+    pub(crate) calls: Outlet<Call<S>>,
+    /// The thread whose servers clients can drive, if any.
+    pub(crate) shared: Option<Arc<SharedThread>>,
+    /// Counters of the ports for clients in other processes.
+    pub(crate) counts: Arc<Counts>,
+}
+
+impl<S: StateMachine> Clone for ServerHandle<S> {
+    fn clone(&self) -> Self {
+        Self {
+            calls: self.calls.clone(),
+            shared: self.shared.clone(),
+            counts: Arc::clone(&self.counts),
+        }
+    }
+}
+
+/// Creates a poller, its registry for sockets, and its waker.
+pub(crate) fn poller() -> Result<(Poll, Registry, Arc<Wakeup>), StartError> {
+    let poll = Poll::new().map_err(StartError::system("cannot create a poller"))?;
+    let registry = poll
+        .registry()
+        .try_clone()
+        .map_err(StartError::system("cannot create a poller"))?;
+    let wakeup =
+        Wakeup::new(&registry, WAKER).map_err(StartError::system("cannot create a waker"))?;
+    Ok((poll, registry, wakeup))
+}
+
+/// Starts the snapshot threads, and creates the group with the handle for its clients.
+pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Send + 'static>(
+    (mut options, restored): (Options, Restored),
+    served: (S, F),
+    store: AbortableStore<D>,
+    wakeup: &Arc<Wakeup>,
+    shared: Option<Arc<SharedThread>>,
+) -> Result<(Box<dyn AnyGroup>, ServerHandle<S>, SnapshotThreads), StartError> {
+    // Mix in randomness, so that nodes with the same seed do not time out in step.
+    options.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
+    report(&restored);
+    let (snapshots, threads) = SnapshotWorkers::start(store, wakeup)
+        .map_err(StartError::system("cannot start the snapshot threads"))?;
+    // Servers that share a thread could not go on during a call.
+    let has_threads = shared.is_none();
+    let group = Group::new((options, restored), served, snapshots, wakeup, has_threads)?;
+    let handle = ServerHandle {
+        calls: group.outlet.clone(),
+        shared,
+        counts: Arc::default(),
+    };
+    Ok((Box::new(group), handle, threads))
+}
+
+fn report(restored: &Restored) {
+    let identity = restored.identity;
+    info!(
+        node = identity.member.node.0,
+        cluster = %identity.cluster,
+        store = %identity.member.store,
+        boot = restored.boot.0,
+        term = restored.hard_state.term.0,
+        snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id.index.0),
+        last = restored.terms.last().index.0,
+        "recovered"
+    );
+}
