@@ -1,7 +1,7 @@
 //! Clients in other processes, for any state machine.
 //!
-//! [`port`] serves them on a thread of its own, on top of the in-process client. [`driver`] is the thread of a
-//! [`RemoteClient`]. Read first: the format in [`message`], and `retry.rs`.
+//! [`port`] serves them on a thread of its own, on top of the in-process client. [`client`] holds [`RemoteClient`]
+//! and its thread. Read first: the format in [`protocol`], and [`crate::types::retry`].
 
 mod client;
 mod framed;
@@ -10,8 +10,7 @@ mod port;
 mod protocol;
 mod protocol_check;
 
-pub use self::client::RemoteClient;
-pub use self::client::async_client::AsyncRemoteClient;
+pub use self::client::{AsyncRemoteClient, RemoteClient};
 pub use self::options::{ClientPort, RemoteOptions};
 pub use self::protocol_check::check_client_frames;
 pub use crate::types::remote_error::RemoteError;

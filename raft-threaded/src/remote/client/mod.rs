@@ -1,6 +1,5 @@
-//! A client of a replicated state machine in other processes.
+//! Clients of a replicated state machine in other processes: [`RemoteClient`] blocks, [`AsyncRemoteClient`] is awaited.
 
-pub(crate) mod async_client;
 mod connection;
 mod event_loop;
 mod handle;
@@ -15,7 +14,6 @@ use raft_core::replica::StateMachine;
 use raft_core::{Bytes, Consistency};
 use serde::Serialize;
 
-use self::async_client::AsyncRemoteClient;
 use self::handle::{Answered, Handle, Task};
 use super::options::RemoteOptions;
 use crate::base::slot::Slot;
@@ -111,7 +109,7 @@ impl<S> RemoteClient<S> {
     /// Returns a client whose requests can be awaited on any executor. It shares connections and sessions with this one.
     #[must_use]
     pub fn to_async(&self) -> AsyncRemoteClient<S> {
-        AsyncRemoteClient::new(self.clone())
+        AsyncRemoteClient(self.clone())
     }
 
     /// Returns the number of retries so far, of all clones.
@@ -211,7 +209,7 @@ impl<S: StateMachine> RemoteClient<S> {
     }
 
     /// Starts a request whose reply can be awaited. `read` decodes it on the thread that serves all clones.
-    pub(super) fn pend<T: Send + 'static>(
+    fn pend<T: Send + 'static>(
         &self,
         task: Task,
         read: fn(Bytes) -> Result<T, RemoteError>,
@@ -227,7 +225,7 @@ impl<S: StateMachine> RemoteClient<S> {
 }
 
 /// Returns a function that decodes the reply to a request.
-pub(super) fn reader<S: StateMachine>(task: &Task) -> fn(Bytes) -> Result<S::Reply, RemoteError> {
+fn reader<S: StateMachine>(task: &Task) -> fn(Bytes) -> Result<S::Reply, RemoteError> {
     const OTHER: &str =
         "this program cannot read the reply: run the same version on clients and servers";
     match task {
@@ -237,5 +235,70 @@ pub(super) fn reader<S: StateMachine>(task: &Task) -> fn(Bytes) -> Result<S::Rep
         Task::Query(..) => {
             |reply| S::decode_reply(&reply).ok_or_else(|| RemoteError::Refused(OTHER.to_string()))
         }
+    }
+}
+
+/// A [`RemoteClient`] whose requests return a [`Pending`], which can be awaited on any executor.
+///
+/// Created by [`RemoteClient::to_async`].
+///
+/// ```
+/// # use raft_core::replica::{Serde, StateMachine};
+/// # use raft_threaded::{AsyncRemoteClient, RemoteError};
+/// async fn add_twice<S>(client: &AsyncRemoteClient<S>) -> Result<u64, RemoteError>
+/// where
+///     S: StateMachine<Command = Serde<u64>, Reply = u64> + 'static,
+/// {
+///     // Both are under way before the first is awaited.
+///     let [first, second] = [2, 3].map(|number| client.propose(&Serde(number)));
+///     Ok(first.await?.max(second.await?))
+/// }
+/// ```
+pub struct AsyncRemoteClient<S>(RemoteClient<S>);
+
+impl<S> Clone for AsyncRemoteClient<S> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone())
+    }
+}
+
+impl<S> fmt::Debug for AsyncRemoteClient<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("AsyncRemoteClient").field(&self.0).finish()
+    }
+}
+
+impl<S> AsyncRemoteClient<S>
+where
+    S: StateMachine<Reply: Send> + 'static,
+{
+    /// Replicates a command, as [`RemoteClient::propose`].
+    pub fn propose(&self, command: &S::Command) -> Pending<S::Reply, RemoteError> {
+        self.send(Task::command(command))
+    }
+
+    /// Answers a linearizable query, as [`RemoteClient::query`].
+    pub fn query(&self, query: &S::Query) -> Pending<S::Reply, RemoteError>
+    where
+        S::Query: Serialize,
+    {
+        self.query_with(Consistency::Linearizable, query)
+    }
+
+    /// Answers a query with the given consistency, as [`RemoteClient::query_with`].
+    pub fn query_with(
+        &self,
+        consistency: Consistency,
+        query: &S::Query,
+    ) -> Pending<S::Reply, RemoteError>
+    where
+        S::Query: Serialize,
+    {
+        self.send(Task::query(consistency, query))
+    }
+
+    fn send(&self, task: Task) -> Pending<S::Reply, RemoteError> {
+        let read = reader::<S>(&task);
+        self.0.pend(task, read)
     }
 }

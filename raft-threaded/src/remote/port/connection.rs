@@ -1,16 +1,20 @@
-//! The connection of one remote client, on the server's side.
+//! The connection of one remote client, on the server's side, and the answers that the client receives.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::BytesMut;
-use raft_core::Time;
+use raft_core::replica::{SessionId, StateMachine};
+use raft_core::{Bytes, Time};
 
 use crate::base::clock::span;
 use crate::net::client_memory::{FAREWELL, Use};
 use crate::remote::framed::Stream;
 use crate::remote::options::ClientPort;
-use crate::remote::protocol::{Answer, Intake, Received, Refusal, put_frame};
+use crate::remote::protocol::{ANSWER_BYTES_MAX, Answer, Intake, Received, Refusal, put_frame};
+use crate::types::error::ClientError;
+use crate::types::retry::Failure;
 
 /// The input buffer that is kept for later.
 const KEPT_BYTES: usize = 16 << 10;
@@ -216,7 +220,7 @@ impl Connection {
             && matches!(self.stream.read(scratch, &mut self.intake.buffer), Ok(1..))
     }
 
-    /// Writes answers. Returns whether the connection is still in use.
+    /// Writes answers. After an error, the connection is no longer in use.
     pub(crate) fn flush(&mut self, now: Time) -> io::Result<()> {
         if self.stream.flush()? > 0 {
             (self.active, self.unread) = (now, None);
@@ -238,6 +242,44 @@ impl Connection {
             // The node answers every request in time.
             Stage::Client if self.waiting > 0 => now + span(options.idle_timeout),
             Stage::Client => self.active + span(options.idle_timeout),
+        }
+    }
+}
+
+/// The result of a successful request.
+pub(crate) enum Outcome<R> {
+    Executed(R),
+    Answered(R),
+    Registered(SessionId),
+}
+
+/// The reason if [`guarded`] returns nothing.
+pub(super) const PANICKED: &str = "its code panicked";
+
+/// Calls a function of the user's types. A panic must not end the thread that serves all clients.
+pub(super) fn guarded<T>(call: impl FnOnce() -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(call)).ok()
+}
+
+/// Returns the answer to a request.
+pub(crate) fn answer<S: StateMachine>(result: Result<Outcome<S::Reply>, ClientError>) -> Answer {
+    let (reply, failure) = match result {
+        Ok(Outcome::Registered(session)) => return Answer::Registered(session),
+        Ok(Outcome::Executed(reply)) => (reply, Failure::ReplyLost),
+        // A query has no effect.
+        Ok(Outcome::Answered(reply)) => (reply, Failure::Refused),
+        Err(error) => return Answer::Failed(error.failure(), error.to_string()),
+    };
+    let encoded: Option<Bytes> = guarded(|| S::encode_reply(&reply)).flatten();
+    match encoded {
+        Some(reply) if reply.len() as u64 <= ANSWER_BYTES_MAX / 2 => Answer::Reply(reply),
+        Some(reply) => {
+            let why = format!("a reply of {} bytes is too long to be sent", reply.len());
+            Answer::Failed(failure, why)
+        }
+        None => {
+            let why = "the state machine does not implement `StateMachine::encode_reply`";
+            Answer::Failed(failure, why.to_string())
         }
     }
 }

@@ -18,8 +18,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::{error, warn};
 
-use super::answering::{Outcome, PANICKED, answer, guarded};
-use super::connection::{Connection, Stage, Taken};
+use super::connection::{Connection, Outcome, PANICKED, Stage, Taken, answer, guarded};
 use crate::base::clock;
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;

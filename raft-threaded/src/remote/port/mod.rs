@@ -1,13 +1,12 @@
 //! The port that serves clients in other processes.
 
-mod answering;
 mod connection;
 mod event_loop;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self};
+use std::thread;
 
 use raft_core::replica::StateMachine;
 use serde::Serialize;

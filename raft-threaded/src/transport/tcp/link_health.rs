@@ -1,4 +1,7 @@
-//! Links that lose what is sent on connections that open: usually, they drop large packets and pass small ones.
+//! Detection of links on which connections open, but messages do not arrive.
+//!
+//! A [`Lossy`] link usually drops large packets and passes small ones. Requests stay [`Unanswered`] if, for example, a
+//! firewall drops one direction.
 
 use std::io::{self, ErrorKind};
 
@@ -38,5 +41,39 @@ impl Lossy {
     /// Returns the time after which an open connection shows that the cause of earlier errors is gone.
     pub(super) fn proof(&self, usual: Span) -> Span {
         if self.0 >= LOSSY { SOUND_AFTER } else { usual }
+    }
+}
+
+/// The time without an answer after which it is missed. Usually it takes milliseconds.
+const ANSWER_TIMEOUT: Span = Span::from_millis(3_000);
+/// The time after the last request for which the lack of an answer says something about the present. Blocked clients repeat a
+/// request after five seconds.
+const RECENT: Span = Span::from_millis(10_000);
+
+/// Requests to one peer since its last answer.
+#[derive(Debug, Default)]
+pub(crate) struct Unanswered {
+    /// Whether there is one that was not sent yet.
+    queued: bool,
+    /// When the first and the last one were sent.
+    sent: Option<(Time, Time)>,
+}
+
+impl Unanswered {
+    pub(super) const fn queue(&mut self) {
+        self.queued = true;
+    }
+
+    pub(crate) fn send(&mut self, now: Time) {
+        if core::mem::take(&mut self.queued) {
+            let first = self.sent.map_or(now, |(first, _)| first);
+            self.sent = Some((first, now));
+        }
+    }
+
+    /// Returns whether the peer has left requests without an answer for long.
+    pub(super) fn lasts(&self, now: Time) -> bool {
+        self.sent
+            .is_some_and(|(first, last)| last >= first + ANSWER_TIMEOUT && now < last + RECENT)
     }
 }

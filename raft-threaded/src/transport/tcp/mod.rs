@@ -10,7 +10,6 @@ pub(crate) mod rejections;
 mod resolved;
 mod send_queue;
 pub(crate) mod tls_probe;
-mod unanswered;
 pub(crate) mod who_is;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -11,10 +11,9 @@ use raft_core::{NodeId, Span, Time};
 use tracing::{debug, info, warn};
 
 use super::address_order::Places;
-use super::link_health::Lossy;
+use super::link_health::{Lossy, Unanswered};
 use super::resolved::Addresses;
 use super::send_queue::Queue;
-use super::unanswered::Unanswered;
 use super::who_is::not_a_peer;
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::Found;
