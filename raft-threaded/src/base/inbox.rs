@@ -48,14 +48,14 @@ struct Gate(AtomicUsize);
 /// The bit that marks the inbox as closed.
 const CLOSED: usize = 1;
 /// The increment for each sending thread.
-const WITHIN: usize = 2;
+const SENDER: usize = 2;
 
 impl Gate {
     /// Registers a sending thread, or returns `None` if the inbox is closed.
-    fn enter(&self) -> Option<Within<'_>> {
-        let within = Within(self);
-        let before = self.0.fetch_add(WITHIN, Ordering::SeqCst);
-        (before & CLOSED == 0).then_some(within)
+    fn enter(&self) -> Option<Sending<'_>> {
+        let sending = Sending(self);
+        let before = self.0.fetch_add(SENDER, Ordering::SeqCst);
+        (before & CLOSED == 0).then_some(sending)
     }
 
     fn close(&self) {
@@ -69,11 +69,11 @@ impl Gate {
 }
 
 /// Registration of a sending thread, until it is dropped.
-struct Within<'a>(&'a Gate);
+struct Sending<'a>(&'a Gate);
 
-impl Drop for Within<'_> {
+impl Drop for Sending<'_> {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(WITHIN, Ordering::SeqCst);
+        self.0.0.fetch_sub(SENDER, Ordering::SeqCst);
     }
 }
 
@@ -88,7 +88,7 @@ pub(crate) struct Wakeup {
 /// The thread is checking its inboxes.
 const AWAKE: u8 = 0;
 /// An item was sent since the thread began to check.
-const RUNG: u8 = 1;
+const NOTIFIED: u8 = 1;
 /// The thread waits in its poller.
 const ASLEEP: u8 = 2;
 
@@ -101,30 +101,30 @@ impl Wakeup {
     }
 
     pub(crate) fn notify(&self) {
-        if self.state.swap(RUNG, Ordering::SeqCst) == ASLEEP {
+        if self.state.swap(NOTIFIED, Ordering::SeqCst) == ASLEEP {
             // If this fails, the poller wakes at its next deadline.
             let _ = self.waker.wake();
         }
     }
 
-    /// Wakes the thread even if the bell was already rung.
+    /// Wakes the thread even if it was already notified.
     pub(crate) fn wake(&self) {
-        self.state.swap(RUNG, Ordering::SeqCst);
+        self.state.swap(NOTIFIED, Ordering::SeqCst);
         let _ = self.waker.wake();
     }
 
-    /// Clears the bell. Call this before checking the inboxes, so that later items ring again.
+    /// Clears the notification. Call this before checking the inboxes, so that later items notify again.
     pub(crate) fn clear(&self) {
         self.state.swap(AWAKE, Ordering::SeqCst);
     }
 
-    /// Returns whether an item was sent since the last [`Wakeup::answer`].
+    /// Returns whether an item was sent since the last [`Wakeup::clear`].
     pub(crate) fn is_notified(&self) -> bool {
-        self.state.load(Ordering::Relaxed) == RUNG
+        self.state.load(Ordering::Relaxed) == NOTIFIED
     }
 
     /// Marks the thread as asleep, before it waits in the poller. Returns false if an item was sent since the last
-    /// [`Wakeup::answer`].
+    /// [`Wakeup::clear`].
     pub(crate) fn sleep(&self) -> bool {
         let asleep = self
             .state
@@ -133,12 +133,12 @@ impl Wakeup {
     }
 }
 
-/// Creates a channel with the given capacity that rings the bell.
+/// Creates a channel with the given capacity whose senders notify `wakeup`.
 pub(crate) fn inbox<T>(capacity: usize, wakeup: &Arc<Wakeup>) -> (Outlet<T>, Inbox<T>) {
     with_wakeup(capacity, Some(Arc::clone(wakeup)))
 }
 
-/// Creates a channel without a bell, for items that a thread sends to itself.
+/// Creates a channel without a [`Wakeup`], for items that a thread sends to itself.
 pub(crate) fn silent<T>(capacity: usize) -> (Outlet<T>, Inbox<T>) {
     with_wakeup(capacity, None)
 }
@@ -163,11 +163,11 @@ fn with_wakeup<T>(capacity: usize, wakeup: Option<Arc<Wakeup>>) -> (Outlet<T>, I
 impl<T> Outlet<T> {
     /// Sends an item; blocks while the channel is full. Returns false if the inbox is closed.
     pub(crate) fn send(&self, thing: T) -> bool {
-        let Some(within) = self.gate.enter() else {
+        let Some(sending) = self.gate.enter() else {
             return false;
         };
         let sent = self.sender.send(thing).is_ok();
-        drop(within);
+        drop(sending);
         self.notify();
         sent
     }
@@ -175,7 +175,7 @@ impl<T> Outlet<T> {
     /// Sends an item; blocks while the channel is full, until `ended` returns true. Returns false if the item was not
     /// sent.
     pub(crate) fn send_until(&self, mut thing: T, ended: impl Fn() -> bool) -> bool {
-        let Some(within) = self.gate.enter() else {
+        let Some(sending) = self.gate.enter() else {
             return false;
         };
         let sent = loop {
@@ -187,12 +187,12 @@ impl<T> Outlet<T> {
                 }
             }
         };
-        drop(within);
+        drop(sending);
         self.notify();
         sent
     }
 
-    /// Sends an item without blocking and without ringing the bell.
+    /// Sends an item without blocking and without notifying the receiver.
     pub(crate) fn put(&self, thing: T) -> Result<(), TrySendError<T>> {
         let Some(_within) = self.gate.enter() else {
             return Err(TrySendError::Disconnected(thing));
@@ -200,7 +200,7 @@ impl<T> Outlet<T> {
         self.sender.try_send(thing)
     }
 
-    /// Rings the bell, if there is one.
+    /// Notifies the receiver, if it has a [`Wakeup`].
     pub(crate) fn notify(&self) {
         if let Some(wakeup) = &self.wakeup {
             wakeup.notify();

@@ -1,4 +1,4 @@
-//! The lowest layer: the clock, queues between threads, and text.
+//! The lowest layer: the clock, queues between threads, watched files, text, and limits on log lines.
 
 pub(crate) mod advice;
 pub(crate) mod clock;

@@ -11,7 +11,7 @@ use raft_core::Time;
 pub use crate::RemoteError as KvClientError;
 use crate::base::clock::{self, after};
 use crate::kv::resp::{Link, Reply, write_request};
-use crate::net::dns::Patience;
+use crate::net::dns::TimeLimit;
 use crate::net::password::Password;
 use crate::types::address::parse_address;
 use crate::types::retry::{Attempts, Failure, Retry, wait};
@@ -297,7 +297,7 @@ impl KvClient {
 
     fn connect(&self, address: &str, patience: Duration) -> Result<Link, Failed> {
         let failed = |why: String| Failed(Failure::NotDone, format!("{address}: {why}"));
-        let within = Patience {
+        let within = TimeLimit {
             in_all: patience,
             after_lookup: false,
         };

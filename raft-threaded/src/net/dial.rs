@@ -5,15 +5,15 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::net::dns::{Names, Patience};
-use crate::net::stream::Wire;
+use crate::net::dns::{Names, TimeLimit};
+use crate::net::stream::Stream;
 use crate::net::tls::client_session;
 use crate::types::address::parse_address;
 
 /// Connects to the first address of a name that accepts a connection.
-pub(crate) fn dial_plain(address: &str, patience: Duration) -> io::Result<TcpStream> {
-    Names::of_system().reach(&parsed(address)?, patience.into(), |address, patience| {
-        open(&address, patience)
+pub(crate) fn dial_plain(address: &str, timeout: Duration) -> io::Result<TcpStream> {
+    Names::of_system().reach(&parsed(address)?, timeout.into(), |address, timeout| {
+        open(&address, timeout)
     })
 }
 
@@ -23,25 +23,25 @@ pub(crate) fn dial_plain(address: &str, patience: Duration) -> io::Result<TcpStr
 pub(crate) fn dial(
     address: &str,
     ca: Option<&Path>,
-    patience: Patience,
-) -> io::Result<Wire<TcpStream>> {
+    timeout: TimeLimit,
+) -> io::Result<Stream<TcpStream>> {
     let address = parsed(address)?;
     let (ca, name) = (ca.map(Path::to_path_buf), host(&address).to_string());
-    Names::of_system().reach(&address, patience, move |address, patience| {
+    Names::of_system().reach(&address, timeout, move |address, timeout| {
         let session = ca.as_deref().map(|ca| client_session(ca, &name));
         let session = session.transpose()?;
-        let stream = open(&address, patience)?;
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))?;
-        let mut wire = Wire::new(stream, session);
+        let socket = open(&address, timeout)?;
+        socket.set_read_timeout(Some(timeout))?;
+        socket.set_write_timeout(Some(timeout))?;
+        let mut stream = Stream::new(socket, session);
         // Complete the handshake first, so that its errors cannot be mistaken for a lost request.
-        wire.shake_hands()?;
-        io::Result::Ok(wire)
+        stream.shake_hands()?;
+        io::Result::Ok(stream)
     })
 }
 
-fn open(address: &SocketAddr, patience: Duration) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(address, patience)?;
+fn open(address: &SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect_timeout(address, timeout)?;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

@@ -36,14 +36,14 @@ const STAGGER: Span = Span::from_millis(250);
 
 /// How long to wait for a connection to a name.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct TimeLimit {
     /// The limit for all addresses, and for the lookup if that has no limit of its own.
     pub(crate) in_all: Duration,
     /// Whether the first lookup of a name may take longer.
     pub(crate) after_lookup: bool,
 }
 
-impl From<Duration> for Patience {
+impl From<Duration> for TimeLimit {
     fn from(in_all: Duration) -> Self {
         Self {
             in_all,
@@ -180,11 +180,11 @@ impl Names {
     /// Calls `attempt` for the addresses of a name until it succeeds for one of them. If an address does not answer
     /// soon, the next one is tried beside it.
     ///
-    /// Blocks for about `patience`. `attempt` receives the time that is left.
+    /// Blocks for about `timeout`. `attempt` receives the time that is left.
     pub(crate) fn reach<T, E>(
         &self,
         name: &str,
-        patience: Patience,
+        timeout: TimeLimit,
         attempt: impl Fn(SocketAddr, Duration) -> Result<T, E> + Send + Sync + 'static,
     ) -> Result<T, E>
     where
@@ -192,7 +192,7 @@ impl Names {
         E: From<io::Error> + Send + 'static,
     {
         if let Ok(address) = name.parse() {
-            return attempt(address, patience.in_all);
+            return attempt(address, timeout.in_all);
         }
         let (known, found_at) = self.known(name);
         let (sender, events) = unbounded();
@@ -200,13 +200,13 @@ impl Names {
         let asked = self.look_up(name, move |addresses| {
             let _ = found.send(Event::Found(addresses));
         });
-        let (now, in_all) = (clock::now(), span(patience.in_all));
+        let (now, in_all) = (clock::now(), span(timeout.in_all));
         let asked = asked.map_err(io::Error::other)?;
         let mut fall_back_at = now + Span(in_all.0 / 2);
         if now < found_at + RECENT {
             fall_back_at = fall_back_at.min(asked + LOOKUP_PATIENCE);
         }
-        let after_lookup = (patience.after_lookup && known.is_empty()).then_some(in_all);
+        let after_lookup = (timeout.after_lookup && known.is_empty()).then_some(in_all);
         let until = now + after_lookup.map_or(in_all, |_| span(FIRST_LOOKUP_MAX));
         let race = Race {
             attempt: Arc::new(attempt),
@@ -230,7 +230,7 @@ impl Names {
 struct Race<A, T, E> {
     attempt: Arc<A>,
     sender: Sender<Event<T, E>>,
-    /// The end of the caller's patience.
+    /// The end of the caller's timeout.
     until: Time,
     /// How long the attempts may take from the end of the lookup on, if that has a limit of its own.
     after_lookup: Option<Span>,

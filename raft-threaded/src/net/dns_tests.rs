@@ -27,16 +27,16 @@ fn addresses<const N: usize>(texts: [&str; N]) -> Vec<SocketAddr> {
     texts.iter().map(|text| text.parse().unwrap()).collect()
 }
 
-const fn within(in_all: Duration) -> Patience {
-    Patience {
+const fn within(in_all: Duration) -> TimeLimit {
+    TimeLimit {
         in_all,
         after_lookup: false,
     }
 }
 
-fn connect(names: &Names, patience: Duration) -> io::Result<SocketAddr> {
-    let connected = names.reach("db1:6379", within(patience), |address, patience| {
-        TcpStream::connect_timeout(&address, patience)
+fn connect(names: &Names, timeout: Duration) -> io::Result<SocketAddr> {
+    let connected = names.reach("db1:6379", within(timeout), |address, timeout| {
+        TcpStream::connect_timeout(&address, timeout)
     });
     connected?.peer_addr()
 }

@@ -1,4 +1,4 @@
-//! Sockets, name lookup, TLS and passwords. Nothing here knows Raft.
+//! Sockets, frames, name lookup, TLS, passwords and the memory of clients. Nothing here knows Raft.
 
 pub(crate) mod certificate_expiry;
 pub(crate) mod client_memory;

@@ -10,12 +10,12 @@ const CLIENT_SILENCE: Duration = Duration::from_secs(60);
 /// The interval between these checks.
 const CLIENT_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum time without an acknowledgement of sent data. A client that exists but does not read ends earlier.
-const CLIENT_PATIENCE: Duration = Duration::from_secs(150);
+const CLIENT_UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(150);
 
 /// Sets the options of a connection that a client has opened.
 pub(crate) fn prepare_client(stream: &TcpStream) -> io::Result<()> {
     keep_alive(stream, CLIENT_SILENCE, CLIENT_INTERVAL)?;
-    give_up(stream, CLIENT_PATIENCE)?;
+    give_up(stream, CLIENT_UNACKNOWLEDGED_MAX)?;
     // Answers are written together, so waiting for more would only delay them.
     stream.set_nodelay(true)
 }

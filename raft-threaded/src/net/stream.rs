@@ -46,13 +46,13 @@ impl Security {
         self.keys.as_deref().map(Keys::status)
     }
 
-    fn wire<S>(
+    fn wrap<S>(
         &self,
         socket: S,
         session: impl FnOnce(&Keys) -> io::Result<Session>,
-    ) -> io::Result<Wire<S>> {
+    ) -> io::Result<Stream<S>> {
         let session = self.keys.as_deref().map(session).transpose()?;
-        Ok(Wire { socket, session })
+        Ok(Stream { socket, session })
     }
 
     /// Returns the latest address of each peer.
@@ -67,46 +67,46 @@ impl Security {
         socket: S,
         node: NodeId,
         address: SocketAddr,
-    ) -> io::Result<Wire<S>> {
+    ) -> io::Result<Stream<S>> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peers.insert(node, address);
         drop(peers);
-        self.wire(socket, |keys| keys.dial(node))
+        self.wrap(socket, |keys| keys.dial(node))
     }
 
     /// Wraps a connection to an unknown node, which must authenticate as any node.
-    pub(crate) fn inquire<S>(&self, socket: S) -> io::Result<Wire<S>> {
-        self.wire(socket, Keys::inquire)
+    pub(crate) fn inquire<S>(&self, socket: S) -> io::Result<Stream<S>> {
+        self.wrap(socket, Keys::inquire)
     }
 
     /// Wraps a connection from a peer, which must authenticate as a node.
-    pub(crate) fn accept_peer<S>(&self, socket: S) -> io::Result<Wire<S>> {
-        self.wire(socket, Keys::accept_peer)
+    pub(crate) fn accept_peer<S>(&self, socket: S) -> io::Result<Stream<S>> {
+        self.wrap(socket, Keys::accept_peer)
     }
 
     /// Wraps a connection from a client, which need not authenticate.
-    pub(crate) fn accept_client<S>(&self, socket: S) -> io::Result<Wire<S>> {
-        self.wire(socket, Keys::accept_client)
+    pub(crate) fn accept_client<S>(&self, socket: S) -> io::Result<Stream<S>> {
+        self.wrap(socket, Keys::accept_client)
     }
 }
 
-/// A connection.
+/// A socket, and its TLS session if it has one.
 #[derive(Debug)]
-pub(crate) struct Wire<S> {
+pub(crate) struct Stream<S> {
     socket: S,
     session: Option<Session>,
 }
 
-impl<S> Wire<S> {
+impl<S> Stream<S> {
     pub(crate) const fn new(socket: S, session: Option<Session>) -> Self {
         Self { socket, session }
     }
 
     /// Replaces the socket by another form of it.
-    pub(crate) fn map<T>(self, change: impl FnOnce(S) -> io::Result<T>) -> io::Result<Wire<T>> {
+    pub(crate) fn map<T>(self, change: impl FnOnce(S) -> io::Result<T>) -> io::Result<Stream<T>> {
         let socket = change(self.socket)?;
         let session = self.session;
-        Ok(Wire { socket, session })
+        Ok(Stream { socket, session })
     }
 
     pub(crate) const fn socket(&self) -> &S {
@@ -152,7 +152,7 @@ impl<S> Wire<S> {
     }
 }
 
-impl<S: Read + Write> Read for Wire<S> {
+impl<S: Read + Write> Read for Stream<S> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match &mut self.session {
             Some(session) => session.read(&mut self.socket, buffer),
@@ -161,7 +161,7 @@ impl<S: Read + Write> Read for Wire<S> {
     }
 }
 
-impl<S: Write> Write for Wire<S> {
+impl<S: Write> Write for Stream<S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.session {
             Some(session) => session.write(&mut self.socket, &[IoSlice::new(bytes)]),
@@ -185,7 +185,7 @@ impl<S: Write> Write for Wire<S> {
     }
 }
 
-impl<S: Read + Write> Wire<S> {
+impl<S: Read + Write> Stream<S> {
     /// Completes the TLS handshake on a blocking socket.
     pub(crate) fn shake_hands(&mut self) -> io::Result<()> {
         match &mut self.session {
@@ -195,7 +195,7 @@ impl<S: Read + Write> Wire<S> {
     }
 }
 
-impl<S> Wire<S>
+impl<S> Stream<S>
 where
     Self: Write,
 {

@@ -8,15 +8,15 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 
 use crate::net::frame::{FRAME_HEADER_BYTES, first_length};
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 
 /// The largest output buffer that is kept for later.
 const KEPT_BYTES: usize = 64 << 10;
 
 /// A connection, its unsent output, and whether its socket is ready.
 #[derive(Debug)]
-pub(super) struct Stream {
-    wire: Wire<TcpStream>,
+pub(super) struct Framed {
+    stream: Stream<TcpStream>,
     pub(super) output: BytesMut,
     /// The number of unsent bytes of the frame at the start of the output, if a part of it was sent.
     begun: usize,
@@ -26,16 +26,16 @@ pub(super) struct Stream {
     pub(super) has_ended: bool,
 }
 
-impl Stream {
+impl Framed {
     pub(super) fn new(
-        mut wire: Wire<TcpStream>,
+        mut stream: Stream<TcpStream>,
         registry: &Registry,
         token: Token,
     ) -> io::Result<Self> {
         let both = Interest::READABLE | Interest::WRITABLE;
-        registry.register(wire.socket_mut(), token, both)?;
+        registry.register(stream.socket_mut(), token, both)?;
         Ok(Self {
-            wire,
+            stream,
             output: BytesMut::new(),
             begun: 0,
             // Data may have arrived before the registration.
@@ -50,7 +50,7 @@ impl Stream {
         self.is_writable |= event.is_writable() || event.is_error();
     }
 
-    /// Returns whether a call of [`Stream::read`] may find data.
+    /// Returns whether a call of [`Framed::read`] may find data.
     pub(super) const fn is_readable(&self) -> bool {
         self.is_readable && !self.has_ended
     }
@@ -62,7 +62,7 @@ impl Stream {
     /// If the connection has failed. `InvalidData` means that the TLS handshake did.
     pub(super) fn read(&mut self, scratch: &mut [u8], input: &mut BytesMut) -> io::Result<usize> {
         loop {
-            match self.wire.read(scratch) {
+            match self.stream.read(scratch) {
                 Ok(0) => {
                     self.has_ended = true;
                     return Ok(0);
@@ -87,11 +87,11 @@ impl Stream {
     /// Writes output until the socket is full. Returns the number of bytes.
     pub(super) fn flush(&mut self) -> io::Result<usize> {
         let mut written = 0;
-        while self.is_writable && (!self.output.is_empty() || self.wire.has_unsent()) {
+        while self.is_writable && (!self.output.is_empty() || self.stream.has_unsent()) {
             let write = if self.output.is_empty() {
-                self.wire.flush().map(|()| 0)
+                self.stream.flush().map(|()| 0)
             } else {
-                self.wire.write(&self.output)
+                self.stream.write(&self.output)
             };
             match write {
                 Ok(count) => {
@@ -134,22 +134,22 @@ impl Stream {
 
     /// Returns whether everything was written.
     pub(super) fn is_flushed(&self) -> bool {
-        self.output.is_empty() && !self.wire.has_unsent()
+        self.output.is_empty() && !self.stream.has_unsent()
     }
 
     /// Closes the sending side, so that the remote end reads everything before the end.
     pub(super) fn finish(&mut self) {
-        self.wire.say_goodbye();
+        self.stream.say_goodbye();
         // The remote end may have closed the connection already.
-        let _ = self.wire.socket().shutdown(std::net::Shutdown::Write);
+        let _ = self.stream.socket().shutdown(std::net::Shutdown::Write);
     }
 
     /// Writes a few bytes without encryption, for a client that does not use it.
     pub(super) fn write_plain(&mut self, bytes: &[u8]) {
-        let _ = self.wire.socket_mut().write(bytes);
+        let _ = self.stream.socket_mut().write(bytes);
     }
 
     pub(super) fn close(&mut self, registry: &Registry) {
-        let _ = registry.deregister(self.wire.socket_mut());
+        let _ = registry.deregister(self.stream.socket_mut());
     }
 }

@@ -44,7 +44,7 @@ use crate::storage::folder::identity_of;
 use crate::storage::folder::recordings::{RecordError, save_recording};
 use crate::storage::folder::{open, recovery};
 use crate::storage::log::writer;
-use crate::transport::custom::Post;
+use crate::transport::custom::CustomTransport;
 use crate::transport::tcp::Tcp;
 use crate::transport::{Courier, Introduction, Mailbox, Transport};
 use crate::types::error::{ClientError, StartError, StopError};
@@ -161,7 +161,7 @@ where
         let letter_bytes_max = frame_bytes_max(&options.node);
         let security = Security::default();
         Self::start_over(options, machine, NoFront, security, |own, _, wakeup| {
-            let post = Post::open(own, letter_bytes_max, wakeup, connect);
+            let post = CustomTransport::open(own, letter_bytes_max, wakeup, connect);
             let post = post.map_err(StartError::system("cannot set up the transport"))?;
             Ok(Box::new(post))
         })

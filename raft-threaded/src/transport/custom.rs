@@ -35,12 +35,12 @@ const HEAD_BYTES_MAX: u64 = 4 << 10;
 /// Maximum number of non-members whose addresses are kept.
 const GUESTS_MAX: usize = 64;
 /// Interval at which an unanswered identity request is repeated.
-const QUESTION_PATIENCE: Duration = Duration::from_millis(200);
+const QUESTION_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Sends letters, which are opaque byte strings, to other servers. These receive them through their [`Mailbox`].
 ///
 /// Pass an implementation to [`Server::start_with_courier`](crate::Server::start_with_courier), and test it with
-/// [`conformance`](crate::server::conformance). `examples/http.rs` sends letters over HTTP. The courier is dropped when the
+/// [`conformance`](crate::conformance). `examples/http.rs` sends letters over HTTP. The courier is dropped when the
 /// server stops. It must then release its address, so that another one can use it.
 pub trait Courier: Send {
     /// Sends a letter to an address, or drops it.
@@ -92,17 +92,17 @@ enum Head {
 
 /// The addresses of a member.
 #[derive(Debug, Default)]
-struct Place {
+struct Addresses {
     configured: Option<String>,
     told: Option<String>,
 }
 
 /// A transport that sends letters through a courier.
-pub(crate) struct Post {
+pub(crate) struct CustomTransport {
     own: Introduction,
     /// The address of this node in the configuration.
     address: String,
-    places: BTreeMap<Member, Place>,
+    addresses: BTreeMap<Member, Addresses>,
     courier: Box<dyn Courier>,
     letters: Inbox<Bytes>,
     /// The number of bytes in `letters`.
@@ -115,7 +115,7 @@ pub(crate) struct Post {
     more: bool,
 }
 
-impl Post {
+impl CustomTransport {
     pub(crate) fn open<C: Courier + 'static>(
         own: Introduction,
         letter_bytes_max: u64,
@@ -133,7 +133,7 @@ impl Post {
         Ok(Self {
             own,
             address: String::new(),
-            places: BTreeMap::new(),
+            addresses: BTreeMap::new(),
             courier: Box::new(connect(mailbox)?),
             letters,
             waiting,
@@ -185,34 +185,34 @@ impl Post {
         if address.is_empty() {
             return;
         }
-        let guests = self.places.values().filter(|p| p.configured.is_none());
-        if guests.count() >= GUESTS_MAX && !self.places.contains_key(&member) {
-            self.places.retain(|_, place| place.configured.is_some());
+        let guests = self.addresses.values().filter(|p| p.configured.is_none());
+        if guests.count() >= GUESTS_MAX && !self.addresses.contains_key(&member) {
+            self.addresses.retain(|_, known| known.configured.is_some());
         }
-        self.places.entry(member).or_default().told = Some(address);
+        self.addresses.entry(member).or_default().told = Some(address);
     }
 
     /// Returns the possible addresses of a member: the one in the configuration and the one that the member last
     /// sent. Either may be outdated.
-    fn places(&self, member: Member) -> impl Iterator<Item = &String> {
-        let place = self.places.get(&member);
-        let configured = place.and_then(|place| place.configured.as_ref());
-        let told = place.and_then(|place| place.told.as_ref());
+    fn addresses(&self, member: Member) -> impl Iterator<Item = &String> {
+        let known = self.addresses.get(&member);
+        let configured = known.and_then(|known| known.configured.as_ref());
+        let told = known.and_then(|known| known.told.as_ref());
         configured
             .into_iter()
             .chain(told.filter(|told| Some(*told) != configured))
     }
 }
 
-impl Transport for Post {
+impl Transport for CustomTransport {
     fn set_members(&mut self, configuration: &Configuration, _now: Time) {
         let own = configuration.addresses.get(&self.own.identity.member);
         self.address = own.cloned().unwrap_or_default();
-        for place in self.places.values_mut() {
-            place.configured = None;
+        for known in self.addresses.values_mut() {
+            known.configured = None;
         }
         for (member, address) in &configuration.addresses {
-            self.places.entry(*member).or_default().configured = Some(address.clone());
+            self.addresses.entry(*member).or_default().configured = Some(address.clone());
         }
     }
 
@@ -225,12 +225,12 @@ impl Transport for Post {
     }
 
     fn reaches(&self, member: Member) -> bool {
-        self.places(member).next().is_some()
+        self.addresses(member).next().is_some()
     }
 
     fn send(&mut self, envelope: Box<raft_core::Envelope>, events: &mut Vec<TransportEvent>) {
         let to = envelope.to;
-        let addresses: Vec<String> = self.places(to).cloned().collect();
+        let addresses: Vec<String> = self.addresses(to).cloned().collect();
         if addresses.is_empty() {
             events.push(TransportEvent::Unreachable(to));
             return;
@@ -276,9 +276,9 @@ impl Transport for Post {
     }
 }
 
-impl fmt::Debug for Post {
+impl fmt::Debug for CustomTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Post").finish_non_exhaustive()
+        f.debug_struct("CustomTransport").finish_non_exhaustive()
     }
 }
 
@@ -309,7 +309,7 @@ impl Questions {
 }
 
 impl Inquiry for Questions {
-    fn who_is(&self, address: &str, patience: Duration) -> Result<Introduction, AskError> {
+    fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError> {
         let question = self.open.last.fetch_add(1, Ordering::Relaxed) + 1;
         let (answers, answered) = crossbeam_channel::bounded(1);
         let waiting = || {
@@ -320,10 +320,10 @@ impl Inquiry for Questions {
         waiting().insert(question, answers);
         let mut answer = Err(AskError::Io(ErrorKind::TimedOut.into()));
         // Repeat the request, because letters may be lost.
-        for _ in 0..patience.as_millis().div_ceil(QUESTION_PATIENCE.as_millis()) {
+        for _ in 0..timeout.as_millis().div_ceil(QUESTION_INTERVAL.as_millis()) {
             let _ = self.asks.put((address.to_string(), question));
             self.asks.notify();
-            if let Ok(who) = answered.recv_timeout(QUESTION_PATIENCE) {
+            if let Ok(who) = answered.recv_timeout(QUESTION_INTERVAL) {
                 answer = Ok(who);
                 break;
             }

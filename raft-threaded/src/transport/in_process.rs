@@ -1,6 +1,6 @@
 //! The transport between servers of one process, which passes messages without encoding them.
 //!
-//! Invariant: a node can only register its own mailbox ("desk"), so no authentication is needed. As on other
+//! Invariant: a node can only register its own mailbox, so no authentication is needed. As on other
 //! transports, a message is lost if the receiver has no mailbox or a full one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -25,7 +25,7 @@ const WAITING_MAX: usize = 4_096;
 /// The mailboxes of all nodes in a network.
 #[derive(Clone, Default)]
 pub(crate) struct Exchange {
-    desks: Arc<Mutex<Desks>>,
+    mailboxes: Arc<Mutex<Mailboxes>>,
 }
 
 impl fmt::Debug for Exchange {
@@ -35,14 +35,14 @@ impl fmt::Debug for Exchange {
 }
 
 #[derive(Default)]
-struct Desks {
-    desks: BTreeMap<Member, Desk>,
+struct Mailboxes {
+    mailboxes: BTreeMap<Member, Mailbox>,
     /// Nodes that are disconnected from all others.
     cut_off: BTreeSet<NodeId>,
 }
 
 /// The mailbox of a node.
-struct Desk {
+struct Mailbox {
     owner: Introduction,
     waiting: VecDeque<Box<Envelope>>,
     /// Nodes that stopped since the owner last checked.
@@ -50,17 +50,17 @@ struct Desk {
     wakeup: Arc<Wakeup>,
 }
 
-impl Desks {
+impl Mailboxes {
     /// Returns the mailbox of a member, unless one of the two nodes is disconnected.
-    fn reached(&mut self, from: NodeId, to: Member) -> Option<&mut Desk> {
+    fn reached(&mut self, from: NodeId, to: Member) -> Option<&mut Mailbox> {
         let cut_off = self.cut_off.contains(&from) || self.cut_off.contains(&to.node);
-        self.desks.get_mut(&to).filter(|_| !cut_off)
+        self.mailboxes.get_mut(&to).filter(|_| !cut_off)
     }
 
     /// Returns the mailbox of the node with an address from [`address_of`].
-    fn at(&self, address: &str) -> Option<&Desk> {
-        let mut desks = self.desks.values();
-        desks.find(|desk| address_of(desk.owner.identity.member.node) == address)
+    fn at(&self, address: &str) -> Option<&Mailbox> {
+        let mut mailboxes = self.mailboxes.values();
+        mailboxes.find(|mailbox| address_of(mailbox.owner.identity.member.node) == address)
     }
 }
 
@@ -70,24 +70,29 @@ pub(crate) fn address_of(node: NodeId) -> String {
 }
 
 impl Exchange {
-    fn desks(&self) -> MutexGuard<'_, Desks> {
+    fn mailboxes(&self) -> MutexGuard<'_, Mailboxes> {
         // No operation panics halfway, so the state is consistent even after poisoning.
-        self.desks.lock().unwrap_or_else(PoisonError::into_inner)
+        self.mailboxes
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Registers a mailbox, or returns `None` if the node already has one.
     pub(crate) fn join(&self, owner: Introduction, wakeup: Arc<Wakeup>) -> Option<Port> {
-        let mut desks = self.desks();
-        if desks.at(&address_of(owner.identity.member.node)).is_some() {
+        let mut mailboxes = self.mailboxes();
+        if mailboxes
+            .at(&address_of(owner.identity.member.node))
+            .is_some()
+        {
             return None;
         }
-        let desk = Desk {
+        let mailbox = Mailbox {
             owner,
             waiting: VecDeque::new(),
             left: Vec::new(),
             wakeup,
         };
-        desks.desks.insert(owner.identity.member, desk);
+        mailboxes.mailboxes.insert(owner.identity.member, mailbox);
         Some(Port {
             exchange: self.clone(),
             own: owner,
@@ -98,13 +103,14 @@ impl Exchange {
 
     /// Disconnects a node from all others, and drops its messages in flight.
     pub(crate) fn cut_off(&self, node: NodeId) {
-        let mut desks = self.desks();
-        desks.cut_off.insert(node);
-        for desk in desks.desks.values_mut() {
-            if desk.owner.identity.member.node == node {
-                desk.waiting.clear();
+        let mut mailboxes = self.mailboxes();
+        mailboxes.cut_off.insert(node);
+        for mailbox in mailboxes.mailboxes.values_mut() {
+            if mailbox.owner.identity.member.node == node {
+                mailbox.waiting.clear();
             } else {
-                desk.waiting
+                mailbox
+                    .waiting
                     .retain(|envelope| envelope.from.member.node != node);
             }
         }
@@ -112,16 +118,17 @@ impl Exchange {
 
     /// Reconnects a node.
     pub(crate) fn reconnect(&self, node: NodeId) {
-        self.desks().cut_off.remove(&node);
+        self.mailboxes().cut_off.remove(&node);
     }
 }
 
 impl Inquiry for Exchange {
     fn who_is(&self, address: &str, _patience: Duration) -> Result<Introduction, AskError> {
-        let desks = self.desks();
-        let desk = desks.at(address);
-        let desk = desk.filter(|d| !desks.cut_off.contains(&d.owner.identity.member.node));
-        desk.map(|desk| desk.owner).ok_or_else(|| {
+        let mailboxes = self.mailboxes();
+        let mailbox = mailboxes.at(address);
+        let mailbox =
+            mailbox.filter(|d| !mailboxes.cut_off.contains(&d.owner.identity.member.node));
+        mailbox.map(|mailbox| mailbox.owner).ok_or_else(|| {
             let nobody = io::Error::new(
                 ErrorKind::NotFound,
                 "no server with this address runs in the network",
@@ -146,8 +153,13 @@ pub(crate) struct Port {
 impl Port {
     /// Updates the identity after the node has recovered its log, which starts a new boot.
     pub(crate) fn introduce(&mut self, own: Introduction) {
-        if let Some(desk) = self.exchange.desks().desks.get_mut(&own.identity.member) {
-            desk.owner = own;
+        if let Some(mailbox) = self
+            .exchange
+            .mailboxes()
+            .mailboxes
+            .get_mut(&own.identity.member)
+        {
+            mailbox.owner = own;
         }
         self.own = own;
     }
@@ -156,13 +168,13 @@ impl Port {
 impl Drop for Port {
     fn drop(&mut self) {
         let own = self.own.identity.member;
-        let mut desks = self.exchange.desks();
-        desks.desks.remove(&own);
-        for other in desks.desks.keys().copied().collect::<Vec<_>>() {
+        let mut mailboxes = self.exchange.mailboxes();
+        mailboxes.mailboxes.remove(&own);
+        for other in mailboxes.mailboxes.keys().copied().collect::<Vec<_>>() {
             // Disconnected nodes do not notice.
-            if let Some(desk) = desks.reached(own.node, other) {
-                desk.left.push(own);
-                desk.wakeup.notify();
+            if let Some(mailbox) = mailboxes.reached(own.node, other) {
+                mailbox.left.push(own);
+                mailbox.wakeup.notify();
             }
         }
     }
@@ -175,14 +187,14 @@ impl Transport for Port {
     fn set_identity(&mut self, identity: Identity, _now: Time, _registry: &Registry) {
         let before = self.own.identity.member;
         self.own.identity = identity;
-        let mut desks = self.exchange.desks();
-        if let Some(mut desk) = desks.desks.remove(&before) {
+        let mut mailboxes = self.exchange.mailboxes();
+        if let Some(mut mailbox) = mailboxes.mailboxes.remove(&before) {
             if before != identity.member {
                 // These messages were for the earlier member.
-                desk.waiting.clear();
+                mailbox.waiting.clear();
             }
-            desk.owner = self.own;
-            desks.desks.insert(identity.member, desk);
+            mailbox.owner = self.own;
+            mailboxes.mailboxes.insert(identity.member, mailbox);
         }
     }
 
@@ -192,7 +204,7 @@ impl Transport for Port {
 
     fn reaches(&self, member: Member) -> bool {
         let from = self.own.identity.member.node;
-        self.exchange.desks().reached(from, member).is_some()
+        self.exchange.mailboxes().reached(from, member).is_some()
     }
 
     fn send(&mut self, envelope: Box<Envelope>, _events: &mut Vec<TransportEvent>) {
@@ -204,13 +216,13 @@ impl Transport for Port {
             return;
         }
         let from = self.own.identity.member.node;
-        let mut desks = self.exchange.desks();
+        let mut mailboxes = self.exchange.mailboxes();
         for envelope in self.outgoing.drain(..) {
             let to = envelope.to;
-            match desks.reached(from, to) {
-                Some(desk) if desk.waiting.len() < WAITING_MAX => {
-                    desk.waiting.push_back(envelope);
-                    desk.wakeup.notify();
+            match mailboxes.reached(from, to) {
+                Some(mailbox) if mailbox.waiting.len() < WAITING_MAX => {
+                    mailbox.waiting.push_back(envelope);
+                    mailbox.wakeup.notify();
                 }
                 Some(_) | None => events.push(TransportEvent::Unreachable(to)),
             }
@@ -220,9 +232,9 @@ impl Transport for Port {
     fn receive(&mut self, _now: Time, _registry: &Registry, events: &mut Vec<TransportEvent>) {
         let own = self.own.identity.member;
         let mut left = Vec::new();
-        if let Some(desk) = self.exchange.desks().desks.get_mut(&own) {
-            core::mem::swap(&mut desk.waiting, &mut self.taken);
-            left = core::mem::take(&mut desk.left);
+        if let Some(mailbox) = self.exchange.mailboxes().mailboxes.get_mut(&own) {
+            core::mem::swap(&mut mailbox.waiting, &mut self.taken);
+            left = core::mem::take(&mut mailbox.left);
         }
         events.extend(self.taken.drain(..).map(TransportEvent::Received));
         events.extend(left.into_iter().map(TransportEvent::Down));

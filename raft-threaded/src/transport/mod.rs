@@ -1,12 +1,12 @@
 //! Transports for messages between nodes: one-way, unreliable, bounded and non-blocking.
 //!
-//! Over TCP, each node opens a connection to each peer and only sends on it; on accepted connections it only
+//! Over [`tcp`], each node opens a connection to each peer and only sends on it; on accepted connections it only
 //! receives. A connection starts with an [`Opening`]: either a [`Hello`] with the identities of both ends and the
 //! dialer's own address, or a request for the identity of the node. A dialer whose address changes, or that is stopping,
 //! sends another [`Hello`] between two messages. A node that rejects a connection sends the reason as text.
 //!
-//! [`in_process`] passes messages between servers of one process without sockets. [`courier`] sends them over a
-//! transport that the program provides.
+//! [`in_process`] passes messages between servers of one process without sockets. [`custom`] sends them over a
+//! transport that the program provides. [`identify`] checks which node answers at an address.
 
 pub(crate) mod custom;
 pub(crate) mod handshake;
@@ -59,8 +59,8 @@ pub(crate) enum Contact {
     Unheard,
     /// The same, because this node rejects its connections for this reason.
     Rejected(String),
-    /// Two processes act as the member, at these places.
-    Twins(String),
+    /// Two processes act as the member, on these machines.
+    TwoProcesses(String),
 }
 
 /// Exchanges messages with peers, on the replica thread and without blocking it.
@@ -157,6 +157,6 @@ pub(crate) trait Transport: Send {
 
 /// Asks for the identity of the node at an address.
 pub(crate) trait Inquiry: Send {
-    /// Returns the identity of the node at an address. Blocks for about `patience` at most.
-    fn who_is(&self, address: &str, patience: Duration) -> Result<Introduction, AskError>;
+    /// Returns the identity of the node at an address. Blocks for about `timeout` at most.
+    fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError>;
 }

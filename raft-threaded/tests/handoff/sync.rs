@@ -1,4 +1,4 @@
-//! Replacements for the synchronization types of `src/runtime/inbox.rs`, which run under the scheduler of `shuttle`.
+//! Replacements for the synchronization types of `src/base/inbox.rs`, which run under the scheduler of `shuttle`.
 
 use std::collections::VecDeque;
 use std::io;

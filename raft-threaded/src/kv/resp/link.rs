@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::net::dial::{dial, dial_plain};
-use crate::net::dns::Patience;
-use crate::net::stream::Wire;
+use crate::net::dns::TimeLimit;
+use crate::net::stream::Stream;
 
 use super::{Reply, ReplyError, read_reply, write_request};
 
@@ -23,7 +23,7 @@ use super::{Reply, ReplyError, read_reply, write_request};
 /// # Ok::<(), raft_threaded::resp::ReplyError>(())
 /// ```
 #[derive(Debug)]
-pub struct Link(BufReader<Wire<TcpStream>>);
+pub struct Link(BufReader<Stream<TcpStream>>);
 
 /// Connects to the first address of a host name that accepts a connection.
 ///
@@ -52,7 +52,7 @@ impl Link {
     pub(crate) fn connect_within(
         address: &str,
         ca: Option<&Path>,
-        patience: Patience,
+        patience: TimeLimit,
     ) -> io::Result<Self> {
         let wire = dial(address, ca, patience)?;
         Ok(Self(BufReader::new(wire)))

@@ -431,13 +431,13 @@ mod tests {
     use super::*;
 
     /// Files with a certificate of node 1 and its authority.
-    struct Office {
+    struct Files {
         _folder: tempfile::TempDir,
         options: TlsOptions,
         issuer: Issuer<'static, KeyPair>,
     }
 
-    impl Office {
+    impl Files {
         fn new() -> Self {
             let folder = tempfile::tempdir().unwrap();
             let file = |name| folder.path().join(name);
@@ -485,17 +485,17 @@ mod tests {
     /// all other nodes refused this node from then on.
     #[test]
     fn an_invalid_certificate_does_not_replace_a_valid_one() {
-        let (office, other) = (Office::new(), Office::new());
-        office.certify(&office.issuer, "raft-node-1", 4000, 1);
-        let keys = office.options.clone().keys(NodeId(1)).unwrap();
+        let (files, other) = (Files::new(), Files::new());
+        files.certify(&files.issuer, "raft-node-1", 4000, 1);
+        let keys = files.options.clone().keys(NodeId(1)).unwrap();
         let first = used(&keys);
         for (checks, issuer, name, year, reason) in [
             (2, &other.issuer, "raft-node-1", 4000, "no authority in "),
-            (3, &office.issuer, "raft-node-2", 4000, "for raft-node-2"),
-            (4, &office.issuer, "raft-node-1", 2001, "has expired"),
+            (3, &files.issuer, "raft-node-2", 4000, "for raft-node-2"),
+            (4, &files.issuer, "raft-node-1", 2001, "has expired"),
         ] {
-            office.certify(issuer, name, year, checks);
-            let refusal = office.options.configs(NodeId(1)).unwrap();
+            files.certify(issuer, name, year, checks);
+            let refusal = files.options.configs(NodeId(1)).unwrap();
             let refusal = (refusal.refusal)().unwrap();
             assert!(refusal.contains(reason), "{refusal}");
             assert!(Arc::ptr_eq(&used(&keys), &first), "{refusal}");
@@ -506,7 +506,7 @@ mod tests {
             (Some(64060588800), Some(978307200))
         );
         assert!(status.unused.unwrap().contains("has expired"));
-        office.certify(&office.issuer, "raft-node-1", 4001, 5);
+        files.certify(&files.issuer, "raft-node-1", 4001, 5);
         assert!(!Arc::ptr_eq(&used(&keys), &first));
         let status = keys.status();
         assert_eq!((status.expires, status.unused), (Some(64092211200), None));
@@ -520,20 +520,20 @@ mod tests {
     /// The only node of a cluster needs a certificate for its clients alone.
     #[test]
     fn a_certificate_for_clients_only_can_be_renewed() {
-        let office = Office::new();
-        office.certify(&office.issuer, "db1", 4000, 1);
-        let keys = office.options.clone().keys(NodeId(1)).unwrap();
+        let files = Files::new();
+        files.certify(&files.issuer, "db1", 4000, 1);
+        let keys = files.options.clone().keys(NodeId(1)).unwrap();
         let first = used(&keys);
-        office.certify(&office.issuer, "db1", 4001, 2);
+        files.certify(&files.issuer, "db1", 4001, 2);
         assert!(!Arc::ptr_eq(&used(&keys), &first));
     }
 
     /// Regression: after a renewal, `status` still reported that peers refused the certificate, which they did not know.
     #[test]
     fn a_refusal_applies_only_to_the_presented_certificate() {
-        let office = Office::new();
-        office.certify(&office.issuer, "raft-node-1", 4000, 1);
-        let keys = office.options.clone().keys(NodeId(1)).unwrap();
+        let files = Files::new();
+        files.certify(&files.issuer, "raft-node-1", 4000, 1);
+        let keys = files.options.clone().keys(NodeId(1)).unwrap();
         let session = keys.dial(NodeId(2)).unwrap();
         let refuse = |session: &Session| {
             let refusals = session.refusals.as_ref().unwrap();
@@ -542,7 +542,7 @@ mod tests {
         refuse(&session);
         let before = keys.status();
         assert_eq!(before.refused_by_peer.unwrap(), "CertificateExpired");
-        office.certify(&office.issuer, "raft-node-1", 4001, 2);
+        files.certify(&files.issuer, "raft-node-1", 4001, 2);
         used(&keys);
         // A connection from before the renewal fails.
         refuse(&session);

@@ -11,12 +11,12 @@ use raft_core::Time;
 
 use crate::base::clock::{self, span};
 use crate::net::dial::dial;
-use crate::net::dns::Patience;
+use crate::net::dns::TimeLimit;
 use crate::net::frame::take_frame;
 use crate::net::password::Password;
 use crate::net::socket_options::{give_up, keep_alive};
-use crate::net::stream::Wire;
-use crate::remote::framed::Stream;
+use crate::net::stream::Stream;
+use crate::remote::framed::Framed;
 use crate::remote::options::RemoteOptions;
 use crate::remote::protocol::{
     ANSWER_BYTES_MAX, Answer, HELLO_BYTES_MAX, Hello, Terms, VERSION, Welcome, put_frame,
@@ -67,7 +67,7 @@ impl Link {
 /// An open connection.
 #[derive(Debug)]
 pub(crate) struct Open {
-    pub(crate) stream: Stream,
+    pub(crate) stream: Framed,
     input: BytesMut,
     pub(super) terms: Terms,
     /// The requests without an answer, by the number of their attempt.
@@ -81,7 +81,7 @@ pub(crate) struct Open {
 /// A connection that a server has accepted.
 #[derive(Debug)]
 pub(crate) struct Accepted {
-    wire: Wire<TcpStream>,
+    stream: Stream<TcpStream>,
     terms: Terms,
 }
 
@@ -114,7 +114,7 @@ impl From<io::Error> for Failed {
 
 /// Connects to a server and introduces the client. Blocks for about the patience in the options.
 pub(crate) fn connect(address: &str, options: &RemoteOptions) -> Result<Accepted, Failed> {
-    let within = Patience {
+    let within = TimeLimit {
         in_all: options.patience,
         after_lookup: false,
     };
@@ -122,27 +122,27 @@ pub(crate) fn connect(address: &str, options: &RemoteOptions) -> Result<Accepted
     let ca = options.tls_ca.as_deref();
     #[cfg(not(feature = "tls"))]
     let ca = None;
-    let mut wire = dial(address, ca, within)?;
+    let mut stream = dial(address, ca, within)?;
     let hello = Hello {
         minor: VERSION.1,
         password: (options.password.as_ref()).map_or_else(Bytes::new, Password::first),
     };
     let mut frame = BytesMut::new();
     put_frame(&mut frame, |out| hello.put(out));
-    wire.write_all(&frame)?;
-    wire.flush()?;
-    let terms = welcome(&mut wire)?;
-    Ok(Accepted { wire, terms })
+    stream.write_all(&frame)?;
+    stream.flush()?;
+    let terms = welcome(&mut stream)?;
+    Ok(Accepted { stream, terms })
 }
 
 /// Reads the first message of a server.
-fn welcome(wire: &mut Wire<TcpStream>) -> Result<Terms, Failed> {
+fn welcome(stream: &mut Stream<TcpStream>) -> Result<Terms, Failed> {
     let mut input = BytesMut::new();
     let mut chunk = [0; 512];
     loop {
         let body = match take_frame(&mut input, HELLO_BYTES_MAX) {
             Ok(None) => {
-                let count = wire.read(&mut chunk)?;
+                let count = stream.read(&mut chunk)?;
                 if count == 0 {
                     return Err(foreign(&input));
                 }
@@ -184,17 +184,17 @@ impl Open {
         token: Token,
         patience: Duration,
     ) -> io::Result<Self> {
-        let Accepted { wire, terms } = accepted;
-        let wire = wire.map(|stream| {
-            stream.set_nonblocking(true)?;
-            let stream = mio::net::TcpStream::from_std(stream);
+        let Accepted { stream, terms } = accepted;
+        let stream = stream.map(|socket| {
+            socket.set_nonblocking(true)?;
+            let socket = mio::net::TcpStream::from_std(socket);
             // A machine that disappeared must not look like one that has nothing to say.
-            keep_alive(&stream, patience, patience)?;
-            give_up(&stream, patience * 3)?;
-            io::Result::Ok(stream)
+            keep_alive(&socket, patience, patience)?;
+            give_up(&socket, patience * 3)?;
+            io::Result::Ok(socket)
         })?;
         Ok(Self {
-            stream: Stream::new(wire, registry, token)?,
+            stream: Framed::new(stream, registry, token)?,
             input: BytesMut::new(),
             terms,
             sent: BTreeMap::new(),

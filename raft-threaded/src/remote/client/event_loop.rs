@@ -1,6 +1,6 @@
 //! The thread of a client: sends requests to one server after another until they are answered.
 //!
-//! Read first: `retry.rs`, which decides about the next attempt.
+//! Read first: [`crate::types::retry`], which decides about the next attempt.
 //!
 //! Invariant: each request ends once, at the latest at its deadline. A command keeps its serial number until then.
 
@@ -43,7 +43,7 @@ struct Ask {
     attempts: Attempts,
     stage: Stage,
     /// The index of the server to ask.
-    place: usize,
+    server: usize,
     /// When something has to happen even without an answer.
     due: Time,
 }
@@ -70,7 +70,7 @@ pub(super) struct Driver {
     connected: (Sender<Connected>, Receiver<Connected>),
     nodes: Vec<Node>,
     /// The index of the server for new requests.
-    place: usize,
+    server: usize,
     asks: BTreeMap<u64, Ask>,
     timers: BTreeSet<(Time, u64)>,
     sessions: Sessions,
@@ -108,7 +108,7 @@ impl Driver {
             orders,
             counts,
             connected: unbounded(),
-            place: 0,
+            server: 0,
             asks: BTreeMap::new(),
             timers: BTreeSet::new(),
             sessions: Sessions::default(),
@@ -130,25 +130,25 @@ impl Driver {
             self.wakeup.clear();
             self.now = clock::now();
             for event in &events {
-                let place = event.token().0.checked_sub(FIRST_NODE);
-                let node = place.and_then(|place| self.nodes.get_mut(place));
+                let server = event.token().0.checked_sub(FIRST_NODE);
+                let node = server.and_then(|server| self.nodes.get_mut(server));
                 if let Some(Link::Open(open)) = node.map(|node| &mut node.link) {
                     open.stream.on_ready(event);
                 }
             }
             self.take_connected();
             self.take_orders();
-            for place in 0..self.nodes.len() {
-                self.receive(place);
+            for server in 0..self.nodes.len() {
+                self.receive(server);
             }
             self.take_due();
             self.use_sessions();
-            for place in 0..self.nodes.len() {
-                while self.nodes[place].can_send() {
-                    self.send(place);
-                    self.flush(place);
+            for server in 0..self.nodes.len() {
+                while self.nodes[server].can_send() {
+                    self.send(server);
+                    self.flush(server);
                 }
-                self.flush(place);
+                self.flush(server);
             }
             // Another attempt to open a session, which nobody waits for any more.
             let own = usize::from(self.sessions.is_opening);
@@ -177,8 +177,8 @@ impl Driver {
     }
 
     fn take_connected(&mut self) {
-        while let Ok((place, result)) = self.connected.1.try_recv() {
-            self.connected(place, result);
+        while let Ok((server, result)) = self.connected.1.try_recv() {
+            self.connected(server, result);
         }
     }
 
@@ -209,7 +209,7 @@ impl Driver {
             serial: None,
             attempts,
             stage: Stage::Paused,
-            place: self.place,
+            server: self.server,
             due: until,
         };
         self.timers.insert((until, self.next_id));
@@ -228,7 +228,7 @@ impl Driver {
             self.has_room = true;
         } else {
             ask.stage = Stage::Queued;
-            self.nodes[ask.place].queue.push_back(id);
+            self.nodes[ask.server].queue.push_back(id);
         }
         let until = ask.attempts.until();
         self.set_due(id, until);
@@ -264,10 +264,10 @@ impl Driver {
     }
 
     /// Sends queued requests to a server, up to its limit. Connects first if necessary.
-    fn send(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
+    fn send(&mut self, server: usize) {
+        let node = &mut self.nodes[server];
         let Link::Open(open) = &mut node.link else {
-            return self.connect(place);
+            return self.connect(server);
         };
         let mut sent = Vec::new();
         let mut refused = Vec::new();
@@ -315,8 +315,8 @@ impl Driver {
     }
 
     /// Connects to a server on another thread, which may block.
-    fn connect(&mut self, place: usize) {
-        let node = &mut self.nodes[place];
+    fn connect(&mut self, server: usize) {
+        let node = &mut self.nodes[server];
         node.link = Link::Connecting;
         let address = node.address.clone();
         let (options, wakeup) = (Arc::clone(&self.options), Arc::clone(&self.wakeup));
@@ -326,40 +326,40 @@ impl Driver {
             .spawn(move || {
                 let result = connect(&address, &options);
                 // The driver may have ended.
-                let _ = connected.send((place, result));
+                let _ = connected.send((server, result));
                 wakeup.notify();
             });
         if let Err(error) = started {
             // It is handled later, because the caller may be handling another failure.
             let failed = Err(Failed::from(error));
-            let _ = self.connected.0.send((place, failed));
+            let _ = self.connected.0.send((server, failed));
             self.wakeup.notify();
         }
     }
 
-    fn connected(&mut self, place: usize, result: Result<Accepted, Failed>) {
-        let token = Token(FIRST_NODE + place);
+    fn connected(&mut self, server: usize, result: Result<Accepted, Failed>) {
+        let token = Token(FIRST_NODE + server);
         let open = result.and_then(|accepted| {
             Open::new(accepted, &self.registry, token, self.options.patience).map_err(Failed::from)
         });
         match open {
-            Ok(open) => self.nodes[place].link = Link::Open(open),
+            Ok(open) => self.nodes[server].link = Link::Open(open),
             Err(failed) => {
-                self.nodes[place].link = Link::Idle;
-                self.fail_queued(place, &failed);
+                self.nodes[server].link = Link::Idle;
+                self.fail_queued(server, &failed);
             }
         }
     }
 
-    fn fail_queued(&mut self, place: usize, failed: &Failed) {
-        for id in core::mem::take(&mut self.nodes[place].queue) {
+    fn fail_queued(&mut self, server: usize, failed: &Failed) {
+        for id in core::mem::take(&mut self.nodes[server].queue) {
             self.failed(id, failed.clone());
         }
     }
 
     /// Handles the answers of a server.
-    fn receive(&mut self, place: usize) {
-        while let Link::Open(open) = &mut self.nodes[place].link {
+    fn receive(&mut self, server: usize) {
+        while let Link::Open(open) = &mut self.nodes[server].link {
             match open.receive(&mut self.scratch, self.now) {
                 Ok(Some((attempt, answer))) => {
                     // The request may have reached its deadline, or been sent to another server.
@@ -368,10 +368,10 @@ impl Driver {
                     }
                 }
                 Ok(None) if open.stream.has_ended => {
-                    self.disconnect(place, "the connection was closed");
+                    self.disconnect(server, "the connection was closed");
                 }
                 Ok(None) => break,
-                Err(error) => self.disconnect(place, &error.to_string()),
+                Err(error) => self.disconnect(server, &error.to_string()),
             }
         }
     }
@@ -399,8 +399,8 @@ impl Driver {
     }
 
     /// Closes a connection. The outcome of the requests on it is unknown.
-    fn disconnect(&mut self, place: usize, why: &str) {
-        let node = &mut self.nodes[place];
+    fn disconnect(&mut self, server: usize, why: &str) {
+        let node = &mut self.nodes[server];
         let Link::Open(mut open) = core::mem::replace(&mut node.link, Link::Idle) else {
             return;
         };
@@ -410,14 +410,14 @@ impl Driver {
                 self.failed(id, Failed(Failure::Unknown, why.to_string()));
             }
         }
-        self.fail_queued(place, &Failed(Failure::NotDone, why.to_string()));
+        self.fail_queued(server, &Failed(Failure::NotDone, why.to_string()));
     }
 
-    fn flush(&mut self, place: usize) {
-        if let Link::Open(open) = &mut self.nodes[place].link
+    fn flush(&mut self, server: usize) {
+        if let Link::Open(open) = &mut self.nodes[server].link
             && let Err(error) = open.flush(self.now)
         {
-            self.disconnect(place, &error.to_string());
+            self.disconnect(server, &error.to_string());
         }
     }
 
@@ -429,21 +429,21 @@ impl Driver {
             let Some(ask) = self.asks.get(&id) else {
                 unreachable!("a timer belongs to a request");
             };
-            let place = ask.place;
+            let server = ask.server;
             match ask.stage {
                 Stage::Paused if self.now < ask.attempts.until() => self.advance(id),
                 Stage::Sent(_, at) => {
                     let until = ask.attempts.until();
-                    let later = self.nodes[place].link.moves_until(self.options.patience);
+                    let later = self.nodes[server].link.moves_until(self.options.patience);
                     if self.now < later.min(until) {
                         self.set_due(id, later.min(until));
                         continue;
                     }
                     self.failed(id, Failed(Failure::Unknown, SILENT.to_string()));
-                    if let Link::Open(open) = &self.nodes[place].link
+                    if let Link::Open(open) = &self.nodes[server].link
                         && open.heard <= at
                     {
-                        self.disconnect(place, SILENT);
+                        self.disconnect(server, SILENT);
                     }
                 }
                 Stage::Paused | Stage::Queued | Stage::NoSession => {
@@ -460,18 +460,18 @@ impl Driver {
         let Some(ask) = self.asks.get_mut(&id) else {
             return;
         };
-        let why = format!("{}: {why}", self.nodes[ask.place].address);
+        let why = format!("{}: {why}", self.nodes[ask.server].address);
         if failure == Failure::SessionEnded
             && let Some(serial) = ask.serial.take()
         {
             self.sessions.ended(serial.session);
         } else {
             // Another server may be better, also for new requests.
-            let next = (ask.place + 1) % self.nodes.len();
-            if self.place == ask.place {
-                self.place = next;
+            let next = (ask.server + 1) % self.nodes.len();
+            if self.server == ask.server {
+                self.server = next;
             }
-            ask.place = next;
+            ask.server = next;
         }
         self.end_unless_again(id, failure, why);
     }

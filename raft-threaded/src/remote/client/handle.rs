@@ -1,4 +1,4 @@
-//! The side of a client's threads: passes their requests to the driver, and limits their number.
+//! The callers' side of a client: passes their requests to its event loop, and limits their number.
 
 use std::io;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl<T> Answered<T> {
 
     pub(super) fn with(mut self, result: Result<T, RemoteError>) {
         self.is_done = true;
-        self.outcome.change(|place| *place = Some(result));
+        self.outcome.change(|slot| *slot = Some(result));
     }
 }
 
@@ -49,7 +49,7 @@ impl<T> Drop for Answered<T> {
         if !self.is_done {
             let (timeout, last) = (self.timeout, "the client panicked".to_string());
             let error = RemoteError::Unknown { timeout, last };
-            self.outcome.change(|place| *place = Some(Err(error)));
+            self.outcome.change(|slot| *slot = Some(Err(error)));
         }
     }
 }

@@ -218,7 +218,7 @@ impl<S: StateMachine> RemoteClient<S> {
         let answered = Answered::new(Arc::clone(&outcome), self.timeout);
         let done = move |reply: Result<Bytes, RemoteError>| answered.with(reply.and_then(read));
         if let Err(error) = self.driver.ask(task, self.timeout, Box::new(done)) {
-            outcome.change(|place| *place = Some(Err(error)));
+            outcome.change(|slot| *slot = Some(Err(error)));
         }
         Pending::new(outcome, None)
     }

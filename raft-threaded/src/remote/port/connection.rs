@@ -10,7 +10,7 @@ use raft_core::{Bytes, Time};
 
 use crate::base::clock::span;
 use crate::net::client_memory::{FAREWELL, Use};
-use crate::remote::framed::Stream;
+use crate::remote::framed::Framed;
 use crate::remote::options::ClientPort;
 use crate::remote::protocol::{ANSWER_BYTES_MAX, Answer, Intake, Received, Refusal, put_frame};
 use crate::types::error::ClientError;
@@ -22,7 +22,7 @@ const KEPT_BYTES: usize = 16 << 10;
 /// A connection, and the limits that its client has used up.
 #[derive(Debug)]
 pub(super) struct Connection {
-    pub(crate) stream: Stream,
+    pub(crate) stream: Framed,
     intake: Intake,
     pub(crate) from: SocketAddr,
     pub(crate) stage: Stage,
@@ -72,7 +72,7 @@ pub(super) enum Taken {
 }
 
 impl Connection {
-    pub(crate) fn new(stream: Stream, from: SocketAddr, options: &ClientPort, now: Time) -> Self {
+    pub(crate) fn new(stream: Framed, from: SocketAddr, options: &ClientPort, now: Time) -> Self {
         Self {
             stream,
             intake: Intake::new(BytesMut::new(), options.request_bytes_max),

@@ -25,7 +25,7 @@ use crate::base::log_limit::LogLimit;
 use crate::net::client_memory::Budget;
 use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
-use crate::remote::framed::Stream;
+use crate::remote::framed::Framed;
 use crate::remote::options::ClientPort;
 use crate::remote::protocol::{
     Answer, Hello, Received, Refusal, Request, Terms, VERSION, Welcome, put_frame,
@@ -242,8 +242,8 @@ where
     fn set_up(&mut self, socket: TcpStream, from: SocketAddr) -> io::Result<()> {
         prepare_client(&socket)?;
         let token = Token(self.next_token);
-        let wire = self.security.accept_client(socket)?;
-        let stream = Stream::new(wire, &self.registry, token)?;
+        let stream = self.security.accept_client(socket)?;
+        let stream = Framed::new(stream, &self.registry, token)?;
         self.next_token += 1;
         self.make_room();
         let connection = Connection::new(stream, from, &self.options, self.now);

@@ -1,4 +1,4 @@
-//! The port that serves clients in other processes.
+//! The port that serves clients in other processes: [`Server::serve_clients`] starts its [`event_loop`].
 
 mod connection;
 mod event_loop;

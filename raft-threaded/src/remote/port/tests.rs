@@ -13,9 +13,10 @@ use crate::net::frame::take_frame;
 use crate::remote::protocol::{
     ANSWER_BYTES_MAX, Answer, Hello, Refusal, Request, VERSION, Welcome, put_frame,
 };
-use crate::{
-    ClientPort, Network, NetworkOptions, RemoteClient, RemoteOptions, Server, ServerStatus,
-};
+use crate::remote::{ClientPort, RemoteClient, RemoteOptions};
+use crate::server::Server;
+use crate::server::network::{Network, NetworkOptions};
+use crate::types::status::ServerStatus;
 
 /// Counts the bytes of its commands, and answers a query with as many bytes as it asks for.
 #[derive(Default)]

@@ -31,7 +31,7 @@ pub(crate) fn troubles(
             }
             Contact::Heard(_) => return None,
             Contact::Unreachable(reason) => unreachable_for(reason),
-            Contact::Twins(hosts) => format!("runs twice, {hosts}: a data folder was copied"),
+            Contact::TwoProcesses(hosts) => format!("runs twice, {hosts}: a data folder was copied"),
             Contact::Unanswered => UNANSWERED.to_string(),
             Contact::Rejected(reason) => format!("is rejected by this node: {reason}"),
             Contact::Unheard => {
@@ -72,7 +72,7 @@ pub(crate) fn why_no_request(
         | Contact::Heard(_)
         | Contact::Unheard
         | Contact::Rejected(_)
-        | Contact::Twins(_) => return None,
+        | Contact::TwoProcesses(_) => return None,
     };
     let node = leader.node;
     Some(format!("the leader (node {node}) {why}"))

@@ -350,7 +350,7 @@ impl<S: StateMachine> AsyncClient<S> {
         self.handle.calls.notify();
     }
 
-    /// Wakes the server, or drives it on this thread if a host allows that. The caller waits for an answer next.
+    /// Wakes the server, or drives it on this thread if its shared thread allows that. The caller waits for an answer next.
     pub(crate) fn drive(&self) {
         match &self.handle.shared {
             Some(shared) => shared.drive(),

@@ -1,4 +1,4 @@
-//! Calls to a server in the same process.
+//! Clients of a server in the same process. [`Client`] blocks; it and the others are built on [`futures`].
 
 mod admin;
 pub(crate) mod futures;

@@ -18,7 +18,7 @@ use crate::types::error::ClientError;
 #[must_use = "the answer says whether the request succeeded"]
 pub struct Pending<T, E = ClientError> {
     outcome: Arc<Outcome<T, E>>,
-    /// The host that this request was not announced to yet, if the servers share one.
+    /// The thread that was not notified of this request yet, if the servers share one.
     shared: Option<Arc<SharedThread>>,
     has_yielded: bool,
 }
@@ -30,7 +30,7 @@ impl<T, E> fmt::Debug for Pending<T, E> {
 }
 
 impl<T, E> Pending<T, E> {
-    /// Creates the client's side of a request that was announced to its server, unless there is a host.
+    /// Creates the client's side of a request that was announced to its server, unless that has a [`SharedThread`].
     pub(crate) const fn new(
         outcome: Arc<Outcome<T, E>>,
         shared: Option<Arc<SharedThread>>,

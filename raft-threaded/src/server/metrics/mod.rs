@@ -22,7 +22,7 @@ use crate::types::error::{ClientError, StartError};
 use crate::types::status::ServerStatus;
 
 /// Time limit for a connection, from accept to the last byte of the response.
-const PATIENCE: Span = Span::from_millis(2_000);
+const CONNECTION_TIMEOUT: Span = Span::from_millis(2_000);
 /// Pause after `accept` failed.
 const PAUSE: Duration = Duration::from_millis(200);
 const REQUEST_BYTES_MAX: usize = 8 << 10;
@@ -163,7 +163,7 @@ fn answer(
     ask: &dyn Fn() -> Option<ServerStatus>,
     reads: &mut Option<Reads>,
 ) -> io::Result<()> {
-    let until = clock::now() + PATIENCE;
+    let until = clock::now() + CONNECTION_TIMEOUT;
     let mut stream = Timed { stream, until };
     let mut request = Vec::new();
     let mut sends_body = true;

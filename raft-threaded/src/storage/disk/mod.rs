@@ -1,4 +1,4 @@
-//! Disks in files and in memory.
+//! Implementations of `Disk` in files and in memory, and files that are created atomically.
 
 pub(crate) mod abortable;
 pub(crate) mod file;

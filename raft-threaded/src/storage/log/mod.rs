@@ -1,4 +1,4 @@
-//! Where log jobs are processed: on a separate thread, or immediately if the disk does not block.
+//! Writing and reading the log: on a thread of its own ([`writer`]), or inline if the disk does not block.
 
 mod read_ahead;
 pub(crate) mod writer;

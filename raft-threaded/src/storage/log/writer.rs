@@ -63,7 +63,7 @@ pub(crate) const RETRY: Duration = Duration::from_millis(200);
 /// How long operations are retried after errors other than a full disk, such as too many open files.
 pub(crate) const PATIENCE: Span = Span::from_millis(10_000);
 /// Number of record bytes after which the next segment is prepared even if the log is busy.
-const IMPATIENCE_BYTES: u64 = 256 << 10;
+const PREPARE_AFTER_BYTES: u64 = 256 << 10;
 
 /// Idle time after which the log writes an idle marker. Under load, the next write would immediately overwrite it.
 /// Right after the thread prepared the next segment it writes the marker without this delay, at most once for each
@@ -311,7 +311,7 @@ impl<D: Disk> LogWork<D> {
     /// Prepares the next segment step by step, while the log is idle or when it becomes urgent.
     fn prepare(&mut self, idle: bool) -> Result<(), DiskError> {
         let written = self.wal.stats();
-        let urgent = written.bytes - self.prepared_at > IMPATIENCE_BYTES;
+        let urgent = written.bytes - self.prepared_at > PREPARE_AFTER_BYTES;
         if written.segments != self.segments {
             self.segments = written.segments;
             self.prepared = false;

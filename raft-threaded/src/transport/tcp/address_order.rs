@@ -9,7 +9,7 @@ const KEPT_MAX: usize = 3;
 
 /// The possible addresses of a peer.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(super) struct AddressOrder {
     /// The addresses in the order of attempts, which starts again after the last one. Never empty.
     turn: Vec<String>,
     /// The index of the current address.
@@ -22,10 +22,10 @@ pub(super) struct Places {
     kept: Vec<String>,
 }
 
-impl Places {
-    pub(super) fn new(place: String) -> Self {
+impl AddressOrder {
+    pub(super) fn new(endpoint: String) -> Self {
         Self {
-            turn: vec![place],
+            turn: vec![endpoint],
             at: 0,
             given: 1,
             kept: Vec::new(),
@@ -92,12 +92,12 @@ impl Places {
         let mut turn = vec![first.to_string()];
         turn.extend(second.filter(|second| *second != first).map(str::to_string));
         self.given = turn.len();
-        for place in &self.kept {
-            if !turn.contains(place) {
-                turn.push(place.clone());
+        for endpoint in &self.kept {
+            if !turn.contains(endpoint) {
+                turn.push(endpoint.clone());
             }
         }
-        let kept = turn.iter().position(|place| *place == now);
+        let kept = turn.iter().position(|endpoint| *endpoint == now);
         self.turn = turn;
         self.at = kept.unwrap_or(0);
         kept.is_some()
@@ -122,30 +122,33 @@ mod tests {
 
     #[test]
     fn addresses_take_turns_without_duplicates() {
-        let mut places = Places::new("a".to_string());
-        assert!(places.set("a", Some("b")));
-        assert_eq!(places.in_turn(), ["a", "b"]);
-        places.next();
-        assert!(places.set("a", Some("b")), "a connection to either is kept");
-        assert_eq!(places.in_turn(), ["b", "a"]);
-        places.next();
-        assert!(places.set("a", Some("a")));
-        assert_eq!(places.in_turn(), ["a"]);
-        assert!(!places.set("c", None));
-        assert_eq!(places.in_turn(), ["c"]);
+        let mut endpoints = AddressOrder::new("a".to_string());
+        assert!(endpoints.set("a", Some("b")));
+        assert_eq!(endpoints.in_turn(), ["a", "b"]);
+        endpoints.next();
+        assert!(
+            endpoints.set("a", Some("b")),
+            "a connection to either is kept"
+        );
+        assert_eq!(endpoints.in_turn(), ["b", "a"]);
+        endpoints.next();
+        assert!(endpoints.set("a", Some("a")));
+        assert_eq!(endpoints.in_turn(), ["a"]);
+        assert!(!endpoints.set("c", None));
+        assert_eq!(endpoints.in_turn(), ["c"]);
     }
 
     #[test]
     fn an_address_that_accepted_a_connection_is_kept() {
-        let mut places = Places::new("a".to_string());
-        places.taken();
-        places.set("wrong", Some("wrong"));
-        places.restart();
-        assert_eq!(places.in_turn(), ["wrong", "a"]);
-        places.taken();
-        places.set("b", None);
+        let mut endpoints = AddressOrder::new("a".to_string());
+        endpoints.taken();
+        endpoints.set("wrong", Some("wrong"));
+        endpoints.restart();
+        assert_eq!(endpoints.in_turn(), ["wrong", "a"]);
+        endpoints.taken();
+        endpoints.set("b", None);
         assert_eq!(
-            places.in_turn(),
+            endpoints.in_turn(),
             ["b", "a"],
             "any process may have accepted it"
         );
@@ -153,34 +156,34 @@ mod tests {
 
     #[test]
     fn an_address_that_answered_is_kept_until_another_answers() {
-        let mut places = Places::new("a".to_string());
-        places.answered();
-        places.set("silent", None);
-        places.restart();
-        places.lasted();
-        places.set("b", None);
-        places.restart();
-        assert_eq!(places.in_turn(), ["b", "a", "silent"]);
-        assert!(places.is_unproved());
-        places.answered();
-        assert!(!places.is_unproved());
-        assert_eq!(places.in_turn(), ["b"]);
-        places.set("c", None);
-        places.restart();
-        assert_eq!(places.in_turn(), ["c", "b"]);
+        let mut endpoints = AddressOrder::new("a".to_string());
+        endpoints.answered();
+        endpoints.set("silent", None);
+        endpoints.restart();
+        endpoints.lasted();
+        endpoints.set("b", None);
+        endpoints.restart();
+        assert_eq!(endpoints.in_turn(), ["b", "a", "silent"]);
+        assert!(endpoints.is_unproved());
+        endpoints.answered();
+        assert!(!endpoints.is_unproved());
+        assert_eq!(endpoints.in_turn(), ["b"]);
+        endpoints.set("c", None);
+        endpoints.restart();
+        assert_eq!(endpoints.in_turn(), ["c", "b"]);
     }
 
     #[test]
     fn the_number_of_kept_addresses_is_bounded() {
-        let mut places = Places::new("a".to_string());
-        places.answered();
+        let mut endpoints = AddressOrder::new("a".to_string());
+        endpoints.answered();
         for silent in ["b", "c", "d", "e"] {
-            places.set(silent, None);
-            places.restart();
-            places.lasted();
+            endpoints.set(silent, None);
+            endpoints.restart();
+            endpoints.lasted();
         }
-        places.set("f", None);
-        places.restart();
-        assert_eq!(places.in_turn(), ["f", "a", "d", "e"]);
+        endpoints.set("f", None);
+        endpoints.restart();
+        assert_eq!(endpoints.in_turn(), ["f", "a", "d", "e"]);
     }
 }

@@ -15,14 +15,14 @@ const REPLACED_MAX: u32 = 5;
 const WINDOW: Span = Span::from_millis(10_000);
 
 #[derive(Debug, Default)]
-pub(crate) struct Twins {
+pub(crate) struct CopiedStores {
     /// For each member, how many open connections were replaced, and since when.
     replaced: BTreeMap<Member, (u32, Time)>,
     /// The machines of the two processes that act as a member, and when that was last found.
     proved: BTreeMap<Member, ([Option<IpAddr>; 2], Time)>,
 }
 
-impl Twins {
+impl CopiedStores {
     /// Records that a member has replaced an open connection. Returns whether two processes act as this member.
     pub(super) fn replaced(&mut self, member: Member, now: Time) -> bool {
         self.replaced.retain(|_, (_, since)| now < *since + WINDOW);
@@ -45,14 +45,14 @@ impl Twins {
 }
 
 /// Where a process runs: its machine, and the port on which it listens, 0 if it did not tell.
-pub(crate) type Place = (Option<IpAddr>, u16);
+pub(crate) type Origin = (Option<IpAddr>, u16);
 
 /// Returns which of two processes that act as one node uses the copy: the one that does not run where its peers look for the
 /// node, if the other one does. `fits` returns whether machine and port are those in the configuration.
-pub(super) fn copy_of(places: [Place; 2], fits: impl Fn(Place) -> [bool; 2]) -> Option<usize> {
-    let [one, other] = places.map(fits);
+pub(super) fn copy_of(origins: [Origin; 2], fits: impl Fn(Origin) -> [bool; 2]) -> Option<usize> {
+    let [one, other] = origins.map(fits);
     // A port may be mapped, so it only counts between processes of one machine.
-    let deciding = usize::from(places[0].0 == places[1].0);
+    let deciding = usize::from(origins[0].0 == origins[1].0);
     match [one[deciding], other[deciding]] {
         [true, false] => Some(1),
         [false, true] => Some(0),
@@ -73,10 +73,10 @@ mod tests {
             store: StorageId(node.into()),
         };
         let found = |millis: u64| {
-            let mut twins = Twins::default();
+            let mut stores = CopiedStores::default();
             let mut replaced = (0..20).map(|time| {
                 let now = Time(time * millis * 1_000_000);
-                twins.replaced(member(2), now) | twins.replaced(member(3 + time), now)
+                stores.replaced(member(2), now) | stores.replaced(member(3 + time), now)
             });
             replaced.position(|found| found)
         };

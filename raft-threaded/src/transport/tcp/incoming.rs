@@ -10,7 +10,7 @@ use tracing::warn;
 
 use crate::net::certificate_expiry::NO_CERTIFICATE;
 use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, small_frame, take_frame};
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use crate::net::wrong_protocol::{is_http, is_tls, refuse_http};
 use crate::transport::handshake::{
     Hello, HelloError, Introduction, Opening, Situation, is_of_later_version,
@@ -24,7 +24,7 @@ const TURN_BYTES: usize = 1 << 20;
 /// An accepted connection.
 #[derive(Debug)]
 pub(super) struct Incoming {
-    stream: Wire<TcpStream>,
+    stream: Stream<TcpStream>,
     buffer: BytesMut,
     /// The time at which it was accepted.
     pub(super) since: Time,
@@ -81,7 +81,7 @@ pub(crate) enum IncomingError {
     Certificate(String),
     /// Two processes with the data of one node, at these addresses, take turns in connecting.
     #[error("two processes act as node {0}, {hosts}", hosts = hosts(.1))]
-    Twins(NodeId, [Option<IpAddr>; 2]),
+    TwoProcesses(NodeId, [Option<IpAddr>; 2]),
     /// A second process with the data of a node connects, which does not run at the configured address.
     #[error(
         "node {0} also runs at its address in the cluster, and the connecting process uses a copy of its data"
@@ -111,7 +111,7 @@ pub(super) enum Turn {
 }
 
 impl Incoming {
-    pub(super) fn new(stream: Wire<TcpStream>, since: Time) -> Self {
+    pub(super) fn new(stream: Stream<TcpStream>, since: Time) -> Self {
         Self {
             stream,
             buffer: BytesMut::new(),
@@ -309,7 +309,7 @@ impl Incoming {
             | IncomingError::Damaged
             | IncomingError::Decode(_)
             | IncomingError::Certificate(_)
-            | IncomingError::Twins(..)
+            | IncomingError::TwoProcesses(..)
             | IncomingError::Copy(_)
             | IncomingError::Impostor { .. } => small_frame(sentence.as_bytes()),
         };

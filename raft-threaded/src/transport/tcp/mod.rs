@@ -1,13 +1,15 @@
 //! The TCP transport, which runs on the replica thread.
+//!
+//! Each of the [`peers`] has an [`outgoing`] connection for sending, and an [`incoming`] one for receiving.
 
 mod address_order;
 mod copied_store;
 mod incoming;
+mod ip_addresses;
 mod link_health;
 mod outgoing;
 mod peers;
 pub(crate) mod rejections;
-mod resolved;
 mod send_queue;
 pub(crate) mod tls_probe;
 pub(crate) mod who_is;
@@ -22,12 +24,11 @@ use raft_core::{Body, Configuration, Envelope, Identity, Member, NodeId, Refusal
 use tracing::field::display;
 use tracing::{debug, info, warn};
 
-use self::copied_store::{Place, Twins, copy_of};
+use self::copied_store::{CopiedStores, Origin, copy_of};
 use self::incoming::{Incoming, IncomingError, Turn, hosts};
 use self::outgoing::{Need, Outgoing, PEER_INTERVAL, PEER_SILENCE};
 use self::peers::Peers;
-use self::rejections::Rejected;
-use self::rejections::{advice, refusal};
+use self::rejections::{Rejected, advice, refusal};
 use self::who_is::AskOverTcp;
 use super::handshake::{HelloError, Introduction};
 use super::{Contact, Inquiry, Transport, TransportEvent};
@@ -48,7 +49,7 @@ const CONNECTS_WITHIN: Span = Span::from_millis(3_000);
 /// Time after which members that look for an earlier store of this node have given up. They connect every second.
 const WANTED_FOR: Span = Span::from_millis(5_000);
 /// Time limit for the hello of a dialer.
-const HELLO_PATIENCE: Span = Span(5_000_000_000);
+const HELLO_TIMEOUT: Span = Span(5_000_000_000);
 
 /// All connections to and from peers.
 #[derive(Debug)]
@@ -66,7 +67,7 @@ pub(crate) struct Tcp {
     unsent: BTreeSet<Member>,
     refusals: LogLimit,
     rejected: Rejected,
-    twins: Twins,
+    copied_stores: CopiedStores,
     encoder: Encoder,
     /// The read buffer, shared by all connections.
     scratch: Vec<u8>,
@@ -123,7 +124,7 @@ impl Tcp {
             unsent: BTreeSet::new(),
             refusals: LogLimit::default(),
             rejected: Rejected::default(),
-            twins: Twins::default(),
+            copied_stores: CopiedStores::default(),
             encoder: Encoder::default(),
             scratch: vec![0; READ_BYTES],
             wanted_at: None,
@@ -162,8 +163,8 @@ impl Transport for Tcp {
     }
 
     fn contact(&self, member: Member, now: Time) -> Contact {
-        if let Some(found) = self.twins.of(member, now) {
-            return Contact::Twins(hosts(&found));
+        if let Some(found) = self.copied_stores.of(member, now) {
+            return Contact::TwoProcesses(hosts(&found));
         }
         let since = match self.peers.reached_since(member, now) {
             Ok(since) => since,
@@ -234,7 +235,7 @@ impl Transport for Tcp {
             self.accept(now, registry);
         }
         let strangers = self.incoming.iter().filter(|(_, i)| i.from.is_none());
-        let silent = strangers.filter(|(_, i)| now >= i.since + HELLO_PATIENCE);
+        let silent = strangers.filter(|(_, i)| now >= i.since + HELLO_TIMEOUT);
         let silent: Vec<Token> = silent.map(|(token, _)| *token).collect();
         for token in silent {
             self.end(token, &IncomingError::Silent, now, registry);
@@ -246,7 +247,7 @@ impl Transport for Tcp {
             match peer.dial(now, registry) {
                 Need::Nothing => {}
                 Need::Resolve(name) => events.push(TransportEvent::Resolve(member, name)),
-                Need::Identify(place) => events.push(TransportEvent::Identify(member, place)),
+                Need::Identify(at) => events.push(TransportEvent::Identify(member, at)),
             }
             // Received messages are processed first. A peer that still sends is not down, even if its address refuses
             // connections.
@@ -419,32 +420,33 @@ impl Tcp {
         let earlier = self.incoming.iter();
         let earlier = earlier.filter(|(token, i)| **token != newest && i.from == Some(member));
         let earlier: Vec<(Token, bool)> = earlier.map(|(token, i)| (*token, i.ending)).collect();
-        let mut are_twins = false;
+        let mut runs_twice = false;
         for (token, is_closed) in earlier {
-            let places = [token, newest].map(|token| self.place_of(token));
-            let is_proved = self.twins.of(member, now).is_some() && places[0] != places[1];
-            if is_closed || !(self.twins.replaced(member, now) || is_proved) {
+            let origins = [token, newest].map(|token| self.origin_of(token));
+            let is_proved =
+                self.copied_stores.of(member, now).is_some() && origins[0] != origins[1];
+            if is_closed || !(self.copied_stores.replaced(member, now) || is_proved) {
                 self.end(token, &IncomingError::Closed, now, registry);
                 continue;
             }
-            are_twins = true;
-            let copy = copy_of(places, |place| self.peers.fits(member, place));
-            let mut hosts = places.map(|(host, _)| host);
+            runs_twice = true;
+            let copy = copy_of(origins, |origin| self.peers.fits(member, origin));
+            let mut hosts = origins.map(|(host, _)| host);
             // They take turns, and the message should stay the same.
             hosts.sort_unstable();
-            self.twins.prove(member, hosts, now);
+            self.copied_stores.prove(member, hosts, now);
             let error = match copy {
                 Some(_) => IncomingError::Copy(member.node),
-                None => IncomingError::Twins(member.node, hosts),
+                None => IncomingError::TwoProcesses(member.node, hosts),
             };
             let ended = if copy == Some(1) { newest } else { token };
             self.end(ended, &error, now, registry);
         }
-        are_twins
+        runs_twice
     }
 
     /// Returns where the dialer runs: its IP address, if the connection is still open, and the port on which it listens.
-    fn place_of(&mut self, token: Token) -> Place {
+    fn origin_of(&mut self, token: Token) -> Origin {
         let Some(incoming) = self.incoming.get_mut(&token) else {
             return (None, 0);
         };
@@ -482,7 +484,7 @@ impl Tcp {
             | IncomingError::Nameless
             | IncomingError::Refused(_)
             | IncomingError::Certificate(_)
-            | IncomingError::Twins(..)
+            | IncomingError::TwoProcesses(..)
             | IncomingError::Copy(_)
             | IncomingError::Impostor { .. } => {
                 let from = address.map(|address| address.ip());
@@ -490,7 +492,7 @@ impl Tcp {
                     self.rejected.note(machine, error.to_string(), now);
                 }
                 // One line is enough for both processes.
-                let from = from.filter(|_| !matches!(error, IncomingError::Twins(..)));
+                let from = from.filter(|_| !matches!(error, IncomingError::TwoProcesses(..)));
                 if self.refusals.allows(from, error.to_string(), now) {
                     let next = advice(error);
                     let address = address.map(display);

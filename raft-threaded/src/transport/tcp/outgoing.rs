@@ -10,16 +10,16 @@ use mio::{Interest, Registry, Token};
 use raft_core::{NodeId, Span, Time};
 use tracing::{debug, info, warn};
 
-use super::address_order::Places;
+use super::address_order::AddressOrder;
+use super::ip_addresses::Addresses;
 use super::link_health::{Lossy, Unanswered};
-use super::resolved::Addresses;
 use super::send_queue::Queue;
 use super::who_is::not_a_peer;
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::Found;
 use crate::net::frame::{Encoded, FrameError, small_frame, take_frame};
 use crate::net::socket_options::{give_up, keep_alive};
-use crate::net::stream::{Security, Wire};
+use crate::net::stream::{Security, Stream};
 
 /// Initial backoff after a connection ended. It is short because a leader whose process has ended should be detected
 /// soon.
@@ -27,7 +27,7 @@ const BACKOFF_MIN: Span = Span(2_000_000);
 /// Maximum backoff.
 const BACKOFF_MAX: Span = Span(1_000_000_000);
 /// Time limit for looking up a name, and for connecting to one of its addresses after another.
-const CONNECT_PATIENCE: Span = Span(2_000_000_000);
+const CONNECT_TIMEOUT: Span = Span(2_000_000_000);
 /// The least time for an attempt to connect to one of several addresses.
 const ATTEMPT_MIN: Span = Span::from_millis(1_000);
 /// Time after which a connection counts as stable.
@@ -46,7 +46,7 @@ const TOLD_MAX: usize = 4;
 /// A connection to one peer.
 #[derive(Debug)]
 pub(super) struct Outgoing {
-    places: Places,
+    endpoints: AddressOrder,
     addresses: Addresses,
     /// The address of the current connection or of the latest one.
     address: Option<SocketAddr>,
@@ -109,7 +109,7 @@ enum State {
     Resolving(Time),
     /// Connecting or connected; the next write shows which.
     Open {
-        stream: Wire<TcpStream>,
+        stream: Stream<TcpStream>,
         /// The time at which connecting started, and its time limit.
         since: Time,
         until: Time,
@@ -138,7 +138,7 @@ pub(super) enum Need {
 impl Outgoing {
     pub(super) fn new(address: String, token: Token, guard: (NodeId, Security)) -> Self {
         Self {
-            places: Places::new(address),
+            endpoints: AddressOrder::new(address),
             addresses: Addresses::default(),
             address: None,
             token,
@@ -162,8 +162,8 @@ impl Outgoing {
 
     /// Returns the possible addresses of the peer, the current one first.
     #[cfg(test)]
-    pub(super) fn places(&self) -> Vec<&str> {
-        self.places.in_turn()
+    pub(super) fn endpoints(&self) -> Vec<&str> {
+        self.endpoints.in_turn()
     }
 
     /// Sets the hello for new connections. If it has changed, it is also sent on the current one.
@@ -180,21 +180,21 @@ impl Outgoing {
 
     /// Sets a new address of the peer. Reconnects to it even if another connection is open.
     pub(super) fn move_to(&mut self, first: &str, second: Option<&str>, now: Time) {
-        self.note_place(now);
-        let kept = self.places.set(first, second);
-        self.addresses.keep(self.places.all());
-        if !kept || self.places.now() != first {
-            self.places.restart();
+        self.note_endpoint(now);
+        let kept = self.endpoints.set(first, second);
+        self.addresses.keep(self.endpoints.all());
+        if !kept || self.endpoints.now() != first {
+            self.endpoints.restart();
             self.start_over();
         }
     }
 
     /// Sets possible addresses of the peer, in addition to those where it was reached before. An open connection to
     /// any of them is kept.
-    pub(super) fn set_places(&mut self, first: &str, second: Option<&str>, now: Time) {
-        self.note_place(now);
-        let kept = self.places.set(first, second);
-        self.addresses.keep(self.places.all());
+    pub(super) fn set_endpoints(&mut self, first: &str, second: Option<&str>, now: Time) {
+        self.note_endpoint(now);
+        let kept = self.endpoints.set(first, second);
+        self.addresses.keep(self.endpoints.all());
         if !kept {
             self.start_over();
         }
@@ -215,11 +215,11 @@ impl Outgoing {
     }
 
     /// Records the current address if it accepts connections, because the peer may be found there again.
-    fn note_place(&mut self, now: Time) {
+    fn note_endpoint(&mut self, now: Time) {
         // There may have been no write for a long time.
         self.settle(now);
         if self.is_established() {
-            self.places.taken();
+            self.endpoints.taken();
         }
     }
 
@@ -235,7 +235,7 @@ impl Outgoing {
         } = &mut self.state
         {
             *answered = true;
-            self.places.answered();
+            self.endpoints.answered();
         }
     }
 
@@ -250,15 +250,15 @@ impl Outgoing {
     }
 
     /// Records that the peer has identified itself at an address.
-    pub(super) fn found(&mut self, place: &str, now: Time) {
-        if self.places.now() == place {
+    pub(super) fn found(&mut self, endpoint: &str, now: Time) {
+        if self.endpoints.now() == endpoint {
             self.answered(now);
         }
     }
 
-    /// Returns whether a place has this IP address, as far as it is known.
-    pub(super) fn knows(&self, place: &str, ip: IpAddr) -> bool {
-        self.addresses.has(place, ip)
+    /// Returns whether an endpoint has this IP address, as far as it is known.
+    pub(super) fn knows(&self, endpoint: &str, ip: IpAddr) -> bool {
+        self.addresses.has(endpoint, ip)
     }
 
     /// Returns the time of the next attempt or timeout, if any.
@@ -275,7 +275,7 @@ impl Outgoing {
                 since,
                 asked: false,
                 ..
-            } if self.places.is_unproved() => Some(since + SETTLED_AFTER),
+            } if self.endpoints.is_unproved() => Some(since + SETTLED_AFTER),
             State::Open { .. } => None,
         }
     }
@@ -326,7 +326,7 @@ impl Outgoing {
     pub(super) fn is_down_now(&mut self) -> bool {
         let is_down = !self.down_said
             && !self.is_established()
-            && self.addresses.all_refuse(self.places.all());
+            && self.addresses.all_refuse(self.endpoints.all());
         self.down_said |= is_down;
         is_down
     }
@@ -355,7 +355,7 @@ impl Outgoing {
         } = &mut self.state
         {
             *asked = true;
-            return Need::Identify(self.places.now().to_string());
+            return Need::Identify(self.endpoints.now().to_string());
         }
         match self.state {
             State::Idle(_) => {}
@@ -369,11 +369,11 @@ impl Outgoing {
                 return Need::Nothing;
             }
         }
-        let place = self.places.now().to_string();
-        let must_look_up = self.addresses.begin_lookup(&place);
+        let endpoint = self.endpoints.now().to_string();
+        let must_look_up = self.addresses.begin_lookup(&endpoint);
         self.connect(now, registry);
         if must_look_up {
-            Need::Resolve(place)
+            Need::Resolve(endpoint)
         } else {
             Need::Nothing
         }
@@ -382,7 +382,7 @@ impl Outgoing {
     /// Continues after a name was looked up.
     pub(super) fn resolved(&mut self, name: &str, found: &Found, now: Time, registry: &Registry) {
         let has_moved = self.addresses.end_lookup(name, found);
-        if self.places.now() != name || self.is_established() {
+        if self.endpoints.now() != name || self.is_established() {
             return;
         }
         match (found, &self.state) {
@@ -400,15 +400,15 @@ impl Outgoing {
 
     /// Connects to the current address, or waits for it.
     fn connect(&mut self, now: Time, registry: &Registry) {
-        let place = self.places.now();
-        self.address = self.addresses.now(place);
+        let endpoint = self.endpoints.now();
+        self.address = self.addresses.now(endpoint);
         let Some(address) = self.address else {
-            self.state = State::Resolving(now + CONNECT_PATIENCE);
+            self.state = State::Resolving(now + CONNECT_TIMEOUT);
             return;
         };
         // An address that does not answer leaves time for the others. A distant peer needs some for the TLS handshake.
-        let count = u64::try_from(self.addresses.count(place)).unwrap_or(u64::MAX);
-        let until = now + Span(CONNECT_PATIENCE.0 / count.max(1)).max(ATTEMPT_MIN);
+        let count = u64::try_from(self.addresses.count(endpoint)).unwrap_or(u64::MAX);
+        let until = now + Span(CONNECT_TIMEOUT.0 / count.max(1)).max(ATTEMPT_MIN);
         let connected = TcpStream::connect(address);
         let opened = connected.and_then(|mut stream| {
             // Detect a peer that stops acknowledging data long before the kernel's default timeout.
@@ -468,10 +468,10 @@ impl Outgoing {
         {
             *settled = true;
             self.failure = None;
-            self.places.lasted();
+            self.endpoints.lasted();
             self.backoff = BACKOFF_MIN;
             if !core::mem::take(&mut self.told).is_empty() {
-                info!(peer = self.places.now(), "connected");
+                info!(peer = self.endpoints.now(), "connected");
             }
         }
     }
@@ -552,13 +552,13 @@ impl Outgoing {
     /// Logs an error, with a lower level if it was logged recently.
     fn tell(&mut self, error: &io::Error, now: Time) {
         let sentence = error.to_string();
-        let is_known = self.places.is_former()
+        let is_known = self.endpoints.is_former()
             || self.told.contains(&sentence)
             || (is_rejection(error) && !self.rejections.allows(None, sentence.clone(), now));
         if is_known {
-            debug!(peer = self.places.now(), %error, "still not connected");
+            debug!(peer = self.endpoints.now(), %error, "still not connected");
         } else {
-            warn!(peer = self.places.now(), %error, "not connected; trying again");
+            warn!(peer = self.endpoints.now(), %error, "not connected; trying again");
             self.told.truncate(TOLD_MAX - 1);
             self.told.insert(0, sentence);
         }
@@ -575,18 +575,18 @@ impl Outgoing {
             self.addresses.failed(address, error);
         }
         self.tell(error, now);
-        if !self.places.is_former() || self.failure.is_none() {
+        if !self.endpoints.is_former() || self.failure.is_none() {
             self.failure = Some(Failure::from(error));
         }
         // Where the peer has answered, it is probably still found.
         let has_answered = matches!(self.state, State::Open { answered: true, .. });
         self.close(registry);
         if !has_answered {
-            if self.addresses.next(self.places.now()) {
+            if self.addresses.next(self.endpoints.now()) {
                 self.state = State::Idle(now);
                 return;
             }
-            self.places.next();
+            self.endpoints.next();
         }
         self.state = State::Idle(now + self.backoff);
         // No jitter is needed, because the members' attempts are not synchronized.

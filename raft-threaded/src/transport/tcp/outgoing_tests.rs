@@ -43,7 +43,7 @@ fn an_idle_connection_confirms_the_address_of_a_peer() {
     peer.move_to(&after, None, Time(10 * SECOND));
     connect(&mut peer, Time(10 * SECOND), &mut poll);
     peer.move_to("mistaken:1", None, Time(20 * SECOND));
-    assert_eq!(peer.places(), ["mistaken:1", &before, &after]);
+    assert_eq!(peer.endpoints(), ["mistaken:1", &before, &after]);
 }
 
 /// Regression: the configured address was changed to that of a silent service and then to another wrong one, after
@@ -60,7 +60,7 @@ fn an_address_that_answered_is_kept_beside_a_silent_one() {
     // This may be a late reply to a message that was sent to the other address.
     peer.answered(Time(10 * SECOND));
     peer.move_to("mistaken:1", None, Time(20 * SECOND));
-    assert_eq!(peer.places(), ["mistaken:1", &there, &silent]);
+    assert_eq!(peer.endpoints(), ["mistaken:1", &there, &silent]);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn an_answer_at_a_new_address_replaces_the_former_one() {
     connect(&mut peer, Time(10 * SECOND), &mut poll);
     peer.answered(Time(12 * SECOND));
     peer.move_to("mistaken:1", None, Time(20 * SECOND));
-    assert_eq!(peer.places(), ["mistaken:1", &after]);
+    assert_eq!(peer.endpoints(), ["mistaken:1", &after]);
 }
 
 /// Regression: after a node had moved, the other followers dialed its former address forever.
@@ -92,9 +92,9 @@ fn a_former_address_is_dropped_once_the_peer_is_identified() {
     let need = peer.dial(settled, poll.registry());
     assert_eq!(need, Need::Identify(after.clone()));
     assert_eq!(peer.retry_at(), None, "once for each connection");
-    assert_eq!(peer.places(), [&after, &before]);
+    assert_eq!(peer.endpoints(), [&after, &before]);
     peer.found(&after, settled);
-    assert_eq!(peer.places(), [&after]);
+    assert_eq!(peer.endpoints(), [&after]);
 }
 
 /// Regression: a node was refused at its new address because it ran twice. Its peers reported that its former address
@@ -110,7 +110,7 @@ fn an_error_at_a_former_address_does_not_hide_the_cause() {
     connect(&mut peer, now, &mut poll);
     let cause = io::Error::new(ErrorKind::ConnectionRefused, "it runs twice");
     peer.fail(&cause, now, poll.registry());
-    assert_eq!(peer.places(), [&before, &after]);
+    assert_eq!(peer.endpoints(), [&before, &after]);
     let refused = rustix::io::Errno::CONNREFUSED.into();
     peer.fail(&refused, now, poll.registry());
     assert_eq!(
@@ -143,7 +143,7 @@ fn a_peer_is_down_once_all_its_addresses_refuse() {
     let mut poll = Poll::new().unwrap();
     let ((there, first), (other, second)) = (listener(), listener());
     let mut peer = peer_at(&first);
-    peer.set_places(&first, Some(&second), Time(0));
+    peer.set_endpoints(&first, Some(&second), Time(0));
     connect(&mut peer, Time(0), &mut poll);
     drop((there, other));
     let mut said = Vec::new();
@@ -237,7 +237,7 @@ fn an_unanswered_lookup_leaves_time_for_other_addresses() {
     let mut poll = Poll::new().unwrap();
     let (_there, address) = listener();
     let mut peer = peer_at("db1:7101");
-    peer.set_places("db1:7101", Some(&address), Time(0));
+    peer.set_endpoints("db1:7101", Some(&address), Time(0));
     peer.dial(Time(0), poll.registry());
     let mut now = Time(0);
     for _ in 0..2 {

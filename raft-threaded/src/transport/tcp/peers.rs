@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use mio::Token;
 use raft_core::{ClusterId, Configuration, Identity, Member, NodeId, Span, Time};
 
-use super::copied_store::Place;
+use super::copied_store::Origin;
 use super::outgoing::Outgoing;
 use crate::net::stream::Security;
 use crate::transport::handshake::{Hello, Introduction, Opening, Situation};
 
 /// How long a guest is kept after the last message from or to it.
-const GUEST_PATIENCE: Span = Span(30_000_000_000);
+const GUEST_IDLE_MAX: Span = Span(30_000_000_000);
 
 /// A peer and its known addresses.
 #[derive(Debug)]
@@ -97,15 +97,16 @@ impl Peers {
     }
 
     /// Returns whether the configuration has a member on this machine, and whether it has this port.
-    pub(super) fn fits(&self, member: Member, (host, port): Place) -> [bool; 2] {
+    pub(super) fn fits(&self, member: Member, (host, port): Origin) -> [bool; 2] {
         let peer = self.peers.get(&member);
-        let Some((peer, place)) = peer.and_then(|peer| Some((peer, peer.configured.as_deref()?)))
+        let Some((peer, endpoint)) =
+            peer.and_then(|peer| Some((peer, peer.configured.as_deref()?)))
         else {
             return [false; 2];
         };
-        let configured = place.rsplit_once(':').map(|(_, port)| port);
+        let configured = endpoint.rsplit_once(':').map(|(_, port)| port);
         [
-            host.is_some_and(|host| peer.connection.knows(place, host)),
+            host.is_some_and(|host| peer.connection.knows(endpoint, host)),
             configured == Some(&*port.to_string()),
         ]
     }
@@ -182,8 +183,8 @@ impl Peers {
         self.address = address.cloned().unwrap_or_default();
         let is_member = configuration.contains(own);
         for (member, peer) in &mut self.peers {
-            let place = configuration.addresses.get(member);
-            peer.set_place(place.filter(|_| is_member), now);
+            let endpoint = configuration.addresses.get(member);
+            peer.set_endpoint(endpoint.filter(|_| is_member), now);
         }
         for (member, address) in &configuration.addresses {
             if is_member && *member != own && !self.peers.contains_key(member) {
@@ -212,8 +213,9 @@ impl Peers {
         });
         peer.cluster = hello.from.cluster;
         peer.told = Some(hello.address.clone());
-        let place = peer.configured.as_deref().unwrap_or(&hello.address);
-        peer.connection.set_places(place, peer.told.as_deref(), now);
+        let endpoint = peer.configured.as_deref().unwrap_or(&hello.address);
+        peer.connection
+            .set_endpoints(endpoint, peer.told.as_deref(), now);
         peer.connection.hurry(now);
         self.refresh_hellos();
     }
@@ -227,7 +229,7 @@ impl Peers {
         self.peers.retain(|member, peer| {
             let is_speaking = speaking(*member);
             if core::mem::take(&mut peer.used) || is_speaking || peer.until == Time(0) {
-                peer.until = now + GUEST_PATIENCE;
+                peer.until = now + GUEST_IDLE_MAX;
             }
             let is_gone = !is_speaking && peer.connection.has_failed();
             peer.configured.is_some() || (now < peer.until && !is_gone)
@@ -272,7 +274,7 @@ impl Peer {
     }
 
     /// Updates the address from the latest configuration, or marks the peer as a guest if it has none.
-    fn set_place(&mut self, address: Option<&String>, now: Time) {
+    fn set_endpoint(&mut self, address: Option<&String>, now: Time) {
         if let Some(address) = address
             && self.configured.as_ref() != Some(address)
         {
@@ -313,12 +315,12 @@ mod tests {
         }
     }
 
-    fn members(places: &[(u64, &str)]) -> Configuration {
-        let ids = places.iter().map(|(node, _)| member(*node));
+    fn members(endpoints: &[(u64, &str)]) -> Configuration {
+        let ids = endpoints.iter().map(|(node, _)| member(*node));
         let mut configuration = Configuration::of_voters(ids);
-        for (node, place) in places {
-            let place = (*place).to_string();
-            configuration.addresses.insert(member(*node), place);
+        for (node, endpoint) in endpoints {
+            let endpoint = (*endpoint).to_string();
+            configuration.addresses.insert(member(*node), endpoint);
         }
         configuration
     }
@@ -332,13 +334,13 @@ mod tests {
         }
     }
 
-    fn place(peers: &Peers, node: u64) -> Option<Vec<&str>> {
+    fn endpoint(peers: &Peers, node: u64) -> Option<Vec<&str>> {
         let peer = peers.peers.get(&member(node))?;
-        Some(peer.connection.places())
+        Some(peer.connection.endpoints())
     }
 
-    fn at<const N: usize>(places: [&'static str; N]) -> Option<Vec<&'static str>> {
-        Some(places.to_vec())
+    fn at<const N: usize>(endpoints: [&'static str; N]) -> Option<Vec<&'static str>> {
+        Some(endpoints.to_vec())
     }
 
     #[test]
@@ -346,12 +348,16 @@ mod tests {
         let mut peers = Peers::new(own(7), 1, Security::default());
         let configuration = members(&[(1, "a:1"), (2, "b:1")]);
         peers.set_members(&configuration, Time(0), || Token(2));
-        assert_eq!(place(&peers, 1), None, "a node has no connection to itself");
-        assert_eq!(place(&peers, 2), at(["b:1"]));
+        assert_eq!(
+            endpoint(&peers, 1),
+            None,
+            "a node has no connection to itself"
+        );
+        assert_eq!(endpoint(&peers, 2), at(["b:1"]));
         peers.greeted(&hello(2, "b:2"), Time(0), || unreachable!("it is known"));
-        assert_eq!(place(&peers, 2), at(["b:1", "b:2"]));
+        assert_eq!(endpoint(&peers, 2), at(["b:1", "b:2"]));
         peers.set_members(&members(&[(1, "a:1"), (2, "b:3")]), Time(0), || Token(3));
-        assert_eq!(place(&peers, 2), at(["b:3", "b:2"]));
+        assert_eq!(endpoint(&peers, 2), at(["b:3", "b:2"]));
     }
 
     #[test]
@@ -361,14 +367,14 @@ mod tests {
             unreachable!("the hello has no address")
         });
         peers.greeted(&hello(2, "b:2"), Time(0), || Token(2));
-        assert_eq!(place(&peers, 2), at(["b:2"]));
+        assert_eq!(endpoint(&peers, 2), at(["b:2"]));
         let speaking = |asked| asked == member(2);
         peers.forget_guests(Time(SECOND), speaking);
         peers.forget_guests(Time(100 * SECOND), speaking);
         peers.forget_guests(Time(120 * SECOND), |_| false);
-        assert!(place(&peers, 2).is_some(), "removed too early");
+        assert!(endpoint(&peers, 2).is_some(), "removed too early");
         peers.forget_guests(Time(131 * SECOND), |_| false);
-        assert_eq!(place(&peers, 2), None);
+        assert_eq!(endpoint(&peers, 2), None);
         assert!(peers.by_token(Token(2)).is_none());
     }
 
@@ -382,11 +388,11 @@ mod tests {
         assert!(peers.addressed(member(2)).is_some());
         // A message was just sent to it.
         peers.forget_guests(Time(40 * SECOND), |_| false);
-        assert!(place(&peers, 2).is_some());
+        assert!(endpoint(&peers, 2).is_some());
         // Name resolution and reconnecting do not count as messages.
         assert!(peers.get_mut(member(2)).is_some());
         peers.forget_guests(Time(71 * SECOND), |_| false);
-        assert_eq!(place(&peers, 2), None);
+        assert_eq!(endpoint(&peers, 2), None);
     }
 
     /// Regression: a node was replaced by one with an empty disk. Its peers kept dialing the former store, and the
@@ -401,12 +407,12 @@ mod tests {
         connection.dial(Time(0), registry);
         connection.resolved("b:1", &Err("no such name".to_string()), Time(0), registry);
         peers.forget_guests(Time(SECOND), |_| false);
-        assert!(place(&peers, 2).is_some(), "it is a member");
+        assert!(endpoint(&peers, 2).is_some(), "it is a member");
         peers.set_members(&members(&[(1, "a:1")]), Time(0), || Token(3));
         peers.forget_guests(Time(SECOND), |_| true);
-        assert!(place(&peers, 2).is_some(), "it waits for a reply");
+        assert!(endpoint(&peers, 2).is_some(), "it waits for a reply");
         peers.forget_guests(Time(SECOND), |_| false);
-        assert_eq!(place(&peers, 2), None);
+        assert_eq!(endpoint(&peers, 2), None);
     }
 
     /// Regression: a new node restarted with an old configuration, and dialed former members forever.
@@ -416,8 +422,8 @@ mod tests {
         let old = members(&[(2, "b:1"), (3, "c:1")]);
         peers.set_members(&old, Time(0), || unreachable!("nobody is dialed"));
         peers.greeted(&hello(3, "c:1"), Time(0), || Token(2));
-        assert_eq!(place(&peers, 2), None);
-        assert_eq!(place(&peers, 3), at(["c:1"]), "it is the leader");
+        assert_eq!(endpoint(&peers, 2), None);
+        assert_eq!(endpoint(&peers, 3), at(["c:1"]), "it is the leader");
     }
 
     #[test]
@@ -427,7 +433,7 @@ mod tests {
         let mut alone = identity(8, 1);
         alone.member.store = StorageId(99);
         peers.set_identity(alone);
-        assert_eq!(place(&peers, 2), None);
+        assert_eq!(endpoint(&peers, 2), None);
         assert!(peers.by_token(Token(2)).is_none());
     }
 }

@@ -5,9 +5,8 @@ use std::net::IpAddr;
 
 use raft_core::{Refusal, Span, Time};
 
-use crate::base::advice::Advised;
-
 use super::incoming::IncomingError;
+use crate::base::advice::Advised;
 use crate::transport::handshake::HelloError;
 
 /// Returns how to count a connection that ended with this error; `None` if that can happen in normal operation.
@@ -31,7 +30,7 @@ pub(super) const fn refusal(error: &IncomingError) -> Option<Refusal> {
         | IncomingError::Nameless
         | IncomingError::Refused(_)
         | IncomingError::Certificate(_)
-        | IncomingError::Twins(..)
+        | IncomingError::TwoProcesses(..)
         | IncomingError::Copy(_)
         | IncomingError::Impostor { .. } => Some(Refusal::Malformed),
         IncomingError::Closed
@@ -87,7 +86,7 @@ pub(crate) fn advice(error: &IncomingError) -> String {
             "compare the certificates in the status of both nodes: one has expired, or they have different authorities"
         }
         IncomingError::Copy(_) => "stop the connecting process, and delete its data folder",
-        IncomingError::Twins(..) => {
+        IncomingError::TwoProcesses(..) => {
             "a data folder was copied: stop the process that was started on the copy, and delete the copy"
         }
         IncomingError::Certificate(_) => {

@@ -50,8 +50,8 @@ impl Subject {
         let mut tcp = Tcp::new(own, listener, 1..1_000, 1 << 20, poll.registry()).unwrap();
         let members = [1, 2].map(|node| identity(node).member);
         let mut configuration = Configuration::of_voters(members);
-        let places = [address, home.local_addr().unwrap()].map(|place| place.to_string());
-        configuration.addresses = members.into_iter().zip(places).collect();
+        let endpoints = [address, home.local_addr().unwrap()].map(|endpoint| endpoint.to_string());
+        configuration.addresses = members.into_iter().zip(endpoints).collect();
         tcp.set_members(&configuration, Time(1));
         tcp.tick(Time(1), poll.registry(), &mut Vec::new());
         Self {
@@ -101,8 +101,8 @@ impl Subject {
 
     fn turn(&mut self) {
         let mut events = Events::with_capacity(64);
-        let patience = Some(Duration::from_millis(10));
-        self.poll.poll(&mut events, patience).unwrap();
+        let timeout = Some(Duration::from_millis(10));
+        self.poll.poll(&mut events, timeout).unwrap();
         let (registry, now) = (self.poll.registry(), self.now);
         let mut found = Vec::new();
         for event in &events {
@@ -124,11 +124,11 @@ fn check_copy(subject: &mut Subject, copy: ([u8; 4], u16)) {
         streams.push(subject.connect(copy.0, copy.1));
     }
     let open = subject.tcp.incoming.values_mut();
-    let places = open.map(|incoming| {
+    let endpoints = open.map(|incoming| {
         let host = incoming.stream().peer_addr().unwrap().ip();
         (host, incoming.situation.port)
     });
-    assert_eq!(places.collect::<Vec<_>>(), [(HOME.into(), port)]);
+    assert_eq!(endpoints.collect::<Vec<_>>(), [(HOME.into(), port)]);
     let mut said = Vec::new();
     // The connection may be reset after the message.
     let _ = streams.pop().unwrap().read_to_end(&mut said);

@@ -11,7 +11,7 @@ use crate::net::stream::Security;
 use crate::types::status::CertificateStatus;
 
 /// Time limit for connecting to a node, and for its answer.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of the latest attempt to connect with changed files.
 #[derive(Debug, Default)]
@@ -37,10 +37,10 @@ impl Reconnection {
         self.files = Some(files);
         if have_changed || self.failure.is_some() {
             for address in security.peers() {
-                let stream = TcpStream::connect_timeout(&address, PATIENCE);
+                let stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT);
                 match stream
                     .map_err(AskError::from)
-                    .and_then(|stream| ask(stream, security, PATIENCE))
+                    .and_then(|stream| ask(stream, security, PROBE_TIMEOUT))
                 {
                     Ok(_) => {
                         self.failure = None;

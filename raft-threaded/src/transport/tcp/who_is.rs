@@ -65,12 +65,12 @@ pub(super) struct AskOverTcp {
 }
 
 impl Inquiry for AskOverTcp {
-    fn who_is(&self, address: &str, patience: Duration) -> Result<Introduction, AskError> {
+    fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError> {
         let security = self.security.clone();
         self.names
-            .reach(address, patience.into(), move |address, patience| {
-                let stream = TcpStream::connect_timeout(&address, patience)?;
-                ask(stream, &security, patience)
+            .reach(address, timeout.into(), move |address, timeout| {
+                let stream = TcpStream::connect_timeout(&address, timeout)?;
+                ask(stream, &security, timeout)
             })
     }
 }
@@ -79,10 +79,10 @@ impl Inquiry for AskOverTcp {
 pub(crate) fn ask(
     stream: TcpStream,
     security: &Security,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Introduction, AskError> {
-    let until = clock::after(patience);
-    stream.set_write_timeout(Some(patience))?;
+    let until = clock::after(timeout);
+    stream.set_write_timeout(Some(timeout))?;
     let mut stream = security.inquire(stream)?;
     stream.write_all(&small_frame(&Opening::WhoAreYou.encode()))?;
     let mut buffer = BytesMut::new();

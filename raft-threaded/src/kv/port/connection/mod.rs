@@ -19,7 +19,7 @@ use raft_core::{RequestId, Time};
 
 use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
 use crate::net::client_memory::Use;
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use crate::runtime::request::Request;
 
 use self::access::{Access, Standing};
@@ -60,7 +60,7 @@ const PENDING_MAX: usize = 4_096;
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) id: u64,
-    stream: Wire<TcpStream>,
+    stream: Stream<TcpStream>,
     /// The client's address.
     pub(crate) from: SocketAddr,
     input: BytesMut,
@@ -155,7 +155,7 @@ pub(super) fn is_near(from: SocketAddr, socket: &TcpStream) -> bool {
 impl Connection {
     pub(crate) fn new(
         id: u64,
-        stream: Wire<TcpStream>,
+        stream: Stream<TcpStream>,
         from: SocketAddr,
         limits: Limits,
         standing: Standing,

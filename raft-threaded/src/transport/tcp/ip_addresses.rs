@@ -10,16 +10,16 @@ use rustix::io::Errno;
 
 use crate::net::dns::{Found, renew};
 
-/// The IP addresses of all places of one peer.
+/// The IP addresses of all endpoints of one peer.
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
-    /// By place: `host:port`.
+    /// By endpoint: `host:port`.
     hosts: BTreeMap<String, Host>,
     /// Results of the latest connections. Addresses without a result are absent.
-    signs: BTreeMap<SocketAddr, Sign>,
+    signs: BTreeMap<SocketAddr, Outcome>,
 }
 
-/// One place of a peer.
+/// One endpoint of a peer.
 #[derive(Debug, Default)]
 struct Host {
     addresses: Vec<SocketAddr>,
@@ -31,7 +31,7 @@ struct Host {
 
 /// The result of the latest connection to an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sign {
+enum Outcome {
     /// The machine refuses connections: no process listens there.
     Refused,
     /// This machine cannot send to the address, and never reached it: for example, one without IPv6 to an IPv6 address.
@@ -41,34 +41,38 @@ enum Sign {
 }
 
 impl Addresses {
-    /// Returns the current address of a place, if any is known.
-    pub(super) fn now(&mut self, place: &str) -> Option<SocketAddr> {
-        let host = self.host(place);
+    /// Returns the current address of an endpoint, if any is known.
+    pub(super) fn now(&mut self, endpoint: &str) -> Option<SocketAddr> {
+        let host = self.host(endpoint);
         host.addresses.get(host.at).copied()
     }
 
-    /// Returns whether a place has this IP address, as far as it is known.
-    pub(super) fn has(&self, place: &str, ip: IpAddr) -> bool {
-        let addresses = self.hosts.get(place).map(|host| &host.addresses);
+    /// Returns whether an endpoint has this IP address, as far as it is known.
+    pub(super) fn has(&self, endpoint: &str, ip: IpAddr) -> bool {
+        let addresses = self.hosts.get(endpoint).map(|host| &host.addresses);
         let mut addresses = addresses.into_iter().flatten();
         addresses.any(|address| address.ip().to_canonical() == ip.to_canonical())
     }
 
-    /// Returns how many addresses a place has.
-    pub(super) fn count(&self, place: &str) -> usize {
-        self.hosts.get(place).map_or(0, |host| host.addresses.len())
+    /// Returns how many addresses an endpoint has.
+    pub(super) fn count(&self, endpoint: &str) -> usize {
+        self.hosts
+            .get(endpoint)
+            .map_or(0, |host| host.addresses.len())
     }
 
-    fn host(&mut self, place: &str) -> &mut Host {
-        self.hosts.entry(place.to_string()).or_insert_with(|| Host {
-            addresses: place.parse().into_iter().collect(),
-            ..Host::default()
-        })
+    fn host(&mut self, endpoint: &str) -> &mut Host {
+        self.hosts
+            .entry(endpoint.to_string())
+            .or_insert_with(|| Host {
+                addresses: endpoint.parse().into_iter().collect(),
+                ..Host::default()
+            })
     }
 
-    /// Moves on to the next address of a place. Returns false after the last one.
-    pub(super) fn next(&mut self, place: &str) -> bool {
-        let host = self.host(place);
+    /// Moves on to the next address of an endpoint. Returns false after the last one.
+    pub(super) fn next(&mut self, endpoint: &str) -> bool {
+        let host = self.host(endpoint);
         host.at += 1;
         if host.at >= host.addresses.len() {
             host.at = 0;
@@ -76,16 +80,16 @@ impl Addresses {
         host.at > 0
     }
 
-    /// Returns whether a lookup has to be started, because the place is a name and none is in progress.
-    pub(super) fn begin_lookup(&mut self, place: &str) -> bool {
-        let is_name = place.parse::<SocketAddr>().is_err();
-        is_name && !core::mem::replace(&mut self.host(place).looking, true)
+    /// Returns whether a lookup has to be started, because the endpoint is a name and none is in progress.
+    pub(super) fn begin_lookup(&mut self, endpoint: &str) -> bool {
+        let is_name = endpoint.parse::<SocketAddr>().is_err();
+        is_name && !core::mem::replace(&mut self.host(endpoint).looking, true)
     }
 
     /// Records the result of a lookup. Returns whether the current address has changed, because there was none or the
     /// name no longer has it.
-    pub(super) fn end_lookup(&mut self, place: &str, found: &Found) -> bool {
-        let Some(host) = self.hosts.get_mut(place) else {
+    pub(super) fn end_lookup(&mut self, endpoint: &str, found: &Found) -> bool {
+        let Some(host) = self.hosts.get_mut(endpoint) else {
             // The peer has moved in the meantime.
             return false;
         };
@@ -106,9 +110,10 @@ impl Addresses {
         host.addresses.get(host.at).copied() != now
     }
 
-    /// Forgets places where the peer is no longer looked for.
-    pub(super) fn keep(&mut self, places: &[String]) {
-        self.hosts.retain(|place, _| places.contains(place));
+    /// Forgets endpoints where the peer is no longer looked for.
+    pub(super) fn keep(&mut self, endpoints: &[String]) {
+        self.hosts
+            .retain(|endpoint, _| endpoints.contains(endpoint));
         let hosts = &self.hosts;
         let is_known =
             |address: &SocketAddr| hosts.values().any(|host| host.addresses.contains(address));
@@ -118,20 +123,20 @@ impl Addresses {
     /// Records that an address accepted a connection. Earlier refusals of others are outdated.
     pub(super) fn accepted(&mut self, address: SocketAddr) {
         self.signs.clear();
-        self.signs.insert(address, Sign::Reached);
+        self.signs.insert(address, Outcome::Reached);
     }
 
     /// Records that a connection to an address failed or ended.
     pub(super) fn failed(&mut self, address: SocketAddr, error: &io::Error) {
         let before = self.signs.get(&address);
-        let was_reached = matches!(before, Some(Sign::Reached | Sign::Refused));
+        let was_reached = matches!(before, Some(Outcome::Reached | Outcome::Refused));
         // A rejection by the peer itself has no system error code.
         let sign = match Errno::from_io_error(error) {
-            Some(Errno::CONNREFUSED) => Some(Sign::Refused),
+            Some(Errno::CONNREFUSED) => Some(Outcome::Refused),
             // Otherwise the network has failed.
-            _ if was_reached => Some(Sign::Reached),
+            _ if was_reached => Some(Outcome::Reached),
             Some(Errno::NETUNREACH | Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) => {
-                Some(Sign::NoRoute)
+                Some(Outcome::NoRoute)
             }
             _ => None,
         };
@@ -141,21 +146,22 @@ impl Addresses {
         };
     }
 
-    /// Returns whether the peer's process has ended: all addresses of these places refuse connections, apart from those
+    /// Returns whether the peer's process has ended: all addresses of these endpoints refuse connections, apart from those
     /// that do not exist for this machine.
-    pub(super) fn all_refuse(&self, places: &[String]) -> bool {
-        let host = |place| self.hosts.get(place);
-        let mut addresses = places
+    pub(super) fn all_refuse(&self, endpoints: &[String]) -> bool {
+        let host = |endpoint| self.hosts.get(endpoint);
+        let mut addresses = endpoints
             .iter()
             .filter_map(host)
             .flat_map(|host| &host.addresses);
         let sign = |address| self.signs.get(address);
-        let is_known = places.iter().all(|place| self.count(place) > 0);
+        let is_known = endpoints.iter().all(|endpoint| self.count(endpoint) > 0);
         is_known
             && addresses
                 .clone()
-                .any(|address| sign(address) == Some(&Sign::Refused))
-            && addresses.all(|address| matches!(sign(address), Some(Sign::Refused | Sign::NoRoute)))
+                .any(|address| sign(address) == Some(&Outcome::Refused))
+            && addresses
+                .all(|address| matches!(sign(address), Some(Outcome::Refused | Outcome::NoRoute)))
     }
 }
 
@@ -182,20 +188,20 @@ mod tests {
 
     #[test]
     fn a_process_has_ended_if_every_address_refuses() {
-        let (mut addresses, [one, other], places) = subject();
+        let (mut addresses, [one, other], endpoints) = subject();
         addresses.failed(one, &system_error(Errno::CONNREFUSED));
-        assert!(!addresses.all_refuse(&places));
+        assert!(!addresses.all_refuse(&endpoints));
         addresses.failed(
             other,
             &io::Error::new(io::ErrorKind::ConnectionRefused, "said by a peer"),
         );
-        assert!(!addresses.all_refuse(&places), "a process has answered");
+        assert!(!addresses.all_refuse(&endpoints), "a process has answered");
         addresses.failed(other, &system_error(Errno::CONNREFUSED));
-        assert!(addresses.all_refuse(&places));
+        assert!(addresses.all_refuse(&endpoints));
         addresses.accepted(one);
         addresses.failed(one, &system_error(Errno::CONNREFUSED));
         assert!(
-            !addresses.all_refuse(&places),
+            !addresses.all_refuse(&endpoints),
             "the other refusal is outdated"
         );
     }
@@ -203,21 +209,21 @@ mod tests {
     /// Many machines have no IPv6, and many names have an IPv6 address.
     #[test]
     fn an_address_without_a_route_is_ignored() {
-        let (mut addresses, [one, other], places) = subject();
+        let (mut addresses, [one, other], endpoints) = subject();
         addresses.failed(other, &system_error(Errno::NETUNREACH));
-        assert!(!addresses.all_refuse(&places));
+        assert!(!addresses.all_refuse(&endpoints));
         addresses.failed(one, &system_error(Errno::CONNREFUSED));
-        assert!(addresses.all_refuse(&places));
+        assert!(addresses.all_refuse(&endpoints));
     }
 
     #[test]
     fn network_errors_do_not_show_that_the_process_ended() {
-        let (mut addresses, [one, other], places) = subject();
+        let (mut addresses, [one, other], endpoints) = subject();
         addresses.accepted(one);
         addresses.failed(other, &system_error(Errno::CONNREFUSED));
         for errno in [Errno::TIMEDOUT, Errno::NETUNREACH] {
             addresses.failed(one, &system_error(errno));
-            assert!(!addresses.all_refuse(&places), "{errno}");
+            assert!(!addresses.all_refuse(&endpoints), "{errno}");
         }
     }
 
