@@ -6,7 +6,8 @@ use std::time::Duration;
 use raft_core::Identity;
 
 use crate::kv::resp::Limits;
-use crate::server::{Server, ServerOptions, listen};
+use crate::net::listener::listen;
+use crate::server::{Server, ServerOptions};
 use crate::types::error::{ClientError, StartError, StopError};
 use crate::types::status::ServerStatus;
 

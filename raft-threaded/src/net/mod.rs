@@ -5,6 +5,7 @@ pub(crate) mod client_memory;
 pub(crate) mod dial;
 pub(crate) mod dns;
 pub(crate) mod frame;
+pub(crate) mod listener;
 pub(crate) mod password;
 pub(crate) mod socket_options;
 pub(crate) mod stream;

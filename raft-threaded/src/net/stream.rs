@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{self, IoSlice, Read, Write};
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -87,6 +87,17 @@ impl Security {
     /// Wraps a connection from a client, which need not authenticate.
     pub(crate) fn accept_client<S>(&self, socket: S) -> io::Result<Stream<S>> {
         self.wrap(socket, Keys::accept_client)
+    }
+}
+
+/// Performs an operation on a non-blocking socket, again if a signal interrupts it. Returns `None` if it would block.
+pub(crate) fn non_blocking<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<Option<T>> {
+    loop {
+        match call() {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
+            result => return result.map(Some),
+        }
     }
 }
 
@@ -186,6 +197,11 @@ impl<S: Write> Write for Stream<S> {
 }
 
 impl<S: Read + Write> Stream<S> {
+    /// Reads once from a non-blocking socket. Returns `None` if nothing has arrived, and zero at the end of the stream.
+    pub(crate) fn try_read(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        non_blocking(|| self.read(buffer))
+    }
+
     /// Completes the TLS handshake on a blocking socket.
     pub(crate) fn shake_hands(&mut self) -> io::Result<()> {
         match &mut self.session {

@@ -1,6 +1,6 @@
 //! A non-blocking connection with frames in both directions, for servers and clients.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Write};
 
 use bytes::{Buf, BytesMut};
 use mio::event::Event;
@@ -8,7 +8,7 @@ use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 
 use crate::net::frame::{FRAME_HEADER_BYTES, first_length};
-use crate::net::stream::Stream;
+use crate::net::stream::{Stream, non_blocking};
 
 /// The largest output buffer that is kept for later.
 const KEPT_BYTES: usize = 64 << 10;
@@ -61,49 +61,32 @@ impl Framed {
     ///
     /// If the connection has failed. `InvalidData` means that the TLS handshake did.
     pub(super) fn read(&mut self, scratch: &mut [u8], input: &mut BytesMut) -> io::Result<usize> {
-        loop {
-            match self.stream.read(scratch) {
-                Ok(0) => {
-                    self.has_ended = true;
-                    return Ok(0);
-                }
-                Ok(count) => {
-                    input.extend_from_slice(&scratch[..count]);
-                    return Ok(count);
-                }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.is_readable = false;
-                    return Ok(0);
-                }
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => {
-                    self.has_ended = true;
-                    return Err(error);
-                }
-            }
-        }
+        let read = self.stream.try_read(scratch);
+        self.has_ended |= matches!(read, Ok(Some(0)) | Err(_));
+        let Some(count) = read? else {
+            self.is_readable = false;
+            return Ok(0);
+        };
+        input.extend_from_slice(&scratch[..count]);
+        Ok(count)
     }
 
     /// Writes output until the socket is full. Returns the number of bytes.
     pub(super) fn flush(&mut self) -> io::Result<usize> {
         let mut written = 0;
-        while self.is_writable && (!self.output.is_empty() || self.stream.has_unsent()) {
+        while self.is_writable && !self.is_flushed() {
             let write = if self.output.is_empty() {
-                self.stream.flush().map(|()| 0)
+                non_blocking(|| self.stream.flush().map(|()| 0))
             } else {
-                self.stream.write(&self.output)
+                non_blocking(|| self.stream.write(&self.output))
             };
-            match write {
-                Ok(count) => {
+            self.has_ended |= write.is_err();
+            match write? {
+                Some(count) => {
                     self.forget(count);
                     written += count;
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_writable = false,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => {
-                    self.has_ended = true;
-                    return Err(error);
-                }
+                None => self.is_writable = false,
             }
         }
         if self.output.is_empty() && self.output.capacity() > KEPT_BYTES {

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 use mio::Registry;
-use mio::net::TcpListener;
 use raft_core::replica::{RequestError, StateMachine};
 use raft_core::wal::{Wal, WalOptions};
 use raft_core::{Configuration, Identity, Options, Rejection, Restored, TransferRefusal, Versions};
@@ -26,6 +25,7 @@ use tracing::{info, warn};
 use crate::base::clock;
 use crate::base::inbox::{self, Wakeup};
 use crate::base::random::random;
+use crate::net::listener::listen;
 use crate::net::stream::Security;
 #[cfg(feature = "tls")]
 use crate::net::tls::TlsOptions;
@@ -543,16 +543,4 @@ fn warn_of_addresses(members: &Configuration, transport: &dyn Transport) {
 fn latest(restored: &Restored) -> Arc<Configuration> {
     let newest = restored.configurations.last();
     newest.map_or_else(|| restored.configuration.clone(), |(_, c)| c.clone())
-}
-
-/// Binds a listener, or returns an error that names the address and its purpose.
-pub(crate) fn listen(
-    address: SocketAddr,
-    purpose: &'static str,
-) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).map_err(|error| StartError::Listen {
-        address,
-        purpose,
-        error,
-    })
 }

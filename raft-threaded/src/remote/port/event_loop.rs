@@ -23,6 +23,7 @@ use crate::base::clock;
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
 use crate::net::client_memory::Budget;
+use crate::net::listener::{accept, listen};
 use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
 use crate::remote::framed::Framed;
@@ -34,7 +35,6 @@ use crate::runtime::group::calls::Call;
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::request;
 use crate::server::client::futures::AsyncClient;
-use crate::server::listen;
 use crate::server::ports::Counts;
 use crate::types::error::{ClientError, StartError};
 use crate::types::retry::Failure;
@@ -217,18 +217,14 @@ where
 
     fn accept(&mut self) {
         while self.accept_at.is_some_and(|at| at <= self.now) {
-            match self.listener.accept() {
-                Ok((socket, from)) => {
+            match accept(&self.listener) {
+                Ok(Some((socket, from))) => {
                     if let Err(error) = self.set_up(socket, from) {
                         warn!(client = %from, %error, "cannot set up a client connection");
                     }
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.accept_at = None,
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::Interrupted | ErrorKind::ConnectionAborted
-                    ) => {}
+                Ok(None) => self.accept_at = None,
+                Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     if (self.refusals).allows(None, error.to_string(), self.now) {
                         warn!(%error, "cannot accept a client; trying again");

@@ -1,6 +1,6 @@
 //! An accepted connection: authenticates the dialer and receives its messages.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::IpAddr;
 
 use bytes::{Bytes, BytesMut};
@@ -139,29 +139,17 @@ impl Incoming {
     ) -> Result<Turn, IncomingError> {
         let mut taken = 0;
         while taken < TURN_BYTES {
-            let read = match self.stream.read(scratch) {
-                Ok(0) => return Err(IncomingError::Closed),
-                Ok(count) => {
-                    taken += count;
-                    self.buffer.extend_from_slice(&scratch[..count]);
-                    count
-                }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Turn::Done),
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            let read = match self.stream.try_read(scratch) {
+                Ok(None) => return Ok(Turn::Done),
+                Ok(Some(0)) => return Err(IncomingError::Closed),
+                Ok(Some(count)) => count,
                 Err(error) if error.kind() == ErrorKind::InvalidData => {
-                    let error = error.to_string();
-                    return Err(if self.stream.found_plain_data() {
-                        IncomingError::Unsafe(error)
-                    } else if self.stream.was_refused() {
-                        IncomingError::Refused(error)
-                    } else if error == NO_CERTIFICATE {
-                        IncomingError::Nameless
-                    } else {
-                        IncomingError::Distrusted(error)
-                    });
+                    return Err(self.explain_tls(error.to_string()));
                 }
                 Err(error) => return Err(error.into()),
             };
+            taken += read;
+            self.buffer.extend_from_slice(&scratch[..read]);
             self.check_magic()?;
             loop {
                 let limit = self.limit(frame_bytes_max);
@@ -192,6 +180,18 @@ impl Incoming {
             _ if self.from.is_none() => IncomingError::Frame(error),
             FrameError::TooLong { limit, .. } => IncomingError::TooLong(limit),
             FrameError::Checksum { .. } => IncomingError::Damaged,
+        }
+    }
+
+    fn explain_tls(&self, error: String) -> IncomingError {
+        if self.stream.found_plain_data() {
+            IncomingError::Unsafe(error)
+        } else if self.stream.was_refused() {
+            IncomingError::Refused(error)
+        } else if error == NO_CERTIFICATE {
+            IncomingError::Nameless
+        } else {
+            IncomingError::Distrusted(error)
         }
     }
 

@@ -3,6 +3,7 @@
 //! Each of the [`peers`] has an [`outgoing`] connection for sending, and an [`incoming`] one for receiving.
 
 mod address_order;
+mod backoff;
 mod copied_store;
 mod incoming;
 mod ip_addresses;
@@ -15,7 +16,6 @@ pub(crate) mod tls_probe;
 pub(crate) mod who_is;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 
 use mio::event::Event;
 use mio::net::TcpListener;
@@ -35,6 +35,7 @@ use super::{Contact, Inquiry, Transport, TransportEvent};
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::{Found, Names};
 use crate::net::frame::Encoder;
+use crate::net::listener::accept;
 use crate::net::socket_options::keep_alive;
 use crate::net::stream::Security;
 use crate::types::address::{InvalidAddress, parse_address};
@@ -372,8 +373,8 @@ impl Tcp {
     fn accept(&mut self, now: Time, registry: &Registry) {
         let failed = core::mem::take(&mut self.accept_again);
         loop {
-            match self.listener.accept() {
-                Ok((mut stream, address)) => {
+            match accept(&self.listener) {
+                Ok(Some((mut stream, address))) => {
                     if self.incoming.len() >= INCOMING_MAX && !self.evict_stranger(now, registry) {
                         warn!(%address, "rejected a connection: {INCOMING_MAX} are already open");
                         continue;
@@ -389,8 +390,7 @@ impl Tcp {
                         self.ready.insert(token);
                     }
                 }
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                Ok(None) => return,
                 Err(error) => {
                     if !failed {
                         warn!(%error, "cannot accept a peer's connection; trying again");
@@ -459,48 +459,30 @@ impl Tcp {
             return;
         };
         let address = incoming.stream().peer_addr().ok();
-        match error {
-            IncomingError::Closed
-            | IncomingError::Told
-            | IncomingError::Silent
-            | IncomingError::Io(_) => {
-                if let Some(member) = incoming.from {
-                    let node = member.node.0;
-                    // Over a bad link, this would be logged every few seconds.
-                    if self.refusals.allows(None, format!("{node}: {error}"), now) {
-                        info!(node, %error, "a peer's connection ended");
-                    } else {
-                        debug!(node, %error, "a peer's connection ended");
-                    }
+        if refusal(error).is_none() {
+            if let Some(member) = incoming.from {
+                let node = member.node.0;
+                // Over a bad link, this would be logged every few seconds.
+                if self.refusals.allows(None, format!("{node}: {error}"), now) {
+                    info!(node, %error, "a peer's connection ended");
+                } else {
+                    debug!(node, %error, "a peer's connection ended");
                 }
             }
-            IncomingError::Frame(_)
-            | IncomingError::TooLong(_)
-            | IncomingError::Damaged
-            | IncomingError::Hello(_)
-            | IncomingError::Decode(_)
-            | IncomingError::Unsafe(_)
-            | IncomingError::Distrusted(_)
-            | IncomingError::Nameless
-            | IncomingError::Refused(_)
-            | IncomingError::Certificate(_)
-            | IncomingError::TwoProcesses(..)
-            | IncomingError::Copy(_)
-            | IncomingError::Impostor { .. } => {
-                let from = address.map(|address| address.ip());
-                if let Some(machine) = from {
-                    self.rejected.note(machine, error.to_string(), now);
-                }
-                // One line is enough for both processes.
-                let from = from.filter(|_| !matches!(error, IncomingError::TwoProcesses(..)));
-                if self.refusals.allows(from, error.to_string(), now) {
-                    let next = advice(error);
-                    let address = address.map(display);
-                    if matches!(error, IncomingError::Refused(_)) {
-                        warn!(address, %error, next, "a peer rejected a connection");
-                    } else {
-                        warn!(address, %error, next, "rejected a connection");
-                    }
+        } else {
+            let from = address.map(|address| address.ip());
+            if let Some(machine) = from {
+                self.rejected.note(machine, error.to_string(), now);
+            }
+            // One line is enough for both processes.
+            let from = from.filter(|_| !matches!(error, IncomingError::TwoProcesses(..)));
+            if self.refusals.allows(from, error.to_string(), now) {
+                let next = advice(error);
+                let address = address.map(display);
+                if matches!(error, IncomingError::Refused(_)) {
+                    warn!(address, %error, next, "a peer rejected a connection");
+                } else {
+                    warn!(address, %error, next, "rejected a connection");
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! The outgoing connection to one peer: connecting with backoff, sending, and detecting that the peer is down.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use raft_core::{NodeId, Span, Time};
 use tracing::{debug, info, warn};
 
 use super::address_order::AddressOrder;
+use super::backoff::Backoff;
 use super::ip_addresses::Addresses;
 use super::link_health::{Lossy, Unanswered};
 use super::send_queue::Queue;
@@ -21,11 +22,6 @@ use crate::net::frame::{Encoded, FrameError, small_frame, take_frame};
 use crate::net::socket_options::{give_up, keep_alive};
 use crate::net::stream::{Security, Stream};
 
-/// Initial backoff after a connection ended. It is short because a leader whose process has ended should be detected
-/// soon.
-const BACKOFF_MIN: Span = Span(2_000_000);
-/// Maximum backoff.
-const BACKOFF_MAX: Span = Span(1_000_000_000);
 /// Time limit for looking up a name, and for connecting to one of its addresses after another.
 const CONNECT_TIMEOUT: Span = Span(2_000_000_000);
 /// The least time for an attempt to connect to one of several addresses.
@@ -55,7 +51,7 @@ pub(super) struct Outgoing {
     guard: (NodeId, Security),
     hello: Bytes,
     state: State,
-    backoff: Span,
+    backoff: Backoff,
     /// Whether [`Outgoing::is_down_now`] has already reported the peer.
     down_said: bool,
     queue: Queue,
@@ -145,7 +141,7 @@ impl Outgoing {
             guard,
             hello: Bytes::new(),
             state: State::Idle(Time(0)),
-            backoff: BACKOFF_MIN,
+            backoff: Backoff::INITIAL,
             down_said: false,
             queue: Queue::default(),
             told: Vec::new(),
@@ -203,7 +199,7 @@ impl Outgoing {
     /// Reconnects as soon as possible.
     fn start_over(&mut self) {
         self.state = State::Idle(Time(0));
-        self.backoff = BACKOFF_MIN;
+        self.backoff = Backoff::INITIAL;
         self.queue.clear();
     }
 
@@ -469,7 +465,7 @@ impl Outgoing {
             *settled = true;
             self.failure = None;
             self.endpoints.lasted();
-            self.backoff = BACKOFF_MIN;
+            self.backoff = Backoff::INITIAL;
             if !core::mem::take(&mut self.told).is_empty() {
                 info!(peer = self.endpoints.now(), "connected");
             }
@@ -520,9 +516,10 @@ impl Outgoing {
         };
         let mut chunk = [0; 512];
         let error = loop {
-            match stream.read(&mut chunk) {
-                Ok(0) => break ErrorKind::ConnectionReset.into(),
-                Ok(count) => {
+            match stream.try_read(&mut chunk) {
+                Ok(None) => return true,
+                Ok(Some(0)) => break ErrorKind::ConnectionReset.into(),
+                Ok(Some(count)) => {
                     refusal.extend_from_slice(&chunk[..count]);
                     match take_frame(refusal, REFUSAL_BYTES_MAX) {
                         Ok(None) => {}
@@ -539,9 +536,7 @@ impl Outgoing {
                         }
                     }
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return true,
                 Err(error) if error.kind() == ErrorKind::NotConnected => return true,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => break error,
             }
         };
@@ -588,9 +583,7 @@ impl Outgoing {
             }
             self.endpoints.next();
         }
-        self.state = State::Idle(now + self.backoff);
-        // No jitter is needed, because the members' attempts are not synchronized.
-        self.backoff = Span((self.backoff.0 * 2).min(BACKOFF_MAX.0));
+        self.state = State::Idle(now + self.backoff.next());
     }
 
     /// Closes the connection, if there is one, and drops the queue.
