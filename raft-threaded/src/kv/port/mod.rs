@@ -8,7 +8,7 @@ mod expiry_timer;
 pub(crate) mod optimistic;
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::SocketAddr;
 
 use mio::event::Event;
@@ -23,6 +23,7 @@ use crate::base::log_limit::LogLimit;
 use crate::base::request_map::RequestMap;
 use crate::kv::resp::{Limits, Reply};
 use crate::net::client_memory::Excess;
+use crate::net::listener::accept;
 use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
 use crate::runtime::front::{FRONT_TOKENS, Front, Served};
@@ -145,13 +146,12 @@ impl RespFront {
     fn accept(&mut self, registry: &Registry) {
         self.accept_again = false;
         loop {
-            match self.listener.accept() {
-                Ok((stream, from)) => {
+            match accept(&self.listener) {
+                Ok(Some((stream, from))) => {
                     self.accept_failed = false;
                     self.welcome(stream, from, registry);
                 }
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                Ok(None) => return,
                 Err(error) => {
                     if !core::mem::replace(&mut self.accept_failed, true) {
                         warn!(%error, "cannot accept a client connection; trying again");

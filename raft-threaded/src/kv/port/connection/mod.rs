@@ -10,7 +10,7 @@ pub(crate) mod logged_reads;
 mod output;
 mod reply_order;
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr};
 
 use bytes::{Bytes, BytesMut};
@@ -356,9 +356,9 @@ impl Connection {
         };
         while self.readable && bytes < enough {
             let most = scratch.len().min(enough - bytes);
-            match self.stream.read(&mut scratch[..most]) {
-                Ok(0) => (self.readable, self.ended) = (false, true),
-                Ok(count) => {
+            match self.stream.try_read(&mut scratch[..most]) {
+                Ok(Some(0)) => (self.readable, self.ended) = (false, true),
+                Ok(Some(count)) => {
                     (bytes, self.active) = (bytes + count, now);
                     if self.cut.is_none() {
                         self.input.extend_from_slice(&scratch[..count]);
@@ -367,8 +367,7 @@ impl Connection {
                     // A partly filled buffer means that the socket is drained, which saves a call to find out.
                     self.readable = count == most || self.ending || self.stream.is_encrypted();
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.readable = false,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Ok(None) => self.readable = false,
                 Err(error) => {
                     if error.kind() == ErrorKind::InvalidData {
                         // An unencrypted client can read this. A TLS client has received a TLS alert.
