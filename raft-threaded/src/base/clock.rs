@@ -36,3 +36,9 @@ pub(crate) fn span(duration: Duration) -> Span {
 pub(crate) fn after(period: Duration) -> Time {
     now() + span(period)
 }
+
+/// Blocks for a pause between attempts. Where there is an event to wait for, wait for that instead.
+#[expect(clippy::disallowed_methods, reason = "the only place that sleeps")]
+pub(crate) fn sleep(pause: Duration) {
+    std::thread::sleep(pause);
+}

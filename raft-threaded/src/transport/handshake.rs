@@ -256,6 +256,7 @@ mod tests {
     use raft_core::{NodeId, StorageId};
 
     use super::*;
+    use crate::transport::fixtures;
 
     const NODE: Member = Member {
         node: NodeId(4),
@@ -271,11 +272,15 @@ mod tests {
     }
 
     fn hello(cluster: u128, to: Member) -> Hello {
-        Hello {
-            from: identity(cluster, Member::default()),
-            boot: Boot(1),
-            to,
-            address: "db1:7101".to_string(),
+        let from = identity(cluster, Member::default());
+        fixtures::hello(from, to, "db1:7101")
+    }
+
+    fn introduction(versions: Versions) -> Introduction {
+        Introduction {
+            identity: identity(7, NODE),
+            boot: Boot(3),
+            versions,
         }
     }
 
@@ -312,11 +317,7 @@ mod tests {
         };
         let bytes = opening.encode_with(situation);
         assert_eq!(Opening::decode(&bytes), Ok((opening, situation)));
-        let introduction = Introduction {
-            identity: identity(7, NODE),
-            boot: Boot(3),
-            versions: Versions::of_program(2),
-        };
+        let introduction = introduction(Versions::of_program(2));
         assert_eq!(
             Introduction::decode(&introduction.encode()),
             Ok(introduction)
@@ -326,11 +327,7 @@ mod tests {
     /// Nodes of the first release send no versions, and ignore them.
     #[test]
     fn an_introduction_of_minor_version_0_has_no_versions() {
-        let introduction = Introduction {
-            identity: identity(7, NODE),
-            boot: Boot(3),
-            versions: Versions::default(),
-        };
+        let introduction = introduction(Versions::default());
         let mut bytes = encode(&introduction);
         bytes[10] = 0;
         assert_eq!(Introduction::decode(&bytes), Ok(introduction));
@@ -360,11 +357,7 @@ mod tests {
 
     #[test]
     fn altered_greetings_are_refused_or_survive_encoding() {
-        let introduction = Introduction {
-            identity: identity(7, NODE),
-            boot: Boot(3),
-            versions: Versions::of_program(2),
-        };
+        let introduction = introduction(Versions::of_program(2));
         let valid = [
             Opening::Peer(hello(7, NODE)).encode(),
             introduction.encode(),

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use raft_core::{ClusterId, Identity, Member, MemberChange, Versions};
+use raft_core::{ClusterId, Identity, Member, MemberChange, NodeId, Versions};
 
 use crate::base::clock;
-use crate::transport::Inquiry;
 use crate::transport::tcp::who_is::AskError;
+use crate::transport::{Inquiry, Introduction};
 use crate::types::error::JoinerError;
 use crate::types::membership::{Joiner, Move, MoveError, Part};
 
@@ -17,6 +17,26 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Time limit for the answer of a node to itself.
 const SELF_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Reasons why the expected node was not found at an address.
+enum Miss {
+    Ask(AskError),
+    OtherNode(NodeId),
+}
+
+/// Asks once for the identity at an address, and checks that it belongs to `node`. Blocks while it waits.
+fn probe(
+    inquiry: &dyn Inquiry,
+    node: NodeId,
+    address: &str,
+    timeout: Duration,
+) -> Result<Introduction, Miss> {
+    let introduction = inquiry.who_is(address, timeout).map_err(Miss::Ask)?;
+    match introduction.identity.member.node {
+        found if found == node => Ok(introduction),
+        found => Err(Miss::OtherNode(found)),
+    }
+}
+
 impl Move {
     /// Checks that `member` answers at the new address. Blocks while it waits for the answer.
     pub(crate) fn ask(
@@ -24,65 +44,57 @@ impl Move {
         inquiry: &dyn Inquiry,
         member: Identity,
     ) -> Result<MemberChange, MoveError> {
-        let (node, address) = (self.node, self.address.clone());
-        match inquiry.who_is(&address, IDENTIFY_TIMEOUT) {
-            Ok(introduction) => self.compare(member, introduction.identity),
-            Err(AskError::Io(error)) => {
-                let error = error.to_string();
-                Err(MoveError::Silent {
-                    node,
-                    address,
-                    error,
-                })
-            }
-            Err(AskError::Strange(error) | AskError::Untrusted(error)) => {
-                Err(MoveError::NotAPeer {
-                    node,
-                    address,
-                    error,
-                })
-            }
-        }
+        let answer = probe(inquiry, self.node, &self.address, IDENTIFY_TIMEOUT);
+        self.check(member, answer).map(|()| self.change())
     }
 
     /// Checks that nobody else answers at the address of the node itself, which has the identity `own`. The node need not
     /// reach itself there: an address may lead to it only from outside, and only peers check certificates.
     pub(crate) fn ask_itself(&self, inquiry: &dyn Inquiry, own: Identity) -> Result<(), MoveError> {
-        match inquiry.who_is(&self.address, SELF_TIMEOUT) {
-            Ok(introduction) => self.compare(own, introduction.identity).map(drop),
-            Err(AskError::Strange(error)) => Err(MoveError::NotAPeer {
-                node: self.node,
-                address: self.address.clone(),
-                error,
-            }),
-            Err(AskError::Io(_) | AskError::Untrusted(_)) => Ok(()),
+        match probe(inquiry, self.node, &self.address, SELF_TIMEOUT) {
+            Err(Miss::Ask(AskError::Io(_) | AskError::Untrusted(_))) => Ok(()),
+            answer => self.check(own, answer),
         }
     }
 
-    fn compare(&self, expected: Identity, found: Identity) -> Result<MemberChange, MoveError> {
-        if found == expected {
-            return Ok(self.change());
-        }
+    fn check(
+        &self,
+        expected: Identity,
+        answer: Result<Introduction, Miss>,
+    ) -> Result<(), MoveError> {
         let (node, address) = (self.node, self.address.clone());
-        if found.member.node != node {
-            let found = found.member.node;
-            return Err(MoveError::OtherNode {
+        Err(match answer.map(|introduction| introduction.identity) {
+            Ok(found) if found == expected => return Ok(()),
+            Ok(found) => MoveError::OtherStore {
+                node,
+                address,
+                expected: (expected.member.store, expected.cluster),
+                found: (found.member.store, found.cluster),
+            },
+            Err(Miss::Ask(AskError::Io(error))) => MoveError::Silent {
+                node,
+                address,
+                error: error.to_string(),
+            },
+            Err(Miss::Ask(AskError::Strange(error) | AskError::Untrusted(error))) => {
+                MoveError::NotAPeer {
+                    node,
+                    address,
+                    error,
+                }
+            }
+            Err(Miss::OtherNode(found)) => MoveError::OtherNode {
                 node,
                 address,
                 found,
-            });
-        }
-        Err(MoveError::OtherStore {
-            node,
-            address,
-            expected: (expected.member.store, expected.cluster),
-            found: (found.member.store, found.cluster),
+            },
         })
     }
 }
 
 impl Joiner {
-    /// Asks the node for its identity, and returns the change that adds it, with the versions that it knows. Blocks while it waits for the answer.
+    /// Asks the node for its identity, and returns the change that adds it, with the versions that it knows. Blocks
+    /// while it waits for the answer.
     pub(crate) fn ask(
         &self,
         inquiry: &dyn Inquiry,
@@ -90,49 +102,40 @@ impl Joiner {
     ) -> Result<(MemberChange, Versions), JoinerError> {
         let (node, address) = (self.node, self.address.clone());
         let until = clock::after(IDENTIFY_TIMEOUT);
-        let mut answer = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
+        let mut answer = probe(inquiry, node, &address, IDENTIFY_TIMEOUT);
         // The node may have been started a moment ago.
-        while matches!(answer, Err(AskError::Io(_))) && clock::now() < until {
-            let _ = crossbeam_channel::after(PAUSE).recv();
-            answer = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
+        while matches!(answer, Err(Miss::Ask(AskError::Io(_)))) && clock::now() < until {
+            clock::sleep(PAUSE);
+            answer = probe(inquiry, node, &address, IDENTIFY_TIMEOUT);
         }
-        let introduction = match answer {
-            Ok(introduction) => introduction,
-            Err(AskError::Io(error)) => {
-                let error = error.to_string();
-                return Err(JoinerError::Silent {
+        Err(match answer {
+            // A node of this cluster may be a former or a current member: the leader checks that.
+            Ok(found) if [ClusterId::NONE, own].contains(&found.identity.cluster) => {
+                return Ok((self.change(found.identity.member), found.versions));
+            }
+            Ok(found) => JoinerError::Occupied {
+                node,
+                address,
+                cluster: found.identity.cluster,
+            },
+            Err(Miss::Ask(AskError::Io(error))) => JoinerError::Silent {
+                node,
+                address,
+                error: error.to_string(),
+            },
+            Err(Miss::Ask(AskError::Strange(error) | AskError::Untrusted(error))) => {
+                JoinerError::NotAPeer {
                     node,
                     address,
                     error,
-                });
+                }
             }
-            Err(AskError::Strange(error) | AskError::Untrusted(error)) => {
-                return Err(JoinerError::NotAPeer {
-                    node,
-                    address,
-                    error,
-                });
-            }
-        };
-        let found = introduction.identity;
-        if found.member.node != node {
-            let found = found.member.node;
-            return Err(JoinerError::OtherNode {
+            Err(Miss::OtherNode(found)) => JoinerError::OtherNode {
                 node,
                 address,
                 found,
-            });
-        }
-        // A node of this cluster may be a former or a current member: the leader checks that.
-        if found.cluster != ClusterId::NONE && found.cluster != own {
-            let cluster = found.cluster;
-            return Err(JoinerError::Occupied {
-                node,
-                address,
-                cluster,
-            });
-        }
-        Ok((self.change(found.member), introduction.versions))
+            },
+        })
     }
 
     fn change(&self, member: Member) -> MemberChange {
@@ -147,16 +150,12 @@ impl Joiner {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft_core::{GroupId, NodeId, StorageId};
+    use crate::transport::fixtures::{identity_with, introduction};
 
-    fn identity(node: u64, store: u128, cluster: u128) -> Identity {
-        Identity {
-            group: GroupId(0),
-            cluster: ClusterId(cluster),
-            member: Member {
-                node: NodeId(node),
-                store: StorageId(store),
-            },
+    /// A node that answers at every address.
+    impl Inquiry for Introduction {
+        fn who_is(&self, _address: &str, _timeout: Duration) -> Result<Self, AskError> {
+            Ok(*self)
         }
     }
 
@@ -166,19 +165,19 @@ mod tests {
             node: NodeId(3),
             address: "db7:7103".to_string(),
         };
-        let expected = identity(3, 0xa3, 7);
-        let says = |found| match moved.compare(expected, found) {
+        let expected = identity_with(3, 0xa3, 7);
+        let says = |found| match moved.ask(&introduction(found), expected) {
             Ok(_) => String::new(),
             Err(error) => error.to_string(),
         };
         assert_eq!(says(expected), "");
-        let other = says(identity(2, 0xa2, 7));
+        let other = says(identity_with(2, 0xa2, 7));
         assert!(other.contains("found node 2;"), "{other}");
         // A node that was reset, one of another cluster, and a copy that was made a single-node cluster.
         for found in [
-            identity(3, 0xb3, 0),
-            identity(3, 0xb3, 8),
-            identity(3, 0xb3, 7),
+            identity_with(3, 0xb3, 0),
+            identity_with(3, 0xb3, 8),
+            identity_with(3, 0xb3, 7),
         ] {
             let other = says(found);
             assert!(

@@ -248,20 +248,10 @@ impl Transport for Port {
 #[cfg(test)]
 mod tests {
     use mio::{Poll, Token};
-    use raft_core::{Body, Boot, ClusterId, GroupId, Session, StorageId, Term, Versions};
+    use raft_core::Body;
 
     use super::*;
-
-    fn identity(node: u64, store: u128) -> Identity {
-        Identity {
-            group: GroupId(0),
-            cluster: ClusterId(7),
-            member: Member {
-                node: NodeId(node),
-                store: StorageId(store),
-            },
-        }
-    }
+    use crate::transport::fixtures::{envelope, identity, identity_with, introduction};
 
     /// Creates a network of nodes with the given ids, which are also their store ids.
     fn exchange<const N: usize>(nodes: [u64; N]) -> (Exchange, Poll, [Port; N]) {
@@ -269,11 +259,7 @@ mod tests {
         let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
         let exchange = Exchange::default();
         let ports = nodes.map(|node| {
-            let owner = Introduction {
-                identity: identity(node, node.into()),
-                boot: Boot(1),
-                versions: Versions::default(),
-            };
+            let owner = introduction(identity(node));
             exchange.join(owner, Arc::clone(&wakeup)).unwrap()
         });
         (exchange, poll, ports)
@@ -282,17 +268,8 @@ mod tests {
     fn send(port: &mut Port, poll: &Poll, to: Member, count: usize) -> Vec<TransportEvent> {
         let mut events = Vec::new();
         for counter in 0..count {
-            let envelope = Box::new(Envelope {
-                from: port.identity(),
-                boot: Boot(1),
-                to,
-                term: Term(1),
-                session: Session {
-                    counter: counter as u64,
-                    ..Session::default()
-                },
-                body: Body::StaleTerm,
-            });
+            let mut envelope = Box::new(envelope(port.identity(), to, Body::StaleTerm));
+            envelope.session.counter = counter as u64;
             port.send(envelope, &mut events);
         }
         port.flush(Time(0), poll.registry(), &mut events);
@@ -342,7 +319,7 @@ mod tests {
         assert_eq!(lost(&send(&mut one, &poll, to, 1)), 1);
         exchange.reconnect(NodeId(1));
         assert!(send(&mut one, &poll, to, 1).is_empty());
-        two.set_identity(identity(2, 99), Time(0), poll.registry());
+        two.set_identity(identity_with(2, 99, 7), Time(0), poll.registry());
         assert_eq!(
             received(&mut two, &poll),
             [0; 0],
@@ -350,7 +327,7 @@ mod tests {
         );
         assert_eq!(lost(&send(&mut one, &poll, to, 1)), 1);
         let found = exchange.who_is(&address_of(NodeId(2)), Duration::ZERO);
-        assert_eq!(found.unwrap().identity, identity(2, 99));
+        assert_eq!(found.unwrap().identity, identity_with(2, 99, 7));
         drop(two);
         assert!(
             exchange
@@ -396,7 +373,7 @@ mod tests {
     fn a_node_can_join_the_exchange_only_once() {
         let (exchange, _, [one]) = exchange([1]);
         let twin = Introduction {
-            identity: identity(1, 99),
+            identity: identity_with(1, 99, 7),
             boot: Boot(1),
             versions: Versions::default(),
         };

@@ -9,6 +9,8 @@
 //! transport that the program provides. [`identify`] checks which node answers at an address.
 
 pub(crate) mod custom;
+#[cfg(test)]
+mod fixtures;
 pub(crate) mod handshake;
 pub(crate) mod identify;
 pub(crate) mod in_process;

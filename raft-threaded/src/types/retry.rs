@@ -166,9 +166,7 @@ impl Attempts {
 
 /// Blocks for a pause.
 pub(crate) fn wait(pause: Duration) {
-    if !pause.is_zero() {
-        let _ = crossbeam_channel::after(pause).recv();
-    }
+    crate::base::clock::sleep(pause);
 }
 
 #[cfg(test)]

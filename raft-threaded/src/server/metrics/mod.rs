@@ -2,9 +2,7 @@
 //!
 //! Invariant: each connection carries one request and is closed after the response.
 
-#[cfg(feature = "metrics")]
 mod prometheus;
-#[cfg(feature = "metrics")]
 mod readiness;
 
 use std::io::{self, Read, Write};
@@ -112,7 +110,7 @@ fn serve(
                     if !core::mem::replace(&mut has_failed, true) {
                         warn!(%error, "cannot accept a metrics connection; trying again");
                     }
-                    let _ = crossbeam_channel::after(PAUSE).recv();
+                    clock::sleep(PAUSE);
                 }
             }
         }

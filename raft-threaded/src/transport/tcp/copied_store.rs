@@ -62,16 +62,11 @@ pub(super) fn copy_of(origins: [Origin; 2], fits: impl Fn(Origin) -> [bool; 2]) 
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{NodeId, StorageId};
-
     use super::*;
+    use crate::transport::fixtures::member;
 
     #[test]
     fn only_quickly_replaced_connections_reveal_a_second_process() {
-        let member = |node: u64| Member {
-            node: NodeId(node),
-            store: StorageId(node.into()),
-        };
         let found = |millis: u64| {
             let mut stores = CopiedStores::default();
             let mut replaced = (0..20).map(|time| {

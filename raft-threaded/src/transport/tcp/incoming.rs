@@ -321,42 +321,19 @@ impl Incoming {
 mod tests {
     use std::net::{Ipv4Addr, TcpListener};
 
-    use raft_core::{Body, Boot, ClusterId, GroupId, Identity, Session, StorageId, Term, Versions};
+    use raft_core::Body;
 
     use super::*;
     use crate::net::frame::Encoder;
     use crate::net::stream::Security;
-
-    const fn identity(node: u64) -> Identity {
-        Identity {
-            group: GroupId(0),
-            cluster: ClusterId(7),
-            member: Member {
-                node: NodeId(node),
-                store: StorageId(node as u128),
-            },
-        }
-    }
+    use crate::transport::fixtures::{envelope, hello, identity, introduction, member};
 
     fn opening() -> Vec<u8> {
-        let hello = Hello {
-            from: identity(1),
-            boot: Boot(1),
-            to: identity(2).member,
-            address: String::new(),
-        };
-        Opening::Peer(hello).encode()
+        Opening::Peer(hello(identity(1), member(2), "")).encode()
     }
 
     fn message() -> Bytes {
-        let envelope = Envelope {
-            from: identity(1),
-            boot: Boot(1),
-            to: identity(2).member,
-            term: Term(1),
-            session: Session::default(),
-            body: Body::StaleTerm,
-        };
+        let envelope = envelope(identity(1), member(2), Body::StaleTerm);
         let mut frame = BytesMut::new();
         Encoder::default().encode(&envelope).put_head(&mut frame);
         frame.freeze()
@@ -374,11 +351,7 @@ mod tests {
         let stream = Security::default().accept_peer(stream).unwrap();
         let mut incoming = Incoming::new(stream, Time(0));
         incoming.ending = true;
-        let own = Introduction {
-            identity: identity(2),
-            boot: Boot(1),
-            versions: Versions::default(),
-        };
+        let own = introduction(identity(2));
         let mut count = 0;
         let mut scratch = vec![0; 1 << 10];
         let ended = incoming.read(&mut scratch, &own, 1 << 20, |_| count += 1);

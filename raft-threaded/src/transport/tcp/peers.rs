@@ -288,31 +288,12 @@ impl Peer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raft_core::{Boot, GroupId, StorageId, Versions};
+    use crate::transport::fixtures::{self, identity, identity_with, introduction, member};
 
     const SECOND: u64 = 1_000_000_000;
 
-    fn member(node: u64) -> Member {
-        Member {
-            node: NodeId(node),
-            store: StorageId(node.into()),
-        }
-    }
-
-    fn identity(cluster: u128, node: u64) -> Identity {
-        Identity {
-            group: GroupId(0),
-            cluster: ClusterId(cluster),
-            member: member(node),
-        }
-    }
-
     fn own(cluster: u128) -> Introduction {
-        Introduction {
-            identity: identity(cluster, 1),
-            boot: Boot(1),
-            versions: Versions::default(),
-        }
+        introduction(identity_with(1, 1, cluster))
     }
 
     fn members(endpoints: &[(u64, &str)]) -> Configuration {
@@ -326,12 +307,7 @@ mod tests {
     }
 
     fn hello(node: u64, address: &str) -> Hello {
-        Hello {
-            from: identity(7, node),
-            boot: Boot(1),
-            to: member(1),
-            address: address.to_string(),
-        }
+        fixtures::hello(identity(node), member(1), address)
     }
 
     fn endpoint(peers: &Peers, node: u64) -> Option<Vec<&str>> {
@@ -430,7 +406,7 @@ mod tests {
     fn a_node_that_left_its_cluster_forgets_its_peers() {
         let mut peers = Peers::new(own(7), 1, Security::default());
         peers.set_members(&members(&[(1, "a:1"), (2, "b:1")]), Time(0), || Token(2));
-        let mut alone = identity(8, 1);
+        let mut alone = identity_with(1, 1, 8);
         alone.member.store = StorageId(99);
         peers.set_identity(alone);
         assert_eq!(endpoint(&peers, 2), None);

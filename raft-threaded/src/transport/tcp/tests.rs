@@ -6,23 +6,12 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use mio::{Events, Poll};
-use raft_core::{Boot, ClusterId, GroupId, NodeId, Session, StorageId, Term, Versions};
 use socket2::{Domain, Socket, Type};
 
 use super::*;
 use crate::net::frame::small_frame;
-use crate::transport::handshake::{Hello, Opening, Situation};
-
-const fn identity(node: u64) -> Identity {
-    Identity {
-        group: GroupId(0),
-        cluster: ClusterId(7),
-        member: Member {
-            node: NodeId(node),
-            store: StorageId(node as u128),
-        },
-    }
-}
+use crate::transport::fixtures::{envelope, hello, identity, introduction};
+use crate::transport::handshake::{Opening, Situation};
 
 /// The transport of node 1, which knows where node 2 runs.
 struct Subject {
@@ -41,11 +30,7 @@ impl Subject {
         let (listener, home) = (TcpListener::bind(local), std::net::TcpListener::bind(local));
         let (listener, home) = (listener.unwrap(), home.unwrap());
         let address = listener.local_addr().unwrap();
-        let own = Introduction {
-            identity: identity(1),
-            boot: Boot(1),
-            versions: Versions::default(),
-        };
+        let own = introduction(identity(1));
         let listener = (listener, Security::default());
         let mut tcp = Tcp::new(own, listener, 1..1_000, 1 << 20, poll.registry()).unwrap();
         let members = [1, 2].map(|node| identity(node).member);
@@ -69,12 +54,7 @@ impl Subject {
         socket.bind(&SocketAddr::from((from, 0)).into()).unwrap();
         socket.connect(&self.address.into()).unwrap();
         let mut stream = std::net::TcpStream::from(socket);
-        let hello = Hello {
-            from: identity(2),
-            boot: Boot(2),
-            to: identity(1).member,
-            address: String::new(),
-        };
+        let hello = hello(identity(2), identity(1).member, "");
         let situation = Situation {
             port,
             is_stopping: false,
@@ -159,21 +139,13 @@ fn a_peer_that_accepts_data_but_never_answers_is_detected() {
     let port = subject.home.local_addr().unwrap().port();
     let mut peer = subject.connect(HOME, port);
     let [one, two] = [1, 2].map(identity);
-    let envelope = |from: Identity, to: Identity, body| Envelope {
-        from,
-        boot: Boot(2),
-        to: to.member,
-        term: Term(1),
-        session: Session::default(),
-        body,
-    };
     let mut found = Vec::new();
     for _ in 0..5 {
         found.push(subject.tcp.contact(two.member, subject.now) == Contact::Unanswered);
         subject.now = subject.now + Span::from_millis(1_000);
         let request = envelope(
             one,
-            two,
+            two.member,
             Body::ForwardProposals {
                 commands: Vec::new(),
             },
@@ -185,7 +157,7 @@ fn a_peer_that_accepts_data_but_never_answers_is_detected() {
     }
     assert_eq!(found, [false, false, false, false, true]);
     let mut answer = BytesMut::new();
-    let reply = envelope(two, one, Body::StaleTerm);
+    let reply = envelope(two, one.member, Body::StaleTerm);
     Encoder::default().encode(&reply).put_head(&mut answer);
     peer.write_all(&answer).unwrap();
     let is_heard = (0..1_000).any(|_| {

@@ -127,9 +127,8 @@ mod tests {
     use std::net::{Ipv4Addr, TcpListener};
     use std::thread::{self, JoinHandle};
 
-    use raft_core::{Boot, ClusterId, GroupId, Identity, Member, NodeId, StorageId, Versions};
-
     use super::*;
+    use crate::transport::fixtures::{identity, introduction, member};
 
     /// Answers one connection with these bytes.
     fn answering(answer: Vec<u8>) -> (std::net::SocketAddr, JoinHandle<()>) {
@@ -146,19 +145,7 @@ mod tests {
 
     #[test]
     fn a_node_is_found_at_any_address_of_its_name() {
-        let member = Member {
-            node: NodeId(3),
-            store: StorageId(7),
-        };
-        let introduction = Introduction {
-            identity: Identity {
-                group: GroupId(0),
-                cluster: ClusterId(9),
-                member,
-            },
-            boot: Boot(1),
-            versions: Versions::default(),
-        };
+        let introduction = introduction(identity(3));
         let (other, first) = answering(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec());
         let (node, second) = answering(small_frame(&introduction.encode()).to_vec());
         let inquiry = AskOverTcp {
@@ -166,7 +153,7 @@ mod tests {
             security: Security::default(),
         };
         let found = inquiry.who_is("db3:7103", Duration::from_secs(60)).unwrap();
-        assert_eq!(found.identity.member, member);
+        assert_eq!(found.identity.member, member(3));
         first.join().unwrap();
         second.join().unwrap();
     }
