@@ -6,6 +6,7 @@ pub(crate) mod inbox;
 #[cfg(test)]
 mod inbox_tests;
 pub(crate) mod log_limit;
+pub(crate) mod mutex;
 pub(crate) mod random;
 pub(crate) mod request_map;
 pub(crate) mod slot;

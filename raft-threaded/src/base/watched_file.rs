@@ -6,12 +6,14 @@ use std::fmt::Display;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use tracing::{info, warn};
+
+use crate::base::mutex::lock;
 
 /// Interval of checks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -104,18 +106,18 @@ where
 impl<S: Source> Reloaded<S> {
     /// Returns the latest valid value.
     pub(crate) fn get(&self) -> S::Value {
-        locked(&self.value).clone()
+        lock(&self.value).clone()
     }
 
     /// Returns why changed files are not used, if there are any.
     #[cfg(feature = "tls")]
     pub(crate) fn unused(&self) -> Option<Unused<S::Value>> {
-        locked(&self.seen).wrong.clone()
+        lock(&self.seen).wrong.clone()
     }
 
     /// Reads the files if they have changed.
     pub(crate) fn refresh(&self) {
-        let mut seen = locked(&self.seen);
+        let mut seen = lock(&self.seen);
         let stamps = stamps(&self.source);
         if seen.stamps == stamps {
             seen.wrong = None;
@@ -131,7 +133,7 @@ impl<S: Source> Reloaded<S> {
         match read {
             Ok(value) => {
                 info!("loaded new {}", S::NAME);
-                *locked(&self.value) = value;
+                *lock(&self.value) = value;
                 (seen.stamps, seen.wrong) = (stamps, None);
             }
             // Keep the old stamps, so that the files are read again: a correction may not change their times.
@@ -148,10 +150,6 @@ impl<S: Source> Reloaded<S> {
             }
         }
     }
-}
-
-fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn stamps(source: &impl Source) -> Stamps {

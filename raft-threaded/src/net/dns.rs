@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use raft_core::{Span, Time};
 
 use crate::base::clock::{self, span};
+use crate::base::mutex::lock;
 
 /// The addresses of a name, or the reason why there are none.
 pub(crate) type Found = Result<Vec<SocketAddr>, String>;
@@ -106,11 +107,6 @@ impl Names {
         }))
     }
 
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<String, Entry>> {
-        let entries = self.0.entries.lock();
-        entries.unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Looks a name up, without blocking. Everyone who asks for it meanwhile gets the same result. Returns the time at
     /// which the lookup started.
     ///
@@ -122,7 +118,7 @@ impl Names {
         name: &str,
         then: impl FnOnce(Found) + Send + 'static,
     ) -> Result<Time, String> {
-        let mut entries = self.entries();
+        let mut entries = lock(&self.0.entries);
         let entry = entries.entry(name.to_string()).or_default();
         if entry.waiting.is_empty() {
             let (names, name) = (self.clone(), name.to_string());
@@ -143,7 +139,7 @@ impl Names {
             [..] => Ok(found),
         });
         let found = found.map_err(|error| format!("cannot resolve {name}: {error}"));
-        let mut entries = self.entries();
+        let mut entries = lock(&self.0.entries);
         let entry = entries.entry(name.to_string()).or_default();
         if let Ok(found) = &found {
             renew(&mut entry.known, found);
@@ -161,7 +157,7 @@ impl Names {
 
     /// Returns the last known addresses of a name, and when a lookup found them.
     fn known(&self, name: &str) -> (Vec<SocketAddr>, Time) {
-        let entries = self.entries();
+        let entries = lock(&self.0.entries);
         let entry = entries.get(name);
         entry.map_or((Vec::new(), Time(0)), |entry| {
             (entry.known.clone(), entry.found)
@@ -170,7 +166,7 @@ impl Names {
 
     /// Records where a name was reached: this address is the first to be tried next time.
     fn reached(&self, name: &str, address: SocketAddr) {
-        if let Some(entry) = self.entries().get_mut(name)
+        if let Some(entry) = lock(&self.0.entries).get_mut(name)
             && let Some(place) = entry.known.iter().position(|known| *known == address)
         {
             entry.known[..=place].rotate_right(1);

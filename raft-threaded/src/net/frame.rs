@@ -188,17 +188,10 @@ impl Encoder {
 mod tests {
     use super::*;
 
-    fn stream(frames: &[Bytes]) -> BytesMut {
-        let mut buffer = BytesMut::new();
-        for frame in frames {
-            buffer.extend_from_slice(frame);
-        }
-        buffer
-    }
-
     #[test]
     fn frames_decode_to_their_content() {
-        let mut buffer = stream(&[small_frame(b"one"), small_frame(b"two")]);
+        let mut buffer =
+            BytesMut::from(&[b"one", b"two"].map(|body| small_frame(body)).concat()[..]);
         assert_eq!(take_frame(&mut buffer, 10), Ok(Some(Bytes::from("one"))));
         assert_eq!(take_frame(&mut buffer, 10), Ok(Some(Bytes::from("two"))));
         assert_eq!(take_frame(&mut buffer, 10), Ok(None));
@@ -246,10 +239,10 @@ mod tests {
             encoded.put_head(&mut buffer);
             buffer.extend_from_slice(&encoded.bulk);
             assert_eq!(encoded.len(), buffer.len() as u64);
-            let place = encoded.bulk.as_ptr();
+            let pointer = encoded.bulk.as_ptr();
             assert_eq!(
-                *shared.get_or_insert(place),
-                place,
+                *shared.get_or_insert(pointer),
+                pointer,
                 "the entries were encoded twice"
             );
             let body = take_frame(&mut buffer, 1_000).unwrap().unwrap();

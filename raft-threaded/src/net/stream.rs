@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use raft_core::NodeId;
 
+use crate::base::mutex::lock;
 use crate::net::tls::{Keys, Session};
 use crate::types::status::CertificateStatus;
 
@@ -57,8 +58,7 @@ impl Security {
 
     /// Returns the latest address of each peer.
     pub(crate) fn peers(&self) -> Vec<SocketAddr> {
-        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        peers.values().copied().collect()
+        lock(&self.peers).values().copied().collect()
     }
 
     /// Wraps a connection to a node, which must authenticate as `node`.
@@ -68,9 +68,7 @@ impl Security {
         node: NodeId,
         address: SocketAddr,
     ) -> io::Result<Stream<S>> {
-        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
-        peers.insert(node, address);
-        drop(peers);
+        lock(&self.peers).insert(node, address);
         self.wrap(socket, |keys| keys.dial(node))
     }
 

@@ -36,9 +36,8 @@ use raft_core::replica::{Sequence, Serial, SessionId};
 use raft_core::{Consistency, EntryId, Index, Term};
 
 use crate::net::client_memory::Excess;
-use crate::net::frame::{FRAME_HEADER_BYTES, first_length, take_frame};
+use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, take_frame};
 use crate::net::wrong_protocol::{is_http, is_tls, refuse_http};
-use crate::transport::FrameError;
 use crate::types::retry::Failure;
 
 const MAGIC: [u8; 8] = *b"raft-cli";
@@ -128,14 +127,8 @@ impl Refusal {
     pub(super) fn answer(&self) -> BytesMut {
         let sentence = self.to_string();
         let failure = match self {
-            Self::Foreign(HTTP) => {
-                return refuse_http(&sentence).as_bytes().into();
-            }
-            Self::Foreign(PEER) => {
-                let mut frame = BytesMut::new();
-                put_frame(&mut frame, |out| out.put_slice(sentence.as_bytes()));
-                return frame;
-            }
+            Self::Foreign(HTTP) => return refuse_http(&sentence).as_bytes().into(),
+            Self::Foreign(PEER) => return frame(|out| out.put_slice(sentence.as_bytes())),
             Self::Foreign(_) => return format!("-ERR {sentence}\r\n").as_bytes().into(),
             Self::Full(_) | Self::Frame(_) | Self::Malformed | Self::Excess(_) => Failure::NotDone,
             Self::Encrypted
@@ -144,11 +137,7 @@ impl Refusal {
             | Self::WrongPassword
             | Self::NoPassword => Failure::NotHere,
         };
-        let mut frame = BytesMut::new();
-        put_frame(&mut frame, |out| {
-            Welcome::Refused(failure, sentence).put(out)
-        });
-        frame
+        frame(|out| Welcome::Refused(failure, sentence).put(out))
     }
 }
 
@@ -178,6 +167,13 @@ fn check_start(stream: &[u8]) -> Result<(), Refusal> {
     } else {
         Err(Refusal::Foreign(OTHER))
     }
+}
+
+/// Returns a frame with the body that `put` appends.
+pub(super) fn frame(put: impl FnOnce(&mut BytesMut)) -> BytesMut {
+    let mut frame = BytesMut::new();
+    put_frame(&mut frame, put);
+    frame
 }
 
 /// Appends a frame with the body that `put` appends.
@@ -246,6 +242,12 @@ const fn failure(code: u8) -> Result<Failure, Refusal> {
 }
 
 impl Hello {
+    /// Returns the hello of a client of this version.
+    pub(super) const fn new(password: Bytes) -> Self {
+        let minor = VERSION.1;
+        Self { minor, password }
+    }
+
     pub(super) fn put(&self, out: &mut BytesMut) {
         put_prefix(out);
         // A longer password than fits is refused by the server.

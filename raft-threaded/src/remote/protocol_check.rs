@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::protocol::{
-    Answer, Hello, Intake, Received, Refusal, Request, VERSION, Welcome, put_frame,
+    Answer, Hello, Intake, Received, Refusal, Request, Welcome, frame, put_frame,
 };
 
 /// Small enough for short inputs to exceed it.
@@ -16,12 +16,8 @@ const REQUEST_BYTES_MAX: u64 = 64;
 ///
 /// If the format violates this.
 pub fn check_client_frames(bytes: &[u8], piece: usize) {
-    let hello = Hello {
-        minor: VERSION.1,
-        password: Bytes::new(),
-    };
-    let mut stream = BytesMut::new();
-    put_frame(&mut stream, |out| hello.put(out));
+    let hello = Hello::new(Bytes::new());
+    let mut stream = frame(|out| hello.put(out));
     // With a valid frame around them, the bytes reach the decoder.
     put_frame(&mut stream, |out| out.put_slice(bytes));
     stream.extend_from_slice(bytes);

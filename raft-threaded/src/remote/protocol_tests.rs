@@ -1,3 +1,5 @@
+//! Tests of the encoding of messages, and of streams that are not in this format.
+
 use quickcheck::{Arbitrary, Gen};
 
 use super::*;
@@ -41,17 +43,8 @@ fn answer(choices: &mut Gen) -> Answer {
     }
 }
 
-fn frame(put: impl FnOnce(&mut BytesMut)) -> BytesMut {
-    let mut frame = BytesMut::new();
-    put_frame(&mut frame, put);
-    frame
-}
-
 fn hello() -> Hello {
-    Hello {
-        minor: VERSION.1,
-        password: Bytes::from("sesame"),
-    }
+    Hello::new(Bytes::from("sesame"))
 }
 
 #[test]

@@ -5,10 +5,9 @@
 //! Invariant: the courier need not understand letters, and may lose, repeat or reorder them.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -22,6 +21,7 @@ use super::handshake::{Introduction, decode_with_more, encode};
 use super::tcp::who_is::AskError;
 use super::{Inquiry, Transport, TransportEvent};
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
+use crate::base::mutex::lock;
 use crate::net::frame::{Encoder, small_frame, take_frame};
 
 /// Capacity of a server's mailbox, in letters.
@@ -276,12 +276,6 @@ impl Transport for CustomTransport {
     }
 }
 
-impl fmt::Debug for CustomTransport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CustomTransport").finish_non_exhaustive()
-    }
-}
-
 /// Asks for identities by letter. The caller waits on another thread.
 #[derive(Clone)]
 struct Questions {
@@ -298,10 +292,7 @@ struct Open {
 
 impl Questions {
     fn answered(&self, question: u64, who: Introduction) {
-        let mut waiting = (self.open.waiting)
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if let Some(waits) = waiting.remove(&question) {
+        if let Some(waits) = lock(&self.open.waiting).remove(&question) {
             // The caller may have given up.
             let _ = waits.try_send(who);
         }
@@ -312,12 +303,7 @@ impl Inquiry for Questions {
     fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError> {
         let question = self.open.last.fetch_add(1, Ordering::Relaxed) + 1;
         let (answers, answered) = crossbeam_channel::bounded(1);
-        let waiting = || {
-            (self.open.waiting)
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-        };
-        waiting().insert(question, answers);
+        lock(&self.open.waiting).insert(question, answers);
         let mut answer = Err(AskError::Io(ErrorKind::TimedOut.into()));
         // Repeat the request, because letters may be lost.
         for _ in 0..timeout.as_millis().div_ceil(QUESTION_INTERVAL.as_millis()) {
@@ -328,7 +314,7 @@ impl Inquiry for Questions {
                 break;
             }
         }
-        waiting().remove(&question);
+        lock(&self.open.waiting).remove(&question);
         answer
     }
 }

@@ -1,4 +1,4 @@
-//! The first frame on a connection between nodes.
+//! The first frame on a connection between nodes: their identities and format versions.
 
 use bytes::Buf;
 use raft_core::codec::{CODEC_ID, FORMAT_MINOR, FORMAT_VERSION};

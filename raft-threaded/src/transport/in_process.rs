@@ -372,11 +372,7 @@ mod tests {
     #[test]
     fn a_node_can_join_the_exchange_only_once() {
         let (exchange, _, [one]) = exchange([1]);
-        let twin = Introduction {
-            identity: identity_with(1, 99, 7),
-            boot: Boot(1),
-            versions: Versions::default(),
-        };
+        let twin = introduction(identity_with(1, 99, 7));
         let poll = Poll::new().unwrap();
         let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
         assert!(exchange.join(twin, Arc::clone(&wakeup)).is_none());

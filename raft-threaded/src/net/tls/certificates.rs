@@ -175,7 +175,7 @@ mod tests {
 
     quickcheck::quickcheck! {
         /// A file may be read while it is being written, or have been edited by mistake.
-        fn damaged_files_are_read_or_refused(place: usize, byte: u8, cuts: bool) -> bool {
+        fn damaged_files_are_read_or_refused(index: usize, byte: u8, cuts: bool) -> bool {
             let key = KeyPair::generate().unwrap();
             let params = CertificateParams::new(Vec::new()).unwrap();
             for (pem, is_key) in [
@@ -183,10 +183,10 @@ mod tests {
                 (key.serialize_pem(), true),
             ] {
                 let mut bytes = pem.trim_end().as_bytes().to_vec();
-                let place = place % bytes.len();
-                bytes[place] = byte;
+                let index = index % bytes.len();
+                bytes[index] = byte;
                 if cuts {
-                    bytes.truncate(place);
+                    bytes.truncate(index);
                 }
                 let said = match is_key {
                     true => found(&bytes, read_key).err(),

@@ -1,7 +1,7 @@
 //! An encrypted connection, and messages for the errors that end one.
 
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use raft_core::{NodeId, Span, Time};
 use rustls::client::verify_server_name;
@@ -11,6 +11,7 @@ use rustls::{AlertDescription, CertificateError, Connection, InvalidMessage};
 use super::name_of;
 use crate::base::advice::Advised;
 use crate::base::clock;
+use crate::base::mutex::lock;
 use crate::net::certificate_expiry::{EXPIRED, NO_CERTIFICATE};
 
 /// The time for which a refusal by a peer is reported. A refused node connects again every second.
@@ -22,11 +23,11 @@ pub(super) struct PeerRefusal(Mutex<Option<(Time, AlertDescription)>>);
 
 impl PeerRefusal {
     pub(super) fn note(&self, alert: AlertDescription) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((clock::now(), alert));
+        *lock(&self.0) = Some((clock::now(), alert));
     }
 
     pub(super) fn latest(&self) -> Option<String> {
-        let (at, alert) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let (at, alert) = (*lock(&self.0))?;
         (clock::now() < at + REFUSAL_REPORTED).then(|| format!("{alert:?}"))
     }
 }
@@ -172,6 +173,11 @@ impl Session {
         while self.is_shaking_hands() {
             self.exchange(socket)?;
         }
+        self.try_send(socket)
+    }
+
+    /// Sends as many pending records as the socket accepts.
+    fn try_send(&mut self, socket: &mut impl Write) -> io::Result<()> {
         match self.send(socket) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(()),
             sent => sent,
@@ -192,10 +198,7 @@ impl Session {
 
     /// Sends pending TLS records and processes those that have arrived.
     fn exchange(&mut self, socket: &mut (impl Read + Write)) -> io::Result<()> {
-        match self.send(socket) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            sent => sent?,
-        }
+        self.try_send(socket)?;
         if self.connection.read_tls(socket)? == 0 && self.is_shaking_hands() {
             return Err(ErrorKind::UnexpectedEof.into());
         }
@@ -223,10 +226,7 @@ impl Session {
     ) -> io::Result<usize> {
         self.send(socket)?;
         let taken = self.connection.writer().write_vectored(parts)?;
-        match self.send(socket) {
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-            sent => sent?,
-        }
+        self.try_send(socket)?;
         if taken == 0 && parts.iter().any(|part| !part.is_empty()) {
             return Err(ErrorKind::WouldBlock.into());
         }
@@ -234,7 +234,7 @@ impl Session {
     }
 
     pub(crate) fn send(&mut self, socket: &mut impl Write) -> io::Result<()> {
-        while self.connection.wants_write() && !self.is_plain {
+        while self.has_unsent() {
             self.connection.write_tls(socket)?;
         }
         Ok(())

@@ -19,7 +19,7 @@ use crate::net::stream::Stream;
 use crate::remote::framed::Framed;
 use crate::remote::options::RemoteOptions;
 use crate::remote::protocol::{
-    ANSWER_BYTES_MAX, Answer, HELLO_BYTES_MAX, Hello, Terms, VERSION, Welcome, put_frame,
+    ANSWER_BYTES_MAX, Answer, HELLO_BYTES_MAX, Hello, Terms, Welcome, frame,
 };
 use crate::types::retry::Failure;
 
@@ -123,12 +123,8 @@ pub(crate) fn connect(address: &str, options: &RemoteOptions) -> Result<Accepted
     #[cfg(not(feature = "tls"))]
     let ca = None;
     let mut stream = dial(address, ca, within)?;
-    let hello = Hello {
-        minor: VERSION.1,
-        password: (options.password.as_ref()).map_or_else(Bytes::new, Password::first),
-    };
-    let mut frame = BytesMut::new();
-    put_frame(&mut frame, |out| hello.put(out));
+    let hello = Hello::new((options.password.as_ref()).map_or_else(Bytes::new, Password::first));
+    let frame = frame(|out| hello.put(out));
     stream.write_all(&frame)?;
     stream.flush()?;
     let terms = welcome(&mut stream)?;

@@ -11,7 +11,7 @@ use raft_core::{Bytes, Consistency, NodeId};
 
 use crate::net::frame::take_frame;
 use crate::remote::protocol::{
-    ANSWER_BYTES_MAX, Answer, Hello, Refusal, Request, VERSION, Welcome, put_frame,
+    ANSWER_BYTES_MAX, Answer, Hello, Refusal, Request, Welcome, frame, put_frame,
 };
 use crate::remote::{ClientPort, RemoteClient, RemoteOptions};
 use crate::server::Server;
@@ -113,12 +113,8 @@ fn large_requests_of_many_clients_share_the_memory_limit() {
 
 /// Connects and sends a hello, then `more`.
 fn connect(address: SocketAddr, more: &[u8]) -> TcpStream {
-    let hello = Hello {
-        minor: VERSION.1,
-        password: Bytes::new(),
-    };
-    let mut sent = BytesMut::new();
-    put_frame(&mut sent, |out| hello.put(out));
+    let hello = Hello::new(Bytes::new());
+    let mut sent = frame(|out| hello.put(out));
     sent.extend_from_slice(more);
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(&sent).unwrap();

@@ -21,8 +21,7 @@ use crate::runtime::request::{
 use crate::server::client::pending::Pending;
 use crate::server::ports::Counts;
 use crate::types::error::ClientError;
-use crate::types::membership::Move;
-use crate::types::membership::{Alone, Force, Joiner};
+use crate::types::membership::{Alone, Force, Joiner, Move};
 use crate::types::status::ServerStatus;
 
 /// A [`Client`](crate::Client) whose requests return a [`Pending`], which can be awaited on any executor. The methods
@@ -126,10 +125,8 @@ impl<S: StateMachine> AsyncClient<S> {
     /// Adds nodes, as [`Client::attach`](crate::Client::attach).
     pub fn attach(&self, joiners: Vec<Joiner>) -> Pending<EntryId> {
         let expect = None;
-        self.order(
-            AdminOp::Members(MemberOp::Attach { joiners, expect }),
-            changed,
-        )
+        let attach = MemberOp::Attach { joiners, expect };
+        self.order(AdminOp::Members(attach), changed)
     }
 
     /// Removes nodes from the cluster, as [`Client::detach`](crate::Client::detach).
@@ -194,28 +191,25 @@ impl<S: StateMachine> AsyncClient<S> {
     /// Creates a cluster with this node as its only voter, as [`Client::init`](crate::Client::init).
     pub fn init(&self, node: NodeId, address: impl Into<String>) -> Pending<bool> {
         let address = address.into();
-        self.order(
-            AdminOp::Local(LocalOp::Init { node, address }),
-            |carried| match carried {
-                AdminOutcome::Node(Outcome::Alone { .. }) => true,
-                AdminOutcome::Existed => false,
-                AdminOutcome::Node(_)
-                | AdminOutcome::Snapshot(_)
-                | AdminOutcome::Part(_)
-                | AdminOutcome::Recorded(_)
-                | AdminOutcome::Set => {
-                    unreachable!("expected a new cluster, got {carried:?}")
-                }
-            },
-        )
+        self.local(LocalOp::Init { node, address }, |outcome| match outcome {
+            AdminOutcome::Node(Outcome::Alone { .. }) => true,
+            AdminOutcome::Existed => false,
+            AdminOutcome::Node(_)
+            | AdminOutcome::Snapshot(_)
+            | AdminOutcome::Part(_)
+            | AdminOutcome::Recorded(_)
+            | AdminOutcome::Set => {
+                unreachable!("expected a new cluster, got {outcome:?}")
+            }
+        })
     }
 
     /// Makes this node a single-node cluster, as [`Client::solo`](crate::Client::solo).
     pub fn solo(&self, expect: ClusterId, force: Force) -> Pending<Alone> {
         let expect = Some(expect);
-        self.order(AdminOp::Local(LocalOp::Solo { expect, force }), |carried| {
-            let AdminOutcome::Node(Outcome::Alone { committed, last }) = carried else {
-                unreachable!("expected `Alone`, got {carried:?}");
+        self.local(LocalOp::Solo { expect, force }, |outcome| {
+            let AdminOutcome::Node(Outcome::Alone { committed, last }) = outcome else {
+                unreachable!("expected `Alone`, got {outcome:?}");
             };
             Alone {
                 committed: committed.0,
@@ -226,19 +220,19 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Deletes all data of this node, as [`Client::reset`](crate::Client::reset).
     pub fn reset(&self, force: Force) -> Pending<()> {
-        self.order(AdminOp::Local(LocalOp::Reset(force)), |carried| {
+        self.local(LocalOp::Reset(force), |outcome| {
             assert!(
-                matches!(carried, AdminOutcome::Node(Outcome::Emptied)),
-                "expected `Emptied`, got {carried:?}"
+                matches!(outcome, AdminOutcome::Node(Outcome::Emptied)),
+                "expected `Emptied`, got {outcome:?}"
             );
         })
     }
 
     /// Takes a snapshot, as [`Client::snapshot`](crate::Client::snapshot).
     pub fn snapshot(&self) -> Pending<EntryId> {
-        self.order(AdminOp::Local(LocalOp::Snapshot), |carried| {
-            let AdminOutcome::Snapshot(id) = carried else {
-                unreachable!("expected a snapshot, got {carried:?}");
+        self.local(LocalOp::Snapshot, |outcome| {
+            let AdminOutcome::Snapshot(id) = outcome else {
+                unreachable!("expected a snapshot, got {outcome:?}");
             };
             id
         })
@@ -250,22 +244,19 @@ impl<S: StateMachine> AsyncClient<S> {
         id: EntryId,
         offset: u64,
     ) -> Pending<Result<Chunk, SnapshotError>> {
-        self.order(
-            AdminOp::Local(LocalOp::ReadSnapshot(id, offset)),
-            |carried| {
-                let AdminOutcome::Part(part) = carried else {
-                    unreachable!("expected a part of a snapshot, got {carried:?}");
-                };
-                part
-            },
-        )
+        self.local(LocalOp::ReadSnapshot(id, offset), |outcome| {
+            let AdminOutcome::Part(part) = outcome else {
+                unreachable!("expected a part of a snapshot, got {outcome:?}");
+            };
+            part
+        })
     }
 
     /// Returns the latest calls of the node, as the pieces of a recording.
     pub(crate) fn record(&self) -> Pending<Vec<Bytes>> {
-        self.order(AdminOp::Local(LocalOp::Record), |carried| {
-            let AdminOutcome::Recorded(pieces) = carried else {
-                unreachable!("expected a recording, got {carried:?}");
+        self.local(LocalOp::Record, |outcome| {
+            let AdminOutcome::Recorded(pieces) = outcome else {
+                unreachable!("expected a recording, got {outcome:?}");
             };
             pieces
         })
@@ -273,15 +264,17 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Records the content of commands from now on.
     pub(crate) fn record_commands(&self) -> Pending<()> {
-        self.order(AdminOp::Local(LocalOp::Set(Setting::WholeCommands)), |_| ())
+        self.local(LocalOp::Set(Setting::WholeCommands), |_| ())
     }
 
     /// Sets the interval at which the members compare their states.
     pub(crate) fn compare_states(&self, interval: Span) -> Pending<()> {
-        self.order(
-            AdminOp::Local(LocalOp::Set(Setting::CompareInterval(interval))),
-            |_| (),
-        )
+        let setting = Setting::CompareInterval(interval);
+        self.local(LocalOp::Set(setting), |_| ())
+    }
+
+    fn local<T: Send + 'static>(&self, op: LocalOp, read: fn(AdminOutcome) -> T) -> Pending<T> {
+        self.order(AdminOp::Local(op), read)
     }
 
     fn order<T: Send + 'static>(&self, order: AdminOp, read: fn(AdminOutcome) -> T) -> Pending<T> {
@@ -309,7 +302,7 @@ impl<S: StateMachine> AsyncClient<S> {
             }
             Ok(()) => self.handle.shared.clone(),
             Err(error) => {
-                outcome.change(|place| *place = Some(Err(error)));
+                outcome.change(|slot| *slot = Some(Err(error)));
                 None
             }
         };
@@ -359,16 +352,16 @@ impl<S: StateMachine> AsyncClient<S> {
     }
 }
 
-fn changed(carried: AdminOutcome) -> EntryId {
-    let AdminOutcome::Node(Outcome::Changed(id)) = carried else {
-        unreachable!("expected `Changed`, got {carried:?}");
+fn changed(outcome: AdminOutcome) -> EntryId {
+    let AdminOutcome::Node(Outcome::Changed(id)) = outcome else {
+        unreachable!("expected `Changed`, got {outcome:?}");
     };
     id
 }
 
-fn transferred(carried: AdminOutcome) -> Term {
-    let AdminOutcome::Node(Outcome::Transferred(term)) = carried else {
-        unreachable!("expected `Transferred`, got {carried:?}");
+fn transferred(outcome: AdminOutcome) -> Term {
+    let AdminOutcome::Node(Outcome::Transferred(term)) = outcome else {
+        unreachable!("expected `Transferred`, got {outcome:?}");
     };
     term
 }

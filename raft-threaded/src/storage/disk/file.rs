@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use raft_core::wal::{Disk, DiskError};
 
+use crate::storage::disk::new_file::folder_of;
 use crate::types::error::StartError;
 use crate::types::status::SpaceStatus;
 
@@ -199,10 +200,7 @@ impl FileDisk {
         let made: Vec<&Path> = made.collect();
         fs::create_dir_all(directory)?;
         for directory in made {
-            let above = directory
-                .parent()
-                .filter(|above| !above.as_os_str().is_empty());
-            File::open(above.unwrap_or(Path::new(".")))?.sync_all()?;
+            File::open(folder_of(directory))?.sync_all()?;
         }
         Ok(())
     }
@@ -416,9 +414,9 @@ mod tests {
         let block = vec![0; 64 << 10];
         let length = block.len() as u64;
         let file = disk.open("device").unwrap();
-        let mut write = |place| disk.write_at(&file, place * length, &block);
-        let places = 1..=5 * STEP_BYTES / 2 / length;
-        let syncs = places.filter(|place| match write(*place) {
+        let mut write = |number| disk.write_at(&file, number * length, &block);
+        let numbers = 1..=5 * STEP_BYTES / 2 / length;
+        let syncs = numbers.filter(|number| match write(*number) {
             Ok(()) => false,
             Err(DiskError::Failed { operation, .. }) => operation == "syncing",
             Err(error @ (DiskError::Full { .. } | DiskError::NotFound { .. })) => panic!("{error}"),

@@ -1,10 +1,12 @@
 //! [`Disk`] in memory, for servers whose data need not survive the process.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use raft_core::wal::{Disk, DiskError, RecoveryError, Wal};
 use raft_core::{ClusterId, Configuration, GroupId, Identity, Member};
+
+use crate::base::mutex::lock;
 
 /// A directory of files in memory. Clones share the files, which exist until the last clone is dropped.
 ///
@@ -37,11 +39,6 @@ pub struct MemoryDisk {
 #[derive(Clone, Debug, Default)]
 pub struct MemoryFile {
     bytes: Arc<Mutex<Vec<u8>>>,
-}
-
-/// Locks a mutex, even after a panic of another thread: like the files of a killed process, the bytes remain.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl MemoryDisk {
@@ -83,7 +80,7 @@ fn not_found(name: &str) -> DiskError {
 }
 
 /// Converts an offset to an index into the file's bytes.
-fn place(offset: u64) -> Result<usize, DiskError> {
+fn index(offset: u64) -> Result<usize, DiskError> {
     usize::try_from(offset).map_err(|_| DiskError::Failed {
         operation: "seeking in",
         name: "a file in memory".to_string(),
@@ -116,14 +113,14 @@ impl Disk for MemoryDisk {
         buffer: &mut [u8],
     ) -> Result<usize, DiskError> {
         let bytes = lock(&file.bytes);
-        let there = bytes.get(place(offset)?..).unwrap_or_default();
+        let there = bytes.get(index(offset)?..).unwrap_or_default();
         let count = buffer.len().min(there.len());
         buffer[..count].copy_from_slice(&there[..count]);
         Ok(count)
     }
 
     fn write_at(&mut self, file: &MemoryFile, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let start = place(offset)?;
+        let start = index(offset)?;
         let mut held = lock(&file.bytes);
         if held.len() < start {
             held.resize(start, 0);

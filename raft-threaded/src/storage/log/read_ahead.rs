@@ -199,8 +199,8 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_reader_that_jumps_back_gets_the_right_entries() {
+    /// Returns a log of 200 entries after two sequential reads, and the index of the next entry.
+    fn reading_ahead() -> (Reading, u64) {
         let mut reading = Reading::new();
         reading.append(1, 1..=200);
         let mut from = 1;
@@ -208,19 +208,19 @@ mod tests {
             from += reading.read(from, 200).len() as u64;
         }
         assert!(reading.is_ahead());
+        (reading, from)
+    }
+
+    #[test]
+    fn a_reader_that_jumps_back_gets_the_right_entries() {
+        let (mut reading, from) = reading_ahead();
         let found = reading.read(from - 1, 200);
         assert_eq!(found[0].id.index, Index(from - 1));
     }
 
     #[test]
     fn entries_replaced_after_read_ahead_are_read_again() {
-        let mut reading = Reading::new();
-        reading.append(1, 1..=200);
-        let mut from = 1;
-        for _ in 0..2 {
-            from += reading.read(from, 200).len() as u64;
-        }
-        assert!(reading.is_ahead());
+        let (mut reading, from) = reading_ahead();
         reading.append(1, 201..=210);
         assert!(reading.is_ahead(), "later entries do not affect the buffer");
         reading.append(2, from + 1..=from + 20);

@@ -97,9 +97,9 @@ fn damage_to_a_compaction_is_detected_in_an_idle_log() {
     let (same, after) = current(&mut disk);
     assert_eq!(name, same, "the compaction is in the same file");
     let written = before.iter().zip(&after).position(|(old, new)| old != new);
-    let place = written.expect("the compaction is written");
+    let offset = written.expect("the compaction is written");
     let file = disk.open(&name).unwrap();
-    disk.write_at(&file, place as u64, &[!after[place]])
+    disk.write_at(&file, offset as u64, &[!after[offset]])
         .unwrap();
     match Wal::recover(disk, OPTIONS) {
         Err(RecoveryError::Damaged { .. }) => {}

@@ -33,13 +33,19 @@ fn peer_at(address: &str) -> Outgoing {
     peer
 }
 
+/// Returns a peer that is connected to the first of two listeners.
+fn connected_peer() -> (Outgoing, Poll, [(TcpListener, String); 2]) {
+    let mut poll = Poll::new().unwrap();
+    let listeners = [listener(), listener()];
+    let mut peer = peer_at(&listeners[0].1);
+    connect(&mut peer, Time(0), &mut poll);
+    (peer, poll, listeners)
+}
+
 /// Regression: followers do not send messages to each other, so their connection was written to only once.
 #[test]
 fn an_idle_connection_confirms_the_address_of_a_peer() {
-    let mut poll = Poll::new().unwrap();
-    let ((_before, before), (_after, after)) = (listener(), listener());
-    let mut peer = peer_at(&before);
-    connect(&mut peer, Time(0), &mut poll);
+    let (mut peer, mut poll, [(_before, before), (_after, after)]) = connected_peer();
     peer.move_to(&after, None, Time(10 * SECOND));
     connect(&mut peer, Time(10 * SECOND), &mut poll);
     peer.move_to("mistaken:1", None, Time(20 * SECOND));
@@ -50,10 +56,7 @@ fn an_idle_connection_confirms_the_address_of_a_peer() {
 /// which the right address was lost.
 #[test]
 fn an_address_that_answered_is_kept_beside_a_silent_one() {
-    let mut poll = Poll::new().unwrap();
-    let ((_there, there), (_silent, silent)) = (listener(), listener());
-    let mut peer = peer_at(&there);
-    connect(&mut peer, Time(0), &mut poll);
+    let (mut peer, mut poll, [(_there, there), (_silent, silent)]) = connected_peer();
     peer.answered(Time(5 * SECOND));
     peer.move_to(&silent, None, Time(10 * SECOND));
     connect(&mut peer, Time(10 * SECOND), &mut poll);
@@ -65,10 +68,7 @@ fn an_address_that_answered_is_kept_beside_a_silent_one() {
 
 #[test]
 fn an_answer_at_a_new_address_replaces_the_former_one() {
-    let mut poll = Poll::new().unwrap();
-    let ((_before, before), (_after, after)) = (listener(), listener());
-    let mut peer = peer_at(&before);
-    connect(&mut peer, Time(0), &mut poll);
+    let (mut peer, mut poll, [_before, (_after, after)]) = connected_peer();
     peer.move_to(&after, None, Time(10 * SECOND));
     connect(&mut peer, Time(10 * SECOND), &mut poll);
     peer.answered(Time(12 * SECOND));
@@ -79,10 +79,7 @@ fn an_answer_at_a_new_address_replaces_the_former_one() {
 /// Regression: after a node had moved, the other followers dialed its former address forever.
 #[test]
 fn a_former_address_is_dropped_once_the_peer_is_identified() {
-    let mut poll = Poll::new().unwrap();
-    let ((_before, before), (_after, after)) = (listener(), listener());
-    let mut peer = peer_at(&before);
-    connect(&mut peer, Time(0), &mut poll);
+    let (mut peer, mut poll, [(_before, before), (_after, after)]) = connected_peer();
     peer.answered(Time(5 * SECOND));
     assert_eq!(peer.retry_at(), None);
     peer.move_to(&after, None, Time(10 * SECOND));
@@ -101,10 +98,7 @@ fn a_former_address_is_dropped_once_the_peer_is_identified() {
 /// refused connections.
 #[test]
 fn an_error_at_a_former_address_does_not_hide_the_cause() {
-    let mut poll = Poll::new().unwrap();
-    let ((_before, before), (_after, after)) = (listener(), listener());
-    let mut peer = peer_at(&before);
-    connect(&mut peer, Time(0), &mut poll);
+    let (mut peer, mut poll, [(_before, before), (_after, after)]) = connected_peer();
     peer.move_to(&after, None, Time(10 * SECOND));
     let now = Time(10 * SECOND);
     connect(&mut peer, now, &mut poll);

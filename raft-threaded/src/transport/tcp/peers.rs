@@ -287,6 +287,8 @@ impl Peer {
 
 #[cfg(test)]
 mod tests {
+    use raft_core::StorageId;
+
     use super::*;
     use crate::transport::fixtures::{self, identity, identity_with, introduction, member};
 

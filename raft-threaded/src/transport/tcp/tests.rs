@@ -1,6 +1,6 @@
 //! Tests of the transport with plain sockets as peers.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
