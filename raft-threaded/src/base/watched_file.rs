@@ -110,7 +110,6 @@ impl<S: Source> Reloaded<S> {
     }
 
     /// Returns why changed files are not used, if there are any.
-    #[cfg(feature = "tls")]
     pub(crate) fn unused(&self) -> Option<Unused<S::Value>> {
         lock(&self.seen).wrong.clone()
     }
