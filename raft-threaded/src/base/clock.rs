@@ -41,3 +41,9 @@ pub(crate) fn after(period: Duration) -> Time {
 pub(crate) fn until(due: Time) -> Duration {
     Duration::from_nanos((due - now()).0)
 }
+
+/// Blocks for a pause between attempts. Where there is an event to wait for, wait for that instead.
+#[expect(clippy::disallowed_methods, reason = "the only place that sleeps")]
+pub(crate) fn sleep(pause: Duration) {
+    std::thread::sleep(pause);
+}

@@ -1,4 +1,4 @@
-//! The lowest layer: the clock, queues between threads, and text.
+//! The lowest layer: the clock, queues between threads, watched files, text, and limits on log lines.
 
 pub(crate) mod advice;
 pub(crate) mod clock;
@@ -6,6 +6,7 @@ pub(crate) mod inbox;
 #[cfg(test)]
 mod inbox_tests;
 pub(crate) mod log_limit;
+pub(crate) mod mutex;
 pub(crate) mod random;
 pub(crate) mod request_map;
 pub(crate) mod slot;

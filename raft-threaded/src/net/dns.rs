@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use raft_core::{Span, Time};
 
 use crate::base::clock::{self, span};
+use crate::base::mutex::lock;
 
 /// The addresses of a name, or the reason why there are none.
 pub(crate) type Found = Result<Vec<SocketAddr>, String>;
@@ -36,14 +37,14 @@ const STAGGER: Span = Span::from_millis(250);
 
 /// How long to wait for a connection to a name.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Patience {
+pub(crate) struct TimeLimit {
     /// The limit for all addresses, and for the lookup if that has no limit of its own.
     pub(crate) in_all: Duration,
     /// Whether the first lookup of a name may take longer.
     pub(crate) after_lookup: bool,
 }
 
-impl From<Duration> for Patience {
+impl From<Duration> for TimeLimit {
     fn from(in_all: Duration) -> Self {
         Self {
             in_all,
@@ -106,11 +107,6 @@ impl Names {
         }))
     }
 
-    fn entries(&self) -> MutexGuard<'_, BTreeMap<String, Entry>> {
-        let entries = self.0.entries.lock();
-        entries.unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Looks a name up, without blocking. Everyone who asks for it meanwhile gets the same result. Returns the time at
     /// which the lookup started.
     ///
@@ -122,7 +118,7 @@ impl Names {
         name: &str,
         then: impl FnOnce(Found) + Send + 'static,
     ) -> Result<Time, String> {
-        let mut entries = self.entries();
+        let mut entries = lock(&self.0.entries);
         let entry = entries.entry(name.to_string()).or_default();
         if entry.waiting.is_empty() {
             let (names, name) = (self.clone(), name.to_string());
@@ -143,7 +139,7 @@ impl Names {
             [..] => Ok(found),
         });
         let found = found.map_err(|error| format!("cannot resolve {name}: {error}"));
-        let mut entries = self.entries();
+        let mut entries = lock(&self.0.entries);
         let entry = entries.entry(name.to_string()).or_default();
         if let Ok(found) = &found {
             renew(&mut entry.known, found);
@@ -161,7 +157,7 @@ impl Names {
 
     /// Returns the last known addresses of a name, and when a lookup found them.
     fn known(&self, name: &str) -> (Vec<SocketAddr>, Time) {
-        let entries = self.entries();
+        let entries = lock(&self.0.entries);
         let entry = entries.get(name);
         entry.map_or((Vec::new(), Time(0)), |entry| {
             (entry.known.clone(), entry.found)
@@ -170,7 +166,7 @@ impl Names {
 
     /// Records where a name was reached: this address is the first to be tried next time.
     fn reached(&self, name: &str, address: SocketAddr) {
-        if let Some(entry) = self.entries().get_mut(name)
+        if let Some(entry) = lock(&self.0.entries).get_mut(name)
             && let Some(place) = entry.known.iter().position(|known| *known == address)
         {
             entry.known[..=place].rotate_right(1);
@@ -180,11 +176,11 @@ impl Names {
     /// Calls `attempt` for the addresses of a name until it succeeds for one of them. If an address does not answer
     /// soon, the next one is tried beside it.
     ///
-    /// Blocks for about `patience`. `attempt` receives the time that is left.
+    /// Blocks for about `timeout`. `attempt` receives the time that is left.
     pub(crate) fn reach<T, E>(
         &self,
         name: &str,
-        patience: Patience,
+        timeout: TimeLimit,
         attempt: impl Fn(SocketAddr, Duration) -> Result<T, E> + Send + Sync + 'static,
     ) -> Result<T, E>
     where
@@ -192,7 +188,7 @@ impl Names {
         E: From<io::Error> + Send + 'static,
     {
         if let Ok(address) = name.parse() {
-            return attempt(address, patience.in_all);
+            return attempt(address, timeout.in_all);
         }
         let (known, found_at) = self.known(name);
         let (sender, events) = unbounded();
@@ -200,13 +196,13 @@ impl Names {
         let asked = self.look_up(name, move |addresses| {
             let _ = found.send(Event::Found(addresses));
         });
-        let (now, in_all) = (clock::now(), span(patience.in_all));
+        let (now, in_all) = (clock::now(), span(timeout.in_all));
         let asked = asked.map_err(io::Error::other)?;
         let mut fall_back_at = now + Span(in_all.0 / 2);
         if now < found_at + RECENT {
             fall_back_at = fall_back_at.min(asked + LOOKUP_PATIENCE);
         }
-        let after_lookup = (patience.after_lookup && known.is_empty()).then_some(in_all);
+        let after_lookup = (timeout.after_lookup && known.is_empty()).then_some(in_all);
         let until = now + after_lookup.map_or(in_all, |_| span(FIRST_LOOKUP_MAX));
         let race = Race {
             attempt: Arc::new(attempt),
@@ -230,7 +226,7 @@ impl Names {
 struct Race<A, T, E> {
     attempt: Arc<A>,
     sender: Sender<Event<T, E>>,
-    /// The end of the caller's patience.
+    /// The end of the caller's timeout.
     until: Time,
     /// How long the attempts may take from the end of the lookup on, if that has a limit of its own.
     after_lookup: Option<Span>,

@@ -1,10 +1,11 @@
-//! Sockets, name lookup, TLS and passwords. Nothing here knows Raft.
+//! Sockets, frames, name lookup, TLS, passwords and the memory of clients. Nothing here knows Raft.
 
 pub(crate) mod certificate_expiry;
 pub(crate) mod client_memory;
 pub(crate) mod dial;
 pub(crate) mod dns;
 pub(crate) mod frame;
+pub(crate) mod listener;
 pub(crate) mod password;
 pub(crate) mod socket_options;
 pub(crate) mod stream;

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 use mio::Registry;
-use mio::net::TcpListener;
 use raft_core::replica::{RequestError, StateMachine};
 use raft_core::wal::{Wal, WalOptions};
 use raft_core::{Configuration, Identity, Options, Rejection, Restored, TransferRefusal, Versions};
@@ -26,6 +25,7 @@ use tracing::{info, warn};
 
 use crate::base::clock;
 use crate::base::inbox::{self, Wakeup};
+use crate::net::listener::listen;
 use crate::net::stream::Security;
 #[cfg(feature = "tls")]
 use crate::net::tls::TlsOptions;
@@ -45,7 +45,7 @@ use crate::storage::folder::recordings::{RecordError, save_recording};
 use crate::storage::folder::{open, recovery};
 use crate::storage::log::writer;
 use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
-use crate::transport::custom::Post;
+use crate::transport::custom::CustomTransport;
 use crate::transport::tcp::Tcp;
 use crate::transport::{Courier, Introduction, Mailbox, Transport};
 use crate::types::error::{ClientError, StartError, StopError};
@@ -160,7 +160,7 @@ where
         let letter_bytes_max = frame_bytes_max(&options.node);
         let security = Security::default();
         Self::start_over(options, machine, NoFront, security, |own, _, wakeup| {
-            let post = Post::open(own, letter_bytes_max, wakeup, connect);
+            let post = CustomTransport::open(own, letter_bytes_max, wakeup, connect);
             let post = post.map_err(StartError::system("cannot set up the transport"))?;
             Ok(Box::new(post))
         })
@@ -519,16 +519,4 @@ fn warn_of_addresses(members: &Configuration, transport: &dyn Transport) {
 fn latest(restored: &Restored) -> Arc<Configuration> {
     let newest = restored.configurations.last();
     newest.map_or_else(|| restored.configuration.clone(), |(_, c)| c.clone())
-}
-
-/// Binds a listener, or returns an error that names the address and its purpose.
-pub(crate) fn listen(
-    address: SocketAddr,
-    purpose: &'static str,
-) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).map_err(|error| StartError::Listen {
-        address,
-        purpose,
-        error,
-    })
 }

@@ -18,15 +18,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::{error, warn};
 
-use super::answering::{Outcome, PANICKED, answer, guarded};
-use super::connection::{Connection, Stage, Taken};
+use super::connection::{Connection, Outcome, PANICKED, Stage, Taken, answer, guarded};
 use crate::base::clock;
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
 use crate::net::client_memory::Budget;
+use crate::net::listener::{accept, listen};
 use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
-use crate::remote::framed::Stream;
+use crate::remote::framed::Framed;
 use crate::remote::options::ClientPort;
 use crate::remote::protocol::{
     Answer, Hello, Received, Refusal, Request, Terms, VERSION, Welcome, put_frame,
@@ -35,7 +35,6 @@ use crate::runtime::group::calls::Call;
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::request;
 use crate::server::client::futures::AsyncClient;
-use crate::server::listen;
 use crate::server::ports::Counts;
 use crate::types::error::{ClientError, StartError};
 use crate::types::retry::Failure;
@@ -218,18 +217,14 @@ where
 
     fn accept(&mut self) {
         while self.accept_at.is_some_and(|at| at <= self.now) {
-            match self.listener.accept() {
-                Ok((socket, from)) => {
+            match accept(&self.listener) {
+                Ok(Some((socket, from))) => {
                     if let Err(error) = self.set_up(socket, from) {
                         warn!(client = %from, %error, "cannot set up a client connection");
                     }
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.accept_at = None,
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::Interrupted | ErrorKind::ConnectionAborted
-                    ) => {}
+                Ok(None) => self.accept_at = None,
+                Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                 Err(error) => {
                     if (self.refusals).allows(None, error.to_string(), self.now) {
                         warn!(%error, "cannot accept a client; trying again");
@@ -243,8 +238,8 @@ where
     fn set_up(&mut self, socket: TcpStream, from: SocketAddr) -> io::Result<()> {
         prepare_client(&socket)?;
         let token = Token(self.next_token);
-        let wire = self.security.accept_client(socket)?;
-        let stream = Stream::new(wire, &self.registry, token)?;
+        let stream = self.security.accept_client(socket)?;
+        let stream = Framed::new(stream, &self.registry, token)?;
         self.next_token += 1;
         self.make_room();
         let connection = Connection::new(stream, from, &self.options, self.now);

@@ -2,9 +2,7 @@
 //!
 //! Invariant: each connection carries one request and is closed after the response.
 
-#[cfg(feature = "metrics")]
 mod prometheus;
-#[cfg(feature = "metrics")]
 mod readiness;
 
 use std::io::{self, Read, Write};
@@ -22,7 +20,7 @@ use crate::types::error::{ClientError, StartError};
 use crate::types::status::ServerStatus;
 
 /// Time limit for a connection, from accept to the last byte of the response.
-const PATIENCE: Span = Span::from_millis(2_000);
+const CONNECTION_TIMEOUT: Span = Span::from_millis(2_000);
 /// Pause after `accept` failed.
 const PAUSE: Duration = Duration::from_millis(200);
 const REQUEST_BYTES_MAX: usize = 8 << 10;
@@ -112,7 +110,7 @@ fn serve(
                     if !core::mem::replace(&mut has_failed, true) {
                         warn!(%error, "cannot accept a metrics connection; trying again");
                     }
-                    let _ = crossbeam_channel::after(PAUSE).recv();
+                    clock::sleep(PAUSE);
                 }
             }
         }
@@ -163,7 +161,7 @@ fn answer(
     ask: &dyn Fn() -> Option<ServerStatus>,
     reads: &mut Option<Reads>,
 ) -> io::Result<()> {
-    let until = clock::now() + PATIENCE;
+    let until = clock::now() + CONNECTION_TIMEOUT;
     let mut stream = Timed { stream, until };
     let mut request = Vec::new();
     let mut sends_body = true;

@@ -1,6 +1,6 @@
 //! An accepted connection: authenticates the dialer and receives its messages.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::IpAddr;
 
 use bytes::{Bytes, BytesMut};
@@ -10,7 +10,7 @@ use tracing::warn;
 
 use crate::net::certificate_expiry::NO_CERTIFICATE;
 use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, small_frame, take_frame};
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use crate::net::wrong_protocol::{is_http, is_tls, refuse_http};
 use crate::transport::handshake::{
     Hello, HelloError, Introduction, Opening, Situation, is_of_later_version,
@@ -24,7 +24,7 @@ const TURN_BYTES: usize = 1 << 20;
 /// An accepted connection.
 #[derive(Debug)]
 pub(super) struct Incoming {
-    stream: Wire<TcpStream>,
+    stream: Stream<TcpStream>,
     buffer: BytesMut,
     /// The time at which it was accepted.
     pub(super) since: Time,
@@ -81,7 +81,7 @@ pub(crate) enum IncomingError {
     Certificate(String),
     /// Two processes with the data of one node, at these addresses, take turns in connecting.
     #[error("two processes act as node {0}, {hosts}", hosts = hosts(.1))]
-    Twins(NodeId, [Option<IpAddr>; 2]),
+    TwoProcesses(NodeId, [Option<IpAddr>; 2]),
     /// A second process with the data of a node connects, which does not run at the configured address.
     #[error(
         "node {0} also runs at its address in the cluster, and the connecting process uses a copy of its data"
@@ -111,7 +111,7 @@ pub(super) enum Turn {
 }
 
 impl Incoming {
-    pub(super) fn new(stream: Wire<TcpStream>, since: Time) -> Self {
+    pub(super) fn new(stream: Stream<TcpStream>, since: Time) -> Self {
         Self {
             stream,
             buffer: BytesMut::new(),
@@ -139,29 +139,17 @@ impl Incoming {
     ) -> Result<Turn, IncomingError> {
         let mut taken = 0;
         while taken < TURN_BYTES {
-            let read = match self.stream.read(scratch) {
-                Ok(0) => return Err(IncomingError::Closed),
-                Ok(count) => {
-                    taken += count;
-                    self.buffer.extend_from_slice(&scratch[..count]);
-                    count
-                }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Turn::Done),
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            let read = match self.stream.try_read(scratch) {
+                Ok(None) => return Ok(Turn::Done),
+                Ok(Some(0)) => return Err(IncomingError::Closed),
+                Ok(Some(count)) => count,
                 Err(error) if error.kind() == ErrorKind::InvalidData => {
-                    let error = error.to_string();
-                    return Err(if self.stream.found_plain_data() {
-                        IncomingError::Unsafe(error)
-                    } else if self.stream.was_refused() {
-                        IncomingError::Refused(error)
-                    } else if error == NO_CERTIFICATE {
-                        IncomingError::Nameless
-                    } else {
-                        IncomingError::Distrusted(error)
-                    });
+                    return Err(self.explain_tls(error.to_string()));
                 }
                 Err(error) => return Err(error.into()),
             };
+            taken += read;
+            self.buffer.extend_from_slice(&scratch[..read]);
             self.check_magic()?;
             loop {
                 let limit = self.limit(frame_bytes_max);
@@ -192,6 +180,18 @@ impl Incoming {
             _ if self.from.is_none() => IncomingError::Frame(error),
             FrameError::TooLong { limit, .. } => IncomingError::TooLong(limit),
             FrameError::Checksum { .. } => IncomingError::Damaged,
+        }
+    }
+
+    fn explain_tls(&self, error: String) -> IncomingError {
+        if self.stream.found_plain_data() {
+            IncomingError::Unsafe(error)
+        } else if self.stream.was_refused() {
+            IncomingError::Refused(error)
+        } else if error == NO_CERTIFICATE {
+            IncomingError::Nameless
+        } else {
+            IncomingError::Distrusted(error)
         }
     }
 
@@ -309,7 +309,7 @@ impl Incoming {
             | IncomingError::Damaged
             | IncomingError::Decode(_)
             | IncomingError::Certificate(_)
-            | IncomingError::Twins(..)
+            | IncomingError::TwoProcesses(..)
             | IncomingError::Copy(_)
             | IncomingError::Impostor { .. } => small_frame(sentence.as_bytes()),
         };
@@ -321,42 +321,19 @@ impl Incoming {
 mod tests {
     use std::net::{Ipv4Addr, TcpListener};
 
-    use raft_core::{Body, Boot, ClusterId, GroupId, Identity, Session, StorageId, Term, Versions};
+    use raft_core::Body;
 
     use super::*;
     use crate::net::frame::Encoder;
     use crate::net::stream::Security;
-
-    const fn identity(node: u64) -> Identity {
-        Identity {
-            group: GroupId(0),
-            cluster: ClusterId(7),
-            member: Member {
-                node: NodeId(node),
-                store: StorageId(node as u128),
-            },
-        }
-    }
+    use crate::transport::fixtures::{envelope, hello, identity, introduction, member};
 
     fn opening() -> Vec<u8> {
-        let hello = Hello {
-            from: identity(1),
-            boot: Boot(1),
-            to: identity(2).member,
-            address: String::new(),
-        };
-        Opening::Peer(hello).encode()
+        Opening::Peer(hello(identity(1), member(2), "")).encode()
     }
 
     fn message() -> Bytes {
-        let envelope = Envelope {
-            from: identity(1),
-            boot: Boot(1),
-            to: identity(2).member,
-            term: Term(1),
-            session: Session::default(),
-            body: Body::StaleTerm,
-        };
+        let envelope = envelope(identity(1), member(2), Body::StaleTerm);
         let mut frame = BytesMut::new();
         Encoder::default().encode(&envelope).put_head(&mut frame);
         frame.freeze()
@@ -374,11 +351,7 @@ mod tests {
         let stream = Security::default().accept_peer(stream).unwrap();
         let mut incoming = Incoming::new(stream, Time(0));
         incoming.ending = true;
-        let own = Introduction {
-            identity: identity(2),
-            boot: Boot(1),
-            versions: Versions::default(),
-        };
+        let own = introduction(identity(2));
         let mut count = 0;
         let mut scratch = vec![0; 1 << 10];
         let ended = incoming.read(&mut scratch, &own, 1 << 20, |_| count += 1);

@@ -1,6 +1,6 @@
 //! The outgoing connection to one peer: connecting with backoff, sending, and detecting that the peer is down.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
@@ -10,25 +10,20 @@ use mio::{Interest, Registry, Token};
 use raft_core::{NodeId, Span, Time};
 use tracing::{debug, info, warn};
 
-use super::address_order::Places;
-use super::link_health::Lossy;
-use super::resolved::Addresses;
+use super::address_order::AddressOrder;
+use super::backoff::Backoff;
+use super::ip_addresses::Addresses;
+use super::link_health::{Lossy, Unanswered};
 use super::send_queue::Queue;
-use super::unanswered::Unanswered;
 use super::who_is::not_a_peer;
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::Found;
 use crate::net::frame::{Encoded, FrameError, small_frame, take_frame};
 use crate::net::socket_options::{give_up, keep_alive};
-use crate::net::stream::{Security, Wire};
+use crate::net::stream::{Security, Stream};
 
-/// Initial backoff after a connection ended. It is short because a leader whose process has ended should be detected
-/// soon.
-const BACKOFF_MIN: Span = Span(2_000_000);
-/// Maximum backoff.
-const BACKOFF_MAX: Span = Span(1_000_000_000);
 /// Time limit for looking up a name, and for connecting to one of its addresses after another.
-const CONNECT_PATIENCE: Span = Span(2_000_000_000);
+const CONNECT_TIMEOUT: Span = Span(2_000_000_000);
 /// The least time for an attempt to connect to one of several addresses.
 const ATTEMPT_MIN: Span = Span::from_millis(1_000);
 /// Time after which a connection counts as stable.
@@ -47,7 +42,7 @@ const TOLD_MAX: usize = 4;
 /// A connection to one peer.
 #[derive(Debug)]
 pub(super) struct Outgoing {
-    places: Places,
+    endpoints: AddressOrder,
     addresses: Addresses,
     /// The address of the current connection or of the latest one.
     address: Option<SocketAddr>,
@@ -56,7 +51,7 @@ pub(super) struct Outgoing {
     guard: (NodeId, Security),
     hello: Bytes,
     state: State,
-    backoff: Span,
+    backoff: Backoff,
     /// Whether [`Outgoing::is_down_now`] has already reported the peer.
     down_said: bool,
     queue: Queue,
@@ -110,7 +105,7 @@ enum State {
     Resolving(Time),
     /// Connecting or connected; the next write shows which.
     Open {
-        stream: Wire<TcpStream>,
+        stream: Stream<TcpStream>,
         /// The time at which connecting started, and its time limit.
         since: Time,
         until: Time,
@@ -139,14 +134,14 @@ pub(super) enum Need {
 impl Outgoing {
     pub(super) fn new(address: String, token: Token, guard: (NodeId, Security)) -> Self {
         Self {
-            places: Places::new(address),
+            endpoints: AddressOrder::new(address),
             addresses: Addresses::default(),
             address: None,
             token,
             guard,
             hello: Bytes::new(),
             state: State::Idle(Time(0)),
-            backoff: BACKOFF_MIN,
+            backoff: Backoff::INITIAL,
             down_said: false,
             queue: Queue::default(),
             told: Vec::new(),
@@ -163,8 +158,8 @@ impl Outgoing {
 
     /// Returns the possible addresses of the peer, the current one first.
     #[cfg(test)]
-    pub(super) fn places(&self) -> Vec<&str> {
-        self.places.in_turn()
+    pub(super) fn endpoints(&self) -> Vec<&str> {
+        self.endpoints.in_turn()
     }
 
     /// Sets the hello for new connections. If it has changed, it is also sent on the current one.
@@ -181,21 +176,21 @@ impl Outgoing {
 
     /// Sets a new address of the peer. Reconnects to it even if another connection is open.
     pub(super) fn move_to(&mut self, first: &str, second: Option<&str>, now: Time) {
-        self.note_place(now);
-        let kept = self.places.set(first, second);
-        self.addresses.keep(self.places.all());
-        if !kept || self.places.now() != first {
-            self.places.restart();
+        self.note_endpoint(now);
+        let kept = self.endpoints.set(first, second);
+        self.addresses.keep(self.endpoints.all());
+        if !kept || self.endpoints.now() != first {
+            self.endpoints.restart();
             self.start_over();
         }
     }
 
     /// Sets possible addresses of the peer, in addition to those where it was reached before. An open connection to
     /// any of them is kept.
-    pub(super) fn set_places(&mut self, first: &str, second: Option<&str>, now: Time) {
-        self.note_place(now);
-        let kept = self.places.set(first, second);
-        self.addresses.keep(self.places.all());
+    pub(super) fn set_endpoints(&mut self, first: &str, second: Option<&str>, now: Time) {
+        self.note_endpoint(now);
+        let kept = self.endpoints.set(first, second);
+        self.addresses.keep(self.endpoints.all());
         if !kept {
             self.start_over();
         }
@@ -204,7 +199,7 @@ impl Outgoing {
     /// Reconnects as soon as possible.
     fn start_over(&mut self) {
         self.state = State::Idle(Time(0));
-        self.backoff = BACKOFF_MIN;
+        self.backoff = Backoff::INITIAL;
         self.queue.clear();
     }
 
@@ -216,11 +211,11 @@ impl Outgoing {
     }
 
     /// Records the current address if it accepts connections, because the peer may be found there again.
-    fn note_place(&mut self, now: Time) {
+    fn note_endpoint(&mut self, now: Time) {
         // There may have been no write for a long time.
         self.settle(now);
         if self.is_established() {
-            self.places.taken();
+            self.endpoints.taken();
         }
     }
 
@@ -236,7 +231,7 @@ impl Outgoing {
         } = &mut self.state
         {
             *answered = true;
-            self.places.answered();
+            self.endpoints.answered();
         }
     }
 
@@ -251,15 +246,15 @@ impl Outgoing {
     }
 
     /// Records that the peer has identified itself at an address.
-    pub(super) fn found(&mut self, place: &str, now: Time) {
-        if self.places.now() == place {
+    pub(super) fn found(&mut self, endpoint: &str, now: Time) {
+        if self.endpoints.now() == endpoint {
             self.answered(now);
         }
     }
 
-    /// Returns whether a place has this IP address, as far as it is known.
-    pub(super) fn knows(&self, place: &str, ip: IpAddr) -> bool {
-        self.addresses.has(place, ip)
+    /// Returns whether an endpoint has this IP address, as far as it is known.
+    pub(super) fn knows(&self, endpoint: &str, ip: IpAddr) -> bool {
+        self.addresses.has(endpoint, ip)
     }
 
     /// Returns the time of the next attempt or timeout, if any.
@@ -276,7 +271,7 @@ impl Outgoing {
                 since,
                 asked: false,
                 ..
-            } if self.places.is_unproved() => Some(since + SETTLED_AFTER),
+            } if self.endpoints.is_unproved() => Some(since + SETTLED_AFTER),
             State::Open { .. } => None,
         }
     }
@@ -327,7 +322,7 @@ impl Outgoing {
     pub(super) fn is_down_now(&mut self) -> bool {
         let is_down = !self.down_said
             && !self.is_established()
-            && self.addresses.all_refuse(self.places.all());
+            && self.addresses.all_refuse(self.endpoints.all());
         self.down_said |= is_down;
         is_down
     }
@@ -356,7 +351,7 @@ impl Outgoing {
         } = &mut self.state
         {
             *asked = true;
-            return Need::Identify(self.places.now().to_string());
+            return Need::Identify(self.endpoints.now().to_string());
         }
         match self.state {
             State::Idle(_) => {}
@@ -370,11 +365,11 @@ impl Outgoing {
                 return Need::Nothing;
             }
         }
-        let place = self.places.now().to_string();
-        let must_look_up = self.addresses.begin_lookup(&place);
+        let endpoint = self.endpoints.now().to_string();
+        let must_look_up = self.addresses.begin_lookup(&endpoint);
         self.connect(now, registry);
         if must_look_up {
-            Need::Resolve(place)
+            Need::Resolve(endpoint)
         } else {
             Need::Nothing
         }
@@ -383,7 +378,7 @@ impl Outgoing {
     /// Continues after a name was looked up.
     pub(super) fn resolved(&mut self, name: &str, found: &Found, now: Time, registry: &Registry) {
         let has_moved = self.addresses.end_lookup(name, found);
-        if self.places.now() != name || self.is_established() {
+        if self.endpoints.now() != name || self.is_established() {
             return;
         }
         match (found, &self.state) {
@@ -401,15 +396,15 @@ impl Outgoing {
 
     /// Connects to the current address, or waits for it.
     fn connect(&mut self, now: Time, registry: &Registry) {
-        let place = self.places.now();
-        self.address = self.addresses.now(place);
+        let endpoint = self.endpoints.now();
+        self.address = self.addresses.now(endpoint);
         let Some(address) = self.address else {
-            self.state = State::Resolving(now + CONNECT_PATIENCE);
+            self.state = State::Resolving(now + CONNECT_TIMEOUT);
             return;
         };
         // An address that does not answer leaves time for the others. A distant peer needs some for the TLS handshake.
-        let count = u64::try_from(self.addresses.count(place)).unwrap_or(u64::MAX);
-        let until = now + Span(CONNECT_PATIENCE.0 / count.max(1)).max(ATTEMPT_MIN);
+        let count = u64::try_from(self.addresses.count(endpoint)).unwrap_or(u64::MAX);
+        let until = now + Span(CONNECT_TIMEOUT.0 / count.max(1)).max(ATTEMPT_MIN);
         let connected = TcpStream::connect(address);
         let opened = connected.and_then(|mut stream| {
             // Detect a peer that stops acknowledging data long before the kernel's default timeout.
@@ -469,10 +464,10 @@ impl Outgoing {
         {
             *settled = true;
             self.failure = None;
-            self.places.lasted();
-            self.backoff = BACKOFF_MIN;
+            self.endpoints.lasted();
+            self.backoff = Backoff::INITIAL;
             if !core::mem::take(&mut self.told).is_empty() {
-                info!(peer = self.places.now(), "connected");
+                info!(peer = self.endpoints.now(), "connected");
             }
         }
     }
@@ -521,9 +516,10 @@ impl Outgoing {
         };
         let mut chunk = [0; 512];
         let error = loop {
-            match stream.read(&mut chunk) {
-                Ok(0) => break ErrorKind::ConnectionReset.into(),
-                Ok(count) => {
+            match stream.try_read(&mut chunk) {
+                Ok(None) => return true,
+                Ok(Some(0)) => break ErrorKind::ConnectionReset.into(),
+                Ok(Some(count)) => {
                     refusal.extend_from_slice(&chunk[..count]);
                     match take_frame(refusal, REFUSAL_BYTES_MAX) {
                         Ok(None) => {}
@@ -540,9 +536,7 @@ impl Outgoing {
                         }
                     }
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return true,
                 Err(error) if error.kind() == ErrorKind::NotConnected => return true,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => break error,
             }
         };
@@ -553,13 +547,13 @@ impl Outgoing {
     /// Logs an error, with a lower level if it was logged recently.
     fn tell(&mut self, error: &io::Error, now: Time) {
         let sentence = error.to_string();
-        let is_known = self.places.is_former()
+        let is_known = self.endpoints.is_former()
             || self.told.contains(&sentence)
             || (is_rejection(error) && !self.rejections.allows(None, sentence.clone(), now));
         if is_known {
-            debug!(peer = self.places.now(), %error, "still not connected");
+            debug!(peer = self.endpoints.now(), %error, "still not connected");
         } else {
-            warn!(peer = self.places.now(), %error, "not connected; trying again");
+            warn!(peer = self.endpoints.now(), %error, "not connected; trying again");
             self.told.truncate(TOLD_MAX - 1);
             self.told.insert(0, sentence);
         }
@@ -576,22 +570,20 @@ impl Outgoing {
             self.addresses.failed(address, error);
         }
         self.tell(error, now);
-        if !self.places.is_former() || self.failure.is_none() {
+        if !self.endpoints.is_former() || self.failure.is_none() {
             self.failure = Some(Failure::from(error));
         }
         // Where the peer has answered, it is probably still found.
         let has_answered = matches!(self.state, State::Open { answered: true, .. });
         self.close(registry);
         if !has_answered {
-            if self.addresses.next(self.places.now()) {
+            if self.addresses.next(self.endpoints.now()) {
                 self.state = State::Idle(now);
                 return;
             }
-            self.places.next();
+            self.endpoints.next();
         }
-        self.state = State::Idle(now + self.backoff);
-        // No jitter is needed, because the members' attempts are not synchronized.
-        self.backoff = Span((self.backoff.0 * 2).min(BACKOFF_MAX.0));
+        self.state = State::Idle(now + self.backoff.next());
     }
 
     /// Closes the connection, if there is one, and drops the queue.

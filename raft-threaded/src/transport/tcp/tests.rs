@@ -1,28 +1,17 @@
 //! Tests of the transport with plain sockets as peers.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use mio::{Events, Poll};
-use raft_core::{Boot, ClusterId, GroupId, NodeId, Session, StorageId, Term, Versions};
 use socket2::{Domain, Socket, Type};
 
 use super::*;
 use crate::net::frame::small_frame;
-use crate::transport::handshake::{Hello, Opening, Situation};
-
-const fn identity(node: u64) -> Identity {
-    Identity {
-        group: GroupId(0),
-        cluster: ClusterId(7),
-        member: Member {
-            node: NodeId(node),
-            store: StorageId(node as u128),
-        },
-    }
-}
+use crate::transport::fixtures::{envelope, hello, identity, introduction};
+use crate::transport::handshake::{Opening, Situation};
 
 /// The transport of node 1, which knows where node 2 runs.
 struct Subject {
@@ -41,17 +30,13 @@ impl Subject {
         let (listener, home) = (TcpListener::bind(local), std::net::TcpListener::bind(local));
         let (listener, home) = (listener.unwrap(), home.unwrap());
         let address = listener.local_addr().unwrap();
-        let own = Introduction {
-            identity: identity(1),
-            boot: Boot(1),
-            versions: Versions::default(),
-        };
+        let own = introduction(identity(1));
         let listener = (listener, Security::default());
         let mut tcp = Tcp::new(own, listener, 1..1_000, 1 << 20, poll.registry()).unwrap();
         let members = [1, 2].map(|node| identity(node).member);
         let mut configuration = Configuration::of_voters(members);
-        let places = [address, home.local_addr().unwrap()].map(|place| place.to_string());
-        configuration.addresses = members.into_iter().zip(places).collect();
+        let endpoints = [address, home.local_addr().unwrap()].map(|endpoint| endpoint.to_string());
+        configuration.addresses = members.into_iter().zip(endpoints).collect();
         tcp.set_members(&configuration, Time(1));
         tcp.tick(Time(1), poll.registry(), &mut Vec::new());
         Self {
@@ -69,12 +54,7 @@ impl Subject {
         socket.bind(&SocketAddr::from((from, 0)).into()).unwrap();
         socket.connect(&self.address.into()).unwrap();
         let mut stream = std::net::TcpStream::from(socket);
-        let hello = Hello {
-            from: identity(2),
-            boot: Boot(2),
-            to: identity(1).member,
-            address: String::new(),
-        };
+        let hello = hello(identity(2), identity(1).member, "");
         let situation = Situation {
             port,
             is_stopping: false,
@@ -101,8 +81,8 @@ impl Subject {
 
     fn turn(&mut self) {
         let mut events = Events::with_capacity(64);
-        let patience = Some(Duration::from_millis(10));
-        self.poll.poll(&mut events, patience).unwrap();
+        let timeout = Some(Duration::from_millis(10));
+        self.poll.poll(&mut events, timeout).unwrap();
         let (registry, now) = (self.poll.registry(), self.now);
         let mut found = Vec::new();
         for event in &events {
@@ -124,11 +104,11 @@ fn check_copy(subject: &mut Subject, copy: ([u8; 4], u16)) {
         streams.push(subject.connect(copy.0, copy.1));
     }
     let open = subject.tcp.incoming.values_mut();
-    let places = open.map(|incoming| {
+    let endpoints = open.map(|incoming| {
         let host = incoming.stream().peer_addr().unwrap().ip();
         (host, incoming.situation.port)
     });
-    assert_eq!(places.collect::<Vec<_>>(), [(HOME.into(), port)]);
+    assert_eq!(endpoints.collect::<Vec<_>>(), [(HOME.into(), port)]);
     let mut said = Vec::new();
     // The connection may be reset after the message.
     let _ = streams.pop().unwrap().read_to_end(&mut said);
@@ -159,21 +139,13 @@ fn a_peer_that_accepts_data_but_never_answers_is_detected() {
     let port = subject.home.local_addr().unwrap().port();
     let mut peer = subject.connect(HOME, port);
     let [one, two] = [1, 2].map(identity);
-    let envelope = |from: Identity, to: Identity, body| Envelope {
-        from,
-        boot: Boot(2),
-        to: to.member,
-        term: Term(1),
-        session: Session::default(),
-        body,
-    };
     let mut found = Vec::new();
     for _ in 0..5 {
         found.push(subject.tcp.contact(two.member, subject.now) == Contact::Unanswered);
         subject.now = subject.now + Span::from_millis(1_000);
         let request = envelope(
             one,
-            two,
+            two.member,
             Body::ForwardProposals {
                 commands: Vec::new(),
             },
@@ -185,7 +157,7 @@ fn a_peer_that_accepts_data_but_never_answers_is_detected() {
     }
     assert_eq!(found, [false, false, false, false, true]);
     let mut answer = BytesMut::new();
-    let reply = envelope(two, one, Body::StaleTerm);
+    let reply = envelope(two, one.member, Body::StaleTerm);
     Encoder::default().encode(&reply).put_head(&mut answer);
     peer.write_all(&answer).unwrap();
     let is_heard = (0..1_000).any(|_| {

@@ -65,12 +65,12 @@ pub(super) struct AskOverTcp {
 }
 
 impl Inquiry for AskOverTcp {
-    fn who_is(&self, address: &str, patience: Duration) -> Result<Introduction, AskError> {
+    fn who_is(&self, address: &str, timeout: Duration) -> Result<Introduction, AskError> {
         let security = self.security.clone();
         self.names
-            .reach(address, patience.into(), move |address, patience| {
-                let stream = TcpStream::connect_timeout(&address, patience)?;
-                ask(stream, &security, patience)
+            .reach(address, timeout.into(), move |address, timeout| {
+                let stream = TcpStream::connect_timeout(&address, timeout)?;
+                ask(stream, &security, timeout)
             })
     }
 }
@@ -79,10 +79,10 @@ impl Inquiry for AskOverTcp {
 pub(crate) fn ask(
     stream: TcpStream,
     security: &Security,
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Introduction, AskError> {
-    let until = clock::after(patience);
-    stream.set_write_timeout(Some(patience))?;
+    let until = clock::after(timeout);
+    stream.set_write_timeout(Some(timeout))?;
     let mut stream = security.inquire(stream)?;
     stream.write_all(&small_frame(&Opening::WhoAreYou.encode()))?;
     let mut buffer = BytesMut::new();
@@ -127,9 +127,8 @@ mod tests {
     use std::net::{Ipv4Addr, TcpListener};
     use std::thread::{self, JoinHandle};
 
-    use raft_core::{Boot, ClusterId, GroupId, Identity, Member, NodeId, StorageId, Versions};
-
     use super::*;
+    use crate::transport::fixtures::{identity, introduction, member};
 
     /// Answers one connection with these bytes.
     fn answering(answer: Vec<u8>) -> (std::net::SocketAddr, JoinHandle<()>) {
@@ -146,19 +145,7 @@ mod tests {
 
     #[test]
     fn a_node_is_found_at_any_address_of_its_name() {
-        let member = Member {
-            node: NodeId(3),
-            store: StorageId(7),
-        };
-        let introduction = Introduction {
-            identity: Identity {
-                group: GroupId(0),
-                cluster: ClusterId(9),
-                member,
-            },
-            boot: Boot(1),
-            versions: Versions::default(),
-        };
+        let introduction = introduction(identity(3));
         let (other, first) = answering(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec());
         let (node, second) = answering(small_frame(&introduction.encode()).to_vec());
         let inquiry = AskOverTcp {
@@ -166,7 +153,7 @@ mod tests {
             security: Security::default(),
         };
         let found = inquiry.who_is("db3:7103", Duration::from_secs(60)).unwrap();
-        assert_eq!(found.identity.member, member);
+        assert_eq!(found.identity.member, member(3));
         first.join().unwrap();
         second.join().unwrap();
     }

@@ -10,7 +10,7 @@ pub(crate) mod logged_reads;
 mod output;
 mod reply_order;
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::net::{Shutdown, SocketAddr};
 
 use bytes::{Bytes, BytesMut};
@@ -19,7 +19,7 @@ use raft_core::{RequestId, Time};
 
 use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
 use crate::net::client_memory::Use;
-use crate::net::stream::Wire;
+use crate::net::stream::Stream;
 use crate::runtime::request::Request;
 
 use self::access::{Access, Standing};
@@ -60,7 +60,7 @@ const PENDING_MAX: usize = 4_096;
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) id: u64,
-    stream: Wire<TcpStream>,
+    stream: Stream<TcpStream>,
     /// The client's address.
     pub(crate) from: SocketAddr,
     input: BytesMut,
@@ -155,7 +155,7 @@ pub(super) fn is_near(from: SocketAddr, socket: &TcpStream) -> bool {
 impl Connection {
     pub(crate) fn new(
         id: u64,
-        stream: Wire<TcpStream>,
+        stream: Stream<TcpStream>,
         from: SocketAddr,
         limits: Limits,
         standing: Standing,
@@ -356,9 +356,9 @@ impl Connection {
         };
         while self.readable && bytes < enough {
             let most = scratch.len().min(enough - bytes);
-            match self.stream.read(&mut scratch[..most]) {
-                Ok(0) => (self.readable, self.ended) = (false, true),
-                Ok(count) => {
+            match self.stream.try_read(&mut scratch[..most]) {
+                Ok(Some(0)) => (self.readable, self.ended) = (false, true),
+                Ok(Some(count)) => {
                     (bytes, self.active) = (bytes + count, now);
                     if self.cut.is_none() {
                         self.input.extend_from_slice(&scratch[..count]);
@@ -367,8 +367,7 @@ impl Connection {
                     // A partly filled buffer means that the socket is drained, which saves a call to find out.
                     self.readable = count == most || self.ending || self.stream.is_encrypted();
                 }
-                Err(error) if error.kind() == ErrorKind::WouldBlock => self.readable = false,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Ok(None) => self.readable = false,
                 Err(error) => {
                     if error.kind() == ErrorKind::InvalidData {
                         // An unencrypted client can read this. A TLS client has received a TLS alert.
