@@ -10,15 +10,15 @@ use raft_core::Time;
 /// The reason why a command has no reply.
 pub use crate::RemoteError as KvClientError;
 use crate::base::clock::{self, after};
+use crate::kv::parse::table;
+use crate::kv::parse::{Local, Parsed};
+use crate::kv::port::FULL;
+use crate::kv::port::connection::access::NOT_ASKED;
 use crate::kv::resp::{Link, Reply, write_request};
 use crate::net::dns::Patience;
 use crate::net::password::Password;
 use crate::types::address::parse_address;
 use crate::types::retry::{Attempts, Failure, Retry, wait};
-
-use super::parse::table::{self, Local, Parsed};
-use super::port::FULL;
-use super::port::connection::access::NOT_ASKED;
 
 /// The options of a [`KvClient`].
 ///
@@ -137,10 +137,8 @@ impl KvClient {
     /// Fails if the cluster refuses the command, or if no answer arrives in time; the error says whether the command
     /// may have taken effect.
     pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<Reply, KvClientError> {
-        let mut parsed = words
-            .iter()
-            .map(|word| Bytes::copy_from_slice(word.as_ref()));
-        let mut parsed: Vec<Bytes> = parsed.by_ref().collect();
+        let copy = |word: &W| Bytes::copy_from_slice(word.as_ref());
+        let mut parsed: Vec<Bytes> = words.iter().map(copy).collect();
         if parsed.is_empty() {
             return Err(KvClientError::Refused("ERR no command".to_string()));
         }

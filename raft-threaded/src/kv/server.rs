@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use raft_core::Identity;
 
+use crate::kv::port::connection::access::Access;
+use crate::kv::port::{ClientLimits, RespFront};
 use crate::kv::resp::Limits;
-use crate::server::{Server, ServerOptions, listen};
+use crate::kv::store::{KvQuery, KvStore};
+use crate::server::listen;
 use crate::types::error::{ClientError, StartError, StopError};
 use crate::types::status::ServerStatus;
-
-use super::port::RespFront;
-use super::port::connection::access::Access;
-use super::store::KvStore;
-use super::store::command::KvQuery;
+use crate::{Server, ServerOptions};
 
 /// The options of a key-value server.
 #[derive(Clone, Debug)]
@@ -28,32 +27,6 @@ pub struct KvOptions {
     pub clients_max: usize,
     /// The access rules for clients.
     pub access: Access,
-}
-
-/// Limits for clients, besides [`KvOptions::clients_max`].
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct ClientLimits {
-    /// The memory for unsent replies and for commands that are not executed yet, of all clients together.
-    ///
-    /// A client that writes a pipeline without reading may use half of what is free. If it needs more, or reads
-    /// nothing for two minutes, its connection ends with an error.
-    ///
-    /// Default: 256 MiB.
-    pub memory_bytes_max: usize,
-    /// The time from the arrival of a command to its reply from which the command is in `SLOWLOG`.
-    ///
-    /// Default: 250 ms.
-    pub slow: Duration,
-}
-
-impl Default for ClientLimits {
-    fn default() -> Self {
-        Self {
-            memory_bytes_max: 256 << 20,
-            slow: Duration::from_millis(250),
-        }
-    }
 }
 
 /// A running node of a replicated key-value store.

@@ -13,10 +13,7 @@ use bytes::Bytes;
 use raft_core::{Index, Span};
 
 use crate::kv::resp::Reply;
-
-use crate::kv::port::commands::multi::{Step, Watched};
-use crate::kv::store::command::{KvCommand, KvQuery};
-use crate::kv::store::{KvStore, MOVED_BYTES_MAX};
+use crate::kv::store::{KvCommand, KvQuery, KvStore, MOVED_BYTES_MAX, Step, Watched};
 
 /// The maximum size of the transaction of one program, as of a queued one.
 const BYTES_MAX: usize = 16 << 20;
@@ -90,7 +87,7 @@ pub(crate) enum Stop {
     /// It exceeds a limit.
     Refused(String),
     /// It would block the node for too long.
-    #[cfg(feature = "scripts")]
+    #[cfg_attr(not(feature = "scripts"), expect(dead_code, reason = "only scripts"))]
     Long,
 }
 
@@ -100,7 +97,6 @@ impl Stop {
         match self {
             Self::Refused(error) => Reply::Error(error),
             Self::Fresh => unreachable!("the state is fresh"),
-            #[cfg(feature = "scripts")]
             Self::Long => {
                 Reply::Error("BUSY the script takes too long; it had no effect".to_string())
             }
@@ -122,6 +118,14 @@ pub(crate) fn not_counted() -> Reply {
 pub(crate) struct Rights {
     pub(crate) is_fresh: bool,
     pub(crate) may_write: bool,
+}
+
+#[cfg(test)]
+impl Rights {
+    pub(crate) const ALL: Self = Self {
+        is_fresh: true,
+        may_write: true,
+    };
 }
 
 impl<'a> Overlay<'a> {
@@ -153,30 +157,9 @@ impl<'a> Overlay<'a> {
         };
     }
 
-    /// Runs a part of the program, which may write only if the program may, too.
-    #[cfg(feature = "scripts")]
-    pub(crate) fn run_part<T>(&mut self, may_write: bool, run: impl FnOnce(&mut Self) -> T) -> T {
-        let before = self.running.may_write;
-        self.running.may_write = before && may_write;
-        let result = run(self);
-        self.running.may_write = before;
-        result
-    }
-
     /// Whether the program has written anything.
     pub(crate) const fn has_written(&self) -> bool {
         self.running.has_written
-    }
-
-    /// Returns what the scripts of the program have used of their common limit, in instructions.
-    #[cfg(feature = "scripts")]
-    pub(crate) const fn script_work(&self) -> u64 {
-        self.running.script_work
-    }
-
-    #[cfg(feature = "scripts")]
-    pub(crate) const fn set_script_work(&mut self, work: u64) {
-        self.running.script_work = work;
     }
 
     /// Returns whether the result of the last command depends on all keys, and forgets it.
@@ -378,97 +361,30 @@ impl<'a> Overlay<'a> {
     }
 }
 
+#[cfg(feature = "scripts")]
+impl Overlay<'_> {
+    /// Runs a part of the program, which may write only if the program may, too.
+    pub(crate) fn run_part<T>(&mut self, may_write: bool, run: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.running.may_write;
+        self.running.may_write = before && may_write;
+        let result = run(self);
+        self.running.may_write = before;
+        result
+    }
+
+    /// Returns what the scripts of the program have used of their common limit, in instructions.
+    pub(crate) const fn script_work(&self) -> u64 {
+        self.running.script_work
+    }
+
+    pub(crate) const fn set_script_work(&mut self, work: u64) {
+        self.running.script_work = work;
+    }
+}
+
 #[cfg(test)]
-#[expect(
-    clippy::wildcard_enum_match_arm,
-    reason = "a test handles only the cases that it checks"
-)]
 mod tests {
-    use raft_core::replica::{Applied, StateMachine};
-    use raft_core::{EntryId, Term};
-
     use super::*;
-    use crate::kv::parse::table::{self, Parsed};
-    use crate::kv::{KvReply, Watched};
-
-    const MAY_WRITE: Rights = Rights {
-        is_fresh: true,
-        may_write: true,
-    };
-
-    fn apply(store: &mut KvStore, index: u64, command: KvCommand) -> Reply {
-        let id = EntryId {
-            term: Term(1),
-            index: Index(index),
-        };
-        let KvReply { reply, .. } = store.apply(Applied { id, command });
-        reply
-    }
-
-    /// Returns one of a few commands on a few keys, so that they affect each other.
-    fn command(kind: u8, key: u8, value: u8) -> Parsed {
-        let (key, other) = (key % 4, value % 4);
-        let text = match kind % 24 {
-            0 | 1 => format!("set {key} {value}"),
-            2 => format!("set {key} {value} nx get"),
-            3 => format!("set {key} {value} xx keepttl"),
-            4 => format!("set {key} {value} px 1{value}"),
-            5 => format!("setnx {key} x"),
-            6 => format!("mset {key} {value} {other} x"),
-            7 => format!("getdel {key}"),
-            8 => format!("del {key} {other}"),
-            9 => format!("incrby {key} {value}"),
-            10 => format!("append {key} {value}"),
-            11 => format!("pexpire {key} {value}"),
-            12 => format!("persist {key}"),
-            13 if value < 10 => "flushall".to_string(),
-            14 => format!("strlen {key}"),
-            15 => format!("exists {key} {other} {key}"),
-            16 => format!("pttl {key}"),
-            17 => format!("type {key}"),
-            _ => format!("mget {key} {other}"),
-        };
-        let words = text.split(' ').map(|word| Bytes::from(word.to_string()));
-        table::parse(&mut words.collect::<Vec<_>>()).unwrap()
-    }
-
-    quickcheck::quickcheck! {
-        /// Programs that run one after the other, and whose writes are applied as one transaction, are as good as the
-        /// same commands executed directly.
-        fn programs_have_the_same_effect_as_their_commands(before: Vec<(u8, u8, u8)>, programs: Vec<Vec<(u8, u8, u8)>>) -> bool {
-            let (mut direct, mut store) = (KvStore::default(), KvStore::default());
-            for (index, (kind, key, value)) in before.into_iter().enumerate() {
-                if let Parsed::Write(command) = command(kind, key, value) {
-                    apply(&mut direct, index as u64 + 1, command.clone());
-                    apply(&mut store, index as u64 + 1, command);
-                }
-            }
-            let mut scratch = KvStore::default();
-            let mut state = Overlay::new(&store, Span(0), &mut scratch);
-            for program in programs.into_iter().take(8) {
-                state.begin(MAY_WRITE);
-                for (kind, key, value) in program.into_iter().take(16) {
-                    let (expected, found) = match command(kind, key, value) {
-                        Parsed::Write(command) => {
-                            (apply(&mut direct, 1_000, command.clone()), state.execute(command))
-                        }
-                        Parsed::Read(query) => (direct.query(&query).reply, state.answer(&query)),
-                        other => panic!("{other:?} is neither a read nor a write"),
-                    };
-                    assert_eq!(found, Ok(expected));
-                }
-            }
-            let (watched, steps) = state.finish();
-            assert!(scratch.is_empty());
-            let reply = apply(&mut store, 1_000, KvCommand::All { watched, steps });
-            assert!(matches!(reply, Reply::Array(_)), "{reply:?}");
-            (0..4_u8).all(|key| {
-                let key = key.to_string();
-                let left = KvQuery::PTtl(Bytes::from(key.clone()));
-                store.get(key.as_bytes()) == direct.get(key.as_bytes()) && store.query(&left) == direct.query(&left)
-            })
-        }
-    }
 
     fn set(key: &'static str, value: &'static str) -> KvCommand {
         KvCommand::MSet(vec![(key.into(), value.into())])
@@ -481,7 +397,7 @@ mod tests {
     ) -> KvCommand {
         let mut scratch = KvStore::default();
         let mut state = Overlay::new(store, Span(0), &mut scratch);
-        state.begin(MAY_WRITE);
+        state.begin(Rights::ALL);
         run(&mut state).unwrap();
         let (watched, steps) = state.finish();
         KvCommand::All { watched, steps }
@@ -490,30 +406,30 @@ mod tests {
     #[test]
     fn a_transaction_fails_if_a_key_it_read_has_changed() {
         let mut store = KvStore::default();
-        apply(&mut store, 1, set("a", "1"));
+        store.apply_at(1, set("a", "1"));
         let copies = |state: &mut Overlay<'_>| {
             state.answer(&KvQuery::Get("a".into()))?;
             state.execute(set("b", "1"))
         };
         let (first, second) = (written(&store, copies), written(&store, copies));
-        assert!(matches!(apply(&mut store, 2, first), Reply::Array(_)));
-        apply(&mut store, 3, set("a", "2"));
-        assert_eq!(apply(&mut store, 4, second), Reply::NullArray);
+        assert!(matches!(store.apply_at(2, first).reply, Reply::Array(_)));
+        store.apply_at(3, set("a", "2"));
+        assert_eq!(store.apply_at(4, second).reply, Reply::NullArray);
     }
 
     /// Locks: clients that fail to take a lock do not disturb the one that releases it.
     #[test]
     fn commands_without_effect_or_reads_cause_no_conflict() {
         let mut store = KvStore::default();
-        apply(&mut store, 1, set("lock", "token"));
+        store.apply_at(1, set("lock", "token"));
         let release = written(&store, |state| {
             state.answer(&KvQuery::Get("lock".into()))?;
             state.execute(KvCommand::Del(vec!["lock".into()]))
         });
         let (key, value) = ("lock".into(), "other".into());
-        apply(&mut store, 2, KvCommand::SetNx { key, value });
+        store.apply_at(2, KvCommand::SetNx { key, value });
         assert_eq!(
-            apply(&mut store, 3, release),
+            store.apply_at(3, release).reply,
             Reply::Array(vec![Reply::Integer(1)])
         );
         let blind = written(&store, |state| state.execute(set("c", "1")));
@@ -532,12 +448,12 @@ mod tests {
             may_write: true,
         });
         assert_eq!(state.answer(&KvQuery::DbSize), Err(Stop::Fresh));
-        state.begin(MAY_WRITE);
+        state.begin(Rights::ALL);
         assert_eq!(state.answer(&KvQuery::DbSize), Ok(Reply::Integer(0)));
         assert_eq!(state.execute(set("a", "1")), Ok(not_counted()));
-        state.begin(MAY_WRITE);
+        state.begin(Rights::ALL);
         state.execute(set("a", "1")).unwrap();
-        state.begin(MAY_WRITE);
+        state.begin(Rights::ALL);
         assert_eq!(state.answer(&KvQuery::DbSize), Err(Stop::Fresh));
     }
 }

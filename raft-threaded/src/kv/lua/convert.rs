@@ -4,7 +4,6 @@ use bytes::Bytes;
 use mlua::{Lua, Table, Value};
 
 use crate::kv::resp::Reply;
-
 use crate::kv::store::REPLY_BYTES_MAX;
 
 /// The maximum depth of nested tables in a reply.

@@ -8,14 +8,12 @@ use bytes::Bytes;
 use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, Table, Value, VmState};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::kv::resp::Reply;
-
-use super::convert;
-use super::library;
+use super::{convert, library};
 use crate::kv::compute::commands;
 use crate::kv::compute::overlay::{Overlay, Stop};
-use crate::kv::parse::table::{self, Local, Parsed};
-use crate::kv::port::optimistic::Program;
+use crate::kv::parse::table;
+use crate::kv::parse::{Local, Parsed, Program};
+use crate::kv::resp::Reply;
 
 /// The limits of a script, or of all scripts of a transaction together.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use serde_json::Value as Json;
 use super::interpreter::Limits;
 use super::msgpack;
 use super::pattern::{self, Capture};
-use crate::kv::port::commands::info::REDIS_VERSION;
+use crate::kv::resp::REDIS_VERSION;
 use crate::kv::store::VALUE_BYTES_MAX;
 
 /// The effort for a byte of JSON or of a digest, compared with that for copying a byte.

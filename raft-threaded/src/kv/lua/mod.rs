@@ -1,7 +1,7 @@
 //! Scripts in Lua 5.1: `EVAL`, `EVALSHA`, their read-only variants, and `SCRIPT`.
 //!
-//! Read first: `programs`. Only the node that receives a script runs it. Each node keeps the scripts that it has seen,
-//! up to a limit, so `EVALSHA` may fail with `NOSCRIPT` at another one; clients then send `EVAL`.
+//! Read first: `port/optimistic`. Only the node that receives a script runs it. Each node keeps the scripts that it has
+//! seen, up to a limit, so `EVALSHA` may fail with `NOSCRIPT` at another one; clients then send `EVAL`.
 //!
 //! Invariant: a script ends soon, because nothing else runs in the meantime. It has a limit of instructions, of time on the
 //! processor, and of memory, and functions that could take long without instructions are replaced. A script that exceeds a
@@ -17,115 +17,19 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::kv::resp::Reply;
-
 use self::interpreter::{Allowance, Interpreter};
-use super::compute::overlay::{Overlay, Stop};
-use super::parse::table::{Parsed, is, not_an_integer, shown};
-use super::port::optimistic::Program;
-use super::store::parse_number;
+use crate::kv::compute::overlay::{Overlay, Stop};
+use crate::kv::parse::{Code, Script};
+use crate::kv::resp::Reply;
 
 /// The maximum number of kept scripts.
 const SCRIPTS_MAX: usize = 1_000;
 /// The maximum size of kept scripts.
 const SCRIPTS_BYTES_MAX: usize = 16 << 20;
 
-/// A request about scripts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Script {
-    Run {
-        code: Code,
-        keys: Vec<Bytes>,
-        arguments: Vec<Bytes>,
-        may_write: bool,
-    },
-    Load(Bytes),
-    Exists(Vec<Bytes>),
-    Flush,
-}
-
-/// The script to run.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Code {
-    Text(Bytes),
-    /// The digest of a script that was sent before.
-    Digest(Bytes),
-}
-
-impl Script {
-    /// Whether the request needs a fresh state and never writes.
-    pub(in crate::kv) const fn only_reads(&self) -> bool {
-        matches!(
-            self,
-            Self::Run {
-                may_write: false,
-                ..
-            }
-        )
-    }
-
-    /// Returns the approximate size in memory.
-    pub(in crate::kv) fn bytes(&self) -> usize {
-        let sum = |words: &[Bytes]| words.iter().map(Bytes::len).sum::<usize>();
-        match self {
-            Self::Run {
-                code: Code::Text(code) | Code::Digest(code),
-                keys,
-                arguments,
-                ..
-            } => code.len() + sum(keys) + sum(arguments),
-            Self::Load(code) => code.len(),
-            Self::Exists(digests) => sum(digests),
-            Self::Flush => 0,
-        }
-    }
-}
-
-/// Parses `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
-pub(super) fn eval(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let count = parse_number(&arguments[2]).ok_or_else(not_an_integer)?;
-    let count = usize::try_from(count).map_err(|_| "ERR Number of keys can't be negative")?;
-    let (keys, rest) = arguments[3..]
-        .split_at_checked(count)
-        .ok_or("ERR Number of keys can't be greater than number of args")?;
-    let name = arguments[0].to_ascii_uppercase();
-    let code = arguments[1].clone();
-    let script = Script::Run {
-        code: if name.starts_with(b"EVALSHA") {
-            Code::Digest(code.to_ascii_lowercase().into())
-        } else {
-            Code::Text(code)
-        },
-        keys: keys.to_vec(),
-        arguments: rest.to_vec(),
-        may_write: !name.ends_with(b"_RO"),
-    };
-    Ok(Parsed::Program(Program::Script(script)))
-}
-
-/// Parses `SCRIPT LOAD`, `SCRIPT EXISTS` and `SCRIPT FLUSH`.
-pub(super) fn manage(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let script = match &arguments[1..] {
-        [sub, code] if is(sub, "LOAD") => Script::Load(code.clone()),
-        [sub, digests @ ..] if is(sub, "EXISTS") && !digests.is_empty() => {
-            Script::Exists(digests.to_vec())
-        }
-        [sub] if is(sub, "FLUSH") => Script::Flush,
-        [sub, mode] if is(sub, "FLUSH") && (is(mode, "SYNC") || is(mode, "ASYNC")) => Script::Flush,
-        [sub, ..] => {
-            let sub = shown(sub);
-            return Err(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{sub}'. Try SCRIPT HELP."
-            ));
-        }
-        [] => return Err("ERR wrong number of arguments for 'script' command".to_string()),
-    };
-    Ok(Parsed::Program(Program::Script(script)))
-}
-
 /// The scripts that this node has seen, and the interpreter that runs them.
 #[derive(Debug, Default)]
-pub(in crate::kv) struct Scripts {
+pub(crate) struct Scripts {
     /// The scripts by their digest.
     known: BTreeMap<Bytes, Known>,
     /// The total size of their texts.
@@ -148,12 +52,12 @@ struct Known {
 
 impl Scripts {
     /// Returns the number of kept scripts.
-    pub(in crate::kv) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.known.len()
     }
 
     /// Returns the same scripts for a thread that blocks nothing else.
-    pub(in crate::kv) fn for_long_runs(&self) -> Self {
+    pub(crate) fn for_long_runs(&self) -> Self {
         Self {
             known: self.known.clone(),
             bytes: self.bytes,
@@ -165,7 +69,7 @@ impl Scripts {
     }
 
     /// Returns the scripts after a long run, for [`Scripts::take_over`].
-    pub(in crate::kv) fn after_long_run(self) -> Self {
+    pub(crate) fn after_long_run(self) -> Self {
         Self {
             interpreter: None,
             ..self
@@ -173,7 +77,7 @@ impl Scripts {
     }
 
     /// Takes over what requests of a long run have changed.
-    pub(in crate::kv) fn take_over(&mut self, changed: Self) {
+    pub(crate) fn take_over(&mut self, changed: Self) {
         if changed.has_flushed {
             *self = Self::default();
         }
@@ -189,11 +93,7 @@ impl Scripts {
     }
 
     /// Executes a request.
-    pub(in crate::kv) fn run(
-        &mut self,
-        script: &Script,
-        state: &mut Overlay<'_>,
-    ) -> Result<Reply, Stop> {
+    pub(crate) fn run(&mut self, script: &Script, state: &mut Overlay<'_>) -> Result<Reply, Stop> {
         match script {
             Script::Run {
                 code,

@@ -1,12 +1,11 @@
 //! Results of scripts, compared with those of Redis 7.
 
-use raft_core::replica::StateMachine;
-use raft_core::{EntryId, Index, Span, Term};
+use raft_core::Span;
 
 use super::*;
 use crate::kv::compute::overlay::Rights;
 use crate::kv::resp::Protocol;
-use crate::kv::{KvCommand, KvStore};
+use crate::kv::store::{KvCommand, KvStore};
 
 /// The server's part of scripts, with a store.
 #[derive(Default)]
@@ -30,31 +29,19 @@ impl Node {
     fn request(&mut self, script: &Script) -> Result<Reply, Stop> {
         let mut scratch = KvStore::default();
         let mut state = Overlay::new(&self.store, Span(0), &mut scratch);
-        state.begin(Rights {
-            is_fresh: true,
-            may_write: true,
-        });
+        state.begin(Rights::ALL);
         let reply = self.scripts.run(script, &mut state);
         if reply.is_err() {
             state.discard();
         }
         let (watched, steps) = state.finish();
-        let id = EntryId {
-            term: Term(1),
-            index: Index(1),
-        };
-        let command = KvCommand::All { watched, steps };
-        self.store
-            .apply(raft_core::replica::Applied { id, command });
+        self.store.apply_at(1, KvCommand::All { watched, steps });
         reply
     }
 
     /// Returns the encoded reply, with spaces between its lines.
     fn says(&mut self, text: &'static str) -> String {
-        let reply = match self.run(text) {
-            Ok(reply) => reply,
-            Err(stop) => stop.into_reply(),
-        };
+        let reply = self.run(text).unwrap_or_else(Stop::into_reply);
         let mut out = Vec::new();
         reply.encode(Protocol::Resp2, &mut out);
         String::from_utf8(out)
@@ -465,10 +452,7 @@ fn the_scripts_of_a_transaction_have_a_common_limit() {
         arguments: Vec::new(),
         may_write: true,
     };
-    let rights = || Rights {
-        is_fresh: true,
-        may_write: true,
-    };
+    let rights = || Rights::ALL;
     for _ in 0..2 {
         state.begin(rights());
         let ran = (0..100).take_while(|_| scripts.run(&script, &mut state).is_ok());

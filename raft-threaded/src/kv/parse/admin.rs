@@ -5,16 +5,15 @@ use raft_core::replica::RequestError;
 use raft_core::wal::Chunk;
 use raft_core::{ChangeRefusal, ClusterId, EntryId, MemberChange, NodeId, Outcome, Rejection};
 
+use super::Parsed;
+use super::admin_words::{Words, each_once, entry_id, node_ids, number, places};
+use super::table::is;
 use crate::base::text::trimmed;
 use crate::kv::resp::Reply;
-use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
-use crate::types::membership::Move;
-use crate::types::membership::{Joiner, Part};
-use crate::types::status::ServerStatus;
-
-use super::admin_words::{Words, each_once, entry_id, node_ids, number, places};
-use super::table::{Parsed, is};
 use crate::kv::store::COMMANDS_VERSION;
+use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
+use crate::types::membership::{Joiner, Move, Part};
+use crate::types::status::ServerStatus;
 
 /// Parses `RAFT.ATTACH id host:port [id host:port …] [LEARNER] [EXPECT term.index]`.
 ///
@@ -85,10 +84,7 @@ pub(super) fn set_address(arguments: &[Bytes]) -> Result<Parsed, String> {
         &["EXPECT", "FORCE"],
         "RAFT.MOVE id host:port [FORCE] [EXPECT term.index]",
     );
-    let nodes = places(words.rest)?.unwrap_or_default();
-    let Ok([(node, address)]) = <[_; 1]>::try_from(nodes) else {
-        return Err(words.wrong());
-    };
+    let (node, address) = words.one_address()?;
     Ok(Parsed::Admin(AdminOp::Members(MemberOp::Move {
         to: Move { node, address },
         expect: words.expected()?,
@@ -121,10 +117,7 @@ pub(super) fn campaign(arguments: &[Bytes]) -> Result<Parsed, String> {
 /// Parses `RAFT.INIT id host:port`.
 pub(crate) fn init(arguments: &[Bytes]) -> Result<Parsed, String> {
     let words = Words::new(arguments, &[], "RAFT.INIT id host:port");
-    let nodes = places(words.rest)?.unwrap_or_default();
-    let Ok([(node, address)]) = <[_; 1]>::try_from(nodes) else {
-        return Err(words.wrong());
-    };
+    let (node, address) = words.one_address()?;
     Ok(Parsed::Admin(AdminOp::Local(LocalOp::Init {
         node,
         address,

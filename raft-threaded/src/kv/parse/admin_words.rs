@@ -6,12 +6,12 @@ use std::str::FromStr;
 use bytes::Bytes;
 use raft_core::{EntryId, Index, MemberChange, MembershipChange, NodeId, Term};
 
+use super::Parsed;
+use super::table::{is, shown};
 use crate::base::text;
 use crate::runtime::request::{AdminOp, MemberOp};
 use crate::types::address::{InvalidNode, listed, parse_address, parse_node_id, parse_nodes};
 use crate::types::membership::Force;
-
-use super::table::{Parsed, is, shown};
 
 /// The arguments after a command's name: operands, then options in any order.
 pub(crate) struct Words<'a> {
@@ -74,6 +74,12 @@ impl<'a> Words<'a> {
             [node] => node_id(node),
             _ => Err(self.wrong()),
         }
+    }
+
+    pub(super) fn one_address(&self) -> Result<(NodeId, String), String> {
+        let nodes = places(self.rest)?.unwrap_or_default();
+        let [node] = <[_; 1]>::try_from(nodes).map_err(|_| self.wrong())?;
+        Ok(node)
     }
 
     pub(super) fn nothing_more(&self) -> Result<(), String> {

@@ -5,13 +5,12 @@
 use bytes::Bytes;
 use raft_core::Span;
 
-use super::table::{Parsed, is, not_an_integer, syntax};
+use super::table::{is, not_an_integer, syntax, wrong_arity};
+use super::{Parsed, Program};
 use crate::kv::compute::commands::{Computed, MILLISECOND, Only, SECOND, not_decimal, unix_millis};
 use crate::kv::compute::decimal::Decimal;
-use crate::kv::port::optimistic::Program;
-use crate::kv::store::command::{Expiry, KvCommand, KvQuery};
 use crate::kv::store::expiry::SPAN_MAX;
-use crate::kv::store::parse_number;
+use crate::kv::store::{Expiry, KvCommand, KvQuery, parse_number};
 
 #[expect(clippy::unnecessary_wraps, reason = "the table's functions may fail")]
 fn computed(computed: Computed) -> Result<Parsed, String> {
@@ -146,14 +145,16 @@ pub(crate) fn get_ex(arguments: &[Bytes]) -> Result<Parsed, String> {
     })
 }
 
+/// Parses the keys and values of `MSET` and `MSETNX`.
+pub(super) fn pairs(arguments: &[Bytes], command: &str) -> Result<Vec<(Bytes, Bytes)>, String> {
+    let (pairs, []) = arguments[1..].as_chunks::<2>() else {
+        return Err(wrong_arity(command));
+    };
+    Ok(pairs.iter().cloned().map(Into::into).collect())
+}
+
 pub(super) fn mset_nx(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let (pairs, rest) = arguments[1..].as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err("ERR wrong number of arguments for 'msetnx' command".to_string());
-    }
-    let pairs = pairs.iter();
-    let pairs = pairs.map(|[key, value]| (key.clone(), value.clone()));
-    computed(Computed::MSetNx(pairs.collect()))
+    computed(Computed::MSetNx(pairs(arguments, "msetnx")?))
 }
 
 pub(super) fn incr_by_float(arguments: &[Bytes]) -> Result<Parsed, String> {

@@ -1,6 +1,18 @@
 //! From the words of a command to a typed request.
+//!
+//! Read first: `table`, which names the parser of each command.
 
 pub(crate) mod admin;
 pub(crate) mod admin_words;
+#[cfg(test)]
+mod computed_tests;
+mod consistency;
 mod keys;
+mod request;
+mod scripts;
+mod sessions;
 pub(crate) mod table;
+
+pub(crate) use self::request::{
+    Batch, Code, Item, Local, Parsed, Program, Reads, Script, Until, Wait,
+};

@@ -5,21 +5,13 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use raft_core::Span;
-use raft_core::replica::Serial;
 
-use crate::runtime::request::AdminOp;
-
-use super::admin;
-use super::keys;
+use super::admin_words::number;
+use super::{
+    Local, Parsed, Program, Reads, Until, Wait, admin, consistency, keys, scripts, sessions,
+};
 use crate::kv::compute::commands::{Computed, MILLISECOND, SECOND};
-#[cfg(feature = "scripts")]
-use crate::kv::lua;
-use crate::kv::port::commands::consistency::{self, Reads};
-use crate::kv::port::commands::sessions;
-use crate::kv::port::commands::wait::{self, Wait};
-use crate::kv::port::optimistic::Program;
-use crate::kv::store::command::{Condition, Expiry, KvCommand, KvQuery};
-use crate::kv::store::parse_number;
+use crate::kv::store::{Condition, Expiry, KvCommand, KvQuery, parse_number};
 
 /// The description of a command, as `COMMAND` returns it.
 #[derive(Clone, Copy, Debug)]
@@ -59,107 +51,23 @@ enum Parse {
     Local(fn(&[Bytes]) -> Local),
 }
 
-/// A parsed request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Parsed {
-    /// A write, to be replicated.
-    Write(KvCommand),
-    /// The registration of a session.
-    Session,
-    /// A write in a session, which takes effect once.
-    Once(Serial, KvCommand),
-    /// A read with the connection's consistency.
-    Read(KvQuery),
-    /// The start of watching these keys for writes.
-    Watch(Vec<Bytes>),
-    /// The execution of the queued transaction.
-    Exec,
-    /// A read from the state of this node, whose reply includes its age.
-    StaleRead(KvQuery),
-    /// A wait for the progress of nodes.
-    Wait(Wait),
-    /// A command whose writes this node computes.
-    Program(Program),
-    /// An administrative request.
-    Admin(AdminOp),
-    /// A command that this node answers alone.
-    Local(Local),
-}
-
-/// A command that a node answers without a message to others.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Local {
-    Ping(Option<Bytes>),
-    Echo(Bytes),
-    Hello(Vec<Bytes>),
-    Auth(Vec<Bytes>),
-    Select(i64),
-    Quit,
-    Reset,
-    Command(Vec<Bytes>),
-    Config(Vec<Bytes>),
-    Client(Vec<Bytes>),
-    SlowLog(Vec<Bytes>),
-    Function(Vec<Bytes>),
-    /// A command with invalid arguments in a transaction; `EXEC` returns this error for it.
-    Invalid(String),
-    /// Sets the connection's read consistency, or returns it if there is none given.
-    Reads(Option<Reads>),
-    /// The names of the sections.
-    Info(Vec<Bytes>),
-    Role,
-    RaftStatus,
-    RaftMembers,
-    Multi,
-    Discard,
-    Unwatch,
-    Time,
-}
-
-impl Local {
-    /// Returns the size of the arguments.
-    pub(crate) fn bytes(&self) -> usize {
-        match self {
-            Self::Ping(message) => message.as_ref().map_or(0, Bytes::len),
-            Self::Echo(message) => message.len(),
-            Self::Invalid(error) => error.len(),
-            Self::Hello(words)
-            | Self::Auth(words)
-            | Self::Command(words)
-            | Self::Config(words)
-            | Self::Client(words)
-            | Self::SlowLog(words)
-            | Self::Function(words)
-            | Self::Info(words) => words
-                .iter()
-                .map(|word| size_of::<Bytes>() + word.len())
-                .sum(),
-            Self::Select(_)
-            | Self::Quit
-            | Self::Reset
-            | Self::Reads(_)
-            | Self::Role
-            | Self::RaftStatus
-            | Self::RaftMembers
-            | Self::Multi
-            | Self::Discard
-            | Self::Unwatch
-            | Self::Time => 0,
-        }
-    }
-}
-
 const READ: &[&str] = &["readonly", "fast"];
 const WRITE: &[&str] = &["write", "fast"];
 const LOCAL: &[&str] = &["loading", "stale", "fast"];
-#[cfg(feature = "scripts")]
 const SCRIPT: &[&str] = &["noscript", "movablekeys"];
-#[cfg(feature = "scripts")]
 const SCRIPT_READ: &[&str] = &["readonly", "noscript", "movablekeys"];
 const ADMIN: &[&str] = &["admin", "noscript", "loading", "stale"];
 
 /// All commands, in the order in which `COMMAND` lists them. The search for a command begins with the most frequent ones.
-pub(crate) const COMMANDS: &[Spec] = &[
+pub(crate) const COMMANDS: &[Spec] = if cfg!(feature = "scripts") {
+    TABLE
+} else {
+    TABLE.split_at(TABLE.len() - SCRIPT_COMMANDS).0
+};
+/// The number of commands at the end of the table that need the interpreter.
+const SCRIPT_COMMANDS: usize = 5;
+
+const TABLE: &[Spec] = &[
     taking("GET", 2, READ, |a| read(KvQuery::Get(take(&mut a[1])))),
     taking("SET", -3, WRITE, set),
     spec("PING", -1, LOCAL, (0, 0, 0), ping),
@@ -202,8 +110,10 @@ pub(crate) const COMMANDS: &[Spec] = &[
     spec("RAFT.SESSION", 1, WRITE, (0, 0, 0), |_| Ok(Parsed::Session)),
     spec("RAFT.ONCE", -4, WRITE, (0, 0, 0), sessions::once),
     spec("RAFT.STALE", -2, READ, (0, 0, 0), consistency::stale),
-    spec("WAIT", 3, LOCAL, (0, 0, 0), wait::for_replicas),
-    spec("RAFT.WAIT", 3, LOCAL, (0, 0, 0), wait::for_state),
+    spec("WAIT", 3, LOCAL, (0, 0, 0), |a| wait(a, Until::Replicas)),
+    spec("RAFT.WAIT", 3, LOCAL, (0, 0, 0), |a| {
+        wait(a, Until::Applied)
+    }),
     local("MULTI", 1, |_| Local::Multi),
     local("DISCARD", 1, |_| Local::Discard),
     local("UNWATCH", 1, |_| Local::Unwatch),
@@ -287,16 +197,12 @@ pub(crate) const COMMANDS: &[Spec] = &[
     spec("DBSIZE", 1, READ, (0, 0, 0), |_| read(KvQuery::DbSize)),
     spec("FLUSHALL", -1, WRITE, (0, 0, 0), flush_all),
     spec("FLUSHDB", -1, WRITE, (0, 0, 0), flush_all),
-    #[cfg(feature = "scripts")]
-    spec("EVAL", -3, SCRIPT, (0, 0, 0), lua::eval),
-    #[cfg(feature = "scripts")]
-    spec("EVALSHA", -3, SCRIPT, (0, 0, 0), lua::eval),
-    #[cfg(feature = "scripts")]
-    spec("EVAL_RO", -3, SCRIPT_READ, (0, 0, 0), lua::eval),
-    #[cfg(feature = "scripts")]
-    spec("EVALSHA_RO", -3, SCRIPT_READ, (0, 0, 0), lua::eval),
-    #[cfg(feature = "scripts")]
-    spec("SCRIPT", -2, SCRIPT_READ, (0, 0, 0), lua::manage),
+    // These stay last: see `SCRIPT_COMMANDS`.
+    spec("EVAL", -3, SCRIPT, (0, 0, 0), scripts::eval),
+    spec("EVALSHA", -3, SCRIPT, (0, 0, 0), scripts::eval),
+    spec("EVAL_RO", -3, SCRIPT_READ, (0, 0, 0), scripts::eval),
+    spec("EVALSHA_RO", -3, SCRIPT_READ, (0, 0, 0), scripts::eval),
+    spec("SCRIPT", -2, SCRIPT_READ, (0, 0, 0), scripts::manage),
 ];
 
 const fn spec(
@@ -366,10 +272,7 @@ pub(crate) fn find(arguments: &[Bytes]) -> Result<&'static Spec, String> {
         return Err(unknown(&name, &arguments[1..]));
     };
     if !spec.takes(arguments.len()) {
-        let name = spec.name.to_ascii_lowercase();
-        return Err(format!(
-            "ERR wrong number of arguments for '{name}' command"
-        ));
+        return Err(wrong_arity(&spec.name.to_ascii_lowercase()));
     }
     Ok(spec)
 }
@@ -393,6 +296,10 @@ pub(crate) fn is(word: &Bytes, expected: &str) -> bool {
 /// Returns the start of a word, shortened for errors.
 pub(crate) fn shown(word: &Bytes) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(64)])
+}
+
+pub(crate) fn wrong_arity(command: &str) -> String {
+    format!("ERR wrong number of arguments for '{command}' command")
 }
 
 pub(crate) fn syntax() -> String {
@@ -425,7 +332,7 @@ fn ping(arguments: &[Bytes]) -> Result<Parsed, String> {
     match arguments {
         [_] => Ok(Parsed::Local(Local::Ping(None))),
         [_, message] => Ok(Parsed::Local(Local::Ping(Some(message.clone())))),
-        _ => Err("ERR wrong number of arguments for 'ping' command".to_string()),
+        _ => Err(wrong_arity("ping")),
     }
 }
 
@@ -485,14 +392,7 @@ fn set_ending(arguments: &[Bytes], unit: Span) -> Result<Parsed, String> {
 }
 
 fn mset(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let (pairs, rest) = arguments[1..].as_chunks::<2>();
-    if !rest.is_empty() {
-        return Err("ERR wrong number of arguments for 'mset' command".to_string());
-    }
-    let pairs = pairs
-        .iter()
-        .map(|[key, value]| (key.clone(), value.clone()));
-    write(KvCommand::MSet(pairs.collect()))
+    write(KvCommand::MSet(keys::pairs(arguments, "mset")?))
 }
 
 fn scan(arguments: &[Bytes]) -> Result<Parsed, String> {
@@ -524,6 +424,16 @@ fn scan(arguments: &[Bytes]) -> Result<Parsed, String> {
     })
 }
 
+/// Parses `WAIT replicas milliseconds` and `RAFT.WAIT index milliseconds`.
+fn wait(arguments: &[Bytes], until: fn(u64) -> Until) -> Result<Parsed, String> {
+    let numbers = number(&arguments[1]).zip(number(&arguments[2]));
+    let (wanted, millis) = numbers.ok_or_else(not_an_integer)?;
+    Ok(Parsed::Wait(Wait {
+        until: until(wanted),
+        patience: (millis > 0).then(|| Span::from_millis(millis)),
+    }))
+}
+
 fn flush_all(arguments: &[Bytes]) -> Result<Parsed, String> {
     match arguments.get(1).map(|mode| mode.to_ascii_uppercase()) {
         None => write(KvCommand::FlushAll),
@@ -532,14 +442,22 @@ fn flush_all(arguments: &[Bytes]) -> Result<Parsed, String> {
     }
 }
 
+/// Splits a request at its spaces, for tests.
+#[cfg(test)]
+pub(crate) fn split(request: &str) -> Vec<Bytes> {
+    let words = request.split(' ');
+    words.map(|word| Bytes::from(word.to_string())).collect()
+}
+
+#[cfg(test)]
+pub(crate) fn parse_text(request: &str) -> Result<Parsed, String> {
+    parse(&mut split(request))
+}
+
 /// Returns the parsed request or the error as text, for tests.
 #[cfg(test)]
 pub(crate) fn says(request: &str) -> String {
-    let mut words: Vec<Bytes> = request
-        .split(' ')
-        .map(|word| Bytes::from(word.to_string()))
-        .collect();
-    match parse(&mut words) {
+    match parse_text(request) {
         Ok(parsed) => format!("{parsed:?}"),
         Err(error) => error,
     }
@@ -595,5 +513,13 @@ mod tests {
     fn names_and_options_are_read_in_any_case() {
         assert_eq!(says("sEt a 1 nx GeT"), says("SET a 1 NX GET"));
         assert!(says("Scan 0 match a* Count 5").starts_with("Read(Scan"));
+    }
+
+    #[test]
+    fn invalid_numbers_of_waits_are_refused() {
+        let refused = "ERR value is not an integer or out of range";
+        for request in ["WAIT 1 -1", "RAFT.WAIT x 0", "RAFT.WAIT 1.5 0"] {
+            assert_eq!(says(request), refused, "{request}");
+        }
     }
 }

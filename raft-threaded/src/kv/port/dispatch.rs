@@ -6,20 +6,16 @@ use mio::Token;
 use raft_core::replica::{Serial, Stale};
 use raft_core::{Consistency, EntryId, Time};
 
+use super::commands::consistency;
+use super::connection::access::Database;
+use super::connection::{Connection, Slot, Waiting, logged_reads};
+use super::errors::{explain_in_session, refuse, session_reply, too_long};
+use crate::kv::parse::table;
+use crate::kv::parse::{Local, Parsed, Reads, admin};
 use crate::kv::resp::{Reply, Request as Words};
+use crate::kv::store::{KvCommand, KvReply, KvStore};
 use crate::runtime::request::{AdminOp, Answer, LocalOp, Request};
 use crate::types::error::ClientError;
-
-use super::commands::consistency::{self, Reads};
-use super::commands::sessions;
-use super::connection::database::Database;
-use super::connection::logged_reads;
-use super::connection::{Connection, Slot, Waiting};
-use super::errors::{refuse, too_long};
-use crate::kv::parse::admin;
-use crate::kv::parse::table::{self, Local, Parsed};
-use crate::kv::store::command::KvCommand;
-use crate::kv::store::{KvReply, KvStore};
 
 /// The origin of a request.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +48,7 @@ impl About {
     pub(crate) fn reply(self, result: Result<Answer<KvReply>, ClientError>) -> Reply {
         match (self, result) {
             (Self::Session(serial, digest), Ok(Answer::Reply(found))) => {
-                sessions::reply(found, serial, digest)
+                session_reply(found, serial, digest)
             }
             (_, Ok(Answer::Reply(found))) => found.reply,
             (_, Ok(Answer::Stale(Stale { reply, age }))) => {
@@ -73,7 +69,7 @@ impl About {
     fn refusal(self, error: &ClientError) -> Reply {
         let explained = match (self, error) {
             (Self::Session(serial, _), ClientError::Request(error)) => {
-                sessions::explain(error, serial)
+                explain_in_session(error, serial)
             }
             (Self::Expecting(expected), ClientError::Request(error)) => {
                 admin::explain(error, expected)

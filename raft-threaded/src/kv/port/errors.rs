@@ -1,10 +1,10 @@
-//! RESP errors for requests that were not carried out.
+//! RESP errors for requests that were not carried out, with and without a session.
 
-use raft_core::replica::RequestError;
+use raft_core::replica::{RequestError, Serial};
 use raft_core::{ChangeRefusal, Rejection, TransferRefusal};
 
 use crate::kv::resp::Reply;
-use crate::kv::store::VALUE_BYTES_MAX;
+use crate::kv::store::{KvReply, VALUE_BYTES_MAX};
 use crate::types::error::ClientError;
 
 /// Returns the error for a value that exceeds `limit`, or for the arguments of a command.
@@ -20,7 +20,7 @@ pub(super) fn too_long(bytes: u64, limit: u64) -> Reply {
 }
 
 /// Returns the error for a request without a reply. Its first word tells the client whether to retry.
-fn explain(error: &RequestError) -> Reply {
+fn explain(error: &RequestError) -> String {
     let kind = match error {
         RequestError::Rejected(rejection) => match rejection {
             // Clients of Redis Cluster know this word: they can repeat the command.
@@ -54,20 +54,22 @@ fn explain(error: &RequestError) -> Reply {
     let sentence = error.to_string();
     // The first word says so already.
     let sentence = sentence.strip_prefix("busy: ").unwrap_or(&sentence);
-    Reply::Error(format!("{kind} {sentence}"))
+    format!("{kind} {sentence}")
 }
 
 /// Returns the same error with another sentence.
 pub(super) fn refuse_with(error: &ClientError, sentence: &str) -> Reply {
-    let Reply::Error(said) = refuse(error) else {
-        unreachable!("a refusal is an error");
-    };
+    let said = refusal(error);
     let kind = said.split(' ').next().unwrap_or("ERR");
     Reply::Error(format!("{kind} {sentence}"))
 }
 
 /// Returns the error for any request that this node refuses.
 pub(super) fn refuse(error: &ClientError) -> Reply {
+    Reply::Error(refusal(error))
+}
+
+fn refusal(error: &ClientError) -> String {
     let hint = if error.could_be_forced() {
         " (FORCE)"
     } else {
@@ -77,9 +79,9 @@ pub(super) fn refuse(error: &ClientError) -> Reply {
         ClientError::Request(error) => explain(error),
         ClientError::NoCluster { .. }
         | ClientError::NotAMember { .. }
-        | ClientError::Removed { .. } => Reply::Error(format!("NOTMEMBER {error}")),
-        ClientError::Overloaded => Reply::Error(format!("BUSY {error}")),
-        ClientError::Stopped => Reply::Error(format!("UNKNOWN {error}")),
+        | ClientError::Removed { .. } => format!("NOTMEMBER {error}"),
+        ClientError::Overloaded => format!("BUSY {error}"),
+        ClientError::Stopped => format!("UNKNOWN {error}"),
         ClientError::OtherNode { .. }
         | ClientError::Occupied { .. }
         | ClientError::Wanted { .. }
@@ -91,27 +93,67 @@ pub(super) fn refuse(error: &ClientError) -> Reply {
         | ClientError::Joiner(_)
         | ClientError::Move(_)
         | ClientError::Snapshot(_)
-        | ClientError::NoRandomness => Reply::Error(format!("ERR {error}{hint}")),
+        | ClientError::NoRandomness => format!("ERR {error}{hint}"),
+    }
+}
+
+/// Returns the reply of a session, or an error if it belongs to a command with another digest.
+pub(super) fn session_reply(found: KvReply, serial: Serial, digest: u32) -> Reply {
+    if found.of.is_none_or(|of| of == digest) {
+        return found.reply;
+    }
+    let Serial {
+        session, sequence, ..
+    } = serial;
+    Reply::Error(format!(
+        "REUSED sequence {sequence} of session {session} was used for another command, which was executed; this one \
+         was not: use a higher sequence than any before"
+    ))
+}
+
+/// Returns the error for a command in a session, if it says more than the general one. Its first word tells the client
+/// whether to send the command again.
+pub(super) fn explain_in_session(error: &RequestError, serial: Serial) -> Option<String> {
+    let Serial {
+        session, sequence, ..
+    } = serial;
+    match error {
+        RequestError::SessionExpired => Some(format!(
+            "NOSESSION session {session} has expired or never existed; commands without a reply may have taken \
+             effect; create another session with RAFT.SESSION"
+        )),
+        RequestError::SequencePassed { lowest } => Some(format!(
+            "PASSED sequence {sequence} is not executed again, and its reply is deleted: a later command of session \
+             {session} acknowledged all sequences below {lowest}; give a new command a higher sequence than any \
+             before"
+        )),
+        RequestError::Unknown => Some(format!(
+            "UNKNOWN {error}; send it again with sequence {sequence} of session {session}, to any node"
+        )),
+        RequestError::ReplyLost(_) => Some(format!(
+            "REPLYLOST {error}: it was too large to be kept; look at the store, and go on with the next sequence"
+        )),
+        RequestError::Rejected(_)
+        | RequestError::Superseded(_)
+        | RequestError::Unreadable
+        | RequestError::VersionNotAgreed { .. }
+        | RequestError::WindowFull { .. } => None,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use raft_core::replica::RequestError;
+    use raft_core::replica::{Sequence, SessionId};
     use raft_core::{NodeId, Quota};
 
     use super::*;
+    use crate::kv::parse::admin_words::entry_id;
     use crate::types::membership::MoveError;
 
     #[test]
     fn force_is_offered_only_if_the_node_is_silent() {
         let (node, address) = (NodeId(3), "db7:7103".to_string());
-        let said = |error: MoveError| {
-            let Reply::Error(said) = refuse(&error.into()) else {
-                panic!("a refusal is an error");
-            };
-            said
-        };
+        let said = |error: MoveError| refusal(&error.into());
         let silent = said(MoveError::Silent {
             node,
             address: address.clone(),
@@ -150,10 +192,23 @@ mod tests {
             (ClientError::Overloaded, "BUSY "),
             (ClientError::Stopped, "UNKNOWN "),
         ] {
-            let Reply::Error(said) = refuse(&error) else {
-                panic!("{error} is refused");
-            };
+            let said = refusal(&error);
             assert!(said.starts_with(expected), "{said}");
         }
+    }
+
+    #[test]
+    fn an_unknown_outcome_advises_a_retry_with_the_same_sequence() {
+        let session = SessionId(entry_id(&"3.17".into()).unwrap());
+        let serial = Serial {
+            session,
+            sequence: Sequence(5),
+            lowest: Sequence(5),
+        };
+        assert_eq!(
+            explain_in_session(&RequestError::Unknown, serial).unwrap(),
+            "UNKNOWN the outcome is not known: no answer came in time; send it again with sequence 5 of session 3.17, \
+             to any node"
+        );
     }
 }

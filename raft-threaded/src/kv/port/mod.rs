@@ -3,13 +3,14 @@
 pub(crate) mod commands;
 pub(crate) mod connection;
 mod dispatch;
+mod due_connections;
 mod errors;
-mod expiry_timer;
 pub(crate) mod optimistic;
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use mio::event::Event;
 use mio::net::TcpListener;
@@ -18,10 +19,23 @@ use raft_core::replica::Replica;
 use raft_core::{Consistency, Index, RequestId, Span, Time};
 use tracing::warn;
 
+use self::commands::info::Facts;
+use self::commands::slowlog::SlowLog;
+use self::commands::wait::{Progress, Waits};
+use self::commands::{Seen, client};
+use self::connection::access::{Access, Standing};
+use self::connection::logged_reads::Effect;
+use self::connection::{Connection, Slot, Waiting, is_near};
+use self::dispatch::{About, Asked, next, send};
+use self::due_connections::Due;
+use self::errors::refuse_with;
+use self::optimistic::Programs;
 use crate::base::clock::{self, span};
 use crate::base::log_limit::LogLimit;
 use crate::base::request_map::RequestMap;
+use crate::kv::parse::{Local, Parsed, Program};
 use crate::kv::resp::{Limits, Reply};
+use crate::kv::store::{KvReply, KvStore};
 use crate::net::client_memory::Excess;
 use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
@@ -29,22 +43,6 @@ use crate::runtime::front::{FRONT_TOKENS, Front, Served};
 use crate::runtime::request::{Answer, Request, RequestIds};
 use crate::types::error::ClientError;
 use crate::types::status::ServerStatus;
-
-use self::commands::Seen;
-use self::commands::client;
-use self::commands::info::Facts;
-use self::commands::slowlog::SlowLog;
-use self::commands::wait::{Progress, Waits};
-use self::connection::access::{Access, Standing};
-use self::connection::logged_reads::Effect;
-use self::connection::{Connection, Waiting, is_near};
-use self::dispatch::{About, Asked, next, send};
-use self::errors::refuse_with;
-use self::expiry_timer::Due;
-use self::optimistic::{Program, Programs};
-use super::parse::table::{Local, Parsed};
-use super::server::ClientLimits;
-use super::store::{KvReply, KvStore};
 
 const LISTENER: Token = Token(FRONT_TOKENS);
 /// The size of the read buffer.
@@ -66,6 +64,32 @@ const SHUT_MAX: Span = Span::from_millis(1_000);
 /// Whether a node that has just started can serve clients, or has no leader to wait for.
 fn is_in_order(status: &ServerStatus) -> bool {
     status.leader.is_some() || status.standing != "member"
+}
+
+/// Limits for clients, besides [`KvOptions::clients_max`](crate::kv::KvOptions::clients_max).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ClientLimits {
+    /// The memory for unsent replies and for commands that are not executed yet, of all clients together.
+    ///
+    /// A client that writes a pipeline without reading may use half of what is free. If it needs more, or reads
+    /// nothing for two minutes, its connection ends with an error.
+    ///
+    /// Default: 256 MiB.
+    pub memory_bytes_max: usize,
+    /// The time from the arrival of a command to its reply from which the command is in `SLOWLOG`.
+    ///
+    /// Default: 250 ms.
+    pub slow: Duration,
+}
+
+impl Default for ClientLimits {
+    fn default() -> Self {
+        Self {
+            memory_bytes_max: 256 << 20,
+            slow: Duration::from_millis(250),
+        }
+    }
 }
 
 /// The listener and all connections of clients.
@@ -239,6 +263,14 @@ impl RespFront {
         }
         connection.replied(asked.slot, reply, effect, &mut self.slow);
         self.due.note_replied(token, connection);
+    }
+
+    /// Passes on the reply to a program or a wait.
+    fn complete(&mut self, token: Token, slot: Slot, reply: Reply) {
+        if let Some(connection) = self.connections.get_mut(&token) {
+            connection.replied(slot, reply, Effect::Done, &mut self.slow);
+            self.due.note(token, connection);
+        }
     }
 
     /// Finds out what connections with new replies can do next.
@@ -438,7 +470,7 @@ impl RespFront {
             batch.answer(|local| self.answer_here(token, local, status));
         }
         if let Some(connection) = self.connections.get_mut(&token) {
-            let slot = connection.asked(program.waiting());
+            let slot = connection.asked(Waiting::of_program(&program));
             self.programs.begin(token, slot, program, connection.reads);
         }
     }
@@ -560,10 +592,7 @@ impl Front<KvStore> for RespFront {
             }
         }
         for (token, slot, reply) in self.programs.settled(replica) {
-            if let Some(connection) = self.connections.get_mut(&token) {
-                connection.replied(slot, reply, Effect::Done, &mut self.slow);
-                self.due.note(token, connection);
-            }
+            self.complete(token, slot, reply);
         }
         if self.waits.is_empty() {
             return;
@@ -573,10 +602,7 @@ impl Front<KvStore> for RespFront {
         let progress = Progress::of(&replica.status());
         let over = self.waits.over(clock::now(), &progress, is_gone);
         for (token, slot, found) in over {
-            if let Some(connection) = self.connections.get_mut(&token) {
-                connection.replied(slot, Reply::number(found), Effect::Done, &mut self.slow);
-                self.due.note(token, connection);
-            }
+            self.complete(token, slot, Reply::number(found));
         }
     }
 

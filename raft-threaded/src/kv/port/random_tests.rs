@@ -27,7 +27,7 @@ use socket2::SockRef;
 
 use super::*;
 use crate::kv::resp::{ReplyError, read_reply, write_request};
-use crate::kv::{KvCommand, KvQuery, Step};
+use crate::kv::store::{KvCommand, KvQuery, Step};
 
 /// The time without any event after which a test fails. Otherwise, something always happens at once.
 const SILENCE: Duration = Duration::from_secs(20);

@@ -9,7 +9,8 @@ use raft_core::replica::{RequestError, Stale};
 use raft_core::{Consistency, Rejection};
 
 use super::*;
-use crate::kv::{KvCommand, KvQuery, Password, Step};
+use crate::kv::store::{KvCommand, KvQuery, Step};
+use crate::net::password::Password;
 
 /// The time limit after which a test fails; no result depends on it.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -1,6 +1,7 @@
 //! Tests of complete, partial, oversized and invalid requests.
 
 use super::*;
+
 use quickcheck::quickcheck;
 
 fn all(input: &[u8]) -> Result<Vec<Request>, ParseError> {

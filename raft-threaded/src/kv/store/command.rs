@@ -5,7 +5,7 @@ use raft_core::Span;
 use raft_core::replica::{Command, CommandError};
 
 use super::expiry::to_time_of_day;
-use crate::kv::port::commands::multi::{Step, Watched};
+use super::{Step, Watched};
 
 /// The condition under which a `Set` takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -386,20 +386,11 @@ impl Command for KvCommand {
                 Self::MSet(pairs)
             }
             op::GET_DEL => Self::GetDel(arguments.expect(op)?),
-            op::DEL => {
-                let mut keys = Vec::new();
-                while let Some(key) = arguments.next()? {
-                    keys.push(key);
-                }
-                Self::Del(keys)
-            }
-            op::INCR_BY => {
-                let key = arguments.expect(op)?;
-                let by = arguments.expect(op)?;
-                let by: [u8; 8] = by[..].try_into().map_err(|_| wrong(op))?;
-                let by = i64::from_le_bytes(by);
-                Self::IncrBy { key, by }
-            }
+            op::DEL => Self::Del(arguments.rest()?),
+            op::INCR_BY => Self::IncrBy {
+                key: arguments.expect(op)?,
+                by: arguments.expect_number(op)?.cast_signed(),
+            },
             op::APPEND => Self::Append {
                 key: arguments.expect(op)?,
                 value: arguments.expect(op)?,
@@ -428,20 +419,20 @@ impl Command for KvCommand {
 }
 
 /// Appends an argument after its length.
-pub(crate) fn put_argument(argument: &[u8], out: &mut Vec<u8>) {
+pub(super) fn put_argument(argument: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&length(argument));
     out.extend_from_slice(argument);
 }
 
 /// An iterator over the arguments of an encoded command.
-pub(crate) struct Arguments<'a> {
-    pub(crate) bytes: &'a Bytes,
-    pub(crate) at: usize,
+pub(super) struct Arguments<'a> {
+    pub(super) bytes: &'a Bytes,
+    pub(super) at: usize,
 }
 
 impl Arguments<'_> {
     /// Returns the next argument, if there is one.
-    pub(crate) fn next(&mut self) -> Result<Option<Bytes>, CommandError> {
+    pub(super) fn next(&mut self) -> Result<Option<Bytes>, CommandError> {
         let rest = &self.bytes[self.at..];
         if rest.is_empty() {
             return Ok(None);
@@ -457,13 +448,18 @@ impl Arguments<'_> {
         Ok(Some(self.bytes.slice(start..self.at)))
     }
 
+    /// Returns all remaining arguments.
+    pub(super) fn rest(&mut self) -> Result<Vec<Bytes>, CommandError> {
+        core::iter::from_fn(|| self.next().transpose()).collect()
+    }
+
     /// Returns the next argument, or an error if there is none.
-    pub(crate) fn expect(&mut self, op: u8) -> Result<Bytes, CommandError> {
+    pub(super) fn expect(&mut self, op: u8) -> Result<Bytes, CommandError> {
         self.next()?.ok_or_else(|| wrong(op))
     }
 
     /// Returns the next argument as a number, or an error.
-    pub(crate) fn expect_number(&mut self, op: u8) -> Result<u64, CommandError> {
+    pub(super) fn expect_number(&mut self, op: u8) -> Result<u64, CommandError> {
         let number = self.expect(op)?;
         let number = number[..].try_into().map_err(|_| wrong(op))?;
         Ok(u64::from_le_bytes(number))
@@ -485,7 +481,7 @@ fn length(argument: &[u8]) -> [u8; 4] {
     length.to_le_bytes()
 }
 
-pub(crate) fn wrong(op: u8) -> CommandError {
+pub(super) fn wrong(op: u8) -> CommandError {
     CommandError(format!("operation {op} has other arguments"))
 }
 
@@ -498,35 +494,18 @@ mod tests {
     #[test]
     fn every_command_decodes_to_itself() {
         let b = |text: &'static str| Bytes::from_static(text.as_bytes());
+        let set = |value, condition, get, expiry| KvCommand::Set {
+            key: b("k"),
+            value: b(value),
+            condition,
+            get,
+            expiry,
+        };
         let commands = [
-            KvCommand::Set {
-                key: b("k"),
-                value: b(""),
-                condition: Condition::Present,
-                get: true,
-                expiry: Expiry::Kept,
-            },
-            KvCommand::Set {
-                key: b("k"),
-                value: b("v"),
-                condition: Condition::Always,
-                get: false,
-                expiry: Expiry::Never,
-            },
-            KvCommand::Set {
-                key: b("k"),
-                value: b("v"),
-                condition: Condition::Always,
-                get: true,
-                expiry: Expiry::Never,
-            },
-            KvCommand::Set {
-                key: b("k"),
-                value: b("v"),
-                condition: Condition::Always,
-                get: false,
-                expiry: Expiry::After(Span(7)),
-            },
+            set("", Condition::Present, true, Expiry::Kept),
+            set("v", Condition::Always, false, Expiry::Never),
+            set("v", Condition::Always, true, Expiry::Never),
+            set("v", Condition::Always, false, Expiry::After(Span(7))),
             KvCommand::SetNx {
                 key: b("k"),
                 value: b("v"),

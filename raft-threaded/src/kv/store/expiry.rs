@@ -94,7 +94,6 @@ impl Ends {
     }
 
     /// Returns a copy that knows all lifetimes, but in which none ends.
-    #[cfg(feature = "scripts")]
     pub(crate) fn frozen(&self) -> Self {
         Self {
             by_key: self.by_key.clone(),

@@ -1,30 +1,32 @@
-//! The key-value store as a state machine.
+//! The key-value store as a state machine, and its formats in the log and in snapshots.
+//!
+//! This folder holds all code whose change can make replicas differ. Other folders only decide what is proposed.
 //!
 //! Invariant: the same commands in the same order produce the same replies and the same contents on every replica. The
 //! texts of errors are part of the replies.
 
-pub(crate) mod command;
+mod command;
 pub(crate) mod expiry;
 pub(crate) mod glob;
+mod image;
 mod key_versions;
 mod map;
 mod reply_codec;
 mod scan;
+mod transaction;
 
 use bytes::Bytes;
-use raft_core::replica::{
-    Applied, Image, ImageError, Sink, Source, StateMachine, read_exact, read_part, write_part,
-};
+use raft_core::replica::{Applied, StateMachine};
 use raft_core::{EntryId, Index, Span};
 
-use crate::kv::resp::Reply;
-
-use self::command::{Condition, Expiry, KvCommand, KvQuery};
+pub use self::command::{Condition, Expiry, KvCommand, KvQuery};
 use self::expiry::Ends;
+pub use self::image::KvImage;
 use self::key_versions::Versions;
 use self::map::Shards;
 use self::map::pair::Pair;
-use super::port::commands::multi::{Step, Watched};
+pub use self::transaction::{Step, Watched};
+use crate::kv::resp::Reply;
 
 /// The reply to a command or a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +55,7 @@ const FLUSHED_KEYS_MAX: usize = 100_000;
 /// | --- | --- |
 /// | 1 | [`KvCommand::Expire`] with a time of day |
 pub(super) const COMMANDS_VERSION: u32 = 1;
+
 /// The keys and values.
 ///
 /// Keys are ordered by a hash, whose first bits are the cursor of `SCAN`. A scan therefore finds every key that exists
@@ -143,7 +146,6 @@ impl KvStore {
     }
 
     /// Returns a copy for programs that another thread runs. It shares the data, and no key expires in it.
-    #[cfg(feature = "scripts")]
     pub(super) fn frozen(&self) -> Self {
         Self {
             values: self.values.clone(),
@@ -569,64 +571,23 @@ impl StateMachine for KvStore {
     }
 }
 
-/// A frozen copy of the store, which shares its data until the store changes it.
-#[derive(Debug)]
-pub struct KvImage {
-    values: Shards,
-    /// The expiry of keys, and the latest time of the clock.
-    ends: (Shards, Span),
-    versions: Versions,
-}
-
-impl Image for KvImage {
-    fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
-        write_pairs(&self.values, sink)?;
-        self.versions.write(sink)?;
-        let (ends, clock) = &self.ends;
-        sink.write(&clock.0.to_le_bytes())?;
-        write_pairs(ends, sink)
-    }
-
-    fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
-        let values = read_pairs(source)?;
-        let versions = Versions::read(source)?;
-        let mut clock = [0; 8];
-        read_exact(source, &mut clock)?;
-        let clock = Span(u64::from_le_bytes(clock));
-        Ok(Self {
-            values,
-            ends: (read_pairs(source)?, clock),
-            versions,
-        })
-    }
-}
-
-/// Writes the number of pairs, then each key and its value.
-fn write_pairs(pairs: &Shards, sink: &mut dyn Sink) -> Result<(), ImageError> {
-    sink.write(&(pairs.len() as u64).to_le_bytes())?;
-    for pair in pairs.iter() {
-        write_part(sink, pair.key())?;
-        write_part(sink, pair.value())?;
-    }
-    Ok(())
-}
-
-fn read_pairs(source: &mut dyn Source) -> Result<Shards, ImageError> {
-    let mut count = [0; 8];
-    read_exact(source, &mut count)?;
-    let mut pairs = Shards::default();
-    for _ in 0..u64::from_le_bytes(count) {
-        let (key, value) = (read_part(source)?, read_part(source)?);
-        pairs.set(hash(&key), &key, &[&value]);
-    }
-    Ok(pairs)
-}
-
 #[cfg(test)]
 mod tests {
+    use raft_core::Term;
+    use raft_core::replica::Image;
+
     use super::*;
 
-    fn with(keys: core::ops::Range<u32>) -> KvStore {
+    impl KvStore {
+        /// Applies a command as the entry with this index.
+        pub(crate) fn apply_at(&mut self, index: u64, command: KvCommand) -> KvReply {
+            let (term, index) = (Term(1), Index(index));
+            let id = EntryId { term, index };
+            self.apply(Applied { id, command })
+        }
+    }
+
+    pub(super) fn with(keys: core::ops::Range<u32>) -> KvStore {
         let mut store = KvStore::default();
         for key in keys {
             let key = format!("key:{key}");
@@ -660,21 +621,12 @@ mod tests {
             store.image().write(&mut bytes).unwrap();
             bytes
         }
-        fn apply(store: &mut KvStore, index: u64, command: &KvCommand) {
-            let command = command.clone();
-            store.at = Index(index);
-            store.execute(command);
-        }
         let (mut store, mut restored) = (with(0..3), KvStore::default());
-        apply(&mut store, 4, &KvCommand::FlushAll);
-        apply(
-            &mut store,
-            5,
-            &KvCommand::MSet(vec![("a".into(), "".into())]),
-        );
+        store.apply_at(4, KvCommand::FlushAll);
+        store.apply_at(5, KvCommand::MSet(vec![("a".into(), "".into())]));
         restored.restore(KvImage::read(&mut &bytes(&store)[..]).unwrap());
         for store in [&mut store, &mut restored] {
-            apply(store, 6, &KvCommand::FlushAll);
+            store.apply_at(6, KvCommand::FlushAll);
         }
         assert_eq!(bytes(&store), bytes(&restored));
         let versions = [&b"key:1"[..], b"a", b"absent"].map(|key| {

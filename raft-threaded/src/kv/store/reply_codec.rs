@@ -8,9 +8,8 @@
 
 use bytes::{Buf, Bytes};
 
-use crate::kv::resp::Reply;
-
 use super::KvReply;
+use crate::kv::resp::Reply;
 
 /// The kinds of kept replies. The numbers are part of the snapshot format and must not change.
 mod kind {

@@ -5,10 +5,9 @@
 
 use bytes::Bytes;
 
-use crate::kv::resp::Reply;
-
 use super::glob;
 use super::map::Shards;
+use crate::kv::resp::Reply;
 
 /// The maximum number of keys that a `SCAN` examines.
 const SCAN_KEYS_MAX: u64 = 10_000;
@@ -87,15 +86,10 @@ fn reply(cursor: u64, found: Vec<Reply>) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::store::hash;
+    use crate::kv::store::{hash, tests};
 
     fn with(keys: core::ops::Range<u32>) -> Shards {
-        let mut values = Shards::default();
-        for key in keys {
-            let key = format!("key:{key}");
-            values.set(hash(key.as_bytes()), key.as_bytes(), &[key.as_bytes()]);
-        }
-        values
+        tests::with(keys).values
     }
 
     /// Returns every key that a scan with this count finds, in order.

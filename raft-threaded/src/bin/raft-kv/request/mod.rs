@@ -82,16 +82,11 @@ pub(super) fn connect(address: &str, patience: Duration) -> Result<Link, CallErr
     let ca = variable(TLS_CA).map(PathBuf::from);
     let connected = Link::connect(address, ca.as_deref(), CONNECT_PATIENCE.min(patience));
     let mut link = connected.map_err(CallError::NotAsked)?;
-    if let Some(password) = variable(PASSWORD) {
-        let shown = shown(link.call(&[&b"AUTH"[..], password.as_bytes()], patience));
-        shown.map_err(|error| match error {
-            // The request itself was not sent.
-            CallError::NotAnswered(error) => CallError::NotAsked(error),
-            error @ (CallError::NotAsked(_) | CallError::Refused(_) | CallError::Nonsense(_)) => {
-                error
-            }
-        })?;
-    }
+    authenticate(|words| link.call(words, patience)).map_err(|error| match error {
+        // The request itself was not sent.
+        CallError::NotAnswered(error) => CallError::NotAsked(error),
+        error @ (CallError::NotAsked(_) | CallError::Refused(_) | CallError::Nonsense(_)) => error,
+    })?;
     Ok(link)
 }
 
@@ -104,28 +99,28 @@ pub(super) fn ask(
     answer(link.call(words, patience))
 }
 
-/// Evaluates the reply to `AUTH`.
-fn shown(reply: Result<Reply, ReplyError>) -> Result<(), CallError> {
-    match answer(reply) {
+/// Sends `AUTH` with `call`, if there is a password.
+fn authenticate(call: impl FnOnce(&[&[u8]]) -> Result<Reply, ReplyError>) -> Result<(), CallError> {
+    let Some(password) = variable(PASSWORD) else {
+        return Ok(());
+    };
+    match answer(call(&[b"AUTH", password.as_bytes()])) {
         // A server without a password refuses AUTH; that is no reason to fail.
         Err(CallError::Refused(error)) if error.starts_with("ERR AUTH") => Ok(()),
-        shown => shown.map(drop),
+        reply => reply.map(drop),
     }
 }
 
 /// Sends the password, if there is one, on a connection whose replies are then parsed elsewhere.
 pub(super) fn show_password(mut stream: &TcpStream) -> Result<(), CallError> {
-    let Some(password) = variable(PASSWORD) else {
-        return Ok(());
-    };
-    let mut request = Vec::new();
-    write_request(&[&b"AUTH"[..], password.as_bytes()], &mut request);
-    let sent = stream
-        .set_read_timeout(Some(CONNECT_PATIENCE))
-        .and_then(|()| stream.write_all(&request));
-    sent.map_err(not_answered)?;
-    // The buffer holds no further bytes: this request is the only one so far.
-    shown(read_reply(&mut BufReader::new(stream)))
+    authenticate(|words| {
+        let mut request = Vec::new();
+        write_request(words, &mut request);
+        stream.set_read_timeout(Some(CONNECT_PATIENCE))?;
+        stream.write_all(&request)?;
+        // The buffer holds no further bytes: this request is the only one so far.
+        read_reply(&mut BufReader::new(stream))
+    })
 }
 
 /// Requests a node's status, which is JSON.

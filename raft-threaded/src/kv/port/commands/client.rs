@@ -8,12 +8,12 @@ use bytes::Bytes;
 use mio::Token;
 use raft_core::Time;
 
-use crate::kv::resp::{Protocol, Reply};
-
+use crate::kv::parse::Parsed;
 use crate::kv::parse::admin_words::number;
-use crate::kv::parse::table::{Parsed, is, shown, syntax};
+use crate::kv::parse::table::{is, shown, syntax, wrong_arity};
 use crate::kv::port::connection::Connection;
 use crate::kv::port::connection::access::Standing;
+use crate::kv::resp::{Protocol, Reply};
 
 /// The library of a client, as it was sent with `CLIENT SETINFO`.
 #[derive(Clone, Debug, Default)]
@@ -69,7 +69,7 @@ pub(crate) fn answer(
 
 fn set_info(words: &[Bytes], library: &mut Library) -> Result<Reply, String> {
     let [option, value] = words else {
-        return Err("ERR wrong number of arguments for 'client|setinfo' command".to_string());
+        return Err(wrong_arity("client|setinfo"));
     };
     let field = if is(option, "LIB-NAME") {
         &mut library.name

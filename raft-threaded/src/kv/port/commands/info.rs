@@ -5,19 +5,15 @@
 use core::fmt::Write;
 
 use bytes::Bytes;
-use raft_core::{Span, Time};
-
-use crate::base::clock;
-use crate::kv::resp::Reply;
-use crate::types::status::ServerStatus;
+use raft_core::{RoleKind, Span, Time};
 
 use super::Seen;
+use crate::base::clock;
 use crate::kv::parse::table::is;
+use crate::kv::resp::{REDIS_VERSION, Reply};
 use crate::kv::store::KvStore;
+use crate::types::status::ServerStatus;
 
-/// The version of Redis whose commands clients can expect. The last one before 7.4, whose new options are absent; Valkey
-/// reports the same one, so clients are tested with it.
-pub(crate) const REDIS_VERSION: &str = "7.2.4";
 /// The version of `raft-kv`.
 pub(super) const RAFT_KV_VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -98,7 +94,7 @@ pub(crate) fn info(names: &[Bytes], seen: &Seen<'_>) -> Reply {
 /// Returns `master` for the leader. Any node accepts writes, but some clients refuse several masters, and others never
 /// write to a replica. KeyDB's word for a replica that accepts writes satisfies both.
 pub(crate) fn role(status: &ServerStatus) -> &'static str {
-    if status.role == "leader" {
+    if status.node.leadership.role == RoleKind::Leader {
         "master"
     } else {
         "active-replica"

@@ -1,12 +1,103 @@
-//! `CONFIG GET`: the settings that clients and tools read.
+//! `COMMAND` and `CONFIG GET`: the commands and settings of this server, for clients and tools.
 
 use bytes::Bytes;
 
-use crate::kv::resp::{Limits, Reply};
-
 use super::unknown_sub;
-use crate::kv::parse::table::is;
-use crate::kv::store::glob;
+use crate::kv::parse::table::{COMMANDS, Spec, is, syntax, wrong_arity};
+use crate::kv::resp::{Limits, Reply};
+use crate::kv::store::{glob, parse_number};
+
+/// The number of steps for a pattern, which is more than any sensible one needs.
+const PATTERN_STEPS: u64 = 10_000;
+
+/// Returns the reply to `COMMAND` with these arguments.
+///
+/// `COMMAND DOCS` is an unknown subcommand on purpose: `redis-cli` then completes and explains commands from its own
+/// complete documentation.
+pub(super) fn describe(arguments: &[Bytes]) -> Reply {
+    match arguments {
+        [] => Reply::Array(COMMANDS.iter().map(one).collect()),
+        [sub] if is(sub, "COUNT") => Reply::number(COMMANDS.len()),
+        [sub] if is(sub, "INFO") => describe(&[]),
+        [sub, names @ ..] if is(sub, "INFO") => {
+            let named = |name| named(name).map_or(Reply::Null, one);
+            Reply::Array(names.iter().map(named).collect())
+        }
+        [sub, rest @ ..] if is(sub, "LIST") => list(rest),
+        [sub, command @ ..] if is(sub, "GETKEYS") => keys(command).unwrap_or_else(Reply::Error),
+        [sub, ..] => unknown_sub("COMMAND", sub),
+    }
+}
+
+fn named(name: &Bytes) -> Option<&'static Spec> {
+    COMMANDS.iter().find(|spec| is(name, spec.name))
+}
+
+fn one(spec: &Spec) -> Reply {
+    let flags = spec.flags.iter().map(|flag| Reply::Simple(flag));
+    let (first, last, step) = spec.keys;
+    Reply::Array(vec![
+        Reply::text(spec.name.to_ascii_lowercase()),
+        Reply::Integer(spec.arity),
+        Reply::Array(flags.collect()),
+        Reply::Integer(first),
+        Reply::Integer(last),
+        Reply::Integer(step),
+    ])
+}
+
+fn list(filter: &[Bytes]) -> Reply {
+    let pattern = match filter {
+        [] => None,
+        [by, kind, pattern] if is(by, "FILTERBY") && is(kind, "PATTERN") => Some(pattern),
+        // There are no modules.
+        [by, kind, _] if is(by, "FILTERBY") && is(kind, "MODULE") => {
+            return Reply::Array(Vec::new());
+        }
+        _ => return Reply::Error(syntax()),
+    };
+    let pattern = pattern.map(|pattern| pattern.to_ascii_lowercase());
+    let names = COMMANDS.iter().map(|spec| spec.name.to_ascii_lowercase());
+    let names = names.filter(|name| {
+        let matches = |pattern| glob::matches(pattern, name.as_bytes(), &mut { PATTERN_STEPS });
+        pattern.as_deref().is_none_or(matches)
+    });
+    Reply::Array(names.map(Reply::text).collect())
+}
+
+/// Returns the keys among the words of a command.
+fn keys(command: &[Bytes]) -> Result<Reply, String> {
+    let spec = command.first().and_then(named);
+    let spec = spec.ok_or("ERR Invalid command specified")?;
+    if !spec.takes(command.len()) {
+        return Err("ERR Invalid number of arguments specified for command".to_string());
+    }
+    let (first, last, step) = spec.keys;
+    let keys: Vec<&Bytes> = if spec.flags.contains(&"movablekeys") {
+        // `EVAL script numkeys key …`
+        let count = parse_number(&command[2]).and_then(|count| usize::try_from(count).ok());
+        let rest = &command[3..];
+        let keys = count.and_then(|count| rest.get(..count));
+        keys.ok_or("ERR Invalid arguments specified for command")?
+            .iter()
+            .collect()
+    } else if first == 0 {
+        return Err("ERR The command has no key arguments".to_string());
+    } else {
+        let place = |place: i64| usize::try_from(place).unwrap_or(usize::MAX);
+        // A negative position counts from the end.
+        let end = if last < 0 {
+            command.len()
+        } else {
+            place(last) + 1
+        };
+        let keys = command[..end].iter().skip(place(first));
+        keys.step_by(place(step)).collect()
+    };
+    Ok(Reply::Array(
+        keys.into_iter().cloned().map(Reply::Bulk).collect(),
+    ))
+}
 
 /// The settings of Redis that have a true value here. They cannot be changed.
 const SETTINGS: &[(&str, &str)] = &[
@@ -45,10 +136,61 @@ pub(super) fn config(arguments: &[Bytes]) -> Reply {
                     .collect(),
             )
         }
-        [sub] if is(sub, "GET") => {
-            Reply::Error("ERR wrong number of arguments for 'config|get' command".to_string())
-        }
+        [sub] if is(sub, "GET") => Reply::Error(wrong_arity("config|get")),
         [sub, ..] => unknown_sub("CONFIG", sub),
         [] => unknown_sub("CONFIG", &Bytes::new()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::parse::table::split;
+
+    fn asked(request: &str) -> Reply {
+        describe(&split(request))
+    }
+
+    fn check(request: &str, expected: &[&str]) {
+        let expected = expected.iter().map(|key| Reply::text(*key));
+        assert_eq!(
+            asked(request),
+            Reply::Array(expected.collect()),
+            "{request}"
+        );
+    }
+
+    #[test]
+    fn the_keys_of_a_command_are_found_as_in_redis() {
+        check("GETKEYS get a", &["a"]);
+        check("getkeys MSET a 1 b 2", &["a", "b"]);
+        check("GETKEYS set a 1 EX 5", &["a"]);
+        check("GETKEYS del a b c", &["a", "b", "c"]);
+        for (request, expected) in [
+            ("GETKEYS ping", "ERR The command has no key arguments"),
+            ("GETKEYS lpush a 1", "ERR Invalid command specified"),
+            ("GETKEYS", "ERR Invalid command specified"),
+            (
+                "GETKEYS get",
+                "ERR Invalid number of arguments specified for command",
+            ),
+        ] {
+            assert_eq!(asked(request), Reply::Error(expected.to_string()));
+        }
+    }
+
+    #[test]
+    fn commands_are_listed_by_pattern() {
+        check("LIST FILTERBY PATTERN get", &["get"]);
+        check(
+            "LIST FILTERBY PATTERN Raft.Sta*",
+            &["raft.status", "raft.stale"],
+        );
+        check("LIST FILTERBY MODULE search", &[]);
+        assert_eq!(asked("LIST FILTERBY x"), Reply::Error(syntax()));
+        let Reply::Array(all) = asked("LIST") else {
+            panic!("a list is an array");
+        };
+        assert_eq!(Reply::number(all.len()), asked("COUNT"));
     }
 }

@@ -2,27 +2,23 @@
 
 pub(crate) mod client;
 pub(crate) mod consistency;
-mod describe;
 pub(crate) mod info;
 mod introspection;
 pub(crate) mod multi;
-pub(crate) mod sessions;
 pub(crate) mod slowlog;
 pub(crate) mod wait;
 
 use bytes::Bytes;
 
-use crate::kv::resp::{Protocol, Reply};
-use crate::types::status::ServerStatus;
-
-use self::describe::describe;
-use self::info::{Facts, RAFT_KV_VERSION, REDIS_VERSION};
-use self::introspection::config;
+use self::info::{Facts, RAFT_KV_VERSION};
+use self::introspection::{config, describe};
 use super::connection::Connection;
 use super::connection::access::{Access, Standing};
 use crate::kv::compute::commands;
-use crate::kv::parse::admin;
-use crate::kv::parse::table::{self, Local, is, shown};
+use crate::kv::parse::table::{self, is, shown};
+use crate::kv::parse::{Local, admin};
+use crate::kv::resp::{Protocol, REDIS_VERSION, Reply};
+use crate::types::status::ServerStatus;
 
 /// The state of the node and its clients that replies need.
 pub(crate) struct Seen<'a> {

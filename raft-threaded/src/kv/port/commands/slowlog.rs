@@ -11,9 +11,8 @@ use bytes::Bytes;
 use raft_core::{DiskHealth, Span, Status, Term, Time};
 use tracing::warn;
 
-use crate::kv::resp::Reply;
-
 use crate::kv::parse::table::{is, shown, syntax};
+use crate::kv::resp::Reply;
 use crate::kv::store::parse_number;
 
 /// The maximum number of words that are kept of a command, as in Redis.

@@ -10,48 +10,11 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use mio::Token;
-use raft_core::{Index, RoleKind, Span, Status, Time};
+use raft_core::{Index, RoleKind, Status, Time};
 
-use crate::kv::parse::admin_words::number;
-use crate::kv::parse::table::Parsed;
+use crate::kv::parse::{Until, Wait};
 use crate::kv::port::connection::Slot;
-
-/// The condition and the timeout of a waiting client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wait {
-    until: Until,
-    /// The timeout; none to wait forever.
-    patience: Option<Span>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Until {
-    /// This many other members have all committed entries on disk.
-    Replicas(u64),
-    /// The state of this node contains this entry.
-    Applied(u64),
-}
-
-/// Parses `WAIT replicas milliseconds`.
-pub(crate) fn for_replicas(arguments: &[Bytes]) -> Result<Parsed, String> {
-    wait(arguments, Until::Replicas)
-}
-
-/// Parses `RAFT.WAIT index milliseconds`.
-pub(crate) fn for_state(arguments: &[Bytes]) -> Result<Parsed, String> {
-    wait(arguments, Until::Applied)
-}
-
-fn wait(arguments: &[Bytes], until: fn(u64) -> Until) -> Result<Parsed, String> {
-    let numbers = number(&arguments[1]).zip(number(&arguments[2]));
-    let (wanted, millis) = numbers.ok_or("ERR value is not an integer or out of range")?;
-    Ok(Parsed::Wait(Wait {
-        until: until(wanted),
-        patience: (millis > 0).then(|| Span::from_millis(millis)),
-    }))
-}
 
 /// The waiting clients. Each connection waits at most once, because its next command is not processed meanwhile.
 #[derive(Debug, Default)]
@@ -165,8 +128,9 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
+    use raft_core::Span;
+
     use super::*;
-    use crate::kv::parse::table::says;
 
     fn leader(committed: u64, matched: &[u64]) -> Progress {
         Progress {
@@ -244,13 +208,5 @@ mod tests {
         let over = waits.over(Time(0), &progress, |token| token == Token(7));
         assert_eq!(over, [(Token(7), Slot::default(), 2)]);
         assert!(waits.is_empty());
-    }
-
-    #[test]
-    fn invalid_numbers_are_refused() {
-        let refused = "ERR value is not an integer or out of range";
-        for request in ["WAIT 1 -1", "RAFT.WAIT x 0", "RAFT.WAIT 1.5 0"] {
-            assert_eq!(says(request), refused, "{request}");
-        }
     }
 }

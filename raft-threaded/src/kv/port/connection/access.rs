@@ -1,12 +1,11 @@
-//! Access control for clients.
+//! Which commands a client may send: its permissions, and the database that it selected.
 //!
 //! Invariant: before a client has sent the password, it receives no information except `NOAUTH`, and can occupy little
 //! memory.
 
-use crate::kv::resp::Limits;
+use crate::kv::parse::{Local, Parsed};
+use crate::kv::resp::{Limits, Reply};
 use crate::net::password::Password;
-
-use crate::kv::parse::table::{Local, Parsed};
 
 /// The start of the error of a server without a password, the same as in Redis.
 pub(crate) const NOT_ASKED: &str = "ERR AUTH";
@@ -104,24 +103,73 @@ impl Standing {
     }
 }
 
+const OUT_OF_RANGE: &str = "ERR DB index is out of range: there is only 0";
+
+/// The selected database of a connection. The store has only database 0.
+///
+/// Many clients ignore the error for another database. Their commands must not reach database 0, where they would
+/// overwrite the data of others, so they are refused until the client selects 0.
+#[derive(Debug, Default)]
+pub(crate) struct Database(i64);
+
+impl Database {
+    /// Executes `SELECT`.
+    pub(crate) fn select(&mut self, number: i64) -> Reply {
+        self.0 = number;
+        if number == 0 {
+            return Reply::OK;
+        }
+        Reply::Error(OUT_OF_RANGE.to_string())
+    }
+
+    /// Refuses `SELECT` of another database in a transaction, which then does not execute anything: the commands after
+    /// it are already queued when it would take effect.
+    pub(crate) fn check_queued(parsed: &Parsed) -> Result<(), String> {
+        if let Parsed::Local(Local::Select(number)) = parsed
+            && *number != 0
+        {
+            return Err(OUT_OF_RANGE.to_string());
+        }
+        Ok(())
+    }
+
+    /// Returns an error for a command that needs the data of another database.
+    pub(crate) fn check(&self, parsed: &Parsed) -> Result<(), String> {
+        let needs_data = match parsed {
+            Parsed::Write(_)
+            | Parsed::Once(..)
+            | Parsed::Read(_)
+            | Parsed::StaleRead(_)
+            | Parsed::Watch(_)
+            | Parsed::Program(_) => true,
+            Parsed::Session
+            | Parsed::Exec
+            | Parsed::Wait(_)
+            | Parsed::Admin(_)
+            | Parsed::Local(_) => false,
+        };
+        let number = self.0;
+        if number == 0 || !needs_data {
+            return Ok(());
+        }
+        Err(format!(
+            "ERR this connection selected database {number}, but there is only 0: nothing is read or written until \
+             SELECT 0; set the client's database to 0"
+        ))
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
-    use crate::kv::parse::table::parse;
-
-    fn parsed(request: &str) -> Parsed {
-        let words = request.split(' ').map(|word| Bytes::from(word.to_string()));
-        parse(&mut words.collect::<Vec<_>>()).unwrap()
-    }
+    use crate::kv::parse::table::parse_text;
 
     /// A client port that is open to other machines must not let them destroy the cluster.
     #[test]
     fn without_a_password_only_local_clients_change_the_cluster() {
         let open = Access::default();
         let (near, far) = (open.at_first(true), open.at_first(false));
-        let (detach, set) = (parsed("raft.detach 3"), parsed("set a 1"));
+        let [detach, set] = ["raft.detach 3", "set a 1"].map(|text| parse_text(text).unwrap());
         assert_eq!(near.check(&detach), Ok(()));
         assert!(far.check(&detach).unwrap_err().starts_with("DENIED "));
         assert_eq!(far.check(&set), Ok(()));

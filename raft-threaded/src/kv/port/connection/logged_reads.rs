@@ -8,13 +8,10 @@ use raft_core::RequestId;
 use raft_core::replica::RequestError;
 
 use crate::kv::resp::Reply;
+use crate::kv::store::{KvCommand, KvQuery, KvStore, Step, Watched};
 use crate::runtime::request::Request;
 use crate::types::error::ClientError;
 use crate::types::retry::Failure;
-
-use crate::kv::port::commands::multi::{Step, Watched};
-use crate::kv::store::KvStore;
-use crate::kv::store::command::{KvCommand, KvQuery};
 
 /// The maximum size of the keys of a read in the log.
 const KEYS_BYTES_MAX: usize = 4 << 10;
@@ -52,19 +49,10 @@ impl Effect {
 
 /// Whether a read may travel through the log: it is a possible step of a transaction, and its keys are small.
 pub(super) fn fits(query: &KvQuery) -> bool {
-    match query {
-        KvQuery::Get(key)
-        | KvQuery::StrLen(key)
-        | KvQuery::Type(key)
-        | KvQuery::Ttl(key)
-        | KvQuery::PTtl(key) => key.len() <= KEYS_BYTES_MAX,
-        KvQuery::MGet(keys) | KvQuery::Exists(keys) => {
-            let bytes = keys.iter().map(|key| key.len()).sum::<usize>();
-            keys.len() <= KEYS_MAX && bytes <= KEYS_BYTES_MAX
-        }
-        KvQuery::DbSize => true,
-        KvQuery::Scan { .. } | KvQuery::Versions(_) => false,
-    }
+    let keys = query.keys();
+    !matches!(query, KvQuery::Scan { .. } | KvQuery::Versions(_))
+        && keys.len() <= KEYS_MAX
+        && keys.iter().map(|key| key.len()).sum::<usize>() <= KEYS_BYTES_MAX
 }
 
 /// Returns the command that executes a read in the log.

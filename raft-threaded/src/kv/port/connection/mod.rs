@@ -5,7 +5,6 @@
 //! pending alone.
 
 pub(crate) mod access;
-pub(crate) mod database;
 pub(crate) mod logged_reads;
 mod output;
 mod reply_order;
@@ -17,23 +16,19 @@ use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
 use raft_core::{RequestId, Time};
 
-use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
-use crate::net::client_memory::Use;
-use crate::net::stream::Wire;
-use crate::runtime::request::Request;
-
-use self::access::{Access, Standing};
-use self::database::Database;
+use self::access::{Access, Database, Standing};
 use self::logged_reads::Effect;
 use self::output::Output;
 use self::reply_order::Replies;
 use super::commands::client::{self, Library};
-use super::commands::consistency::Reads;
 use super::commands::multi::Transaction;
 use super::commands::slowlog::SlowLog;
-use crate::kv::parse::table::{Local, Parsed};
-use crate::kv::store::KvStore;
-use crate::kv::store::command::KvQuery;
+use crate::kv::parse::{Local, Parsed, Program, Reads};
+use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
+use crate::kv::store::{KvQuery, KvStore};
+use crate::net::client_memory::Use;
+use crate::net::stream::Wire;
+use crate::runtime::request::Request;
 
 pub(crate) use self::reply_order::Slot;
 
@@ -131,6 +126,15 @@ pub(super) enum Waiting {
 }
 
 impl Waiting {
+    /// Returns the requests with which a program may be pending.
+    pub(crate) const fn of_program(program: &Program) -> Self {
+        if program.only_reads() {
+            Self::Reads
+        } else {
+            Self::Programs
+        }
+    }
+
     /// Returns the kind of a request; none if this node answers it alone.
     pub(crate) const fn of(parsed: &Parsed) -> Option<Self> {
         match parsed {
@@ -140,7 +144,7 @@ impl Waiting {
             Parsed::Read(_) | Parsed::StaleRead(_) => Some(Self::Reads),
             // Later commands depend on the result.
             Parsed::Admin(_) | Parsed::Watch(_) | Parsed::Wait(_) => Some(Self::Admin),
-            Parsed::Program(program) => Some(program.waiting()),
+            Parsed::Program(program) => Some(Self::of_program(program)),
             Parsed::Local(_) => None,
         }
     }

@@ -5,11 +5,10 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use raft_core::Time;
 
-use crate::kv::resp::Reply;
-
 use super::logged_reads::{self, Effect};
 use crate::kv::port::commands::slowlog::Notes;
-use crate::kv::store::command::KvQuery;
+use crate::kv::resp::Reply;
+use crate::kv::store::KvQuery;
 
 /// The position of a reply on its connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Commands that the receiving node computes: scripts, and commands for which the log has no entry.
+//! Optimistic execution of *programs*: scripts, and other commands for which the log has no entry.
 //!
 //! A program runs against the state of this node ([`Overlay`]). Its writes are proposed as one transaction, together with
 //! the versions of all keys that it read. If one of them has changed, nothing is executed and the program runs again.
@@ -11,8 +11,9 @@
 //!
 //! Invariant: the programs of a connection are executed in their order.
 
-#[cfg(feature = "scripts")]
+mod execute;
 mod long_scripts;
+mod propose_writes;
 #[cfg(test)]
 mod tests;
 
@@ -23,73 +24,25 @@ use mio::Token;
 use raft_core::replica::{Replica, Stale};
 use raft_core::{Consistency, Rejection, RequestId, Span, Time};
 
+use self::execute::execute;
+use self::long_scripts::{Long, LongRuns};
+use super::commands::consistency;
+use super::connection::Slot;
+use super::errors::refuse;
 use crate::base::clock;
+use crate::kv::compute::overlay::{Logged, Overlay, Rights, Stop};
+use crate::kv::lua::Scripts;
+use crate::kv::parse::{Program, Reads};
 use crate::kv::resp::Reply;
+use crate::kv::store::{KvCommand, KvQuery, KvReply, KvStore, Step, Watched};
 use crate::runtime::request::{Answer, Request, RequestIds};
 use crate::types::error::ClientError;
-
-use super::commands::consistency::{self, Reads};
-use super::commands::multi::{Batch, Step, Watched};
-use super::connection::{Slot, Waiting};
-use super::errors::refuse;
-use crate::kv::compute::commands::Computed;
-use crate::kv::compute::overlay::{Logged, Overlay, Rights, Stop};
-#[cfg(feature = "scripts")]
-use crate::kv::lua::{Script, Scripts};
-use crate::kv::store::command::{KvCommand, KvQuery};
-use crate::kv::store::{KvReply, KvStore, REPLY_BYTES_MAX};
-#[cfg(feature = "scripts")]
-use long_scripts::{Long, LongRuns};
 
 /// The maximum number of times that a program runs.
 const RUNS_MAX: u32 = 100;
 /// The time after which no further program runs in the same turn, because nothing else runs meanwhile. If programs exceed
 /// it, they pause for as long as they ran. Tests must not depend on it.
 const TURN_TIME: Span = Span::from_millis(if cfg!(test) { 600_000 } else { 5 });
-
-/// A command to compute.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Program {
-    Computed(Computed),
-    /// A transaction that contains other programs.
-    Batch(Batch),
-    /// A program that only reads, from the state of this node. The reply includes the age of that state.
-    Stale(Box<Self>),
-    #[cfg(feature = "scripts")]
-    Script(Script),
-}
-
-impl Program {
-    /// Whether the program never writes.
-    pub(crate) const fn only_reads(&self) -> bool {
-        match self {
-            Self::Computed(computed) => computed.only_reads(),
-            Self::Batch(_) => false,
-            Self::Stale(_) => true,
-            #[cfg(feature = "scripts")]
-            Self::Script(script) => script.only_reads(),
-        }
-    }
-
-    /// Returns the approximate size in memory.
-    pub(crate) fn bytes(&self) -> usize {
-        match self {
-            Self::Computed(computed) => computed.bytes(),
-            Self::Batch(_) | Self::Stale(_) => unreachable!("a transaction contains none"),
-            #[cfg(feature = "scripts")]
-            Self::Script(script) => script.bytes(),
-        }
-    }
-
-    /// Returns the requests with which the program may be pending.
-    pub(super) const fn waiting(&self) -> Waiting {
-        if self.only_reads() {
-            Waiting::Reads
-        } else {
-            Waiting::Programs
-        }
-    }
-}
 
 /// A program of a client.
 #[derive(Debug)]
@@ -101,7 +54,6 @@ struct Task {
     /// Whether the state of this node includes all that was acknowledged before the program arrived.
     is_fresh: bool,
     /// Whether a thread of its own runs the program, because it takes too long.
-    #[cfg(feature = "scripts")]
     is_long: bool,
 }
 
@@ -122,7 +74,6 @@ enum Lane {
     /// Others changed a key that the last run had read.
     Contended,
     /// Another thread has run the program.
-    #[cfg(feature = "scripts")]
     Long,
 }
 
@@ -196,11 +147,8 @@ pub(super) struct Programs {
     pause: Option<Time>,
     /// The store on which programs are tried out; empty in between.
     scratch: KvStore,
-    #[cfg(feature = "scripts")]
     scripts: Scripts,
-    #[cfg(not(feature = "scripts"))]
-    scripts: (),
-    #[cfg(feature = "scripts")]
+
     long: LongRuns,
 }
 
@@ -229,7 +177,6 @@ impl Programs {
             program,
             runs: 0,
             is_fresh: false,
-            #[cfg(feature = "scripts")]
             is_long: false,
         });
         if !client.is_busy && client.tasks.len() == 1 {
@@ -239,14 +186,8 @@ impl Programs {
     }
 
     /// Returns the number of scripts that this node keeps.
-    #[cfg(feature = "scripts")]
     pub(crate) fn scripts(&self) -> usize {
         self.scripts.len()
-    }
-
-    #[cfg(not(feature = "scripts"))]
-    pub(crate) const fn scripts(&self) -> usize {
-        0
     }
 
     /// Adds the requests that programs need next.
@@ -286,9 +227,7 @@ impl Programs {
     /// Returns the time at which programs continue after a pause.
     pub(crate) fn next_deadline(&self) -> Option<Time> {
         let pause = self.pause.filter(|_| self.can_run_any());
-        #[cfg(feature = "scripts")]
-        let pause = pause.into_iter().chain(self.long.next_deadline()).min();
-        pause
+        pause.into_iter().chain(self.long.next_deadline()).min()
     }
 
     fn can_run_any(&self) -> bool {
@@ -391,7 +330,6 @@ impl Programs {
     /// Runs programs against the state of this node; returns the replies of those that are complete.
     pub(super) fn settled(&mut self, replica: &Replica<KvStore>) -> Vec<(Token, Slot, Reply)> {
         let from_replica = self.replies.len();
-        #[cfg(feature = "scripts")]
         self.end_long();
         let age = || replica.query_stale(clock::now(), &KvQuery::DbSize).age;
         let is_paused = |now: Time| self.pause.is_some_and(|until| now < until);
@@ -403,7 +341,6 @@ impl Programs {
             let taken = clock::now() - now;
             self.pause = (taken >= TURN_TIME).then(|| clock::now() + taken);
         }
-        #[cfg(feature = "scripts")]
         self.begin_long(replica.machine(), replica.clock(clock::now()), age);
         if replica.is_wrong() {
             // The other replies come from the state of this node alone, and their programs wrote nothing.
@@ -426,7 +363,6 @@ impl Programs {
             && let Some(reading) = self.readings.pop_front()
         {
             let reply = match self.read(&reading, store, clock) {
-                #[cfg(feature = "scripts")]
                 Err(Stop::Long) => {
                     self.long.add(Long::Reads(reading, None));
                     continue;
@@ -452,19 +388,6 @@ impl Programs {
         self.replies.push((reading.token, reading.slot, reply));
     }
 
-    /// Runs the programs that may write.
-    fn run(&mut self, store: &KvStore, clock: Span, now: Time) {
-        for group in core::mem::take(&mut self.failed) {
-            self.give_back(group, store);
-        }
-        for lane in [Lane::Usual, Lane::Contended] {
-            // Programs without writes are complete at once, and the next ones can follow.
-            while self.can_run(lane) && clock::now() - now < TURN_TIME {
-                self.form_group(lane, store, clock, now);
-            }
-        }
-    }
-
     /// Runs a program that only reads.
     fn read(&mut self, reading: &Reading, store: &KvStore, clock: Span) -> Result<Reply, Stop> {
         let mut scratch = core::mem::take(&mut self.scratch);
@@ -477,225 +400,5 @@ impl Programs {
         state.finish();
         self.scratch = scratch;
         reply
-    }
-
-    /// Takes back the programs of a transaction that was not executed. Those that have read what others changed run
-    /// separately from the others.
-    fn give_back(&mut self, group: Group, store: &KvStore) {
-        let watched = group.watched.0.iter();
-        let changed = watched.filter(|(key, version)| store.version(key) != *version);
-        let changed: BTreeSet<&Bytes> = changed.map(|(key, _)| key).collect();
-        let mut tokens = BTreeSet::new();
-        for mut run in group.runs.into_iter().rev() {
-            let Some(client) = self.clients.get_mut(&run.token) else {
-                continue;
-            };
-            tokens.insert(run.token);
-            if run.keys.iter().any(|key| changed.contains(key)) {
-                client.lane = Lane::Contended;
-                run.task.runs += 1;
-                #[cfg(feature = "scripts")]
-                if run.task.is_long {
-                    run.task.runs += long_scripts::RUNS - 1;
-                }
-            }
-            // The entry was applied after the program arrived.
-            run.task.is_fresh = true;
-            if run.task.runs < RUNS_MAX {
-                client.tasks.push_front(run.task);
-            } else {
-                let error = "BUSY other clients changed a key of this command each time that it was executed; it had no \
-                     effect: send it again";
-                let reply = Reply::Error(error.to_string());
-                self.replies.push((run.token, run.task.slot, reply));
-            }
-        }
-        tokens.into_iter().for_each(|token| self.release(token));
-    }
-
-    /// Runs programs of this lane and proposes their writes together.
-    fn form_group(&mut self, lane: Lane, store: &KvStore, clock: Span, now: Time) {
-        let mut scratch = core::mem::take(&mut self.scratch);
-        let mut state = Overlay::new(store, clock, &mut scratch);
-        let mut runs = Runs::default();
-        while runs.has_room(&state, now)
-            && let Some(token) = self.ready.get_mut(&lane).and_then(VecDeque::pop_front)
-        {
-            if self.run_client(token, &mut state, &mut runs, now) == Next::Apply {
-                break;
-            }
-        }
-        let (watched, steps) = state.finish();
-        self.scratch = scratch;
-        if steps.is_empty() {
-            self.confirm(runs.runs);
-            return;
-        }
-        self.under_way.insert(lane);
-        let group = Group {
-            lane,
-            runs: runs.runs,
-            watched,
-        };
-        self.requests.push((Asked::Transaction(group), steps));
-    }
-
-    /// Runs the programs of one connection, which then waits for their results to be confirmed.
-    fn run_client(
-        &mut self,
-        token: Token,
-        state: &mut Overlay<'_>,
-        runs: &mut Runs,
-        now: Time,
-    ) -> Next {
-        let before = runs.runs.len();
-        while let Some(client) = self.clients.get_mut(&token)
-            && let Some(task) = client.tasks.pop_front()
-        {
-            let has_run = runs.runs.len() > before;
-            client.is_busy = true;
-            #[cfg(feature = "scripts")]
-            if task.is_long {
-                self.run_long(token, task, has_run);
-                return Next::Run;
-            }
-            state.begin(Rights {
-                is_fresh: task.is_fresh,
-                may_write: true,
-            });
-            let (reply, keys, next) = match execute(&mut self.scripts, &task.program, state) {
-                Ok(reply) => (reply, state.keys(), Next::Run),
-                Err(Stop::Refused(error)) => {
-                    state.discard();
-                    (Reply::Error(error), BTreeSet::new(), Next::Apply)
-                }
-                Err(Stop::Fresh) => {
-                    state.discard();
-                    self.put_off(token, task, has_run);
-                    return Next::Apply;
-                }
-                #[cfg(feature = "scripts")]
-                Err(Stop::Long) => {
-                    state.discard();
-                    self.run_long(token, task, has_run);
-                    return Next::Apply;
-                }
-            };
-            runs.bytes += reply.bytes();
-            runs.runs.push(Run {
-                token,
-                task,
-                reply,
-                keys,
-                logged: state.logged(),
-            });
-            if next == Next::Apply || !runs.has_room(state, now) {
-                return Next::Apply;
-            }
-        }
-        Next::Run
-    }
-
-    /// Returns a program to its connection, because it needs a fresh state without the writes of others.
-    fn put_off(&mut self, token: Token, task: Task, has_run: bool) {
-        let Some(client) = self.clients.get_mut(&token) else {
-            return;
-        };
-        let is_fresh = task.is_fresh;
-        client.tasks.push_front(task);
-        if has_run {
-            // It is its turn again once the earlier programs of the connection are complete.
-        } else if is_fresh {
-            client.is_busy = false;
-            let lane = client.lane;
-            self.ready.entry(lane).or_default().push_front(token);
-        } else {
-            self.ask_fresh(token);
-        }
-    }
-
-    /// Asks for the confirmation that the state of this node is fresh for the programs of a connection.
-    fn ask_fresh(&mut self, token: Token) {
-        let count = self
-            .clients
-            .get(&token)
-            .map_or(0, |client| client.tasks.len());
-        self.requests.push((Asked::Fresh(token, count), Vec::new()));
-    }
-
-    /// Completes programs that wrote nothing. Those whose state may be old run again once it is confirmed, and so do all
-    /// that follow on the same connection.
-    fn confirm(&mut self, runs: Vec<Run>) {
-        let mut open: BTreeMap<Token, Vec<Task>> = BTreeMap::new();
-        for run in runs {
-            let tasks = open.entry(run.token).or_default();
-            if tasks.is_empty() && (run.task.is_fresh || run.keys.is_empty()) {
-                self.replies.push((run.token, run.task.slot, run.reply));
-            } else {
-                tasks.push(run.task);
-            }
-        }
-        for (token, tasks) in open {
-            if tasks.is_empty() {
-                self.succeeded(token);
-            } else if let Some(client) = self.clients.get_mut(&token) {
-                for task in tasks.into_iter().rev() {
-                    client.tasks.push_front(task);
-                }
-                self.ask_fresh(token);
-            }
-        }
-    }
-}
-
-#[cfg(feature = "scripts")]
-type Interpreter = Scripts;
-#[cfg(not(feature = "scripts"))]
-type Interpreter = ();
-
-#[cfg_attr(
-    not(feature = "scripts"),
-    expect(
-        clippy::only_used_in_recursion,
-        reason = "without the feature, no program needs an interpreter"
-    )
-)]
-fn execute(
-    scripts: &mut Interpreter,
-    program: &Program,
-    state: &mut Overlay<'_>,
-) -> Result<Reply, Stop> {
-    match program {
-        Program::Computed(computed) => computed.run(state),
-        Program::Stale(program) => execute(scripts, program, state),
-        Program::Batch(batch) => {
-            batch.run(state, |program, state| execute(scripts, program, state))
-        }
-        #[cfg(feature = "scripts")]
-        Program::Script(script) => scripts.run(script, state),
-    }
-}
-
-/// Whether further programs run in this turn.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Next {
-    Run,
-    /// The transaction must be applied first.
-    Apply,
-}
-
-/// The programs that have run for one transaction.
-#[derive(Debug, Default)]
-struct Runs {
-    runs: Vec<Run>,
-    /// The size of their replies.
-    bytes: usize,
-}
-
-impl Runs {
-    /// Whether there is capacity and time for another program.
-    fn has_room(&self, state: &Overlay<'_>, now: Time) -> bool {
-        self.runs.is_empty()
-            || state.has_room() && self.bytes < REPLY_BYTES_MAX && clock::now() - now < TURN_TIME
     }
 }

@@ -1,10 +1,10 @@
 //! Programs of several clients against one store.
 
-use raft_core::replica::{Applied, StateMachine};
-use raft_core::{EntryId, Index, Term};
+use raft_core::replica::StateMachine;
 
 use super::*;
-use crate::kv::parse::table::{self, Parsed};
+use crate::kv::parse::Parsed;
+use crate::kv::parse::table::parse_text;
 
 /// A node with clients, whose log contains what the test appends.
 #[derive(Default)]
@@ -19,9 +19,7 @@ struct Node {
 impl Node {
     /// Receives a command of a client.
     fn receive(&mut self, client: usize, text: &str) {
-        let words = text.split(' ').map(|word| Bytes::from(word.to_string()));
-        let parsed = table::parse(&mut words.collect::<Vec<_>>()).unwrap();
-        let Parsed::Program(program) = parsed else {
+        let Ok(Parsed::Program(program)) = parse_text(text) else {
             panic!("{text} is no program");
         };
         let slot = *self.slots.entry(client).or_default();
@@ -31,11 +29,7 @@ impl Node {
 
     fn apply(&mut self, command: KvCommand) -> KvReply {
         self.applied += 1;
-        let id = EntryId {
-            term: Term(1),
-            index: Index(self.applied),
-        };
-        self.store.apply(Applied { id, command })
+        self.store.apply_at(self.applied, command)
     }
 
     /// Sets a key at another node.
@@ -46,10 +40,8 @@ impl Node {
 
     /// Runs programs, and returns the requests that they send.
     fn requests(&mut self) -> Vec<(RequestId, Request<KvStore>)> {
-        #[cfg(feature = "scripts")]
         self.programs.end_long();
         self.programs.run(&self.store, Span(0), clock::now());
-        #[cfg(feature = "scripts")]
         self.programs.begin_long(&self.store, Span(0), || None);
         let mut requests = Vec::new();
         self.programs.take_requests(&mut self.ids, &mut requests);

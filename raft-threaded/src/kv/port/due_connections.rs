@@ -3,9 +3,8 @@
 use mio::Token;
 use raft_core::Time;
 
-use crate::net::client_memory::Budget;
-
 use super::connection::Connection;
+use crate::net::client_memory::Budget;
 
 /// Connections with pending work; some of them may be closed.
 #[derive(Debug)]

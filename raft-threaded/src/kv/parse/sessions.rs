@@ -14,14 +14,12 @@
 //! a reply, less than [`SESSION_WINDOW`] below the command's own.
 
 use bytes::Bytes;
-use raft_core::replica::{RequestError, SESSION_WINDOW, Sequence, Serial, SessionId};
+use raft_core::replica::{SESSION_WINDOW, Sequence, Serial, SessionId};
 
-use crate::kv::resp::Reply;
-
-use crate::kv::parse::admin_words::{entry_id, number};
-use crate::kv::parse::table::{self, Parsed, is, shown};
-use crate::kv::store::KvReply;
-use crate::kv::store::command::KvCommand;
+use super::Parsed;
+use super::admin_words::{entry_id, number};
+use super::table::{self, is, shown, wrong_arity};
+use crate::kv::store::KvCommand;
 
 /// Parses `RAFT.ONCE session sequence [LOWEST lowest] command [argument …]`.
 pub(crate) fn once(arguments: &[Bytes]) -> Result<Parsed, String> {
@@ -78,7 +76,7 @@ fn check_lowest(sequence: Sequence, lowest: Sequence) -> Result<(), String> {
 /// Parses the command to execute once.
 fn write(words: &[Bytes]) -> Result<KvCommand, String> {
     let Some(name) = words.first() else {
-        return Err("ERR wrong number of arguments for 'raft.once' command".to_string());
+        return Err(wrong_arity("raft.once"));
     };
     let other = || {
         let name = shown(name);
@@ -109,53 +107,8 @@ fn write(words: &[Bytes]) -> Result<KvCommand, String> {
     }
 }
 
-/// Returns the reply of a session, or an error if it belongs to a command with another digest.
-pub(crate) fn reply(found: KvReply, serial: Serial, digest: u32) -> Reply {
-    if found.of.is_none_or(|of| of == digest) {
-        return found.reply;
-    }
-    let Serial {
-        session, sequence, ..
-    } = serial;
-    Reply::Error(format!(
-        "REUSED sequence {sequence} of session {session} was used for another command, which was executed; this one \
-         was not: use a higher sequence than any before"
-    ))
-}
-
-/// Returns the error for a command in a session, if it says more than the general one. Its first word tells the client
-/// whether to send the command again.
-pub(crate) fn explain(error: &RequestError, serial: Serial) -> Option<String> {
-    let Serial {
-        session, sequence, ..
-    } = serial;
-    match error {
-        RequestError::SessionExpired => Some(format!(
-            "NOSESSION session {session} has expired or never existed; commands without a reply may have taken \
-             effect; create another session with RAFT.SESSION"
-        )),
-        RequestError::SequencePassed { lowest } => Some(format!(
-            "PASSED sequence {sequence} is not executed again, and its reply is deleted: a later command of session \
-             {session} acknowledged all sequences below {lowest}; give a new command a higher sequence than any \
-             before"
-        )),
-        RequestError::Unknown => Some(format!(
-            "UNKNOWN {error}; send it again with sequence {sequence} of session {session}, to any node"
-        )),
-        RequestError::ReplyLost(_) => Some(format!(
-            "REPLYLOST {error}: it was too large to be kept; look at the store, and go on with the next sequence"
-        )),
-        RequestError::Rejected(_)
-        | RequestError::Superseded(_)
-        | RequestError::Unreadable
-        | RequestError::VersionNotAgreed { .. }
-        | RequestError::WindowFull { .. } => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::kv::parse::table::says;
 
     #[test]
@@ -229,21 +182,6 @@ mod tests {
         ] {
             assert_eq!(says(request), expected, "{request}");
         }
-    }
-
-    #[test]
-    fn an_unknown_outcome_advises_a_retry_with_the_same_sequence() {
-        let session = SessionId(entry_id(&"3.17".into()).unwrap());
-        let serial = Serial {
-            session,
-            sequence: Sequence(5),
-            lowest: Sequence(5),
-        };
-        assert_eq!(
-            explain(&RequestError::Unknown, serial).unwrap(),
-            "UNKNOWN the outcome is not known: no answer came in time; send it again with sequence 5 of session 3.17, \
-             to any node"
-        );
     }
 
     /// Each nested command would use stack space, and a request can hold a million of them.

@@ -1,0 +1,274 @@
+//! Commands from their words to their replies, executed on an overlay.
+
+#![expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "a test handles only the cases that it checks"
+)]
+
+use bytes::Bytes;
+use raft_core::Span;
+use raft_core::replica::StateMachine;
+
+use super::table::parse_text;
+use super::{Parsed, Program};
+use crate::kv::compute::overlay::{Overlay, Rights};
+use crate::kv::resp::Reply;
+use crate::kv::store::{KvCommand, KvQuery, KvStore};
+
+/// Returns one of a few commands on a few keys, so that they affect each other.
+fn command(kind: u8, key: u8, value: u8) -> Parsed {
+    let (key, other) = (key % 4, value % 4);
+    let text = match kind % 24 {
+        0 | 1 => format!("set {key} {value}"),
+        2 => format!("set {key} {value} nx get"),
+        3 => format!("set {key} {value} xx keepttl"),
+        4 => format!("set {key} {value} px 1{value}"),
+        5 => format!("setnx {key} x"),
+        6 => format!("mset {key} {value} {other} x"),
+        7 => format!("getdel {key}"),
+        8 => format!("del {key} {other}"),
+        9 => format!("incrby {key} {value}"),
+        10 => format!("append {key} {value}"),
+        11 => format!("pexpire {key} {value}"),
+        12 => format!("persist {key}"),
+        13 if value < 10 => "flushall".to_string(),
+        14 => format!("strlen {key}"),
+        15 => format!("exists {key} {other} {key}"),
+        16 => format!("pttl {key}"),
+        17 => format!("type {key}"),
+        _ => format!("mget {key} {other}"),
+    };
+    parse_text(&text).unwrap()
+}
+
+quickcheck::quickcheck! {
+    /// Programs that run one after the other, and whose writes are applied as one transaction, are as good as the
+    /// same commands executed directly.
+    fn programs_have_the_same_effect_as_their_commands(before: Vec<(u8, u8, u8)>, programs: Vec<Vec<(u8, u8, u8)>>) -> bool {
+        let (mut direct, mut store) = (KvStore::default(), KvStore::default());
+        for (index, (kind, key, value)) in before.into_iter().enumerate() {
+            if let Parsed::Write(command) = command(kind, key, value) {
+                direct.apply_at(index as u64 + 1, command.clone());
+                store.apply_at(index as u64 + 1, command);
+            }
+        }
+        let mut scratch = KvStore::default();
+        let mut state = Overlay::new(&store, Span(0), &mut scratch);
+        for program in programs.into_iter().take(8) {
+            state.begin(Rights::ALL);
+            for (kind, key, value) in program.into_iter().take(16) {
+                let (expected, found) = match command(kind, key, value) {
+                    Parsed::Write(command) => {
+                        (direct.apply_at(1_000, command.clone()).reply, state.execute(command))
+                    }
+                    Parsed::Read(query) => (direct.query(&query).reply, state.answer(&query)),
+                    other => panic!("{other:?} is neither a read nor a write"),
+                };
+                assert_eq!(found, Ok(expected));
+            }
+        }
+        let (watched, steps) = state.finish();
+        assert!(scratch.is_empty());
+        let reply = store.apply_at(1_000, KvCommand::All { watched, steps }).reply;
+        assert!(matches!(reply, Reply::Array(_)), "{reply:?}");
+        (0..4_u8).all(|key| {
+            let key = key.to_string();
+            let left = KvQuery::PTtl(Bytes::from(key.clone()));
+            store.get(key.as_bytes()) == direct.get(key.as_bytes()) && store.query(&left) == direct.query(&left)
+        })
+    }
+}
+
+fn says(commands: &str) -> Reply {
+    says_at(0, commands)
+}
+
+/// Executes commands one after the other, after an agreement on a version of them; returns the last reply, or the
+/// error.
+fn says_at(agreed: u32, commands: &str) -> Reply {
+    let (mut store, mut scratch) = (KvStore::default(), KvStore::default());
+    store.accept(agreed);
+    let mut state = Overlay::new(&store, Span(0), &mut scratch);
+    let mut last = Reply::Null;
+    for command in commands.split("; ") {
+        state.begin(Rights::ALL);
+        last = match parse_text(command) {
+            Ok(Parsed::Write(command)) => state.execute(command).unwrap(),
+            Ok(Parsed::Read(query)) => state.answer(&query).unwrap(),
+            Ok(Parsed::Program(Program::Computed(computed))) => computed.run(&mut state).unwrap(),
+            Ok(other) => panic!("{other:?} is not expected"),
+            Err(error) => Reply::Error(error),
+        };
+    }
+    last
+}
+
+fn check(cases: &[(&str, Reply)]) {
+    for (commands, expected) in cases {
+        assert_eq!(says(commands), *expected, "{commands}");
+    }
+}
+
+fn error(text: &str) -> Reply {
+    Reply::Error(text.to_string())
+}
+
+#[test]
+fn expiries_are_set_only_under_their_conditions() {
+    check(&[
+        ("expire a 10 NX", Reply::Integer(0)),
+        ("set a 1; expire a 10 NX", Reply::Integer(1)),
+        ("set a 1 EX 5; expire a 10 NX", Reply::Integer(0)),
+        ("set a 1; expire a 10 XX", Reply::Integer(0)),
+        ("set a 1 EX 5; expire a 10 XX", Reply::Integer(1)),
+        ("set a 1; expire a 10 GT", Reply::Integer(0)),
+        ("set a 1 EX 5; expire a 5 GT", Reply::Integer(0)),
+        ("set a 1 EX 5; expire a 10 GT", Reply::Integer(1)),
+        ("set a 1; expire a 10 LT", Reply::Integer(1)),
+        ("set a 1 EX 5; expire a 10 LT", Reply::Integer(0)),
+        ("set a 1; expire a 10 XX LT", Reply::Integer(0)),
+        ("set a 1; expire a -1 NX; exists a", Reply::Integer(0)),
+        ("set a 1; pexpireat a 1; exists a", Reply::Integer(0)),
+        ("set a 1 EXAT 1; exists a", Reply::Integer(0)),
+        ("set a 1; getex a PXAT 1; exists a", Reply::Integer(0)),
+        ("set a 1; getex a EX 10; ttl a", Reply::Integer(10)),
+        ("set a 1 EX 10; getex a PERSIST; ttl a", Reply::Integer(-1)),
+        ("set a 1 EX 10; getex a", Reply::text("1")),
+        ("expiretime a", Reply::Integer(-2)),
+        ("set a 1; pexpiretime a", Reply::Integer(-1)),
+        (
+            "set a 1 EXAT 4102444800; expiretime a",
+            Reply::Integer(4_102_444_800),
+        ),
+        (
+            "expire a 1 NX GT",
+            error("ERR NX and XX, GT or LT options at the same time are not compatible"),
+        ),
+        (
+            "expire a 1 GT LT",
+            error("ERR GT and LT options at the same time are not compatible"),
+        ),
+        ("expire a 1 AB", error("ERR Unsupported option AB")),
+        (
+            "expire a 9223372036854775807",
+            error("ERR invalid expire time in 'expire' command"),
+        ),
+        (
+            "set a 1 EXAT 0",
+            error("ERR invalid expire time in 'set' command"),
+        ),
+        ("getex a EX 1 PERSIST", error("ERR syntax error")),
+    ]);
+}
+
+/// The reply was later than the time that the client had set, by the duration of the command.
+#[test]
+fn the_time_of_an_expiry_is_returned_exactly_after_the_agreement() {
+    // So late that the lifetime is shortened: a time that is computed from it is another one.
+    const TIME: i64 = 4_503_599_627_370_123;
+    let exact = |commands: &str, expected: i64| {
+        let commands = commands.replace("TIME", &TIME.to_string());
+        assert_eq!(
+            says_at(1, &commands),
+            Reply::Integer(expected),
+            "{commands}"
+        );
+        if expected > 0 {
+            assert_ne!(
+                says_at(0, &commands),
+                Reply::Integer(expected),
+                "{commands}"
+            );
+        }
+    };
+    for set in [
+        "set a 1 PXAT TIME",
+        "set a 1 PXAT TIME NX GET",
+        "set a 1; pexpireat a TIME",
+        "set a 1; pexpireat a TIME NX",
+        "set a 1; getex a PXAT TIME",
+        "set a 1 PXAT TIME; set a 2 KEEPTTL",
+        "set a 1 PXAT TIME; incr a",
+        "set a 1 PXAT TIME; set a 2 PX 5 NX",
+        "set b 1 PXAT TIME; rename b a",
+        "set b 1 PXAT TIME; copy b a",
+    ] {
+        exact(&format!("{set}; pexpiretime a"), TIME);
+        exact(&format!("{set}; expiretime a"), TIME / 1_000);
+    }
+    exact(
+        "set a 1 EXAT 4503599627370; pexpiretime a",
+        4_503_599_627_370_000,
+    );
+    exact("set a 1 PXAT TIME; persist a; pexpiretime a", -1);
+    exact("set a 1; set a 2 PXAT TIME NX; pexpiretime a", -1);
+    exact("set a 1 PXAT TIME XX; pexpiretime a", -2);
+    exact("set a 1 PXAT TIME; set a 2; pexpiretime a", -1);
+    exact("set a 1 PXAT TIME; set a 2 PXAT 1; pexpiretime a", -2);
+    let later = says_at(
+        1,
+        &format!("set a 1 PXAT {TIME}; expire a 10; pexpiretime a"),
+    );
+    assert!(matches!(later, Reply::Integer(1..TIME)), "{later:?}");
+}
+
+#[test]
+fn ranges_of_values_accept_negative_offsets() {
+    check(&[
+        ("set a Hello; getrange a 0 -1", Reply::text("Hello")),
+        ("set a Hello; getrange a 1 3", Reply::text("ell")),
+        ("set a Hello; substr a -3 -2", Reply::text("ll")),
+        ("set a Hello; getrange a -100 0", Reply::text("H")),
+        ("set a Hello; getrange a -100 -100", Reply::text("H")),
+        ("set a Hello; getrange a 0 -100", Reply::text("H")),
+        ("set a Hello; getrange a -99 -100", Reply::text("")),
+        ("set a Hello; getrange a 1 -100", Reply::text("")),
+        ("getrange a -100 -100", Reply::text("")),
+        ("set a Hello; getrange a 3 100", Reply::text("lo")),
+        ("set a Hello; getrange a 3 1", Reply::text("")),
+        ("getrange a 0 -1", Reply::text("")),
+        ("setrange a 2 x; get a", Reply::text("\0\0x")),
+        (
+            "set a Hello EX 9; setrange a 1 ipp; ttl a",
+            Reply::Integer(9),
+        ),
+        ("set a Hello; setrange a 1 ipp; get a", Reply::text("Hippo")),
+        ("setrange a -1 x", error("ERR offset is out of range")),
+        (
+            "setrange a 8388608 x",
+            error(
+                "ERR string exceeds maximum allowed size: 8388609 bytes, and 8388608 are possible",
+            ),
+        ),
+    ]);
+}
+
+#[test]
+fn keys_are_renamed_and_copied_with_their_expiry() {
+    check(&[
+        ("rename a b", error("ERR no such key")),
+        ("set a 1 EX 9; rename a b; ttl b", Reply::Integer(9)),
+        ("set a 1; rename a b; exists a", Reply::Integer(0)),
+        ("set a 1; rename a a", Reply::OK),
+        ("set a 1; set b 2; renamenx a b", Reply::Integer(0)),
+        ("set a 1; renamenx a b", Reply::Integer(1)),
+        ("copy a b", Reply::Integer(0)),
+        ("set a 1 EX 9; copy a b DB 0; ttl b", Reply::Integer(9)),
+        ("set a 1; set b 2; copy a b", Reply::Integer(0)),
+        (
+            "set a 1; set b 2; copy a b REPLACE; get b",
+            Reply::text("1"),
+        ),
+        ("msetnx a 1 b 2; msetnx b 3 c 3", Reply::Integer(0)),
+        (
+            "msetnx a 1 b 2; mget a b",
+            Reply::Array(vec![Reply::text("1"), Reply::text("2")]),
+        ),
+        (
+            "set n abc; incrbyfloat n 1",
+            error("ERR value is not a valid float"),
+        ),
+        ("set n 3.0e3 EX 9; incrbyfloat n 200", Reply::text("3200")),
+        ("set n 1 EX 9; incrbyfloat n 2; ttl n", Reply::Integer(9)),
+    ]);
+}

@@ -1,0 +1,164 @@
+//! The read consistency of a connection: `RAFT.READS`, `RAFT.STALE`, `READONLY` and `READWRITE`.
+//!
+//! By default, reads are linearizable: they see every write that was acknowledged before, at any node. `RAFT.READS`
+//! changes this for all read commands on its connection:
+//!
+//! - `RAFT.READS LINEARIZABLE`, or `READWRITE`: the default.
+//! - `RAFT.READS LEASE`: linearizable if the speeds of the clocks differ by no more than configured, without a round
+//!   trip to a majority while the leader has a lease (`raft-kv serve --lease-ms`). Without a lease, the same as the
+//!   default.
+//! - `RAFT.READS STALE [ms]`, or `READONLY`: from the state of this node, without any message to others. If there is a
+//!   limit, a state that is older or of unknown age is refused.
+//!
+//! `RAFT.READS` without arguments returns the current choice. `RAFT.STALE command [argument …]` reads once from the
+//! state of this node, and also returns its age.
+//!
+//! Every read sees the earlier writes of its own connection if they are acknowledged. While some are pending, a stale
+//! read waits for them, and any other read follows them through the log (`logged_reads.rs`). It does not wait for the
+//! writes of other connections, and a stale read may see an earlier state than a previous linearizable read.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::Consistency;
+
+use super::admin_words::number;
+use super::table::{self, is, shown};
+use super::{Local, Parsed, Program, Reads};
+
+/// Parses `RAFT.READS [LINEARIZABLE | LEASE | STALE [ms]]`.
+pub(crate) fn reads(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let reads = match &arguments[1..] {
+        [] => None,
+        [word] if is(word, "LINEARIZABLE") => Some(Reads::Fresh(Consistency::Linearizable)),
+        [word] if is(word, "LEASE") => Some(Reads::Fresh(Consistency::Lease)),
+        [word] if is(word, "STALE") => Some(Reads::Stale(None)),
+        [word, age_max] if is(word, "STALE") => {
+            let age_max = number(age_max).map(Duration::from_millis).ok_or_else(|| {
+                let word = shown(age_max);
+                format!("ERR '{word}' is not an age, expected a number of milliseconds")
+            })?;
+            Some(Reads::Stale(Some(age_max)))
+        }
+        [word, ..] => {
+            let word = shown(word);
+            return Err(format!(
+                "ERR unknown consistency '{word}': RAFT.READS [LINEARIZABLE | LEASE | STALE [milliseconds]]"
+            ));
+        }
+    };
+    Ok(Parsed::Local(Local::Reads(reads)))
+}
+
+/// Parses `RAFT.STALE command [argument …]`.
+pub(crate) fn stale(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let name = &arguments[1];
+    let other = || {
+        let name = shown(name);
+        format!("ERR '{name}' reads nothing from the store: send it without RAFT.STALE")
+    };
+    // Checked before the nested command is parsed, so that a request cannot cause deep recursion.
+    if is(name, "RAFT.STALE") || is(name, "RAFT.ONCE") {
+        return Err(other());
+    }
+    match table::parse(&mut arguments[1..].to_vec())? {
+        Parsed::Read(query) => Ok(Parsed::StaleRead(query)),
+        Parsed::Program(program) if program.only_reads() => {
+            Ok(Parsed::Program(Program::Stale(Box::new(program))))
+        }
+        Parsed::Program(_) => {
+            let name = shown(name);
+            Err(format!(
+                "ERR '{name}' may write: send it without RAFT.STALE"
+            ))
+        }
+        Parsed::Write(_)
+        | Parsed::Session
+        | Parsed::Once(..)
+        | Parsed::StaleRead(_)
+        | Parsed::Watch(_)
+        | Parsed::Exec
+        | Parsed::Wait(_)
+        | Parsed::Admin(_)
+        | Parsed::Local(_) => Err(other()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::parse::table::{parse_text, says};
+
+    #[test]
+    fn parsed_consistency_levels_print_the_same_text() {
+        for words in ["LINEARIZABLE", "LEASE", "STALE", "STALE 250"] {
+            let parsed = parse_text(&format!("RAFT.READS {words}"));
+            let Ok(Parsed::Local(Local::Reads(Some(chosen)))) = parsed else {
+                panic!("{words} is a choice");
+            };
+            assert_eq!(chosen.to_string(), words);
+        }
+        assert_eq!(Reads::default().to_string(), "LINEARIZABLE");
+        assert_eq!(says("READONLY"), says("raft.reads stale"));
+        assert_eq!(says("READWRITE"), says("raft.reads linearizable"));
+    }
+
+    #[test]
+    fn invalid_consistency_levels_and_stale_writes_are_refused() {
+        for (request, expected) in [
+            (
+                "RAFT.READS dirty",
+                "ERR unknown consistency 'dirty': RAFT.READS [LINEARIZABLE | LEASE | STALE [milliseconds]]",
+            ),
+            (
+                "RAFT.READS LEASE 5",
+                "ERR unknown consistency 'LEASE': RAFT.READS [LINEARIZABLE | LEASE | STALE [milliseconds]]",
+            ),
+            (
+                "RAFT.READS STALE -1",
+                "ERR '-1' is not an age, expected a number of milliseconds",
+            ),
+            (
+                "RAFT.STALE SET a 1",
+                "ERR 'SET' reads nothing from the store: send it without RAFT.STALE",
+            ),
+            (
+                "RAFT.STALE PING",
+                "ERR 'PING' reads nothing from the store: send it without RAFT.STALE",
+            ),
+            (
+                "RAFT.STALE GET",
+                "ERR wrong number of arguments for 'get' command",
+            ),
+            (
+                "RAFT.STALE",
+                "ERR wrong number of arguments for 'raft.stale' command",
+            ),
+        ] {
+            assert_eq!(says(request), expected, "{request}");
+        }
+    }
+
+    #[test]
+    fn computed_commands_may_be_stale_unless_they_write() {
+        let told = says("RAFT.STALE GETRANGE a 0 1");
+        assert!(
+            told.starts_with("Program(Stale(Computed(GetRange"),
+            "{told}"
+        );
+        assert_eq!(
+            says("RAFT.STALE GETEX a PERSIST"),
+            "ERR 'GETEX' may write: send it without RAFT.STALE"
+        );
+    }
+
+    /// Each nested command would use stack space, and a request can hold a million of them.
+    #[test]
+    fn nested_stale_commands_are_refused() {
+        let nested = "RAFT.STALE ".repeat(100_000) + "GET a";
+        assert_eq!(
+            says(&nested),
+            "ERR 'RAFT.STALE' reads nothing from the store: send it without RAFT.STALE"
+        );
+    }
+}

@@ -1,0 +1,313 @@
+//! Typed requests: what the parsers return. Higher folders execute them.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::replica::Serial;
+use raft_core::{Consistency, Span};
+
+use crate::kv::compute::commands::Computed;
+use crate::kv::resp::Reply;
+use crate::kv::store::{KvCommand, KvQuery, Step, Watched};
+use crate::runtime::request::AdminOp;
+
+/// A parsed request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Parsed {
+    /// A write, to be replicated.
+    Write(KvCommand),
+    /// The registration of a session.
+    Session,
+    /// A write in a session, which takes effect once.
+    Once(Serial, KvCommand),
+    /// A read with the connection's consistency.
+    Read(KvQuery),
+    /// The start of watching these keys for writes.
+    Watch(Vec<Bytes>),
+    /// The execution of the queued transaction.
+    Exec,
+    /// A read from the state of this node, whose reply includes its age.
+    StaleRead(KvQuery),
+    /// A wait for the progress of nodes.
+    Wait(Wait),
+    /// A command whose writes this node computes.
+    Program(Program),
+    /// An administrative request.
+    Admin(AdminOp),
+    /// A command that this node answers alone.
+    Local(Local),
+}
+
+/// A command that a node answers without a message to others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Local {
+    Ping(Option<Bytes>),
+    Echo(Bytes),
+    Hello(Vec<Bytes>),
+    Auth(Vec<Bytes>),
+    Select(i64),
+    Quit,
+    Reset,
+    Command(Vec<Bytes>),
+    Config(Vec<Bytes>),
+    Client(Vec<Bytes>),
+    SlowLog(Vec<Bytes>),
+    Function(Vec<Bytes>),
+    /// A command with invalid arguments in a transaction; `EXEC` returns this error for it.
+    Invalid(String),
+    /// Sets the connection's read consistency, or returns it if there is none given.
+    Reads(Option<Reads>),
+    /// The names of the sections.
+    Info(Vec<Bytes>),
+    Role,
+    RaftStatus,
+    RaftMembers,
+    Multi,
+    Discard,
+    Unwatch,
+    Time,
+}
+
+impl Local {
+    /// Returns the size of the arguments.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Ping(message) => message.as_ref().map_or(0, Bytes::len),
+            Self::Echo(message) => message.len(),
+            Self::Invalid(error) => error.len(),
+            Self::Hello(words)
+            | Self::Auth(words)
+            | Self::Command(words)
+            | Self::Config(words)
+            | Self::Client(words)
+            | Self::SlowLog(words)
+            | Self::Function(words)
+            | Self::Info(words) => words
+                .iter()
+                .map(|word| size_of::<Bytes>() + word.len())
+                .sum(),
+            Self::Select(_)
+            | Self::Quit
+            | Self::Reset
+            | Self::Reads(_)
+            | Self::Role
+            | Self::RaftStatus
+            | Self::RaftMembers
+            | Self::Multi
+            | Self::Discard
+            | Self::Unwatch
+            | Self::Time => 0,
+        }
+    }
+}
+
+/// The read consistency of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reads {
+    /// Sees everything that was acknowledged before.
+    Fresh(Consistency),
+    /// Reads the state of this node, with an optional limit of its age.
+    Stale(Option<Duration>),
+}
+
+impl Default for Reads {
+    fn default() -> Self {
+        Self::Fresh(Consistency::Linearizable)
+    }
+}
+
+/// Formats the choice as `RAFT.READS` accepts it.
+impl fmt::Display for Reads {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Fresh(Consistency::Linearizable) => f.write_str("LINEARIZABLE"),
+            Self::Fresh(Consistency::Lease) => f.write_str("LEASE"),
+            Self::Stale(None) => f.write_str("STALE"),
+            Self::Stale(Some(age_max)) => write!(f, "STALE {}", age_max.as_millis()),
+        }
+    }
+}
+
+/// The condition and the timeout of a waiting client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Wait {
+    pub(crate) until: Until,
+    /// The timeout; none to wait forever.
+    pub(crate) patience: Option<Span>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Until {
+    /// This many other members have all committed entries on disk.
+    Replicas(u64),
+    /// The state of this node contains this entry.
+    Applied(u64),
+}
+
+/// A command whose reply and writes the receiving node computes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Program {
+    Computed(Computed),
+    /// A transaction that contains other programs.
+    Batch(Batch),
+    /// A program that only reads, from the state of this node. The reply includes the age of that state.
+    Stale(Box<Self>),
+    Script(Script),
+}
+
+impl Program {
+    /// Whether the program never writes.
+    pub(crate) const fn only_reads(&self) -> bool {
+        match self {
+            Self::Computed(computed) => computed.only_reads(),
+            Self::Batch(_) => false,
+            Self::Stale(_) => true,
+            Self::Script(script) => script.only_reads(),
+        }
+    }
+
+    /// Returns the approximate size in memory.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Computed(computed) => computed.bytes(),
+            Self::Batch(_) | Self::Stale(_) => unreachable!("a transaction contains none"),
+            Self::Script(script) => script.bytes(),
+        }
+    }
+}
+
+/// A request about scripts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Script {
+    Run {
+        code: Code,
+        keys: Vec<Bytes>,
+        arguments: Vec<Bytes>,
+        may_write: bool,
+    },
+    Load(Bytes),
+    Exists(Vec<Bytes>),
+    Flush,
+}
+
+/// The script to run.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Code {
+    Text(Bytes),
+    /// The digest of a script that was sent before.
+    Digest(Bytes),
+}
+
+impl Script {
+    /// Whether the request needs a fresh state and never writes.
+    pub(crate) const fn only_reads(&self) -> bool {
+        matches!(
+            self,
+            Self::Run {
+                may_write: false,
+                ..
+            }
+        )
+    }
+
+    /// Returns the approximate size in memory.
+    pub(crate) fn bytes(&self) -> usize {
+        let sum = |words: &[Bytes]| words.iter().map(Bytes::len).sum::<usize>();
+        match self {
+            Self::Run {
+                code: Code::Text(code) | Code::Digest(code),
+                keys,
+                arguments,
+                ..
+            } => code.len() + sum(keys) + sum(arguments),
+            Self::Load(code) => code.len(),
+            Self::Exists(digests) => sum(digests),
+            Self::Flush => 0,
+        }
+    }
+}
+
+/// A transaction that this node computes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Batch {
+    pub(crate) watched: Watched,
+    pub(crate) items: Vec<Item>,
+}
+
+impl Batch {
+    /// Answers the commands that this node answers alone.
+    pub(crate) fn answer(&mut self, mut answer: impl FnMut(&Local) -> Reply) {
+        for item in &mut self.items {
+            if let Item::Local(local) = item {
+                *item = Item::Known(answer(local));
+            }
+        }
+    }
+}
+
+/// A queued command of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Item {
+    /// A command that the log knows.
+    Step(Step),
+    /// A `SCAN`, which the log does not know.
+    Scan(KvQuery),
+    Program(Program),
+    /// A command that this node answers at `EXEC`.
+    Local(Local),
+    /// The answer to such a command.
+    Known(Reply),
+}
+
+impl Item {
+    /// Converts a request, or returns the reason why it cannot be part of a transaction.
+    pub(crate) fn of(parsed: Parsed) -> Result<Self, &'static str> {
+        match parsed {
+            Parsed::Write(command) => Ok(Self::Step(Step::Write(command))),
+            Parsed::Read(query @ KvQuery::Scan { .. }) => Ok(Self::Scan(query)),
+            Parsed::Read(query) => Ok(Self::Step(Step::Read(query))),
+            Parsed::Program(program) if !matches!(program, Program::Stale(_)) => {
+                Ok(Self::Program(program))
+            }
+            Parsed::Local(
+                local @ (Local::Ping(_)
+                | Local::Echo(_)
+                | Local::Select(_)
+                | Local::Client(_)
+                | Local::Command(_)
+                | Local::Config(_)
+                | Local::SlowLog(_)
+                | Local::Info(_)
+                | Local::Role
+                | Local::Time
+                | Local::Function(_)
+                | Local::Invalid(_)
+                | Local::Unwatch),
+            ) => Ok(Self::Local(local)),
+            Parsed::Session
+            | Parsed::Once(..)
+            | Parsed::StaleRead(_)
+            | Parsed::Program(_)
+            | Parsed::Watch(_)
+            | Parsed::Exec
+            | Parsed::Wait(_)
+            | Parsed::Admin(_)
+            | Parsed::Local(_) => Err("the command does not read or write the store"),
+        }
+    }
+
+    /// Returns the approximate size in memory.
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Step(step) => step.encode().len(),
+                Self::Program(program) => program.bytes(),
+                Self::Local(local) => local.bytes(),
+                Self::Scan(KvQuery::Scan { pattern, kind, .. }) => {
+                    [pattern, kind].into_iter().flatten().map(Bytes::len).sum()
+                }
+                Self::Scan(_) | Self::Known(_) => 0,
+            }
+    }
+}

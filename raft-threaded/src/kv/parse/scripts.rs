@@ -1,0 +1,49 @@
+//! The arguments of `EVAL`, its variants, and `SCRIPT`.
+
+use bytes::Bytes;
+
+use super::table::{is, not_an_integer, shown, wrong_arity};
+use super::{Code, Parsed, Program, Script};
+use crate::kv::store::parse_number;
+
+/// Parses `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
+pub(super) fn eval(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let count = parse_number(&arguments[2]).ok_or_else(not_an_integer)?;
+    let count = usize::try_from(count).map_err(|_| "ERR Number of keys can't be negative")?;
+    let (keys, rest) = arguments[3..]
+        .split_at_checked(count)
+        .ok_or("ERR Number of keys can't be greater than number of args")?;
+    let name = arguments[0].to_ascii_uppercase();
+    let code = arguments[1].clone();
+    let script = Script::Run {
+        code: if name.starts_with(b"EVALSHA") {
+            Code::Digest(code.to_ascii_lowercase().into())
+        } else {
+            Code::Text(code)
+        },
+        keys: keys.to_vec(),
+        arguments: rest.to_vec(),
+        may_write: !name.ends_with(b"_RO"),
+    };
+    Ok(Parsed::Program(Program::Script(script)))
+}
+
+/// Parses `SCRIPT LOAD`, `SCRIPT EXISTS` and `SCRIPT FLUSH`.
+pub(super) fn manage(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let script = match &arguments[1..] {
+        [sub, code] if is(sub, "LOAD") => Script::Load(code.clone()),
+        [sub, digests @ ..] if is(sub, "EXISTS") && !digests.is_empty() => {
+            Script::Exists(digests.to_vec())
+        }
+        [sub] if is(sub, "FLUSH") => Script::Flush,
+        [sub, mode] if is(sub, "FLUSH") && (is(mode, "SYNC") || is(mode, "ASYNC")) => Script::Flush,
+        [sub, ..] => {
+            let sub = shown(sub);
+            return Err(format!(
+                "ERR unknown subcommand or wrong number of arguments for '{sub}'. Try SCRIPT HELP."
+            ));
+        }
+        [] => return Err(wrong_arity("script")),
+    };
+    Ok(Parsed::Program(Program::Script(script)))
+}

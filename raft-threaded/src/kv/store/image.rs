@@ -1,0 +1,61 @@
+//! The format of the store in snapshots.
+
+use raft_core::Span;
+use raft_core::replica::{Image, ImageError, Sink, Source, read_exact, read_part, write_part};
+
+use super::hash;
+use super::key_versions::Versions;
+use super::map::Shards;
+
+/// A frozen copy of the store, which shares its data until the store changes it.
+#[derive(Debug)]
+pub struct KvImage {
+    pub(super) values: Shards,
+    /// The expiry of keys, and the latest time of the clock.
+    pub(super) ends: (Shards, Span),
+    pub(super) versions: Versions,
+}
+
+impl Image for KvImage {
+    fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
+        write_pairs(&self.values, sink)?;
+        self.versions.write(sink)?;
+        let (ends, clock) = &self.ends;
+        sink.write(&clock.0.to_le_bytes())?;
+        write_pairs(ends, sink)
+    }
+
+    fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
+        let values = read_pairs(source)?;
+        let versions = Versions::read(source)?;
+        let mut clock = [0; 8];
+        read_exact(source, &mut clock)?;
+        let clock = Span(u64::from_le_bytes(clock));
+        Ok(Self {
+            values,
+            ends: (read_pairs(source)?, clock),
+            versions,
+        })
+    }
+}
+
+/// Writes the number of pairs, then each key and its value.
+fn write_pairs(pairs: &Shards, sink: &mut dyn Sink) -> Result<(), ImageError> {
+    sink.write(&(pairs.len() as u64).to_le_bytes())?;
+    for pair in pairs.iter() {
+        write_part(sink, pair.key())?;
+        write_part(sink, pair.value())?;
+    }
+    Ok(())
+}
+
+fn read_pairs(source: &mut dyn Source) -> Result<Shards, ImageError> {
+    let mut count = [0; 8];
+    read_exact(source, &mut count)?;
+    let mut pairs = Shards::default();
+    for _ in 0..u64::from_le_bytes(count) {
+        let (key, value) = (read_part(source)?, read_part(source)?);
+        pairs.set(hash(&key), &key, &[&value]);
+    }
+    Ok(pairs)
+}
