@@ -23,6 +23,7 @@ macro_rules! eprintln {
 
 mod args;
 mod bench;
+mod clock;
 mod commands;
 mod failure;
 mod node;
@@ -116,7 +117,7 @@ any node.
 
 Example:
   raft-kv step-down --to db1:6379")]
-    StepDown(cluster::StepDown),
+    StepDown(cluster::TargetOnly),
     /// Make a node campaign for leadership, even if there is no leader.
     #[command(
         mut_arg("to", of_that_node),
@@ -127,7 +128,7 @@ election immediately, regardless of its --priority.
 Example:
   raft-kv campaign --to db2:6379"
     )]
-    Campaign(cluster::Campaign),
+    Campaign(cluster::TargetOnly),
     /// Enable the features that earlier versions do not know, after all nodes have been upgraded.
     Agree(cluster::Agree),
     /// Take a snapshot on a node, so that its log can be compacted.
@@ -140,7 +141,7 @@ log and the next start. The command prints the last entry in the snapshot, which
 Example:
   raft-kv snapshot --to db2:6379"
     )]
-    Snapshot(cluster::Snapshot),
+    Snapshot(cluster::TargetOnly),
     /// Save the state of a running node to a file.
     #[command(mut_arg("to", of_that_node))]
     Backup(backup::Backup),

@@ -8,7 +8,7 @@ mod errors;
 pub(crate) mod optimistic;
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -188,8 +188,6 @@ impl RespFront {
     }
 
     fn welcome(&mut self, mut stream: mio::net::TcpStream, from: SocketAddr, registry: &Registry) {
-        use std::io::Write;
-
         if self.connections.len() >= self.clients_max && !self.evict_stranger(registry) {
             // A TLS client could not read this.
             if !self.security.encrypts() {

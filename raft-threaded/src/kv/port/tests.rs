@@ -123,16 +123,43 @@ impl Door {
 
     /// Closes the client's side, and lets the server notice.
     fn disconnect(&mut self) {
-        let mut events = Events::with_capacity(8);
         self.client.get_ref().shutdown(Shutdown::Write).unwrap();
         let mut heard = false;
         while !heard {
-            self.poll.poll(&mut events, Some(PATIENCE)).unwrap();
-            assert!(!events.is_empty(), "the server notices the client's end");
-            for event in &events {
-                heard |= event.is_read_closed();
-                self.front.on_ready(event, self.poll.registry());
-            }
+            let events = self.handle_events("the server notices the client's end");
+            heard = events.iter().any(Event::is_read_closed);
+        }
+    }
+
+    /// Waits for events, which `expected` describes, and passes them to the server.
+    fn handle_events(&mut self, expected: &str) -> Events {
+        let mut events = Events::with_capacity(8);
+        self.poll.poll(&mut events, Some(PATIENCE)).unwrap();
+        assert!(!events.is_empty(), "{expected}");
+        for event in &events {
+            self.front.on_ready(event, self.poll.registry());
+        }
+        events
+    }
+
+    /// Lets a request succeed with this reply.
+    fn reply(&mut self, request: &(RequestId, Request<KvStore>), reply: Reply) {
+        self.front.answer(request.0, Ok(kept(reply)));
+    }
+
+    #[track_caller]
+    fn expect_lines<'a>(&mut self, lines: impl IntoIterator<Item = &'a str>) {
+        for expected in lines {
+            assert_eq!(self.line(), expected);
+        }
+    }
+
+    /// Checks the beginnings of the next lines.
+    #[track_caller]
+    fn expect_starts<'a>(&mut self, starts: impl IntoIterator<Item = &'a str>) {
+        for expected in starts {
+            let line = self.line();
+            assert!(line.starts_with(expected), "{line}, expected {expected}");
         }
     }
 
@@ -192,19 +219,9 @@ fn each_read_uses_the_consistency_selected_before_it() {
     for id in [ids[5], ids[1], ids[0]] {
         door.front.answer(id, Ok(kept(Reply::Integer(1))));
     }
-    let told = ":1 +OK :1 +OK :7 +OK $7 STALE";
-    for expected in told.split(' ') {
-        let line = door.line();
-        assert!(line.starts_with(expected), "{line}, expected {expected}");
-    }
-    let refused = door.line();
-    assert!(
-        refused.starts_with("-STALE this node's state is 10 ms old"),
-        "{refused}"
-    );
-    for expected in ["+OK", "*2", ":10", ":7", ":1"] {
-        assert_eq!(door.line(), expected);
-    }
+    door.expect_starts(":1 +OK :1 +OK :7 +OK $7 STALE".split(' '));
+    door.expect_starts(["-STALE this node's state is 10 ms old"]);
+    door.expect_lines(["+OK", "*2", ":10", ":7", ":1"]);
 }
 
 #[test]
@@ -233,17 +250,10 @@ fn a_write_delayed_by_a_large_reply_is_executed() {
     let mut door = Door::open();
     let first = door.requests_for("SCAN 0\r\nSET x 1\r\n", 1);
     door.front.answer(id_of(&first[0]), Ok(large()));
-    let early = door.take_requests();
-    assert!(
-        early.is_empty(),
-        "unexpected requests without capacity: {early:?}"
-    );
+    assert_eq!(asked(&door.take_requests()), "", "there is no capacity");
     door.write_all();
     assert!(door.front.has_work(), "the write can be executed");
-    assert!(matches!(
-        door.take_requests()[..],
-        [(_, Request::Propose(..))]
-    ));
+    assert_eq!(asked(&door.take_requests()), "Wx");
 }
 
 /// The same bug, where the last reply was not encoded because the output buffer was full.
@@ -254,15 +264,10 @@ fn a_hello_delayed_by_large_replies_is_executed() {
     for request in &first {
         door.front.answer(shown(request).0, Ok(large()));
     }
-    let early = door.take_requests();
-    assert!(
-        early.is_empty(),
-        "unexpected requests without capacity: {early:?}"
-    );
+    assert_eq!(asked(&door.take_requests()), "", "there is no capacity");
     door.write_all();
     assert!(door.front.has_work(), "HELLO can be executed");
-    let asked = door.take_requests();
-    assert!(matches!(asked[..], [(_, Request::Query(..))]), "{asked:?}");
+    assert_eq!(asked(&door.take_requests()), "Rx");
 }
 
 /// The end of a client that was noticed while the output buffer was full was not handled, and its connection stayed
@@ -299,7 +304,7 @@ fn commands_before_authentication_are_refused() {
         1,
     );
     assert!(matches!(asked[..], [(_, Request::Query(..))]), "{asked:?}");
-    for expected in [
+    door.expect_starts([
         "-NOAUTH ",
         "-NOAUTH ",
         "-NOAUTH ",
@@ -311,10 +316,7 @@ fn commands_before_authentication_are_refused() {
         "+RESET",
         "-NOAUTH ",
         "+OK",
-    ] {
-        let line = door.line();
-        assert!(line.starts_with(expected), "{line}, expected {expected}");
-    }
+    ]);
 }
 
 /// Idle connections without a password used up the limit, so even the operator's requests were refused.
@@ -326,13 +328,8 @@ fn unauthenticated_connections_make_room_for_new_ones() {
     });
     let address = door.front.listener.local_addr().unwrap();
     let _others = [(); 2].map(|()| TcpStream::connect(address).unwrap());
-    let mut events = Events::with_capacity(8);
     while door.front.last_token < FRONT_TOKENS + 3 {
-        door.poll.poll(&mut events, Some(PATIENCE)).unwrap();
-        assert!(!events.is_empty(), "three clients connect");
-        for event in &events {
-            door.front.on_ready(event, door.poll.registry());
-        }
+        door.handle_events("three clients connect");
     }
     assert_eq!(door.front.connections.len(), 2);
     assert_eq!(door.line(), "", "the first connection is closed");
@@ -346,10 +343,7 @@ fn too_many_watched_keys_are_refused() {
     let commands = format!("watch {keys}\r\nmulti\r\nexec\r\nget a\r\n");
     let asked = door.requests_for(&commands, 1);
     assert!(matches!(asked[..], [(_, Request::Query(..))]), "{asked:?}");
-    for expected in ["-ERR more than 1024 keys", "+OK", "-EXECABORT "] {
-        let line = door.line();
-        assert!(line.starts_with(expected), "{line}, expected {expected}");
-    }
+    door.expect_starts(["-ERR more than 1024 keys", "+OK", "-EXECABORT "]);
 }
 
 /// redis-cli and ioredis ignore the refusal. Their commands reached database 0, and overwrote another application's data.
@@ -366,15 +360,13 @@ fn commands_are_refused_while_another_database_is_selected() {
         "{asked:?}"
     );
     assert!(door.line().starts_with("-ERR DB index is out of range"));
-    for _ in 0..refused.lines().count() {
-        let line = door.line();
-        assert!(
-            line.starts_with("-ERR this connection selected database 1"),
-            "{line}"
-        );
-    }
+    door.expect_starts(
+        refused
+            .lines()
+            .map(|_| "-ERR this connection selected database 1"),
+    );
     let (aborted, refused) = ("-EXECABORT ", "-ERR DB index");
-    for expected in [
+    door.expect_starts([
         "+OK",
         "-ERR this ",
         aborted,
@@ -384,10 +376,7 @@ fn commands_are_refused_while_another_database_is_selected() {
         refused,
         "+QUEUED",
         aborted,
-    ] {
-        let line = door.line();
-        assert!(line.starts_with(expected), "{line}, expected {expected}");
-    }
+    ]);
 }
 
 /// The replies of such clients stayed in memory for as long as their connections existed.
@@ -416,13 +405,8 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
             let mut read = Vec::new();
             client.read_to_end(&mut read).map(|_| read)
         });
-        let mut events = Events::with_capacity(8);
         while !door.front.connections.values().any(|it| it.bytes() == 0) {
-            door.poll.poll(&mut events, Some(PATIENCE)).unwrap();
-            assert!(!events.is_empty(), "the socket is writable");
-            for event in &events {
-                door.front.on_ready(event, door.poll.registry());
-            }
+            door.handle_events("the socket is writable");
             door.front.flush(door.poll.registry());
         }
         reader.join().unwrap().unwrap()
@@ -451,7 +435,7 @@ fn short(request: &(RequestId, Request<KvStore>)) -> String {
 
 fn id_of(request: &(RequestId, Request<KvStore>)) -> RequestId {
     match request {
-        (id, Request::Query(..)) | (id, Request::Propose(_)) => *id,
+        (id, Request::Query(..) | Request::Propose(_)) => *id,
         other => panic!("{other:?} is neither a GET nor a SET"),
     }
 }
@@ -473,22 +457,16 @@ fn reads_between_writes_go_through_the_log_in_order() {
             true => Reply::Array(vec![Reply::number(place)]),
             false => Reply::OK,
         };
-        door.front.answer(id_of(request), Ok(kept(reply)));
+        door.reply(request, reply);
     }
-    for expected in [":0", "+OK", ":2", ":3", "+OK", ":5"] {
-        assert_eq!(door.line(), expected);
-    }
+    door.expect_lines([":0", "+OK", ":2", ":3", "+OK", ":5"]);
     // Without a write, a read needs no log entry, and a later write must not overtake it.
     let alone = door.requests_for("get a\r\n", 1);
     assert_eq!(asked(&alone), "Ra");
     door.client.get_mut().write_all(b"set a 1\r\n").unwrap();
-    let mut events = Events::with_capacity(8);
-    door.poll.poll(&mut events, Some(PATIENCE)).unwrap();
-    for event in &events {
-        door.front.on_ready(event, door.poll.registry());
-    }
+    door.handle_events("the write arrives");
     assert_eq!(asked(&door.take_requests()), "");
-    door.front.answer(id_of(&alone[0]), Ok(kept(Reply::Null)));
+    door.reply(&alone[0], Reply::Null);
     assert_eq!(asked(&door.take_requests()), "Wa");
 }
 
@@ -510,13 +488,9 @@ fn reads_that_fail_in_the_log_are_retried_without_it() {
     let again = door.take_requests();
     assert_eq!(asked(&again), "Rb Rd");
     for request in &again {
-        door.front
-            .answer(id_of(request), Ok(kept(Reply::Integer(1))));
+        door.reply(request, Reply::Integer(1));
     }
-    for expected in ["-MISCONF ", ":1", "-MISCONF ", ":1"] {
-        let line = door.line();
-        assert!(line.starts_with(expected), "{line}, expected {expected}");
-    }
+    door.expect_starts(["-MISCONF ", ":1", "-MISCONF ", ":1"]);
     let second = door.requests_for("set a 1\r\nget b\r\nset c 1\r\nget d\r\n", 4);
     for (place, request) in second.iter().enumerate() {
         let unknown = Err(ClientError::Request(RequestError::Unknown));
@@ -529,12 +503,8 @@ fn reads_that_fail_in_the_log_are_retried_without_it() {
     }
     let again = door.take_requests();
     assert_eq!(asked(&again), "Rd");
-    door.front
-        .answer(id_of(&again[0]), Ok(kept(Reply::Integer(1))));
-    for expected in ["-UNKNOWN ", "-UNKNOWN ", "+OK", ":1"] {
-        let line = door.line();
-        assert!(line.starts_with(expected), "{line}, expected {expected}");
-    }
+    door.reply(&again[0], Reply::Integer(1));
+    door.expect_starts(["-UNKNOWN ", "-UNKNOWN ", "+OK", ":1"]);
 }
 
 #[test]
@@ -549,10 +519,7 @@ fn clients_are_listed_and_killed_as_in_redis() {
                     client kill 1.2.3.4:5\r\nclient info\r\nclient kill type normal\r\nget a\r\n";
     let asked = door.requests_for(commands, 1);
     assert_eq!(short(&asked[0]), "Ra");
-    for expected in ["+OK", "+OK", "-ERR lib-ver cannot contain", "+OK", "$"] {
-        let line = door.line();
-        assert!(line.starts_with(expected), "{line}, expected {expected}");
-    }
+    door.expect_starts(["+OK", "+OK", "-ERR lib-ver cannot contain", "+OK", "$"]);
     let own = door.line();
     let expected = format!("id=1 addr={from} laddr={address} name= age=0 idle=0 flags=N db=0 ");
     assert!(own.starts_with(&expected), "{own}, expected {expected}");
@@ -582,15 +549,12 @@ fn slow_commands_are_listed_with_client_and_shortened_values() {
         3,
     );
     door.front.slow.now = door.front.slow.now + Span::from_millis(99);
-    door.front
-        .answer(id_of(&asked[1]), Ok(kept(Reply::Array(vec![Reply::Null]))));
+    door.reply(&asked[1], Reply::Array(vec![Reply::Null]));
     door.front.slow.now = door.front.slow.now + Span::from_millis(1);
     for request in [&asked[0], &asked[2]] {
-        door.front.answer(id_of(request), Ok(kept(Reply::OK)));
+        door.reply(request, Reply::OK);
     }
-    for expected in ["+OK", "+OK", "$-1", "+OK"] {
-        assert_eq!(door.line(), expected);
-    }
+    door.expect_lines(["+OK", "+OK", "$-1", "+OK"]);
     let _ = door.requests_for("slowlog len\r\nslowlog get 1\r\nslowlog get -1\r\nslowlog reset\r\nslowlog len\r\necho end\r\nget x\r\n", 1);
     assert_eq!(door.line(), ":2");
     let lines: Vec<String> = (0..60)

@@ -13,12 +13,13 @@ use tokio::task::LocalSet;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::super::failure::Failure;
-use super::load::{Plan, now};
+use super::load::Plan;
 use super::progress::Progress;
 use super::replies::Outcome;
 use super::requests::{Kind, Requests};
 use super::schedule::Schedule;
 use super::tally::Tally;
+use crate::clock::now;
 
 /// The maximum number of connections; each carries many requests concurrently.
 const CONNECTIONS_MAX: usize = 8;

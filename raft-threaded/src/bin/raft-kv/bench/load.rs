@@ -10,6 +10,7 @@ use mio::event::Event;
 use mio::{Events, Poll, Token};
 
 use super::super::failure::Failure;
+use crate::clock::now;
 use raft_threaded::resp::connect;
 
 use super::connection::{Connection, Sent};
@@ -344,9 +345,4 @@ fn no_connection(plan: &Plan<'_>, client: usize, error: &io::Error) -> String {
         ""
     };
     format!("{to}: connection {number} of {all}: {error}{question}")
-}
-
-#[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
-pub(super) fn now() -> Instant {
-    Instant::now()
 }

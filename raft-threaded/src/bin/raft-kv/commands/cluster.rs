@@ -112,23 +112,9 @@ pub(crate) struct Transfer {
     node: Option<u64>,
 }
 
-/// Arguments of `step-down`.
+/// Arguments of `step-down`, `campaign` and `snapshot`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct StepDown {
-    #[command(flatten)]
-    to: Target,
-}
-
-/// Arguments of `campaign`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Campaign {
-    #[command(flatten)]
-    to: Target,
-}
-
-/// Arguments of `snapshot`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Snapshot {
+pub(crate) struct TargetOnly {
     #[command(flatten)]
     to: Target,
 }
@@ -227,13 +213,13 @@ pub(crate) fn transfer(arguments: &Transfer) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) fn step_down(arguments: &StepDown) -> Result<(), Failure> {
+pub(crate) fn step_down(arguments: &TargetOnly) -> Result<(), Failure> {
     arguments.to.order(&words("RAFT.STEPDOWN", None))?;
     println!("the leader stepped down");
     Ok(())
 }
 
-pub(crate) fn campaign(arguments: &Campaign) -> Result<(), Failure> {
+pub(crate) fn campaign(arguments: &TargetOnly) -> Result<(), Failure> {
     arguments.to.order(&words("RAFT.CAMPAIGN", None))?;
     println!("the node leads");
     Ok(())
@@ -245,7 +231,7 @@ pub(crate) fn agree(arguments: &Agree) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) fn snapshot(arguments: &Snapshot) -> Result<(), Failure> {
+pub(crate) fn snapshot(arguments: &TargetOnly) -> Result<(), Failure> {
     let id = text(arguments.to.order(&words("RAFT.SNAPSHOT", None))?)?;
     println!("the node has a snapshot up to entry {id}");
     Ok(())

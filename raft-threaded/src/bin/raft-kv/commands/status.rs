@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use serde_json::Value;
 
 use crate::args;
+use crate::clock::sleep;
 use crate::failure::Failure;
 use crate::request::{STATUS_PATIENCE, ask_status};
 
@@ -55,9 +56,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         return Ok(());
     }
     let mut status: Value = serde_json::from_str(&json)?;
-    let (_sender, never) = crossbeam_channel::bounded::<()>(0);
     follow_up(&mut status, || {
-        let _ = never.recv_timeout(BETWEEN_LOOKS);
+        sleep(BETWEEN_LOOKS);
         serde_json::from_str(&ask_status(to, STATUS_PATIENCE).ok()?).ok()
     });
     for (name, field) in ROWS {

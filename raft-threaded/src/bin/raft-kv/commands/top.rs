@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::status::{disk_state, size};
 use crate::args;
+use crate::clock::{now, sleep};
 use crate::failure::Failure;
 use crate::request::ask_status;
 
@@ -43,7 +44,6 @@ pub(crate) struct Arguments {
 type Look = Result<Value, String>;
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let (_sender, never) = crossbeam_channel::bounded::<()>(0);
     let interval = Duration::from_secs(arguments.interval);
     let mut before: Option<(Instant, Vec<Look>)> = None;
     for time in 1.. {
@@ -61,17 +61,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             break;
         }
         before = Some((at, looks));
-        let _ = never.recv_timeout(interval);
+        sleep(interval);
     }
     Ok(())
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "rates are per second of real time"
-)]
-fn now() -> Instant {
-    Instant::now()
 }
 
 fn look(node: &str) -> Look {

@@ -14,6 +14,7 @@ use signal_hook::iterator::Signals;
 
 use super::local_layout::{Layout, NODES_MAX, PORT_MAX, agree, make, read_layout, wanted};
 use crate::args::{self, counted};
+use crate::clock::sleep;
 use crate::failure::Failure;
 use crate::request::ask_status;
 
@@ -283,7 +284,6 @@ impl Cluster {
                 let _ = rustix::process::kill_process(process, rustix::process::Signal::TERM);
             }
         }
-        let (_sender, never) = crossbeam_channel::bounded::<()>(0);
         for _ in 0..STOP_LOOKS {
             let running = |node: &mut Node| {
                 let child = node.child.as_mut();
@@ -292,7 +292,7 @@ impl Cluster {
             if !self.nodes.iter_mut().any(running) {
                 return;
             }
-            let _ = never.recv_timeout(LOOK / 4);
+            sleep(LOOK / 4);
         }
         for node in &mut self.nodes {
             if let Some(child) = &mut node.child {

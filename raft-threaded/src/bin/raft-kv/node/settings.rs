@@ -374,56 +374,42 @@ fn explain(error: &OptionsError) -> String {
 mod tests {
     use super::*;
 
-    fn refused(settings: &Settings) -> String {
-        settings.node_options().unwrap_err().to_string()
+    /// Returns the options for the default settings with this change.
+    fn node_options(change: impl FnOnce(&mut Settings)) -> Result<Options, Failure> {
+        let mut settings = Settings::default();
+        change(&mut settings);
+        settings.node_options()
+    }
+
+    fn refused(change: impl FnOnce(&mut Settings)) -> String {
+        node_options(change).unwrap_err().to_string()
     }
 
     #[test]
     fn settings_out_of_range_are_refused_with_flag_and_unit() {
-        let heartbeat = Settings {
-            heartbeat_ms: Some(300),
-            ..Settings::default()
-        };
         assert_eq!(
-            refused(&heartbeat),
+            refused(|it| it.heartbeat_ms = Some(300)),
             "--heartbeat-ms is 300 ms, expected 1 to 125 ms: at most half of --election-timeout-ms"
         );
-        let election = Settings {
-            election_timeout_ms: Some(1),
-            ..Settings::default()
-        };
         assert_eq!(
-            refused(&election),
+            refused(|it| it.election_timeout_ms = Some(1)),
             "--election-timeout-ms is 1 ms, expected 2 ms or more"
         );
-        let lease = Settings {
-            lease_ms: Some(251),
-            ..Settings::default()
-        };
         assert_eq!(
-            refused(&lease),
+            refused(|it| it.lease_ms = Some(251)),
             "--lease-ms is 251 ms, expected 0 to 250 ms: no longer than --election-timeout-ms"
         );
-        let drift = Settings {
-            clock_drift_per_mille: Some(501),
-            ..Settings::default()
-        };
         assert_eq!(
-            refused(&drift),
+            refused(|it| it.clock_drift_per_mille = Some(501)),
             "--clock-drift-per-mille is 501, expected 0 to 500"
         );
-        let priority = Settings {
-            priority: Some(256),
-            ..Settings::default()
-        };
-        assert_eq!(refused(&priority), "--priority is 256, expected 0 to 255");
+        assert_eq!(
+            refused(|it| it.priority = Some(256)),
+            "--priority is 256, expected 0 to 255"
+        );
         for (mib, found) in [(0, "0"), (SNAPSHOT_LOG_MIB_MAX + 1, "1048577")] {
-            let snapshots = Settings {
-                snapshot_log_mib: Some(mib),
-                ..Settings::default()
-            };
             assert_eq!(
-                refused(&snapshots),
+                refused(|it| it.snapshot_log_mib = Some(mib)),
                 format!("--snapshot-log-mib is {found}, expected 1 to 1048576")
             );
         }
@@ -431,11 +417,7 @@ mod tests {
 
     #[test]
     fn snapshot_log_mib_sets_the_snapshot_interval() {
-        let settings = Settings {
-            snapshot_log_mib: Some(3),
-            ..Settings::default()
-        };
-        let options = settings.node_options().unwrap();
+        let options = node_options(|it| it.snapshot_log_mib = Some(3)).unwrap();
         assert_eq!(options.snapshot_log_bytes, 3 << 20);
         let options = Settings::default().node_options().unwrap();
         assert_eq!(options.snapshot_log_bytes, 64 << 20);
@@ -451,11 +433,7 @@ mod tests {
         let options = settings.node_options().unwrap();
         assert_eq!(options.request_timeout, Span::from_millis(4_000_000));
         assert_eq!(options.lease_promise, Span::from_millis(4_000_000));
-        let short = Settings {
-            election_timeout_ms: Some(100),
-            ..Settings::default()
-        };
-        let options = short.node_options().unwrap();
+        let options = node_options(|it| it.election_timeout_ms = Some(100)).unwrap();
         assert_eq!(options.request_timeout, Options::default().request_timeout);
     }
 

@@ -1,6 +1,6 @@
 //! `--to` and `--timeout`: sends a request to a node and waits for its outcome.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_threaded::resp::{Link, Reply};
 use serde_json::Value;
@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::error_text::verb;
 use super::{CallError, STATUS_PATIENCE, ask_status, call, connect};
 use crate::args;
+use crate::clock::{now, sleep};
 use crate::failure::Failure;
 
 /// The longest wait for an outcome, in seconds: a day.
@@ -96,7 +97,6 @@ impl Target {
 
     /// Waits until the status of the node has this standing. While the node restarts, it has none.
     pub(crate) fn wait_for_standing(&self, standing: &str) -> Result<(), Failure> {
-        let (_sender, never) = crossbeam_channel::bounded::<()>(0);
         let end = now() + self.patience();
         while now() < end {
             let status = ask_status(&self.to, STATUS_PATIENCE).ok();
@@ -104,7 +104,7 @@ impl Target {
             if status.is_some_and(|status| status["standing"] == standing) {
                 return Ok(());
             }
-            let _ = never.recv_timeout(BETWEEN_ATTEMPTS);
+            sleep(BETWEEN_ATTEMPTS);
         }
         let to = &self.to;
         let error = format!(
@@ -115,7 +115,6 @@ impl Target {
 
     /// Sends a request, and repeats it for a while if it had no effect and may soon succeed.
     fn ask(&self, words: &[String]) -> Result<Reply, CallError> {
-        let (_sender, never) = crossbeam_channel::bounded::<()>(0);
         let end = now() + self.patience();
         let mut attempts = 0;
         loop {
@@ -125,20 +124,12 @@ impl Target {
             let time_left = now() + BETWEEN_ATTEMPTS < end;
             match answer {
                 Err(CallError::Refused(error)) if time_left && is_repeated(&error, attempts) => {
-                    let _ = never.recv_timeout(BETWEEN_ATTEMPTS);
+                    sleep(BETWEEN_ATTEMPTS);
                 }
                 answer => return answer,
             }
         }
     }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a person waits, with a timeout in real time"
-)]
-fn now() -> Instant {
-    Instant::now()
 }
 
 /// Whether to send a request again that the cluster refused only for the moment.

@@ -1,14 +1,12 @@
 //! `CLIENT LIST`, `INFO`, `KILL`, `SETINFO`, `NO-EVICT` and `NO-TOUCH`, in the format of Redis 7.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
 use mio::Token;
 use raft_core::Time;
 
-use crate::kv::parse::Parsed;
 use crate::kv::parse::admin_words::number;
 use crate::kv::parse::table::{is, shown, syntax, wrong_arity};
 use crate::kv::port::connection::Connection;
@@ -136,7 +134,7 @@ fn line(connection: &Connection, now: Time) -> String {
     let address =
         |address: Option<SocketAddr>| address.map(|it| it.to_string()).unwrap_or_default();
     let (age, idle) = (seconds(connection.since), seconds(connection.active));
-    let flag = if connection.transaction.takes(&Parsed::Session) {
+    let flag = if connection.transaction.is_open() {
         "x"
     } else {
         "N"
@@ -146,11 +144,9 @@ fn line(connection: &Connection, now: Time) -> String {
         Protocol::Resp2 => 2,
         Protocol::Resp3 => 3,
     };
-    let mut line = String::new();
-    let _ = writeln!(
-        line,
+    format!(
         "id={} addr={} laddr={} name={} age={age} idle={idle} flags={flag} db=0 sub=0 psub=0 ssub=0 qbuf={input} \
-         qbuf-free=0 obl=0 oll=0 omem={output} tot-mem={} events=r cmd={} user=default redir=-1 resp={protocol} lib-name={} lib-ver={}",
+         qbuf-free=0 obl=0 oll=0 omem={output} tot-mem={} events=r cmd={} user=default redir=-1 resp={protocol} lib-name={} lib-ver={}\n",
         connection.id,
         address(Some(connection.from)),
         address(connection.local_address()),
@@ -159,8 +155,7 @@ fn line(connection: &Connection, now: Time) -> String {
         plain(connection.last_command()).to_lowercase(),
         plain(&connection.library.name),
         plain(&connection.library.version),
-    );
-    line
+    )
 }
 
 /// Returns a text without characters that would end its field or line.

@@ -486,17 +486,12 @@ impl Connection {
             Some(kind) => self.may_ask(kind) || self.goes_through_log(parsed),
             // These commands change the protocol or the state that earlier replies depend on.
             None => {
-                let waits = |local: &Local| {
-                    matches!(
-                        local,
-                        Local::Hello(_)
-                            | Local::Discard
-                            | Local::Unwatch
-                            | Local::Quit
-                            | Local::Reset
-                    )
-                };
-                self.is_answered() || !matches!(parsed, Parsed::Local(local) if waits(local))
+                use Local::{Discard, Hello, Quit, Reset, Unwatch};
+                let waits = matches!(
+                    parsed,
+                    Parsed::Local(Hello(_) | Discard | Unwatch | Quit | Reset)
+                );
+                self.is_answered() || !waits
             }
         }
     }
