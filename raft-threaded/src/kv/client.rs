@@ -87,7 +87,7 @@ impl KvClientOptions {
 pub struct KvClient {
     options: KvClientOptions,
     /// The index of the current node.
-    place: usize,
+    current: usize,
     connection: Option<Link>,
     session: Option<String>,
     /// The sequence of the last write.
@@ -115,7 +115,7 @@ impl KvClient {
     pub const fn new(options: KvClientOptions) -> Self {
         Self {
             options,
-            place: 0,
+            current: 0,
             connection: None,
             session: None,
             sequence: 0,
@@ -254,7 +254,7 @@ impl KvClient {
             self.session = None;
         } else if failure.retry() != Retry::Never {
             self.connection = None;
-            self.place = (self.place + 1) % self.options.nodes.len().max(1);
+            self.current = (self.current + 1) % self.options.nodes.len().max(1);
         }
         let next = attempts.failed(failure, clock::now());
         let pause = KvClientError::unless_again(next, failure, self.options.timeout, &last)?;
@@ -264,7 +264,7 @@ impl KvClient {
     }
 
     fn attempt(&mut self, request: &[u8], until: Time) -> Result<Reply, Failed> {
-        let Some(address) = self.options.nodes.get(self.place).cloned() else {
+        let Some(address) = self.options.nodes.get(self.current).cloned() else {
             let nobody = "ERR there is no node to ask".to_string();
             return Err(Failed(Failure::Refused, nobody));
         };

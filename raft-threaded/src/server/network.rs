@@ -7,7 +7,9 @@ use std::thread;
 use mio::Registry;
 use raft_core::replica::StateMachine;
 use raft_core::wal::{Disk, RecoveryError, Wal, WalOptions};
-use raft_core::{Boot, ClusterId, Configuration, Member, NodeId, Options, StorageId, Versions};
+use raft_core::{
+    Boot, ClusterId, Configuration, GroupId, Identity, Member, NodeId, Options, StorageId, Versions,
+};
 
 use crate::base::inbox;
 use crate::base::random::random;
@@ -185,8 +187,11 @@ impl Network {
     ///
     /// If the operating system provides no random numbers.
     pub fn init_joiner(node: NodeId) -> Result<MemoryDisk, StartError> {
-        let (member, nobody) = (new_member(node)?, Configuration::default());
-        Ok(MemoryDisk::with_log(ClusterId::NONE, member, &nobody)?)
+        MemoryDisk::with_log(
+            ClusterId::NONE,
+            new_member(node)?,
+            &Configuration::default(),
+        )
     }
 
     /// Returns the address of a node in a network, for attaching it.

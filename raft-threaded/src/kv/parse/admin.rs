@@ -6,7 +6,7 @@ use raft_core::wal::Chunk;
 use raft_core::{ChangeRefusal, ClusterId, EntryId, MemberChange, NodeId, Outcome, Rejection};
 
 use super::Parsed;
-use super::admin_words::{Words, each_once, entry_id, node_ids, number, places};
+use super::admin_words::{Words, each_once, entry_id, node_addresses, node_ids, number};
 use super::table::is;
 use crate::base::text::trimmed;
 use crate::kv::resp::Reply;
@@ -25,7 +25,7 @@ pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
         &["EXPECT", "LEARNER"],
         "RAFT.ATTACH id host:port [id host:port ...] [LEARNER] [EXPECT term.index]",
     );
-    let nodes = places(words.rest)?.ok_or_else(|| words.wrong())?;
+    let nodes = node_addresses(words.rest)?.ok_or_else(|| words.wrong())?;
     let part = if words.learner {
         Part::Learner
     } else {
@@ -177,13 +177,13 @@ pub(super) fn agree(arguments: &[Bytes]) -> Result<Parsed, String> {
 }
 
 /// Returns the reply to `RAFT.INIT`: 1 for a new cluster, 0 if an earlier request created it.
-pub(crate) fn created(carried: AdminOutcome) -> Reply {
-    Reply::Integer(i64::from(carried != AdminOutcome::Existed))
+pub(crate) fn created(outcome: AdminOutcome) -> Reply {
+    Reply::Integer(i64::from(outcome != AdminOutcome::Existed))
 }
 
 /// Returns the reply to a request that was carried out.
-pub(crate) fn outcome(carried: AdminOutcome) -> Reply {
-    match carried {
+pub(crate) fn outcome(outcome: AdminOutcome) -> Reply {
+    match outcome {
         // In the format that `EXPECT` accepts.
         AdminOutcome::Snapshot(id) | AdminOutcome::Node(Outcome::Changed(id)) => {
             Reply::text(id.to_string())
@@ -259,7 +259,7 @@ pub(crate) fn members(status: &ServerStatus) -> Reply {
 
 #[cfg(test)]
 mod tests {
-    use super::super::table::says;
+    use crate::kv::parse::table::says;
 
     #[test]
     fn options_are_accepted_in_any_case_and_order() {

@@ -77,7 +77,7 @@ impl<'a> Words<'a> {
     }
 
     pub(super) fn one_address(&self) -> Result<(NodeId, String), String> {
-        let nodes = places(self.rest)?.unwrap_or_default();
+        let nodes = node_addresses(self.rest)?.unwrap_or_default();
         let [node] = <[_; 1]>::try_from(nodes).map_err(|_| self.wrong())?;
         Ok(node)
     }
@@ -139,7 +139,7 @@ pub(super) fn node_ids(words: &[Bytes]) -> Result<Vec<NodeId>, String> {
 
 /// Parses nodes and their addresses: `id host:port …`, or `id=host:port …` as in `raft-kv attach`. Returns `None` if an
 /// address is missing.
-pub(crate) fn places(words: &[Bytes]) -> Result<Option<Vec<(NodeId, String)>>, String> {
+pub(crate) fn node_addresses(words: &[Bytes]) -> Result<Option<Vec<(NodeId, String)>>, String> {
     if words.iter().any(|word| word.contains(&b'=')) {
         let text = words.join(&b' ');
         let nodes = parse_nodes(&String::from_utf8_lossy(&text));

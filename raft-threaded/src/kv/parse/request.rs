@@ -134,7 +134,7 @@ impl fmt::Display for Reads {
 pub(crate) struct Wait {
     pub(crate) until: Until,
     /// The timeout; none to wait forever.
-    pub(crate) patience: Option<Span>,
+    pub(crate) timeout: Option<Span>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

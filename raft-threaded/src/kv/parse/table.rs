@@ -93,20 +93,20 @@ const TABLE: &[Spec] = &[
     local("ROLE", 1, |_| Local::Role),
     local("RAFT.STATUS", 1, |_| Local::RaftStatus),
     local("RAFT.MEMBERS", 1, |_| Local::RaftMembers),
-    order("RAFT.INIT", -2, admin::init),
-    order("RAFT.ATTACH", -2, admin::attach),
-    order("RAFT.DETACH", -2, admin::detach),
-    order("RAFT.PROMOTE", -2, admin::promote),
-    order("RAFT.DEMOTE", -2, admin::demote),
-    order("RAFT.MOVE", -2, admin::set_address),
-    order("RAFT.TRANSFER", -1, admin::transfer),
-    order("RAFT.STEPDOWN", 1, admin::step_down),
-    order("RAFT.CAMPAIGN", 1, admin::campaign),
-    order("RAFT.SOLO", -1, admin::solo),
-    order("RAFT.RESET", -1, admin::reset),
-    order("RAFT.SNAPSHOT", -1, admin::snapshot),
-    order("RAFT.AGREE", 1, admin::agree),
-    order("RAFT.RECORD", 1, admin::record),
+    admin_op("RAFT.INIT", -2, admin::init),
+    admin_op("RAFT.ATTACH", -2, admin::attach),
+    admin_op("RAFT.DETACH", -2, admin::detach),
+    admin_op("RAFT.PROMOTE", -2, admin::promote),
+    admin_op("RAFT.DEMOTE", -2, admin::demote),
+    admin_op("RAFT.MOVE", -2, admin::set_address),
+    admin_op("RAFT.TRANSFER", -1, admin::transfer),
+    admin_op("RAFT.STEPDOWN", 1, admin::step_down),
+    admin_op("RAFT.CAMPAIGN", 1, admin::campaign),
+    admin_op("RAFT.SOLO", -1, admin::solo),
+    admin_op("RAFT.RESET", -1, admin::reset),
+    admin_op("RAFT.SNAPSHOT", -1, admin::snapshot),
+    admin_op("RAFT.AGREE", 1, admin::agree),
+    admin_op("RAFT.RECORD", 1, admin::record),
     spec("RAFT.SESSION", 1, WRITE, (0, 0, 0), |_| Ok(Parsed::Session)),
     spec("RAFT.ONCE", -4, WRITE, (0, 0, 0), sessions::once),
     spec("RAFT.STALE", -2, READ, (0, 0, 0), consistency::stale),
@@ -249,7 +249,7 @@ const fn local(name: &'static str, arity: i64, what: fn(&[Bytes]) -> Local) -> S
 }
 
 /// Describes an administrative command.
-const fn order(
+const fn admin_op(
     name: &'static str,
     arity: i64,
     parse: fn(&[Bytes]) -> Result<Parsed, String>,
@@ -430,7 +430,7 @@ fn wait(arguments: &[Bytes], until: fn(u64) -> Until) -> Result<Parsed, String> 
     let (wanted, millis) = numbers.ok_or_else(not_an_integer)?;
     Ok(Parsed::Wait(Wait {
         until: until(wanted),
-        patience: (millis > 0).then(|| Span::from_millis(millis)),
+        timeout: (millis > 0).then(|| Span::from_millis(millis)),
     }))
 }
 

@@ -107,7 +107,7 @@ pub(crate) fn next(
         }
     };
     let allowed = |parsed: Parsed| {
-        let checked = connection.standing().check(&parsed);
+        let checked = connection.permission().check(&parsed);
         let checked = checked.and_then(|()| connection.database.check(&parsed));
         let checked = if connection.transaction.takes(&parsed) {
             checked.and_then(|()| Database::check_queued(&parsed))
@@ -142,7 +142,7 @@ pub(crate) fn send(
     let kind = Waiting::of(&parsed);
     if let Parsed::Admin(_) = parsed {
         // The log of the node has its start and its end.
-        connection.take_your_time();
+        connection.exempt_from_slowlog();
     }
     let (about, request) = request(parsed, connection)?;
     let kind = kind.unwrap_or_else(|| unreachable!("requests to the replica have a kind"));

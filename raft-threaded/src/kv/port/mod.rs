@@ -22,14 +22,14 @@ use tracing::warn;
 use self::commands::info::Facts;
 use self::commands::slowlog::SlowLog;
 use self::commands::wait::{Progress, Waits};
-use self::commands::{Seen, client};
-use self::connection::access::{Access, Standing};
+use self::commands::{NodeView, client};
+use self::connection::access::{Access, Permission};
 use self::connection::logged_reads::Effect;
-use self::connection::{Connection, Slot, Waiting, is_near};
+use self::connection::{Connection, Slot, Waiting, is_local};
 use self::dispatch::{About, Asked, next, send};
 use self::due_connections::Due;
 use self::errors::refuse_with;
-use self::optimistic::Programs;
+use self::optimistic::OptimisticRuns;
 use crate::base::clock::{self, span};
 use crate::base::log_limit::LogLimit;
 use crate::base::request_map::RequestMap;
@@ -59,7 +59,7 @@ const HANDSHAKES_MAX: usize = 32;
 
 /// The maximum time after the start during which clients wait for the node to find a leader. Otherwise they would
 /// receive errors as if the whole cluster were down. A single node elects itself within half a second.
-const SHUT_MAX: Span = Span::from_millis(1_000);
+const LEADER_WAIT_MAX: Span = Span::from_millis(1_000);
 
 /// Whether a node that has just started can serve clients, or has no leader to wait for.
 fn is_in_order(status: &ServerStatus) -> bool {
@@ -111,12 +111,12 @@ pub(super) struct RespFront {
     /// Which refused requests were logged.
     refusals: LogLimit,
     /// The end of the initial wait for a leader.
-    shut_until: Option<Time>,
+    leader_wait_until: Option<Time>,
     connections: BTreeMap<Token, Connection>,
     last_token: usize,
     asked: RequestMap<Asked>,
     waits: Waits,
-    programs: Programs,
+    programs: OptimisticRuns,
     due: Due,
     commands: u64,
     /// The number of keys after the last round.
@@ -151,12 +151,12 @@ impl RespFront {
             refused: 0,
             refused_quietly: now,
             refusals: LogLimit::default(),
-            shut_until: Some(now + SHUT_MAX),
+            leader_wait_until: Some(now + LEADER_WAIT_MAX),
             connections: BTreeMap::new(),
             last_token: FRONT_TOKENS,
             asked: RequestMap::default(),
             waits: Waits::default(),
-            programs: Programs::default(),
+            programs: OptimisticRuns::default(),
             due: Due::new(now, limits_of_all.memory_bytes_max),
             slow: SlowLog::new(span(limits_of_all.slow), now),
             scratch: vec![0; READ_BYTES],
@@ -172,7 +172,7 @@ impl RespFront {
             match self.listener.accept() {
                 Ok((stream, from)) => {
                     self.accept_failed = false;
-                    self.welcome(stream, from, registry);
+                    self.add_connection(stream, from, registry);
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return,
@@ -187,8 +187,13 @@ impl RespFront {
         }
     }
 
-    fn welcome(&mut self, mut stream: mio::net::TcpStream, from: SocketAddr, registry: &Registry) {
-        if self.connections.len() >= self.clients_max && !self.evict_stranger(registry) {
+    fn add_connection(
+        &mut self,
+        mut stream: mio::net::TcpStream,
+        from: SocketAddr,
+        registry: &Registry,
+    ) {
+        if self.connections.len() >= self.clients_max && !self.evict_unauthenticated(registry) {
             // A TLS client could not read this.
             if !self.security.encrypts() {
                 let _ = stream.write(format!("-{FULL}\r\n").as_bytes());
@@ -210,8 +215,10 @@ impl RespFront {
             }
         };
         let id = (self.last_token - FRONT_TOKENS) as u64;
-        let standing = self.access.at_first(is_near(from, stream.socket()));
-        let connection = Connection::new(id, stream, from, self.limits, standing, self.due.now);
+        let permission = self
+            .access
+            .initial_permission(is_local(from, stream.socket()));
+        let connection = Connection::new(id, stream, from, self.limits, permission, self.due.now);
         let connection = self.connections.entry(token).or_insert(connection);
         self.due.note(token, connection);
     }
@@ -229,21 +236,21 @@ impl RespFront {
     }
 
     /// Returns the oldest connection that has not authenticated, if there is one.
-    fn stranger(&self) -> Option<Token> {
+    fn unauthenticated(&self) -> Option<Token> {
         let mut connections = self.connections.iter();
-        let stranger = connections.find(|(_, connection)| {
-            connection.is_shaking_hands() || connection.standing() == Standing::Nobody
+        let unauthenticated = connections.find(|(_, connection)| {
+            connection.is_shaking_hands() || connection.permission() == Permission::Unauthenticated
         });
-        stranger.map(|(token, _)| *token)
+        unauthenticated.map(|(token, _)| *token)
     }
 
     /// Makes capacity for a new client by closing the oldest connection that has not authenticated, if there is one.
-    fn evict_stranger(&mut self, registry: &Registry) -> bool {
-        let stranger = self.stranger();
-        if let Some(token) = stranger {
+    fn evict_unauthenticated(&mut self, registry: &Registry) -> bool {
+        let unauthenticated = self.unauthenticated();
+        if let Some(token) = unauthenticated {
             self.end(token, registry);
         }
-        stranger.is_some()
+        unauthenticated.is_some()
     }
 
     /// Passes on the reply to a request.
@@ -418,7 +425,7 @@ impl RespFront {
         if let Some(reply) = self.answer_about_others(token, local) {
             return reply;
         }
-        let seen = Seen {
+        let node = NodeView {
             access: &self.access,
             clients: self.connections.len(),
             commands: self.commands,
@@ -429,7 +436,7 @@ impl RespFront {
         let connection = self.connections.get_mut(&token);
         // Without a connection, nobody receives the reply.
         connection.map_or(Reply::Null, |connection| {
-            commands::answer(local, connection, &seen)
+            commands::answer(local, connection, &node)
         })
     }
 
@@ -442,7 +449,7 @@ impl RespFront {
             }
         } else if let Parsed::Wait(wait) = parsed {
             if let Some(connection) = self.connections.get_mut(&token) {
-                connection.take_your_time();
+                connection.exempt_from_slowlog();
                 let slot = connection.asked(Waiting::Admin);
                 self.waits.begin(token, slot, wait);
             }
@@ -491,7 +498,7 @@ impl Front<KvStore> for RespFront {
     fn on_ready(&mut self, event: &Event, registry: &Registry) {
         let token = event.token();
         if token == LISTENER {
-            if self.shut_until.is_none() {
+            if self.leader_wait_until.is_none() {
                 self.accept(registry);
             }
         } else if let Some(connection) = self.connections.get_mut(&token) {
@@ -511,10 +518,10 @@ impl Front<KvStore> for RespFront {
         self.due.now = clock::now();
         self.slow.now = self.due.now;
         if self
-            .shut_until
+            .leader_wait_until
             .is_some_and(|until| self.due.now >= until || is_in_order(&status()))
         {
-            self.shut_until = None;
+            self.leader_wait_until = None;
             self.accept_again = true;
         }
         self.look_at_replied();
@@ -557,7 +564,7 @@ impl Front<KvStore> for RespFront {
             memory: Some(self.due.budget.in_use()),
             keys: Some(self.keys),
             refused: Some(self.refused),
-            is_full: self.connections.len() >= self.clients_max && self.stranger().is_none(),
+            is_full: self.connections.len() >= self.clients_max && self.unauthenticated().is_none(),
         }
     }
 
@@ -606,7 +613,7 @@ impl Front<KvStore> for RespFront {
 
     fn next_deadline(&self) -> Option<Time> {
         let deadlines = [
-            self.shut_until,
+            self.leader_wait_until,
             self.waits.next_deadline(),
             self.programs.next_deadline(),
             self.due.budget.next_check(),

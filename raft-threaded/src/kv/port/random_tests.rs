@@ -242,7 +242,7 @@ impl World {
         let listener = TcpListener::from_std(listener);
         let access = Access::default();
         let mut front = RespFront::new(listener, Limits::default(), access, CLIENTS, &limits);
-        front.shut_until = None;
+        front.leader_wait_until = None;
         let poll = Poll::new().unwrap();
         front.register(poll.registry()).unwrap();
         let member = Member {

@@ -13,13 +13,13 @@ use crate::kv::store::{KvCommand, KvQuery, Step};
 use crate::net::password::Password;
 
 /// The time limit after which a test fails; no result depends on it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The memory for clients.
 const MEMORY: usize = 64 << 20;
 
 /// The server, with one client.
-struct Door {
+struct TestPort {
     poll: Poll,
     front: RespFront,
     ids: RequestIds,
@@ -30,7 +30,7 @@ fn no_status() -> ServerStatus {
     unreachable!("no test here requests the status")
 }
 
-impl Door {
+impl TestPort {
     fn open() -> Self {
         Self::with_access(Access::default())
     }
@@ -44,11 +44,11 @@ impl Door {
             slow: Duration::from_millis(100),
         };
         let mut front = RespFront::new(listener, Limits::default(), access, 2, &limits);
-        front.shut_until = None;
+        front.leader_wait_until = None;
         let poll = Poll::new().unwrap();
         front.register(poll.registry()).unwrap();
         let client = TcpStream::connect(address).unwrap();
-        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         Self {
             poll,
             front,
@@ -68,7 +68,7 @@ impl Door {
             let patience = if self.front.has_work() {
                 Duration::ZERO
             } else {
-                PATIENCE
+                TEST_TIMEOUT
             };
             self.poll.poll(&mut events, Some(patience)).unwrap();
             assert!(
@@ -105,7 +105,7 @@ impl Door {
         self.front.flush(self.poll.registry());
         while self.front.connections.values().any(Connection::wants_write) {
             while let Ok(1..) = client.read(&mut scratch) {}
-            self.poll.poll(&mut events, Some(PATIENCE)).unwrap();
+            self.poll.poll(&mut events, Some(TEST_TIMEOUT)).unwrap();
             assert!(
                 !events.is_empty(),
                 "the client receives bytes, or the socket is writable"
@@ -134,7 +134,7 @@ impl Door {
     /// Waits for events, which `expected` describes, and passes them to the server.
     fn handle_events(&mut self, expected: &str) -> Events {
         let mut events = Events::with_capacity(8);
-        self.poll.poll(&mut events, Some(PATIENCE)).unwrap();
+        self.poll.poll(&mut events, Some(TEST_TIMEOUT)).unwrap();
         assert!(!events.is_empty(), "{expected}");
         for event in &events {
             self.front.on_ready(event, self.poll.registry());
@@ -189,10 +189,10 @@ fn shown(request: &(RequestId, Request<KvStore>)) -> (RequestId, String) {
 
 #[test]
 fn each_read_uses_the_consistency_selected_before_it() {
-    let mut door = Door::open();
+    let mut port = TestPort::open();
     let commands = "GET a\r\nRAFT.READS LEASE\r\nGET a\r\nREADONLY\r\nGET a\r\nRAFT.READS STALE 9\r\n\
                     RAFT.READS\r\nGET a\r\nREADWRITE\r\nRAFT.STALE GET a\r\nGET a\r\n";
-    let asked = door.requests_for(commands, 6);
+    let asked = port.requests_for(commands, 6);
     let (ids, asked): (Vec<RequestId>, Vec<String>) = asked.iter().map(shown).unzip();
     assert_eq!(
         asked,
@@ -206,34 +206,34 @@ fn each_read_uses_the_consistency_selected_before_it() {
         ]
     );
     // A reply that is ready waits for the replies to earlier commands.
-    let stale = |id, door: &mut Door| {
+    let stale = |id, port: &mut TestPort| {
         let age = Some(Span::from_millis(10));
         let (reply, of) = (Reply::Integer(7), None);
         let reply = KvReply { reply, of };
-        door.front
+        port.front
             .answer(id, Ok(Answer::Stale(Stale { reply, age })));
     };
     for id in [ids[4], ids[3], ids[2]] {
-        stale(id, &mut door);
+        stale(id, &mut port);
     }
     for id in [ids[5], ids[1], ids[0]] {
-        door.front.answer(id, Ok(kept(Reply::Integer(1))));
+        port.front.answer(id, Ok(kept(Reply::Integer(1))));
     }
-    door.expect_starts(":1 +OK :1 +OK :7 +OK $7 STALE".split(' '));
-    door.expect_starts(["-STALE this node's state is 10 ms old"]);
-    door.expect_lines(["+OK", "*2", ":10", ":7", ":1"]);
+    port.expect_starts(":1 +OK :1 +OK :7 +OK $7 STALE".split(' '));
+    port.expect_starts(["-STALE this node's state is 10 ms old"]);
+    port.expect_lines(["+OK", "*2", ":10", ":7", ":1"]);
 }
 
 #[test]
 fn a_stale_read_waits_for_earlier_writes() {
-    let mut door = Door::open();
-    let first = door.requests_for("READONLY\r\nSET a 1\r\nGET a\r\n", 1);
+    let mut port = TestPort::open();
+    let first = port.requests_for("READONLY\r\nSET a 1\r\nGET a\r\n", 1);
     let [(id, Request::Propose(_))] = &first[..] else {
         panic!("expected only the write, found {first:?}");
     };
-    door.front.answer(*id, Ok(kept(Reply::OK)));
+    port.front.answer(*id, Ok(kept(Reply::OK)));
     assert!(matches!(
-        door.take_requests()[..],
+        port.take_requests()[..],
         [(_, Request::QueryStale(..))]
     ));
 }
@@ -247,55 +247,55 @@ fn large() -> Answer<KvReply> {
 /// did not check it again. The client waited forever, and its connection was never closed.
 #[test]
 fn a_write_delayed_by_a_large_reply_is_executed() {
-    let mut door = Door::open();
-    let first = door.requests_for("SCAN 0\r\nSET x 1\r\n", 1);
-    door.front.answer(id_of(&first[0]), Ok(large()));
-    assert_eq!(asked(&door.take_requests()), "", "there is no capacity");
-    door.write_all();
-    assert!(door.front.has_work(), "the write can be executed");
-    assert_eq!(asked(&door.take_requests()), "Wx");
+    let mut port = TestPort::open();
+    let first = port.requests_for("SCAN 0\r\nSET x 1\r\n", 1);
+    port.front.answer(id_of(&first[0]), Ok(large()));
+    assert_eq!(asked(&port.take_requests()), "", "there is no capacity");
+    port.write_all();
+    assert!(port.front.has_work(), "the write can be executed");
+    assert_eq!(asked(&port.take_requests()), "Wx");
 }
 
 /// The same bug, where the last reply was not encoded because the output buffer was full.
 #[test]
 fn a_hello_delayed_by_large_replies_is_executed() {
-    let mut door = Door::open();
-    let first = door.requests_for("GET big\r\nGET big\r\nHELLO 3\r\nGET x\r\n", 2);
+    let mut port = TestPort::open();
+    let first = port.requests_for("GET big\r\nGET big\r\nHELLO 3\r\nGET x\r\n", 2);
     for request in &first {
-        door.front.answer(shown(request).0, Ok(large()));
+        port.front.answer(shown(request).0, Ok(large()));
     }
-    assert_eq!(asked(&door.take_requests()), "", "there is no capacity");
-    door.write_all();
-    assert!(door.front.has_work(), "HELLO can be executed");
-    assert_eq!(asked(&door.take_requests()), "Rx");
+    assert_eq!(asked(&port.take_requests()), "", "there is no capacity");
+    port.write_all();
+    assert!(port.front.has_work(), "HELLO can be executed");
+    assert_eq!(asked(&port.take_requests()), "Rx");
 }
 
 /// The end of a client that was noticed while the output buffer was full was not handled, and its connection stayed
 /// open.
 #[test]
 fn a_disconnect_noticed_with_a_full_buffer_closes_the_connection() {
-    let mut door = Door::open();
-    let asked = door.requests_for("GET big\r\nGET big\r\n", 2);
-    door.front.answer(shown(&asked[0]).0, Ok(large()));
-    door.disconnect();
-    door.write_all();
-    assert!(door.front.has_work(), "there is capacity to handle the end");
-    door.front.answer(shown(&asked[1]).0, Ok(large()));
-    assert!(door.take_requests().is_empty(), "nothing more was sent");
-    door.write_all();
-    assert!(door.take_requests().is_empty(), "nothing more was sent");
-    door.write_all();
-    assert!(door.front.connections.is_empty(), "the client is gone");
+    let mut port = TestPort::open();
+    let asked = port.requests_for("GET big\r\nGET big\r\n", 2);
+    port.front.answer(shown(&asked[0]).0, Ok(large()));
+    port.disconnect();
+    port.write_all();
+    assert!(port.front.has_work(), "there is capacity to handle the end");
+    port.front.answer(shown(&asked[1]).0, Ok(large()));
+    assert!(port.take_requests().is_empty(), "nothing more was sent");
+    port.write_all();
+    assert!(port.take_requests().is_empty(), "nothing more was sent");
+    port.write_all();
+    assert!(port.front.connections.is_empty(), "the client is gone");
 }
 
 #[test]
 fn commands_before_authentication_are_refused() {
-    let mut door = Door::with_access(Access {
+    let mut port = TestPort::with_access(Access {
         password: Password::new("sesame"),
         open_orders: true,
     });
     let long = "x".repeat(20_000);
-    let asked = door.requests_for(
+    let asked = port.requests_for(
         &format!(
             "get a\r\nraft.detach 1\r\ninfo\r\nhello 3\r\nauth wrong\r\nhello 3 auth nobody sesame\r\n\
              *2\r\n$4\r\necho\r\n$20000\r\n{long}\r\nauth sesame\r\nreset\r\nget b\r\n\
@@ -304,7 +304,7 @@ fn commands_before_authentication_are_refused() {
         1,
     );
     assert!(matches!(asked[..], [(_, Request::Query(..))]), "{asked:?}");
-    door.expect_starts([
+    port.expect_starts([
         "-NOAUTH ",
         "-NOAUTH ",
         "-NOAUTH ",
@@ -322,51 +322,51 @@ fn commands_before_authentication_are_refused() {
 /// Idle connections without a password used up the limit, so even the operator's requests were refused.
 #[test]
 fn unauthenticated_connections_make_room_for_new_ones() {
-    let mut door = Door::with_access(Access {
+    let mut port = TestPort::with_access(Access {
         password: Password::new("sesame"),
         open_orders: false,
     });
-    let address = door.front.listener.local_addr().unwrap();
+    let address = port.front.listener.local_addr().unwrap();
     let _others = [(); 2].map(|()| TcpStream::connect(address).unwrap());
-    while door.front.last_token < FRONT_TOKENS + 3 {
-        door.handle_events("three clients connect");
+    while port.front.last_token < FRONT_TOKENS + 3 {
+        port.handle_events("three clients connect");
     }
-    assert_eq!(door.front.connections.len(), 2);
-    assert_eq!(door.line(), "", "the first connection is closed");
+    assert_eq!(port.front.connections.len(), 2);
+    assert_eq!(port.line(), "", "the first connection is closed");
 }
 
 /// A quadratic comparison took seconds before the limit was checked.
 #[test]
 fn too_many_watched_keys_are_refused() {
-    let mut door = Door::open();
+    let mut port = TestPort::open();
     let keys = "k ".repeat(1_025);
     let commands = format!("watch {keys}\r\nmulti\r\nexec\r\nget a\r\n");
-    let asked = door.requests_for(&commands, 1);
+    let asked = port.requests_for(&commands, 1);
     assert!(matches!(asked[..], [(_, Request::Query(..))]), "{asked:?}");
-    door.expect_starts(["-ERR more than 1024 keys", "+OK", "-EXECABORT "]);
+    port.expect_starts(["-ERR more than 1024 keys", "+OK", "-EXECABORT "]);
 }
 
 /// redis-cli and ioredis ignore the refusal. Their commands reached database 0, and overwrote another application's data.
 #[test]
 fn commands_are_refused_while_another_database_is_selected() {
-    let mut door = Door::open();
+    let mut port = TestPort::open();
     let refused = "set a 1\r\nget a\r\nwatch a\r\nraft.stale get a\r\nraft.once 1.1 1 set a 1\r\n";
     let commands = format!(
         "select 1\r\n{refused}multi\r\nset a 1\r\nexec\r\nping\r\nselect 0\r\nmulti\r\nselect 1\r\nset a 1\r\nexec\r\nget b\r\n"
     );
-    let asked = door.requests_for(&commands, 1);
+    let asked = port.requests_for(&commands, 1);
     assert!(
         matches!(&asked[..], [(_, Request::Query(_, KvQuery::Get(key)))] if key == "b"),
         "{asked:?}"
     );
-    assert!(door.line().starts_with("-ERR DB index is out of range"));
-    door.expect_starts(
+    assert!(port.line().starts_with("-ERR DB index is out of range"));
+    port.expect_starts(
         refused
             .lines()
             .map(|_| "-ERR this connection selected database 1"),
     );
     let (aborted, refused) = ("-EXECABORT ", "-ERR DB index");
-    door.expect_starts([
+    port.expect_starts([
         "+OK",
         "-ERR this ",
         aborted,
@@ -382,32 +382,32 @@ fn commands_are_refused_while_another_database_is_selected() {
 /// The replies of such clients stayed in memory for as long as their connections existed.
 #[test]
 fn clients_that_never_read_are_disconnected_with_an_error() {
-    let mut door = Door::open();
-    let first = door.requests_for("GET big\r\n", 1);
+    let mut port = TestPort::open();
+    let first = port.requests_for("GET big\r\n", 1);
     let value = vec![b'x'; 32 << 20].into();
-    door.front
+    port.front
         .answer(shown(&first[0]).0, Ok(kept(Reply::Bulk(value))));
-    door.front.flush(door.poll.registry());
-    let deadline = door.front.next_deadline().expect("the server checks again");
-    assert!(door.front.due.budget.share() < MEMORY);
-    let wait = |door: &mut Door, seconds: u64| {
-        door.front.due.now = deadline + Span::from_millis(seconds * 1_000);
-        door.front.flush(door.poll.registry());
+    port.front.flush(port.poll.registry());
+    let deadline = port.front.next_deadline().expect("the server checks again");
+    assert!(port.front.due.budget.share() < MEMORY);
+    let wait = |port: &mut TestPort, seconds: u64| {
+        port.front.due.now = deadline + Span::from_millis(seconds * 1_000);
+        port.front.flush(port.poll.registry());
     };
-    wait(&mut door, 60);
-    assert!(!door.front.connections.values().any(Connection::is_gone));
-    wait(&mut door, 120);
-    assert!(door.front.connections.values().all(Connection::is_gone));
+    wait(&mut port, 60);
+    assert!(!port.front.connections.values().any(Connection::is_gone));
+    wait(&mut port, 120);
+    assert!(port.front.connections.values().all(Connection::is_gone));
     // The client reads after all: it receives the value, then the reason.
-    let mut client = door.client.get_ref().try_clone().unwrap();
+    let mut client = port.client.get_ref().try_clone().unwrap();
     let read = std::thread::scope(|scope| {
         let reader = scope.spawn(|| {
             let mut read = Vec::new();
             client.read_to_end(&mut read).map(|_| read)
         });
-        while !door.front.connections.values().any(|it| it.bytes() == 0) {
-            door.handle_events("the socket is writable");
-            door.front.flush(door.poll.registry());
+        while !port.front.connections.values().any(|it| it.bytes() == 0) {
+            port.handle_events("the socket is writable");
+            port.front.flush(port.poll.registry());
         }
         reader.join().unwrap().unwrap()
     });
@@ -416,7 +416,7 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
         end.contains("\r\n-UNKNOWN the replies were not read for too long"),
         "{end}"
     );
-    assert_eq!(door.front.due.budget.share(), MEMORY);
+    assert_eq!(port.front.due.budget.share(), MEMORY);
 }
 
 /// Returns the request as text: `R` for a read, `W` for a write, `L` for a read in the log, each with its key.
@@ -448,26 +448,26 @@ fn asked(requests: &[(RequestId, Request<KvStore>)]) -> String {
 /// Alternating reads and writes waited for each other, which made them 13 times slower than grouped ones.
 #[test]
 fn reads_between_writes_go_through_the_log_in_order() {
-    let mut door = Door::open();
+    let mut port = TestPort::open();
     let commands = "get a\r\nset b 1\r\nget c\r\nget d\r\nset e 1\r\nget f\r\n";
-    let first = door.requests_for(commands, 6);
+    let first = port.requests_for(commands, 6);
     assert_eq!(asked(&first), "La Wb Lc Ld We Lf");
     for (place, request) in first.iter().enumerate().rev() {
         let reply = match short(request).starts_with('L') {
             true => Reply::Array(vec![Reply::number(place)]),
             false => Reply::OK,
         };
-        door.reply(request, reply);
+        port.reply(request, reply);
     }
-    door.expect_lines([":0", "+OK", ":2", ":3", "+OK", ":5"]);
+    port.expect_lines([":0", "+OK", ":2", ":3", "+OK", ":5"]);
     // Without a write, a read needs no log entry, and a later write must not overtake it.
-    let alone = door.requests_for("get a\r\n", 1);
+    let alone = port.requests_for("get a\r\n", 1);
     assert_eq!(asked(&alone), "Ra");
-    door.client.get_mut().write_all(b"set a 1\r\n").unwrap();
-    door.handle_events("the write arrives");
-    assert_eq!(asked(&door.take_requests()), "");
-    door.reply(&alone[0], Reply::Null);
-    assert_eq!(asked(&door.take_requests()), "Wa");
+    port.client.get_mut().write_all(b"set a 1\r\n").unwrap();
+    port.handle_events("the write arrives");
+    assert_eq!(asked(&port.take_requests()), "");
+    port.reply(&alone[0], Reply::Null);
+    assert_eq!(asked(&port.take_requests()), "Wa");
 }
 
 /// With a full disk or without a leader, a read must not fail only because a write was refused before it.
@@ -478,20 +478,20 @@ fn reads_that_fail_in_the_log_are_retried_without_it() {
             Rejection::StorageFull,
         )))
     };
-    let mut door = Door::open();
-    let first = door.requests_for("set a 1\r\nget b\r\nset c 1\r\nget d\r\n", 4);
+    let mut port = TestPort::open();
+    let first = port.requests_for("set a 1\r\nget b\r\nset c 1\r\nget d\r\n", 4);
     assert_eq!(asked(&first), "Wa Lb Wc Ld");
     for request in &first {
-        assert_eq!(asked(&door.take_requests()), "", "requests are pending");
-        door.front.answer(id_of(request), refused());
+        assert_eq!(asked(&port.take_requests()), "", "requests are pending");
+        port.front.answer(id_of(request), refused());
     }
-    let again = door.take_requests();
+    let again = port.take_requests();
     assert_eq!(asked(&again), "Rb Rd");
     for request in &again {
-        door.reply(request, Reply::Integer(1));
+        port.reply(request, Reply::Integer(1));
     }
-    door.expect_starts(["-MISCONF ", ":1", "-MISCONF ", ":1"]);
-    let second = door.requests_for("set a 1\r\nget b\r\nset c 1\r\nget d\r\n", 4);
+    port.expect_starts(["-MISCONF ", ":1", "-MISCONF ", ":1"]);
+    let second = port.requests_for("set a 1\r\nget b\r\nset c 1\r\nget d\r\n", 4);
     for (place, request) in second.iter().enumerate() {
         let unknown = Err(ClientError::Request(RequestError::Unknown));
         let reply = if place == 2 {
@@ -499,34 +499,34 @@ fn reads_that_fail_in_the_log_are_retried_without_it() {
         } else {
             unknown
         };
-        door.front.answer(id_of(request), reply);
+        port.front.answer(id_of(request), reply);
     }
-    let again = door.take_requests();
+    let again = port.take_requests();
     assert_eq!(asked(&again), "Rd");
-    door.reply(&again[0], Reply::Integer(1));
-    door.expect_starts(["-UNKNOWN ", "-UNKNOWN ", "+OK", ":1"]);
+    port.reply(&again[0], Reply::Integer(1));
+    port.expect_starts(["-UNKNOWN ", "-UNKNOWN ", "+OK", ":1"]);
 }
 
 #[test]
 fn clients_are_listed_and_killed_as_in_redis() {
-    let mut door = Door::open();
-    let address = door.front.listener.local_addr().unwrap();
+    let mut port = TestPort::open();
+    let address = port.front.listener.local_addr().unwrap();
     let mut other = TcpStream::connect(address).unwrap();
-    let from = door.client.get_ref().local_addr().unwrap();
+    let from = port.client.get_ref().local_addr().unwrap();
     other.write_all(b"client setname other\r\n").unwrap();
     let commands = "client setinfo lib-name redis-py\r\nclient setinfo lib-ver 5.1\r\nclient setinfo lib-ver 5\x01\r\n\
                     client no-touch on\r\nclient list\r\nclient kill id 77\r\nclient kill addr 1.2.3.4:5\r\n\
                     client kill 1.2.3.4:5\r\nclient info\r\nclient kill type normal\r\nget a\r\n";
-    let asked = door.requests_for(commands, 1);
+    let asked = port.requests_for(commands, 1);
     assert_eq!(short(&asked[0]), "Ra");
-    door.expect_starts(["+OK", "+OK", "-ERR lib-ver cannot contain", "+OK", "$"]);
-    let own = door.line();
+    port.expect_starts(["+OK", "+OK", "-ERR lib-ver cannot contain", "+OK", "$"]);
+    let own = port.line();
     let expected = format!("id=1 addr={from} laddr={address} name= age=0 idle=0 flags=N db=0 ");
     assert!(own.starts_with(&expected), "{own}, expected {expected}");
     let expected = "cmd=client|list user=default redir=-1 resp=2 lib-name=redis-py lib-ver=5.1";
     assert!(own.ends_with(expected), "{own}, expected {expected}");
     let rest: Vec<String> = (0..20)
-        .map(|_| door.line())
+        .map(|_| port.line())
         .take_while(|line| line != ":1")
         .collect();
     assert!(
@@ -542,27 +542,27 @@ fn clients_are_listed_and_killed_as_in_redis() {
 
 #[test]
 fn slow_commands_are_listed_with_client_and_shortened_values() {
-    let mut door = Door::open();
+    let mut port = TestPort::open();
     let long = "v".repeat(200);
-    let asked = door.requests_for(
+    let asked = port.requests_for(
         &format!("client setname app\r\nset k {long}\r\nget k\r\nset k 2\r\n"),
         3,
     );
-    door.front.slow.now = door.front.slow.now + Span::from_millis(99);
-    door.reply(&asked[1], Reply::Array(vec![Reply::Null]));
-    door.front.slow.now = door.front.slow.now + Span::from_millis(1);
+    port.front.slow.now = port.front.slow.now + Span::from_millis(99);
+    port.reply(&asked[1], Reply::Array(vec![Reply::Null]));
+    port.front.slow.now = port.front.slow.now + Span::from_millis(1);
     for request in [&asked[0], &asked[2]] {
-        door.reply(request, Reply::OK);
+        port.reply(request, Reply::OK);
     }
-    door.expect_lines(["+OK", "+OK", "$-1", "+OK"]);
-    let _ = door.requests_for("slowlog len\r\nslowlog get 1\r\nslowlog get -1\r\nslowlog reset\r\nslowlog len\r\necho end\r\nget x\r\n", 1);
-    assert_eq!(door.line(), ":2");
+    port.expect_lines(["+OK", "+OK", "$-1", "+OK"]);
+    let _ = port.requests_for("slowlog len\r\nslowlog get 1\r\nslowlog get -1\r\nslowlog reset\r\nslowlog len\r\necho end\r\nget x\r\n", 1);
+    assert_eq!(port.line(), ":2");
     let lines: Vec<String> = (0..60)
-        .map(|_| door.line())
+        .map(|_| port.line())
         .take_while(|line| line != "end")
         .collect();
     let all = lines.join(" ");
-    let from = door.client.get_ref().local_addr().unwrap();
+    let from = port.client.get_ref().local_addr().unwrap();
     assert!(all.starts_with("*1 *6 :1 :"), "{all}");
     assert!(all.ends_with("+OK :0 $3"), "{all}");
     assert!(

@@ -36,7 +36,7 @@ pub(super) fn to_time_of_day(after: Span) -> Option<u64> {
 
 /// The expiry of all keys that have one.
 #[derive(Debug, Default)]
-pub(super) struct Ends {
+pub(super) struct Expiries {
     /// The expiry by key, frozen with the store like the values. The time of day follows it if a client has named one.
     by_key: Shards,
     queue: DeadlineQueue<Box<[u8]>>,
@@ -69,7 +69,7 @@ fn put(by_key: &mut Shards, key: &[u8], deadline: Deadline, time_of_day: Option<
     by_key.set(hash(key), key, &[&number.to_le_bytes(), time_of_day]);
 }
 
-impl Ends {
+impl Expiries {
     /// Returns the number of keys that expire.
     pub(crate) fn len(&self) -> usize {
         self.by_key.len()
@@ -181,48 +181,48 @@ mod tests {
 
     #[test]
     fn a_lifetime_begins_at_the_next_clock_update() {
-        let mut ends = Ends::default();
-        assert_eq!(ends.next_deadline(), None);
-        ends.set(b"a", Span(5));
-        assert_eq!(ends.next_deadline(), Some(Span(0)));
-        assert_eq!(ends.left(b"a", Span(99)), Some(Span(5)));
-        assert!(ends.elapsed(Span(100)).is_empty());
-        assert_eq!(ends.next_deadline(), Some(Span(105)));
-        assert_eq!(ends.left(b"a", Span(103)), Some(Span(2)));
-        assert!(ends.elapsed(Span(104)).is_empty());
-        assert_eq!(keys(ends.elapsed(Span(105))), ["a"]);
-        assert_eq!(ends.next_deadline(), None);
+        let mut expiries = Expiries::default();
+        assert_eq!(expiries.next_deadline(), None);
+        expiries.set(b"a", Span(5));
+        assert_eq!(expiries.next_deadline(), Some(Span(0)));
+        assert_eq!(expiries.left(b"a", Span(99)), Some(Span(5)));
+        assert!(expiries.elapsed(Span(100)).is_empty());
+        assert_eq!(expiries.next_deadline(), Some(Span(105)));
+        assert_eq!(expiries.left(b"a", Span(103)), Some(Span(2)));
+        assert!(expiries.elapsed(Span(104)).is_empty());
+        assert_eq!(keys(expiries.elapsed(Span(105))), ["a"]);
+        assert_eq!(expiries.next_deadline(), None);
     }
 
     #[test]
     fn the_last_expiry_set_for_a_key_counts() {
-        let mut ends = Ends::default();
-        ends.set(b"a", Span(5));
-        ends.set(b"a", Span(7));
-        ends.set(b"b", Span(1));
-        assert!(ends.forget(b"b") && !ends.forget(b"b"));
-        assert!(ends.elapsed(Span(0)).is_empty());
-        ends.set(b"a", Span(9));
-        assert!(ends.elapsed(Span(8)).is_empty());
-        assert!(ends.elapsed(Span(16)).is_empty());
-        assert_eq!(keys(ends.elapsed(Span(17))), ["a"]);
+        let mut expiries = Expiries::default();
+        expiries.set(b"a", Span(5));
+        expiries.set(b"a", Span(7));
+        expiries.set(b"b", Span(1));
+        assert!(expiries.forget(b"b") && !expiries.forget(b"b"));
+        assert!(expiries.elapsed(Span(0)).is_empty());
+        expiries.set(b"a", Span(9));
+        assert!(expiries.elapsed(Span(8)).is_empty());
+        assert!(expiries.elapsed(Span(16)).is_empty());
+        assert_eq!(keys(expiries.elapsed(Span(17))), ["a"]);
     }
 
     #[test]
     fn a_time_of_day_is_kept_as_long_as_its_lifetime() {
-        let mut ends = Ends::default();
-        assert!(!ends.set_time_of_day(b"a", 7));
-        ends.set(b"a", Span(5));
-        assert!(ends.set_time_of_day(b"a", 7));
-        assert!(ends.elapsed(Span(100)).is_empty());
-        let (frozen, clock) = ends.freeze();
-        let mut ends = Ends::restored(frozen, clock);
+        let mut expiries = Expiries::default();
+        assert!(!expiries.set_time_of_day(b"a", 7));
+        expiries.set(b"a", Span(5));
+        assert!(expiries.set_time_of_day(b"a", 7));
+        assert!(expiries.elapsed(Span(100)).is_empty());
+        let (frozen, clock) = expiries.freeze();
+        let mut expiries = Expiries::restored(frozen, clock);
         assert_eq!(
-            (ends.time_of_day(b"a"), ends.left(b"a", Span(101))),
+            (expiries.time_of_day(b"a"), expiries.left(b"a", Span(101))),
             (Some(7), Some(Span(4)))
         );
-        ends.set(b"a", Span(9));
-        assert_eq!(ends.time_of_day(b"a"), None);
+        expiries.set(b"a", Span(9));
+        assert_eq!(expiries.time_of_day(b"a"), None);
     }
 
     #[test]
@@ -239,22 +239,22 @@ mod tests {
 
     quickcheck::quickcheck! {
         fn restored_expiries_behave_like_the_original(steps: Vec<(u8, u8)>) -> bool {
-            let (mut ends, mut clock) = (Ends::default(), 0);
+            let (mut expiries, mut clock) = (Expiries::default(), 0);
             for (key, step) in steps {
                 let key = [key % 8];
                 match step % 4 {
-                    0 => drop(ends.forget(&key)),
+                    0 => drop(expiries.forget(&key)),
                     1 => {
                         clock += u64::from(step / 4);
-                        let (frozen, at) = ends.freeze();
-                        let mut other = Ends::restored(frozen, at);
-                        assert_eq!(other.next_deadline(), ends.next_deadline());
-                        let (mut one, mut other) = (ends.elapsed(Span(clock)), other.elapsed(Span(clock)));
+                        let (frozen, at) = expiries.freeze();
+                        let mut other = Expiries::restored(frozen, at);
+                        assert_eq!(other.next_deadline(), expiries.next_deadline());
+                        let (mut one, mut other) = (expiries.elapsed(Span(clock)), other.elapsed(Span(clock)));
                         one.sort();
                         other.sort();
                         assert_eq!(one, other);
                     }
-                    _ => ends.set(&key, Span(u64::from(step))),
+                    _ => expiries.set(&key, Span(u64::from(step))),
                 }
             }
             true

@@ -12,7 +12,7 @@ use super::map::Shards;
 pub struct KvImage {
     pub(super) values: Shards,
     /// The expiry of keys, and the latest time of the clock.
-    pub(super) ends: (Shards, Span),
+    pub(super) expiries: (Shards, Span),
     pub(super) versions: Versions,
 }
 
@@ -20,9 +20,9 @@ impl Image for KvImage {
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
         write_pairs(&self.values, sink)?;
         self.versions.write(sink)?;
-        let (ends, clock) = &self.ends;
+        let (expiries, clock) = &self.expiries;
         sink.write(&clock.0.to_le_bytes())?;
-        write_pairs(ends, sink)
+        write_pairs(expiries, sink)
     }
 
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
@@ -33,7 +33,7 @@ impl Image for KvImage {
         let clock = Span(u64::from_le_bytes(clock));
         Ok(Self {
             values,
-            ends: (read_pairs(source)?, clock),
+            expiries: (read_pairs(source)?, clock),
             versions,
         })
     }

@@ -20,7 +20,7 @@ use raft_core::replica::{Applied, StateMachine};
 use raft_core::{EntryId, Index, Span};
 
 pub use self::command::{Condition, Expiry, KvCommand, KvQuery};
-use self::expiry::Ends;
+use self::expiry::Expiries;
 pub use self::image::KvImage;
 use self::key_versions::Versions;
 use self::map::Shards;
@@ -63,7 +63,7 @@ pub(super) const COMMANDS_VERSION: u32 = 1;
 #[derive(Debug, Default)]
 pub struct KvStore {
     values: Shards,
-    ends: Ends,
+    expiries: Expiries,
     versions: Versions,
     /// The index of the entry that is being applied.
     at: Index,
@@ -96,7 +96,7 @@ impl KvStore {
 
     /// Returns the number of keys that expire.
     pub(super) fn expiring(&self) -> usize {
-        self.ends.len()
+        self.expiries.len()
     }
 
     /// Returns the current value of a key.
@@ -132,24 +132,24 @@ impl KvStore {
             return;
         };
         to.put(key, pair.value());
-        if let Some(left) = self.ends.left(key, clock) {
-            to.ends.set(key, left);
+        if let Some(left) = self.expiries.left(key, clock) {
+            to.expiries.set(key, left);
         }
-        if let Some(millis) = self.ends.time_of_day(key) {
-            to.ends.set_time_of_day(key, millis);
+        if let Some(millis) = self.expiries.time_of_day(key) {
+            to.expiries.set_time_of_day(key, millis);
         }
     }
 
     /// Returns the time of day at which a key expires, in milliseconds since 1970, if a client has named it.
     pub(super) fn time_of_day(&self, key: &[u8]) -> Option<u64> {
-        self.ends.time_of_day(key)
+        self.expiries.time_of_day(key)
     }
 
     /// Returns a copy for programs that another thread runs. It shares the data, and no key expires in it.
     pub(super) fn frozen(&self) -> Self {
         Self {
             values: self.values.clone(),
-            ends: self.ends.frozen(),
+            expiries: self.expiries.frozen(),
             versions: self.versions.clone(),
             at: self.at,
             agreed: self.agreed,
@@ -205,7 +205,7 @@ impl KvStore {
 
     /// Sets a value, and removes the expiry of the key.
     fn replace(&mut self, key: &[u8], value: &[u8]) {
-        self.ends.forget(key);
+        self.expiries.forget(key);
         self.put(key, value);
     }
 
@@ -213,7 +213,7 @@ impl KvStore {
         let hash = hash(key);
         let taken = self.values.remove(hash, key)?;
         self.versions.set(hash, self.at);
-        self.ends.forget(key);
+        self.expiries.forget(key);
         Some(taken)
     }
 
@@ -252,9 +252,9 @@ impl KvStore {
         if takes_effect {
             self.put(key, value);
             match expiry {
-                Expiry::Never => drop(self.ends.forget(key)),
+                Expiry::Never => drop(self.expiries.forget(key)),
                 Expiry::Kept => {}
-                Expiry::After(span) => self.ends.set(key, span),
+                Expiry::After(span) => self.expiries.set(key, span),
             }
         }
         match (get, takes_effect) {
@@ -304,11 +304,11 @@ impl KvStore {
         // Before the agreement, all replicas take every number for a lifetime, as those of earlier programs do.
         let time_of_day = expiry::to_time_of_day(after).filter(|_| self.agreed > 0);
         let changes = if let Some(millis) = time_of_day {
-            self.ends.set_time_of_day(key, millis)
+            self.expiries.set_time_of_day(key, millis)
         } else {
             let present = self.get(key).is_some();
             if present {
-                self.ends.set(key, after);
+                self.expiries.set(key, after);
             }
             present
         };
@@ -324,7 +324,7 @@ impl KvStore {
         let removed = are_few.then(|| self.values.keys_from(0).map(|(hash, _)| hash));
         self.versions.set_all(self.at, removed);
         self.values.clear();
-        self.ends = Ends::default();
+        self.expiries = Expiries::default();
     }
 
     fn do_all(&mut self, watched: &Watched, steps: Vec<Step>) -> Reply {
@@ -348,7 +348,7 @@ impl KvStore {
                     self.execute(command)
                 }
                 Step::Read(_) if bytes > REPLY_BYTES_MAX => replies_too_large(),
-                Step::Read(query) => self.answer(&query, self.ends.clock()),
+                Step::Read(query) => self.answer(&query, self.expiries.clock()),
             };
             bytes += reply.bytes();
             if bytes > REPLY_BYTES_MAX {
@@ -403,7 +403,7 @@ impl KvStore {
             }
             KvCommand::Expire { key, after } => self.expire(&key, after),
             KvCommand::Persist(key) => {
-                let ended = self.ends.forget(&key);
+                let ended = self.expiries.forget(&key);
                 if ended {
                     self.versions.set(hash(&key), self.at);
                 }
@@ -418,7 +418,7 @@ impl KvStore {
         if self.get(key).is_none() {
             return Reply::Integer(-2);
         }
-        let left = self.ends.left(key, clock);
+        let left = self.expiries.left(key, clock);
         left.map_or(Reply::Integer(-1), |left| {
             Reply::number((left.0 + unit.0 / 2) / unit.0)
         })
@@ -528,12 +528,12 @@ impl StateMachine for KvStore {
     }
 
     fn next_deadline(&self) -> Option<Span> {
-        self.ends.next_deadline()
+        self.expiries.next_deadline()
     }
 
     fn elapsed(&mut self, id: EntryId, clock: Span) {
         self.at = id.index;
-        for key in self.ends.elapsed(clock) {
+        for key in self.expiries.elapsed(clock) {
             self.take(&key);
         }
     }
@@ -551,7 +551,7 @@ impl StateMachine for KvStore {
     fn image(&self) -> KvImage {
         KvImage {
             values: self.values.clone(),
-            ends: self.ends.freeze(),
+            expiries: self.expiries.freeze(),
             versions: self.versions.clone(),
         }
     }
@@ -563,8 +563,8 @@ impl StateMachine for KvStore {
 
     fn restore(&mut self, image: KvImage) {
         self.values = image.values;
-        let (ends, clock) = image.ends;
-        self.ends = Ends::restored(ends, clock);
+        let (expiries, clock) = image.expiries;
+        self.expiries = Expiries::restored(expiries, clock);
         self.versions = image.versions;
         // The replica reports the agreement that belongs to the image, if there is one.
         self.agreed = 0;
@@ -655,7 +655,7 @@ mod tests {
         assert_eq!(store.version_of(&KvCommand::FlushAll), 0);
 
         assert_eq!(store.execute(expire(7)), Reply::Integer(1));
-        let left = store.ends.left(b"key:0", Span(0));
+        let left = store.expiries.left(b"key:0", Span(0));
         assert_eq!(
             (left, store.time_of_day(b"key:0")),
             (Some(expiry::SPAN_MAX), None)
@@ -669,7 +669,7 @@ mod tests {
             1,
         );
         assert_eq!(store.execute(expire(7)), Reply::Integer(1));
-        assert_eq!(store.ends.left(b"key:0", Span(0)), left);
+        assert_eq!(store.expiries.left(b"key:0", Span(0)), left);
         assert_eq!(store.time_of_day(b"key:0"), Some(7));
         store.execute(KvCommand::Persist("key:0".into()));
         assert_eq!(store.execute(expire(7)), Reply::Integer(0));

@@ -90,7 +90,7 @@ fn after(outcome: &LogReadOutcome) -> Option<Index> {
 #[cfg(test)]
 mod tests {
     use raft_core::wal::WalOptions;
-    use raft_core::{EntryId, Payload, PersistId, Term};
+    use raft_core::{EntryId, NodeId, Payload, PersistId, Term};
 
     use super::*;
     use crate::storage::disk::memory::MemoryDisk;

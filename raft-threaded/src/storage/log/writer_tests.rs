@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use raft_core::wal::{RecoveryError, WalOptions};
 use raft_core::{
-    CompactLog, Configuration, Entry, EntryId, Index, Payload, Persist, SnapshotMark, SnapshotMeta,
-    Term,
+    CompactLog, Configuration, Entry, EntryId, Index, NodeId, Payload, Persist, SnapshotMark,
+    SnapshotMeta, Term,
 };
 
 use super::*;

@@ -16,7 +16,7 @@ const OUT_BYTES_MAX: usize = 64 << 10;
 const BACK_OFF_MIN: u64 = 50_000_000;
 const BACK_OFF_MAX: u64 = 1_000_000_000;
 /// The time limit for connecting, in nanoseconds.
-const OPENING_MAX: u64 = 3_000_000_000;
+const CONNECT_TIMEOUT_NANOS: u64 = 3_000_000_000;
 
 /// A request without an answer.
 #[derive(Clone, Copy, Debug)]
@@ -169,7 +169,7 @@ impl Connection {
                     Ok(stream)
                 });
                 match stream {
-                    Ok(stream) => self.state = State::Opening(stream, now + OPENING_MAX),
+                    Ok(stream) => self.state = State::Opening(stream, now + CONNECT_TIMEOUT_NANOS),
                     Err(_) => self.close(now),
                 }
             }

@@ -64,9 +64,9 @@ async fn load(
         let connection = connections[task % connections.len()].clone();
         tokio::task::spawn_local(Rc::clone(&shared).ask(plan.warm_up, task, connection));
     }
-    while let Some(patience) = shared.look(plan, &mut progress) {
+    while let Some(wait) = shared.look(plan, &mut progress) {
         // Wait for either the end of the tasks or the next check.
-        let _ = timeout(patience, shared.ended.notified()).await;
+        let _ = timeout(wait, shared.ended.notified()).await;
     }
     let state = &mut *shared.state.borrow_mut();
     let elapsed = plan.end.elapsed(plan.warm_up, state.last_answer);

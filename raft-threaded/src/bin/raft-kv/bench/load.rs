@@ -20,7 +20,7 @@ use super::requests::Requests;
 use super::schedule::{End, Schedule};
 use super::tally::Tally;
 use super::timer::Timer;
-use crate::request::{CONNECT_PATIENCE, show_password};
+use crate::request::{CONNECT_TIMEOUT, send_password};
 
 /// The size of the read buffer.
 const READ_BYTES: usize = 64 << 10;
@@ -80,10 +80,10 @@ impl Load {
         let mut found = plan.to.to_vec();
         for client in 0..plan.clients {
             let server = client % plan.to.len();
-            let stream = connect(&found[server], CONNECT_PATIENCE)
+            let stream = connect(&found[server], CONNECT_TIMEOUT)
                 .map_err(|error| no_connection(plan, client, &error))?;
             found[server] = stream.peer_addr()?.to_string();
-            show_password(&stream)?;
+            send_password(&stream)?;
             let connection = Connection::new(stream, Token(client), poll.registry())?;
             connections.push(connection);
         }
@@ -131,8 +131,8 @@ impl Load {
                 self.give_up(now);
                 break;
             }
-            let patience = self.patience(now)?;
-            match self.poll.poll(&mut events, patience) {
+            let timeout = self.timeout(now)?;
+            match self.poll.poll(&mut events, timeout) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 polled => polled?,
             }
@@ -173,20 +173,20 @@ impl Load {
     }
 
     /// Returns the timeout of the next poll.
-    fn patience(&mut self, now: u64) -> io::Result<Option<Duration>> {
+    fn timeout(&mut self, now: u64) -> io::Result<Option<Duration>> {
         let until = self.give_up_at().min(self.progress.next());
         let down = self.down.iter();
         let deadlines = down.filter_map(|client| self.connections[*client].deadline());
         let until = deadlines.fold(until, u64::min);
-        let patience = Duration::from_nanos(until.saturating_sub(now));
+        let timeout = Duration::from_nanos(until.saturating_sub(now));
         // If no connection can take a request, the next one waits for an answer, not for the timer.
         let due = self.schedule.next_due(now);
         let due = due.filter(|_| self.schedule.is_open() && !self.idle.is_empty());
         let Some(due) = due.filter(|due| *due < until) else {
-            return Ok(Some(patience));
+            return Ok(Some(timeout));
         };
         let sooner = self.timer.set(due, now)?;
-        Ok(Some(sooner.unwrap_or(patience)))
+        Ok(Some(sooner.unwrap_or(timeout)))
     }
 
     /// Sends the requests that are due, each on the next connection that can take one.

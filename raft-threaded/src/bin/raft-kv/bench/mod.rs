@@ -1,7 +1,6 @@
 //! `raft-kv bench`: measures throughput and latency of any server that speaks RESP, or of etcd.
 
 mod connection;
-mod course;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod load;
@@ -14,6 +13,7 @@ mod report;
 mod requests;
 mod schedule;
 mod tally;
+mod timeline;
 mod timer;
 
 use std::fs::File;

@@ -7,7 +7,7 @@ use crate::args::counted;
 
 const PAGE: &str = include_str!("page.html");
 /// The placeholder for the data in the template.
-const PLACE: &str = "/*LOAD*/";
+const PLACEHOLDER: &str = "/*LOAD*/";
 /// The number of points on the latency curve per halving of the remaining share of answers.
 const POINTS_EACH: u32 = 5;
 
@@ -18,8 +18,8 @@ pub(super) fn page(report: &Report<'_>) -> String {
     let latencies: Vec<Value> = points
         .map(|point| json!([point.quantile_iterated_to(), point.value_iterated_to()]))
         .collect();
-    let course: Vec<[u64; 3]> = tally
-        .course
+    let timeline: Vec<[u64; 3]> = tally
+        .timeline
         .slots()
         .iter()
         .map(|slot| [slot.answered, slot.errors, slot.slowest])
@@ -29,13 +29,13 @@ pub(super) fn page(report: &Report<'_>) -> String {
         "subtitle": subtitle(report),
         "rows": report.rows(),
         "latencies": latencies,
-        "width": tally.course.width(),
+        "width": tally.timeline.width(),
         "elapsed": report.elapsed,
-        "course": course,
+        "course": timeline,
     });
     // Escape `<`, so that no text can close the script element or open a comment.
     let data = data.to_string().replace('<', "\\u003c");
-    PAGE.replacen(PLACE, &data, 1)
+    PAGE.replacen(PLACEHOLDER, &data, 1)
 }
 
 /// Describes the parameters of the load.
@@ -72,7 +72,10 @@ mod tests {
                 page.matches("</script>").count(),
                 PAGE.matches("</script>").count()
             );
-            assert!(!page.contains("<!--") && !page.contains(PLACE), "{page}");
+            assert!(
+                !page.contains("<!--") && !page.contains(PLACEHOLDER),
+                "{page}"
+            );
             for fetched in ["src=", "href=\"http", "url(", "@import"] {
                 assert!(!page.contains(fetched), "{fetched}");
             }

@@ -10,7 +10,7 @@ pub(super) enum End {
 }
 
 /// The time limit for outstanding answers at the end; for a fixed number of requests, also between two answers.
-const PATIENCE: u64 = 10_000_000_000;
+const ANSWER_TIMEOUT: u64 = 10_000_000_000;
 
 impl End {
     /// Returns the time when the load is given up, given the time of the last answer.
@@ -19,7 +19,7 @@ impl End {
             Self::At(end) => end,
             Self::After(_) => last_answer.max(warm_up),
         };
-        since.saturating_add(PATIENCE)
+        since.saturating_add(ANSWER_TIMEOUT)
     }
 
     /// Returns the duration of the measured part, given the time of the last answer.

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 
-use super::course::{Course, Slot};
 use super::replies::Outcome;
 use super::requests::Kind;
+use super::timeline::{Slot, Timeline};
 
 /// The precision of latencies, in significant digits.
 const DIGITS: u8 = 3;
@@ -44,7 +44,7 @@ pub(super) struct Tally {
     pub(super) errors: BTreeMap<String, Errors>,
     /// Latencies of answered requests, and the latencies so far of unanswered ones.
     pub(super) latencies: Histogram<u64>,
-    pub(super) course: Course,
+    pub(super) timeline: Timeline,
 }
 
 impl Tally {
@@ -59,7 +59,7 @@ impl Tally {
             errors: BTreeMap::new(),
             latencies: Histogram::new_with_bounds(1, LATENCY_MAX, DIGITS)
                 .expect("the bounds of a histogram are in order"),
-            course: Course::new(),
+            timeline: Timeline::new(),
         }
     }
 
@@ -79,7 +79,7 @@ impl Tally {
             }
         }
         self.latencies.saturating_record(latency);
-        self.course.add(
+        self.timeline.add(
             at,
             Slot {
                 answered: 1,

@@ -7,7 +7,7 @@ use raft_core::wal::Chunk;
 use raft_threaded::resp::Reply;
 use raft_threaded::{restore_backup, save_backup};
 
-use crate::args::nodes::Place;
+use crate::args::nodes::NodeAddress;
 use crate::failure::Failure;
 use crate::request::target::Target;
 use crate::request::{CallError, ask, text};
@@ -43,7 +43,7 @@ pub(crate) struct Restore {
     data: PathBuf,
     /// The node, and the address at which its peers will reach it.
     #[arg(value_name = "ID=HOST:PORT")]
-    node: Place,
+    node: NodeAddress,
     /// The backup.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -54,10 +54,10 @@ pub(crate) fn backup(arguments: &Backup) -> Result<(), Failure> {
     // After this read, the node has applied every write that was acknowledged before it.
     let is_current = to.order(&["EXISTS".to_string(), String::new()]);
     let id = text(to.order(&["RAFT.SNAPSHOT".to_string()])?)?;
-    let (mut link, patience) = (to.connect()?, to.patience());
+    let (mut link, timeout) = (to.connect()?, to.timeout());
     save_backup(file, |offset| {
         let words = ["RAFT.SNAPSHOT", "READ", &id, &offset.to_string()].map(str::to_string);
-        Ok::<_, Failure>(part(&ask(&mut link, &words, patience)?)?)
+        Ok::<_, Failure>(part(&ask(&mut link, &words, timeout)?)?)
     })?;
     println!("{} has everything up to entry {id}", file.display());
     if let Err(error) = is_current {

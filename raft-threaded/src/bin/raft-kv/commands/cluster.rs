@@ -1,7 +1,7 @@
 //! Commands that change a running cluster. Any node of the cluster accepts them.
 
 use crate::args;
-use crate::args::nodes::{Place, Places, all, each_once};
+use crate::args::nodes::{NodeAddress, NodeAddresses, all, each_once};
 use crate::failure::Failure;
 use crate::request::target::Target;
 use crate::request::text;
@@ -32,7 +32,7 @@ pub(crate) struct Attach {
     to: Target,
     /// The nodes, each with the address at which it listens for peers; spaces or commas separate them.
     #[arg(value_name = "ID=HOST:PORT", required = true)]
-    nodes: Vec<Places>,
+    nodes: Vec<NodeAddresses>,
     /// Add the nodes as learners, which receive the log but do not vote, until `promote` makes them voters.
     #[arg(long)]
     learner: bool,
@@ -88,7 +88,7 @@ pub(crate) struct Move {
     to: Target,
     /// The node, and the new address at which its peers reach it.
     #[arg(value_name = "ID=HOST:PORT")]
-    place: Place,
+    place: NodeAddress,
     /// Skip the check that the node answers at the new address, because it will be started there later.
     #[arg(long)]
     force: bool,
@@ -194,7 +194,7 @@ fn change_role(verb: &str, arguments: Nodes, [one, several]: [&str; 2]) -> Resul
 }
 
 pub(crate) fn set_address(arguments: Move) -> Result<(), Failure> {
-    let Place { id, address } = arguments.place;
+    let NodeAddress { id, address } = arguments.place;
     let done = format!("peers reach node {id} at {address}");
     let mut order = words("RAFT.MOVE", [id.to_string(), address]);
     if arguments.force {

@@ -8,7 +8,7 @@ use raft_threaded::{Seat, StartError};
 
 use super::cluster::words;
 use crate::args::counted;
-use crate::args::nodes::{Place, Places, all};
+use crate::args::nodes::{NodeAddress, NodeAddresses, all};
 use crate::failure::{Failure, not_understood};
 use crate::request::target::Target;
 
@@ -42,7 +42,7 @@ pub(crate) struct Arguments {
     dir: PathBuf,
     /// The nodes, each with the address at which its peers reach it; spaces or commas separate them.
     #[arg(value_name = "ID=HOST:PORT", required = true)]
-    nodes: Vec<Places>,
+    nodes: Vec<NodeAddresses>,
     /// Present if an argument of it is given.
     #[command(flatten)]
     running: Option<Target>,
@@ -57,8 +57,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// Creates a cluster with a node that runs and waits.
-fn create_with(target: &Target, nodes: &[Place]) -> Result<(), Failure> {
-    let [Place { id, address }] = nodes else {
+fn create_with(target: &Target, nodes: &[NodeAddress]) -> Result<(), Failure> {
+    let [NodeAddress { id, address }] = nodes else {
         return Err(not_understood(format!(
             "--to creates a cluster with one node, found {}; add the others with `raft-kv attach`",
             nodes.len()
@@ -73,7 +73,7 @@ fn create_with(target: &Target, nodes: &[Place]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn create_folders(dir: &Path, nodes: &[Place]) -> Result<(), Failure> {
+fn create_folders(dir: &Path, nodes: &[NodeAddress]) -> Result<(), Failure> {
     let mut seats: Vec<Seat> = Vec::new();
     for node in nodes {
         seats.push(Seat {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::status::shown;
 use crate::args;
 use crate::failure::Failure;
-use crate::request::{STATUS_PATIENCE, ask_status};
+use crate::request::{STATUS_TIMEOUT, ask_status};
 
 /// Arguments of `members`.
 #[derive(Debug, clap::Args)]
@@ -29,8 +29,8 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let to = &arguments.to;
-    let json = ask_status(to, STATUS_PATIENCE)
-        .map_err(|error| format!("no members from {to}: {error}"))?;
+    let json =
+        ask_status(to, STATUS_TIMEOUT).map_err(|error| format!("no members from {to}: {error}"))?;
     let status: Value = serde_json::from_str(&json)?;
     let id = &status["id"];
     match status["standing"].as_str() {

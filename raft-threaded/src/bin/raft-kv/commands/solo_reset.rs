@@ -26,7 +26,7 @@ Examples:
   raft-kv solo --data node-1 --force --address db7:7101")]
 pub(crate) struct Solo {
     #[command(flatten)]
-    target: Left,
+    target: RunningOrStopped,
     /// Fail unless the node belongs to this cluster: `cluster_id` of `status --json`.
     #[arg(long, value_name = "CLUSTER", value_parser = args::cluster_id)]
     expect: Option<ClusterId>,
@@ -53,7 +53,7 @@ Examples:
   raft-kv reset --data node-4")]
 pub(crate) struct Reset {
     #[command(flatten)]
-    target: Left,
+    target: RunningOrStopped,
     /// Proceed although the node is a member according to its own log.
     #[arg(long)]
     force: bool,
@@ -61,7 +61,7 @@ pub(crate) struct Reset {
 
 /// The node to act on, running or stopped.
 #[derive(Debug, clap::Args)]
-struct Left {
+struct RunningOrStopped {
     #[command(flatten)]
     to: Target,
     /// The data folder of the node, instead of --to, if the node is stopped.

@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::args;
 use crate::clock::sleep;
 use crate::failure::Failure;
-use crate::request::{STATUS_PATIENCE, ask_status};
+use crate::request::{STATUS_TIMEOUT, ask_status};
 
 /// Arguments of `status`.
 #[derive(Debug, clap::Args)]
@@ -50,15 +50,15 @@ const ROWS: [(&str, &str); 15] = [
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let to = &arguments.to;
     let json =
-        ask_status(to, STATUS_PATIENCE).map_err(|error| format!("no status from {to}: {error}"))?;
+        ask_status(to, STATUS_TIMEOUT).map_err(|error| format!("no status from {to}: {error}"))?;
     if arguments.json {
         println!("{json}");
         return Ok(());
     }
     let mut status: Value = serde_json::from_str(&json)?;
     follow_up(&mut status, || {
-        sleep(BETWEEN_LOOKS);
-        serde_json::from_str(&ask_status(to, STATUS_PATIENCE).ok()?).ok()
+        sleep(RECHECK_INTERVAL);
+        serde_json::from_str(&ask_status(to, STATUS_TIMEOUT).ok()?).ok()
     });
     for (name, field) in ROWS {
         // A node that is not a member has no role; show its standing instead.
@@ -168,9 +168,9 @@ fn duration(seconds: u64) -> String {
 const SILENCE_MS: u64 = 2_000;
 
 /// How often to look whether the last entries have reached all members.
-const LOOKS: usize = 5;
+const RECHECKS: usize = 5;
 /// Time between these looks. Under load, entries are always on their way, and arrive within some syncs.
-const BETWEEN_LOOKS: Duration = Duration::from_millis(50);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 const CATCHING_UP: &str = "it is catching up";
 
@@ -181,7 +181,7 @@ const TOO_SLOW: &str = "falls further behind: its disk or the link to it is slow
 /// further behind.
 fn follow_up(status: &mut Value, mut look: impl FnMut() -> Option<Value>) {
     let mut latest = None;
-    for _ in 0..LOOKS {
+    for _ in 0..RECHECKS {
         if catching_up(status).next().is_none() {
             return;
         }

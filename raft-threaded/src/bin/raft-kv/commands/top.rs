@@ -14,9 +14,9 @@ use crate::failure::Failure;
 use crate::request::ask_status;
 
 /// The time limit for each node, short because a silent node delays the display of the others.
-const PATIENCE: Duration = Duration::from_millis(500);
+const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 /// The escape codes that clear the terminal.
-const AGAIN: &str = "\x1b[H\x1b[J";
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 /// Arguments of `top`.
 #[derive(Debug, clap::Args)]
@@ -41,48 +41,48 @@ pub(crate) struct Arguments {
 }
 
 /// The status of a node, or the reason why there is none.
-type Look = Result<Value, String>;
+type Sample = Result<Value, String>;
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let interval = Duration::from_secs(arguments.interval);
-    let mut before: Option<(Instant, Vec<Look>)> = None;
+    let mut before: Option<(Instant, Vec<Sample>)> = None;
     for time in 1.. {
         let at = now();
-        let looks = arguments.nodes.iter().map(|node| look(node));
-        let looks: Vec<Look> = looks.collect();
+        let samples = arguments.nodes.iter().map(|node| sample(node));
+        let samples: Vec<Sample> = samples.collect();
         let since = before.as_ref();
-        let since = since.map(|(then, looks)| (at.duration_since(*then), &looks[..]));
-        let table = table(&arguments.nodes, &looks, since);
+        let since = since.map(|(then, samples)| (at.duration_since(*then), &samples[..]));
+        let table = table(&arguments.nodes, &samples, since);
         if io::stdout().is_terminal() && arguments.times.is_none() {
-            print!("{AGAIN}");
+            print!("{CLEAR_SCREEN}");
         }
         let written = writeln!(io::stdout(), "{table}");
         if written.is_err() || arguments.times == Some(time) {
             break;
         }
-        before = Some((at, looks));
+        before = Some((at, samples));
         sleep(interval);
     }
     Ok(())
 }
 
-fn look(node: &str) -> Look {
-    let status = ask_status(node, PATIENCE).map_err(|error| error.to_string())?;
+fn sample(node: &str) -> Sample {
+    let status = ask_status(node, NODE_TIMEOUT).map_err(|error| error.to_string())?;
     serde_json::from_str(&status).map_err(|error| error.to_string())
 }
 
 /// Formats the table of nodes, with rates since the previous refresh.
-fn table(nodes: &[String], looks: &[Look], before: Option<(Duration, &[Look])>) -> String {
+fn table(nodes: &[String], samples: &[Sample], before: Option<(Duration, &[Sample])>) -> String {
     let number = |status: &Value, field: &str| status[field].as_u64().unwrap_or_default();
-    let known = looks.iter().filter_map(|look| look.as_ref().ok());
+    let known = samples.iter().filter_map(|sample| sample.as_ref().ok());
     let last = known.map(|status| number(status, "durable_index")).max();
     let width = nodes.iter().map(String::len).max().unwrap_or(0).max(7);
     let mut text = format!(
         "{:<width$}  {:>4}  {:<13}  {:>6}  {:>12}  {:>8}  {:>9}  {:>7}  {:>7}  DISK\n",
         "ADDRESS", "ID", "ROLE", "TERM", "COMMIT", "BEHIND", "COMMITS/S", "SYNC MS", "PENDING"
     );
-    for (place, (node, look)) in nodes.iter().zip(looks).enumerate() {
-        let status = match look {
+    for (place, (node, sample)) in nodes.iter().zip(samples).enumerate() {
+        let status = match sample {
             Ok(status) => status,
             Err(error) => {
                 let _ = writeln!(text, "{node:<width$}  {error}");
@@ -96,8 +96,8 @@ fn table(nodes: &[String], looks: &[Look], before: Option<(Duration, &[Look])>) 
         };
         let role = format!("{role}{}", arrived(&status["receiving"]));
         let (mut commits, mut sync) = ("-".to_string(), "-".to_string());
-        if let Some((elapsed, looks)) = before
-            && let Some(Ok(then)) = looks.get(place)
+        if let Some((elapsed, samples)) = before
+            && let Some(Ok(then)) = samples.get(place)
             // The counters restart with the process.
             && then["process_id"] == status["process_id"]
         {
@@ -123,8 +123,8 @@ fn table(nodes: &[String], looks: &[Look], before: Option<(Duration, &[Look])>) 
             disk(status),
         );
     }
-    text.push_str(&strangers(nodes, looks));
-    let differences = looks.iter().flatten();
+    text.push_str(&cluster_warning(nodes, samples));
+    let differences = samples.iter().flatten();
     let differences = differences.filter_map(|status| status["divergence"]["text"].as_str());
     for difference in differences.collect::<BTreeSet<_>>() {
         text.push_str(difference);
@@ -140,10 +140,10 @@ fn is_learner(status: &Value) -> bool {
 
 /// Returns a warning if the nodes belong to several clusters, for example because `init` was run for a node that had lost
 /// its disk; empty otherwise.
-fn strangers(nodes: &[String], looks: &[Look]) -> String {
+fn cluster_warning(nodes: &[String], samples: &[Sample]) -> String {
     let mut clusters: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (node, look) in nodes.iter().zip(looks) {
-        if let Ok(status) = look
+    for (node, sample) in nodes.iter().zip(samples) {
+        if let Ok(status) = sample
             && status["standing"] == "member"
             && let Some(cluster) = status["cluster_id"].as_str()
         {
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn status(process: u64, commit: u64, syncs: u64, micros: u64) -> Look {
+    fn status(process: u64, commit: u64, syncs: u64, micros: u64) -> Sample {
         Ok(json!({
             "id": 1, "role": "leader", "standing": "member", "term": 3, "process_id": process,
             "commit_index": commit, "durable_index": commit, "log_syncs": syncs,
@@ -223,13 +223,13 @@ mod tests {
             Ok(json!({"cluster_id": cluster, "standing": standing}))
         };
         let warning = |last: &str, standing: &str| {
-            let looks = [
+            let samples = [
                 of("a", "member"),
                 of("a", "member"),
                 Err("no".to_string()),
                 of(last, standing),
             ];
-            strangers(&nodes, &looks)
+            cluster_warning(&nodes, &samples)
         };
         assert!(warning("b", "member").ends_with("their data: db1:6379 db2:6379 | db4:6379\n"));
         assert_eq!(

@@ -48,11 +48,11 @@ pub(crate) struct Arguments {
 }
 
 /// The minimum number of checks between two starts of a node, to prevent a busy loop of failing starts.
-const LOOKS_BETWEEN_STARTS: u32 = 10;
+const CHECKS_BETWEEN_STARTS: u32 = 10;
 /// The interval between checks of the nodes.
-const LOOK: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of checks during which a node may stop before it is killed.
-const STOP_LOOKS: u32 = 50;
+const STOP_CHECKS: u32 = 50;
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let dir = &arguments.dir;
@@ -203,7 +203,7 @@ impl Cluster {
     /// Prints changes until a signal arrives or no node is left.
     fn watch(&mut self, signals: &Receiver<i32>) -> Result<(), Failure> {
         loop {
-            match signals.recv_timeout(LOOK) {
+            match signals.recv_timeout(CHECK_INTERVAL) {
                 Ok(_) => {
                     println!("Stopping.");
                     return Ok(());
@@ -228,7 +228,7 @@ impl Cluster {
             let id = self.nodes[place].id;
             self.nodes[place].looks += 1;
             let Some(child) = &mut self.nodes[place].child else {
-                if self.restart && self.nodes[place].looks >= LOOKS_BETWEEN_STARTS {
+                if self.restart && self.nodes[place].looks >= CHECKS_BETWEEN_STARTS {
                     let child = self.start(id)?;
                     println!("node {id} started again, process {}", child.id());
                     self.nodes[place].child = Some(child);
@@ -256,7 +256,7 @@ impl Cluster {
         let found = (1..=self.layout.all())
             .filter_map(|node| {
                 let address = format!("127.0.0.1:{}", self.layout.client_port(node));
-                let json = ask_status(&address, LOOK).ok()?;
+                let json = ask_status(&address, CHECK_INTERVAL).ok()?;
                 let status: serde_json::Value = serde_json::from_str(&json).ok()?;
                 let leads = status["role"] == "leader";
                 leads.then(|| (status["id"].as_u64(), status["term"].as_u64()))
@@ -284,7 +284,7 @@ impl Cluster {
                 let _ = rustix::process::kill_process(process, rustix::process::Signal::TERM);
             }
         }
-        for _ in 0..STOP_LOOKS {
+        for _ in 0..STOP_CHECKS {
             let running = |node: &mut Node| {
                 let child = node.child.as_mut();
                 child.is_some_and(|child| matches!(child.try_wait(), Ok(None)))
@@ -292,7 +292,7 @@ impl Cluster {
             if !self.nodes.iter_mut().any(running) {
                 return;
             }
-            sleep(LOOK / 4);
+            sleep(CHECK_INTERVAL / 4);
         }
         for node in &mut self.nodes {
             if let Some(child) = &mut node.child {

@@ -323,13 +323,13 @@ impl Settings {
             node.snapshot_log_bytes = mib.saturating_mul(MIB);
         }
         // These timeouts cover a possible election, so they are at least as long as the election timeout.
-        for patience in [
+        for timeout in [
             &mut node.request_timeout,
             &mut node.disk_stall_timeout,
             &mut node.catch_up_timeout,
             &mut node.session_timeout,
         ] {
-            *patience = node.election_timeout.max(*patience);
+            *timeout = node.election_timeout.max(*timeout);
         }
         node.validate()
             .map_err(|error| not_understood(explain(&error)))?;

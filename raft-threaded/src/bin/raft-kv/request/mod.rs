@@ -15,9 +15,9 @@ use self::error_text::for_people;
 use super::args::environment::variable;
 
 /// The time limit for connecting.
-pub(super) const CONNECT_PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time limit for a status.
-pub(super) const STATUS_PATIENCE: Duration = Duration::from_secs(3);
+pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The errors of a connection that the other side closed.
 const ENDED: [ErrorKind; 4] = [
@@ -68,21 +68,17 @@ pub(super) const PASSWORD: &str = "REDISCLI_AUTH";
 /// The environment variable with the file of the authority's certificates, for nodes that encrypt.
 pub(super) const TLS_CA: &str = "RAFT_KV_TLS_CA";
 
-/// Sends a request to a node's client address, and waits for its reply up to `patience`.
-pub(super) fn call(
-    address: &str,
-    words: &[String],
-    patience: Duration,
-) -> Result<Reply, CallError> {
-    ask(&mut connect(address, patience)?, words, patience)
+/// Sends a request to a node's client address, and waits for its reply up to `timeout`.
+pub(super) fn call(address: &str, words: &[String], timeout: Duration) -> Result<Reply, CallError> {
+    ask(&mut connect(address, timeout)?, words, timeout)
 }
 
 /// Connects to a node's client address, for several requests.
-pub(super) fn connect(address: &str, patience: Duration) -> Result<Link, CallError> {
+pub(super) fn connect(address: &str, timeout: Duration) -> Result<Link, CallError> {
     let ca = variable(TLS_CA).map(PathBuf::from);
-    let connected = Link::connect(address, ca.as_deref(), CONNECT_PATIENCE.min(patience));
+    let connected = Link::connect(address, ca.as_deref(), CONNECT_TIMEOUT.min(timeout));
     let mut link = connected.map_err(CallError::NotAsked)?;
-    authenticate(|words| link.call(words, patience)).map_err(|error| match error {
+    authenticate(|words| link.call(words, timeout)).map_err(|error| match error {
         // The request itself was not sent.
         CallError::NotAnswered(error) => CallError::NotAsked(error),
         error @ (CallError::NotAsked(_) | CallError::Refused(_) | CallError::Nonsense(_)) => error,
@@ -90,13 +86,13 @@ pub(super) fn connect(address: &str, patience: Duration) -> Result<Link, CallErr
     Ok(link)
 }
 
-/// Sends a request on a connection, and waits for its reply up to `patience`.
+/// Sends a request on a connection, and waits for its reply up to `timeout`.
 pub(super) fn ask(
     link: &mut Link,
     words: &[String],
-    patience: Duration,
+    timeout: Duration,
 ) -> Result<Reply, CallError> {
-    answer(link.call(words, patience))
+    answer(link.call(words, timeout))
 }
 
 /// Sends `AUTH` with `call`, if there is a password.
@@ -112,11 +108,11 @@ fn authenticate(call: impl FnOnce(&[&[u8]]) -> Result<Reply, ReplyError>) -> Res
 }
 
 /// Sends the password, if there is one, on a connection whose replies are then parsed elsewhere.
-pub(super) fn show_password(mut stream: &TcpStream) -> Result<(), CallError> {
+pub(super) fn send_password(mut stream: &TcpStream) -> Result<(), CallError> {
     authenticate(|words| {
         let mut request = Vec::new();
         write_request(words, &mut request);
-        stream.set_read_timeout(Some(CONNECT_PATIENCE))?;
+        stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
         stream.write_all(&request)?;
         // The buffer holds no further bytes: this request is the only one so far.
         read_reply(&mut BufReader::new(stream))
@@ -124,8 +120,8 @@ pub(super) fn show_password(mut stream: &TcpStream) -> Result<(), CallError> {
 }
 
 /// Requests a node's status, which is JSON.
-pub(super) fn ask_status(address: &str, patience: Duration) -> Result<String, CallError> {
-    text(call(address, &["RAFT.STATUS".to_string()], patience)?)
+pub(super) fn ask_status(address: &str, timeout: Duration) -> Result<String, CallError> {
+    text(call(address, &["RAFT.STATUS".to_string()], timeout)?)
 }
 
 fn answer(reply: Result<Reply, ReplyError>) -> Result<Reply, CallError> {

@@ -6,7 +6,7 @@ use raft_threaded::resp::{Link, Reply};
 use serde_json::Value;
 
 use super::error_text::verb;
-use super::{CallError, STATUS_PATIENCE, ask_status, call, connect};
+use super::{CallError, STATUS_TIMEOUT, ask_status, call, connect};
 use crate::args;
 use crate::clock::{now, sleep};
 use crate::failure::Failure;
@@ -19,7 +19,7 @@ const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(200);
 /// The beginning of the error while another change of membership is in progress. That change may take hours.
 const OTHER_CHANGE: &str = "BUSY another membership change is in progress";
 /// Sockets do not accept a timeout of zero.
-const PATIENCE_MIN: Duration = Duration::from_millis(1);
+const SOCKET_TIMEOUT_MIN: Duration = Duration::from_millis(1);
 
 /// The node that receives the request.
 #[derive(Debug, clap::Args)]
@@ -87,19 +87,19 @@ impl Target {
 
     /// Connects to the node, for several requests.
     pub(crate) fn connect(&self) -> Result<Link, CallError> {
-        connect(&self.to, self.patience())
+        connect(&self.to, self.timeout())
     }
 
     /// Returns the time limit of a request.
-    pub(crate) const fn patience(&self) -> Duration {
+    pub(crate) const fn timeout(&self) -> Duration {
         Duration::from_secs(self.timeout)
     }
 
     /// Waits until the status of the node has this standing. While the node restarts, it has none.
     pub(crate) fn wait_for_standing(&self, standing: &str) -> Result<(), Failure> {
-        let end = now() + self.patience();
+        let end = now() + self.timeout();
         while now() < end {
-            let status = ask_status(&self.to, STATUS_PATIENCE).ok();
+            let status = ask_status(&self.to, STATUS_TIMEOUT).ok();
             let status = status.and_then(|json| serde_json::from_str::<Value>(&json).ok());
             if status.is_some_and(|status| status["standing"] == standing) {
                 return Ok(());
@@ -115,11 +115,11 @@ impl Target {
 
     /// Sends a request, and repeats it for a while if it had no effect and may soon succeed.
     fn ask(&self, words: &[String]) -> Result<Reply, CallError> {
-        let end = now() + self.patience();
+        let end = now() + self.timeout();
         let mut attempts = 0;
         loop {
             let left = end.saturating_duration_since(now());
-            let answer = call(&self.to, words, left.max(PATIENCE_MIN));
+            let answer = call(&self.to, words, left.max(SOCKET_TIMEOUT_MIN));
             attempts += 1;
             let time_left = now() + BETWEEN_ATTEMPTS < end;
             match answer {

@@ -10,7 +10,7 @@ use raft_core::Time;
 use crate::kv::parse::admin_words::number;
 use crate::kv::parse::table::{is, shown, syntax, wrong_arity};
 use crate::kv::port::connection::Connection;
-use crate::kv::port::connection::access::Standing;
+use crate::kv::port::connection::access::Permission;
 use crate::kv::resp::{Protocol, Reply};
 
 /// The library of a client, as it was sent with `CLIENT SETINFO`.
@@ -216,7 +216,7 @@ impl<'a> Filter<'a> {
             let is_it = |wanted: &Bytes| address.is_some_and(|it| *wanted == it.to_string());
             wanted.is_none_or(is_it)
         };
-        let is_user = connection.standing() != Standing::Nobody;
+        let is_user = connection.permission() != Permission::Unauthenticated;
         (self.includes_own || !is_own)
             && !self.is_other
             && self.id.is_none_or(|id| id == connection.id)

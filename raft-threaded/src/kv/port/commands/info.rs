@@ -7,7 +7,7 @@ use core::fmt::Write;
 use bytes::Bytes;
 use raft_core::{RoleKind, Span, Time};
 
-use super::Seen;
+use super::NodeView;
 use crate::base::clock;
 use crate::kv::parse::table::is;
 use crate::kv::resp::{REDIS_VERSION, Reply};
@@ -58,7 +58,7 @@ const SECTIONS: &[(&str, Section)] = &[
 ];
 
 /// Appends the fields of a section.
-type Section = fn(&mut Fields, &Seen<'_>, &ServerStatus);
+type Section = fn(&mut Fields, &NodeView<'_>, &ServerStatus);
 
 /// The lines of a reply.
 struct Fields(String);
@@ -71,8 +71,8 @@ impl Fields {
 }
 
 /// Returns the sections with these names; all if there are none. As in Redis, an unknown one is empty.
-pub(crate) fn info(names: &[Bytes], seen: &Seen<'_>) -> Reply {
-    let status = (seen.status)();
+pub(crate) fn info(names: &[Bytes], node: &NodeView<'_>) -> Reply {
+    let status = (node.status)();
     let every = ["all", "default", "everything"];
     let all = names.is_empty()
         || names
@@ -85,7 +85,7 @@ pub(crate) fn info(names: &[Bytes], seen: &Seen<'_>) -> Reply {
                 fields.0.push_str("\r\n");
             }
             let _ = write!(fields.0, "# {title}\r\n");
-            section(&mut fields, seen, &status);
+            section(&mut fields, node, &status);
         }
     }
     Reply::text(fields.0)
@@ -111,8 +111,8 @@ pub(super) fn role_reply(status: &ServerStatus) -> Reply {
     ])
 }
 
-fn server(fields: &mut Fields, seen: &Seen<'_>, status: &ServerStatus) {
-    let up = Span(clock::now().0.saturating_sub(seen.facts.started.0));
+fn server(fields: &mut Fields, node: &NodeView<'_>, status: &ServerStatus) {
+    let up = Span(clock::now().0.saturating_sub(node.facts.started.0));
     let seconds = up.0 / Span::from_millis(1_000).0;
     fields.add("redis_version", REDIS_VERSION);
     fields.add("server_name", "raft-kv");
@@ -125,43 +125,43 @@ fn server(fields: &mut Fields, seen: &Seen<'_>, status: &ServerStatus) {
     // 40 digits, as in Redis, which change with each start.
     let boot = status.boot & 0xffff_ffff;
     fields.add("run_id", format_args!("{}{boot:08x}", status.store_id));
-    fields.add("tcp_port", seen.facts.port);
+    fields.add("tcp_port", node.facts.port);
     fields.add("uptime_in_seconds", seconds);
     fields.add("uptime_in_days", seconds / 86_400);
 }
 
-fn clients(fields: &mut Fields, seen: &Seen<'_>, _status: &ServerStatus) {
-    fields.add("connected_clients", seen.clients);
+fn clients(fields: &mut Fields, node: &NodeView<'_>, _status: &ServerStatus) {
+    fields.add("connected_clients", node.clients);
 }
 
-fn memory(fields: &mut Fields, seen: &Seen<'_>, _status: &ServerStatus) {
+fn memory(fields: &mut Fields, node: &NodeView<'_>, _status: &ServerStatus) {
     if let Some(bytes) = process::memory_bytes() {
         // The allocator's own count is not known.
         fields.add("used_memory", bytes);
         fields.add("used_memory_human", format_args!("{}M", bytes >> 20));
         fields.add("used_memory_rss", bytes);
     }
-    fields.add("number_of_cached_scripts", seen.scripts);
+    fields.add("number_of_cached_scripts", node.scripts);
     fields.add("maxmemory", 0);
     fields.add("maxmemory_policy", "noeviction");
 }
 
-fn persistence(fields: &mut Fields, _seen: &Seen<'_>, _status: &ServerStatus) {
+fn persistence(fields: &mut Fields, _node: &NodeView<'_>, _status: &ServerStatus) {
     // A node accepts clients only when it has its data.
     fields.add("loading", 0);
     fields.add("aof_enabled", 1);
 }
 
-fn stats(fields: &mut Fields, seen: &Seen<'_>, _status: &ServerStatus) {
-    fields.add("total_commands_processed", seen.commands);
+fn stats(fields: &mut Fields, node: &NodeView<'_>, _status: &ServerStatus) {
+    fields.add("total_commands_processed", node.commands);
 }
 
-fn replication(fields: &mut Fields, _seen: &Seen<'_>, status: &ServerStatus) {
+fn replication(fields: &mut Fields, _node: &NodeView<'_>, status: &ServerStatus) {
     fields.add("role", role(status));
     fields.add("master_repl_offset", status.commit_index);
 }
 
-fn cpu(fields: &mut Fields, _seen: &Seen<'_>, _status: &ServerStatus) {
+fn cpu(fields: &mut Fields, _node: &NodeView<'_>, _status: &ServerStatus) {
     if let Some((user, system)) = process::cpu_times() {
         for (name, time) in [("used_cpu_sys", system), ("used_cpu_user", user)] {
             let (seconds, rest) = (time.as_secs(), time.subsec_micros());
@@ -170,19 +170,19 @@ fn cpu(fields: &mut Fields, _seen: &Seen<'_>, _status: &ServerStatus) {
     }
 }
 
-fn cluster(fields: &mut Fields, _seen: &Seen<'_>, _status: &ServerStatus) {
+fn cluster(fields: &mut Fields, _node: &NodeView<'_>, _status: &ServerStatus) {
     // Redis Cluster divides keys among nodes.
     fields.add("cluster_enabled", 0);
 }
 
-fn keyspace(fields: &mut Fields, seen: &Seen<'_>, _status: &ServerStatus) {
-    let (keys, expiring) = (seen.facts.keys, seen.facts.expiring);
+fn keyspace(fields: &mut Fields, node: &NodeView<'_>, _status: &ServerStatus) {
+    let (keys, expiring) = (node.facts.keys, node.facts.expiring);
     if keys > 0 {
         fields.add("db0", format_args!("keys={keys},expires={expiring}"));
     }
 }
 
-fn raft(fields: &mut Fields, _seen: &Seen<'_>, status: &ServerStatus) {
+fn raft(fields: &mut Fields, _node: &NodeView<'_>, status: &ServerStatus) {
     let leader = status.leader.map(|id| id.to_string());
     fields.add("raft_node_id", status.id);
     fields.add("raft_cluster_id", &status.cluster_id);

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use self::info::{Facts, RAFT_KV_VERSION};
 use self::introspection::{config, describe};
 use super::connection::Connection;
-use super::connection::access::{Access, Standing};
+use super::connection::access::{Access, Permission};
 use crate::kv::compute::commands;
 use crate::kv::parse::table::{self, is, shown};
 use crate::kv::parse::{Local, admin};
@@ -21,7 +21,7 @@ use crate::kv::resp::{Protocol, REDIS_VERSION, Reply};
 use crate::types::status::ServerStatus;
 
 /// The state of the node and its clients that replies need.
-pub(crate) struct Seen<'a> {
+pub(crate) struct NodeView<'a> {
     pub(crate) access: &'a Access,
     pub(crate) clients: usize,
     pub(crate) commands: u64,
@@ -32,19 +32,19 @@ pub(crate) struct Seen<'a> {
 }
 
 /// Executes a local command.
-pub(crate) fn answer(local: &Local, connection: &mut Connection, seen: &Seen<'_>) -> Reply {
+pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView<'_>) -> Reply {
     match local {
         Local::Ping(None) => Reply::Simple("PONG"),
         Local::Ping(Some(message)) | Local::Echo(message) => Reply::Bulk(message.clone()),
-        Local::Hello(arguments) => hello(arguments, connection, seen.access),
-        Local::Auth(arguments) => auth(arguments, connection, seen.access),
+        Local::Hello(arguments) => hello(arguments, connection, node.access),
+        Local::Auth(arguments) => auth(arguments, connection, node.access),
         Local::Select(database) => connection.database.select(*database),
         Local::Quit => {
             connection.closing = true;
             Reply::OK
         }
         Local::Reset => {
-            connection.reset(seen.access);
+            connection.reset(node.access);
             Reply::Simple("RESET")
         }
         Local::Command(arguments) => describe(arguments),
@@ -62,10 +62,10 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, seen: &Seen<'_>
         Local::Discard => connection.transaction.discard(),
         Local::Unwatch => connection.transaction.forget_watched(),
         Local::Time => commands::time(),
-        Local::Info(sections) => info::info(sections, seen),
-        Local::Role => info::role_reply(&(seen.status)()),
-        Local::RaftMembers => admin::members(&(seen.status)()),
-        Local::RaftStatus => match serde_json::to_string(&(seen.status)()) {
+        Local::Info(sections) => info::info(sections, node),
+        Local::Role => info::role_reply(&(node.status)()),
+        Local::RaftMembers => admin::members(&(node.status)()),
+        Local::RaftStatus => match serde_json::to_string(&(node.status)()) {
             Ok(json) => Reply::text(json),
             Err(error) => Reply::Error(format!("ERR {error}")),
         },
@@ -73,15 +73,15 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, seen: &Seen<'_>
 }
 
 fn auth(arguments: &[Bytes], connection: &mut Connection, access: &Access) -> Reply {
-    let standing = connection.standing();
+    let permission = connection.permission();
     let shown = match arguments {
-        [password] => access.show(None, password, standing),
-        [name, password] => access.show(Some(name), password, standing),
+        [password] => access.authenticate(None, password, permission),
+        [name, password] => access.authenticate(Some(name), password, permission),
         _ => Err(table::syntax()),
     };
     match shown.inspect_err(|error| connection.complaint = wrong_password(error)) {
-        Ok(standing) => {
-            connection.stands(standing);
+        Ok(permission) => {
+            connection.set_permission(permission);
             Reply::OK
         }
         Err(error) => Reply::Error(error),
@@ -102,14 +102,14 @@ fn hello(arguments: &[Bytes], connection: &mut Connection, access: &Access) -> R
         Some(b"3") => Protocol::Resp3,
         Some(_) => return Reply::Error("NOPROTO unsupported protocol version".to_string()),
     };
-    let (mut standing, mut new_name) = (connection.standing(), None);
+    let (mut permission, mut new_name) = (connection.permission(), None);
     while let Some(option) = rest.next() {
         match (rest.next(), is(option, "AUTH")) {
             (Some(name), true) => match rest
                 .next()
-                .map(|password| access.show(Some(name), password, standing))
+                .map(|password| access.authenticate(Some(name), password, permission))
             {
-                Some(Ok(shown)) => standing = shown,
+                Some(Ok(shown)) => permission = shown,
                 Some(Err(error)) => {
                     connection.complaint = wrong_password(&error);
                     return Reply::Error(error);
@@ -120,7 +120,7 @@ fn hello(arguments: &[Bytes], connection: &mut Connection, access: &Access) -> R
             _ => return Reply::Error("ERR syntax error in HELLO".to_string()),
         }
     }
-    if standing == Standing::Nobody {
+    if permission == Permission::Unauthenticated {
         return Reply::Error(
             "NOAUTH send the password first: HELLO 3 AUTH default <password>".to_string(),
         );
@@ -128,7 +128,7 @@ fn hello(arguments: &[Bytes], connection: &mut Connection, access: &Access) -> R
     if let Some(Err(error)) = new_name.map(|name| set_name(name, connection)) {
         return Reply::Error(error);
     }
-    connection.stands(standing);
+    connection.set_permission(permission);
     connection.protocol = protocol;
     let version = if protocol == Protocol::Resp3 { 3 } else { 2 };
     let fields = [

@@ -71,7 +71,7 @@ impl Waits {
         self.0.retain(|token, waiting| {
             let begun = *waiting.begun.get_or_insert_with(|| Begun {
                 committed: progress.committed,
-                deadline: waiting.wait.patience.map(|patience| now + patience),
+                deadline: waiting.wait.timeout.map(|timeout| now + timeout),
             });
             let (found, is_enough) = match waiting.wait.until {
                 Until::Replicas(wanted) => {
@@ -145,8 +145,8 @@ mod tests {
     /// Returns what a wait with this timeout replies at each of the given times.
     fn answers(until: Until, millis: u64, moments: &[(u64, Progress)]) -> Vec<Option<u64>> {
         let mut waits = Waits::default();
-        let patience = (millis > 0).then(|| Span::from_millis(millis));
-        let wait = Wait { until, patience };
+        let timeout = (millis > 0).then(|| Span::from_millis(millis));
+        let wait = Wait { until, timeout };
         waits.begin(Token(7), Slot::default(), wait);
         let over = moments.iter().map(|(at, progress)| {
             let now = Time(0) + Span::from_millis(*at);
@@ -201,8 +201,8 @@ mod tests {
     fn waits_of_disconnected_clients_end() {
         let mut waits = Waits::default();
         let until = Until::Replicas(9);
-        let patience = None;
-        waits.begin(Token(7), Slot::default(), Wait { until, patience });
+        let timeout = None;
+        waits.begin(Token(7), Slot::default(), Wait { until, timeout });
         let progress = leader(5, &[5, 5]);
         assert_eq!(waits.over(Time(0), &progress, |_| false), []);
         let over = waits.over(Time(0), &progress, |token| token == Token(7));

@@ -25,11 +25,11 @@ pub struct Access {
 
 /// The permissions of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum Permission {
     /// The client has not sent the required password.
-    Nobody,
+    Unauthenticated,
     /// The client is on another machine, and no password is configured: it may do everything but change the cluster.
-    Far,
+    Remote,
     /// The client may do everything.
     Trusted,
 }
@@ -44,43 +44,43 @@ const LIMITS: Limits = Limits {
 
 impl Access {
     /// Returns the initial permissions of a client on this machine or another one.
-    pub(crate) const fn at_first(&self, is_near: bool) -> Standing {
+    pub(crate) const fn initial_permission(&self, is_local: bool) -> Permission {
         if self.password.is_some() {
-            Standing::Nobody
-        } else if is_near || self.open_orders {
-            Standing::Trusted
+            Permission::Unauthenticated
+        } else if is_local || self.open_orders {
+            Permission::Trusted
         } else {
-            Standing::Far
+            Permission::Remote
         }
     }
 
     /// Checks a password, and a user name if there is one; returns the new permissions of the client. As in Redis, the
     /// only user is `default`, which any password fits if none is configured.
-    pub(crate) fn show(
+    pub(crate) fn authenticate(
         &self,
         name: Option<&[u8]>,
         password: &[u8],
-        standing: Standing,
-    ) -> Result<Standing, String> {
+        permission: Permission,
+    ) -> Result<Permission, String> {
         let is_user = name.is_none_or(|name| name == b"default");
         match (&self.password, name) {
             (None, None) => Err(format!(
                 "{NOT_ASKED} <password> called without any password configured for the default user. Are you sure your \
                  configuration is correct?"
             )),
-            (None, Some(_)) if is_user => Ok(standing),
-            (Some(expected), _) if expected.is(password) && is_user => Ok(Standing::Trusted),
+            (None, Some(_)) if is_user => Ok(permission),
+            (Some(expected), _) if expected.is(password) && is_user => Ok(Permission::Trusted),
             _ => Err("WRONGPASS invalid username-password pair or user is disabled.".to_string()),
         }
     }
 }
 
-impl Standing {
+impl Permission {
     /// Returns the limits for the client's requests.
     pub(crate) const fn limits(self, of_all: Limits) -> Limits {
         match self {
-            Self::Nobody => LIMITS,
-            Self::Far | Self::Trusted => of_all,
+            Self::Unauthenticated => LIMITS,
+            Self::Remote | Self::Trusted => of_all,
         }
     }
 
@@ -91,14 +91,14 @@ impl Standing {
             | (_, Parsed::Local(Local::Auth(_) | Local::Hello(_) | Local::Quit | Local::Reset)) => {
                 Ok(())
             }
-            (Self::Nobody, _) => Err("NOAUTH Authentication required.".to_string()),
-            (Self::Far, Parsed::Admin(_)) => Err(
+            (Self::Unauthenticated, _) => Err("NOAUTH Authentication required.".to_string()),
+            (Self::Remote, Parsed::Admin(_)) => Err(
                 "DENIED changes and backups of the cluster from other machines need a password: start the node with \
                  --require-pass-file, or with --open-orders if everybody who can connect may change the cluster; or run \
                  the command on the node's machine"
                     .to_string(),
             ),
-            (Self::Far, _) => Ok(()),
+            (Self::Remote, _) => Ok(()),
         }
     }
 }
@@ -168,7 +168,10 @@ mod tests {
     #[test]
     fn without_a_password_only_local_clients_change_the_cluster() {
         let open = Access::default();
-        let (near, far) = (open.at_first(true), open.at_first(false));
+        let (near, far) = (
+            open.initial_permission(true),
+            open.initial_permission(false),
+        );
         let [detach, set] = ["raft.detach 3", "set a 1"].map(|text| parse_text(text).unwrap());
         assert_eq!(near.check(&detach), Ok(()));
         assert!(far.check(&detach).unwrap_err().starts_with("DENIED "));
@@ -177,6 +180,6 @@ mod tests {
             open_orders: true,
             ..open
         };
-        assert_eq!(trusting.at_first(false).check(&detach), Ok(()));
+        assert_eq!(trusting.initial_permission(false).check(&detach), Ok(()));
     }
 }

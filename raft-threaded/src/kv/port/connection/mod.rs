@@ -16,7 +16,7 @@ use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
 use raft_core::{RequestId, Time};
 
-use self::access::{Access, Database, Standing};
+use self::access::{Access, Database, Permission};
 use self::logged_reads::Effect;
 use self::output::Output;
 use self::reply_order::Replies;
@@ -70,7 +70,7 @@ pub(crate) struct Connection {
     last_command: Vec<u8>,
     /// When the client connected.
     pub(crate) since: Time,
-    standing: Standing,
+    permission: Permission,
     limits: Limits,
     /// The consistency of reads.
     pub(crate) reads: Reads,
@@ -151,7 +151,7 @@ impl Waiting {
 }
 
 /// Returns whether a client is on this machine, of which it may use any address.
-pub(super) fn is_near(from: SocketAddr, socket: &TcpStream) -> bool {
+pub(super) fn is_local(from: SocketAddr, socket: &TcpStream) -> bool {
     from.ip().to_canonical().is_loopback()
         || socket.local_addr().is_ok_and(|own| own.ip() == from.ip())
 }
@@ -162,7 +162,7 @@ impl Connection {
         stream: Wire<TcpStream>,
         from: SocketAddr,
         limits: Limits,
-        standing: Standing,
+        permission: Permission,
         now: Time,
     ) -> Self {
         Self {
@@ -170,7 +170,7 @@ impl Connection {
             stream,
             from,
             input: BytesMut::new(),
-            parser: Parser::new(standing.limits(limits)),
+            parser: Parser::new(permission.limits(limits)),
             partial: 0,
             output: Output::default(),
             protocol: Protocol::Resp2,
@@ -178,7 +178,7 @@ impl Connection {
             library: Library::default(),
             last_command: Vec::new(),
             since: now,
-            standing,
+            permission,
             limits,
             reads: Reads::default(),
             database: Database::default(),
@@ -205,19 +205,19 @@ impl Connection {
         }
     }
 
-    pub(super) const fn standing(&self) -> Standing {
-        self.standing
+    pub(super) const fn permission(&self) -> Permission {
+        self.permission
     }
 
     /// Sets the client's permissions after authentication.
-    pub(crate) const fn stands(&mut self, standing: Standing) {
-        self.standing = standing;
-        self.parser.set_limits(standing.limits(self.limits));
+    pub(crate) const fn set_permission(&mut self, permission: Permission) {
+        self.permission = permission;
+        self.parser.set_limits(permission.limits(self.limits));
     }
 
     /// Forgets what the client has set, as if it had just connected.
     pub(crate) fn reset(&mut self, access: &Access) {
-        self.stands(access.at_first(is_near(self.from, self.stream.socket())));
+        self.set_permission(access.initial_permission(is_local(self.from, self.stream.socket())));
         self.protocol = Protocol::Resp2;
         self.name = Bytes::new();
         self.reads = Reads::default();
@@ -305,9 +305,9 @@ impl Connection {
 
     /// Sets the memory that the connection may occupy while its client does not read.
     pub(super) const fn set_share(&mut self, share: usize) {
-        self.share = match self.standing {
-            Standing::Nobody => 0,
-            Standing::Far | Standing::Trusted => share,
+        self.share = match self.permission {
+            Permission::Unauthenticated => 0,
+            Permission::Remote | Permission::Trusted => share,
         };
     }
 
@@ -443,8 +443,8 @@ impl Connection {
     }
 
     /// Notes that the next command waits for as long as the client wants.
-    pub(super) const fn take_your_time(&mut self) {
-        self.replies.take_your_time();
+    pub(super) const fn exempt_from_slowlog(&mut self) {
+        self.replies.exempt_from_slowlog();
     }
 
     /// Returns the address at which the client is connected.

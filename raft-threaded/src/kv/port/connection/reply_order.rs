@@ -14,17 +14,17 @@ use crate::kv::store::KvQuery;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Slot(u64);
 
-/// One place for each command.
+/// One entry for each command.
 #[derive(Debug, Default)]
 pub(super) struct Replies {
-    places: VecDeque<Place>,
-    /// The number of the first place.
+    entries: VecDeque<Entry>,
+    /// The number of the first entry.
     first: u64,
     /// The memory of the finished replies.
     bytes: usize,
     /// The number of reads in the log that failed and are to be repeated.
     failed: usize,
-    /// The words of the commands in `places`, and of the next one.
+    /// The words of the commands in `entries`, and of the next one.
     notes: Notes,
     next: Arrival,
 }
@@ -39,7 +39,7 @@ struct Arrival {
 }
 
 #[derive(Debug, Default)]
-struct Place {
+struct Entry {
     reply: Option<Reply>,
     /// Whether the command may have changed the store.
     wrote: bool,
@@ -55,17 +55,17 @@ struct LoggedRead {
     error: Option<Reply>,
 }
 
-/// The number of places for which memory is kept.
-const KEPT_PLACES: usize = 64;
+/// The number of entries for which memory is kept.
+const KEPT_ENTRIES: usize = 64;
 
 impl Replies {
     /// Returns the memory of the finished replies, and of what is stored about every command.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes + self.notes.bytes() + self.places.len() * size_of::<Place>()
+        self.bytes + self.notes.bytes() + self.entries.len() * size_of::<Entry>()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.places.is_empty()
+        self.entries.is_empty()
     }
 
     /// Whether there are reads to repeat.
@@ -83,55 +83,55 @@ impl Replies {
     }
 
     /// Notes that the duration of the next command does not matter.
-    pub(crate) const fn take_your_time(&mut self) {
+    pub(crate) const fn exempt_from_slowlog(&mut self) {
         self.next.at = None;
     }
 
     /// Adds a finished reply.
     pub(crate) fn push(&mut self, reply: Reply) {
         self.bytes += reply.bytes();
-        self.places.push_back(Place {
+        self.entries.push_back(Entry {
             reply: Some(reply),
             arrival: core::mem::take(&mut self.next),
-            ..Place::default()
+            ..Entry::default()
         });
     }
 
-    /// Adds a place for a reply that will follow.
+    /// Adds an entry for a reply that will follow.
     pub(crate) fn reserve(&mut self, writes: bool) -> Slot {
-        self.places.push_back(Place {
+        self.entries.push_back(Entry {
             wrote: writes,
             arrival: core::mem::take(&mut self.next),
-            ..Place::default()
+            ..Entry::default()
         });
-        Slot(self.first + self.places.len() as u64 - 1)
+        Slot(self.first + self.entries.len() as u64 - 1)
     }
 
     /// Notes that a request is a read that travels through the log.
     pub(crate) fn log(&mut self, slot: Slot, query: KvQuery) {
-        if let Some(place) = self.place(slot) {
+        if let Some(entry) = self.entry(slot) {
             let error = None;
-            place.read = Some(Box::new(LoggedRead { query, error }));
+            entry.read = Some(Box::new(LoggedRead { query, error }));
         }
     }
 
-    /// Returns the places without a reply.
+    /// Returns the entries without a reply.
     pub(super) fn awaited(&self) -> Vec<Slot> {
-        let places = self.places.iter().zip(self.first..);
-        let awaited = places.filter(|(place, _)| place.reply.is_none());
+        let entries = self.entries.iter().zip(self.first..);
+        let awaited = entries.filter(|(entry, _)| entry.reply.is_none());
         awaited.map(|(_, slot)| Slot(slot)).collect()
     }
 
-    fn place(&mut self, slot: Slot) -> Option<&mut Place> {
-        let place = slot.0.checked_sub(self.first)?;
-        self.places.get_mut(usize::try_from(place).ok()?)
+    fn entry(&mut self, slot: Slot) -> Option<&mut Entry> {
+        let index = slot.0.checked_sub(self.first)?;
+        self.entries.get_mut(usize::try_from(index).ok()?)
     }
 
-    /// Stores a reply, unless its place was discarded. Returns when the command arrived, if it is complete.
+    /// Stores a reply, unless its entry was discarded. Returns when the command arrived, if it is complete.
     pub(super) fn fill(&mut self, slot: Slot, mut reply: Reply, effect: Effect) -> Option<Time> {
-        let place = self.place(slot)?;
-        place.wrote &= effect != Effect::None;
-        if let Some(read) = &mut place.read {
+        let entry = self.entry(slot)?;
+        entry.wrote &= effect != Effect::None;
+        if let Some(read) = &mut entry.read {
             let unpacked = match effect {
                 Effect::Done => logged_reads::unpack(reply),
                 Effect::None | Effect::Unknown => Err(reply),
@@ -146,8 +146,8 @@ impl Replies {
             }
         }
         let bytes = reply.bytes();
-        let arrived = place.arrival.at;
-        place.reply = Some(reply);
+        let arrived = entry.arrival.at;
+        entry.reply = Some(reply);
         self.bytes += bytes;
         arrived
     }
@@ -155,10 +155,10 @@ impl Replies {
     /// Returns the shortened words of a command.
     pub(crate) fn words(&self, slot: Slot) -> Vec<Bytes> {
         let before = usize::try_from(slot.0 - self.first).unwrap_or(usize::MAX);
-        let noted = |place: &Place| place.arrival.noted;
-        let start = self.places.iter().take(before).map(noted).sum();
+        let noted = |entry: &Entry| entry.arrival.noted;
+        let start = self.entries.iter().take(before).map(noted).sum();
         self.notes
-            .words(start, self.places.get(before).map_or(0, noted))
+            .words(start, self.entries.get(before).map_or(0, noted))
     }
 
     /// Returns the failed reads that can be repeated without the log, because no later command has changed the store.
@@ -169,9 +169,9 @@ impl Replies {
         self.failed = 0;
         let mut repeated = Vec::new();
         let mut changed = false;
-        for (number, place) in self.places.iter_mut().enumerate().rev() {
-            changed |= place.wrote;
-            let Some(read) = place.read.take_if(|read| read.error.is_some()) else {
+        for (number, entry) in self.entries.iter_mut().enumerate().rev() {
+            changed |= entry.wrote;
+            let Some(read) = entry.read.take_if(|read| read.error.is_some()) else {
                 continue;
             };
             let LoggedRead { query, error } = *read;
@@ -179,7 +179,7 @@ impl Replies {
                 Some(error) if changed => {
                     let error = logged_reads::lost(error);
                     self.bytes += error.bytes();
-                    place.reply = Some(error);
+                    entry.reply = Some(error);
                 }
                 Some(_) | None => repeated.push((Slot(self.first + number as u64), query)),
             }
@@ -190,23 +190,23 @@ impl Replies {
 
     /// Removes the first reply, if it is finished.
     pub(crate) fn pop(&mut self) -> Option<Reply> {
-        let reply = self.places.front_mut()?.reply.take()?;
+        let reply = self.entries.front_mut()?.reply.take()?;
         self.bytes -= reply.bytes();
-        let place = self.places.pop_front();
+        let entry = self.entries.pop_front();
         self.notes
-            .forget(place.map_or(0, |place| place.arrival.noted));
+            .forget(entry.map_or(0, |entry| entry.arrival.noted));
         self.first += 1;
-        if self.places.is_empty() {
-            self.places.shrink_to(KEPT_PLACES);
+        if self.entries.is_empty() {
+            self.entries.shrink_to(KEPT_ENTRIES);
             self.notes.shrink();
         }
         Some(reply)
     }
 
-    /// Discards everything. Replies that follow later have no place.
+    /// Discards everything. Replies that follow later have no entry.
     pub(crate) fn clear(&mut self) {
-        self.first += self.places.len() as u64;
-        (self.places, self.bytes, self.failed) = (VecDeque::new(), 0, 0);
+        self.first += self.entries.len() as u64;
+        (self.entries, self.bytes, self.failed) = (VecDeque::new(), 0, 0);
         (self.notes, self.next) = (Notes::default(), Arrival::default());
     }
 }

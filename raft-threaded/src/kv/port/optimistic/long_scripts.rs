@@ -10,13 +10,14 @@ use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::thread;
 
 use super::{
-    Asked, BTreeSet, Bytes, Group, KvStore, Lane, Logged, Overlay, Program, Programs, Reading,
-    Reply, Rights, Run, Span, Step, Stop, Task, Time, Token, VecDeque, Watched, clock, execute,
+    Asked, BTreeSet, Bytes, Group, KvStore, Logged, OptimisticRuns, Overlay, Program, Reading,
+    Reply, Rights, Run, RunQueue, Span, Step, Stop, Task, Time, Token, VecDeque, Watched, clock,
+    execute,
 };
 use crate::kv::lua::Scripts;
 
 /// The interval at which the replica's thread asks for the result. It delays the reply to a script that took much longer.
-const LOOK_INTERVAL: Span = Span::from_millis(2);
+const POLL_INTERVAL: Span = Span::from_millis(2);
 /// The number of runs on the replica's thread that count as much as one here.
 pub(super) const RUNS: u32 = 20;
 
@@ -58,12 +59,12 @@ pub(super) struct LongRuns {
     waiting: VecDeque<Long>,
     running: Option<(Long, Receiver<Ran>)>,
     /// When to ask for the result next.
-    look_at: Option<Time>,
+    poll_at: Option<Time>,
 }
 
 impl LongRuns {
     pub(super) const fn next_deadline(&self) -> Option<Time> {
-        self.look_at
+        self.poll_at
     }
 
     pub(super) fn add(&mut self, program: Long) {
@@ -76,14 +77,14 @@ impl LongRuns {
         let ran = match result.try_recv() {
             Ok(ran) => ran,
             Err(TryRecvError::Empty) => {
-                self.look_at = Some(clock::now() + LOOK_INTERVAL);
+                self.poll_at = Some(clock::now() + POLL_INTERVAL);
                 return None;
             }
             Err(TryRecvError::Disconnected) => {
                 Ran::failed("ERR the thread of the script has failed; it had no effect")
             }
         };
-        self.look_at = None;
+        self.poll_at = None;
         let (program, _) = self.running.take()?;
         Some((program, ran))
     }
@@ -127,13 +128,13 @@ fn start(
     result
 }
 
-impl Programs {
+impl OptimisticRuns {
     /// Lets the other thread run a program that may write. Earlier ones of its connection must be applied first, and the
     /// state must be fresh: otherwise, a result without writes would need a second run.
     pub(super) fn run_long(&mut self, token: Token, mut task: Task, has_run: bool) {
         task.is_long = true;
         if has_run || !task.is_fresh {
-            self.put_off(token, task, has_run);
+            self.defer(token, task, has_run);
         } else {
             self.long.add(Long::MayWrite(token, task));
         }
@@ -166,7 +167,7 @@ impl Programs {
         let scripts = self.scripts.for_long_runs();
         let result = start(program.clone(), rights, store.frozen(), clock, scripts);
         self.long.running = Some((next, result));
-        self.long.look_at = Some(clock::now() + LOOK_INTERVAL);
+        self.long.poll_at = Some(clock::now() + POLL_INTERVAL);
     }
 
     /// Goes on with the result of a program that has ended.
@@ -183,7 +184,7 @@ impl Programs {
             }
         };
         let reply = match ran.reply {
-            Err(Stop::Fresh) => return self.put_off(token, task, false),
+            Err(Stop::Fresh) => return self.defer(token, task, false),
             reply => reply.unwrap_or_else(Stop::into_reply),
         };
         let run = Run {
@@ -198,7 +199,7 @@ impl Programs {
             return;
         }
         let group = Group {
-            lane: Lane::Long,
+            queue: RunQueue::Long,
             runs: vec![run],
             watched: ran.watched,
         };

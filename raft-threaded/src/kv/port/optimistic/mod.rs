@@ -63,12 +63,12 @@ struct Client {
     tasks: VecDeque<Task>,
     /// Whether programs of the connection are in a transaction, or wait for the state to be confirmed.
     is_busy: bool,
-    lane: Lane,
+    queue: RunQueue,
 }
 
-/// The kind of the next transaction of a connection.
+/// The queue in which a connection waits for its next transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Lane {
+enum RunQueue {
     #[default]
     Usual,
     /// Others changed a key that the last run had read.
@@ -104,7 +104,7 @@ impl Run {
 /// Programs whose writes are proposed together.
 #[derive(Debug)]
 struct Group {
-    lane: Lane,
+    queue: RunQueue,
     runs: Vec<Run>,
     watched: Watched,
 }
@@ -129,12 +129,12 @@ enum Asked {
 
 /// The programs in progress.
 #[derive(Debug, Default)]
-pub(super) struct Programs {
+pub(super) struct OptimisticRuns {
     clients: BTreeMap<Token, Client>,
     /// Connections with programs to run, in the order in which they became ready.
-    ready: BTreeMap<Lane, VecDeque<Token>>,
-    /// The lanes with a transaction under way.
-    under_way: BTreeSet<Lane>,
+    ready: BTreeMap<RunQueue, VecDeque<Token>>,
+    /// The queues with a transaction under way.
+    under_way: BTreeSet<RunQueue>,
     asked: BTreeMap<RequestId, Asked>,
     /// The requests to send next.
     requests: Vec<(Asked, Vec<Step>)>,
@@ -152,7 +152,7 @@ pub(super) struct Programs {
     long: LongRuns,
 }
 
-impl Programs {
+impl OptimisticRuns {
     /// Starts a program for a client that reads with this consistency.
     pub(crate) fn begin(&mut self, token: Token, slot: Slot, program: Program, reads: Reads) {
         if program.only_reads() {
@@ -180,8 +180,8 @@ impl Programs {
             is_long: false,
         });
         if !client.is_busy && client.tasks.len() == 1 {
-            let lane = client.lane;
-            self.ready.entry(lane).or_default().push_back(token);
+            let queue = client.queue;
+            self.ready.entry(queue).or_default().push_back(token);
         }
     }
 
@@ -233,15 +233,18 @@ impl Programs {
     fn can_run_any(&self) -> bool {
         !self.readings.is_empty()
             || !self.failed.is_empty()
-            || [Lane::Usual, Lane::Contended]
+            || [RunQueue::Usual, RunQueue::Contended]
                 .iter()
-                .any(|lane| self.can_run(*lane))
+                .any(|queue| self.can_run(*queue))
     }
 
-    /// Whether programs of this lane can run now.
-    fn can_run(&self, lane: Lane) -> bool {
-        let has_ready = self.ready.get(&lane).is_some_and(|ready| !ready.is_empty());
-        has_ready && !self.under_way.contains(&lane)
+    /// Whether programs of this queue can run now.
+    fn can_run(&self, queue: RunQueue) -> bool {
+        let has_ready = self
+            .ready
+            .get(&queue)
+            .is_some_and(|ready| !ready.is_empty());
+        has_ready && !self.under_way.contains(&queue)
     }
 
     /// Takes the result of a request, or returns it if it belongs to no program.
@@ -261,7 +264,7 @@ impl Programs {
                 self.confirmed(token, count, result.err())
             }
             (Some(Asked::Transaction(mut group)), result) => {
-                self.under_way.remove(&group.lane);
+                self.under_way.remove(&group.queue);
                 match result {
                     Ok(Answer::Reply(found)) if found.reply != Reply::NullArray => {
                         let runs = group.runs.iter_mut();
@@ -308,7 +311,7 @@ impl Programs {
     /// Goes on after programs of a connection are complete.
     fn succeeded(&mut self, token: Token) {
         if let Some(client) = self.clients.get_mut(&token) {
-            client.lane = Lane::Usual;
+            client.queue = RunQueue::Usual;
         }
         self.release(token);
     }
@@ -322,8 +325,8 @@ impl Programs {
         if client.tasks.is_empty() {
             self.clients.remove(&token);
         } else {
-            let lane = client.lane;
-            self.ready.entry(lane).or_default().push_back(token);
+            let queue = client.queue;
+            self.ready.entry(queue).or_default().push_back(token);
         }
     }
 

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use mio::Token;
 use raft_core::{Span, Time};
 
-use super::{Asked, Group, Lane, Programs, RUNS_MAX, Run, TURN_TIME, Task, execute, long_scripts};
+use super::{
+    Asked, Group, OptimisticRuns, RUNS_MAX, Run, RunQueue, TURN_TIME, Task, execute, long_scripts,
+};
 use crate::base::clock;
 use crate::kv::compute::overlay::{Overlay, Rights, Stop};
 use crate::kv::resp::Reply;
@@ -36,16 +38,16 @@ impl Runs {
     }
 }
 
-impl Programs {
+impl OptimisticRuns {
     /// Runs the programs that may write.
     pub(super) fn run(&mut self, store: &KvStore, clock: Span, now: Time) {
         for group in core::mem::take(&mut self.failed) {
             self.give_back(group, store);
         }
-        for lane in [Lane::Usual, Lane::Contended] {
+        for queue in [RunQueue::Usual, RunQueue::Contended] {
             // Programs without writes are complete at once, and the next ones can follow.
-            while self.can_run(lane) && clock::now() - now < TURN_TIME {
-                self.form_group(lane, store, clock, now);
+            while self.can_run(queue) && clock::now() - now < TURN_TIME {
+                self.form_group(queue, store, clock, now);
             }
         }
     }
@@ -63,7 +65,7 @@ impl Programs {
             };
             tokens.insert(run.token);
             if run.keys.iter().any(|key| changed.contains(key)) {
-                client.lane = Lane::Contended;
+                client.queue = RunQueue::Contended;
                 run.task.runs += 1;
                 if run.task.is_long {
                     run.task.runs += long_scripts::RUNS - 1;
@@ -83,13 +85,13 @@ impl Programs {
         tokens.into_iter().for_each(|token| self.release(token));
     }
 
-    /// Runs programs of this lane and proposes their writes together.
-    fn form_group(&mut self, lane: Lane, store: &KvStore, clock: Span, now: Time) {
+    /// Runs programs of this queue and proposes their writes together.
+    fn form_group(&mut self, queue: RunQueue, store: &KvStore, clock: Span, now: Time) {
         let mut scratch = core::mem::take(&mut self.scratch);
         let mut state = Overlay::new(store, clock, &mut scratch);
         let mut runs = Runs::default();
         while runs.has_room(&state, now)
-            && let Some(token) = self.ready.get_mut(&lane).and_then(VecDeque::pop_front)
+            && let Some(token) = self.ready.get_mut(&queue).and_then(VecDeque::pop_front)
         {
             if self.run_client(token, &mut state, &mut runs, now) == Next::Apply {
                 break;
@@ -101,9 +103,9 @@ impl Programs {
             self.confirm(runs.runs);
             return;
         }
-        self.under_way.insert(lane);
+        self.under_way.insert(queue);
         let group = Group {
-            lane,
+            queue,
             runs: runs.runs,
             watched,
         };
@@ -140,7 +142,7 @@ impl Programs {
                 }
                 Err(Stop::Fresh) => {
                     state.discard();
-                    self.put_off(token, task, has_run);
+                    self.defer(token, task, has_run);
                     return Next::Apply;
                 }
                 Err(Stop::Long) => {
@@ -165,7 +167,7 @@ impl Programs {
     }
 
     /// Returns a program to its connection, because it needs a fresh state without the writes of others.
-    pub(super) fn put_off(&mut self, token: Token, task: Task, has_run: bool) {
+    pub(super) fn defer(&mut self, token: Token, task: Task, has_run: bool) {
         let Some(client) = self.clients.get_mut(&token) else {
             return;
         };
@@ -175,8 +177,8 @@ impl Programs {
             // It is its turn again once the earlier programs of the connection are complete.
         } else if is_fresh {
             client.is_busy = false;
-            let lane = client.lane;
-            self.ready.entry(lane).or_default().push_front(token);
+            let queue = client.queue;
+            self.ready.entry(queue).or_default().push_front(token);
         } else {
             self.ask_fresh(token);
         }

@@ -9,7 +9,7 @@ use crate::kv::parse::table::parse_text;
 /// A node with clients, whose log contains what the test appends.
 #[derive(Default)]
 struct Node {
-    programs: Programs,
+    programs: OptimisticRuns,
     ids: RequestIds,
     store: KvStore,
     applied: u64,

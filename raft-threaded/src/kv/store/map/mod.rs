@@ -21,7 +21,7 @@ const SHARDS_LOG: u32 = 12;
 const SHARD_SHIFT: u32 = 63 - SHARDS_LOG;
 
 /// The maximum number of keys to prefetch together.
-const LOOKS_MAX: usize = 32;
+const PREFETCH_KEYS_MAX: usize = 32;
 
 /// The map.
 #[derive(Clone, Debug)]
@@ -64,7 +64,7 @@ impl Shards {
     /// Loads the memory of these keys into the cache before they are changed. It proceeds in steps, each for all keys,
     /// because independent cache misses overlap.
     pub(super) fn look_at(&self, hashes: impl Iterator<Item = u64>) {
-        let (mut wanted, mut count) = ([0; LOOKS_MAX], 0);
+        let (mut wanted, mut count) = ([0; PREFETCH_KEYS_MAX], 0);
         for (place, hash) in wanted.iter_mut().zip(hashes) {
             *place = hash;
             count += 1;

@@ -37,7 +37,7 @@ pub(crate) struct Wanted<'a> {
 
 /// The position of a pair: its chunk, and the index in the chunk.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Position {
     chunk: usize,
     place: usize,
 }
@@ -72,7 +72,7 @@ impl Shard {
                 }
                 false
             }
-            Err(Place { chunk, place }) => {
+            Err(Position { chunk, place }) => {
                 let (hash, pair) = (wanted.hash, Pair::new(wanted.key, value, scratch));
                 let slots = self.chunk_mut(chunk);
                 slots.insert(place, Slot { hash, pair });
@@ -87,7 +87,7 @@ impl Shard {
 
     /// Removes a pair.
     pub(crate) fn remove(&mut self, wanted: Wanted<'_>, shift: u32) -> Option<Pair> {
-        let Place { chunk, place } = self.find(wanted, shift).ok()?;
+        let Position { chunk, place } = self.find(wanted, shift).ok()?;
         let slots = self.chunk_mut(chunk);
         let removed = slots.remove(place);
         if slots.is_empty() && !self.rest.is_empty() {
@@ -143,7 +143,7 @@ impl Shard {
     }
 
     /// Returns the position of a key, or the position at which to insert it.
-    fn find(&self, wanted: Wanted<'_>, shift: u32) -> Result<Place, Place> {
+    fn find(&self, wanted: Wanted<'_>, shift: u32) -> Result<Position, Position> {
         self.find_by(wanted.hash, shift, |slot| slot.cmp(wanted))
     }
 
@@ -153,7 +153,7 @@ impl Shard {
         hash: u64,
         shift: u32,
         order: impl Fn(&Slot) -> Ordering,
-    ) -> Result<Place, Place> {
+    ) -> Result<Position, Position> {
         let (chunk, found) = if self.rest.is_empty() {
             let guess = guess(hash, self.first.len(), shift);
             (0, search(&self.first, guess, order))
@@ -161,7 +161,7 @@ impl Shard {
             let chunk = self.rest.partition_point(|slots| order(&slots[0]).is_le());
             (chunk, self.chunk(chunk).binary_search_by(order))
         };
-        let at = |place| Place { chunk, place };
+        let at = |place| Position { chunk, place };
         found.map(at).map_err(at)
     }
 }

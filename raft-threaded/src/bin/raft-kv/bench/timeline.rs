@@ -25,12 +25,12 @@ impl Slot {
 
 /// The answers of a load, by time slot.
 #[derive(Debug)]
-pub(super) struct Course {
+pub(super) struct Timeline {
     width: u64,
     slots: Vec<Slot>,
 }
 
-impl Course {
+impl Timeline {
     pub(super) fn new() -> Self {
         Self {
             width: FIRST_WIDTH,
@@ -88,33 +88,36 @@ mod tests {
 
     #[test]
     fn replies_are_counted_in_the_slot_of_their_arrival() {
-        let mut course = Course::new();
-        course.add(0, answered(0, 5));
-        course.add(FIRST_WIDTH - 1, answered(1, 9));
-        course.add(2 * FIRST_WIDTH, answered(0, 7));
+        let mut timeline = Timeline::new();
+        timeline.add(0, answered(0, 5));
+        timeline.add(FIRST_WIDTH - 1, answered(1, 9));
+        timeline.add(2 * FIRST_WIDTH, answered(0, 7));
         let first = Slot {
             answered: 2,
             errors: 1,
             slowest: 9,
         };
-        assert_eq!(course.slots(), [first, Slot::default(), answered(0, 7)]);
+        assert_eq!(timeline.slots(), [first, Slot::default(), answered(0, 7)]);
     }
 
     #[test]
     fn a_day_of_replies_fits_into_bounded_memory() {
-        let mut course = Course::new();
+        let mut timeline = Timeline::new();
         let seconds = 86_400;
         for second in 0..seconds {
-            course.add(second * 1_000_000_000, answered(second % 2, second));
+            timeline.add(second * 1_000_000_000, answered(second % 2, second));
         }
-        assert!(course.slots().len() <= SLOTS_MAX);
-        assert!(course.slots().len() > SLOTS_MAX / 3, "nor is it too coarse");
+        assert!(timeline.slots().len() <= SLOTS_MAX);
+        assert!(
+            timeline.slots().len() > SLOTS_MAX / 3,
+            "nor is it too coarse"
+        );
         let mut all = Slot::default();
-        course.slots().iter().for_each(|slot| all.merge(*slot));
+        timeline.slots().iter().for_each(|slot| all.merge(*slot));
         assert_eq!((all.answered, all.errors), (seconds, seconds / 2));
         assert_eq!(all.slowest, seconds - 1);
         // The last answers are in the last slot.
-        let last = course.slots().len() as u64 - 1;
-        assert_eq!(last, (seconds - 1) * 1_000_000_000 / course.width());
+        let last = timeline.slots().len() as u64 - 1;
+        assert_eq!(last, (seconds - 1) * 1_000_000_000 / timeline.width());
     }
 }
