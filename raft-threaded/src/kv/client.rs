@@ -10,15 +10,15 @@ use raft_core::Time;
 /// The reason why a command has no reply.
 pub use crate::RemoteError as KvClientError;
 use crate::base::clock::{self, after};
+use crate::kv::parse::table;
+use crate::kv::parse::{Local, Parsed};
+use crate::kv::port::FULL;
+use crate::kv::port::connection::access::NOT_ASKED;
 use crate::kv::resp::{Link, Reply, write_request};
 use crate::net::dns::TimeLimit;
 use crate::net::password::Password;
 use crate::types::address::parse_address;
 use crate::types::retry::{Attempts, Failure, Retry, wait};
-
-use super::parse::table::{self, Local, Parsed};
-use super::port::FULL;
-use super::port::connection::access::NOT_ASKED;
 
 /// The options of a [`KvClient`].
 ///
@@ -87,7 +87,7 @@ impl KvClientOptions {
 pub struct KvClient {
     options: KvClientOptions,
     /// The index of the current node.
-    place: usize,
+    current: usize,
     connection: Option<Link>,
     session: Option<String>,
     /// The sequence of the last write.
@@ -115,7 +115,7 @@ impl KvClient {
     pub const fn new(options: KvClientOptions) -> Self {
         Self {
             options,
-            place: 0,
+            current: 0,
             connection: None,
             session: None,
             sequence: 0,
@@ -137,10 +137,8 @@ impl KvClient {
     /// Fails if the cluster refuses the command, or if no answer arrives in time; the error says whether the command
     /// may have taken effect.
     pub fn call<W: AsRef<[u8]>>(&mut self, words: &[W]) -> Result<Reply, KvClientError> {
-        let mut parsed = words
-            .iter()
-            .map(|word| Bytes::copy_from_slice(word.as_ref()));
-        let mut parsed: Vec<Bytes> = parsed.by_ref().collect();
+        let copy = |word: &W| Bytes::copy_from_slice(word.as_ref());
+        let mut parsed: Vec<Bytes> = words.iter().map(copy).collect();
         if parsed.is_empty() {
             return Err(KvClientError::Refused("ERR no command".to_string()));
         }
@@ -256,7 +254,7 @@ impl KvClient {
             self.session = None;
         } else if failure.retry() != Retry::Never {
             self.connection = None;
-            self.place = (self.place + 1) % self.options.nodes.len().max(1);
+            self.current = (self.current + 1) % self.options.nodes.len().max(1);
         }
         let next = attempts.failed(failure, clock::now());
         let pause = KvClientError::unless_again(next, failure, self.options.timeout, &last)?;
@@ -266,7 +264,7 @@ impl KvClient {
     }
 
     fn attempt(&mut self, request: &[u8], until: Time) -> Result<Reply, Failed> {
-        let Some(address) = self.options.nodes.get(self.place).cloned() else {
+        let Some(address) = self.options.nodes.get(self.current).cloned() else {
             let nobody = "ERR there is no node to ask".to_string();
             return Err(Failed(Failure::Refused, nobody));
         };

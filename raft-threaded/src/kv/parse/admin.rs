@@ -5,16 +5,15 @@ use raft_core::replica::RequestError;
 use raft_core::wal::Chunk;
 use raft_core::{ChangeRefusal, ClusterId, EntryId, MemberChange, NodeId, Outcome, Rejection};
 
+use super::Parsed;
+use super::admin_words::{Words, each_once, entry_id, node_addresses, node_ids, number};
+use super::table::is;
 use crate::base::text::trimmed;
 use crate::kv::resp::Reply;
-use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
-use crate::types::membership::Move;
-use crate::types::membership::{Joiner, Part};
-use crate::types::status::ServerStatus;
-
-use super::admin_words::{Words, each_once, entry_id, node_ids, number, places};
-use super::table::{Parsed, is};
 use crate::kv::store::COMMANDS_VERSION;
+use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
+use crate::types::membership::{Joiner, Move, Part};
+use crate::types::status::ServerStatus;
 
 /// Parses `RAFT.ATTACH id host:port [id host:port …] [LEARNER] [EXPECT term.index]`.
 ///
@@ -26,7 +25,7 @@ pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
         &["EXPECT", "LEARNER"],
         "RAFT.ATTACH id host:port [id host:port ...] [LEARNER] [EXPECT term.index]",
     );
-    let nodes = places(words.rest)?.ok_or_else(|| words.wrong())?;
+    let nodes = node_addresses(words.rest)?.ok_or_else(|| words.wrong())?;
     let part = if words.learner {
         Part::Learner
     } else {
@@ -85,10 +84,7 @@ pub(super) fn set_address(arguments: &[Bytes]) -> Result<Parsed, String> {
         &["EXPECT", "FORCE"],
         "RAFT.MOVE id host:port [FORCE] [EXPECT term.index]",
     );
-    let nodes = places(words.rest)?.unwrap_or_default();
-    let Ok([(node, address)]) = <[_; 1]>::try_from(nodes) else {
-        return Err(words.wrong());
-    };
+    let (node, address) = words.one_address()?;
     Ok(Parsed::Admin(AdminOp::Members(MemberOp::Move {
         to: Move { node, address },
         expect: words.expected()?,
@@ -121,10 +117,7 @@ pub(super) fn campaign(arguments: &[Bytes]) -> Result<Parsed, String> {
 /// Parses `RAFT.INIT id host:port`.
 pub(crate) fn init(arguments: &[Bytes]) -> Result<Parsed, String> {
     let words = Words::new(arguments, &[], "RAFT.INIT id host:port");
-    let nodes = places(words.rest)?.unwrap_or_default();
-    let Ok([(node, address)]) = <[_; 1]>::try_from(nodes) else {
-        return Err(words.wrong());
-    };
+    let (node, address) = words.one_address()?;
     Ok(Parsed::Admin(AdminOp::Local(LocalOp::Init {
         node,
         address,
@@ -184,13 +177,13 @@ pub(super) fn agree(arguments: &[Bytes]) -> Result<Parsed, String> {
 }
 
 /// Returns the reply to `RAFT.INIT`: 1 for a new cluster, 0 if an earlier request created it.
-pub(crate) fn created(carried: AdminOutcome) -> Reply {
-    Reply::Integer(i64::from(carried != AdminOutcome::Existed))
+pub(crate) fn created(outcome: AdminOutcome) -> Reply {
+    Reply::Integer(i64::from(outcome != AdminOutcome::Existed))
 }
 
 /// Returns the reply to a request that was carried out.
-pub(crate) fn outcome(carried: AdminOutcome) -> Reply {
-    match carried {
+pub(crate) fn outcome(outcome: AdminOutcome) -> Reply {
+    match outcome {
         // In the format that `EXPECT` accepts.
         AdminOutcome::Snapshot(id) | AdminOutcome::Node(Outcome::Changed(id)) => {
             Reply::text(id.to_string())
@@ -266,7 +259,7 @@ pub(crate) fn members(status: &ServerStatus) -> Reply {
 
 #[cfg(test)]
 mod tests {
-    use super::super::table::says;
+    use crate::kv::parse::table::says;
 
     #[test]
     fn options_are_accepted_in_any_case_and_order() {

@@ -6,12 +6,12 @@ use std::str::FromStr;
 use bytes::Bytes;
 use raft_core::{EntryId, Index, MemberChange, MembershipChange, NodeId, Term};
 
+use super::Parsed;
+use super::table::{is, shown};
 use crate::base::text;
 use crate::runtime::request::{AdminOp, MemberOp};
 use crate::types::address::{InvalidNode, listed, parse_address, parse_node_id, parse_nodes};
 use crate::types::membership::Force;
-
-use super::table::{Parsed, is, shown};
 
 /// The arguments after a command's name: operands, then options in any order.
 pub(crate) struct Words<'a> {
@@ -76,6 +76,12 @@ impl<'a> Words<'a> {
         }
     }
 
+    pub(super) fn one_address(&self) -> Result<(NodeId, String), String> {
+        let nodes = node_addresses(self.rest)?.unwrap_or_default();
+        let [node] = <[_; 1]>::try_from(nodes).map_err(|_| self.wrong())?;
+        Ok(node)
+    }
+
     pub(super) fn nothing_more(&self) -> Result<(), String> {
         let nothing = self.rest.is_empty().then_some(());
         nothing.ok_or_else(|| self.wrong())
@@ -133,7 +139,7 @@ pub(super) fn node_ids(words: &[Bytes]) -> Result<Vec<NodeId>, String> {
 
 /// Parses nodes and their addresses: `id host:port …`, or `id=host:port …` as in `raft-kv attach`. Returns `None` if an
 /// address is missing.
-pub(crate) fn places(words: &[Bytes]) -> Result<Option<Vec<(NodeId, String)>>, String> {
+pub(crate) fn node_addresses(words: &[Bytes]) -> Result<Option<Vec<(NodeId, String)>>, String> {
     if words.iter().any(|word| word.contains(&b'=')) {
         let text = words.join(&b' ');
         let nodes = parse_nodes(&String::from_utf8_lossy(&text));

@@ -27,7 +27,7 @@ use socket2::SockRef;
 
 use super::*;
 use crate::kv::resp::{ReplyError, read_reply, write_request};
-use crate::kv::{KvCommand, KvQuery, Step};
+use crate::kv::store::{KvCommand, KvQuery, Step};
 
 /// The time without any event after which a test fails. Otherwise, something always happens at once.
 const SILENCE: Duration = Duration::from_secs(20);
@@ -242,7 +242,7 @@ impl World {
         let listener = TcpListener::from_std(listener);
         let access = Access::default();
         let mut front = RespFront::new(listener, Limits::default(), access, CLIENTS, &limits);
-        front.shut_until = None;
+        front.leader_wait_until = None;
         let poll = Poll::new().unwrap();
         front.register(poll.registry()).unwrap();
         let member = Member {

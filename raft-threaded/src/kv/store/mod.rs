@@ -1,30 +1,32 @@
-//! The key-value store as a state machine.
+//! The key-value store as a state machine, and its formats in the log and in snapshots.
+//!
+//! This folder holds all code whose change can make replicas differ. Other folders only decide what is proposed.
 //!
 //! Invariant: the same commands in the same order produce the same replies and the same contents on every replica. The
 //! texts of errors are part of the replies.
 
-pub(crate) mod command;
+mod command;
 pub(crate) mod expiry;
 pub(crate) mod glob;
+mod image;
 mod key_versions;
 mod map;
 mod reply_codec;
 mod scan;
+mod transaction;
 
 use bytes::Bytes;
-use raft_core::replica::{
-    Applied, Image, ImageError, Sink, Source, StateMachine, read_exact, read_part, write_part,
-};
+use raft_core::replica::{Applied, StateMachine};
 use raft_core::{EntryId, Index, Span};
 
-use crate::kv::resp::Reply;
-
-use self::command::{Condition, Expiry, KvCommand, KvQuery};
-use self::expiry::Ends;
+pub use self::command::{Condition, Expiry, KvCommand, KvQuery};
+use self::expiry::Expiries;
+pub use self::image::KvImage;
 use self::key_versions::Versions;
 use self::map::Shards;
 use self::map::pair::Pair;
-use super::port::commands::multi::{Step, Watched};
+pub use self::transaction::{Step, Watched};
+use crate::kv::resp::Reply;
 
 /// The reply to a command or a query.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +55,7 @@ const FLUSHED_KEYS_MAX: usize = 100_000;
 /// | --- | --- |
 /// | 1 | [`KvCommand::Expire`] with a time of day |
 pub(super) const COMMANDS_VERSION: u32 = 1;
+
 /// The keys and values.
 ///
 /// Keys are ordered by a hash, whose first bits are the cursor of `SCAN`. A scan therefore finds every key that exists
@@ -60,7 +63,7 @@ pub(super) const COMMANDS_VERSION: u32 = 1;
 #[derive(Debug, Default)]
 pub struct KvStore {
     values: Shards,
-    ends: Ends,
+    expiries: Expiries,
     versions: Versions,
     /// The index of the entry that is being applied.
     at: Index,
@@ -93,7 +96,7 @@ impl KvStore {
 
     /// Returns the number of keys that expire.
     pub(super) fn expiring(&self) -> usize {
-        self.ends.len()
+        self.expiries.len()
     }
 
     /// Returns the current value of a key.
@@ -129,25 +132,24 @@ impl KvStore {
             return;
         };
         to.put(key, pair.value());
-        if let Some(left) = self.ends.left(key, clock) {
-            to.ends.set(key, left);
+        if let Some(left) = self.expiries.left(key, clock) {
+            to.expiries.set(key, left);
         }
-        if let Some(millis) = self.ends.time_of_day(key) {
-            to.ends.set_time_of_day(key, millis);
+        if let Some(millis) = self.expiries.time_of_day(key) {
+            to.expiries.set_time_of_day(key, millis);
         }
     }
 
     /// Returns the time of day at which a key expires, in milliseconds since 1970, if a client has named it.
     pub(super) fn time_of_day(&self, key: &[u8]) -> Option<u64> {
-        self.ends.time_of_day(key)
+        self.expiries.time_of_day(key)
     }
 
     /// Returns a copy for programs that another thread runs. It shares the data, and no key expires in it.
-    #[cfg(feature = "scripts")]
     pub(super) fn frozen(&self) -> Self {
         Self {
             values: self.values.clone(),
-            ends: self.ends.frozen(),
+            expiries: self.expiries.frozen(),
             versions: self.versions.clone(),
             at: self.at,
             agreed: self.agreed,
@@ -203,7 +205,7 @@ impl KvStore {
 
     /// Sets a value, and removes the expiry of the key.
     fn replace(&mut self, key: &[u8], value: &[u8]) {
-        self.ends.forget(key);
+        self.expiries.forget(key);
         self.put(key, value);
     }
 
@@ -211,7 +213,7 @@ impl KvStore {
         let hash = hash(key);
         let taken = self.values.remove(hash, key)?;
         self.versions.set(hash, self.at);
-        self.ends.forget(key);
+        self.expiries.forget(key);
         Some(taken)
     }
 
@@ -250,9 +252,9 @@ impl KvStore {
         if takes_effect {
             self.put(key, value);
             match expiry {
-                Expiry::Never => drop(self.ends.forget(key)),
+                Expiry::Never => drop(self.expiries.forget(key)),
                 Expiry::Kept => {}
-                Expiry::After(span) => self.ends.set(key, span),
+                Expiry::After(span) => self.expiries.set(key, span),
             }
         }
         match (get, takes_effect) {
@@ -302,11 +304,11 @@ impl KvStore {
         // Before the agreement, all replicas take every number for a lifetime, as those of earlier programs do.
         let time_of_day = expiry::to_time_of_day(after).filter(|_| self.agreed > 0);
         let changes = if let Some(millis) = time_of_day {
-            self.ends.set_time_of_day(key, millis)
+            self.expiries.set_time_of_day(key, millis)
         } else {
             let present = self.get(key).is_some();
             if present {
-                self.ends.set(key, after);
+                self.expiries.set(key, after);
             }
             present
         };
@@ -322,7 +324,7 @@ impl KvStore {
         let removed = are_few.then(|| self.values.keys_from(0).map(|(hash, _)| hash));
         self.versions.set_all(self.at, removed);
         self.values.clear();
-        self.ends = Ends::default();
+        self.expiries = Expiries::default();
     }
 
     fn do_all(&mut self, watched: &Watched, steps: Vec<Step>) -> Reply {
@@ -346,7 +348,7 @@ impl KvStore {
                     self.execute(command)
                 }
                 Step::Read(_) if bytes > REPLY_BYTES_MAX => replies_too_large(),
-                Step::Read(query) => self.answer(&query, self.ends.clock()),
+                Step::Read(query) => self.answer(&query, self.expiries.clock()),
             };
             bytes += reply.bytes();
             if bytes > REPLY_BYTES_MAX {
@@ -401,7 +403,7 @@ impl KvStore {
             }
             KvCommand::Expire { key, after } => self.expire(&key, after),
             KvCommand::Persist(key) => {
-                let ended = self.ends.forget(&key);
+                let ended = self.expiries.forget(&key);
                 if ended {
                     self.versions.set(hash(&key), self.at);
                 }
@@ -416,7 +418,7 @@ impl KvStore {
         if self.get(key).is_none() {
             return Reply::Integer(-2);
         }
-        let left = self.ends.left(key, clock);
+        let left = self.expiries.left(key, clock);
         left.map_or(Reply::Integer(-1), |left| {
             Reply::number((left.0 + unit.0 / 2) / unit.0)
         })
@@ -526,12 +528,12 @@ impl StateMachine for KvStore {
     }
 
     fn next_deadline(&self) -> Option<Span> {
-        self.ends.next_deadline()
+        self.expiries.next_deadline()
     }
 
     fn elapsed(&mut self, id: EntryId, clock: Span) {
         self.at = id.index;
-        for key in self.ends.elapsed(clock) {
+        for key in self.expiries.elapsed(clock) {
             self.take(&key);
         }
     }
@@ -549,7 +551,7 @@ impl StateMachine for KvStore {
     fn image(&self) -> KvImage {
         KvImage {
             values: self.values.clone(),
-            ends: self.ends.freeze(),
+            expiries: self.expiries.freeze(),
             versions: self.versions.clone(),
         }
     }
@@ -561,72 +563,31 @@ impl StateMachine for KvStore {
 
     fn restore(&mut self, image: KvImage) {
         self.values = image.values;
-        let (ends, clock) = image.ends;
-        self.ends = Ends::restored(ends, clock);
+        let (expiries, clock) = image.expiries;
+        self.expiries = Expiries::restored(expiries, clock);
         self.versions = image.versions;
         // The replica reports the agreement that belongs to the image, if there is one.
         self.agreed = 0;
     }
 }
 
-/// A frozen copy of the store, which shares its data until the store changes it.
-#[derive(Debug)]
-pub struct KvImage {
-    values: Shards,
-    /// The expiry of keys, and the latest time of the clock.
-    ends: (Shards, Span),
-    versions: Versions,
-}
-
-impl Image for KvImage {
-    fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
-        write_pairs(&self.values, sink)?;
-        self.versions.write(sink)?;
-        let (ends, clock) = &self.ends;
-        sink.write(&clock.0.to_le_bytes())?;
-        write_pairs(ends, sink)
-    }
-
-    fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
-        let values = read_pairs(source)?;
-        let versions = Versions::read(source)?;
-        let mut clock = [0; 8];
-        read_exact(source, &mut clock)?;
-        let clock = Span(u64::from_le_bytes(clock));
-        Ok(Self {
-            values,
-            ends: (read_pairs(source)?, clock),
-            versions,
-        })
-    }
-}
-
-/// Writes the number of pairs, then each key and its value.
-fn write_pairs(pairs: &Shards, sink: &mut dyn Sink) -> Result<(), ImageError> {
-    sink.write(&(pairs.len() as u64).to_le_bytes())?;
-    for pair in pairs.iter() {
-        write_part(sink, pair.key())?;
-        write_part(sink, pair.value())?;
-    }
-    Ok(())
-}
-
-fn read_pairs(source: &mut dyn Source) -> Result<Shards, ImageError> {
-    let mut count = [0; 8];
-    read_exact(source, &mut count)?;
-    let mut pairs = Shards::default();
-    for _ in 0..u64::from_le_bytes(count) {
-        let (key, value) = (read_part(source)?, read_part(source)?);
-        pairs.set(hash(&key), &key, &[&value]);
-    }
-    Ok(pairs)
-}
-
 #[cfg(test)]
 mod tests {
+    use raft_core::Term;
+    use raft_core::replica::Image;
+
     use super::*;
 
-    fn with(keys: core::ops::Range<u32>) -> KvStore {
+    impl KvStore {
+        /// Applies a command as the entry with this index.
+        pub(crate) fn apply_at(&mut self, index: u64, command: KvCommand) -> KvReply {
+            let (term, index) = (Term(1), Index(index));
+            let id = EntryId { term, index };
+            self.apply(Applied { id, command })
+        }
+    }
+
+    pub(super) fn with(keys: core::ops::Range<u32>) -> KvStore {
         let mut store = KvStore::default();
         for key in keys {
             let key = format!("key:{key}");
@@ -660,21 +621,12 @@ mod tests {
             store.image().write(&mut bytes).unwrap();
             bytes
         }
-        fn apply(store: &mut KvStore, index: u64, command: &KvCommand) {
-            let command = command.clone();
-            store.at = Index(index);
-            store.execute(command);
-        }
         let (mut store, mut restored) = (with(0..3), KvStore::default());
-        apply(&mut store, 4, &KvCommand::FlushAll);
-        apply(
-            &mut store,
-            5,
-            &KvCommand::MSet(vec![("a".into(), "".into())]),
-        );
+        store.apply_at(4, KvCommand::FlushAll);
+        store.apply_at(5, KvCommand::MSet(vec![("a".into(), "".into())]));
         restored.restore(KvImage::read(&mut &bytes(&store)[..]).unwrap());
         for store in [&mut store, &mut restored] {
-            apply(store, 6, &KvCommand::FlushAll);
+            store.apply_at(6, KvCommand::FlushAll);
         }
         assert_eq!(bytes(&store), bytes(&restored));
         let versions = [&b"key:1"[..], b"a", b"absent"].map(|key| {
@@ -703,7 +655,7 @@ mod tests {
         assert_eq!(store.version_of(&KvCommand::FlushAll), 0);
 
         assert_eq!(store.execute(expire(7)), Reply::Integer(1));
-        let left = store.ends.left(b"key:0", Span(0));
+        let left = store.expiries.left(b"key:0", Span(0));
         assert_eq!(
             (left, store.time_of_day(b"key:0")),
             (Some(expiry::SPAN_MAX), None)
@@ -717,7 +669,7 @@ mod tests {
             1,
         );
         assert_eq!(store.execute(expire(7)), Reply::Integer(1));
-        assert_eq!(store.ends.left(b"key:0", Span(0)), left);
+        assert_eq!(store.expiries.left(b"key:0", Span(0)), left);
         assert_eq!(store.time_of_day(b"key:0"), Some(7));
         store.execute(KvCommand::Persist("key:0".into()));
         assert_eq!(store.execute(expire(7)), Reply::Integer(0));

@@ -13,12 +13,13 @@ use tokio::task::LocalSet;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::super::failure::Failure;
-use super::load::{Plan, now};
+use super::load::Plan;
 use super::progress::Progress;
 use super::replies::Outcome;
 use super::requests::{Kind, Requests};
 use super::schedule::Schedule;
 use super::tally::Tally;
+use crate::clock::now;
 
 /// The maximum number of connections; each carries many requests concurrently.
 const CONNECTIONS_MAX: usize = 8;
@@ -63,9 +64,9 @@ async fn load(
         let connection = connections[task % connections.len()].clone();
         tokio::task::spawn_local(Rc::clone(&shared).ask(plan.warm_up, task, connection));
     }
-    while let Some(patience) = shared.look(plan, &mut progress) {
+    while let Some(wait) = shared.look(plan, &mut progress) {
         // Wait for either the end of the tasks or the next check.
-        let _ = timeout(patience, shared.ended.notified()).await;
+        let _ = timeout(wait, shared.ended.notified()).await;
     }
     let state = &mut *shared.state.borrow_mut();
     let elapsed = plan.end.elapsed(plan.warm_up, state.last_answer);

@@ -1,7 +1,7 @@
 //! Commands that change a running cluster. Any node of the cluster accepts them.
 
 use crate::args;
-use crate::args::nodes::{Place, Places, all, each_once};
+use crate::args::nodes::{NodeAddress, NodeAddresses, all, each_once};
 use crate::failure::Failure;
 use crate::request::target::Target;
 use crate::request::text;
@@ -32,7 +32,7 @@ pub(crate) struct Attach {
     to: Target,
     /// The nodes, each with the address at which it listens for peers; spaces or commas separate them.
     #[arg(value_name = "ID=HOST:PORT", required = true)]
-    nodes: Vec<Places>,
+    nodes: Vec<NodeAddresses>,
     /// Add the nodes as learners, which receive the log but do not vote, until `promote` makes them voters.
     #[arg(long)]
     learner: bool,
@@ -88,7 +88,7 @@ pub(crate) struct Move {
     to: Target,
     /// The node, and the new address at which its peers reach it.
     #[arg(value_name = "ID=HOST:PORT")]
-    place: Place,
+    place: NodeAddress,
     /// Skip the check that the node answers at the new address, because it will be started there later.
     #[arg(long)]
     force: bool,
@@ -112,23 +112,9 @@ pub(crate) struct Transfer {
     node: Option<u64>,
 }
 
-/// Arguments of `step-down`.
+/// Arguments of `step-down`, `campaign` and `snapshot`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct StepDown {
-    #[command(flatten)]
-    to: Target,
-}
-
-/// Arguments of `campaign`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Campaign {
-    #[command(flatten)]
-    to: Target,
-}
-
-/// Arguments of `snapshot`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Snapshot {
+pub(crate) struct TargetOnly {
     #[command(flatten)]
     to: Target,
 }
@@ -208,7 +194,7 @@ fn change_role(verb: &str, arguments: Nodes, [one, several]: [&str; 2]) -> Resul
 }
 
 pub(crate) fn set_address(arguments: Move) -> Result<(), Failure> {
-    let Place { id, address } = arguments.place;
+    let NodeAddress { id, address } = arguments.place;
     let done = format!("peers reach node {id} at {address}");
     let mut order = words("RAFT.MOVE", [id.to_string(), address]);
     if arguments.force {
@@ -227,13 +213,13 @@ pub(crate) fn transfer(arguments: &Transfer) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) fn step_down(arguments: &StepDown) -> Result<(), Failure> {
+pub(crate) fn step_down(arguments: &TargetOnly) -> Result<(), Failure> {
     arguments.to.order(&words("RAFT.STEPDOWN", None))?;
     println!("the leader stepped down");
     Ok(())
 }
 
-pub(crate) fn campaign(arguments: &Campaign) -> Result<(), Failure> {
+pub(crate) fn campaign(arguments: &TargetOnly) -> Result<(), Failure> {
     arguments.to.order(&words("RAFT.CAMPAIGN", None))?;
     println!("the node leads");
     Ok(())
@@ -245,7 +231,7 @@ pub(crate) fn agree(arguments: &Agree) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) fn snapshot(arguments: &Snapshot) -> Result<(), Failure> {
+pub(crate) fn snapshot(arguments: &TargetOnly) -> Result<(), Failure> {
     let id = text(arguments.to.order(&words("RAFT.SNAPSHOT", None))?)?;
     println!("the node has a snapshot up to entry {id}");
     Ok(())

@@ -1,12 +1,11 @@
-//! Access control for clients.
+//! Which commands a client may send: its permissions, and the database that it selected.
 //!
 //! Invariant: before a client has sent the password, it receives no information except `NOAUTH`, and can occupy little
 //! memory.
 
-use crate::kv::resp::Limits;
+use crate::kv::parse::{Local, Parsed};
+use crate::kv::resp::{Limits, Reply};
 use crate::net::password::Password;
-
-use crate::kv::parse::table::{Local, Parsed};
 
 /// The start of the error of a server without a password, the same as in Redis.
 pub(crate) const NOT_ASKED: &str = "ERR AUTH";
@@ -26,11 +25,11 @@ pub struct Access {
 
 /// The permissions of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
+pub(crate) enum Permission {
     /// The client has not sent the required password.
-    Nobody,
+    Unauthenticated,
     /// The client is on another machine, and no password is configured: it may do everything but change the cluster.
-    Far,
+    Remote,
     /// The client may do everything.
     Trusted,
 }
@@ -45,43 +44,43 @@ const LIMITS: Limits = Limits {
 
 impl Access {
     /// Returns the initial permissions of a client on this machine or another one.
-    pub(crate) const fn at_first(&self, is_near: bool) -> Standing {
+    pub(crate) const fn initial_permission(&self, is_local: bool) -> Permission {
         if self.password.is_some() {
-            Standing::Nobody
-        } else if is_near || self.open_orders {
-            Standing::Trusted
+            Permission::Unauthenticated
+        } else if is_local || self.open_orders {
+            Permission::Trusted
         } else {
-            Standing::Far
+            Permission::Remote
         }
     }
 
     /// Checks a password, and a user name if there is one; returns the new permissions of the client. As in Redis, the
     /// only user is `default`, which any password fits if none is configured.
-    pub(crate) fn show(
+    pub(crate) fn authenticate(
         &self,
         name: Option<&[u8]>,
         password: &[u8],
-        standing: Standing,
-    ) -> Result<Standing, String> {
+        permission: Permission,
+    ) -> Result<Permission, String> {
         let is_user = name.is_none_or(|name| name == b"default");
         match (&self.password, name) {
             (None, None) => Err(format!(
                 "{NOT_ASKED} <password> called without any password configured for the default user. Are you sure your \
                  configuration is correct?"
             )),
-            (None, Some(_)) if is_user => Ok(standing),
-            (Some(expected), _) if expected.is(password) && is_user => Ok(Standing::Trusted),
+            (None, Some(_)) if is_user => Ok(permission),
+            (Some(expected), _) if expected.is(password) && is_user => Ok(Permission::Trusted),
             _ => Err("WRONGPASS invalid username-password pair or user is disabled.".to_string()),
         }
     }
 }
 
-impl Standing {
+impl Permission {
     /// Returns the limits for the client's requests.
     pub(crate) const fn limits(self, of_all: Limits) -> Limits {
         match self {
-            Self::Nobody => LIMITS,
-            Self::Far | Self::Trusted => of_all,
+            Self::Unauthenticated => LIMITS,
+            Self::Remote | Self::Trusted => of_all,
         }
     }
 
@@ -92,36 +91,88 @@ impl Standing {
             | (_, Parsed::Local(Local::Auth(_) | Local::Hello(_) | Local::Quit | Local::Reset)) => {
                 Ok(())
             }
-            (Self::Nobody, _) => Err("NOAUTH Authentication required.".to_string()),
-            (Self::Far, Parsed::Admin(_)) => Err(
+            (Self::Unauthenticated, _) => Err("NOAUTH Authentication required.".to_string()),
+            (Self::Remote, Parsed::Admin(_)) => Err(
                 "DENIED changes and backups of the cluster from other machines need a password: start the node with \
                  --require-pass-file, or with --open-orders if everybody who can connect may change the cluster; or run \
                  the command on the node's machine"
                     .to_string(),
             ),
-            (Self::Far, _) => Ok(()),
+            (Self::Remote, _) => Ok(()),
         }
+    }
+}
+
+const OUT_OF_RANGE: &str = "ERR DB index is out of range: there is only 0";
+
+/// The selected database of a connection. The store has only database 0.
+///
+/// Many clients ignore the error for another database. Their commands must not reach database 0, where they would
+/// overwrite the data of others, so they are refused until the client selects 0.
+#[derive(Debug, Default)]
+pub(crate) struct Database(i64);
+
+impl Database {
+    /// Executes `SELECT`.
+    pub(crate) fn select(&mut self, number: i64) -> Reply {
+        self.0 = number;
+        if number == 0 {
+            return Reply::OK;
+        }
+        Reply::Error(OUT_OF_RANGE.to_string())
+    }
+
+    /// Refuses `SELECT` of another database in a transaction, which then does not execute anything: the commands after
+    /// it are already queued when it would take effect.
+    pub(crate) fn check_queued(parsed: &Parsed) -> Result<(), String> {
+        if let Parsed::Local(Local::Select(number)) = parsed
+            && *number != 0
+        {
+            return Err(OUT_OF_RANGE.to_string());
+        }
+        Ok(())
+    }
+
+    /// Returns an error for a command that needs the data of another database.
+    pub(crate) fn check(&self, parsed: &Parsed) -> Result<(), String> {
+        let needs_data = match parsed {
+            Parsed::Write(_)
+            | Parsed::Once(..)
+            | Parsed::Read(_)
+            | Parsed::StaleRead(_)
+            | Parsed::Watch(_)
+            | Parsed::Program(_) => true,
+            Parsed::Session
+            | Parsed::Exec
+            | Parsed::Wait(_)
+            | Parsed::Admin(_)
+            | Parsed::Local(_) => false,
+        };
+        let number = self.0;
+        if number == 0 || !needs_data {
+            return Ok(());
+        }
+        Err(format!(
+            "ERR this connection selected database {number}, but there is only 0: nothing is read or written until \
+             SELECT 0; set the client's database to 0"
+        ))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
-    use crate::kv::parse::table::parse;
-
-    fn parsed(request: &str) -> Parsed {
-        let words = request.split(' ').map(|word| Bytes::from(word.to_string()));
-        parse(&mut words.collect::<Vec<_>>()).unwrap()
-    }
+    use crate::kv::parse::table::parse_text;
 
     /// A client port that is open to other machines must not let them destroy the cluster.
     #[test]
     fn without_a_password_only_local_clients_change_the_cluster() {
         let open = Access::default();
-        let (near, far) = (open.at_first(true), open.at_first(false));
-        let (detach, set) = (parsed("raft.detach 3"), parsed("set a 1"));
+        let (near, far) = (
+            open.initial_permission(true),
+            open.initial_permission(false),
+        );
+        let [detach, set] = ["raft.detach 3", "set a 1"].map(|text| parse_text(text).unwrap());
         assert_eq!(near.check(&detach), Ok(()));
         assert!(far.check(&detach).unwrap_err().starts_with("DENIED "));
         assert_eq!(far.check(&set), Ok(()));
@@ -129,6 +180,6 @@ mod tests {
             open_orders: true,
             ..open
         };
-        assert_eq!(trusting.at_first(false).check(&detach), Ok(()));
+        assert_eq!(trusting.initial_permission(false).check(&detach), Ok(()));
     }
 }

@@ -5,7 +5,6 @@
 //! pending alone.
 
 pub(crate) mod access;
-pub(crate) mod database;
 pub(crate) mod logged_reads;
 mod output;
 mod reply_order;
@@ -17,23 +16,19 @@ use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
 use raft_core::{RequestId, Time};
 
-use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
-use crate::net::client_memory::Use;
-use crate::net::stream::Stream;
-use crate::runtime::request::Request;
-
-use self::access::{Access, Standing};
-use self::database::Database;
+use self::access::{Access, Database, Permission};
 use self::logged_reads::Effect;
 use self::output::Output;
 use self::reply_order::Replies;
 use super::commands::client::{self, Library};
-use super::commands::consistency::Reads;
 use super::commands::multi::Transaction;
 use super::commands::slowlog::SlowLog;
-use crate::kv::parse::table::{Local, Parsed};
-use crate::kv::store::KvStore;
-use crate::kv::store::command::KvQuery;
+use crate::kv::parse::{Local, Parsed, Program, Reads};
+use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
+use crate::kv::store::{KvQuery, KvStore};
+use crate::net::client_memory::Use;
+use crate::net::stream::Stream;
+use crate::runtime::request::Request;
 
 pub(crate) use self::reply_order::Slot;
 
@@ -75,7 +70,7 @@ pub(crate) struct Connection {
     last_command: Vec<u8>,
     /// When the client connected.
     pub(crate) since: Time,
-    standing: Standing,
+    permission: Permission,
     limits: Limits,
     /// The consistency of reads.
     pub(crate) reads: Reads,
@@ -131,6 +126,15 @@ pub(super) enum Waiting {
 }
 
 impl Waiting {
+    /// Returns the requests with which a program may be pending.
+    pub(crate) const fn of_program(program: &Program) -> Self {
+        if program.only_reads() {
+            Self::Reads
+        } else {
+            Self::Programs
+        }
+    }
+
     /// Returns the kind of a request; none if this node answers it alone.
     pub(crate) const fn of(parsed: &Parsed) -> Option<Self> {
         match parsed {
@@ -140,14 +144,14 @@ impl Waiting {
             Parsed::Read(_) | Parsed::StaleRead(_) => Some(Self::Reads),
             // Later commands depend on the result.
             Parsed::Admin(_) | Parsed::Watch(_) | Parsed::Wait(_) => Some(Self::Admin),
-            Parsed::Program(program) => Some(program.waiting()),
+            Parsed::Program(program) => Some(Self::of_program(program)),
             Parsed::Local(_) => None,
         }
     }
 }
 
 /// Returns whether a client is on this machine, of which it may use any address.
-pub(super) fn is_near(from: SocketAddr, socket: &TcpStream) -> bool {
+pub(super) fn is_local(from: SocketAddr, socket: &TcpStream) -> bool {
     from.ip().to_canonical().is_loopback()
         || socket.local_addr().is_ok_and(|own| own.ip() == from.ip())
 }
@@ -158,7 +162,7 @@ impl Connection {
         stream: Stream<TcpStream>,
         from: SocketAddr,
         limits: Limits,
-        standing: Standing,
+        permission: Permission,
         now: Time,
     ) -> Self {
         Self {
@@ -166,7 +170,7 @@ impl Connection {
             stream,
             from,
             input: BytesMut::new(),
-            parser: Parser::new(standing.limits(limits)),
+            parser: Parser::new(permission.limits(limits)),
             partial: 0,
             output: Output::default(),
             protocol: Protocol::Resp2,
@@ -174,7 +178,7 @@ impl Connection {
             library: Library::default(),
             last_command: Vec::new(),
             since: now,
-            standing,
+            permission,
             limits,
             reads: Reads::default(),
             database: Database::default(),
@@ -201,19 +205,19 @@ impl Connection {
         }
     }
 
-    pub(super) const fn standing(&self) -> Standing {
-        self.standing
+    pub(super) const fn permission(&self) -> Permission {
+        self.permission
     }
 
     /// Sets the client's permissions after authentication.
-    pub(crate) const fn stands(&mut self, standing: Standing) {
-        self.standing = standing;
-        self.parser.set_limits(standing.limits(self.limits));
+    pub(crate) const fn set_permission(&mut self, permission: Permission) {
+        self.permission = permission;
+        self.parser.set_limits(permission.limits(self.limits));
     }
 
     /// Forgets what the client has set, as if it had just connected.
     pub(crate) fn reset(&mut self, access: &Access) {
-        self.stands(access.at_first(is_near(self.from, self.stream.socket())));
+        self.set_permission(access.initial_permission(is_local(self.from, self.stream.socket())));
         self.protocol = Protocol::Resp2;
         self.name = Bytes::new();
         self.reads = Reads::default();
@@ -301,9 +305,9 @@ impl Connection {
 
     /// Sets the memory that the connection may occupy while its client does not read.
     pub(super) const fn set_share(&mut self, share: usize) {
-        self.share = match self.standing {
-            Standing::Nobody => 0,
-            Standing::Far | Standing::Trusted => share,
+        self.share = match self.permission {
+            Permission::Unauthenticated => 0,
+            Permission::Remote | Permission::Trusted => share,
         };
     }
 
@@ -438,8 +442,8 @@ impl Connection {
     }
 
     /// Notes that the next command waits for as long as the client wants.
-    pub(super) const fn take_your_time(&mut self) {
-        self.replies.take_your_time();
+    pub(super) const fn exempt_from_slowlog(&mut self) {
+        self.replies.exempt_from_slowlog();
     }
 
     /// Returns the address at which the client is connected.
@@ -481,17 +485,12 @@ impl Connection {
             Some(kind) => self.may_ask(kind) || self.goes_through_log(parsed),
             // These commands change the protocol or the state that earlier replies depend on.
             None => {
-                let waits = |local: &Local| {
-                    matches!(
-                        local,
-                        Local::Hello(_)
-                            | Local::Discard
-                            | Local::Unwatch
-                            | Local::Quit
-                            | Local::Reset
-                    )
-                };
-                self.is_answered() || !matches!(parsed, Parsed::Local(local) if waits(local))
+                use Local::{Discard, Hello, Quit, Reset, Unwatch};
+                let waits = matches!(
+                    parsed,
+                    Parsed::Local(Hello(_) | Discard | Unwatch | Quit | Reset)
+                );
+                self.is_answered() || !waits
             }
         }
     }
