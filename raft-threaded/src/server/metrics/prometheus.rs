@@ -8,7 +8,6 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
-use raft_core::DiskHealth;
 
 use crate::types::log_stats::SyncTimes;
 use crate::types::status::{CertificateStatus, ServerStatus};
@@ -108,7 +107,7 @@ fn gauges(status: &ServerStatus) -> [Plain; 34] {
     let (space, certificates) = (status.space.as_ref(), status.certificates.as_ref());
     let (received, expected) = status.receiving.as_ref().map_or((0, 0), |it| (it.received_bytes, it.total_bytes));
     // A node answers a write only when the entry is on its own disk.
-    let writes_fail = status.writes_fail.is_some() || (status.leader.is_some() && status.node.disk != DiskHealth::Healthy);
+    let writes_fail = status.writes_fail.is_some() || (status.leader.is_some() && status.disk != "healthy");
     [
         ("term", "Current term", Some(status.term)),
         ("commit_index", "Last entry known to be committed", Some(status.commit_index)),
@@ -130,8 +129,8 @@ fn gauges(status: &ServerStatus) -> [Plain; 34] {
         ("writes_fail", "Whether writes through this node fail although there is a leader, as far as it knows", flag(writes_fail)),
         ("states_differ", "Whether members have different states although they applied the same entries",
             flag(status.divergence.is_some())),
-        ("disk_full", "Whether the log's disk is full", flag(status.node.disk == DiskHealth::Full)),
-        ("disk_stalled", "Whether a write of the log exceeds the disk stall timeout", flag(status.node.disk == DiskHealth::Stalled)),
+        ("disk_full", "Whether the log's disk is full", flag(status.disk == "full")),
+        ("disk_stalled", "Whether a write of the log exceeds the disk stall timeout", flag(status.disk == "stalled")),
         ("snapshots_fail", "Whether this node could not take its latest snapshot", flag(status.snapshot_failure.is_some())),
         ("recovering", "Whether this node lacks entries that it had acknowledged", flag(status.recovering.is_some())),
         ("disk_free_bytes", "Free space on the disk of the data folder", space.map(|space| space.free_bytes)),

@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use raft_core::{DiskHealth, NodeId, Span, Time};
+use raft_core::{NodeId, Span, Time};
 
 use crate::runtime::report::diagnosis::list;
 use crate::runtime::resources::ISOLATED;
@@ -36,7 +36,7 @@ pub(crate) fn why_not_ready(status: &ServerStatus, reads: bool) -> Option<String
         (_, None) => {}
     }
     // While writes fail everywhere, a node with a full disk is as good as the others if it answers reads.
-    let may_read = reads && status.node.disk == DiskHealth::Full && status.writes_fail.is_some();
+    let may_read = reads && status.disk == "full" && status.writes_fail.is_some();
     let why_disk = |status: &ServerStatus| why_disk(status).filter(|_| !may_read);
     // While the disk is full, a snapshot makes no progress.
     why_distrusted(status)
@@ -121,16 +121,16 @@ fn why_wrong(status: &ServerStatus) -> Option<String> {
 }
 
 fn why_disk(status: &ServerStatus) -> Option<String> {
-    match status.node.disk {
-        DiskHealth::Full => {
+    match status.disk {
+        "full" => {
             let missing = status.space.map_or(0, |space| space.missing_bytes);
             Some(match missing.div_ceil(1 << 20) {
                 0 => "the disk is full".to_string(),
                 missing => format!("the disk is full: free up to {missing} MiB"),
             })
         }
-        DiskHealth::Stalled => Some("a write to the disk takes too long".to_string()),
-        DiskHealth::Healthy => None,
+        "stalled" => Some("a write to the disk takes too long".to_string()),
+        _ => None,
     }
 }
 
