@@ -150,7 +150,8 @@ pub enum Outcome {
     Unknown,
 }
 
-/// The reason why a request had no effect.
+/// The reason why a request of a client or an operator had no effect. For messages of peers, see [`Refusal`].
+#[doc(alias("ProposalError"))]
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {
     /// This node is not the leader and could not forward the request to the leader.
@@ -384,7 +385,8 @@ impl RoleKind {
     }
 }
 
-/// The reason why a message was refused. Refused messages are counted and not answered.
+/// The reason why a message of a peer was dropped. It is counted and not answered. For requests, see [`Rejection`].
+#[doc(alias("DropReason"))]
 #[derive(
     Clone,
     Copy,

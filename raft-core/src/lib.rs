@@ -7,6 +7,13 @@
 //!
 //! The [`guide`] has a page for each topic, such as membership, reads or snapshots.
 //!
+//! | task | items to start with |
+//! | --- | --- |
+//! | write a state machine | [`replica::StateMachine`], [`replica::Serde`] |
+//! | create a node | [`Options`], [`Configuration`], [`Restored`] |
+//! | drive it | [`Node`], [`Input`], [`Action`], [`Outcome`] |
+//! | drive it with a state machine and files | [`replica::Replica`], [`replica::Output`], [`wal::Wal`] |
+//!
 //! # The driving loop
 //!
 //! This example drives a cluster of one. With more members, `Action::Send` carries messages to the other nodes, and
@@ -92,13 +99,11 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `types` `entry` `message` `snapshot` `change` | terms, indexes and ids; log entries; the messages between nodes; the metadata of snapshots; membership changes |
-//! | `agreement` | versions of commands, on which the members agree |
+//! | `types` `entry` `message` `snapshot` | terms, indexes and ids; log entries; the messages between nodes; the metadata of snapshots |
+//! | `membership/` `quorum` `versions` | configurations and their changes; majorities; versions of commands, on which the members agree |
 //! | `event` `action` `options` `error` | inputs, outputs, tunables, errors |
-//! | `node/` | consensus, with one submodule for each section of the paper or each task |
-//! | `log/` `configuration` `quorum` `progress` `promise` `writes` | parts of consensus: the log in memory, membership, majorities, the leader's view of a peer, lease promises, writes that are not durable yet |
-//! | `members` `by_member` `backoff` `inflight` `freshness` `read_queue` `proposal_queue` `forward_window` | collections that do not depend on `Node` |
-//! | `replica/` | the host of a `StateMachine` |
+//! | `node/` `log/` | consensus, with one submodule for each section of the paper or each task; its data structures (`node/parts/`); the log in memory |
+//! | `replica/` | the host of a `StateMachine`: requests, sessions, applying, snapshots, comparison of states, administration |
 //! | `wal/` | the log files: records, segments, recovery; the snapshot files |
 //! | `record/` | recordings of a node, and their replay |
 //! | `codec/` | the encoding of messages and records |

@@ -4,6 +4,12 @@
 //! simulated, and fail in many ways. An invariant checker verifies the rules of Raft after every event. A run is
 //! determined by its seed, on every platform, so each failure can be replayed, shrunk and displayed.
 //!
+//! | task | items to start with |
+//! | --- | --- |
+//! | test a state machine under random faults | [`Simulation`], [`Workload`], [`Request`], [`Draw`], [`Profile`], [`Invariant`] |
+//! | control faults yourself | [`Cluster`], [`Order`], [`scenario`] |
+//! | test your own runtime, or a recorded history | [`conformance`], [`history`] |
+//!
 //! # Your state machine
 //!
 //! [`Simulation`] runs any [`StateMachine`](raft_core::replica::StateMachine) under a [`Workload`], which

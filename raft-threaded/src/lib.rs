@@ -52,6 +52,18 @@
 //! # }
 //! ```
 //!
+//! # Where to start
+//!
+//! | task | items |
+//! | --- | --- |
+//! | create a cluster | [`init`], [`Seat`] |
+//! | run a node | [`Server`], [`ServerOptions`], [`ServerStatus`] |
+//! | send commands and queries | [`Client`], [`Session`], [`RemoteClient`], [`ClientError`] |
+//! | add a node | [`init_joiner`], [`Joiner`] |
+//! | test without sockets and files | [`Network`] |
+//!
+//! Only authors of a transport need [`custom_transport`].
+//!
 //! # In one process
 //!
 //! Servers in one process need neither sockets nor files: a [`Network`] passes their messages, and a [`MemoryDisk`]
@@ -85,16 +97,20 @@
 //!
 //! # Code map
 //!
+//! A module imports only from those below it.
+//!
 //! | module | contents |
 //! | --- | --- |
-//! | `server` `network` | starting and stopping servers, with sockets and files or in one process |
-//! | `client` `async_client` `session` `queue` `enqueue` `manage` `leadership` | calls to a server in the same process |
+//! | `bin/raft-kv/` | the program: its arguments and commands |
+//! | `kv/` | the key-value server for Redis clients; `kv/store/` has all code that can make its replicas differ |
 //! | `remote/` | clients in other processes, and their port |
-//! | `runtime/` | the threads that drive a replica, its log and its snapshots |
-//! | `transport/` `tls/` `wire` `names` | messages between nodes; encryption, connections and name lookup |
-//! | `disk` `memory` `folder` `backup` `salvage` `stopped` `recording` | data folders, and the files that are made from them |
-//! | `status` `metrics` `prometheus` `readiness` `resources` | the status of a server, and its reports over HTTP |
-//! | `kv/` `resp/` `bin/raft-kv` | the key-value server, the protocol of Redis, and the program |
+//! | `server/` | starting and stopping servers, clients in the same process, metrics |
+//! | `runtime/` | the main loop (`host/`), the state of a replica (`group/`), log lines and the status (`report/`) |
+//! | `transport/` | messages between nodes: over TCP, in one process, or by a custom transport |
+//! | `storage/` | disks, data folders, and the threads that write the log and snapshots |
+//! | `net/` | sockets, name lookup, TLS and passwords |
+//! | `types/` | errors, the status, addresses, the rules for retries |
+//! | `base/` | the clock, queues between threads, text |
 //!
 //! # Deliberately absent
 //!
@@ -118,6 +134,14 @@ mod storage;
 mod transport;
 mod types;
 
+pub mod custom_transport {
+    //! Items for authors of transports: [`Courier`] and [`Mailbox`] for one of your own, and the handshake of connections.
+
+    pub use crate::transport::{
+        Courier, FrameError, Hello, HelloError, Introduction, Mailbox, Opening,
+    };
+}
+
 #[cfg(feature = "raft-kv")]
 pub mod resp {
     //! The Redis serialization protocol (RESP), for servers and clients.
@@ -131,6 +155,10 @@ pub mod resp {
     };
 }
 
+#[doc(no_inline)]
+pub use self::custom_transport::{
+    Courier, FrameError, Hello, HelloError, Introduction, Mailbox, Opening,
+};
 pub use self::net::password::{Password, PasswordError};
 #[cfg(feature = "tls")]
 pub use self::net::tls::TlsOptions;
@@ -157,7 +185,6 @@ pub use self::storage::folder::offline::{
 pub use self::storage::folder::recordings::{RecordError, save_recording};
 pub use self::storage::folder::salvage::salvage;
 pub use self::storage::folder::{Seat, identity_of, init, init_joiner, inspect};
-pub use self::transport::{Courier, FrameError, Hello, HelloError, Introduction, Mailbox, Opening};
 pub use self::types::address::{
     AddressError, InvalidAddress, InvalidNode, ListenAddressError, NodeIdError, check_address,
     parse_address, parse_listen_address, parse_node_id, parse_nodes,

@@ -165,7 +165,8 @@ pub enum ChangeRefusal {
     },
 }
 
-/// Nodes that lack something or differ, in a form that errors can copy: their number, and the first two of them.
+/// A short list of nodes that lack something or differ: their number, and the first two. Errors can copy it.
+#[doc(alias("NodeList"))]
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Laggards {
     count: u32,

@@ -18,7 +18,7 @@ use crate::types::{Index, Member, NodeId, Time};
 use super::Node;
 
 /// Election timeouts for which the leader waits for the remaining voters. One of them may just be restarting.
-const PATIENCE: u64 = 4;
+const WAIT_TIMEOUTS: u64 = 4;
 
 /// A check in progress.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ impl Node {
     fn begin_quorum_check(&mut self, new: &Configuration) -> QuorumCheck {
         let present = &self.configuration().voters;
         let patience = if new.voters.difference(present).next().is_none() {
-            self.options.election_timeout.times(PATIENCE)
+            self.options.election_timeout.times(WAIT_TIMEOUTS)
         } else {
             self.options.catch_up_timeout
         };

@@ -136,7 +136,8 @@ impl<'a> Status<'a> {
     }
 }
 
-/// Counts of refused messages by cause. None of them gets a reply.
+/// Counters of the messages of peers that were dropped, one for each [`Refusal`].
+#[doc(alias("DroppedMessages"))]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refused {
     /// Messages of another cluster or group.

@@ -27,7 +27,7 @@ use super::requests::Ticket;
 use super::{Node, Role};
 
 /// Election timeouts for which the leader waits for the answers of all members.
-const PATIENCE: u64 = 2;
+const WAIT_TIMEOUTS: u64 = 2;
 
 /// The versions that matter to a node whose state machine has versions.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
@@ -195,7 +195,7 @@ impl Node {
         let survey = Survey {
             commands,
             answers: BTreeMap::new(),
-            until: self.now + self.options.election_timeout.times(PATIENCE),
+            until: self.now + self.options.election_timeout.times(WAIT_TIMEOUTS),
         };
         self.set_change(asker, Stage::Survey(survey));
         self.ask_versions();

@@ -6,6 +6,7 @@
     reason = "a test may panic, and handles only the cases that it checks"
 )]
 
+mod admin;
 mod catching_up;
 mod comparisons;
 mod containment;

@@ -92,6 +92,10 @@ impl<S: Machine> World<S> {
 }
 
 /// Describes a result for the trace, unless it concerns only a part of a snapshot.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "most results are not worth a line"
+)]
 fn describe<I>(done: &SnapshotDone<I>) -> Option<String> {
     let (what, id) = match done {
         SnapshotDone::Taken(snapshot, Ok(_)) => ("took", snapshot.id),

@@ -64,7 +64,7 @@ fn simulated_nodes_implement_every_state_machine_method() {
         return;
     }
     let offered = functions(
-        "../raft-core/src/replica/machine.rs",
+        "../raft-core/src/replica/machine/mod.rs",
         "pub trait StateMachine {",
     );
     let hosted = functions("src/machine.rs", "StateMachine for Watched<S> {");

@@ -37,7 +37,7 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet ec28f64526b62aad",
-    "tolerated cd3d0b0efea0fd47",
+    "tolerated b38dfe12f92ba4fc",
     "detected 1cd922975fff2b60",
     "outside 8642f3f02e12184b",
     "reference c1cff380ad3be6fd",

@@ -49,6 +49,7 @@ pub struct KvClientOptions {
     /// The maximum time to wait for one node before the command is sent to the next.
     ///
     /// Default: 2 s, longer than an election usually takes. A node that hangs gives no answer.
+    #[doc(alias("timeout"))]
     pub patience: Duration,
 }
 

@@ -108,6 +108,7 @@ pub struct RemoteOptions {
     /// The maximum time to wait for one server before a request is sent to the next.
     ///
     /// Default: 2 s, longer than an election usually takes.
+    #[doc(alias("timeout"))]
     pub patience: Duration,
     /// The maximum number of requests without a reply. Another one fails at once.
     ///

@@ -36,10 +36,13 @@ use std::time::{Duration, Instant};
 use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
 use raft_core::{Bytes, NodeId};
 
-use crate::{Client, ClientError, Joiner, Part, Server, StartError};
+use crate::server::Server;
+use crate::server::client::Client;
+use crate::types::error::{ClientError, StartError};
+use crate::types::membership::{Joiner, Part};
 
 /// Time limit for each step of the test.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// A command length that exceeds every buffer of a transport.
 const LARGE: usize = 5 << 20;
 
@@ -99,7 +102,10 @@ fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
         if let Some(done) = attempt() {
             return done;
         }
-        assert!(begun.elapsed() < PATIENCE, "this transport fails: {what}");
+        assert!(
+            begun.elapsed() < STEP_TIMEOUT,
+            "this transport fails: {what}"
+        );
         thread::park_timeout(Duration::from_millis(5));
     }
 }
@@ -111,7 +117,7 @@ struct Writer(Vec<usize>);
 impl Writer {
     /// Writes commands through one server, and returns when all are committed.
     fn write(&mut self, client: &Client<Journal>, lengths: &[usize]) {
-        let mut session = client.session(PATIENCE);
+        let mut session = client.session(STEP_TIMEOUT);
         for length in lengths {
             match session.propose(&Bytes::from(vec![7; *length])) {
                 Ok(_) | Err(ClientError::Request(RequestError::ReplyLost(_))) => {}

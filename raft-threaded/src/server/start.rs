@@ -54,6 +54,8 @@ pub(crate) fn poller() -> Result<(Poll, Registry, Arc<Wakeup>), StartError> {
     Ok((poll, registry, wakeup))
 }
 
+type Started<S> = (Box<dyn AnyGroup>, ServerHandle<S>, SnapshotThreads);
+
 /// Starts the snapshot threads, and creates the group with the handle for its clients.
 pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Send + 'static>(
     (mut options, restored): (Options, Restored),
@@ -61,7 +63,7 @@ pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Se
     store: AbortableStore<D>,
     wakeup: &Arc<Wakeup>,
     shared: Option<Arc<SharedThread>>,
-) -> Result<(Box<dyn AnyGroup>, ServerHandle<S>, SnapshotThreads), StartError> {
+) -> Result<Started<S>, StartError> {
     // Mix in randomness, so that nodes with the same seed do not time out in step.
     options.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
     report(&restored);

@@ -21,7 +21,7 @@ use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::log_limit::LogLimit;
 use crate::storage::disk::abortable::AbortableDisk;
 use crate::storage::folder::backup::PART_BYTES;
-use crate::storage::log::writer::{PATIENCE, RETRY};
+use crate::storage::log::writer::{RETRY_PAUSE, RETRY_TIMEOUT};
 
 /// Capacity of the queue of events from the snapshot threads, which wait while it is full.
 const EVENTS_WAITING: usize = 64;
@@ -181,7 +181,7 @@ fn carry_out<I: Image, D: Disk>(
         Work::Job(job) => job.run(store),
     };
     // Errors that are unrelated to the file, such as too many open files, may end soon.
-    let end = clock::now() + PATIENCE;
+    let end = clock::now() + RETRY_TIMEOUT;
     while let SnapshotDone::Restored(id, Err(failure)) = &done {
         if has_ended() {
             return None;
@@ -190,7 +190,7 @@ fn carry_out<I: Image, D: Disk>(
             break;
         }
         warn!(%failure, "cannot read a snapshot; trying again");
-        thread::park_timeout(RETRY);
+        thread::park_timeout(RETRY_PAUSE);
         done = SnapshotJob::Restore(*id).run(store);
     }
     tell(told, &done);
@@ -198,6 +198,10 @@ fn carry_out<I: Image, D: Disk>(
 }
 
 /// Logs the result of a job.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "most results are not worth a line"
+)]
 fn tell<I>(told: &mut LogLimit, done: &SnapshotDone<I>) {
     match done {
         SnapshotDone::Taken(meta, Ok(bytes)) => {

@@ -42,6 +42,7 @@ const QUESTION_INTERVAL: Duration = Duration::from_millis(200);
 /// Pass an implementation to [`Server::start_with_courier`](crate::Server::start_with_courier), and test it with
 /// [`conformance`](crate::conformance). `examples/http.rs` sends letters over HTTP. The courier is dropped when the
 /// server stops. It must then release its address, so that another one can use it.
+#[doc(alias("Transport"))]
 pub trait Courier: Send {
     /// Sends a letter to an address, or drops it.
     ///

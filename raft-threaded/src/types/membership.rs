@@ -21,7 +21,8 @@ pub struct Joiner {
     pub part: Part,
 }
 
-/// The role of a member in its cluster.
+/// The role of a member in its cluster: voter or learner.
+#[doc(alias("Role", "suffrage"))]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// Receives all entries and votes, after it has caught up.

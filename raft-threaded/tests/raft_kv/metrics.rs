@@ -238,7 +238,7 @@ fn write_through(ports: [u16; 2], stop: &AtomicBool) -> (i64, Vec<Value>) {
     (written, refused)
 }
 
-/// The procedure of `docs/operations.md`: a write that waits for longer than five seconds is refused, so there is no
+/// The procedure of `docs/procedures.md`: a write that waits for longer than five seconds is refused, so there is no
 /// longer gap either.
 #[test]
 fn a_rolling_restart_that_waits_for_ready_refuses_no_write() {

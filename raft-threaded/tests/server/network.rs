@@ -64,6 +64,37 @@ fn a_disconnected_leader_is_replaced_and_follows_later() {
     );
 }
 
+/// The leader had ended before the first step, and the call failed at once, although it promises to wait for the next one.
+#[test]
+fn an_attachment_waits_for_the_next_leader() {
+    let network = Network::new().unwrap();
+    let mut servers = start_all(&network, &Network::init(&THREE).unwrap());
+    let fourth = start(&network, &Network::init_joiner(NodeId(4)).unwrap());
+    add(&servers[0].client(), 5);
+    // Without a majority, no election can end before the request arrives.
+    drop(servers.remove(leader(&servers)));
+    let away = servers[1].identity().member.node;
+    network.cut_off(away);
+    let client = servers[0].client();
+    eventually("the loss of the leader", || {
+        client.status()?.leader.is_none().then_some(())
+    });
+    let attaching = client.to_async().attach(vec![Joiner {
+        node: NodeId(4),
+        address: Network::address(NodeId(4)),
+        part: Part::Voter,
+    }]);
+    assert!(
+        client
+            .session(std::time::Duration::from_secs(1))
+            .query(&())
+            .is_err()
+    );
+    network.reconnect(away);
+    attaching.wait().unwrap();
+    assert_eq!(sum(&fourth.client()), (5, 1));
+}
+
 #[test]
 fn a_node_attached_by_its_address_receives_all_data() {
     let network = Network::new().unwrap();

@@ -23,7 +23,31 @@ use super::RequestError;
 /// Attaches nodes and moves members, and continues if the leader changes. A driver may keep one beside its replica.
 ///
 /// Carry out each [`AdminStep`] that it returns. Report each new configuration with [`Admin::configured`], and call
-/// [`Admin::poll`] at [`Admin::next_deadline`]. The [guide](crate::guide::membership) has an example.
+/// [`Admin::poll`] at [`Admin::next_deadline`].
+///
+/// ```
+/// use raft_core::replica::{Admin, AdminStep, Output, Replica, StateMachine};
+/// use raft_core::{Action, Event, Input, Observation, Time};
+///
+/// /// Call this with each output of the replica, and with none at the deadline. `admin.attach` returns the first step.
+/// fn go_on<S: StateMachine>(admin: &mut Admin, replica: &mut Replica<S>, at: Time, output: Option<Output<S>>) {
+///     let status = replica.status();
+///     let next = match output {
+///         Some(Output::Action(Action::Observed(Observation::Configuration { id, configuration }))) => {
+///             return admin.configured(id, &configuration);
+///         }
+///         Some(Output::Done { request, outcome }) => admin.finished(at, &status, request, Ok(outcome)).map(|it| (request, it)),
+///         Some(Output::Reply { request, result: Err(error) }) => admin.finished(at, &status, request, Err(error)).map(|it| (request, it)),
+///         _ => admin.poll(at, &status),
+///     };
+///     match next {
+///         // This driver moves no members, so it gets no `Verify`.
+///         Some((request, AdminStep::Change(change))) => replica.handle(Event { at, input: Input::ChangeMembership { request, change } }),
+///         Some((request, step)) => println!("{request}: {step:?}"),
+///         None => {}
+///     }
+/// }
+/// ```
 #[derive(Debug)]
 pub struct Admin {
     /// The interval between checks of a waiting request.

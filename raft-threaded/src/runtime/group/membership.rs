@@ -63,7 +63,11 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                     Ok(Verified::Change(change, versions))
                 });
             }
-            MemberOp::Move { to, expect, force } if force == Force::Yes => {
+            MemberOp::Move {
+                to,
+                expect,
+                force: Force::Yes,
+            } => {
                 let mut change = MembershipChange::new([to.change()]);
                 change.expect = expect;
                 AdminStep::Change(change)

@@ -1,4 +1,4 @@
-//! What each replica has: the replica itself, its clients, its snapshots and its administration.
+//! A replica with its clients, its snapshots and its administration.
 //!
 //! Read first: [`AnyGroup`], through which the host drives it.
 

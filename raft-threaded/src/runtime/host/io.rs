@@ -19,7 +19,7 @@ pub(crate) type Job = Box<dyn FnOnce() -> JobDone>;
 /// The state machine with the results of its calls. Only its group knows the type.
 pub(crate) type JobDone = Box<dyn Any + Send>;
 
-/// What a host lends to its group.
+/// The resources that a host lends to its group.
 pub(crate) struct Io {
     pub(crate) now: Time,
     /// For registering sockets with the poller.

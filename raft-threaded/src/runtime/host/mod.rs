@@ -1,4 +1,4 @@
-//! What a server has once: its poller, transport and log, and the main loop that drives its group.
+//! The main loop of a server, with the parts that it has once: poller, transport and log.
 //!
 //! Each round collects all input that has arrived, passes it to the replica, drains its actions once, and writes once
 //! to each connection. This batches proposals and syncs (group commit). Messages are sent before the log thread

@@ -27,7 +27,7 @@ pub(crate) struct View<'a> {
     pub(crate) now: Time,
 }
 
-/// What was reported about a replica, and what its status shows beside the state of the node.
+/// The state of the reports about a replica.
 #[derive(Debug, Default)]
 pub(crate) struct Reporter {
     pub(crate) audit: Audit,

@@ -16,7 +16,8 @@ use crate::storage::folder::salvage::SALVAGING;
 use crate::types::address::{is_one_place, parse_address};
 use crate::types::error::StartError;
 
-/// One node of a new cluster.
+/// An initial member of a new cluster: its id, its data folder and its address.
+#[doc(alias("InitialMember", "peer"))]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Seat {
     /// The node's id.

@@ -59,9 +59,9 @@ pub(crate) enum LogEvent {
 }
 
 /// Pause before an operation of the disk is retried.
-pub(crate) const RETRY: Duration = Duration::from_millis(200);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long operations are retried after errors other than a full disk, such as too many open files.
-pub(crate) const PATIENCE: Span = Span::from_millis(10_000);
+pub(crate) const RETRY_TIMEOUT: Span = Span::from_millis(10_000);
 /// Number of record bytes after which the next segment is prepared even if the log is busy.
 const PREPARE_AFTER_BYTES: u64 = 256 << 10;
 
@@ -158,7 +158,7 @@ impl<D: Disk> LogWork<D> {
     fn collect(&mut self, jobs: &Receiver<LogJob>) -> Result<bool, RecvTimeoutError> {
         let is_stuck = self.needs.is_some() && !self.waiting.is_empty();
         let first = if is_stuck || self.delayed || self.failing.is_some() {
-            jobs.recv_timeout(RETRY)?
+            jobs.recv_timeout(RETRY_PAUSE)?
         } else if !self.prepared {
             // The next segment has to be prepared while the log is idle, so do not wait.
             jobs.recv_timeout(Duration::ZERO)?
@@ -201,7 +201,7 @@ impl<D: Disk> LogWork<D> {
                 warn!(%failure, "an operation of the log failed; the log is intact, trying again");
                 now
             });
-            if now < since + PATIENCE {
+            if now < since + RETRY_TIMEOUT {
                 return true;
             }
         }
