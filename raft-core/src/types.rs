@@ -294,7 +294,26 @@ mod tests {
     use alloc::format;
     use alloc::string::ToString;
 
-    use super::ClusterId;
+    use super::{ClusterId, EntryId, Index, Member, NodeId, StorageId, Term};
+
+    impl EntryId {
+        pub(crate) const fn of(term: u64, index: u64) -> Self {
+            Self {
+                term: Term(term),
+                index: Index(index),
+            }
+        }
+    }
+
+    impl Member {
+        /// Returns a member whose store has the id of its node.
+        pub(crate) fn of(node: u64) -> Self {
+            Self {
+                node: NodeId(node),
+                store: StorageId(node.into()),
+            }
+        }
+    }
 
     #[test]
     fn an_id_parses_only_in_its_printed_form() {

@@ -2,7 +2,7 @@
 
 use super::{Log, TermRuns};
 use crate::entry::{Entry, Payload};
-use crate::types::{EntryId, Index, Term};
+use crate::types::{EntryId, Index};
 use alloc::sync::Arc;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -11,10 +11,7 @@ use quickcheck::quickcheck;
 
 fn entry(term: u64, index: u64, bytes: u8) -> Entry {
     Entry {
-        id: EntryId {
-            term: Term(term),
-            index: Index(index),
-        },
+        id: EntryId::of(term, index),
         payload: Payload::Command(Bytes::from(vec![0; bytes.into()])),
     }
 }

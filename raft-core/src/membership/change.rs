@@ -402,35 +402,28 @@ impl Configuration {
 mod tests {
     use super::{ADDRESS_BYTES_MAX, ChangeRefusal, MEMBERS_MAX, MemberChange};
     use crate::membership::configuration::Configuration;
-    use crate::types::{Member, NodeId, StorageId};
+    use crate::types::{Member, NodeId};
     use alloc::string::String;
     use alloc::vec::Vec;
 
-    fn member(node: usize) -> Member {
-        Member {
-            node: NodeId(node as u64),
-            store: StorageId(1),
-        }
-    }
-
-    fn learner(node: usize, address: &str) -> MemberChange {
+    fn learner(node: u64, address: &str) -> MemberChange {
         MemberChange::AddLearner {
-            member: member(node),
+            member: Member::of(node),
             address: address.into(),
         }
     }
 
-    fn voter(node: usize) -> MemberChange {
+    fn voter(node: u64) -> MemberChange {
         MemberChange::AddVoter {
-            member: member(node),
+            member: Member::of(node),
             address: String::new(),
         }
     }
 
     #[test]
     fn a_change_beyond_the_member_limit_is_refused() {
-        let one = Configuration::of_voters([member(1)]);
-        let learners: Vec<_> = (2..=MEMBERS_MAX + 1)
+        let one = Configuration::of_voters([Member::of(1)]);
+        let learners: Vec<_> = (2..=MEMBERS_MAX as u64 + 1)
             .map(|node| learner(node, ""))
             .collect();
         let full = one.changed(&learners[1..]);
@@ -441,11 +434,11 @@ mod tests {
 
     #[test]
     fn an_address_beyond_the_length_limit_is_refused() {
-        let one = Configuration::of_voters([member(1)]);
+        let one = Configuration::of_voters([Member::of(1)]);
         let longest = "a".repeat(ADDRESS_BYTES_MAX);
         let changed = one.changed(&[learner(2, &longest)]);
         assert_eq!(
-            changed.map(|changed| changed.addresses[&member(2)].clone()),
+            changed.map(|changed| changed.addresses[&Member::of(2)].clone()),
             Ok(longest.clone())
         );
         let refused = one.changed(&[learner(2, &(longest + "a"))]);
@@ -454,11 +447,11 @@ mod tests {
 
     #[test]
     fn adding_a_voter_promotes_a_learner_but_refuses_an_existing_voter() {
-        let mut two = Configuration::of_voters([member(1)]);
-        two.learners.insert(member(2));
+        let mut two = Configuration::of_voters([Member::of(1)]);
+        two.learners.insert(Member::of(2));
         assert_eq!(
             two.changed(&[voter(2)]),
-            Ok(Configuration::of_voters([member(1), member(2)]))
+            Ok(Configuration::of_voters([Member::of(1), Member::of(2)]))
         );
         let refused = two.changed(&[voter(1)]);
         assert_eq!(refused, Err(ChangeRefusal::AlreadyAMember(NodeId(1))));
@@ -467,9 +460,11 @@ mod tests {
     /// The nodes may be behind a proxy with a single address.
     #[test]
     fn only_existing_members_may_share_an_address() {
-        let mut three = Configuration::of_voters([1, 2, 3].map(member));
+        let mut three = Configuration::of_voters([1, 2, 3].map(Member::of));
         for node in [1, 2] {
-            three.addresses.insert(member(node), "proxy:7100".into());
+            three
+                .addresses
+                .insert(Member::of(node), "proxy:7100".into());
         }
         let remove = MemberChange::Remove { node: NodeId(3) };
         let changed = three.changed(&[remove]);

@@ -183,15 +183,14 @@ pub enum RequestError {
 mod tests {
     use super::Output;
     use crate::replica::{Processors, RequestError};
-    use crate::types::{EntryId, Index, RequestId, Term};
+    use crate::types::{EntryId, RequestId};
     use alloc::format;
     use bytes::Bytes;
 
     /// Users' types need not implement `Debug`, and the contents of snapshots do not belong in a driver's log.
     #[test]
     fn outputs_are_printed_without_user_data() {
-        let (term, index) = (Term(1), Index(7));
-        let id = EntryId { term, index };
+        let id = EntryId::of(1, 7);
         let part = Output::<Processors<()>>::WriteChunk {
             id,
             offset: 4,

@@ -369,7 +369,7 @@ impl Summary {
 mod tests {
     use super::{Summary, segment_name, segment_number};
     use crate::entry::{Entry, Payload};
-    use crate::types::{EntryId, Index, Term};
+    use crate::types::EntryId;
 
     #[test]
     fn only_a_number_with_all_its_digits_names_a_segment() {
@@ -390,10 +390,7 @@ mod tests {
     fn invalid_entry_sequences_are_not_summarized() {
         for run in [[(1, 0), (1, 1)], [(1, 1), (1, 3)], [(2, 1), (1, 2)]] {
             let entries = run.map(|(term, index)| Entry {
-                id: EntryId {
-                    term: Term(term),
-                    index: Index(index),
-                },
+                id: EntryId::of(term, index),
                 payload: Payload::Noop,
             });
             assert!(!Summary::new().add(0, &entries), "{run:?}");

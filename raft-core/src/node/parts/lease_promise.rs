@@ -158,15 +158,12 @@ mod tests {
     use super::{PARTS, Promise, Rounds, worth};
     use crate::message::{Cause, LeaderRound};
     use crate::options::Options;
-    use crate::types::{Member, NodeId, Round, Span, StorageId, Term, Time};
+    use crate::types::{Member, Round, Span, Term, Time};
     use quickcheck::quickcheck;
 
     fn asked(term: u64, round: u64) -> LeaderRound {
         LeaderRound {
-            leader: Member {
-                node: NodeId(term),
-                store: StorageId(1),
-            },
+            leader: Member::of(term),
             term: Term(term),
             round: Round(round),
         }

@@ -312,33 +312,24 @@ impl Persistence {
 mod tests {
     use super::Persistence;
     use crate::message::{Body, Envelope, Session};
-    use crate::node::tests::identity;
+    use crate::node::tests::{from_node_2, identity};
     use crate::snapshot::SnapshotMeta;
-    use crate::types::{Boot, EntryId, Index, Member, NodeId, PersistId, StorageId, Term, Time};
+    use crate::types::{EntryId, Index, PersistId, StorageId, Term, Time};
     use alloc::boxed::Box;
 
     const STORE: StorageId = StorageId(1);
 
-    fn vote(to: u64) -> Box<Envelope> {
-        Box::new(Envelope {
-            from: identity(1),
-            boot: Boot(1),
-            to: Member {
-                node: NodeId(to),
-                store: STORE,
-            },
-            term: Term(1),
-            session: Session::default(),
-            body: Body::VoteReply { granted: true },
-        })
+    fn vote() -> Box<Envelope> {
+        Box::new(from_node_2(
+            1,
+            Session::default(),
+            Body::VoteReply { granted: true },
+        ))
     }
 
     fn snapshot(index: u64) -> SnapshotMeta {
         SnapshotMeta {
-            id: EntryId {
-                term: Term(1),
-                index: Index(index),
-            },
+            id: EntryId::of(1, index),
             term: Term(1),
             configured: EntryId::ZERO,
             configuration: Default::default(),
@@ -348,22 +339,22 @@ mod tests {
     #[test]
     fn a_vote_is_withheld_until_it_is_durable() {
         let mut lane = Persistence::new(Index(0));
-        assert_eq!(lane.withhold(vote(2)), Some(vote(2)));
+        assert_eq!(lane.withhold(vote()), Some(vote()));
         lane.hard_state_changed();
-        assert_eq!(lane.withhold(vote(2)), None);
+        assert_eq!(lane.withhold(vote()), None);
         // Releasing memory does not drop pending changes.
         lane.give_back();
         let write = lane.begin(STORE, Index(0), Time(0));
         assert_eq!(lane.released(), None);
         lane.completed(write.id);
-        assert_eq!(lane.released(), Some(vote(2)));
+        assert_eq!(lane.released(), Some(vote()));
     }
 
     #[test]
     fn withheld_messages_of_an_earlier_term_are_never_sent() {
         let mut lane = Persistence::new(Index(0));
         lane.hard_state_changed();
-        lane.withhold(vote(2));
+        lane.withhold(vote());
         lane.forget_withheld();
         let write = lane.begin(STORE, Index(0), Time(0));
         lane.completed(write.id);

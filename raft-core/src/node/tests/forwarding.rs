@@ -8,18 +8,11 @@ use super::{Held, HeldForwards};
 use crate::message::Session;
 use crate::node::replication::Leader;
 use crate::options::Options;
-use crate::types::{Index, Member, NodeId, Span, StorageId, Time};
-
-fn leader(node: u64) -> Member {
-    Member {
-        node: NodeId(node),
-        store: StorageId(1),
-    }
-}
+use crate::types::{Index, Member, Span, Time};
 
 fn held() -> Held {
     Held {
-        origin: leader(2),
+        origin: Member::of(2),
         session: Session::default(),
         commands: vec![Bytes::from_static(b"x")],
     }

@@ -4,14 +4,13 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::super::tests::identity;
-use super::super::{Node, Restored};
+use super::super::Node;
+use super::super::tests::{first_of, from_node_2, identity};
 use crate::action::{Action, Outcome, RoleKind};
 use crate::event::{Consistency, Event, Input};
-use crate::membership::configuration::Configuration;
-use crate::message::{AppendOutcome, Body, Cause, DiskHealth, Envelope, LeaderRound, Session};
+use crate::message::{AppendOutcome, Body, Cause, DiskHealth, LeaderRound, Session};
 use crate::options::Options;
-use crate::types::{Boot, Index, RequestId, Round, Span, Term, Time};
+use crate::types::{Index, RequestId, Round, Span, Term, Time};
 
 const PROMISE: Span = Span(200);
 
@@ -30,10 +29,9 @@ impl Subject {
             clock_drift_per_mille: 0,
             ..Options::default()
         };
-        let voters = [1, 2, 3].map(|node| identity(node).member);
-        let restored = Restored::new(identity(1), Configuration::of_voters(voters));
+
         let now = Time(1_000);
-        let node = Node::new(now, options, restored).expect("the options are valid");
+        let node = Node::new(now, options, first_of(3)).expect("the options are valid");
         Self { node, now }
     }
 
@@ -60,14 +58,7 @@ impl Subject {
     }
 
     fn receive(&mut self, term: u64, session: Session, body: Body) -> Vec<Action> {
-        self.step(Input::Receive(Box::new(Envelope {
-            from: identity(2),
-            boot: Boot(1),
-            to: identity(1).member,
-            term: Term(term),
-            session,
-            body,
-        })))
+        self.step(Input::Receive(Box::new(from_node_2(term, session, body))))
     }
 
     /// Makes this node the leader, with the vote of node 2, which acknowledges the first entry.
@@ -84,7 +75,7 @@ impl Subject {
 
     fn matched(&mut self, last: u64) {
         let reply = AppendOutcome::Matched(Index(last));
-        self.receive(1, replication(), Body::AppendReply(reply));
+        self.receive(1, session_of(1), Body::AppendReply(reply));
         assert_eq!(self.node.status().commit_index, Index(last));
     }
 
@@ -112,7 +103,7 @@ impl Subject {
             promised: PROMISE,
             disk: DiskHealth::Healthy,
         };
-        self.receive(1, replication(), body);
+        self.receive(1, session_of(1), body);
     }
 
     fn has_lease(&self) -> bool {
@@ -143,9 +134,9 @@ impl Subject {
     }
 }
 
-fn replication() -> Session {
+fn session_of(term: u64) -> Session {
     Session {
-        term: Term(1),
+        term: Term(term),
         ..Session::default()
     }
 }
@@ -203,11 +194,7 @@ fn a_leader_votes_for_a_successor_only_after_releasing_its_lease() {
     let ask = |subject: &mut Subject, round| {
         let last = subject.node.status().last;
         let cause = Cause::Transfer(back(1, round));
-        let session = Session {
-            term: Term(2),
-            ..Session::default()
-        };
-        subject.receive(2, session, Body::RequestVote { last, cause });
+        subject.receive(2, session_of(2), Body::RequestVote { last, cause });
         subject.node.status().role
     };
     let mut subject = Subject::new();
@@ -237,7 +224,7 @@ fn a_transfer_target_campaigns_unless_it_made_a_later_promise() {
             promise: PROMISE,
             priority: 1,
         };
-        subject.receive(1, replication(), body);
+        subject.receive(1, session_of(1), body);
     };
     let mut subject = Subject::new();
     beat(&mut subject, 5);

@@ -13,8 +13,8 @@ use crate::message::{Body, Envelope, Session};
 use crate::options::Options;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{
-    Boot, ClusterId, EntryId, GroupId, HardState, Identity, Index, Member, NodeId, RequestId,
-    StorageId, Term, Time,
+    Boot, ClusterId, EntryId, GroupId, HardState, Identity, Index, Member, RequestId, StorageId,
+    Term, Time,
 };
 
 const NOW: Time = Time(1_000);
@@ -23,24 +23,35 @@ pub(crate) fn identity(node: u64) -> Identity {
     Identity {
         group: GroupId(0),
         cluster: ClusterId(1),
-        member: Member {
-            node: NodeId(node),
-            store: StorageId(node.into()),
-        },
+        member: Member::of(node),
+    }
+}
+
+/// Returns the initial state of node 1 in a cluster of this many voters.
+pub(crate) fn first_of(voters: u64) -> Restored {
+    let voters = (1..=voters).map(Member::of);
+    Restored::new(identity(1), Configuration::of_voters(voters))
+}
+
+/// Returns a message from node 2 to node 1.
+pub(crate) fn from_node_2(term: u64, session: Session, body: Body) -> Envelope {
+    Envelope {
+        from: identity(2),
+        boot: Boot(1),
+        to: Member::of(1),
+        term: Term(term),
+        session,
+        body,
     }
 }
 
 fn id(index: u64) -> EntryId {
-    EntryId {
-        term: Term(u64::from(index > 0)),
-        index: Index(index),
-    }
+    EntryId::of(u64::from(index > 0), index)
 }
 
 /// Returns node 1 of three, with 8 entries of which 7 are committed. Its log was compacted up to `base`.
 pub(super) fn node(base: u64) -> Node {
-    let voters = [1, 2, 3].map(|node| identity(node).member);
-    let new = Restored::new(identity(1), Configuration::of_voters(voters));
+    let new = first_of(3);
     let mut terms = TermRuns::new(id(base));
     (base + 1..=8).for_each(|index| terms.append(id(index)));
     let snapshot = (base > 0).then(|| SnapshotMeta {
@@ -87,14 +98,7 @@ fn a_log_start_that_moves_back_panics() {
 #[test]
 fn foreign_messages_and_messages_to_a_halted_node_are_refused() {
     let mut node = node(0);
-    let own = Envelope {
-        from: identity(2),
-        boot: Boot(1),
-        to: identity(1).member,
-        term: Term(0),
-        session: Session::default(),
-        body: Body::NoSnapshot,
-    };
+    let own = from_node_2(0, Session::default(), Body::NoSnapshot);
     let mut foreign = own.clone();
     foreign.from.cluster = ClusterId(2);
     assert!(node.admits(&own));

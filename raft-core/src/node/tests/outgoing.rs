@@ -9,7 +9,7 @@ use quickcheck::quickcheck;
 use super::{Kind, Outgoing, Sent, Unsent, bytes_of};
 use crate::message::{Control, Session};
 use crate::node::requests::Ticket;
-use crate::types::{Member, NodeId, StorageId, Term, Time};
+use crate::types::{Member, Term, Time};
 
 fn unsent(number: u64, bytes: usize) -> Unsent {
     Unsent {
@@ -49,17 +49,10 @@ fn only_proposals_of_later_messages_can_be_queued_again() {
     assert_eq!(taken, [false, false, true]);
 }
 
-fn leader(node: u64) -> Member {
-    Member {
-        node: NodeId(node),
-        store: StorageId(1),
-    }
-}
-
 /// Returns a message to the leader of `term`, with one command of 100 bytes.
 fn sent(term: u64) -> Sent {
     Sent {
-        leader: leader(term),
+        leader: Member::of(term),
         term: Term(term),
         tickets: vec![Ticket::of(term)],
         commands: vec![Bytes::from_static(&[0; 100])],
@@ -99,12 +92,12 @@ fn a_reply_must_match_its_forwarded_request() {
         (kind, 2, second, 2),
         (Kind::Reads, 2, second, 1),
     ] {
-        let answered = outgoing.answered(kind, leader(from), session, |sent| sent == count);
+        let answered = outgoing.answered(kind, Member::of(from), session, |sent| sent == count);
         assert!(answered.is_none(), "{kind:?} {from} {session:?} {count}");
     }
-    let answered = outgoing.answered(kind, leader(2), second, |sent| sent == 1);
+    let answered = outgoing.answered(kind, Member::of(2), second, |sent| sent == 1);
     assert_eq!(answered.map(|sent| numbers(&sent.tickets)), Some(vec![2]));
-    let again = outgoing.answered(kind, leader(2), second, |_| true);
+    let again = outgoing.answered(kind, Member::of(2), second, |_| true);
     assert!(again.is_none());
 }
 
@@ -115,7 +108,7 @@ fn commands_awaiting_a_reply_count_towards_the_kept_bytes() {
     assert_eq!(bytes_of(&sent(1).commands), each);
     let (mut outgoing, [first, ..]) = three();
     assert_eq!(outgoing.kept_bytes(), 3 * each);
-    outgoing.answered(Kind::Proposals, leader(1), first, |_| true);
+    outgoing.answered(Kind::Proposals, Member::of(1), first, |_| true);
     assert_eq!(outgoing.kept_bytes(), 2 * each);
     assert_eq!(numbers(&outgoing.take(Kind::Proposals, Term(3))), [2]);
     assert_eq!(outgoing.kept_bytes(), each);
@@ -137,9 +130,9 @@ fn control_requests_are_repeated_only_to_the_same_leader() {
         let due = outgoing.repetitions((leader, Term(2)), Time(now), Time(now + 10));
         due.len()
     };
-    assert_eq!(due(Some(leader(2)), 9), 0);
-    assert_eq!(due(Some(leader(2)), 10), 1);
-    assert_eq!(due(Some(leader(2)), 19), 0);
-    assert_eq!(due(Some(leader(3)), 20), 0, "another node leads");
+    assert_eq!(due(Some(Member::of(2)), 9), 0);
+    assert_eq!(due(Some(Member::of(2)), 10), 1);
+    assert_eq!(due(Some(Member::of(2)), 19), 0);
+    assert_eq!(due(Some(Member::of(3)), 20), 0, "another node leads");
     assert_eq!(due(None, 30), 0);
 }

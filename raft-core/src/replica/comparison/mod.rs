@@ -525,12 +525,6 @@ mod tests {
     use alloc::string::{String, ToString};
 
     use super::*;
-    use crate::types::StorageId;
-
-    fn member(node: u64) -> Member {
-        let (node, store) = (NodeId(node), StorageId(node.into()));
-        Member { node, store }
-    }
 
     /// The comparisons of a cluster, which wait for missing hashes until time 10.
     struct Subject {
@@ -542,13 +536,13 @@ mod tests {
         fn new(members: u64) -> Self {
             Self {
                 comparison: Comparison::new(Span(100), 1, Time(100)),
-                members: Configuration::of_voters((1..=members).map(member)),
+                members: Configuration::of_voters((1..=members).map(Member::of)),
             }
         }
 
         /// Records the hash of a node after an entry. Returns the nodes of the alert, if there is one.
         fn hear(&mut self, index: u64, node: u64, hash: u64) -> Option<String> {
-            self.comparison.add(Index(index), member(node), hash);
+            self.comparison.add(Index(index), Member::of(node), hash);
             self.judge(index, 0)
         }
 

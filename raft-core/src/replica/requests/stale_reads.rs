@@ -49,21 +49,18 @@ impl<S: StateMachine> Replica<S> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use alloc::vec::Vec;
 
     use super::Stale;
     use crate::action::Action;
     use crate::event::{Consistency, Event, Input};
-    use crate::membership::configuration::Configuration;
-    use crate::node::Restored;
+    use crate::node::tests::first_of;
     use crate::options::Options;
     use crate::replica::{Applied, Output, Replica, Serde, StateMachine};
-    use crate::types::{
-        ClusterId, GroupId, Identity, Member, NodeId, RequestId, Span, StorageId, Time,
-    };
+    use crate::types::{RequestId, Span, Time};
 
-    struct Counter(u64);
+    pub(crate) struct Counter(pub(crate) u64);
 
     impl StateMachine for Counter {
         type Command = Serde<u64>;
@@ -98,26 +95,12 @@ mod tests {
                 return replies;
             }
             for output in outputs.drain(..) {
-                match output {
-                    Output::Reply { request, result } => {
-                        replies.push((request, result.expect("nothing is refused")));
-                    }
-                    Output::Action(Action::Persist(persist)) => {
-                        let (store, boot, id) = (persist.store, persist.boot, persist.id);
-                        let input = Input::Persisted { store, boot, id };
-                        replica.handle(Event { at, input });
-                    }
-                    Output::Action(_)
-                    | Output::Done { .. }
-                    | Output::Registered { .. }
-                    | Output::TakeSnapshot { .. }
-                    | Output::RestoreSnapshot { .. }
-                    | Output::Snapshot { .. }
-                    | Output::ReadChunk(_)
-                    | Output::BeginReceive { .. }
-                    | Output::WriteChunk { .. }
-                    | Output::FinishReceive { .. }
-                    | Output::RetainSnapshots { .. } => {}
+                if let Output::Reply { request, result } = output {
+                    replies.push((request, result.expect("nothing is refused")));
+                } else if let Output::Action(Action::Persist(persist)) = output {
+                    let (store, boot, id) = (persist.store, persist.boot, persist.id);
+                    let input = Input::Persisted { store, boot, id };
+                    replica.handle(Event { at, input });
                 }
             }
         }
@@ -125,22 +108,13 @@ mod tests {
 
     #[test]
     fn a_stale_query_is_answered_at_once_with_its_age() {
-        let member = Member {
-            node: NodeId(1),
-            store: StorageId(1),
-        };
-        let identity = Identity {
-            group: GroupId(0),
-            cluster: ClusterId(1),
-            member,
-        };
         let options = Options {
             lease_promise: Span::from_millis(100),
             ..Options::default()
         };
-        let restored = Restored::new(identity, Configuration::of_voters([member]));
+
         let mut now = Time(1);
-        let replica = Replica::new(now, options, restored, Counter(0));
+        let replica = Replica::new(now, options, first_of(1), Counter(0));
         let mut replica = replica.expect("the options are legal");
         let unknown = Stale {
             reply: 0,

@@ -255,47 +255,25 @@ mod tests {
     use crate::action::{Action, Rejection};
     use crate::entry::{Entry, Payload};
     use crate::event::{Event, Input};
-    use crate::membership::configuration::Configuration;
-    use crate::message::{Body, Envelope, ForwardOutcome, Session};
-    use crate::node::Restored;
-    use crate::node::tests::identity;
+    use crate::message::{Body, ForwardOutcome, Session};
+    use crate::node::tests::{first_of, from_node_2};
     use crate::options::Options;
-    use crate::replica::{Applied, Output, Replica, RequestError, Serde, StateMachine};
-    use crate::types::{Boot, EntryId, Index, RequestId, Span, Term, Time};
-
-    struct Nothing;
-
-    impl StateMachine for Nothing {
-        type Command = Serde<u64>;
-        type Query = ();
-        type Reply = ();
-        type Image = Serde<()>;
-
-        fn apply(&mut self, _entry: Applied<Serde<u64>>) {}
-
-        fn query(&self, (): &()) {}
-
-        fn image(&self) -> Serde<()> {
-            Serde(())
-        }
-
-        fn restore(&mut self, _image: Serde<()>) {}
-    }
+    use crate::replica::requests::stale_reads::tests::Counter;
+    use crate::replica::{Output, Replica, RequestError, Serde};
+    use crate::types::{EntryId, Index, RequestId, Span, Term, Time};
 
     /// A follower of node 2 whose disk never completes a write.
     struct Waiter {
-        replica: Replica<Nothing>,
+        replica: Replica<Counter>,
         now: Time,
         sent: Vec<(Session, Body)>,
-        replies: Vec<(RequestId, Result<(), RequestError>)>,
+        replies: Vec<(RequestId, Result<u64, RequestError>)>,
     }
 
     impl Waiter {
         fn new() -> Self {
-            let voters = [1, 2, 3].map(|node| identity(node).member);
-            let restored = Restored::new(identity(1), Configuration::of_voters(voters));
             let now = Time(1);
-            let replica = Replica::new(now, Options::default(), restored, Nothing);
+            let replica = Replica::new(now, Options::default(), first_of(3), Counter(0));
             Self {
                 replica: replica.expect("the options are legal"),
                 now,
@@ -305,14 +283,7 @@ mod tests {
         }
 
         fn receive(&mut self, session: Session, body: Body) {
-            let envelope = Envelope {
-                from: identity(2),
-                boot: Boot(1),
-                to: identity(1).member,
-                term: Term(1),
-                session,
-                body,
-            };
+            let envelope = from_node_2(1, session, body);
             self.handle(Input::Receive(Box::new(envelope)));
         }
 
@@ -341,13 +312,6 @@ mod tests {
         }
     }
 
-    fn id(index: u64) -> EntryId {
-        EntryId {
-            term: Term(1),
-            index: Index(index),
-        }
-    }
-
     #[test]
     fn requests_waiting_for_one_entry_have_separate_deadlines() {
         let mut waiter = Waiter::new();
@@ -356,7 +320,7 @@ mod tests {
             ..Session::default()
         };
         let entries = vec![Entry {
-            id: id(1),
+            id: EntryId::of(1, 1),
             payload: Payload::Noop,
         }];
         let append = Body::AppendEntries {
@@ -387,7 +351,7 @@ mod tests {
         assert_eq!(waiter.replies, [(RequestId(1), late)]);
         waiter.now = waiter.now + timeout;
         waiter.handle(Input::Tick);
-        let lost = Err(RequestError::ReplyLost(id(1)));
+        let lost = Err(RequestError::ReplyLost(EntryId::of(1, 1)));
         assert_eq!(waiter.replies[1..], [(RequestId(2), lost)]);
     }
 }

@@ -129,12 +129,10 @@ impl ClientSession {
 mod tests {
     use super::*;
     use crate::replica::RequestError;
-    use crate::types::{Index, Term};
     use alloc::string::ToString;
 
     fn id() -> SessionId {
-        let (term, index) = (Term(1), Index(2));
-        SessionId(EntryId { term, index })
+        SessionId(EntryId::of(1, 2))
     }
 
     #[test]

@@ -199,8 +199,7 @@ mod tests {
     /// Returns one session, and the maximum number of marks.
     fn sessions() -> Sessions {
         let mut sessions = Sessions::default();
-        let (term, index) = (Term(1), Index(1));
-        sessions.register(EntryId { term, index }, 8, u32::MAX);
+        sessions.register(EntryId::of(1, 1), 8, u32::MAX);
         for index in (2..=100).map(Index) {
             sessions.elapse(index, Span(1), Span(1_000));
         }

@@ -227,14 +227,12 @@ impl Sessions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Term;
     use alloc::vec::Vec;
 
     /// Returns one session, begun by entry 1.
     fn sessions() -> (Sessions, SessionId) {
         let mut sessions = Sessions::default();
-        let (term, index) = (Term(1), Index(1));
-        let id = EntryId { term, index };
+        let id = EntryId::of(1, 1);
         sessions.register(id, 8, 100);
         (sessions, SessionId(id))
     }

@@ -13,20 +13,10 @@ use quickcheck::quickcheck;
 
 use super::{Fetch, Flow, Question, Receiving, Taken, Write};
 use crate::options::Options;
-use crate::types::{EntryId, Index, Member, NodeId, SnapshotTicket, Span, StorageId, Term, Time};
+use crate::types::{EntryId, Member, SnapshotTicket, Span, Time};
 
 fn id(index: u64) -> EntryId {
-    EntryId {
-        term: Term(1),
-        index: Index(index),
-    }
-}
-
-fn source(node: u64) -> Member {
-    Member {
-        node: NodeId(node),
-        store: StorageId(node.into()),
-    }
+    EntryId::of(1, index)
 }
 
 fn options() -> Options {
@@ -41,7 +31,7 @@ fn options() -> Options {
 
 /// Returns a fetch over a fast link.
 fn fetch() -> Fetch {
-    let mut fetch = Fetch::new(Time(0), SnapshotTicket(1), id(5), source(2));
+    let mut fetch = Fetch::new(Time(0), SnapshotTicket(1), id(5), Member::of(2));
     fetch.flow = Flow::fast(4);
     fetch
 }
@@ -56,20 +46,32 @@ fn answer(file: &Bytes, stride: u64, offset: u64) -> Bytes {
     file.slice(offset as usize..end as usize)
 }
 
+/// Handles that reply at the time `now`.
+fn reply(fetch: &mut Fetch, now: u64, file: &Bytes, stride: u64, offset: u64) -> Taken {
+    let (total, part) = (file.len() as u64, answer(file, stride, offset));
+    fetch.take((Time(now), &options()), id(5), offset, total, part)
+}
+
+/// Handles a part of `length` zeros at time 1.
+fn zeros(fetch: &mut Fetch, id: EntryId, offset: u64, total: u64, length: u64) -> Taken {
+    let part = Bytes::from(vec![0; length as usize]);
+    fetch.take((Time(1), &options()), id, offset, total, part)
+}
+
 /// Sends the first request and handles its reply.
 fn begin(fetch: &mut Fetch, file: &Bytes, stride: u64, has: u64) {
     let first = fetch.question(Time(0), &options()).unwrap();
     assert_eq!((first.id, first.offset), (None, 0));
     let total = file.len() as u64;
-    let taken = fetch.take(
-        (Time(0), &options()),
-        id(5),
-        0,
-        total,
-        answer(file, stride, 0),
-    );
+    let taken = reply(fetch, 0, file, stride, 0);
     assert_eq!(taken, Taken::Begins { id: id(5), total });
     fetch.begun(Time(0), id(5), has);
+}
+
+fn begun(file: &Bytes, stride: u64, has: u64) -> Fetch {
+    let mut fetch = fetch();
+    begin(&mut fetch, file, stride, has);
+    fetch
 }
 
 fn questions(fetch: &mut Fetch, now: u64) -> Vec<u64> {
@@ -108,8 +110,7 @@ quickcheck! {
         let (length, stride) = (u64::from(length % 2_000) + 1, u64::from(stride) + 1);
         let has = u64::from(has) % (length + 1);
         let file = file(length);
-        let mut fetch = fetch();
-        begin(&mut fetch, &file, stride, has);
+        let mut fetch = begun(&file, stride, has);
         let mut stored = file[..has as usize].to_vec();
         let mut luck = luck.into_iter();
         let mut now = 0;
@@ -131,7 +132,7 @@ quickcheck! {
             for offset in asked {
                 assert!(offset < stored.len() as u64 + 4 * stride, "at most four parts are asked for");
                 if luck.next().unwrap_or(true) {
-                    fetch.take((Time(now), &options()), id(5), offset, length, answer(&file, stride, offset));
+                    reply(&mut fetch, now, &file, stride, offset);
                 }
             }
             now += 50;
@@ -142,8 +143,7 @@ quickcheck! {
     /// A part that was not requested changes nothing and causes no panic.
     fn unrequested_parts_are_refused(parts: Vec<(u8, u64, u64, u8)>) -> bool {
         let file = file(1_000);
-        let mut fetch = fetch();
-        begin(&mut fetch, &file, 10, 0);
+        let mut fetch = begun(&file, 10, 0);
         questions(&mut fetch, 0);
         parts.into_iter().all(|(index, offset, total, length)| {
             let bytes = Bytes::from(vec![7; length.into()]);
@@ -174,17 +174,10 @@ fn a_silent_source_is_asked_again_and_then_given_up() {
 #[test]
 fn unwritten_parts_hold_back_further_requests() {
     let file = file(1_000);
-    let mut fetch = fetch();
-    begin(&mut fetch, &file, 10, 0);
+    let mut fetch = begun(&file, 10, 0);
     assert_eq!(questions(&mut fetch, 0), [10, 20, 30]);
     for offset in [10, 20, 30] {
-        fetch.take(
-            (Time(1), &options()),
-            id(5),
-            offset,
-            1_000,
-            answer(&file, 10, offset),
-        );
+        reply(&mut fetch, 1, &file, 10, offset);
     }
     let handed = core::iter::from_fn(|| fetch.write()).count();
     assert_eq!(handed, 4);
@@ -198,13 +191,12 @@ fn unwritten_parts_hold_back_further_requests() {
 #[test]
 fn a_new_ticket_reuses_received_parts_that_are_recent_enough() {
     let file = file(100);
-    let mut fetch = fetch();
-    begin(&mut fetch, &file, 10, 40);
+    let mut fetch = begun(&file, 10, 40);
     assert_eq!(questions(&mut fetch, 0), [40, 50, 60, 70]);
-    fetch.retarget(Time(1), SnapshotTicket(2), id(5), source(3));
+    fetch.retarget(Time(1), SnapshotTicket(2), id(5), Member::of(3));
     assert_eq!(questions(&mut fetch, 1), [40, 50, 60, 70]);
-    assert_eq!(fetch.source(), source(3));
-    fetch.retarget(Time(2), SnapshotTicket(3), id(6), source(3));
+    assert_eq!(fetch.source(), Member::of(3));
+    fetch.retarget(Time(2), SnapshotTicket(3), id(6), Member::of(3));
     assert_eq!(fetch.id(), None);
     let question = fetch.question(Time(2), &options()).unwrap();
     assert_eq!((question.id, question.offset), (None, 0));
@@ -212,16 +204,9 @@ fn a_new_ticket_reuses_received_parts_that_are_recent_enough() {
 
 #[test]
 fn a_changed_file_length_restarts_the_transfer() {
-    let mut fetch = fetch();
-    begin(&mut fetch, &file(100), 10, 0);
+    let mut fetch = begun(&file(100), 10, 0);
     questions(&mut fetch, 0);
-    let taken = fetch.take(
-        (Time(1), &options()),
-        id(5),
-        10,
-        101,
-        Bytes::from_static(&[0; 10]),
-    );
+    let taken = zeros(&mut fetch, id(5), 10, 101, 10);
     assert_eq!(taken, Taken::No);
     assert_eq!(fetch.id(), None);
 }
@@ -230,20 +215,13 @@ fn a_changed_file_length_restarts_the_transfer() {
 fn a_snapshot_that_is_too_old_is_refused() {
     let mut fetch = fetch();
     questions(&mut fetch, 0);
-    let taken = fetch.take(
-        (Time(1), &options()),
-        id(4),
-        0,
-        100,
-        Bytes::from_static(&[0; 10]),
-    );
+    let taken = zeros(&mut fetch, id(4), 0, 100, 10);
     assert_eq!(taken, Taken::Malformed);
 }
 
 #[test]
 fn a_fetch_starts_again_if_the_source_lost_its_snapshot() {
-    let mut fetch = fetch();
-    begin(&mut fetch, &file(100), 10, 0);
+    let mut fetch = begun(&file(100), 10, 0);
     questions(&mut fetch, 0);
     assert!(fetch.missing(Time(1)));
     let question = fetch.question(Time(1), &options()).unwrap();
@@ -266,13 +244,8 @@ fn requests_per_timeout_exceed_the_rate_by_at_most_one_part() {
     for now in 0..2_000 {
         while let Some(question) = fetch.question(Time(now), &options) {
             asked.push(now);
-            fetch.take(
-                (Time(now), &options),
-                id(5),
-                question.offset,
-                1_000,
-                answer(&file, 10, question.offset),
-            );
+            let part = answer(&file, 10, question.offset);
+            fetch.take((Time(now), &options), id(5), question.offset, 1_000, part);
         }
         while let Some(Write::Part { offset, bytes, .. }) = fetch.write() {
             fetch.written(id(5), offset + bytes.len() as u64);
@@ -301,8 +274,7 @@ fn first_parts_need_offset_zero_and_a_valid_length() {
     for ((offset, total, length), expected) in malformed.into_iter().chain([begins, late]) {
         let mut fetch = fetch();
         questions(&mut fetch, 0);
-        let bytes = Bytes::from(vec![0; length as usize]);
-        let taken = fetch.take((Time(1), &options()), id(5), offset, total, bytes);
+        let taken = zeros(&mut fetch, id(5), offset, total, length);
         assert_eq!(taken, expected, "{length} bytes at {offset} of {total}");
     }
 }
@@ -310,39 +282,22 @@ fn first_parts_need_offset_zero_and_a_valid_length() {
 #[test]
 fn parts_of_another_snapshot_are_ignored() {
     let file = file(100);
-    let mut fetch = fetch();
-    begin(&mut fetch, &file, 10, 0);
+    let mut fetch = begun(&file, 10, 0);
     questions(&mut fetch, 0);
     let part = answer(&file, 10, 10);
-    let other = fetch.take((Time(1), &options()), id(6), 10, 100, part.clone());
+    let other = fetch.take((Time(1), &options()), id(6), 10, 100, part);
     assert_eq!(other, Taken::No);
-    assert_eq!(
-        fetch.take((Time(1), &options()), id(5), 10, 100, part),
-        Taken::Yes
-    );
+    assert_eq!(reply(&mut fetch, 1, &file, 10, 10), Taken::Yes);
 }
 
 #[test]
 fn a_source_that_sends_no_requested_part_is_given_up() {
     let file = file(100);
-    let mut fetch = fetch();
-    begin(&mut fetch, &file, 10, 0);
+    let mut fetch = begun(&file, 10, 0);
     questions(&mut fetch, 0);
-    let slow = fetch.take(
-        (Time(300), &options()),
-        id(5),
-        10,
-        100,
-        answer(&file, 10, 10),
-    );
+    let slow = reply(&mut fetch, 300, &file, 10, 10);
     assert_eq!(slow, Taken::Yes);
-    let unasked = fetch.take(
-        (Time(600), &options()),
-        id(5),
-        90,
-        100,
-        answer(&file, 10, 90),
-    );
+    let unasked = reply(&mut fetch, 600, &file, 10, 90);
     assert_eq!(unasked, Taken::No);
     // Repeating a request does not count as a sign of life from the source.
     assert_eq!(questions(&mut fetch, 699), [20]);
@@ -354,17 +309,10 @@ fn a_source_that_sends_no_requested_part_is_given_up() {
 #[test]
 fn silence_counts_from_the_first_request_after_a_pause() {
     let file = file(1_000);
-    let mut fetch = fetch();
-    begin(&mut fetch, &file, 10, 0);
+    let mut fetch = begun(&file, 10, 0);
     questions(&mut fetch, 0);
     for offset in [10, 20, 30] {
-        fetch.take(
-            (Time(1), &options()),
-            id(5),
-            offset,
-            1_000,
-            answer(&file, 10, offset),
-        );
+        reply(&mut fetch, 1, &file, 10, offset);
     }
     while fetch.write().is_some() {}
     // The store is slow.
@@ -377,10 +325,9 @@ fn silence_counts_from_the_first_request_after_a_pause() {
 #[test]
 fn shorter_parts_than_expected_cause_requests_for_the_gaps() {
     let file = file(100);
-    let mut fetch = fetch();
-    begin(&mut fetch, &file, 10, 40);
+    let mut fetch = begun(&file, 10, 40);
     assert_eq!(questions(&mut fetch, 0), [40, 50, 60, 70]);
-    let taken = fetch.take((Time(1), &options()), id(5), 40, 100, answer(&file, 4, 40));
+    let taken = reply(&mut fetch, 1, &file, 4, 40);
     assert_eq!(taken, Taken::Yes);
     assert_eq!(questions(&mut fetch, 1), [44, 48, 52]);
 }
@@ -389,12 +336,11 @@ fn shorter_parts_than_expected_cause_requests_for_the_gaps() {
 #[test]
 fn a_short_last_part_does_not_shorten_later_requests() {
     let file = file(35);
-    let mut fetch = fetch();
-    begin(&mut fetch, &file, 10, 0);
+    let mut fetch = begun(&file, 10, 0);
     assert_eq!(questions(&mut fetch, 0), [10, 20, 30]);
-    let taken = fetch.take((Time(1), &options()), id(5), 30, 35, answer(&file, 10, 30));
+    let taken = reply(&mut fetch, 1, &file, 10, 30);
     assert_eq!(taken, Taken::Yes);
-    fetch.retarget(Time(2), SnapshotTicket(2), id(5), source(3));
+    fetch.retarget(Time(2), SnapshotTicket(2), id(5), Member::of(3));
     assert_eq!(questions(&mut fetch, 2), [0, 10, 20, 30]);
 }
 
@@ -418,15 +364,13 @@ fn following_the_deadlines_repeats_requests_and_gives_up_in_time() {
 
 #[test]
 fn missing_parts_are_requested_again_at_the_next_deadline() {
-    let mut fetch = fetch();
-    begin(&mut fetch, &file(100), 10, 0);
+    let mut fetch = begun(&file(100), 10, 0);
     questions(&mut fetch, 0);
     assert_eq!(fetch.next_deadline(&options()), Some(Time(100)));
     assert_eq!(questions(&mut fetch, 99), [0; 0]);
     assert_eq!(questions(&mut fetch, 100), [10]);
     // The others may be on their way behind it.
-    let part = answer(&file(100), 10, 10);
-    fetch.take((Time(101), &options()), id(5), 10, 100, part);
+    reply(&mut fetch, 101, &file(100), 10, 10);
     assert_eq!(questions(&mut fetch, 101), [20]);
 }
 

@@ -104,18 +104,15 @@ impl<I: Image> Image for ReplicaImage<I> {
 mod tests {
     use super::{ReplicaImage, copy_without_sessions};
     use crate::replica::{Image, ImageError, Serde, Sessions};
-    use crate::types::{EntryId, Index, Span, Term};
+    use crate::types::{EntryId, Span};
     use crate::versions::Versions;
     use alloc::vec::Vec;
 
     fn sessions() -> Sessions {
         let mut sessions = Sessions::default();
-        let id = EntryId {
-            term: Term(1),
-            index: Index(7),
-        };
+
         sessions.pass(Span(5));
-        sessions.register(id, 8, 100);
+        sessions.register(EntryId::of(1, 7), 8, 100);
         sessions
     }
 

@@ -140,23 +140,13 @@ impl Serving {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{NodeId, Span, StorageId, Term};
+    use crate::types::Span;
     use alloc::vec::Vec;
 
     const LATEST: EntryId = id(5);
 
     const fn id(index: u64) -> EntryId {
-        EntryId {
-            term: Term(1),
-            index: Index(index),
-        }
-    }
-
-    fn member(node: u64) -> Member {
-        Member {
-            node: NodeId(node),
-            store: StorageId(node.into()),
-        }
+        EntryId::of(1, index)
     }
 
     fn options() -> Options {
@@ -172,7 +162,7 @@ mod tests {
         /// Handles a peer's request for a part of this snapshot, or of the latest one.
         fn asked(&mut self, now: u64, from: u64, id: Option<EntryId>) -> Served {
             let asked = Asked {
-                from: member(from),
+                from: Member::of(from),
                 id,
                 at_least: Index(1),
             };
@@ -189,7 +179,7 @@ mod tests {
         let mut serving = Serving::default();
         assert_eq!(serving.asked(0, 2, None), Served::Read(LATEST));
         assert_eq!(serving.used(1_000), [LATEST], "the disk is slow");
-        serving.read(member(2));
+        serving.read(Member::of(2));
         assert_eq!(serving.used(99), [LATEST]);
         assert_eq!(serving.used(100), []);
     }
@@ -204,13 +194,13 @@ mod tests {
             ..options()
         };
         let asked = Asked {
-            from: member(2),
+            from: Member::of(2),
             id: None,
             at_least: Index(1),
         };
         let mut serving = Serving::default();
         serving.ask(Time(0), asked, Some(LATEST), &options);
-        serving.read(member(2));
+        serving.read(Member::of(2));
         assert_eq!(serving.used(659), [LATEST]);
         assert_eq!(serving.used(660), []);
     }
@@ -223,7 +213,7 @@ mod tests {
         }
         assert_eq!(serving.asked(0, 2, None), Served::Busy);
         assert_eq!(serving.asked(0, 3, None), Served::Read(LATEST));
-        serving.read(member(2));
+        serving.read(Member::of(2));
         assert_eq!(serving.asked(0, 2, None), Served::Read(LATEST));
     }
 
@@ -232,7 +222,7 @@ mod tests {
         let mut serving = Serving::default();
         for peer in 0..PEERS_MAX as u64 {
             assert_eq!(serving.asked(peer, peer, None), Served::Read(LATEST));
-            serving.read(member(peer));
+            serving.read(Member::of(peer));
         }
         assert_eq!(serving.asked(99, 1_000, None), Served::Busy);
         assert_eq!(serving.asked(99, 1, None), Served::Read(LATEST));
@@ -251,8 +241,8 @@ mod tests {
             (5, 0, true),
         ] {
             serving.asked(0, 2, Some(id(snapshot)));
-            serving.read(member(2));
-            let gets_on = serving.gets_on(member(2), offset);
+            serving.read(Member::of(2));
+            let gets_on = serving.gets_on(Member::of(2), offset);
             assert_eq!(gets_on, expected, "snapshot {snapshot}, offset {offset}");
         }
     }
@@ -261,10 +251,10 @@ mod tests {
     fn a_snapshot_refused_to_a_peer_is_not_kept_for_it() {
         let mut serving = Serving::default();
         serving.asked(0, 2, Some(id(4)));
-        serving.read(member(2));
-        serving.gave_up(member(2), id(3));
+        serving.read(Member::of(2));
+        serving.gave_up(Member::of(2), id(3));
         assert_eq!(serving.used(1), [id(4)], "that was another one");
-        serving.gave_up(member(2), id(4));
+        serving.gave_up(Member::of(2), id(4));
         assert_eq!(serving.used(1), []);
     }
 

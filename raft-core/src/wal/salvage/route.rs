@@ -98,21 +98,17 @@ fn first_of(piece: &TermRuns) -> Index {
 mod tests {
     use super::{Base, Part, Route, find_route};
     use crate::log::TermRuns;
-    use crate::types::{EntryId, Index, Term};
+    use crate::types::{EntryId, Index};
     use alloc::vec::Vec;
 
-    const fn id(term: u64, index: u64) -> EntryId {
-        EntryId {
-            term: Term(term),
-            index: Index(index),
-        }
-    }
+    /// The base of a log without a snapshot.
+    const START: Option<EntryId> = Some(EntryId::ZERO);
 
     /// Returns a piece with entries of these terms, from index `first` on.
     fn piece(first: u64, terms: &[u64]) -> TermRuns {
-        let mut runs = TermRuns::new(id(0, first - 1));
+        let mut runs = TermRuns::new(EntryId::of(0, first - 1));
         for (term, index) in terms.iter().zip(first..) {
-            runs.append(id(*term, index));
+            runs.append(EntryId::of(*term, index));
         }
         runs
     }
@@ -153,47 +149,42 @@ mod tests {
             piece(4, &[2, 2, 2]),
             piece(2, &[1, 1, 2]),
         ];
-        check(
-            &holes,
-            Some(EntryId::ZERO),
-            &[(0, 1, 1), (2, 2, 3), (1, 4, 6)],
-            None,
-        );
+        check(&holes, START, &[(0, 1, 1), (2, 2, 3), (1, 4, 6)], None);
     }
 
     #[test]
     fn adjacent_pieces_with_the_same_term_are_joined() {
         let holes = [piece(1, &[1, 1, 2]), piece(4, &[2, 2])];
-        check(&holes, Some(EntryId::ZERO), &[(0, 1, 3), (1, 4, 5)], None);
+        check(&holes, START, &[(0, 1, 3), (1, 4, 5)], None);
         let others = [piece(1, &[1, 1, 1]), piece(4, &[2, 2])];
-        check(&others, Some(EntryId::ZERO), &[(0, 1, 3)], Some(id(2, 5)));
+        check(&others, START, &[(0, 1, 3)], Some(EntryId::of(2, 5)));
     }
 
     #[test]
     fn unreachable_pieces_are_left_out_and_reported() {
         let holes = [piece(1, &[1, 1]), piece(4, &[2, 2, 2])];
-        check(&holes, Some(EntryId::ZERO), &[(0, 1, 2)], Some(id(2, 6)));
-        check(&holes, None, &[], Some(id(2, 6)));
+        check(&holes, START, &[(0, 1, 2)], Some(EntryId::of(2, 6)));
+        check(&holes, None, &[], Some(EntryId::of(2, 6)));
     }
 
     /// A longer log has fewer committed entries if its last term is lower (§5.4.1).
     #[test]
     fn the_log_with_the_highest_last_term_is_chosen() {
         let logs = [piece(1, &[1, 1, 1, 1]), piece(1, &[1, 2])];
-        check(&logs, Some(EntryId::ZERO), &[(1, 1, 2)], None);
+        check(&logs, START, &[(1, 1, 2)], None);
     }
 
     /// The entry with the same index in another log may be a different one.
     #[test]
     fn logs_that_differ_where_they_meet_are_not_joined() {
         let logs = [piece(1, &[1, 1, 1]), piece(3, &[2, 2])];
-        check(&logs, Some(EntryId::ZERO), &[(0, 1, 3)], Some(id(2, 4)));
+        check(&logs, START, &[(0, 1, 3)], Some(EntryId::of(2, 4)));
     }
 
     /// Entry 10 was replaced while these nodes were away, so their later entries were never committed.
     #[test]
     fn only_pieces_that_follow_the_snapshot_are_appended_to_it() {
-        let base = Some(id(3, 10));
+        let base = Some(EntryId::of(3, 10));
         for (piece, follows) in [
             (piece(9, &[2, 2, 5]), false),
             (piece(10, &[2, 5]), false),
@@ -208,16 +199,16 @@ mod tests {
             check(&[piece], base, expected, (!follows).then_some(last));
         }
         // This piece begins after the snapshot's last entry, so it follows it.
-        let mut after = TermRuns::new(id(3, 10));
-        after.append(id(4, 11));
+        let mut after = TermRuns::new(EntryId::of(3, 10));
+        after.append(EntryId::of(4, 11));
         check(&[after], base, &[(0, 11, 11)], None);
     }
 
     #[test]
     fn a_snapshot_replaces_all_entries_up_to_its_last() {
         let logs = [piece(3, &[2, 2, 2]), piece(1, &[1])];
-        check(&logs, Some(id(2, 4)), &[(0, 5, 5)], None);
-        check(&logs, Some(id(2, 5)), &[], None);
-        check(&logs, Some(id(3, 9)), &[], None);
+        check(&logs, Some(EntryId::of(2, 4)), &[(0, 5, 5)], None);
+        check(&logs, Some(EntryId::of(2, 5)), &[], None);
+        check(&logs, Some(EntryId::of(3, 9)), &[], None);
     }
 }
