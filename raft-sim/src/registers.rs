@@ -116,17 +116,10 @@ impl Command for RegisterCommand {
         let [kind, register, rest @ ..] = &bytes[..] else {
             return Err(wrong());
         };
-        if bytes.len() != COMMAND_BYTES {
+        let ([one, other], []) = rest.as_chunks() else {
             return Err(wrong());
-        }
-        let one = rest
-            .first_chunk()
-            .map(|b| u64::from_le_bytes(*b))
-            .ok_or_else(wrong)?;
-        let other = rest
-            .last_chunk()
-            .map(|b| u64::from_le_bytes(*b))
-            .ok_or_else(wrong)?;
+        };
+        let (one, other) = (u64::from_le_bytes(*one), u64::from_le_bytes(*other));
         let change = match kind {
             0 => Change::Set(one),
             1 => Change::Add(one),

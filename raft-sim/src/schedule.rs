@@ -261,14 +261,9 @@ impl<S: Machine> Player<S> {
         };
         let node = message.to;
         let runs = self.world.server(node).process.is_some();
-        self.world.note(|| Happening::Message {
-            from: message.from,
-            to: node,
-            sent: at,
-            name: message_name(&envelope.body),
-            text: message_text(&envelope),
-            fate: if runs { Fate::Delivered } else { Fate::Nobody },
-        });
+        let fate = if runs { Fate::Delivered } else { Fate::Nobody };
+        self.world
+            .note(|| Happening::message(&envelope, node, at, fate));
         self.world.handle(at, node, Input::Receive(envelope));
     }
 

@@ -167,6 +167,7 @@ impl Schedule {
             expected,
             found: line.to_string(),
         };
+        let number = |word: &str, expected| word.parse().map_err(|_| wrong(expected));
         let words: Vec<&str> = line.split_whitespace().collect();
         match words.as_slice() {
             ["nodes", nodes] => {
@@ -190,16 +191,11 @@ impl Schedule {
             }
             ["plant", bug] => self.plant = Some((*bug).to_string()),
             ["segment_bytes", bytes] => {
-                let bytes = bytes
-                    .parse()
-                    .map_err(|_| wrong("segment_bytes and a number"))?;
-                self.plan.wal_options.segment_bytes = bytes;
+                self.plan.wal_options.segment_bytes = number(bytes, "segment_bytes and a number")?;
             }
             ["log_tail_bytes_max", bytes] => {
-                let bytes = bytes
-                    .parse()
-                    .map_err(|_| wrong("log_tail_bytes_max and a number"))?;
-                self.plan.wal_options.tail_bytes_max = bytes;
+                self.plan.wal_options.tail_bytes_max =
+                    number(bytes, "log_tail_bytes_max and a number")?;
             }
             ["option", name, value] => set_option(&mut self.plan.options, name, value)?,
             _ => self.take_step(line, &words)?,

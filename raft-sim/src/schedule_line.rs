@@ -231,11 +231,7 @@ impl fmt::Display for Line {
         match &self.step {
             Step::Timeout { node } => write!(f, "timeout {node}")?,
             Step::Deliver { message } => {
-                write!(
-                    f,
-                    "deliver {}>{} {}",
-                    message.from, message.to, message.text
-                )?;
+                write!(f, "deliver {}", message.key())?;
                 if message.nth > 1 {
                     write!(f, " #{}", message.nth)?;
                 }
@@ -373,53 +369,47 @@ fn parse_step(verb: &str, node: &str, rest: &[&str]) -> Option<Step> {
         ("call", []) => Step::Call { node },
         ("snapshot", []) => Step::Snapshot { node },
         ("act", []) => Step::Drain { node },
-        ("request", [op]) => Step::Request { node, op: *op },
-        ("register", [op]) => Step::Register { node, op: *op },
-        ("in-session", [op, registers, sequence, lowest, command]) => Step::InSession {
+        ("request", &[op]) => Step::Request { node, op },
+        ("register", &[op]) => Step::Register { node, op },
+        ("in-session", &[op, registers, sequence, lowest, command]) => Step::InSession {
             node,
-            op: *op,
+            op,
             repeat: Repeat {
-                command: *command,
-                registers: *registers,
-                sequence: Sequence(*sequence),
-                lowest: Sequence(*lowest),
+                command,
+                registers,
+                sequence: Sequence(sequence),
+                lowest: Sequence(lowest),
             },
         },
-        ("seed", [seed]) => Step::Seed { node, seed: *seed },
+        ("seed", &[seed]) => Step::Seed { node, seed },
         ("start", []) => Step::Start { node },
         ("kill", []) => Step::Kill { node },
         ("lose-power", []) => Step::LosePower { node, pattern: 0 },
-        ("lose-power", [pattern]) => Step::LosePower {
-            node,
-            pattern: *pattern,
-        },
-        ("doom", [actions, power @ ..]) if power.len() < 2 => Step::Doom {
+        ("lose-power", &[pattern]) => Step::LosePower { node, pattern },
+        ("doom", &[actions, ref power @ ..]) if power.len() < 2 => Step::Doom {
             node,
             death: Death {
-                actions: u32::try_from(*actions).ok()?,
+                actions: u32::try_from(actions).ok()?,
                 power: power.first().copied(),
             },
         },
-        ("turn-off", [operations]) => Step::TurnOff {
-            node,
-            operations: *operations,
-        },
+        ("turn-off", &[operations]) => Step::TurnOff { node, operations },
         ("fail-sync", []) => Step::FailSync { node },
         ("mend-disk", []) => Step::MendDisk { node },
-        ("unreachable", [peer]) => Step::Trouble {
+        ("unreachable", &[peer]) => Step::Trouble {
             node,
-            peer: NodeId(*peer),
+            peer: NodeId(peer),
             trouble: Trouble::Unreachable,
         },
-        ("down", [peer]) => Step::Trouble {
+        ("down", &[peer]) => Step::Trouble {
             node,
-            peer: NodeId(*peer),
+            peer: NodeId(peer),
             trouble: Trouble::Down,
         },
         ("room", []) => Step::Room { node, bytes: None },
-        ("room", [bytes]) => Step::Room {
+        ("room", &[bytes]) => Step::Room {
             node,
-            bytes: Some(*bytes),
+            bytes: Some(bytes),
         },
         _ => return None,
     };

@@ -73,6 +73,10 @@ fn reduce<T: Clone>(
     }
 }
 
+fn pick<T: Clone>(all: &[T], places: &[usize]) -> Vec<T> {
+    places.iter().map(|place| all[*place].clone()).collect()
+}
+
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Shrinks the failure of a seed. Returns `None` if its run violates no invariant.
     #[must_use]
@@ -129,33 +133,20 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         let mut tries = shrunk.tries;
         let mut plan = shrunk.plan.clone();
         shrunk.faults = minimize(shrunk.faults.clone(), |faults| {
-            plan.faults = faults
-                .iter()
-                .map(|place| all.faults[*place].clone())
-                .collect();
+            plan.faults = pick(&all.faults, faults);
             progress(tries);
             self.plan_fails(&plan, invariant, &mut tries)
         });
-        plan.faults = shrunk
-            .faults
-            .iter()
-            .map(|place| all.faults[*place].clone())
-            .collect();
+        plan.faults = pick(&all.faults, &shrunk.faults);
         shrunk.requests = minimize(shrunk.requests.clone(), |requests| {
-            plan.requests = requests.iter().map(|place| all.requests[*place]).collect();
+            plan.requests = pick(&all.requests, requests);
             progress(tries);
             self.plan_fails(&plan, invariant, &mut tries)
         });
-        plan.requests = shrunk
-            .requests
-            .iter()
-            .map(|place| all.requests[*place])
-            .collect();
-        for simpler in SIMPLER {
-            let mut simpler = Plan {
-                network: simpler(plan.network),
-                ..plan.clone()
-            };
+        plan.requests = pick(&all.requests, &shrunk.requests);
+        for simplify in SIMPLER {
+            let mut simpler = plan.clone();
+            simplify(&mut simpler.network);
             progress(tries);
             if simpler.network != plan.network
                 && self.plan_fails(&simpler, invariant, &mut tries) == Some(true)
@@ -316,43 +307,19 @@ impl Schedule {
     }
 }
 
-type Simpler = fn(Network) -> Network;
+type Simpler = fn(&mut Network);
 
 /// Simplifications of the network, one property each.
 const SIMPLER: [Simpler; 9] = [
-    |n| Network { batch_max: 0, ..n },
-    |n| Network {
-        lost_per_mille: 0,
-        ..n
-    },
-    |n| Network {
-        repeated_per_mille: 0,
-        ..n
-    },
-    |n| Network {
-        old_per_mille: 0,
-        ..n
-    },
-    |n| Network {
-        flipped_per_mille: 0,
-        ..n
-    },
-    |n| Network {
-        stray_per_mille: 0,
-        ..n
-    },
-    |n| Network {
-        told_per_mille: 0,
-        ..n
-    },
-    |n| Network {
-        nanos_per_byte: 0,
-        ..n
-    },
-    |n| Network {
-        delay_max: n.delay_min,
-        ..n
-    },
+    |network| network.batch_max = 0,
+    |network| network.lost_per_mille = 0,
+    |network| network.repeated_per_mille = 0,
+    |network| network.old_per_mille = 0,
+    |network| network.flipped_per_mille = 0,
+    |network| network.stray_per_mille = 0,
+    |network| network.told_per_mille = 0,
+    |network| network.nanos_per_byte = 0,
+    |network| network.delay_max = network.delay_min,
 ];
 
 /// Removes clock times that the failure does not need.

@@ -128,21 +128,12 @@ impl Record {
 
     /// Returns whether both runs belong to the same sweep.
     fn is_of_one_sweep(&self, other: &Self) -> bool {
-        let common = |record: &Self| {
-            let text = (
-                record.version.clone(),
-                record.profile.clone(),
-                record.planted.clone(),
-            );
-            (
-                text,
-                record.nodes_asked,
-                record.time_ns,
-                record.from,
-                record.to,
-            )
-        };
-        common(self) == common(other)
+        self.version == other.version
+            && self.profile == other.profile
+            && self.planted == other.planted
+            && self.nodes_asked == other.nodes_asked
+            && self.time_ns == other.time_ns
+            && (self.from, self.to) == (other.from, other.to)
     }
 }
 
@@ -233,21 +224,16 @@ impl Sweep {
     /// runs.
     #[must_use]
     pub fn verdict(&self) -> Option<Verdict> {
-        let is = |verdict: Verdict| self.records.values().any(|r| r.verdict == verdict.as_str());
-        [Verdict::Violation, Verdict::Clean, Verdict::Hollow]
-            .into_iter()
-            .find(|v| is(*v))
+        let verdicts = [Verdict::Violation, Verdict::Clean, Verdict::Hollow];
+        verdicts.into_iter().find(|v| self.count(*v) > 0)
     }
 
     fn sum(&self, of: impl Fn(&Record) -> u64) -> u64 {
         self.records.values().map(of).sum()
     }
 
-    fn count(&self, verdict: Verdict) -> usize {
-        self.records
-            .values()
-            .filter(|r| r.verdict == verdict.as_str())
-            .count()
+    fn count(&self, verdict: Verdict) -> u64 {
+        self.sum(|r| u64::from(r.verdict == verdict.as_str()))
     }
 
     /// Returns a hash of all runs.
@@ -306,12 +292,9 @@ impl fmt::Display for Sweep {
         let runs = self.records.len();
         let rows = [
             ("runs", runs as u64),
-            ("  clean", self.count(Verdict::Clean) as u64),
-            ("  proved nothing", self.count(Verdict::Hollow) as u64),
-            (
-                "  violated an invariant",
-                self.count(Verdict::Violation) as u64,
-            ),
+            ("  clean", self.count(Verdict::Clean)),
+            ("  proved nothing", self.count(Verdict::Hollow)),
+            ("  violated an invariant", self.count(Verdict::Violation)),
             ("events", self.sum(|r| r.events)),
             ("messages", self.sum(|r| r.messages)),
             ("entries committed", self.sum(|r| r.committed)),

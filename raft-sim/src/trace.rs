@@ -155,6 +155,17 @@ impl Happening {
         Self::Down { node, why }
     }
 
+    pub(crate) fn message(envelope: &Envelope, to: NodeId, sent: Time, fate: Fate) -> Self {
+        Self::Message {
+            from: envelope.from.member.node,
+            to,
+            sent,
+            name: message_name(&envelope.body),
+            text: message_text(envelope),
+            fate,
+        }
+    }
+
     pub(crate) fn ask(node: NodeId, op: OpId, text: String) -> Self {
         Self::Ask { node, op, text }
     }

@@ -51,14 +51,11 @@ impl Course {
 
     fn happen(&mut self, step: Step) {
         let acts = step.is_input();
-        self.play(Line {
-            step,
-            at: None,
-            acts,
-        });
+        self.play(step, None, acts);
     }
 
-    fn play(&mut self, line: Line) {
+    fn play(&mut self, step: Step, at: Option<Time>, acts: bool) {
+        let line = Line { step, at, acts };
         let requests = &self.schedule.requests;
         // A panic ends the schedule, and may be the violation that it shows.
         self.player
@@ -116,17 +113,11 @@ impl Course {
                     .next_deadline(node)
                     .filter(|due| *due > far);
                 let at = Some(due.map_or(now + ELECTION_TIMEOUT, |due| Time(due.0 - 1)));
-                let step = Step::Drain { node };
-                let acts = false;
-                self.play(Line { step, at, acts });
+                self.play(Step::Drain { node }, at, false);
             }
             Cause::Deserted => {
                 let at = self.player.world.now + Span(2 * ELECTION_TIMEOUT.0);
-                self.play(Line {
-                    step: Step::Timeout { node },
-                    at: Some(at),
-                    acts: true,
-                });
+                self.play(Step::Timeout { node }, Some(at), true);
             }
             Cause::Written => self.happen(Step::Disk { node }),
             Cause::Asked(wish) => self.ask(node, wish),

@@ -5,7 +5,7 @@ use raft_core::{Index, NodeId, Payload, Time};
 use super::catalogue::{After, Cause, Local};
 use super::host::Wish;
 use super::situation::{Move, Situation, Walker};
-use crate::trace::{Fate, Happening, Trace, message_name, message_text};
+use crate::trace::{Fate, Happening, Trace};
 
 /// Duration of a step in the trace. The explorer has no common clock.
 const STEP: u64 = 10_000_000;
@@ -29,6 +29,10 @@ impl Story {
         self.now.0 += STEP;
         let (was, done) = walker.steps_of(from, step);
         let node = was.host.number();
+        let clock = |text: &str| Happening::Clock {
+            node,
+            text: text.to_string(),
+        };
         match step.cause {
             Cause::Message(id) => {
                 let message = walker.message(id);
@@ -38,34 +42,14 @@ impl Story {
                     self.sent.remove(place);
                 }
                 let told = message.parcel.told();
-                self.note(Happening::Message {
-                    from: told.from.member.node,
-                    to: node,
-                    sent,
-                    name: message_name(&told.body),
-                    text: message_text(&told),
-                    fate: Fate::Delivered,
-                });
+                self.note(Happening::message(&told, node, sent, Fate::Delivered));
             }
-            Cause::Ticked => {
-                let timer = if was.leads {
-                    "heartbeats are due"
-                } else {
-                    "election timeout expires"
-                };
-                self.note(Happening::Clock {
-                    node,
-                    text: format!("its {timer}"),
-                });
+            Cause::Ticked if was.leads => self.note(clock("its heartbeats are due")),
+            Cause::Ticked => self.note(clock("its election timeout expires")),
+            Cause::Waited => self.note(clock("receives nothing for almost an election timeout")),
+            Cause::Deserted => {
+                self.note(clock("receives nothing for an election timeout as leader"));
             }
-            Cause::Waited => self.note(Happening::Clock {
-                node,
-                text: "receives nothing for almost an election timeout".to_string(),
-            }),
-            Cause::Deserted => self.note(Happening::Clock {
-                node,
-                text: "receives nothing for an election timeout as leader".to_string(),
-            }),
             Cause::Written => self.note(Happening::Disk {
                 node,
                 text: "the oldest write is durable".to_string(),

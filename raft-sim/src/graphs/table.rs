@@ -26,7 +26,14 @@ impl fmt::Display for Table {
                 .unwrap_or(0)
         };
         let widths: Vec<usize> = (0..self.head.len()).map(width).collect();
-        for (place, row) in [&self.head].into_iter().chain(&self.rows).enumerate() {
+        let rule = widths
+            .iter()
+            .enumerate()
+            .map(|(column, width)| match column {
+                0 => format!("{:-<width$}", ""),
+                _ => format!("{:->width$}", ":"),
+            });
+        for row in [&self.head, &rule.collect()].into_iter().chain(&self.rows) {
             for (column, (cell, width)) in row.iter().zip(&widths).enumerate() {
                 match column {
                     0 => write!(f, "| {cell:<width$} ")?,
@@ -34,15 +41,6 @@ impl fmt::Display for Table {
                 }
             }
             writeln!(f, "|")?;
-            if place == 0 {
-                for (column, width) in widths.iter().enumerate() {
-                    match column {
-                        0 => write!(f, "| {:-<width$} ", "")?,
-                        _ => write!(f, "| {:->width$} ", ":")?,
-                    }
-                }
-                writeln!(f, "|")?;
-            }
         }
         Ok(())
     }

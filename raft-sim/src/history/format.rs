@@ -252,14 +252,10 @@ impl Place {
     }
 
     fn function(self, json: &Json, model: ModelKind) -> Result<Function, HistoryError> {
-        let functions = match model {
-            ModelKind::Register => &[Function::Read, Function::Write, Function::Cas][..],
-            ModelKind::Kv => &[
-                Function::Read,
-                Function::Write,
-                Function::Cas,
-                Function::Append,
-            ],
+        use Function::{Append, Cas, Read, Write};
+        let functions: &[Function] = match model {
+            ModelKind::Register => &[Read, Write, Cas],
+            ModelKind::Kv => &[Read, Write, Cas, Append],
         };
         let named = functions
             .iter()

@@ -101,21 +101,16 @@ impl Json {
 }
 
 /// The known fields of a line.
-#[derive(Debug, serde::Deserialize)]
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(default)]
 pub(super) struct Fields {
-    #[serde(default)]
     pub(super) time: Json,
-    #[serde(default)]
     pub(super) process: Json,
-    #[serde(default, rename = "type")]
+    #[serde(rename = "type")]
     pub(super) kind: Json,
-    #[serde(default)]
     pub(super) f: Json,
-    #[serde(default)]
     pub(super) key: Json,
-    #[serde(default)]
     pub(super) value: Json,
-    #[serde(default)]
     pub(super) error: Json,
 }
 

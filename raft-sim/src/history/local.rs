@@ -91,7 +91,6 @@ fn refute_unwritten<'a>(shrinker: &mut Shrinker<'_, '_>, items: &[Item<'a>]) -> 
 #[cfg(test)]
 mod tests {
     use super::refute_locally;
-    use crate::history::budget::Budget;
     use crate::history::naive::{self, Drawn};
     use crate::history::operation::{Call, Operation, Value};
     use quickcheck::quickcheck;
@@ -99,8 +98,7 @@ mod tests {
     fn refutation_is_correct(drawn: &[Drawn], text: bool) -> bool {
         let operations = naive::operations(drawn, text);
         let items = naive::items(&operations, u64::MAX);
-        let mut never = || false;
-        let mut budget = Budget::new(&mut never);
+        let mut budget = naive::budget(0);
         refute_locally(&items, naive::model(text), &mut budget).is_none_or(|small| {
             !naive::is_linearizable(&items, &Value::Null)
                 && !naive::is_linearizable(&small.items, small.start.value)
@@ -128,8 +126,7 @@ mod tests {
         let read = Call::Read(100.into());
         operations.push(Operation::new(9, "x", read, 4_000, Some(4_010)));
         let items = naive::items(&operations, u64::MAX);
-        let mut never = || false;
-        let mut budget = Budget::new(&mut never);
+        let mut budget = naive::budget(0);
         let found = refute_locally(&items, naive::model(false), &mut budget).unwrap();
         assert!(found.start.shown_by.is_some());
         assert_eq!(found.items.len(), 1);

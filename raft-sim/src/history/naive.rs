@@ -1,5 +1,6 @@
 //! Test support: random histories, and a checker that tries every order.
 
+use super::budget::Budget;
 use super::model::{ModelKind, apply};
 use super::operation::{Call, Operation, Value};
 use super::search::Item;
@@ -13,6 +14,13 @@ pub(super) const fn model(text: bool) -> ModelKind {
     } else {
         ModelKind::Register
     }
+}
+
+/// Returns a budget of this many steps, without a time limit.
+pub(super) fn budget(steps: u64) -> Budget<'static> {
+    let mut budget = Budget::new(Box::leak(Box::new(|| false)));
+    budget.allow(steps);
+    budget
 }
 
 fn value(number: u8, text: bool) -> Value {

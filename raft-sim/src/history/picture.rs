@@ -205,15 +205,12 @@ impl<'a> Drawing<'a> {
         if !shown.required {
             hover.push_str("; may or may not have taken effect here");
         }
+        let mut class = "";
         let impossible = self.found.impossible.iter();
         for impossible in impossible.filter(|impossible| impossible.operation == place) {
             hover = format!("{hover}; {}", impossible.reason);
+            class = " class=\"bad\"";
         }
-        let impossible = self.found.impossible.iter();
-        let bad = impossible
-            .map(|impossible| impossible.operation)
-            .any(|bad| bad == place);
-        let class = if bad { " class=\"bad\"" } else { "" };
         let open = if shown.required { "" } else { " open" };
         let label = fitted(&verb(&shown.operation.call), end - start);
         writeln!(

@@ -378,7 +378,6 @@ impl<'a> Search<'a> {
 #[cfg(test)]
 mod tests {
     use super::{Outcome, search};
-    use crate::history::budget::Budget;
     use crate::history::model::apply;
     use crate::history::naive::{self, Drawn};
     use crate::history::operation::Value;
@@ -387,9 +386,7 @@ mod tests {
     fn matches_naive_check(drawn: &[Drawn], text: bool) -> bool {
         let operations = naive::operations(drawn, text);
         let items = naive::items(&operations, u64::MAX);
-        let mut never = || false;
-        let mut budget = Budget::new(&mut never);
-        budget.allow(u64::MAX);
+        let mut budget = naive::budget(u64::MAX);
         let expected = naive::is_linearizable(&items, &Value::Null);
         match search(&items, &Value::Null, naive::model(text), &mut budget) {
             Outcome::Linearizable => expected,

@@ -308,7 +308,6 @@ pub(super) fn start_at<'a>(items: &[Item<'a>], cut: Item<'a>) -> Vec<Item<'a>> {
 #[cfg(test)]
 mod tests {
     use super::{Kind, Shrunk, end_at, shrink, start_at, without};
-    use crate::history::budget::Budget;
     use crate::history::naive::{self, Drawn};
     use crate::history::operation::{Call, Operation, Value};
     use crate::history::search::{Item, Outcome, search};
@@ -335,18 +334,22 @@ mod tests {
         TestResult::from_bool(ends && parts && starts)
     }
 
+    /// Shrinks a history if the search refutes it.
+    fn shrunk(operations: &[Operation], text: bool) -> Option<Shrunk<'_>> {
+        let items = naive::items(operations, u64::MAX);
+        let mut budget = naive::budget(1_000_000);
+        let outcome = search(&items, &Value::Null, naive::model(text), &mut budget);
+        let Outcome::Refuted(refuted) = outcome else {
+            return None;
+        };
+        Some(shrink(&items, refuted, naive::model(text), &mut budget))
+    }
+
     fn shrunk_histories_fail(drawn: &[Drawn], text: bool) -> TestResult {
         let operations = naive::operations(drawn, text);
-        let items = naive::items(&operations, u64::MAX);
-        let mut never = || false;
-        let mut budget = Budget::new(&mut never);
-        budget.allow(1_000_000);
-        let Outcome::Refuted(refuted) =
-            search(&items, &Value::Null, naive::model(text), &mut budget)
-        else {
+        let Some(small) = shrunk(&operations, text) else {
             return TestResult::discard();
         };
-        let small = shrink(&items, refuted, naive::model(text), &mut budget);
         TestResult::from_bool(!naive::is_linearizable(&small.items, small.start.value))
     }
 
@@ -369,15 +372,8 @@ mod tests {
     }
 
     fn sources(operations: &[Operation], text: bool) -> (Vec<usize>, Option<usize>) {
-        let items = naive::items(operations, u64::MAX);
-        let mut never = || false;
-        let mut budget = Budget::new(&mut never);
-        budget.allow(1_000_000);
-        let outcome = search(&items, &Value::Null, naive::model(text), &mut budget);
-        let Outcome::Refuted(refuted) = outcome else {
-            panic!("the history has no order");
-        };
-        let Shrunk { items, start, .. } = shrink(&items, refuted, naive::model(text), &mut budget);
+        let Shrunk { items, start, .. } =
+            shrunk(operations, text).expect("the history has no order");
         let mut sources: Vec<usize> = items.iter().map(|item| item.source).collect();
         sources.sort_unstable();
         (sources, start.shown_by)

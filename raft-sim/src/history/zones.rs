@@ -485,7 +485,6 @@ fn sorting(length: usize) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::{Judged, judge_by_zones};
-    use crate::history::budget::Budget;
     use crate::history::model::ModelKind;
     use crate::history::naive::{self, Drawn};
     use crate::history::operation::{Call, Operation, Value};
@@ -516,17 +515,13 @@ mod tests {
     }
 
     fn judged<'a>(items: &[Item<'a>]) -> (Judged<'a>, u64) {
-        let mut never = || false;
-        let mut budget = Budget::new(&mut never);
-        budget.allow(u64::MAX);
+        let mut budget = naive::budget(u64::MAX);
         let judged = judge_by_zones(items, &Value::Null, &mut budget);
         (judged, u64::MAX - budget.left())
     }
 
     fn is_found_by_search(items: &[Item<'_>]) -> bool {
-        let mut never = || false;
-        let mut budget = Budget::new(&mut never);
-        budget.allow(u64::MAX);
+        let mut budget = naive::budget(u64::MAX);
         let outcome = search(items, &Value::Null, ModelKind::Register, &mut budget);
         matches!(outcome, Outcome::Linearizable)
     }

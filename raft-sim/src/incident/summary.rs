@@ -78,24 +78,17 @@ impl Incident {
     }
 
     fn write_outages(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "\nlinks whose messages were lost or late")?;
-        if self.outages.is_empty() {
-            writeln!(f, "  none")?;
-        }
-        for outage in self.outages.iter().take(OUTAGES_MAX) {
+        let lines = self.outages.iter().map(|outage| {
             let (since, until) = (Moment(outage.since), Moment(outage.until));
             let (from, to, (arrived, back)) = (outage.from, outage.to, outage.back);
-            writeln!(
-                f,
-                "  {since} to {until} node {from} to node {to}: {}, while {arrived} of {back} in the other direction \
+            format!(
+                "{since} to {until} node {from} to node {to}: {}, while {arrived} of {back} in the other direction \
                  arrived in time",
                 outage.held
-            )?;
-        }
-        match self.outages.len() {
-            0..=OUTAGES_MAX => Ok(()),
-            more => writeln!(f, "  and {} more", more - OUTAGES_MAX),
-        }
+            )
+        });
+        let title = "links whose messages were lost or late";
+        write_list(f, title, lines, OUTAGES_MAX)
     }
 
     fn write_node(&self, place: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -136,36 +129,40 @@ impl fmt::Display for Incident {
         for place in 0..self.nodes.len() {
             self.write_node(place, f)?;
         }
-        writeln!(f, "\nchanges of leader (times in UTC)")?;
         let mut changes: Vec<_> = self.changes().into_iter().collect();
         changes.sort_by_key(|(_, change)| change.at);
-        if changes.is_empty() {
-            writeln!(f, "  none")?;
-        }
-        for ((term, from, to), change) in changes {
+        let changes = changes.into_iter().map(|((term, from, to), change)| {
             let (at, to) = (Moment(change.at.unwrap_or(0)), to.unwrap_or_default());
             let most = change.reasons.iter().map(|(weight, _)| *weight).max();
             let reasons = change.reasons.iter();
             let reasons = reasons.filter(|(weight, _)| Some(*weight) == most);
             let reasons: Vec<&str> = reasons.map(|(_, reason)| reason.as_str()).collect();
             let reasons = reasons.join("; ");
-            writeln!(f, "  {at} node {from} to node {to}, term {term}: {reasons}")?;
-        }
+            format!("{at} node {from} to node {to}, term {term}: {reasons}")
+        });
+        write_list(f, "changes of leader (times in UTC)", changes, usize::MAX)?;
         self.write_outages(f)?;
-        writeln!(f, "\nfailed requests")?;
         write_failures(&self.nodes, f)?;
-        let broken = self.broken();
-        writeln!(f, "\nbroken rules")?;
-        if broken.is_empty() {
-            writeln!(f, "  none")?;
-        }
-        for rule in broken.iter().take(BROKEN_MAX) {
-            writeln!(f, "  {rule}")?;
-        }
-        if broken.len() > BROKEN_MAX {
-            writeln!(f, "  and {} more", broken.len() - BROKEN_MAX)?;
-        }
-        Ok(())
+        write_list(f, "broken rules", self.broken().into_iter(), BROKEN_MAX)
+    }
+}
+
+/// Writes a title, and at most `most` lines below it.
+fn write_list(
+    f: &mut fmt::Formatter<'_>,
+    title: &str,
+    lines: impl ExactSizeIterator<Item = String>,
+    most: usize,
+) -> fmt::Result {
+    writeln!(f, "\n{title}")?;
+    let count = lines.len();
+    for line in lines.take(most) {
+        writeln!(f, "  {line}")?;
+    }
+    match count {
+        0 => writeln!(f, "  none"),
+        _ if count > most => writeln!(f, "  and {} more", count - most),
+        _ => Ok(()),
     }
 }
 
@@ -177,13 +174,8 @@ fn write_failures(nodes: &[Replayed], f: &mut fmt::Formatter<'_>) -> fmt::Result
             *all.entry((node.node, error)).or_default() += times;
         }
     }
-    if all.is_empty() {
-        writeln!(f, "  none")?;
-    }
-    for ((node, error), times) in all {
-        writeln!(f, "  {times} at node {node}: {error}")?;
-    }
-    Ok(())
+    let line = |((node, error), times)| format!("{times} at node {node}: {error}");
+    write_list(f, "failed requests", all.into_iter().map(line), usize::MAX)
 }
 
 #[cfg(test)]

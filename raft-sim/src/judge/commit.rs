@@ -12,7 +12,7 @@ use super::chain::Link;
 use super::invariant::Invariant;
 use super::sessions::{Asked, Deed};
 use super::state::Change;
-use super::{Judge, TERMS_KEPT, place};
+use super::{Judge, TERMS_KEPT, keep_latest, place};
 use crate::machine::Machine;
 
 impl<S: Machine> Judge<S> {
@@ -32,9 +32,7 @@ impl<S: Machine> Judge<S> {
         match result {
             Ok(holder) => {
                 self.commits.insert(status.term, index);
-                while self.commits.len() > TERMS_KEPT {
-                    self.commits.pop_first();
-                }
+                keep_latest(&mut self.commits, TERMS_KEPT);
                 self.commit(node, holder, index);
                 self.check_later_leaders(status.term, index);
             }

@@ -89,6 +89,13 @@ const LINKS_KEPT: u64 = 1_024;
 /// Number of observations between two prunings.
 const PRUNE_EVERY: u32 = 1_024;
 
+/// Removes the lowest keys until at most `most` are left.
+fn keep_latest<K: Ord, V>(map: &mut BTreeMap<K, V>, most: usize) {
+    while map.len() > most {
+        map.pop_first();
+    }
+}
+
 impl<S: Machine> Judge<S> {
     pub(crate) fn new(
         members: &[Member],

@@ -5,7 +5,7 @@
 use raft_core::{AppendOutcome, Body, Envelope, Index, NodeId, Span, Status, Term};
 
 use super::invariant::Invariant;
-use super::{Judge, TERMS_KEPT};
+use super::{Judge, TERMS_KEPT, keep_latest};
 use crate::machine::Machine;
 
 impl<S: Machine> Judge<S> {
@@ -74,9 +74,7 @@ impl<S: Machine> Judge<S> {
         self.checks += 1;
         let ghost = self.ghost_mut(node);
         let known = *ghost.votes.entry(term).or_insert(candidate);
-        while ghost.votes.len() > TERMS_KEPT {
-            ghost.votes.pop_first();
-        }
+        keep_latest(&mut ghost.votes, TERMS_KEPT);
         let durable = ghost.hard_state;
         let kept =
             durable.term == term && durable.voted_for.is_some_and(|vote| vote.node == candidate);
@@ -110,9 +108,7 @@ impl<S: Machine> Judge<S> {
             Some((last, leader)) if *last == term => *leader,
             Some(_) | None => *self.leaders.entry(term).or_insert(node),
         };
-        while self.leaders.len() > TERMS_KEPT {
-            self.leaders.pop_first();
-        }
+        keep_latest(&mut self.leaders, TERMS_KEPT);
         if known != node {
             let text = format!("is a second leader in term {term}, after node {known}");
             self.report(Some(node), Invariant::OneLeaderPerTerm, text);
@@ -143,9 +139,7 @@ impl<S: Machine> Judge<S> {
         }
         let most = ghost.acknowledged.entry(led).or_default();
         *most = matched.max(*most);
-        while ghost.acknowledged.len() > TERMS_KEPT {
-            ghost.acknowledged.pop_first();
-        }
+        keep_latest(&mut ghost.acknowledged, TERMS_KEPT);
         let leader = self.leaders.get(&led).map(|leader| self.ghost(*leader));
         let leader =
             leader.filter(|leader| leader.leading == Some(led) && leader.leads_for_certain);

@@ -3,10 +3,10 @@
 use raft_core::replica::{Image, ReplicaImage};
 use raft_core::{EntryId, NodeId, SnapshotMeta};
 
-use super::Judge;
 use super::chain::{Chain, mix_bytes};
 use super::ghost::Configured;
 use super::invariant::Invariant;
+use super::{Judge, keep_latest};
 use crate::machine::Machine;
 
 /// A snapshot that some node took.
@@ -76,9 +76,7 @@ impl<S: Machine> Judge<S> {
             );
             self.report(Some(node), Invariant::SnapshotsMatchLog, text);
         }
-        while self.snapshots.len() > KNOWN_MAX {
-            self.snapshots.pop_first();
-        }
+        keep_latest(&mut self.snapshots, KNOWN_MAX);
     }
 
     /// Checks that a snapshot's last entry is committed, and that its configuration is the latest one at that entry.

@@ -30,15 +30,7 @@ impl Flight {
     }
 
     pub(super) fn happening(&self, fate: Fate) -> Happening {
-        let (from, to) = self.link();
-        Happening::Message {
-            from,
-            to,
-            sent: self.sent,
-            name: message_name(&self.envelope.body),
-            text: message_text(&self.envelope),
-            fate,
-        }
+        Happening::message(&self.envelope, self.envelope.to.node, self.sent, fate)
     }
 }
 

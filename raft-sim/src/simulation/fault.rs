@@ -7,6 +7,7 @@ use raft_core::{NodeId, Span, Time};
 use super::plan::Target;
 
 use crate::order::Order;
+use crate::trace::Clock;
 use crate::workload::Draw;
 
 use super::profile::Profile;
@@ -179,12 +180,7 @@ impl fmt::Display for Fault {
                 )
             }
         }?;
-        write!(
-            f,
-            ", for {}.{:03} ms",
-            self.lasts.0 / 1_000_000,
-            self.lasts.0 / 1_000 % 1_000
-        )
+        write!(f, ", for {}", Clock(Time(self.lasts.0)))
     }
 }
 
@@ -253,21 +249,13 @@ const OUTSIDE: [DrawKind; 3] = [
 
 /// Returns the kinds of faults that a profile can contain.
 pub(super) fn kinds(profile: Profile) -> Vec<DrawKind> {
-    let mut kinds = Vec::new();
     match profile {
-        Profile::Quiet => {}
-        Profile::Tolerated => kinds.extend(TOLERATED),
-        Profile::Detected => {
-            kinds.extend(TOLERATED);
-            kinds.extend(DETECTED);
-        }
-        Profile::Outside => {
-            kinds.extend(TOLERATED);
-            kinds.extend(OUTSIDE);
-        }
-        Profile::Reference => kinds.extend([TOLERATED[0], TOLERATED[2], TOLERATED[6]]),
+        Profile::Quiet => Vec::new(),
+        Profile::Tolerated => TOLERATED.to_vec(),
+        Profile::Detected => [&TOLERATED[..], &DETECTED].concat(),
+        Profile::Outside => [&TOLERATED[..], &OUTSIDE].concat(),
+        Profile::Reference => vec![TOLERATED[0], TOLERATED[2], TOLERATED[6]],
     }
-    kinds
 }
 
 /// Draws the number of actions until a process is killed.

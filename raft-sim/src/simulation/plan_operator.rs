@@ -205,29 +205,15 @@ impl Plan {
     fn push_death(&mut self, at: u64, node: NodeId, draw: &mut Draw) {
         let (actions, pattern) = (few(draw), pattern(draw));
         let while_it_writes = Time(at + 1 + draw.below(2 * self.network.sync_max.max(1)));
-        let (at, kind) = match draw.below(6) {
+        let way = draw.below(6);
+        let (at, actions) = match way {
             0 | 1 => return,
-            2 => (
-                Time(at),
-                FaultKind::Crash {
-                    actions: Some(actions),
-                },
-            ),
-            3 => (
-                Time(at),
-                FaultKind::PowerLoss {
-                    actions: Some(actions),
-                    pattern,
-                },
-            ),
-            4 => (while_it_writes, FaultKind::Crash { actions: None }),
-            _ => (
-                while_it_writes,
-                FaultKind::PowerLoss {
-                    actions: None,
-                    pattern,
-                },
-            ),
+            2 | 3 => (Time(at), Some(actions)),
+            _ => (while_it_writes, None),
+        };
+        let kind = match way {
+            2 | 4 => FaultKind::Crash { actions },
+            _ => FaultKind::PowerLoss { actions, pattern },
         };
         self.faults.push(Fault {
             at,

@@ -96,11 +96,11 @@ impl<W: Workload> Run<'_, W> {
         if self.cluster.is_paused(node) {
             return false;
         }
-        match order {
-            Order::Reset => self.reset(node),
-            Order::Solo => self.solo(node),
-            Order::Install { version } => self.install(node, version),
-            Order::Agree { version } => self.agree(node, version),
+        let takes = match order {
+            Order::Reset => return self.reset(node),
+            Order::Solo => return self.solo(node),
+            Order::Install { version } => return self.install(node, version),
+            Order::Agree { version } => return self.agree(node, version),
             Order::Add { .. }
             | Order::Attach { .. }
             | Order::AddAtOnce { .. }
@@ -115,20 +115,14 @@ impl<W: Workload> Run<'_, W> {
                 let joins = order.joins();
                 let refused =
                     joins.is_some_and(|joins| [joins, node].iter().any(|n| self.is_stranger(*n)));
-                let takes = self.cluster.is_running(node) && !refused && self.is_complete();
-                if takes {
-                    self.cluster.order(node, order);
-                }
-                takes
+                self.cluster.is_running(node) && !refused && self.is_complete()
             }
-            Order::Transfer { .. } | Order::StepDown => {
-                let takes = self.cluster.is_running(node);
-                if takes {
-                    self.cluster.order(node, order);
-                }
-                takes
-            }
+            Order::Transfer { .. } | Order::StepDown => self.cluster.is_running(node),
+        };
+        if takes {
+            self.cluster.order(node, order);
         }
+        takes
     }
 
     /// Returns the links that a fault cuts.

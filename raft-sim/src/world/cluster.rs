@@ -24,7 +24,7 @@ use crate::judge::Violation;
 use crate::machine::{Machine, OpId};
 use crate::schedule::Recorder;
 use crate::schedule_line::{Sent, Step};
-use crate::trace::{Fate, Happening, Trace, message_name, message_text};
+use crate::trace::{Fate, Happening, Trace};
 
 /// A cluster whose members all run in this process, on the current thread.
 ///
@@ -360,20 +360,10 @@ impl<S: Machine> Cluster<S> {
     }
 
     pub(super) fn trace_message(&mut self, flight: &Flight, to: NodeId, fate: Option<Fate>) {
-        let nobody = !self.is_running(to);
-        let envelope = &flight.envelope;
-        self.world.note(|| Happening::Message {
-            from: envelope.from.member.node,
-            to,
-            sent: flight.sent,
-            name: message_name(&envelope.body),
-            text: message_text(envelope),
-            fate: fate.unwrap_or(if nobody {
-                Fate::Nobody
-            } else {
-                Fate::Delivered
-            }),
-        });
+        let runs = self.is_running(to);
+        let fate = fate.unwrap_or(if runs { Fate::Delivered } else { Fate::Nobody });
+        self.world
+            .note(|| Happening::message(&flight.envelope, to, flight.sent, fate));
     }
 
     pub(super) fn record(&mut self, step: impl FnOnce() -> Step) {

@@ -77,11 +77,7 @@ impl Contents {
             None
         };
         if let Some(message) = refusal {
-            return Err(DiskError::Failed {
-                operation,
-                name: on.to_string(),
-                message: message.to_string(),
-            });
+            return Err(on.failed(operation, message));
         }
         self.operations += 1;
         Ok(())
@@ -92,11 +88,7 @@ impl Contents {
         match &mut self.refusing {
             Some(0) => {
                 self.refusing = None;
-                Err(DiskError::Failed {
-                    operation,
-                    name: on.to_string(),
-                    message: "too many open files in the simulated system".to_string(),
-                })
+                Err(on.failed(operation, "too many open files in the simulated system"))
             }
             Some(others) => {
                 *others -= 1;
@@ -134,6 +126,21 @@ impl Contents {
 enum On<'a> {
     Name(&'a str),
     File(u64),
+}
+
+impl On<'_> {
+    fn failed(self, operation: &'static str, message: &str) -> DiskError {
+        DiskError::Failed {
+            operation,
+            name: self.to_string(),
+            message: message.to_string(),
+        }
+    }
+}
+
+fn not_found(name: &str) -> DiskError {
+    let name = name.to_string();
+    DiskError::NotFound { name }
 }
 
 impl fmt::Display for On<'_> {
@@ -404,12 +411,8 @@ impl Disk for MemoryDisk {
     fn open(&mut self, name: &str) -> Result<MemoryFile, DiskError> {
         let mut contents = self.contents();
         contents.attempt("opening", On::Name(name))?;
-        match contents.names.get(name) {
-            Some(id) => Ok(MemoryFile(*id)),
-            None => Err(DiskError::NotFound {
-                name: name.to_string(),
-            }),
-        }
+        let id = contents.names.get(name).ok_or_else(|| not_found(name))?;
+        Ok(MemoryFile(*id))
     }
 
     fn create(&mut self, name: &str) -> Result<MemoryFile, DiskError> {
@@ -485,11 +488,7 @@ impl Disk for MemoryDisk {
             // The kernel marks the pages as clean after the error, so they are never written to the device.
             contents.drop_unsynced(file.0);
             contents.read_only = contents.guarded;
-            return Err(DiskError::Failed {
-                operation: "syncing",
-                name: format!("file {}", file.0),
-                message: "the simulated device failed".to_string(),
-            });
+            return Err(On::File(file.0).failed("syncing", "the simulated device failed"));
         }
         let open = &contents.files[&file.0];
         let grew = open.bytes.len() > open.synced.len();
@@ -527,11 +526,7 @@ impl Disk for MemoryDisk {
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut contents = self.contents();
         contents.operate("renaming", On::Name(from))?;
-        let Some(id) = contents.names.remove(from) else {
-            return Err(DiskError::NotFound {
-                name: from.to_string(),
-            });
-        };
+        let id = contents.names.remove(from).ok_or_else(|| not_found(from))?;
         let replaced = contents.names.insert(to.to_string(), id);
         if let Some(replaced) = replaced {
             contents.drop_unsynced(replaced);
@@ -542,15 +537,9 @@ impl Disk for MemoryDisk {
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let mut contents = self.contents();
         contents.operate("removing", On::Name(name))?;
-        match contents.names.remove(name) {
-            Some(id) => {
-                contents.drop_unsynced(id);
-                Ok(())
-            }
-            None => Err(DiskError::NotFound {
-                name: name.to_string(),
-            }),
-        }
+        let id = contents.names.remove(name).ok_or_else(|| not_found(name))?;
+        contents.drop_unsynced(id);
+        Ok(())
     }
 
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
