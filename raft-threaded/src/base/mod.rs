@@ -2,6 +2,8 @@
 
 pub(crate) mod advice;
 pub(crate) mod clock;
+#[cfg(test)]
+pub(crate) mod fixtures;
 pub(crate) mod inbox;
 #[cfg(test)]
 mod inbox_tests;

@@ -187,6 +187,7 @@ impl Encoder {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::fixtures::{entry_id, envelope, identity, member};
 
     #[test]
     fn frames_decode_to_their_content() {
@@ -198,35 +199,18 @@ mod tests {
     }
 
     fn append(to: u64, entries: &Arc<[Entry]>) -> Envelope {
-        let member = |node| raft_core::Member {
-            node: raft_core::NodeId(node),
-            ..raft_core::Member::default()
+        let body = Body::AppendEntries {
+            previous: raft_core::EntryId::ZERO,
+            commit: raft_core::Index(0),
+            entries: Arc::clone(entries),
         };
-        Envelope {
-            from: raft_core::Identity {
-                group: raft_core::GroupId(0),
-                cluster: raft_core::ClusterId(1),
-                member: member(1),
-            },
-            boot: raft_core::Boot(1),
-            to: member(to),
-            term: raft_core::Term(1),
-            session: raft_core::Session::default(),
-            body: Body::AppendEntries {
-                previous: raft_core::EntryId::ZERO,
-                commit: raft_core::Index(0),
-                entries: Arc::clone(entries),
-            },
-        }
+        envelope(identity(1), member(to), body)
     }
 
     #[test]
     fn frames_for_several_peers_share_the_encoded_entries() {
         let entry = Entry {
-            id: raft_core::EntryId {
-                term: raft_core::Term(1),
-                index: raft_core::Index(1),
-            },
+            id: entry_id(1, 1),
             payload: raft_core::Payload::Command(Bytes::from_static(b"shared")),
         };
         let entries: Arc<[Entry]> = vec![entry].into();

@@ -3,16 +3,14 @@
 use quickcheck::{Arbitrary, Gen};
 
 use super::*;
+use crate::base::fixtures::entry_id;
 use crate::remote::protocol_check::{check_client_frames, read};
 use crate::transport::handshake::Opening;
 
 const SEEDS: u64 = 500;
 
 fn entry(choices: &mut Gen) -> EntryId {
-    EntryId {
-        term: Term(u64::arbitrary(choices)),
-        index: Index(u64::arbitrary(choices)),
-    }
+    entry_id(u64::arbitrary(choices), u64::arbitrary(choices))
 }
 
 fn request(choices: &mut Gen) -> Request {
@@ -142,10 +140,7 @@ fn the_encoding_of_version_1_0_is_stable() {
         requests_max: 1_024,
     };
     let serial = Serial {
-        session: SessionId(EntryId {
-            term: Term(2),
-            index: Index(5),
-        }),
+        session: SessionId(entry_id(2, 5)),
         sequence: Sequence(3),
         lowest: Sequence(1),
     };

@@ -134,10 +134,10 @@ fn expect(server: &Server<Journal>, journal: &[usize]) {
 ///
 /// If the transport fails, with a message that names the failed step.
 pub fn check(ground: &mut impl Ground) {
-    let start = |ground: &mut dyn FnMut(NodeId) -> Result<Server<Journal>, StartError>, node| {
-        ground(NodeId(node)).unwrap_or_else(|error| panic!("node {node} cannot start: {error}"))
+    let mut started = |node| {
+        let server = ground.start(NodeId(node));
+        server.unwrap_or_else(|error| panic!("node {node} cannot start: {error}"))
     };
-    let mut started = |node| start(&mut |node| ground.start(node), node);
     let mut servers = vec![started(1), started(2), started(3)];
     let mut writer = Writer::default();
     for server in &servers {

@@ -2,6 +2,8 @@
 
 pub(crate) mod client;
 pub mod conformance;
+#[cfg(test)]
+mod counter;
 #[cfg(feature = "metrics")]
 pub(crate) mod metrics;
 pub(crate) mod network;

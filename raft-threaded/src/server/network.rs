@@ -7,7 +7,7 @@ use std::thread;
 use mio::Registry;
 use raft_core::replica::StateMachine;
 use raft_core::wal::{Disk, RecoveryError, Wal, WalOptions};
-use raft_core::{Boot, ClusterId, Configuration, Member, NodeId, Options, StorageId, Versions};
+use raft_core::{Boot, ClusterId, Configuration, Member, NodeId, Options, Versions};
 
 use crate::base::inbox;
 use crate::base::random::random;
@@ -19,6 +19,7 @@ use crate::runtime::resources::Resources;
 use crate::server::Server;
 use crate::server::start::{LOG_EVENTS_WAITING, poller, start_group};
 use crate::storage::disk::memory::MemoryDisk;
+use crate::storage::identity::new_member;
 use crate::storage::log::InlineLog;
 use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
 use crate::transport::Introduction;
@@ -39,31 +40,10 @@ use crate::types::error::StartError;
 ///
 /// ```
 /// use raft_core::NodeId;
-/// # use raft_core::replica::{Applied, Serde, StateMachine};
+/// # use raft_core::replica::Serde;
 /// use raft_threaded::{Network, NetworkOptions, Server};
-/// #
-/// # #[derive(Default)]
-/// # struct Counter(u64);
-/// #
-/// # impl StateMachine for Counter {
-/// #     type Command = Serde<u64>;
-/// #     type Query = ();
-/// #     type Reply = u64;
-/// #     fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
-/// #         self.0 += entry.command.0;
-/// #         self.0
-/// #     }
-/// #     fn query(&self, (): &()) -> u64 {
-/// #         self.0
-/// #     }
-/// #     type Image = Serde<u64>;
-/// #     fn image(&self) -> Serde<u64> {
-/// #         Serde(self.0)
-/// #     }
-/// #     fn restore(&mut self, image: Serde<u64>) {
-/// #         self.0 = image.0;
-/// #     }
-/// # }
+/// # mod counter { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/server/counter.rs")); }
+/// # use counter::Counter;
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let network = Network::new()?;
@@ -286,9 +266,4 @@ impl Drop for Network {
     fn drop(&mut self) {
         self.shared.close();
     }
-}
-
-fn new_member(node: NodeId) -> Result<Member, StartError> {
-    let store = StorageId(random()?);
-    Ok(Member { node, store })
 }

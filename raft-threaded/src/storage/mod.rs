@@ -2,5 +2,6 @@
 
 pub(crate) mod disk;
 pub(crate) mod folder;
+pub(crate) mod identity;
 pub(crate) mod log;
 pub(crate) mod snapshots;

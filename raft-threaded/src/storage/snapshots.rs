@@ -274,9 +274,9 @@ fn tell_unreceived(told: &mut LogLimit, failure: &SnapshotError) {
 #[cfg(test)]
 mod tests {
     use raft_core::replica::Serde;
-    use raft_core::{Index, Term};
 
     use super::*;
+    use crate::base::fixtures::entry_id;
     use crate::base::inbox::silent;
     use crate::storage::disk::memory::MemoryDisk;
 
@@ -300,8 +300,7 @@ mod tests {
         let (outlet, inbox) = silent(1);
         let ending = Arc::new(AtomicBool::new(false));
         for index in 1..=3 {
-            let (term, index) = (Term(1), Index(index));
-            let job = SnapshotJob::BeginReceive(EntryId { term, index }, 10);
+            let job = SnapshotJob::BeginReceive(entry_id(1, index), 10);
             jobs.send(Work::Job(job)).unwrap();
         }
         thread::scope(|scope| {

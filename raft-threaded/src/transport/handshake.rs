@@ -256,29 +256,21 @@ mod tests {
     use raft_core::{NodeId, StorageId};
 
     use super::*;
-    use crate::transport::fixtures;
+    use crate::transport::fixtures::{self, identity_with};
 
     const NODE: Member = Member {
         node: NodeId(4),
         store: StorageId(0xa4),
     };
 
-    fn identity(cluster: u128, member: Member) -> Identity {
-        Identity {
-            group: GroupId(0),
-            cluster: ClusterId(cluster),
-            member,
-        }
-    }
-
     fn hello(cluster: u128, to: Member) -> Hello {
-        let from = identity(cluster, Member::default());
+        let from = identity_with(0, 0, cluster);
         fixtures::hello(from, to, "db1:7101")
     }
 
     fn introduction(versions: Versions) -> Introduction {
         Introduction {
-            identity: identity(7, NODE),
+            identity: identity_with(4, 0xa4, 7),
             boot: Boot(3),
             versions,
         }
@@ -403,7 +395,7 @@ mod tests {
     /// A node accepts only its own cluster, or any if it has none (P6).
     #[test]
     fn members_accept_only_their_cluster_and_blank_nodes_any() {
-        let (blank, member) = (identity(0, NODE), identity(7, NODE));
+        let (blank, member) = (identity_with(4, 0xa4, 0), identity_with(4, 0xa4, 7));
         assert_eq!(hello(7, NODE).check(blank), Ok(()));
         assert_eq!(hello(8, NODE).check(blank), Ok(()));
         assert_eq!(hello(7, NODE).check(member), Ok(()));
@@ -423,7 +415,7 @@ mod tests {
             ..NODE
         };
         assert!(matches!(
-            hello(7, earlier).check(identity(7, NODE)),
+            hello(7, earlier).check(identity_with(4, 0xa4, 7)),
             Err(HelloError::Misaddressed { .. })
         ));
     }

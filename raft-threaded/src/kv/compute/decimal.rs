@@ -121,21 +121,14 @@ mod tests {
 
     #[test]
     fn malformed_and_too_large_numbers_are_refused() {
+        let parse = |text: &str| Decimal::parse(text.as_bytes());
         for text in [
             "", "-", ".", " 1", "1 ", "1e", "e1", "0x1", "abc", "1.2.3", "nan", "--1", "1e1.5",
         ] {
-            assert_eq!(
-                Decimal::parse(text.as_bytes()),
-                Err(NotDecimal::Malformed),
-                "{text}"
-            );
+            assert_eq!(parse(text), Err(NotDecimal::Malformed), "{text}");
         }
         for text in ["+inf", "1e22", "1e2147483647", "9999999999999999999999"] {
-            assert_eq!(
-                Decimal::parse(text.as_bytes()),
-                Err(NotDecimal::TooLarge),
-                "{text}"
-            );
+            assert_eq!(parse(text), Err(NotDecimal::TooLarge), "{text}");
         }
     }
 

@@ -406,16 +406,20 @@ fn lua_patterns_work_as_in_redis() {
     ]);
 }
 
+fn without_keys(code: Code) -> Script {
+    Script::Run {
+        code,
+        keys: Vec::new(),
+        arguments: Vec::new(),
+        may_write: true,
+    }
+}
+
 #[test]
 fn scripts_are_cached_by_digest_up_to_a_limit() {
     let mut node = Node::default();
     let digest = Bytes::from_static(b"e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
-    let by_digest = Script::Run {
-        code: Code::Digest(digest.clone()),
-        keys: Vec::new(),
-        arguments: Vec::new(),
-        may_write: true,
-    };
+    let by_digest = without_keys(Code::Digest(digest.clone()));
     let unknown = node.request(&by_digest);
     assert!(
         matches!(&unknown, Ok(Reply::Error(error)) if error.starts_with("NOSCRIPT ")),
@@ -446,15 +450,9 @@ fn the_scripts_of_a_transaction_have_a_common_limit() {
     let store = KvStore::default();
     let (mut scratch, mut scripts) = (KvStore::default(), Scripts::default());
     let mut state = Overlay::new(&store, Span(0), &mut scratch);
-    let script = Script::Run {
-        code: Code::Text("for i = 1, 400000 do end".into()),
-        keys: Vec::new(),
-        arguments: Vec::new(),
-        may_write: true,
-    };
-    let rights = || Rights::ALL;
+    let script = without_keys(Code::Text("for i = 1, 400000 do end".into()));
     for _ in 0..2 {
-        state.begin(rights());
+        state.begin(Rights::ALL);
         let ran = (0..100).take_while(|_| scripts.run(&script, &mut state).is_ok());
         assert!((10..=30).contains(&ran.count()));
     }

@@ -259,7 +259,7 @@ pub(crate) fn members(status: &ServerStatus) -> Reply {
 
 #[cfg(test)]
 mod tests {
-    use crate::kv::parse::table::says;
+    use crate::kv::parse::table::{redis_arity_error, says};
 
     #[test]
     fn options_are_accepted_in_any_case_and_order() {
@@ -311,10 +311,7 @@ mod tests {
             let expected = format!("ERR syntax error, expected {name}");
             assert!(said.starts_with(&expected), "{request}: {said}");
         };
-        assert_eq!(
-            says("RAFT.ATTACH"),
-            "ERR wrong number of arguments for 'raft.attach' command"
-        );
+        assert_eq!(says("RAFT.ATTACH"), redis_arity_error("raft.attach"));
         wrong("RAFT.ATTACH 4");
         wrong("RAFT.ATTACH 4 db4:7104 5");
         wrong("RAFT.ATTACH 4 LEARNER");

@@ -168,17 +168,10 @@ fn the_time_of_an_expiry_is_returned_exactly_after_the_agreement() {
     const TIME: i64 = 4_503_599_627_370_123;
     let exact = |commands: &str, expected: i64| {
         let commands = commands.replace("TIME", &TIME.to_string());
-        assert_eq!(
-            says_at(1, &commands),
-            Reply::Integer(expected),
-            "{commands}"
-        );
+        let reply = Reply::Integer(expected);
+        assert_eq!(says_at(1, &commands), reply, "{commands}");
         if expected > 0 {
-            assert_ne!(
-                says_at(0, &commands),
-                Reply::Integer(expected),
-                "{commands}"
-            );
+            assert_ne!(says_at(0, &commands), reply, "{commands}");
         }
     };
     for set in [

@@ -87,7 +87,7 @@ pub(crate) fn stale(arguments: &[Bytes]) -> Result<Parsed, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::parse::table::{parse_text, says};
+    use crate::kv::parse::table::{parse_text, redis_arity_error, says};
 
     #[test]
     fn parsed_consistency_levels_print_the_same_text() {
@@ -126,14 +126,8 @@ mod tests {
                 "RAFT.STALE PING",
                 "ERR 'PING' reads nothing from the store: send it without RAFT.STALE",
             ),
-            (
-                "RAFT.STALE GET",
-                "ERR wrong number of arguments for 'get' command",
-            ),
-            (
-                "RAFT.STALE",
-                "ERR wrong number of arguments for 'raft.stale' command",
-            ),
+            ("RAFT.STALE GET", &redis_arity_error("get")),
+            ("RAFT.STALE", &redis_arity_error("raft.stale")),
         ] {
             assert_eq!(says(request), expected, "{request}");
         }

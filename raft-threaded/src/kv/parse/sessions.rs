@@ -109,7 +109,7 @@ fn write(words: &[Bytes]) -> Result<KvCommand, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::kv::parse::table::says;
+    use crate::kv::parse::table::{redis_arity_error, says};
 
     #[test]
     fn lowest_defaults_to_the_sequence_of_the_command() {
@@ -150,18 +150,9 @@ mod tests {
                 "ERR LOWEST is 1, 16 below sequence 17, expected less than 16; send sequence 1 again and wait for its \
                  reply first",
             ),
-            (
-                "RAFT.ONCE 3.17 5 LOWEST 5",
-                "ERR wrong number of arguments for 'raft.once' command",
-            ),
-            (
-                "RAFT.ONCE 3.17 5",
-                "ERR wrong number of arguments for 'raft.once' command",
-            ),
-            (
-                "RAFT.ONCE 3.17 5 INCR",
-                "ERR wrong number of arguments for 'incr' command",
-            ),
+            ("RAFT.ONCE 3.17 5 LOWEST 5", &redis_arity_error("raft.once")),
+            ("RAFT.ONCE 3.17 5", &redis_arity_error("raft.once")),
+            ("RAFT.ONCE 3.17 5 INCR", &redis_arity_error("incr")),
             (
                 "RAFT.ONCE 3.17 5 get n",
                 "ERR 'get' only reads and can be repeated: send it without RAFT.ONCE",

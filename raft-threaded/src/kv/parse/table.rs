@@ -463,38 +463,31 @@ pub(crate) fn says(request: &str) -> String {
     }
 }
 
+/// Returns the error for a wrong number of arguments, as Redis words it.
+#[cfg(test)]
+pub(super) fn redis_arity_error(name: &str) -> String {
+    format!("ERR wrong number of arguments for '{name}' command")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const NO_INTEGER: &str = "ERR value is not an integer or out of range";
+
     #[test]
     fn errors_are_worded_as_in_redis() {
-        assert_eq!(
-            says("get"),
-            "ERR wrong number of arguments for 'get' command"
-        );
-        assert_eq!(
-            says("mset a 1 b"),
-            "ERR wrong number of arguments for 'mset' command"
-        );
+        assert_eq!(says("get"), redis_arity_error("get"));
+        assert_eq!(says("mset a 1 b"), redis_arity_error("mset"));
         assert_eq!(says("set a 1 NX XX"), "ERR syntax error");
-        assert_eq!(
-            says("incrby a x"),
-            "ERR value is not an integer or out of range"
-        );
-        assert_eq!(
-            says("decrby a -9223372036854775808"),
-            "ERR value is not an integer or out of range"
-        );
+        assert_eq!(says("incrby a x"), NO_INTEGER);
+        assert_eq!(says("decrby a -9223372036854775808"), NO_INTEGER);
         assert_eq!(says("scan x"), "ERR invalid cursor");
         assert_eq!(
             says("lpush a 1"),
             "ERR unknown command 'lpush', with args beginning with: 'a' '1' "
         );
-        assert_eq!(
-            says("ping a b"),
-            "ERR wrong number of arguments for 'ping' command"
-        );
+        assert_eq!(says("ping a b"), redis_arity_error("ping"));
         for zero in [
             "set a 1 EX 0",
             "setex a 0 1",
@@ -517,9 +510,8 @@ mod tests {
 
     #[test]
     fn invalid_numbers_of_waits_are_refused() {
-        let refused = "ERR value is not an integer or out of range";
         for request in ["WAIT 1 -1", "RAFT.WAIT x 0", "RAFT.WAIT 1.5 0"] {
-            assert_eq!(says(request), refused, "{request}");
+            assert_eq!(says(request), NO_INTEGER, "{request}");
         }
     }
 }

@@ -19,13 +19,11 @@ use mio::net::TcpStream;
 use mio::{Events, Poll};
 use quickcheck::{Arbitrary, Gen};
 use raft_core::replica::{RequestError, SessionId, Stale};
-use raft_core::{
-    ClusterId, Configuration, EntryId, GroupId, Identity, Member, NodeId, Options, Rejection,
-    Restored, StorageId,
-};
+use raft_core::{Configuration, EntryId, Options, Rejection, Restored};
 use socket2::SockRef;
 
 use super::*;
+use crate::base::fixtures::identity_with;
 use crate::kv::resp::{ReplyError, read_reply, write_request};
 use crate::kv::store::{KvCommand, KvQuery, Step};
 
@@ -245,16 +243,8 @@ impl World {
         front.leader_wait_until = None;
         let poll = Poll::new().unwrap();
         front.register(poll.registry()).unwrap();
-        let member = Member {
-            node: NodeId(1),
-            store: StorageId(1),
-        };
-        let identity = Identity {
-            group: GroupId(0),
-            cluster: ClusterId(1),
-            member,
-        };
-        let restored = Restored::new(identity, Configuration::of_voters([member]));
+        let identity = identity_with(1, 1, 1);
+        let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
         let replica = Replica::new(Time(1), Options::default(), restored, KvStore::default());
         let clients = 0..CLIENTS;
         let clients = clients.map(|client| Client::connect(address, &poll, Token(client)));
@@ -354,40 +344,27 @@ impl World {
     /// Answers a request.
     fn answer(&mut self, request: &(RequestId, Request<KvStore>)) {
         let error = (self.below(4) == 0).then(|| self.error());
-        match (request, error) {
-            ((id, Request::Admin(_)), _) => {
-                let error = self.error();
-                self.front.answer(*id, Err(error));
+        let mut reply = || KvReply {
+            reply: self.outcome(request),
+            of: None,
+        };
+        let result = match (&request.1, error) {
+            (Request::Admin(_), _) => Err(self.error()),
+            (_, Some(error)) => Err(error),
+            (Request::QueryStale(_), None) => {
+                let reply = reply();
+                Ok(Answer::Stale(Stale { reply, age: None }))
             }
-            ((id, Request::QueryStale(_)), None) => {
-                let (reply, of) = (self.outcome(request), None);
-                let reply = KvReply { reply, of };
-                self.front
-                    .answer(*id, Ok(Answer::Stale(Stale { reply, age: None })));
-            }
-            ((id, Request::Register), None) => {
-                self.front
-                    .answer(*id, Ok(Answer::Session(SessionId(EntryId::default()))));
-            }
+            (Request::Register, None) => Ok(Answer::Session(SessionId(EntryId::default()))),
             (
-                (id, Request::Propose(_))
-                | (id, Request::ProposeInTerm(..))
-                | (id, Request::ProposeIn(..))
-                | (id, Request::Query(..))
-                | (id, Request::QueryStale(_))
-                | (id, Request::Register),
-                error,
-            ) => {
-                let result = match error {
-                    Some(error) => Err(error),
-                    None => Ok(KvReply {
-                        reply: self.outcome(request),
-                        of: None,
-                    }),
-                };
-                self.front.answer(*id, result.map(Answer::Reply));
-            }
-        }
+                Request::Propose(_)
+                | Request::ProposeInTerm(..)
+                | Request::ProposeIn(..)
+                | Request::Query(..),
+                None,
+            ) => Ok(Answer::Reply(reply())),
+        };
+        self.front.answer(request.0, result);
     }
 
     /// Waits for events; returns whether there were any.

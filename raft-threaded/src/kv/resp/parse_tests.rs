@@ -4,13 +4,26 @@ use super::*;
 
 use quickcheck::quickcheck;
 
-fn all(input: &[u8]) -> Result<Vec<Request>, ParseError> {
-    let (mut parser, mut buffer) = (Parser::default(), BytesMut::from(input));
+type Outcome = Result<Request, ParseError>;
+
+/// Returns the requests in bytes that arrive in these pieces, up to the first error.
+fn in_pieces<'a>(limits: Limits, pieces: impl IntoIterator<Item = &'a [u8]>) -> Vec<Outcome> {
+    let (mut parser, mut buffer) = (Parser::new(limits), BytesMut::new());
     let mut requests = Vec::new();
-    while let Some(request) = parser.next(&mut buffer)? {
-        requests.push(request);
+    for piece in pieces {
+        buffer.extend_from_slice(piece);
+        while let Some(request) = parser.next(&mut buffer).transpose() {
+            requests.push(request);
+            if requests.last().is_some_and(Result::is_err) {
+                return requests;
+            }
+        }
     }
-    Ok(requests)
+    requests
+}
+
+fn all(input: &[u8]) -> Result<Vec<Request>, ParseError> {
+    in_pieces(Limits::default(), [input]).into_iter().collect()
 }
 
 fn command(words: &[&str]) -> Request {
@@ -63,21 +76,14 @@ fn a_bulk_length_of_600_megabytes_is_a_protocol_error() {
 #[test]
 fn malformed_requests_are_refused_with_the_cause() {
     let said = |input: &[u8]| all(input).unwrap_err().to_string();
-    assert_eq!(
-        said(b"*x\r\n"),
-        "Protocol error: invalid multibulk length 'x'"
-    );
-    assert_eq!(
-        said(b"*1\r\n:1\r\n"),
-        "Protocol error: expected '$', got ':'"
-    );
-    assert_eq!(
-        said(b"*1\r\n$-1\r\n"),
-        "Protocol error: invalid bulk length '-1'"
-    );
-    assert_eq!(
-        said(b"*1\r\n$1\r\nabc\r\n"),
-        "Protocol error: unbalanced quotes in request, or a bulk string that is not followed by CRLF"
+    let check =
+        |input: &[u8], cause: &str| assert_eq!(said(input), format!("Protocol error: {cause}"));
+    check(b"*x\r\n", "invalid multibulk length 'x'");
+    check(b"*1\r\n:1\r\n", "expected '$', got ':'");
+    check(b"*1\r\n$-1\r\n", "invalid bulk length '-1'");
+    check(
+        b"*1\r\n$1\r\nabc\r\n",
+        "unbalanced quotes in request, or a bulk string that is not followed by CRLF",
     );
     assert!(said(b"set \"\"\"test-key\"\"\" test-value\r\n").contains("unbalanced quotes"));
     assert!(said(b"POST / HTTP/1.1\r\n").contains("received an HTTP request"));
@@ -122,17 +128,10 @@ quickcheck! {
     fn requests_do_not_depend_on_how_the_bytes_are_split(cuts: Vec<u8>) -> bool {
         let input = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$10\r\n0123456789\r\nPING hello\r\n*1\r\n$4\r\nQUIT\r\n";
         let whole = all(input).unwrap();
-        let (mut parser, mut buffer) = (Parser::default(), BytesMut::new());
-        let (mut requests, mut rest) = (Vec::new(), &input[..]);
-        for cut in cuts.iter().map(|cut| usize::from(*cut % 16)).chain([usize::MAX]) {
-            let (now, later) = rest.split_at(cut.min(rest.len()));
-            buffer.extend_from_slice(now);
-            rest = later;
-            while let Some(request) = parser.next(&mut buffer).unwrap() {
-                requests.push(request);
-            }
-        }
-        requests == whole
+        let mut rest = &input[..];
+        let cuts = cuts.iter().map(|cut| usize::from(*cut % 16)).chain([usize::MAX]);
+        let pieces = cuts.map(|cut| rest.split_off(..cut.min(rest.len())).unwrap());
+        in_pieces(Limits::default(), pieces).into_iter().eq(whole.into_iter().map(Ok))
     }
 
     /// A request that arrives one byte at a time never takes the fast path.
@@ -149,24 +148,7 @@ quickcheck! {
             arguments_max: 2,
             ..Limits::default()
         };
-        let taken = |chunk: usize| {
-            let (mut parser, mut buffer) = (Parser::new(limits), BytesMut::new());
-            let mut requests = Vec::new();
-            for bytes in input.chunks(chunk) {
-                buffer.extend_from_slice(bytes);
-                loop {
-                    match parser.next(&mut buffer) {
-                        Ok(Some(request)) => requests.push(Ok(request)),
-                        Ok(None) => break,
-                        Err(error) => {
-                            requests.push(Err(error));
-                            return requests;
-                        }
-                    }
-                }
-            }
-            requests
-        };
+        let taken = |chunk| in_pieces(limits, input.chunks(chunk));
         taken(usize::MAX) == taken(1)
     }
 

@@ -573,16 +573,15 @@ impl StateMachine for KvStore {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::Term;
     use raft_core::replica::Image;
 
     use super::*;
+    use crate::base::fixtures::entry_id;
 
     impl KvStore {
         /// Applies a command as the entry with this index.
         pub(crate) fn apply_at(&mut self, index: u64, command: KvCommand) -> KvReply {
-            let (term, index) = (Term(1), Index(index));
-            let id = EntryId { term, index };
+            let id = entry_id(1, index);
             self.apply(Applied { id, command })
         }
     }
@@ -660,14 +659,7 @@ mod tests {
             (left, store.time_of_day(b"key:0")),
             (Some(expiry::SPAN_MAX), None)
         );
-        let index = Index(9);
-        store.version_agreed(
-            EntryId {
-                index,
-                ..EntryId::ZERO
-            },
-            1,
-        );
+        store.version_agreed(entry_id(0, 9), 1);
         assert_eq!(store.execute(expire(7)), Reply::Integer(1));
         assert_eq!(store.expiries.left(b"key:0", Span(0)), left);
         assert_eq!(store.time_of_day(b"key:0"), Some(7));

@@ -92,18 +92,25 @@ mod tests {
         tests::with(keys).values
     }
 
+    /// Returns the next cursor and the keys of one page.
+    fn next_page(values: &Shards, cursor: u64, count: u64) -> (u64, Vec<Reply>) {
+        let Reply::Array(parts) = page(values, cursor, None, count, None) else {
+            panic!("a scan answers an array");
+        };
+        let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else {
+            panic!("a scan answers a cursor and keys");
+        };
+        let next = core::str::from_utf8(next).unwrap().parse().unwrap();
+        (next, keys.clone())
+    }
+
     /// Returns every key that a scan with this count finds, in order.
     fn scanned(values: &Shards, count: u64) -> Vec<Reply> {
         let (mut cursor, mut found) = (0, Vec::new());
         loop {
-            let Reply::Array(parts) = page(values, cursor, None, count, None) else {
-                panic!("a scan answers an array");
-            };
-            let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else {
-                panic!("a scan answers a cursor and keys");
-            };
-            found.extend(keys.iter().cloned());
-            cursor = core::str::from_utf8(next).unwrap().parse().unwrap();
+            let (next, keys) = next_page(values, cursor, count);
+            found.extend(keys);
+            cursor = next;
             if cursor == 0 {
                 return found;
             }
@@ -116,13 +123,7 @@ mod tests {
         let values = with(0..2_000);
         let mut cursor = 0;
         loop {
-            let Reply::Array(parts) = page(&values, cursor, None, 1, None) else {
-                panic!("a scan answers an array");
-            };
-            let Reply::Bulk(next) = &parts[0] else {
-                panic!("a cursor is a text");
-            };
-            let next: u64 = core::str::from_utf8(next).unwrap().parse().unwrap();
+            let (next, _) = next_page(&values, cursor, 1);
             if next == 0 {
                 break;
             }
@@ -134,10 +135,7 @@ mod tests {
         let Reply::Bulk(key) = &all[1_000] else {
             panic!("a key is a text");
         };
-        let Reply::Array(parts) = page(&values, hash(key), None, 10_000, None) else {
-            panic!("a scan answers an array");
-        };
-        assert_eq!(parts[1], Reply::Array(all[1_000..].to_vec()));
+        assert_eq!(next_page(&values, hash(key), 10_000).1, all[1_000..]);
     }
 
     #[test]

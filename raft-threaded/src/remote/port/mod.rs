@@ -36,35 +36,10 @@ where
     ///
     /// ```
     /// use raft_core::NodeId;
-    /// # use raft_core::replica::{Applied, Serde, StateMachine, decode_reply, encode_reply};
+    /// # use raft_core::replica::Serde;
     /// use raft_threaded::{ClientPort, Network, NetworkOptions, RemoteClient, RemoteOptions};
-    /// # #[derive(Default)]
-    /// # struct Counter(u64);
-    /// # impl StateMachine for Counter {
-    /// #     type Command = Serde<u64>;
-    /// #     type Query = ();
-    /// #     type Reply = u64;
-    /// #     fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
-    /// #         self.0 += entry.command.0;
-    /// #         self.0
-    /// #     }
-    /// #     fn query(&self, (): &()) -> u64 {
-    /// #         self.0
-    /// #     }
-    /// #     fn encode_reply(reply: &u64) -> Option<raft_core::Bytes> {
-    /// #         Some(encode_reply(reply))
-    /// #     }
-    /// #     fn decode_reply(bytes: &raft_core::Bytes) -> Option<u64> {
-    /// #         decode_reply(bytes)
-    /// #     }
-    /// #     type Image = Serde<u64>;
-    /// #     fn image(&self) -> Serde<u64> {
-    /// #         Serde(self.0)
-    /// #     }
-    /// #     fn restore(&mut self, image: Serde<u64>) {
-    /// #         self.0 = image.0;
-    /// #     }
-    /// # }
+    /// # mod counter { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/server/counter.rs")); }
+    /// # use counter::Counter;
     ///
     /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let disk = Network::init(&[NodeId(1)])?.remove(0);

@@ -125,38 +125,19 @@ impl<S: StateMachine> Drop for Queue<S> {
 #[cfg(test)]
 mod tests {
     use mio::{Poll, Token};
-    use raft_core::replica::{Applied, Serde};
+    use raft_core::replica::Serde;
 
     use super::*;
     use crate::base::inbox::{self, Inbox, Wakeup};
     use crate::runtime::group::calls::Call;
+    use crate::server::counter::Counter;
     use crate::server::start::ServerHandle;
-
-    struct Nothing;
-
-    impl StateMachine for Nothing {
-        type Command = Serde<u64>;
-        type Query = ();
-        type Reply = ();
-
-        fn apply(&mut self, _entry: Applied<Serde<u64>>) {}
-
-        fn query(&self, (): &()) {}
-
-        type Image = Serde<()>;
-
-        fn image(&self) -> Serde<()> {
-            Serde(())
-        }
-
-        fn restore(&mut self, _image: Serde<()>) {}
-    }
 
     /// A server with a bounded inbox that reads it only when woken.
     struct Subject {
-        queue: Queue<Nothing>,
+        queue: Queue<Counter>,
         wakeup: Arc<Wakeup>,
-        calls: Inbox<Call<Nothing>>,
+        calls: Inbox<Call<Counter>>,
         _poll: Poll,
     }
 

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use raft_core::wal::{Disk, DiskError, RecoveryError, Wal};
-use raft_core::{ClusterId, Configuration, GroupId, Identity, Member};
+use raft_core::{ClusterId, Configuration, Member};
 
 use crate::base::mutex::lock;
+use crate::storage::identity::identity_in;
 
 /// A directory of files in memory. Clones share the files, which exist until the last clone is dropped.
 ///
@@ -48,13 +49,8 @@ impl MemoryDisk {
         member: Member,
         configuration: &Configuration,
     ) -> Result<Self, RecoveryError> {
-        let identity = Identity {
-            group: GroupId(0),
-            cluster,
-            member,
-        };
         let mut disk = Self::new();
-        Wal::create(&mut disk, identity, configuration)?;
+        Wal::create(&mut disk, identity_in(cluster, member), configuration)?;
         Ok(disk)
     }
 

@@ -9,13 +9,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use raft_core::wal::{self, Chunk, SnapshotError, WalOptions};
-use raft_core::{ClusterId, EntryId, GroupId, Identity, Member, NodeId, StorageId};
+use raft_core::{ClusterId, EntryId, NodeId};
 
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::new_file::{NewFile, folder_of};
 use crate::storage::folder::recovery;
 use crate::storage::folder::salvage::Target;
+use crate::storage::identity::{identity_in, new_member};
 use crate::types::address::parse_address;
 use crate::types::error::{ClientError, StartError};
 
@@ -106,14 +107,8 @@ pub fn restore_backup(
         error,
     })?;
     let (mut disk, name) = opened(backup)?;
-    let identity = Identity {
-        group: GroupId(0),
-        cluster: ClusterId(random().map_err(StartError::from)?),
-        member: Member {
-            node,
-            store: StorageId(random().map_err(StartError::from)?),
-        },
-    };
+    let cluster = ClusterId(random().map_err(StartError::from)?);
+    let identity = identity_in(cluster, new_member(node)?);
     let target = Target::claim(data)?;
     let new = FileDisk::open(target.begun())?;
     let from = (&mut disk, name.as_str());

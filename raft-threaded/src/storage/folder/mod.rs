@@ -8,11 +8,12 @@ pub(crate) mod salvage;
 use std::path::{Path, PathBuf};
 
 use raft_core::wal::{self, DiskError, InspectedFile, RecoveryError, Wal};
-use raft_core::{ClusterId, Configuration, GroupId, Identity, Member, NodeId, StorageId};
+use raft_core::{ClusterId, Configuration, Identity, Member, NodeId};
 
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::salvage::SALVAGING;
+use crate::storage::identity::{identity_in, new_member};
 use crate::types::address::{is_one_place, parse_address};
 use crate::types::error::StartError;
 
@@ -60,11 +61,7 @@ pub fn init(seats: &[Seat]) -> Result<ClusterId, StartError> {
         let Some(member) = begun.configuration.member_of(seat.node) else {
             unreachable!("each seat is a member of the configuration");
         };
-        let identity = Identity {
-            group: GroupId(0),
-            cluster: begun.cluster,
-            member,
-        };
+        let identity = identity_in(begun.cluster, member);
         create(&seat.data, identity, &begun.configuration)?;
     }
     Ok(begun.cluster)
@@ -99,10 +96,7 @@ impl Begun {
 fn plan(seats: &[Seat]) -> Result<Begun, StartError> {
     let mut configuration = Configuration::default();
     for seat in seats {
-        let member = Member {
-            node: seat.node,
-            store: StorageId(random()?),
-        };
+        let member = new_member(seat.node)?;
         configuration.voters.insert(member);
         configuration.addresses.insert(member, seat.address.clone());
     }
@@ -172,15 +166,7 @@ fn check_places(seats: &[Seat]) -> Result<(), StartError> {
 ///
 /// If the folder cannot be created or is not empty.
 pub fn init_joiner(node: NodeId, data: &Path) -> Result<Identity, StartError> {
-    let member = Member {
-        node,
-        store: StorageId(random()?),
-    };
-    let identity = Identity {
-        group: GroupId(0),
-        cluster: ClusterId::NONE,
-        member,
-    };
+    let identity = identity_in(ClusterId::NONE, new_member(node)?);
     create(data, identity, &Configuration::default())?;
     Ok(identity)
 }

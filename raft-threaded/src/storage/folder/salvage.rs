@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use raft_core::wal::{self, Disk, RecoveryError, Salvaged, WalOptions};
-use raft_core::{EntryId, Member, NodeId, StorageId};
+use raft_core::{EntryId, NodeId};
 
-use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::{check_unused, open_to_read, recovery};
+use crate::storage::identity::new_member;
 use crate::types::error::{SalvageError, StartError};
 
 /// The name of the temporary folder.
@@ -28,10 +28,7 @@ pub(crate) const SALVAGING: &str = "salvaging";
 pub fn salvage(folders: &[PathBuf], node: NodeId, to: &Path) -> Result<Salvaged, SalvageError> {
     let disks = folders.iter().map(|folder| open_to_read(folder));
     let mut disks = disks.collect::<Result<Vec<FileDisk>, StartError>>()?;
-    let member = Member {
-        node,
-        store: StorageId(random().map_err(StartError::from)?),
-    };
+    let member = new_member(node)?;
     let target = Target::claim(to)?;
     let new = FileDisk::open(target.begun())?;
     let salvaged = wal::salvage(&mut disks, new.clone(), member, WalOptions::default());

@@ -90,9 +90,9 @@ fn after(outcome: &LogReadOutcome) -> Option<Index> {
 #[cfg(test)]
 mod tests {
     use raft_core::wal::WalOptions;
-    use raft_core::{EntryId, Payload, PersistId, Term};
 
     use super::*;
+    use crate::base::fixtures::{empty_write, noop};
     use crate::storage::disk::memory::MemoryDisk;
 
     const OPTIONS: WalOptions = WalOptions {
@@ -111,15 +111,7 @@ mod tests {
         fn new() -> Self {
             let disk = MemoryDisk::of_one_voter();
             let (wal, restored) = Wal::recover(disk, OPTIONS).unwrap();
-            let persist = Persist {
-                id: PersistId(0),
-                store: restored.identity.member.store,
-                boot: restored.boot,
-                hard_state: None,
-                snapshot: None,
-                identity: None,
-                entries: Vec::new().into(),
-            };
+            let persist = empty_write(0, &restored);
             let ahead = ReadAhead::default();
             Self {
                 wal,
@@ -130,13 +122,7 @@ mod tests {
 
         /// Appends entries of a term, replacing existing ones from the first index on.
         fn append(&mut self, term: u64, indices: core::ops::RangeInclusive<u64>) {
-            let entries = indices.map(|index| Entry {
-                id: EntryId {
-                    term: Term(term),
-                    index: Index(index),
-                },
-                payload: Payload::Noop,
-            });
+            let entries = indices.map(|index| noop(term, index));
             self.persist.id = self.persist.id.next();
             self.persist.entries = entries.collect();
             self.ahead.follow(&LogTask::Persist(self.persist.clone()));

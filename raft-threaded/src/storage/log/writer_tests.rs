@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use raft_core::wal::{RecoveryError, WalOptions};
-use raft_core::{
-    CompactLog, Configuration, Entry, EntryId, Index, Payload, Persist, SnapshotMark, SnapshotMeta,
-    Term,
-};
+use raft_core::{CompactLog, Configuration, Persist, SnapshotMark, SnapshotMeta, Term};
 
 use super::*;
+use crate::base::fixtures::{empty_write, entry_id, noop};
 use crate::base::inbox::silent;
 use crate::storage::disk::memory::MemoryDisk;
 
@@ -26,13 +24,6 @@ fn current(disk: &mut MemoryDisk) -> (String, Vec<u8>) {
     let mut bytes = vec![0; usize::try_from(length).unwrap()];
     disk.read_at(&file, 0, &mut bytes).unwrap();
     (name, bytes)
-}
-
-fn entry_id(index: u64) -> EntryId {
-    EntryId {
-        term: Term(1),
-        index: Index(index),
-    }
 }
 
 /// Runs the log until it has no more work, then lets it write the idle marker.
@@ -55,39 +46,26 @@ fn damage_to_a_compaction_is_detected_in_an_idle_log() {
 
     let configuration = Arc::new(Configuration::default());
     let taken = SnapshotMeta {
-        id: entry_id(2),
+        id: entry_id(1, 2),
         term: Term(1),
-        configured: entry_id(1),
+        configured: entry_id(1, 1),
         configuration: Arc::clone(&configuration),
     };
-    let entries = [1, 2].map(|index| Entry {
-        id: entry_id(index),
-        payload: Payload::Noop,
-    });
+    let entries = [1, 2].map(|index| noop(1, index));
     log.take(LogJob::Write(LogTask::Persist(Persist {
-        id: PersistId(1),
-        store: restored.identity.member.store,
-        boot: restored.boot,
-        hard_state: None,
-        snapshot: None,
-        identity: None,
         entries: entries.into(),
+        ..empty_write(1, &restored)
     })));
     log.take(LogJob::Write(LogTask::Persist(Persist {
-        id: PersistId(2),
-        store: restored.identity.member.store,
-        boot: restored.boot,
-        hard_state: None,
         snapshot: Some(Box::new(SnapshotMark::Taken(taken))),
-        identity: None,
-        entries: Vec::new().into(),
+        ..empty_write(2, &restored)
     })));
     become_idle(&mut log);
     let (name, before) = current(&mut disk);
 
     log.take(LogJob::Write(LogTask::Compact(CompactLog {
-        base: entry_id(2),
-        configured: entry_id(1),
+        base: entry_id(1, 2),
+        configured: entry_id(1, 1),
         configuration,
     })));
     assert!(log.work(), "a disk in memory does not fail");

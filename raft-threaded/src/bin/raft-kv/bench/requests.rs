@@ -114,12 +114,16 @@ mod tests {
 
     use super::*;
 
-    const MIX: Mix = Mix {
-        keys: 50,
-        value_bytes: 10,
-        reads_percent: 30,
-        seed: 1,
-    };
+    const MIX: Mix = mix(10, 30);
+
+    const fn mix(value_bytes: usize, reads_percent: u64) -> Mix {
+        Mix {
+            keys: 50,
+            value_bytes,
+            reads_percent,
+            seed: 1,
+        }
+    }
 
     /// Returns the requests as a server parses them.
     fn understood(mix: Mix, count: usize) -> Vec<Vec<Bytes>> {
@@ -173,13 +177,7 @@ mod tests {
     #[test]
     fn the_share_of_reads_is_as_configured() {
         let reads = |reads_percent| {
-            let commands = understood(
-                Mix {
-                    reads_percent,
-                    ..MIX
-                },
-                10_000,
-            );
+            let commands = understood(mix(10, reads_percent), 10_000);
             commands.iter().filter(|words| words.len() == 2).count()
         };
         assert_eq!(reads(0), 0);
@@ -198,14 +196,7 @@ mod tests {
 
     #[test]
     fn empty_values_and_the_highest_key_are_valid() {
-        let empty = understood(
-            Mix {
-                value_bytes: 0,
-                reads_percent: 0,
-                ..MIX
-            },
-            10,
-        );
+        let empty = understood(mix(0, 0), 10);
         assert!(empty.iter().all(|words| words[2].is_empty()));
         assert_eq!(&digits(KEYS_MAX - 1), b"999999999999");
         assert_eq!(&digits(42), b"000000000042");
