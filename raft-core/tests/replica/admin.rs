@@ -172,3 +172,39 @@ fn a_node_may_leave_only_after_its_removal() {
     follower.configure(configuration(&[2, 3], &[]));
     assert_eq!(Admin::check_reset(&follower.0.replica.status()), Ok(()));
 }
+
+/// The wait for the first leader must not count against the wait for the next one.
+#[test]
+fn an_attachment_waits_the_whole_timeout_for_its_second_leader() {
+    let mut follower = Follower::attaching();
+    assert_eq!(follower.fail(NO_LEADER), None);
+    follower.0.follow_for(Span::from_millis(10_000));
+    let again = (follower.1).poll(follower.0.now, &follower.0.replica.status());
+    assert_eq!(again, Some((REQUEST, AdminStep::Change(addition(None)))));
+    // The node catches up as a learner, until the leader fails.
+    follower.configure(configuration(&[1, 2, 3], &[4]));
+    follower.0.follow_for(Span::from_millis(21_000));
+    assert_eq!(follower.fail(RequestError::Unknown), None);
+}
+
+/// A server refuses new requests at a removed node, which may never hear of a leader again.
+#[test]
+fn an_attachment_without_effect_ends_when_its_node_is_removed() {
+    let mut follower = Follower::attaching();
+    assert_eq!(follower.fail(NO_LEADER), None);
+    follower.configure(configuration(&[2, 3], &[]));
+    let step = follower.poll();
+    assert!(matches!(step, Some(AdminStep::Answer(Err(_)))), "{step:?}");
+}
+
+/// An operator gave up on the first command, attached the node with a second one, and then detached it.
+#[test]
+fn a_waiting_attachment_does_not_revert_a_removal() {
+    let mut follower = Follower::attaching();
+    assert_eq!(follower.fail(NO_LEADER), None);
+    follower.configure(configuration(&[1, 2, 3], &[4]));
+    follower.configure(configuration(&[1, 2, 3, 4], &[]));
+    follower.configure(configuration(&[1, 2, 3], &[]));
+    let step = follower.poll();
+    assert!(matches!(step, Some(AdminStep::Answer(_))), "{step:?}");
+}
