@@ -13,7 +13,9 @@
 
 use std::error::Error;
 
-use raft_core::replica::{Applied, Output, Replica, RequestError, Serde, StateMachine};
+use raft_core::replica::{
+    Applied, Output, Replica, RequestError, Serde, SnapshotDone, StateMachine,
+};
 use raft_core::wal::{SnapshotStore, Wal, WalOptions};
 use raft_core::{
     Action, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, NodeId, Options,
@@ -126,9 +128,12 @@ impl Server {
             Output::Done { .. } | Output::Registered { .. } | Output::Snapshot { .. } => {}
             // All other outputs concern snapshot files. A server does this work on another thread.
             other => {
-                if let Some(job) = other.into_snapshot_job() {
-                    self.replica
-                        .snapshot_done(now, job.run(&mut self.snapshots));
+                let job = other.into_snapshot_job().ok_or("not a snapshot job")?;
+                match job.run(&mut self.snapshots) {
+                    SnapshotDone::Taken(_, Err(error))
+                    | SnapshotDone::Restored(_, Err(error))
+                    | SnapshotDone::Retained(Err(error)) => return Err(error.into()),
+                    done => self.replica.snapshot_done(now, done),
                 }
             }
         }

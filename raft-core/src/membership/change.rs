@@ -52,7 +52,7 @@ pub enum ChangeWay {
     Single,
 }
 
-/// A change of one member.
+/// A change of one member. An empty address keeps the known one, if there is any.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberChange {
     /// Add a voter, or promote a learner.

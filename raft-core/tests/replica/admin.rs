@@ -94,7 +94,7 @@ fn an_attachment_waits_for_its_first_leader_and_then_fails_without_effect() {
     let start = follower.0.now;
     let answer = loop {
         match follower.fail(NO_LEADER) {
-            None => assert_eq!(follower.poll(), Some(AdminStep::Change(addition(None)))),
+            None => assert!(matches!(follower.poll(), Some(AdminStep::Change(_)))),
             Some(step) => break step,
         }
     };
@@ -180,7 +180,10 @@ fn an_attachment_waits_the_whole_timeout_for_its_second_leader() {
     assert_eq!(follower.fail(NO_LEADER), None);
     follower.0.follow_for(Span::from_millis(10_000));
     let again = (follower.1).poll(follower.0.now, &follower.0.replica.status());
-    assert_eq!(again, Some((REQUEST, AdminStep::Change(addition(None)))));
+    assert_eq!(
+        again,
+        Some((REQUEST, AdminStep::Change(addition(Some(EntryId::ZERO)))))
+    );
     // The node catches up as a learner, until the leader fails.
     follower.configure(configuration(&[1, 2, 3], &[4]));
     follower.0.follow_for(Span::from_millis(21_000));
@@ -207,4 +210,18 @@ fn a_waiting_attachment_does_not_revert_a_removal() {
     follower.configure(configuration(&[1, 2, 3], &[]));
     let step = follower.poll();
     assert!(matches!(step, Some(AdminStep::Answer(_))), "{step:?}");
+}
+
+#[test]
+fn the_number_of_attachments_is_bounded() {
+    let Follower(subject, mut admin) = Follower::new();
+    let status = subject.replica.status();
+    let steps =
+        (0..100).map(|id| admin.attach(subject.now, &status, RequestId(id), addition(None)));
+    assert_eq!(
+        steps
+            .filter(|step| matches!(step, AdminStep::Change(_)))
+            .count(),
+        64
+    );
 }

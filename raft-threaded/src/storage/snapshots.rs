@@ -69,7 +69,7 @@ pub(crate) struct SnapshotWorkers<I> {
     /// For reading chunks that are sent to peers.
     reads: Option<Sender<Work<I>>>,
     pub(crate) events: Inbox<SnapshotEvent<I>>,
-    /// SnapshotWorkers of which backups are being made, with the time of the last request for each.
+    /// Snapshots of which backups are being made, with the time of the last request for each.
     copied: BTreeMap<EntryId, Time>,
     ending: Arc<AtomicBool>,
 }

@@ -6,7 +6,7 @@
 //! Invariant: an attachment is repeated only on top of the exact configuration that this node has checked, and only
 //! in the cluster for which it was requested. So it takes effect once and never reverts another change.
 
-use crate::action::{Outcome, Rejection};
+use crate::action::{Outcome, Quota, Rejection};
 use crate::membership::change::{ChangeRefusal, MemberChange, MembershipChange};
 use crate::membership::configuration::Configuration;
 use crate::node::Status;
@@ -14,6 +14,9 @@ use crate::replica::RequestError;
 use crate::types::{ClusterId, EntryId, Member, NodeId, RequestId, Span, Time};
 
 use super::{Admin, AdminStep};
+
+/// The most attachments in progress. Only one change runs at a time.
+const ATTACHMENTS_MAX: usize = 64;
 
 /// An attachment in progress.
 #[derive(Debug)]
@@ -30,8 +33,9 @@ pub(super) struct Attachment {
     requested: Time,
     /// The deadline, after the first failure.
     until: Option<Time>,
-    /// Whether a request has ended with an unknown outcome.
-    is_interrupted: bool,
+    /// The error for the client if no further request follows. After an unknown outcome it stays unknown: a later error does
+    /// not tell whether earlier requests left learners.
+    error: Option<RequestError>,
     /// The entry with a configuration that contained all nodes as requested. If some are missing later, another
     /// change removed them.
     done_by: Option<EntryId>,
@@ -55,7 +59,8 @@ impl Attachment {
             return Next::Done(configured);
         }
         let begun = self.is_begun(configuration);
-        if self.done_by.is_none() && (begun || configured == self.before) {
+        let is_unchanged = configured == self.before || !self.is_interrupted();
+        if self.done_by.is_none() && (begun || is_unchanged) {
             Next::Again(configured)
         } else {
             Next::Leave
@@ -96,18 +101,25 @@ impl Attachment {
         *self.until.get_or_insert(now + timeout)
     }
 
-    /// Returns the error for the client. After an interruption, an error of the latest attempt does not tell whether
-    /// earlier ones left learners, so the outcome is unknown.
-    const fn final_error(&self, error: RequestError) -> RequestError {
-        if self.is_interrupted {
-            RequestError::Unknown
-        } else {
-            error
+    /// Returns whether a request may have had an effect.
+    fn is_interrupted(&self) -> bool {
+        self.error == Some(RequestError::Unknown)
+    }
+
+    fn note_failure(&mut self, error: RequestError) {
+        if !self.is_interrupted() {
+            self.error = Some(error);
+            // The wait for the first leader does not shorten that for the next one.
+            self.until.take_if(|_| error == RequestError::Unknown);
         }
     }
 
-    /// Returns whether a repetition may succeed soon. After an interruption, the obstacle may be the attachment itself.
-    const fn continues_after(&self, error: RequestError) -> bool {
+    fn give_up(&self) -> AdminStep {
+        AdminStep::Answer(Err(self.error.unwrap_or(RequestError::Unknown)))
+    }
+
+    /// Returns whether a repetition may succeed soon. Only a first request does not wait for other changes.
+    fn continues_after(&self, error: RequestError) -> bool {
         let RequestError::Rejected(rejection) = error else {
             return matches!(error, RequestError::Unknown);
         };
@@ -123,12 +135,15 @@ impl Attachment {
             Rejection::Busy(_)
                 | Rejection::Change(ChangeRefusal::InProgress | ChangeRefusal::Stale { .. })
         );
-        lacks_leader || (is_busy && self.is_interrupted)
+        lacks_leader || (is_busy && self.until.is_some())
     }
 
     /// Returns the next request to the leader.
     fn request(&mut self, now: Time, expect: Option<EntryId>) -> AdminStep {
         (self.check_at, self.requested, self.change.expect) = (None, now, expect);
+        self.before = expect
+            .filter(|_| !self.is_interrupted())
+            .unwrap_or(self.before);
         AdminStep::Change(self.change.clone())
     }
 
@@ -157,7 +172,8 @@ impl Attachment {
 
 impl Admin {
     /// Begins a change of membership. If it only adds nodes and requires no particular configuration, it waits for a
-    /// leader, and continues with the next one after a failover. Nodes that are members as requested are skipped.
+    /// leader, and continues with the next one after a failover. Nodes that are members as requested are skipped. Any
+    /// other change ends with the first result of the node.
     pub fn attach(
         &mut self,
         now: Time,
@@ -166,6 +182,9 @@ impl Admin {
         change: MembershipChange,
     ) -> AdminStep {
         if change.expect.is_none() && change.changes.iter().all(|it| it.added().is_some()) {
+            if self.attachments.len() >= ATTACHMENTS_MAX {
+                return AdminStep::Answer(Err(Rejection::Busy(Quota::Requests).into()));
+            }
             let attachment = Attachment {
                 cluster: status.identity.cluster,
                 change: change.clone(),
@@ -174,7 +193,7 @@ impl Admin {
                 check_at: None,
                 requested: now,
                 until: None,
-                is_interrupted: false,
+                error: None,
                 done_by: None,
             };
             self.attachments.insert(request, attachment);
@@ -195,14 +214,14 @@ impl Admin {
         {
             return Some(step);
         }
-        attachment.is_interrupted |= error == RequestError::Unknown;
+        attachment.note_failure(error);
         if attachment.continues_after(error)
             && now < attachment.wait_for_leader(now, self.leader_timeout)
         {
             attachment.check_at = Some(now + self.pause);
             return None;
         }
-        Some(AdminStep::Answer(Err(attachment.final_error(error))))
+        Some(attachment.give_up())
     }
 
     pub(super) fn continue_attachment(
@@ -214,12 +233,12 @@ impl Admin {
         let attachment = self.attachments.get_mut(&request)?;
         // All configurations up to the latest one must have been recorded.
         let settled = is_settled(status) && attachment.noted == status.configured;
-        let next = if status.identity.cluster != attachment.cluster {
+        // A removed node may never hear of a leader again, but it can learn what became of a request with an effect.
+        let is_member = status.configuration.contains(status.identity.member);
+        let next = if status.identity.cluster != attachment.cluster
+            || !(is_member || attachment.is_interrupted())
+        {
             Next::Leave
-        } else if !attachment.is_interrupted {
-            // No request has had an effect, so the next one is as good as the first.
-            (attachment.before, attachment.done_by) = (status.configured, None);
-            return Some(attachment.request(now, None));
         } else if settled {
             attachment.next(status.configuration, status.configured)
         } else if attachment.until.is_some_and(|until| now < until) {
@@ -229,7 +248,7 @@ impl Admin {
             Next::Leave
         };
         Some(match next {
-            Next::Leave => AdminStep::Answer(Err(RequestError::Unknown)),
+            Next::Leave => attachment.give_up(),
             Next::Done(id) => AdminStep::Answer(Ok(Outcome::Changed(id))),
             Next::Again(expect) => attachment.request(now, Some(expect)),
         })

@@ -30,7 +30,7 @@ fn configuration(voters: &[u64], learners: &[u64]) -> Configuration {
     }
 }
 
-/// An attachment of nodes 2 and 3 as voters, requested on top of entry 5.
+/// An interrupted attachment of nodes 2 and 3 as voters, requested on top of entry 5.
 fn attachment() -> Attachment {
     let add = |node| MemberChange::AddVoter {
         member: member(node),
@@ -44,7 +44,7 @@ fn attachment() -> Attachment {
         check_at: None,
         requested: Time(0),
         until: None,
-        is_interrupted: false,
+        error: Some(RequestError::Unknown),
         done_by: None,
     }
 }
@@ -129,9 +129,14 @@ fn an_attachment_of_learners_is_not_repeated_after_any_change() {
 fn an_error_after_an_interruption_is_an_unknown_outcome() {
     let mut attachment = attachment();
     let refused = RequestError::Rejected(Rejection::OwnStorageFull);
-    assert_eq!(attachment.final_error(refused), refused);
-    attachment.is_interrupted = true;
-    assert_eq!(attachment.final_error(refused), RequestError::Unknown);
+    attachment.note_failure(refused);
+    assert_eq!(
+        attachment.give_up(),
+        AdminStep::Answer(Err(RequestError::Unknown))
+    );
+    attachment.error = None;
+    attachment.note_failure(refused);
+    assert_eq!(attachment.give_up(), AdminStep::Answer(Err(refused)));
 }
 
 /// Regression: a second change of leader, minutes after the first, ended an attachment whose snapshot was being sent.

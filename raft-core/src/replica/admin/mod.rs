@@ -20,31 +20,37 @@ use self::attach::Attachment;
 use self::move_member::AddressChange;
 use super::RequestError;
 
-/// Attaches nodes and moves members, and continues if the leader changes. A driver may keep one beside its replica.
+/// Attaches nodes despite changes of leader, and moves members. A driver may keep one beside its replica.
 ///
 /// Carry out each [`AdminStep`] that it returns. Report each new configuration with [`Admin::configured`], and call
-/// [`Admin::poll`] at [`Admin::next_deadline`].
+/// [`Admin::poll`] at [`Admin::next_deadline`]. As for the replica, the id of a request must differ from all that have no
+/// answer yet.
 ///
 /// ```
 /// use raft_core::replica::{Admin, AdminStep, Output, Replica, StateMachine};
-/// use raft_core::{Action, Event, Input, Observation, Time};
+/// use raft_core::{Action, Event, Input, Observation, RequestId, Time};
 ///
-/// /// Call this with each output of the replica, and with none at the deadline. `admin.attach` returns the first step.
-/// fn go_on<S: StateMachine>(admin: &mut Admin, replica: &mut Replica<S>, at: Time, output: Option<Output<S>>) {
-///     let status = replica.status();
-///     let next = match output {
-///         Some(Output::Action(Action::Observed(Observation::Configuration { id, configuration }))) => {
-///             return admin.configured(id, &configuration);
+/// /// Call this for each output, and then carry the output out as usual. Only `step` answers the requests of operators.
+/// fn observe<S: StateMachine>(admin: &mut Admin, replica: &mut Replica<S>, at: Time, output: &Output<S>) {
+///     let (request, result) = match output {
+///         Output::Action(Action::Observed(Observation::Configuration { id, configuration })) => {
+///             return admin.configured(*id, configuration);
 ///         }
-///         Some(Output::Done { request, outcome }) => admin.finished(at, &status, request, Ok(outcome)).map(|it| (request, it)),
-///         Some(Output::Reply { request, result: Err(error) }) => admin.finished(at, &status, request, Err(error)).map(|it| (request, it)),
-///         _ => admin.poll(at, &status),
+///         Output::Done { request, outcome } => (*request, Ok(*outcome)),
+///         Output::Reply { request, result: Err(error) } => (*request, Err(*error)),
+///         _ => return,
 ///     };
-///     match next {
-///         // This driver moves no members, so it gets no `Verify`.
-///         Some((request, AdminStep::Change(change))) => replica.handle(Event { at, input: Input::ChangeMembership { request, change } }),
-///         Some((request, step)) => println!("{request}: {step:?}"),
-///         None => {}
+///     if let Some(next) = admin.finished(at, &replica.status(), request, result) {
+///         step(replica, at, request, next);
+///     }
+/// }
+///
+/// /// Call this with the result of `Admin::attach`, and of each `Admin::poll`.
+/// fn step<S: StateMachine>(replica: &mut Replica<S>, at: Time, request: RequestId, step: AdminStep) {
+///     match step {
+///         AdminStep::Change(change) => replica.handle(Event { at, input: Input::ChangeMembership { request, change } }),
+///         AdminStep::Verify { .. } => unreachable!("this driver moves no members"),
+///         AdminStep::Answer(result) => println!("request {request}: {result:?}"),
 ///     }
 /// }
 /// ```
@@ -79,7 +85,8 @@ pub enum AdminStep {
 }
 
 impl Admin {
-    /// Creates it for a replica with these options. An attachment waits up to `leader_timeout` for each new leader.
+    /// Creates it for a replica with these options. An attachment waits up to `leader_timeout` for each new leader;
+    /// the servers of `raft-threaded` take 30 s.
     #[must_use]
     pub const fn new(options: &Options, leader_timeout: Span) -> Self {
         Self {
@@ -141,7 +148,7 @@ impl Admin {
         }
     }
 
-    /// Forgets a request that the driver has answered itself.
+    /// Forgets a request that the driver has answered itself. A change that the node has begun goes on.
     pub fn cancel(&mut self, request: RequestId) {
         self.attachments.remove(&request);
         self.moves.remove(&request);

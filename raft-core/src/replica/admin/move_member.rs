@@ -33,6 +33,7 @@ pub(super) struct AddressChange {
 impl Admin {
     /// Begins to move a member to a new address, at which it must answer. `expect` is the entry that must have created the
     /// present configuration. Without it, this node waits up to the request timeout for the leader's configuration.
+    /// If the leader fails meanwhile, the outcome is unknown, and the request may be repeated.
     pub fn move_member(
         &mut self,
         now: Time,

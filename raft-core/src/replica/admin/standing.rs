@@ -8,7 +8,7 @@ use super::Admin;
 /// The relation of a node to its cluster, as far as the node knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// The node is in its latest configuration.
+    /// The node is in its latest configuration, as a voter or a learner.
     Member,
     /// The node belongs to no cluster yet.
     Waiting,
@@ -21,7 +21,8 @@ pub enum Standing {
 }
 
 impl Standing {
-    /// Returns the standing of a node. An attachment counts as abandoned after its leader was silent for `silence_max`.
+    /// Returns the standing of a node. An attachment counts as abandoned after its leader was silent for `silence_max`;
+    /// the servers of `raft-threaded` take two minutes.
     #[must_use]
     pub fn of(status: &Status<'_>, now: Time, silence_max: Span) -> Self {
         if status.identity.cluster == ClusterId::NONE {

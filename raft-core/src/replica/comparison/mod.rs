@@ -9,8 +9,8 @@
 //! Invariant: only states after the same entry and in the same encoding are compared, so replicas with equal states never
 //! cause an alert.
 
-mod containment;
 pub(crate) mod frozen;
+mod wrong_state;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;

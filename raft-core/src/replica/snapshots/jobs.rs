@@ -60,7 +60,8 @@ pub enum SnapshotDone<I> {
 }
 
 impl<S: StateMachine> Output<S> {
-    /// Returns the job for an output that concerns snapshot files, and `None` for any other.
+    /// Returns the job for an output that concerns snapshot files, and `None` for any other. It consumes the output, so
+    /// call it in the last arm of a `match`.
     #[must_use]
     pub fn into_snapshot_job(self) -> Option<SnapshotJob<S::Image>> {
         Some(match self {

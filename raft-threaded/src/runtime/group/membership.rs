@@ -10,7 +10,7 @@ use raft_core::{
     ClusterId, IdentityRefusal, Input, MembershipChange, Outcome, Quota, Rejection, RequestId,
     Status, StorageId, Time, Versions,
 };
-use tracing::{info, warn};
+use tracing::warn;
 
 use super::admin::{draw, parse_address};
 use super::calls::Call;
@@ -50,7 +50,9 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             *address = parse_address(io, address)?;
         }
         let status = self.replica.status();
-        check_leader_address(io, &status, &op)?;
+        if op.adds_nodes() {
+            check_leader_address(io, &status)?;
+        }
         let step = match op {
             MemberOp::Attach { joiners, expect } => {
                 let own = status.identity.cluster;
@@ -98,10 +100,15 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
     pub(super) fn poll_admin(&mut self, io: &mut Io) {
         while let Some((request, step)) = self.admin.poll(io.now, &self.replica.status()) {
             if let AdminStep::Change(change) = &step
-                && let Some(expect) = change.expect
                 && change.changes.iter().any(|it| it.added().is_some())
             {
-                info!(index = expect.index.0, "resuming an interrupted attachment");
+                // There may have been no leader at first.
+                if let Err(error) = check_leader_address(io, &self.replica.status()) {
+                    self.answer_admin(io, request, Err(error));
+                    continue;
+                }
+                let index = change.expect.map(|id| id.index.0);
+                (self.reporter.audit).note_resumed(request, index);
             }
             self.take_step(io, request, step);
         }
@@ -226,8 +233,8 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
 
 /// Refuses to add nodes if the transport needs the leader's address and the configuration has none: the new nodes
 /// could not reply to the leader.
-fn check_leader_address(io: &Io, status: &Status<'_>, op: &MemberOp) -> Result<(), ClientError> {
-    let Some(leader) = status.leader.filter(|_| op.adds_nodes()) else {
+fn check_leader_address(io: &Io, status: &Status<'_>) -> Result<(), ClientError> {
+    let Some(leader) = status.leader else {
         return Ok(());
     };
     let address = status.configuration.addresses.get(&leader);

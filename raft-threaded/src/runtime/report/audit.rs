@@ -33,6 +33,8 @@ struct Ordered {
     changes_members: bool,
     /// The voters that the order leaves, if it removes or demotes some.
     remaining: Vec<Member>,
+    /// The configuration on top of which it was last resumed.
+    resumed: Option<u64>,
 }
 
 impl Ordered {
@@ -96,11 +98,21 @@ impl Audit {
             by,
             what,
             changes_members: matches!(order, AdminOp::Members(_)),
+            resumed: None,
             remaining: remaining(order, view.status.configuration).unwrap_or_default(),
         };
         if self.add(request, ordered.clone(), view.now) {
             let Ordered { by, what, .. } = ordered;
             info!(by, "ordered: {what}");
+        }
+    }
+
+    /// Logs that an attachment is repeated on top of a configuration, once for each.
+    pub(crate) fn note_resumed(&mut self, request: RequestId, index: Option<u64>) {
+        if let Some(order) = self.open.get_mut(&request)
+            && core::mem::replace(&mut order.resumed, index) != index
+        {
+            info!(index, "resuming an interrupted attachment");
         }
     }
 
@@ -313,6 +325,7 @@ mod tests {
                 by: format!("client 10.0.0.7:{port}"),
                 what: "remove node 4".to_string(),
                 changes_members: true,
+                resumed: None,
                 remaining: Vec::new(),
             };
             if audit.add(request, ordered, now) {

@@ -16,6 +16,8 @@ const TIMEOUT_MAX: u64 = 86_400;
 /// The maximum number of attempts, if the cluster refuses a request only for the moment.
 const ATTEMPTS: u32 = 25;
 const BETWEEN_ATTEMPTS: Duration = Duration::from_millis(200);
+/// A request that is refused after this time is not repeated: the node has waited for a leader itself.
+const ATTEMPT_MAX: Duration = Duration::from_secs(20);
 /// The beginning of the error while another change of membership is in progress. That change may take hours.
 const OTHER_CHANGE: &str = "BUSY another membership change is in progress";
 /// Sockets do not accept a timeout of zero.
@@ -118,10 +120,11 @@ impl Target {
         let end = now() + self.timeout();
         let mut attempts = 0;
         loop {
-            let left = end.saturating_duration_since(now());
+            let start = now();
+            let left = end.saturating_duration_since(start);
             let answer = call(&self.to, words, left.max(SOCKET_TIMEOUT_MIN));
             attempts += 1;
-            let time_left = now() + BETWEEN_ATTEMPTS < end;
+            let time_left = now() + BETWEEN_ATTEMPTS < end && now() < start + ATTEMPT_MAX;
             match answer {
                 Err(CallError::Refused(error)) if time_left && is_repeated(&error, attempts) => {
                     sleep(BETWEEN_ATTEMPTS);
