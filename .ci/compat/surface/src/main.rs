@@ -156,6 +156,12 @@ impl Version {
             .collect()
     }
 
+    /// Adds a part to the item that its path names. An item that is exported twice has its parts under each path.
+    fn add_part(&mut self, path: &str) {
+        let (whole, _) = path.rsplit_once("::").unwrap_or_default();
+        self.parts.insert((path.to_string(), whole.to_string()));
+    }
+
     fn add(&mut self, item: &PublicItem, json: &Crate, lines: &BTreeMap<Id, String>, root: &str) {
         let inner = &json.index[&item.id()].inner;
         let parent = item
@@ -179,14 +185,8 @@ impl Version {
             (_, Some((ItemEnum::Impl(_), header))) if header.starts_with("impl<") => {
                 line = format!("{header} {{ {line} }}");
             }
-            (ItemEnum::Variant(_) | ItemEnum::StructField(_), Some((_, whole))) => {
-                self.parts
-                    .insert((path.clone(), self::path(whole, root).to_string()));
-            }
-            (_, Some((ItemEnum::Trait(_), whole))) if is_required(inner) => {
-                self.parts
-                    .insert((path.clone(), self::path(whole, root).to_string()));
-            }
+            (ItemEnum::Variant(_) | ItemEnum::StructField(_), Some(_)) => self.add_part(&path),
+            (_, Some((ItemEnum::Trait(_), _))) if is_required(inner) => self.add_part(&path),
             _ => {}
         }
         if is_closed(inner, &path, json, &line) {
