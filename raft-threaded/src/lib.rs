@@ -118,8 +118,14 @@
 //! [`raft_core`]; this crate connects it to disks, sockets and threads.
 
 #![forbid(unsafe_code)]
-// The lower layers do not know which of their items only `kv` uses. A build with it finds unused ones.
-#![cfg_attr(not(feature = "raft-kv"), allow(dead_code, unreachable_pub))]
+#![cfg_attr(
+    not(feature = "raft-kv"),
+    allow(
+        dead_code,
+        unreachable_pub,
+        reason = "lower layers do not know which items only `kv` uses; a build with it finds unused ones"
+    )
+)]
 
 mod base;
 #[cfg(any(doc, doctest))]

@@ -70,7 +70,7 @@ pub fn solo_stopped(
 
 /// Makes a stopped node a single-node cluster, as [`solo_stopped`] does, and changes the address at which other nodes
 /// reach it, if one is given. Returns the address, too. If it is `None`, no nodes can be attached: the log does not
-/// contain the address, as after a [`salvage`](crate::storage::folder::salvage) under a new id.
+/// contain the address, as after a [`salvage`](crate::salvage) under a new id.
 ///
 /// # Errors
 ///
