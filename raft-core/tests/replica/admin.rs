@@ -208,8 +208,29 @@ fn a_waiting_attachment_does_not_revert_a_removal() {
     follower.configure(configuration(&[1, 2, 3], &[4]));
     follower.configure(configuration(&[1, 2, 3, 4], &[]));
     follower.configure(configuration(&[1, 2, 3], &[]));
-    let step = follower.poll();
-    assert!(matches!(step, Some(AdminStep::Answer(_))), "{step:?}");
+    assert_eq!(
+        follower.poll(),
+        Some(AdminStep::Answer(Err(stale(id(1, 3)))))
+    );
+}
+
+/// The request was reported as done, although the node was a member at another address.
+#[test]
+fn a_waiting_attachment_of_a_member_is_checked_like_any_other() {
+    let mut follower = Follower::attaching();
+    assert_eq!(follower.fail(NO_LEADER), None);
+    let mut elsewhere = configuration(&[1, 2, 3, 4], &[]);
+    elsewhere.addresses.insert(member(4), "other".to_string());
+    follower.configure(elsewhere);
+    assert_eq!(
+        follower.poll(),
+        Some(AdminStep::Change(addition(Some(id(1, 1)))))
+    );
+    let refused = Rejection::Change(ChangeRefusal::AlreadyAMember(NodeId(4))).into();
+    assert_eq!(
+        follower.fail(refused),
+        Some(AdminStep::Answer(Err(refused)))
+    );
 }
 
 #[test]

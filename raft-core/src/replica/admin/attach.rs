@@ -56,7 +56,12 @@ impl Attachment {
     /// Decides how to continue, given a committed configuration.
     fn next(&self, configuration: &Configuration, configured: EntryId) -> Next {
         if self.is_done(configuration) {
-            return Next::Done(configured);
+            // If another request has added the nodes, only the leader can tell whether they are exactly as requested.
+            return if self.is_interrupted() {
+                Next::Done(configured)
+            } else {
+                Next::Again(configured)
+            };
         }
         let begun = self.is_begun(configuration);
         let is_unchanged = configured == self.before || !self.is_interrupted();
@@ -240,6 +245,9 @@ impl Admin {
         {
             Next::Leave
         } else if settled {
+            // If the attachment cannot continue now, another change is the cause.
+            let found = status.configured;
+            attachment.note_failure(Rejection::Change(ChangeRefusal::Stale { found }).into());
             attachment.next(status.configuration, status.configured)
         } else if attachment.until.is_some_and(|until| now < until) {
             attachment.check_at = Some(now + self.pause);
