@@ -396,15 +396,15 @@ impl Node {
         if leader.transfer.is_some() || leader.leaving.is_some() {
             return Err(ControlOutcome::Busy);
         }
-        let uncommitted = self.configurations.latest_index() > self.commit_index;
-        let busy = leader.change.is_some() || uncommitted || self.configuration().is_joint();
-        if busy {
-            return Err(refused(ChangeRefusal::InProgress));
-        }
         // Until an entry of its own term is committed, the leader cannot rule out another change (S26). For a node that
         // has just become a cluster of one, this is its configuration.
         if self.log.term(self.commit_index) != Some(self.hard_state.term) {
             return Err(refused(ChangeRefusal::TooEarly));
+        }
+        let uncommitted = self.configurations.latest_index() > self.commit_index;
+        let busy = leader.change.is_some() || uncommitted || self.configuration().is_joint();
+        if busy {
+            return Err(refused(ChangeRefusal::InProgress));
         }
         Ok(())
     }

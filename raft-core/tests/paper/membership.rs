@@ -96,6 +96,20 @@ fn a_new_leader_refuses_membership_changes_before_its_first_commit() {
     );
 }
 
+/// A restarted leader does not know that the last change is committed. It reported that change as in progress, and an
+/// attachment gave up instead of waiting for a moment.
+#[test]
+fn a_new_leader_does_not_take_an_earlier_change_for_one_in_progress() {
+    let mut subject = Subject::new(3);
+    let earlier = vec![configuration_entry(1, 1, of(&[1, 2, 3]))];
+    subject.receive(2, 1, session(1), append(id(0, 0), 0, earlier));
+    subject.elect();
+    let (request, change) = (RequestId(7), MembershipChange::new([remove(3)]));
+    let asked = subject.settle(Input::ChangeMembership { request, change });
+    let outcome = outcomes(&asked).pop().map(|(_, outcome)| outcome);
+    assert_eq!(outcome, refused(ChangeRefusal::TooEarly));
+}
+
 // Rule S26.
 #[test]
 fn a_second_concurrent_membership_change_is_refused() {

@@ -103,6 +103,13 @@ fn an_attachment_waits_for_its_first_leader_and_then_fails_without_effect() {
     assert_eq!(follower.1.next_deadline(), None);
 }
 
+/// A leader that hands over is busy, and so is a node with many requests.
+#[test]
+fn an_attachment_waits_for_a_busy_node() {
+    let busy = Rejection::Busy(raft_core::Quota::Leader).into();
+    assert_eq!(Follower::attaching().fail(busy), None);
+}
+
 #[test]
 fn an_attachment_does_not_wait_for_another_change() {
     let busy = Rejection::Change(ChangeRefusal::InProgress).into();

@@ -89,7 +89,8 @@ impl<W: Workload> Run<'_, W> {
         self.run_until(end, |run| !run.cluster.world.orders.contains_key(&request));
         let is_done = self.cluster.world.carried_out == Some(request);
         self.wait(8, Self::has_converged);
-        if self.is_over() {
+        // A node with small windows can be too slow for the few rounds that some plans allow.
+        if self.is_over() || self.cluster.world.given_up == Some(request) {
             return;
         }
         if demoted && self.is_as_ordered(Order::Attach { node }) {

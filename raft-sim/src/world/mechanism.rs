@@ -122,6 +122,8 @@ pub(crate) struct World<S: Machine> {
     pub(super) last_order: u64,
     /// The last command that succeeded.
     pub(crate) carried_out: Option<RequestId>,
+    /// The last command that a leader gave up, because a new voter did not catch up.
+    pub(crate) given_up: Option<RequestId>,
     /// Nodes that were notified of their removal.
     pub(crate) removed: BTreeSet<NodeId>,
     /// The node whose state machine executed a command last.
@@ -257,6 +259,7 @@ impl<S: Machine> World<S> {
             orders: BTreeMap::new(),
             last_order: ORDERS,
             carried_out: None,
+            given_up: None,
             removed: BTreeSet::new(),
             options,
             priorities: setup.priorities,

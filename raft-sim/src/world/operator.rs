@@ -5,8 +5,8 @@
 use raft_core::replica::{AdminStep, RequestError};
 use raft_core::wal::{self, Wal};
 use raft_core::{
-    ClusterId, Configuration, EntryId, Input, LogReadOutcome, Member, NodeId, Outcome, Persist,
-    PersistId, ReadLog, ReadTicket, RequestId, SnapshotMark, Time,
+    ChangeRefusal, ClusterId, Configuration, EntryId, Input, LogReadOutcome, Member, NodeId,
+    Outcome, Persist, PersistId, ReadLog, ReadTicket, Rejection, RequestId, SnapshotMark, Time,
 };
 
 use super::disk::MemoryDisk;
@@ -158,6 +158,11 @@ impl<S: Machine> World<S> {
         request: RequestId,
         result: Result<Outcome, RequestError>,
     ) {
+        if let Err(RequestError::Rejected(Rejection::Change(ChangeRefusal::NotCaughtUp(_)))) =
+            result
+        {
+            self.given_up = Some(request);
+        }
         let Some(process) = self.process_mut(node) else {
             return;
         };

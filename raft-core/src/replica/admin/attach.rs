@@ -128,19 +128,19 @@ impl Attachment {
         let RequestError::Rejected(rejection) = error else {
             return matches!(error, RequestError::Unknown);
         };
-        let lacks_leader = matches!(
+        let is_temporary = matches!(
             rejection,
             Rejection::NotLeader { .. }
                 | Rejection::Transferring
+                | Rejection::Busy(_)
                 | Rejection::NoQuorum
                 | Rejection::Change(ChangeRefusal::TooEarly)
         );
-        let is_busy = matches!(
+        let is_conflict = matches!(
             rejection,
-            Rejection::Busy(_)
-                | Rejection::Change(ChangeRefusal::InProgress | ChangeRefusal::Stale { .. })
+            Rejection::Change(ChangeRefusal::InProgress | ChangeRefusal::Stale { .. })
         );
-        lacks_leader || (is_busy && self.until.is_some())
+        is_temporary || (is_conflict && self.until.is_some())
     }
 
     /// Returns the next request to the leader.
