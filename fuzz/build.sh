@@ -12,7 +12,7 @@ coverage+=" -Cllvm-args=-sanitizer-coverage-trace-compares"
 # With an explicit target, build scripts and procedural macros are built without these flags.
 host=$(rustc -vV | sed -n 's/^host: //p')
 RUSTFLAGS="${RUSTFLAGS:-} --cfg fuzzing -Cdebug-assertions $coverage" \
-    cargo build --release --locked --target "$host" --target-dir "${CARGO_TARGET_DIR:-target}"
+    cargo build --release --locked --features servers --target "$host" --target-dir "${CARGO_TARGET_DIR:-target}"
 
 for corpus in corpus/*/; do
     target=$(basename "$corpus")

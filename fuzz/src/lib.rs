@@ -11,7 +11,9 @@ mod log;
 mod message;
 mod node;
 mod recording;
+#[cfg(feature = "servers")]
 mod remote;
+#[cfg(feature = "servers")]
 mod resp;
 
 pub use self::backup::backup;
@@ -20,19 +22,23 @@ pub use self::log::wal_recover;
 pub use self::message::decode_message;
 pub use self::node::node_step;
 pub use self::recording::recording;
+#[cfg(feature = "servers")]
 pub use self::remote::client_frames;
+#[cfg(feature = "servers")]
 pub use self::resp::resp;
 
 /// The name of a target and its function.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All targets.
-pub const TARGETS: [Target; 8] = [
+/// All targets of the enabled features, except `queue`, whose bug is there to be found.
+pub const TARGETS: &[Target] = &[
     ("decode_message", decode_message),
     ("wal_recover", wal_recover),
     ("node_step", node_step),
     ("cluster", cluster),
+    #[cfg(feature = "servers")]
     ("resp", resp),
+    #[cfg(feature = "servers")]
     ("client_frames", client_frames),
     ("recording", recording),
     ("backup", backup),

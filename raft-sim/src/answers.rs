@@ -65,8 +65,8 @@ impl<S: Machine> Answers<S> {
         requests.collect()
     }
 
-    pub(crate) fn proposed(&mut self, op: OpId, command: &S::Command) {
-        self.asked.insert(op, Request::Command(command.encode()));
+    pub(crate) fn proposed(&mut self, op: OpId, encoded: &Bytes) {
+        self.asked.insert(op, Request::Command(encoded.clone()));
     }
 
     pub(crate) fn queried(&mut self, op: OpId, query: &S::Query) {

@@ -227,6 +227,8 @@
 #![forbid(unsafe_code)]
 
 mod answers;
+mod check;
+pub mod client;
 pub mod conformance;
 pub mod explore;
 pub mod graphs;
@@ -243,6 +245,7 @@ mod schedule_file;
 mod schedule_line;
 mod shrink;
 mod simulation;
+mod story;
 pub mod sweep;
 mod timeline;
 mod trace;

@@ -9,6 +9,7 @@ use raft_core::replica::{
 };
 use raft_core::{Bytes, EntryId, Index, NodeId, Span};
 
+use crate::panics::naming;
 use crate::world::{MachineStore, MemoryDisk};
 
 /// Id of a client's operation, unique in a run.
@@ -41,6 +42,40 @@ impl<S> Machine for S where
 pub(crate) struct Tagged<C> {
     pub(crate) op: OpId,
     pub(crate) command: C,
+    /// The encoded command, to show it after the machine has consumed it.
+    encoded: Bytes,
+}
+
+impl<C: Command> Tagged<C> {
+    pub(crate) fn new(op: OpId, command: C) -> Self {
+        let encoded = command.encode();
+        Self {
+            op,
+            command,
+            encoded,
+        }
+    }
+
+    pub(crate) const fn encoded(&self) -> &Bytes {
+        &self.encoded
+    }
+}
+
+/// Returns an encoded command in words.
+pub(crate) fn command_text<S: Machine>(encoded: &[u8]) -> String {
+    match S::Command::decode(&Bytes::copy_from_slice(encoded)) {
+        Ok(command) => format!("{command:?}"),
+        Err(error) => error.to_string(),
+    }
+}
+
+/// Returns the bytes of an image.
+pub(crate) fn image_bytes(image: &impl Image) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    if let Err(error) = image.write(&mut bytes) {
+        panic!("an image cannot be written into memory: {error}");
+    }
+    bytes
 }
 
 const TAG_BYTES: usize = 8;
@@ -55,25 +90,20 @@ pub(crate) fn tag_of(command: &Bytes) -> Option<OpId> {
     command.first_chunk().map(|tag| u64::from_le_bytes(*tag))
 }
 
-/// Encodes a command with the id of its operation.
-pub(crate) fn tag<C: Command>(op: OpId, command: &C) -> Bytes {
-    let inner = command.encode();
-    let mut bytes = Vec::with_capacity(TAG_BYTES + inner.len());
-    bytes.extend_from_slice(&op.to_le_bytes());
-    bytes.extend_from_slice(&inner);
-    Bytes::from(bytes)
-}
-
 impl<C: Command> Command for Tagged<C> {
     fn encode(&self) -> Bytes {
-        tag(self.op, &self.command)
+        Bytes::from([&self.op.to_le_bytes(), &*self.encoded].concat())
     }
 
     fn decode(bytes: &Bytes) -> Result<Self, CommandError> {
         let short = || CommandError("a tagged command is longer than its tag".to_string());
         let op = tag_of(bytes).ok_or_else(short)?;
-        let command = C::decode(&bytes.slice(TAG_BYTES..))?;
-        Ok(Self { op, command })
+        let encoded = bytes.slice(TAG_BYTES..);
+        Ok(Self {
+            op,
+            command: C::decode(&encoded)?,
+            encoded,
+        })
     }
 }
 
@@ -92,19 +122,6 @@ pub(crate) struct Execution<R> {
     pub(crate) at: Index,
     pub(crate) op: OpId,
     pub(crate) reply: R,
-}
-
-/// Reports the time to a machine that waits for a deadline. Returns whether its state may have changed.
-pub(crate) fn tell_time<S: StateMachine + ?Sized>(
-    machine: &mut S,
-    id: EntryId,
-    clock: Span,
-) -> bool {
-    let waits = machine.next_deadline().is_some();
-    if waits {
-        machine.elapsed(id, clock);
-    }
-    waits
 }
 
 /// The user's machine as hosted by a simulated replica.
@@ -174,14 +191,20 @@ impl<S: Machine> StateMachine for Watched<S> {
 
     fn apply(&mut self, entry: Applied<Self::Command>) -> Self::Reply {
         let Applied { id, command } = entry;
-        let Tagged { op, command } = command;
-        let reply = self.machine.apply(Applied { id, command });
+        let Tagged {
+            op,
+            command,
+            encoded,
+        } = command;
+        let name = || call_name::<S>("apply", id, &encoded);
+        let reply = naming(name, || self.machine.apply(Applied { id, command }));
         self.executed(id, op, reply)
     }
 
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<Self::Reply> {
         let (tag, command) = command.split_first_chunk()?;
-        let reply = self.machine.apply_encoded(id, command)?;
+        let name = || call_name::<S>("apply_encoded", id, command);
+        let reply = naming(name, || self.machine.apply_encoded(id, command))?;
         Some(self.executed(id, u64::from_le_bytes(*tag), reply))
     }
 
@@ -227,9 +250,9 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn elapsed(&mut self, id: EntryId, clock: Span) {
-        if tell_time(&mut self.machine, id, clock) {
-            self.at = id.index;
-        }
+        let name = || format!("`elapsed` of entry {}", id.index);
+        naming(name, || self.machine.elapsed(id, clock));
+        self.at = id.index;
     }
 
     fn encode_reply(reply: &Self::Reply) -> Option<Bytes> {
@@ -276,14 +299,14 @@ impl<S: Machine> StateMachine for Watched<S> {
         let Some(mut store) = self.store.take() else {
             return;
         };
-        store.settle(durable, || {
-            let mut image = Vec::new();
-            let written = self.image().write(&mut image);
-            written.unwrap_or_else(|error| unreachable!("writing into memory failed: {error}"));
-            image
-        });
+        store.settle(durable, || image_bytes(&self.image()));
         self.store = Some(store);
     }
+}
+
+fn call_name<S: Machine>(method: &str, id: EntryId, command: &[u8]) -> String {
+    let command = command_text::<S>(command);
+    format!("`{method}` of entry {}: {command}", id.index)
 }
 
 /// A user's image, with the index of the last entry that it reflects, and the agreed version if there is one.
@@ -291,7 +314,7 @@ pub(crate) struct WatchedImage<I> {
     at: Index,
     agreed: u32,
     is_damaged: bool,
-    image: I,
+    pub(crate) image: I,
 }
 
 /// Marks an image with an agreed version, in the highest bit of the index.

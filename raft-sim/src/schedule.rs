@@ -122,7 +122,7 @@ pub(crate) fn play<S: Machine>(
 ) -> World<S> {
     let mut player = Player::new(setup);
     if trace {
-        player.world.trace = Some(Trace::default());
+        player.world.start_trace();
     }
     player.watch(|player| {
         for line in lines {
@@ -175,10 +175,7 @@ impl<S: Machine> Player<S> {
     /// Runs `work`, and reports a panic as a violation.
     pub(crate) fn watch(&mut self, work: impl FnOnce(&mut Self)) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| work(self))) {
-            let text = crate::panics::text(&*panic);
-            self.world
-                .judge
-                .report(None, Invariant::NothingPanics, text);
+            self.world.panicked(&*panic);
         }
     }
 

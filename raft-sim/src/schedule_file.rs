@@ -10,14 +10,13 @@ use raft_core::wal::WalOptions;
 use raft_core::{Options, Span};
 use serde_json::Value;
 
-use crate::answers::Answers;
 use crate::judge::Violation;
 use crate::registers::{RegisterCommand, RegisterQuery, RegisterWorkload};
 use crate::schedule::{Play, play};
 use crate::schedule_line::{Line, LineError};
 use crate::shrink::Shrunk;
-use crate::simulation::{Plan, Profile, Scope, Simulation, request};
-use crate::workload::Request;
+use crate::simulation::{Plan, Profile, Scope, Simulation};
+use crate::workload::{Draw, Request, Workload as _};
 use crate::world::WAL_OPTIONS;
 
 /// A cluster of registers, and the steps of a run.
@@ -87,7 +86,7 @@ impl Schedule {
         let ask = |op| {
             (
                 op,
-                request(&RegisterWorkload, shrunk.plan.seed, op, &Answers::default()),
+                RegisterWorkload.request(&mut Draw::new(shrunk.plan.seed, op)),
             )
         };
         Self {

@@ -1,20 +1,26 @@
 //! Shrinking of failures: first the plan of faults and requests, then the recorded steps.
 //!
+//! Most bugs of a state machine need neither faults nor a second node, so the first attempt sends its commands to a single
+//! node, in the order of the log.
+//!
 //! Read first: Zeller and Hildebrandt, "Simplifying and isolating failure-inducing input" (2002).
 //!
 //! Invariant: the result violates the same invariant as the original run.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 
-use raft_core::{NodeId, Options, Span};
+use raft_core::{NodeId, Options, Span, Time};
 
 use crate::judge::{Invariant, Violation};
+use crate::panics::quietly;
 use crate::registers::RegisterWorkload;
 use crate::schedule::{Ask, Play, play, play_what_is_left};
 use crate::schedule_file::Schedule;
 use crate::schedule_line::{Line, Step};
-use crate::simulation::{Asked, Keep, Plan, Simulation, request};
+use crate::simulation::{
+    AGAIN, Asked, Course, Keep, Plan, READY, REPETITIONS, Simulation, TURN, Target,
+};
+use crate::trace::Happening;
 use crate::workload::Workload;
 use crate::world::{Network, World};
 
@@ -23,14 +29,15 @@ use crate::world::{Network, World};
 pub struct Shrunk {
     /// The violation in the minimal run.
     pub violation: Violation,
-    /// The remaining plan.
+    /// The remaining plan. If a single node without faults shows the violation, it has only that node, and may have requests
+    /// that the original run added to its plan.
     pub plan: Plan,
     /// Indexes of the remaining faults in the original plan.
     pub faults: Vec<usize>,
     /// Indexes of the remaining requests in the original plan.
     pub requests: Vec<usize>,
     /// Remaining steps. Empty for a violated liveness invariant: a schedule with fewer steps violates it for a
-    /// trivial reason.
+    /// trivial reason. Also empty if no schedule repeats the violation.
     pub lines: Vec<Line>,
     /// Number of events in the original run.
     pub events_before: u64,
@@ -40,11 +47,16 @@ pub struct Shrunk {
 
 /// Limit of attempts for the plan. All known failures need fewer; beyond it, the result may not be minimal.
 const PLAN_TRIES: u64 = 400;
+/// Limit of events in all attempts with a single node, and in those with the plan while a test waits. It takes seconds.
+const EVENTS_MAX: u64 = 1_000_000;
 /// Limit of played lines. It applies twice, and each takes about ten seconds.
 const LINES_MAX: u64 = 10_000_000;
 
 /// Removes as many items as possible while the rest still fails. `fails` returns `None` after too many calls.
-fn minimize<T: Clone>(items: Vec<T>, mut fails: impl FnMut(&[T]) -> Option<bool>) -> Vec<T> {
+pub(crate) fn minimize<T: Clone>(
+    items: Vec<T>,
+    mut fails: impl FnMut(&[T]) -> Option<bool>,
+) -> Vec<T> {
     reduce(items, |rest| Some(fails(rest)?.then(|| rest.to_vec())))
 }
 
@@ -87,8 +99,33 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Shrinks like [`Simulation::shrink`], and reports the number of attempts so far.
     #[must_use]
     pub fn shrink_with(&self, seed: u64, mut progress: impl FnMut(u64)) -> Option<Shrunk> {
+        quietly(|| {
+            let mut shrunk = self.shrink_within(seed, u64::MAX, &mut progress)?;
+            if !shrunk.violation.invariant.is_liveness()
+                && !shrunk.violation.is_unrepeatable()
+                && let Some(recorder) = self.course(&shrunk.plan, Keep::SCHEDULE).recorder
+            {
+                let source = self.source(&shrunk.plan);
+                let ask = |op, answers: &_| Some(source.request(op, answers));
+                self.shrink_lines(&mut shrunk, &recorder.lines, &ask, &mut progress);
+            }
+            Some(shrunk)
+        })
+    }
+
+    /// Shrinks only the plan, in a time that a failing test can wait for.
+    pub(crate) fn shrink_quickly(&self, seed: u64) -> Option<Shrunk> {
+        self.shrink_within(seed, EVENTS_MAX, &mut |_| {})
+    }
+
+    fn shrink_within(
+        &self,
+        seed: u64,
+        events_max: u64,
+        progress: &mut impl FnMut(u64),
+    ) -> Option<Shrunk> {
         let plan = self.plan(seed);
-        let report = self.run_plan(&plan);
+        let report = self.run(seed);
         let violation = report.violation?;
         let mut shrunk = Shrunk {
             faults: (0..plan.faults.len()).collect(),
@@ -102,65 +139,79 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         if !shrunk.violation.invariant.is_liveness() {
             shrunk.plan.time = Span(shrunk.plan.time.0.min(report.time.0 + 1));
         }
-        self.shrink_plan(&mut shrunk, &mut progress);
-        let keep = Keep {
-            schedule: true,
-            ..Keep::default()
-        };
-        if !shrunk.violation.invariant.is_liveness()
-            && let Some(recorder) = self.course(&shrunk.plan, keep).recorder
-        {
-            let seed = shrunk.plan.seed;
-            let ask = |op, answers: &_| Some(request(self.workload(), seed, op, answers));
-            self.shrink_lines(&mut shrunk, &recorder.lines, &ask, &mut progress);
+        if !(shrunk.violation.invariant.concerns_machine() && self.shrink_alone(&mut shrunk)) {
+            self.shrink_plan(&mut shrunk, events_max, progress);
         }
         Some(shrunk)
     }
 
-    /// Returns whether a part of the plan violates the same invariant, or `None` after too many attempts.
-    fn plan_fails(&self, plan: &Plan, invariant: Invariant, tries: &mut u64) -> Option<bool> {
-        *tries += 1;
-        if *tries > PLAN_TRIES {
+    /// Adopts a plan if it violates the same invariant. Returns whether it does, or `None` if no events are left.
+    fn attempt(&self, shrunk: &mut Shrunk, plan: Plan, events_left: &mut u64) -> Option<bool> {
+        if *events_left == 0 {
             return None;
         }
-        let violation = self.run_plan(plan).violation;
-        Some(violation.is_some_and(|violation| violation.invariant == invariant))
+        shrunk.tries += 1;
+        let runs = if shrunk.violation.is_unrepeatable() {
+            REPETITIONS
+        } else {
+            1
+        };
+        let violation = (0..runs).find_map(|_| {
+            let report = self.run_plan(&plan);
+            *events_left = events_left.saturating_sub(report.events + 1);
+            report
+                .violation
+                .filter(|it| shrunk.violation.is_shown_by(it))
+        });
+        let Some(violation) = violation else {
+            return Some(false);
+        };
+        (shrunk.violation, shrunk.plan) = (violation, plan);
+        Some(true)
     }
 
-    fn shrink_plan(&self, shrunk: &mut Shrunk, progress: &mut impl FnMut(u64)) {
-        let invariant = shrunk.violation.invariant;
-        let all = self.plan(shrunk.plan.seed);
-        let mut tries = shrunk.tries;
-        let mut plan = shrunk.plan.clone();
-        shrunk.faults = minimize(shrunk.faults.clone(), |faults| {
-            plan.faults = pick(&all.faults, faults);
-            progress(tries);
-            self.plan_fails(&plan, invariant, &mut tries)
-        });
-        plan.faults = pick(&all.faults, &shrunk.faults);
-        shrunk.requests = minimize(shrunk.requests.clone(), |requests| {
-            plan.requests = pick(&all.requests, requests);
-            progress(tries);
-            self.plan_fails(&plan, invariant, &mut tries)
-        });
-        plan.requests = pick(&all.requests, &shrunk.requests);
-        for simplify in SIMPLER {
-            let mut simpler = plan.clone();
-            simplify(&mut simpler.network);
-            progress(tries);
-            if simpler.network != plan.network
-                && self.plan_fails(&simpler, invariant, &mut tries) == Some(true)
-            {
-                core::mem::swap(&mut plan, &mut simpler);
-            }
+    /// Sends the requests to a single node without faults, and minimizes them. Returns false if that shows no violation.
+    fn shrink_alone(&self, shrunk: &mut Shrunk) -> bool {
+        let course = self.course(&shrunk.plan, Keep::TRACE);
+        let planned = shrunk.plan.requests.clone();
+        let mut left = EVENTS_MAX;
+        // Only a machine with deadlines needs the pauses between the requests.
+        let mut plans = [false, true]
+            .map(|pauses| alone(&course, pauses))
+            .into_iter();
+        if !plans.any(|plan| self.attempt(shrunk, plan, &mut left) == Some(true)) {
+            return false;
         }
-        shrunk.tries = tries;
-        // The last attempt may not have failed.
-        if let Some(violation) = self.run_plan(&plan).violation
-            && violation.invariant == invariant
-        {
-            shrunk.violation = violation;
-            shrunk.plan = plan;
+        minimize(shrunk.plan.requests.clone(), |requests| {
+            let mut plan = shrunk.plan.clone();
+            plan.requests = requests.to_vec();
+            self.attempt(shrunk, plan, &mut left)
+        });
+        let ops: BTreeSet<u64> = shrunk.plan.requests.iter().map(|it| it.op).collect();
+        shrunk.faults.clear();
+        shrunk.requests.retain(|at| ops.contains(&planned[*at].op));
+        true
+    }
+
+    fn shrink_plan(&self, shrunk: &mut Shrunk, mut left: u64, progress: &mut impl FnMut(u64)) {
+        let (all, tries_max) = (shrunk.plan.clone(), shrunk.tries + PLAN_TRIES);
+        let mut fails = |shrunk: &mut Shrunk, change: &dyn Fn(&mut Plan)| {
+            progress(shrunk.tries);
+            let mut plan = shrunk.plan.clone();
+            change(&mut plan);
+            if shrunk.tries == tries_max || plan == shrunk.plan {
+                return None;
+            }
+            self.attempt(shrunk, plan, &mut left)
+        };
+        shrunk.faults = minimize(shrunk.faults.clone(), |places| {
+            fails(shrunk, &|plan| plan.faults = pick(&all.faults, places))
+        });
+        shrunk.requests = minimize(shrunk.requests.clone(), |places| {
+            fails(shrunk, &|plan| plan.requests = pick(&all.requests, places))
+        });
+        for simplify in SIMPLER {
+            fails(shrunk, &|plan| simplify(&mut plan.network));
         }
     }
 
@@ -245,34 +296,15 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         }))
     }
 
-    /// Formats a minimal run of this simulation, one line for each step, with the commands and queries of requests.
-    #[must_use]
-    pub fn story(&self, shrunk: &Shrunk) -> String {
-        let requests = if shrunk.lines.is_empty() {
-            let keep = Keep {
-                schedule: true,
-                ..Keep::default()
-            };
-            self.course(&shrunk.plan, keep).requests
-        } else {
-            self.replayed(&shrunk.plan, &shrunk.lines, false)
-                .answers
-                .texts()
-        };
-        shrunk.story_with(|op| {
-            let text = requests.get(&op);
-            text.map_or_else(String::new, |text| format!(": {text}"))
-        })
-    }
-
     /// Plays a schedule in a cluster configured by the plan, without the plan's faults and requests.
     #[must_use]
     pub fn play(&self, plan: &Plan, lines: &[Line], trace: bool) -> Play {
         Play::of(self.replayed(plan, lines, trace))
     }
 
-    fn replayed(&self, plan: &Plan, lines: &[Line], trace: bool) -> World<W::Machine> {
-        let ask = |op, answers: &_| Some(request(self.workload(), plan.seed, op, answers));
+    pub(crate) fn replayed(&self, plan: &Plan, lines: &[Line], trace: bool) -> World<W::Machine> {
+        let source = self.source(plan);
+        let ask = |op, answers: &_| Some(source.request(op, answers));
         play(self.setup(plan), lines, trace, &ask)
     }
 }
@@ -305,6 +337,35 @@ impl Schedule {
         };
         Some((shrunk.violation, schedule))
     }
+}
+
+/// Returns a plan for a single node that gets the commands of a traced run in the order of its log, with the queries between
+/// them. Commands that were not applied come last: a node may have panicked at one of them.
+fn alone(course: &Course, pauses: bool) -> Plan {
+    let (mut ordered, mut rest) = (Vec::new(), Vec::new());
+    let end = Time(course.report.time.0);
+    for event in course.trace.iter().flat_map(|trace| &trace.events) {
+        if let Happening::Applied { op: Some(op), .. } = event.what {
+            ordered.push((event.at, op));
+        } else if let Some((op, _)) = event.what.query() {
+            ordered.push((event.at, op));
+        } else if let Happening::Ask { op, .. } = event.what {
+            rest.push((end, op));
+        }
+    }
+    let mut plan = Plan::plain(course.report.seed, 1);
+    let earliest = |time: Time| READY + Span(if pauses { time.0 } else { 0 });
+    let (mut at, mut sent, target) = (READY, BTreeSet::new(), Target::Leader);
+    for (time, op) in ordered.into_iter().chain(rest) {
+        let op = course.repeated.get(&op).copied().unwrap_or(op);
+        // The other requests from that number on register sessions.
+        if op < AGAIN && sent.insert(op) {
+            at = earliest(time).max(at + TURN);
+            plan.requests.push(Asked { at, target, op });
+        }
+    }
+    plan.time = Span(earliest(end).max(at).0 + TURN.0);
+    plan
 }
 
 type Simpler = fn(&mut Network);
@@ -363,32 +424,6 @@ fn renumbered(lines: &[Line], nodes: u64) -> Option<(u64, Vec<Line>)> {
 }
 
 impl Shrunk {
-    /// Formats the minimal run, one line for each step. [`Simulation::story`] also shows the commands.
-    #[must_use]
-    pub fn story(&self) -> String {
-        self.story_with(|_| String::new())
-    }
-
-    /// Formats the minimal run; `text` returns what follows the number of a request.
-    fn story_with(&self, text: impl Fn(u64) -> String) -> String {
-        let mut story = String::new();
-        let _ = writeln!(story, "# {}", self.violation);
-        if self.lines.is_empty() {
-            for fault in &self.plan.faults {
-                let _ = writeln!(story, "at {} ms: {fault}", fault.at.0 / 1_000_000);
-            }
-            for Asked { at, target, op } in &self.plan.requests {
-                let (at, text) = (at.0 / 1_000_000, text(*op));
-                let _ = writeln!(story, "at {at} ms: request {op} to {target}{text}");
-            }
-        }
-        for line in &self.lines {
-            let text = line.step.asks().map(&text).unwrap_or_default();
-            let _ = writeln!(story, "{line}{text}");
-        }
-        story
-    }
-
     /// Returns the requests that the minimal run needs.
     #[must_use]
     pub fn ops(&self) -> BTreeSet<u64> {

@@ -12,6 +12,9 @@ use serde::Serialize;
 use crate::machine::{OpId, Witnessed, op_of};
 use crate::order::Order;
 
+/// The beginning of the text of an entry that advances the replicated clock.
+pub(crate) const CLOCK_READS: &str = "the replicated clock reads";
+
 /// Outcome of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -85,6 +88,13 @@ pub enum Happening {
     Ask { node: NodeId, op: u64, text: String },
     /// A client received a reply.
     Answer { node: NodeId, op: u64, text: String },
+    /// An entry that a node committed changes the state: a request's command with its reply, the time or an agreement.
+    Applied {
+        node: NodeId,
+        index: Index,
+        op: Option<u64>,
+        text: String,
+    },
     /// A node raised an alert.
     Alert { node: NodeId, text: String },
     /// Any other event.
@@ -168,6 +178,14 @@ impl Happening {
 
     pub(crate) fn ask(node: NodeId, op: OpId, text: String) -> Self {
         Self::Ask { node, op, text }
+    }
+
+    /// Returns the number and the text of a query, if the event is one.
+    pub(crate) fn query(&self) -> Option<(OpId, &str)> {
+        let Self::Ask { op, text, .. } = self else {
+            return None;
+        };
+        Some((*op, text.strip_suffix('?')?))
     }
 
     pub(crate) fn answer<R: fmt::Debug>(
@@ -258,6 +276,7 @@ impl Happening {
             | Self::Pause { node, .. }
             | Self::Ask { node, .. }
             | Self::Answer { node, .. }
+            | Self::Applied { node, .. }
             | Self::Alert { node, .. } => Some(*node),
             Self::Cut { .. } | Self::Heal { .. } => None,
             Self::Note { node, .. } => *node,
@@ -282,6 +301,7 @@ impl Happening {
             Self::Pause { .. } => "pause",
             Self::Ask { .. } => "ask",
             Self::Answer { .. } => "answer",
+            Self::Applied { .. } => "applied",
             Self::Alert { .. } => "alert",
             Self::Note { .. } => "note",
         }
@@ -507,6 +527,9 @@ impl fmt::Display for Happening {
             }
             Self::Ask { node, op, text } => write!(f, "{node}: request {op}: {text}"),
             Self::Answer { node, op, text } => write!(f, "{node}: answers request {op}: {text}"),
+            Self::Applied {
+                node, index, text, ..
+            } => write!(f, "{node}: entry {index} is applied: {text}"),
             Self::Note { node, text } => match node {
                 Some(node) => write!(f, "{node}: {text}"),
                 None => f.write_str(text),

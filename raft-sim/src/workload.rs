@@ -1,12 +1,16 @@
 //! Workloads: the requests of clients, and the state machine that executes them.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
+use raft_core::Bytes;
 use raft_core::replica::StateMachine;
 
-use crate::answers::Answers;
-use crate::machine::Machine;
+use crate::answers::{Answers, RequestOf};
+use crate::machine::{Machine, OpId};
 
 /// A request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,9 +31,13 @@ impl<C, Q> Request<C, Q> {
     }
 }
 
-/// A deterministic random number generator.
+/// A deterministic random number generator. Under a fuzzer, the bytes of its input determine the numbers.
 #[derive(Debug)]
-pub struct Draw(ChaCha8Rng);
+pub struct Draw {
+    random: ChaCha8Rng,
+    /// Bytes that come before the random numbers.
+    pub(crate) input: Bytes,
+}
 
 impl Draw {
     /// Creates a generator. The same seed and stream give the same numbers.
@@ -37,22 +45,39 @@ impl Draw {
         let mut key = [0; 32];
         key[..8].copy_from_slice(&seed.to_le_bytes());
         key[8..16].copy_from_slice(&stream.to_le_bytes());
-        Self(ChaCha8Rng::from_seed(key))
+        Self {
+            random: ChaCha8Rng::from_seed(key),
+            input: Bytes::new(),
+        }
+    }
+
+    /// Returns a number that may exceed `max`. It uses as few bytes of the input as can express `max`.
+    fn covering(&mut self, max: u64) -> u64 {
+        if self.input.is_empty() {
+            return self.random.next_u64();
+        }
+        let count = (u64::BITS - max.leading_zeros()).div_ceil(8) as usize;
+        let bytes = self.input.split_to(count.min(self.input.len()));
+        let digits = bytes.iter().rev();
+        digits.fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
 
     /// Returns a random number.
     pub fn number(&mut self) -> u64 {
-        self.0.next_u64()
+        self.covering(u64::MAX)
     }
 
     /// Returns a number below `bound`; 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        self.0.next_u64() % bound.max(1)
+        self.covering(bound.saturating_sub(1)) % bound.max(1)
     }
 
     /// Returns a number from `low` to `high`, both included.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
-        low + self.below(high - low + 1)
+        match (high - low).checked_add(1) {
+            Some(count) => low + self.below(count),
+            None => self.number(),
+        }
     }
 
     /// Returns true with a probability of `percent` in 100.
@@ -80,7 +105,7 @@ pub trait Workload {
     /// The replicated state machine.
     type Machine: Machine + 'static;
 
-    /// Creates the machine in its initial state. Called at every start of a node.
+    /// Creates the machine in its initial state. Called at every start of a node, and for the machines of the checker.
     fn machine(&self) -> Self::Machine;
 
     /// Creates the model that replies are compared with. By default, this is the machine itself.
@@ -118,7 +143,7 @@ pub trait Workload {
         self.request(draw)
     }
 
-    /// Checks an invariant of the machine. Called after each command that it executes.
+    /// Checks an invariant of the machine. Called after each change of the state, and after restoring an image.
     ///
     /// # Errors
     ///
@@ -126,5 +151,68 @@ pub trait Workload {
     fn check(&self, machine: &Self::Machine) -> Result<(), String> {
         let _ = machine;
         Ok(())
+    }
+
+    /// Describes a state for the report of a failure, for example with `format!("{machine:?}")`. Descriptions are never
+    /// compared.
+    fn describe(&self, machine: &Self::Machine) -> Option<String> {
+        let _ = machine;
+        None
+    }
+}
+
+/// The methods of a workload that concern its machine.
+pub(crate) trait MachineHooks<S> {
+    fn fresh(&self) -> S;
+    fn invariant(&self, machine: &S) -> Result<(), String>;
+    fn description(&self, machine: &S) -> Option<String>;
+}
+
+/// Creates, checks and describes the machines of a cluster.
+pub(crate) type Hooks<S> = Arc<dyn MachineHooks<S> + Send + Sync>;
+
+impl<W: Workload> MachineHooks<W::Machine> for W {
+    fn fresh(&self) -> W::Machine {
+        self.machine()
+    }
+
+    fn invariant(&self, machine: &W::Machine) -> Result<(), String> {
+        self.check(machine)
+    }
+
+    fn description(&self, machine: &W::Machine) -> Option<String> {
+        self.describe(machine)
+    }
+}
+
+/// The workload of a cluster whose requests all come from elsewhere. It holds the function that creates a machine.
+pub(crate) struct Idle<F>(pub(crate) F);
+
+impl<S: Machine + 'static, F: Fn() -> S> Workload for Idle<F> {
+    type Machine = S;
+
+    fn machine(&self) -> S {
+        self.0()
+    }
+
+    fn request(&self, _: &mut Draw) -> RequestOf<S> {
+        unreachable!("a plan without requests draws none")
+    }
+}
+
+/// The source of the requests of a run.
+pub(crate) struct RequestSource<S: Machine + 'static> {
+    pub(crate) workload: Arc<dyn Workload<Machine = S> + Send + Sync>,
+    pub(crate) seed: u64,
+    /// The bytes of a fuzzer's input that determine each request.
+    pub(crate) inputs: Arc<BTreeMap<OpId, Bytes>>,
+}
+
+impl<S: Machine + 'static> RequestSource<S> {
+    /// Returns the request for a number, given the replies to earlier ones.
+    pub(crate) fn request(&self, op: OpId, answers: &Answers<S>) -> RequestOf<S> {
+        let mut draw = Draw::new(self.seed, op);
+        draw.input = self.inputs.get(&op).cloned().unwrap_or_default();
+        self.workload.request_after(&mut draw, answers)
     }
 }

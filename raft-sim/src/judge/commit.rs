@@ -142,44 +142,61 @@ impl<S: Machine> Judge<S> {
             let known = known.and_then(|known| known.iter().find(|(known, _)| *known == link));
             let payload = known.map(|(_, payload)| payload.clone());
             let term = link.term;
-            let deed = self.deed(EntryId { term, index }, payload);
+            let id = EntryId { term, index };
+            let (deed, change) = self.deed(id, payload);
             let result = self.requests.committed(term, deed);
             self.check(node, result);
+            if let Some(change) = change {
+                self.change(node, id, change);
+            }
             index = index.next();
         }
         let result = self.requests.advance();
         self.check(node, result);
     }
 
-    /// Returns the effect of the next committed entry on clients and state.
-    fn deed(&mut self, id: EntryId, payload: Option<Payload>) -> Deed {
+    /// Returns the effect of the next committed entry on clients and on the state.
+    fn deed(&mut self, id: EntryId, payload: Option<Payload>) -> (Deed, Option<Change>) {
         let asked = match &payload {
             Some(Payload::Command(command)) => Asked::of(command),
             Some(Payload::Noop | Payload::Configuration(_)) | None => Asked::Nothing,
         };
         let deed = self.sessions.committed(id, asked);
         match (payload, deed) {
-            (None, _) => self.state.misses(),
+            (None, _) => {
+                self.state.misses();
+                self.machines.stop();
+            }
             (Some(Payload::Configuration(configuration)), _) => {
                 self.state.configured(id.index, &configuration);
             }
             (Some(Payload::Command(request)), Deed::Executes(_)) => {
-                if let Some(command) = command_of(&request) {
-                    self.state.happens(id, Change::Command(command));
-                }
+                return (deed, command_of(&request).map(Change::Command));
             }
             (Some(Payload::Command(_)), Deed::Tells(clock)) => {
-                self.state.happens(id, Change::Time(clock));
+                return (deed, Some(Change::Time(clock)));
             }
             (Some(Payload::Command(command)), Deed::Nothing) => {
-                if let Some(versions) = Versions::of_command(&command) {
-                    self.state.happens(id, Change::Agreed(versions.commands));
-                    return Deed::Agrees(versions.commands);
+                if let Some(Versions { commands, .. }) = Versions::of_command(&command) {
+                    return (Deed::Agrees(commands), Some(Change::Agreed(commands)));
                 }
             }
             (Some(Payload::Command(_) | Payload::Noop), _) => {}
         }
-        deed
+        (deed, None)
+    }
+
+    /// Applies a committed change to the checker's own machines. Nodes and the model must give the same reply.
+    fn change(&mut self, node: NodeId, id: EntryId, change: Change) {
+        match self.machines.change(node, id, &change) {
+            Ok(Some((op, reply))) => {
+                let result = self.requests.executed(id.index, op, &reply);
+                self.check(node, result);
+            }
+            Ok(None) => {}
+            Err((invariant, text)) => self.report(None, invariant, text),
+        }
+        self.state.happens(id, change);
     }
 
     /// Replaces a leader's match index for a follower, and returns the previous one.

@@ -110,6 +110,18 @@ rules! {
 }
 
 impl Invariant {
+    /// Whether a mistake in a state machine can break it.
+    pub(crate) const fn concerns_machine(self) -> bool {
+        matches!(
+            self,
+            Self::Own
+                | Self::SnapshotsMatchLog
+                | Self::Linearizability
+                | Self::EqualLogsEqualStates
+                | Self::NothingPanics
+        )
+    }
+
     /// Whether it is a liveness property (something must happen) rather than a safety property.
     #[must_use]
     pub const fn is_liveness(self) -> bool {
@@ -132,6 +144,9 @@ impl fmt::Display for Invariant {
     }
 }
 
+/// The advice for a state machine that is not deterministic.
+pub(crate) const OUTSIDE_THE_LOG: &str = "depends on something outside the log, such as a clock, random numbers or the order of a hash map";
+
 /// A broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
@@ -141,6 +156,21 @@ pub struct Violation {
     pub node: Option<NodeId>,
     /// A description of the event, as a sentence.
     pub text: String,
+}
+
+impl Violation {
+    /// Whether its run may end differently when it is repeated.
+    pub(crate) fn is_unrepeatable(&self) -> bool {
+        self.text.contains(OUTSIDE_THE_LOG)
+    }
+
+    /// Whether another violation shows the same failure.
+    pub(crate) fn is_shown_by(&self, other: &Self) -> bool {
+        if self.is_unrepeatable() {
+            return other.is_unrepeatable();
+        }
+        self.invariant == other.invariant
+    }
 }
 
 impl fmt::Display for Violation {

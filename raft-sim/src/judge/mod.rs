@@ -11,6 +11,7 @@ mod configuration;
 mod ghost;
 mod invariant;
 mod log;
+mod machines;
 mod promises;
 mod requests;
 mod sessions;
@@ -28,14 +29,16 @@ use raft_core::{
 pub(crate) use self::chain::mix;
 use self::chain::{Chain, Link};
 use self::ghost::Ghost;
+pub(crate) use self::invariant::OUTSIDE_THE_LOG;
 pub use self::invariant::{Invariant, Violation};
+use self::machines::MachineCheck;
 pub(crate) use self::requests::Reference;
 use self::requests::{Broken, Requests};
 use self::sessions::GhostSessions;
-pub(crate) use self::snapshot::image_hash;
+use self::snapshot::ImageHasher;
 use self::state::GhostState;
 use crate::machine::{Execution, Machine, OpId, Witnessed, place};
-use crate::world::Fresh;
+use crate::workload::Hooks;
 
 /// The checker's record of a cluster.
 pub(crate) struct Judge<S: Machine> {
@@ -54,6 +57,8 @@ pub(crate) struct Judge<S: Machine> {
     requests: Requests<S>,
     /// The state that results from the committed log.
     state: GhostState<S>,
+    pub(crate) machines: MachineCheck<S>,
+    pub(crate) hasher: ImageHasher,
     /// Snapshots that nodes took, by the index of their last entry.
     snapshots: BTreeMap<Index, snapshot::Known>,
     limits: Limits,
@@ -101,7 +106,7 @@ impl<S: Machine> Judge<S> {
         members: &[Member],
         options: &Options,
         reference: Reference<S>,
-        fresh: Fresh<S>,
+        hooks: Hooks<S>,
     ) -> Self {
         let nodes = members.len();
         let largest = options.command_bytes_max.min(1 << 20) + 4_096;
@@ -117,6 +122,8 @@ impl<S: Machine> Judge<S> {
                 + 8 * nodes * (1 + options.inflight_appends_max.min(64) as usize)
                 + options.inflight_persists_max as usize,
         };
+        let machines = MachineCheck::new(hooks.clone());
+        let is_canonical = machines.original().canonical_image().is_some();
         Self {
             ghosts: members.iter().copied().map(Ghost::new).collect(),
             graves: BTreeMap::new(),
@@ -127,7 +134,9 @@ impl<S: Machine> Judge<S> {
             commits: BTreeMap::new(),
             leaders: BTreeMap::new(),
             requests: Requests::new(reference),
-            state: GhostState::new(fresh),
+            state: GhostState::new(is_canonical.then_some(hooks)),
+            machines,
+            hasher: ImageHasher { is_canonical },
             snapshots: BTreeMap::new(),
             limits,
             violation: None,
@@ -454,6 +463,9 @@ impl<S: Machine> Judge<S> {
     ) {
         if self.is_stranger(node) {
             return;
+        }
+        if let Err((invariant, text)) = self.machines.query(&query) {
+            self.report(None, invariant, text);
         }
         self.requests.queried(op, node, at, query);
         if consistency == Consistency::Lease {

@@ -14,7 +14,8 @@ use raft_core::{EntryId, Index, NodeId, Span, Term, Time};
 
 use super::invariant::Invariant;
 use super::sessions::Deed;
-use crate::machine::{Machine, OpId, Witnessed, tell_time};
+use crate::machine::{Machine, OpId, Witnessed};
+use crate::panics::naming;
 
 /// A state machine that only the checker uses.
 pub(crate) type Reference<S> = Box<
@@ -26,7 +27,7 @@ pub(crate) type Reference<S> = Box<
 >;
 
 /// A broken invariant with its description, before the node is known.
-pub(super) type Broken = (Invariant, String);
+pub(crate) type Broken = (Invariant, String);
 
 #[derive(Debug)]
 enum Call<C, Q> {
@@ -510,7 +511,7 @@ impl<S: Machine> Requests<S> {
                 if at == self.commanded && expected != reply {
                     let text = format!(
                         "read {op} ({query:?}) is answered from entry {at} with {reply:?}; after \
-                         that entry the answer is {expected:?}"
+                         that entry the model answers {expected:?}"
                     );
                     return Err((Invariant::Linearizability, text));
                 }
@@ -531,9 +532,8 @@ impl<S: Machine> Requests<S> {
             let id = EntryId { term, index };
             self.reference.version_agreed(id, version);
         }
-        if let Some(clock) = clock
-            && tell_time(&mut *self.reference, EntryId { term, index }, clock)
-        {
+        if let Some(clock) = clock {
+            self.reference.elapsed(EntryId { term, index }, clock);
             self.commanded = index;
         }
         let Some(op) = op else {
@@ -550,7 +550,16 @@ impl<S: Machine> Requests<S> {
         };
         let id = EntryId { term, index };
         self.commanded = index;
-        let reply = self.reference.apply(Applied { id, command });
+        let name = || format!("`apply` of the model at entry {index}");
+        let reply = naming(name, || self.reference.apply(Applied { id, command }));
+        let known = self.fact_mut(index).and_then(|fact| fact.reply.as_ref());
+        if let Some(known) = known.filter(|known| **known != reply) {
+            let text = format!(
+                "the machine and its model diverge at entry {index}: the machine replies {known:?}, and the model \
+                 {reply:?}. The model gets each command as the client made it, and the machine after `encode` and `decode`"
+            );
+            return Err((Invariant::EqualLogsEqualStates, text));
+        }
         self.executed(index, op, &reply)
     }
 

@@ -7,7 +7,7 @@ use super::chain::{Chain, mix_bytes};
 use super::ghost::Configured;
 use super::invariant::Invariant;
 use super::{Judge, keep_latest};
-use crate::machine::Machine;
+use crate::machine::{Machine, WatchedImage, image_bytes};
 
 /// A snapshot that some node took.
 #[derive(Clone, Debug)]
@@ -22,12 +22,26 @@ pub(super) struct Known {
 /// The most snapshots that are remembered. Older ones are not in use any more.
 const KNOWN_MAX: usize = 256;
 
-/// Returns the hash of an image's content.
-pub(crate) fn image_hash<I: Image>(image: &I) -> u64 {
-    let mut bytes = Vec::new();
-    let written = image.write(&mut bytes);
-    written.unwrap_or_else(|_| unreachable!("writing to memory cannot fail"));
-    mix_bytes(0, &bytes)
+/// Hashes what must be equal in the images of equal states. The bytes of the user's image count only if it is canonical.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ImageHasher {
+    pub(super) is_canonical: bool,
+}
+
+impl ImageHasher {
+    /// Returns the hash of a state machine's image.
+    pub(crate) fn machine<I: Image>(self, image: &WatchedImage<I>) -> u64 {
+        self.hash(image, &image.image)
+    }
+
+    /// Returns the hash of an image that ends with the user's.
+    fn hash(self, whole: &impl Image, own: &impl Image) -> u64 {
+        let mut bytes = image_bytes(whole);
+        if !self.is_canonical {
+            bytes.truncate(bytes.len().saturating_sub(image_bytes(own).len()));
+        }
+        mix_bytes(0, &bytes)
+    }
 }
 
 impl<S: Machine> Judge<S> {
@@ -36,18 +50,20 @@ impl<S: Machine> Judge<S> {
         &mut self,
         node: NodeId,
         meta: &SnapshotMeta,
-        image: &ReplicaImage<I>,
+        image: &ReplicaImage<WatchedImage<I>>,
     ) {
         if self.is_stranger(node) {
             return;
         }
         self.checks += 1;
+        self.machines.checks_images = true;
         self.check_place(node, meta);
         self.check_configured(node, meta);
         if self.damaged == Some(node) {
             return;
         }
-        let (contents, machine) = (image_hash(image), image_hash(image.machine()));
+        let contents = self.hasher.hash(image, &image.machine().image);
+        let machine = self.hasher.machine(image.machine());
         if let Some(state) = self.state.hash_at(meta.id.index)
             && state != machine
         {
@@ -128,7 +144,13 @@ impl<S: Machine> Judge<S> {
 
     /// Checks a node's state machine after it was restored from a snapshot. `read` is the hash of the image that was
     /// read.
-    pub(crate) fn restored<I: Image>(&mut self, node: NodeId, id: EntryId, read: u64, now: &I) {
+    pub(crate) fn restored<I: Image>(
+        &mut self,
+        node: NodeId,
+        id: EntryId,
+        read: u64,
+        now: &WatchedImage<I>,
+    ) {
         if self.is_stranger(node) {
             return;
         }
@@ -136,7 +158,7 @@ impl<S: Machine> Judge<S> {
         let known = self.snapshots.get(&id.index).map(|known| known.machine);
         let state = self.state.hash_at(id.index);
         let differs = |known: Option<u64>| known.is_some_and(|known| known != read);
-        if differs(known) || differs(state) || image_hash(now) != read {
+        if differs(known) || differs(state) || self.hasher.machine(now) != read {
             let text = format!(
                 "the state that it restores up to entry {} differs from the snapshot that was taken, or from the state \
                  that results from the committed log",
@@ -180,104 +202,5 @@ impl<S: Machine> Judge<S> {
         let before = core::mem::replace(&mut ghost.configurations, installed);
         ghost.replaced.get_or_insert(before);
         true
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use raft_core::replica::{Applied, Serde, StateMachine};
-    use raft_core::{NodeId, Options};
-
-    use crate::order::Order;
-    use crate::registers::Registers;
-    use crate::world::{Cluster, Network};
-
-    /// A machine whose snapshots omit a part of its state.
-    #[derive(Default)]
-    struct Forgetful {
-        sum: u64,
-        count: u64,
-    }
-
-    impl StateMachine for Forgetful {
-        type Command = Serde<()>;
-        type Query = ();
-        type Reply = u64;
-
-        fn apply(&mut self, _: Applied<Serde<()>>) -> u64 {
-            self.count += 1;
-            self.sum += self.count;
-            self.sum
-        }
-
-        fn query(&self, (): &()) -> u64 {
-            self.sum
-        }
-
-        type Image = Serde<u64>;
-
-        fn image(&self) -> Serde<u64> {
-            Serde(self.sum)
-        }
-
-        fn restore(&mut self, image: Serde<u64>) {
-            *self = Self {
-                sum: image.0,
-                count: 0,
-            };
-        }
-    }
-
-    /// The node is alone, so there is no other snapshot to compare with, and none is restored. The committed log
-    /// shows the error.
-    #[test]
-    #[should_panic(expected = "I14: node 1: its snapshot up to entry")]
-    fn a_wrong_snapshot_is_detected_on_a_single_node() {
-        let options = Options {
-            snapshot_log_bytes: 200,
-            ..Options::default()
-        };
-        let mut cluster: Cluster<Forgetful> = Cluster::with_options(1, Network::default(), options);
-        let alone = cluster.elect();
-        for _ in 0..100 {
-            let request = cluster.propose(alone, Serde(()));
-            cluster.run_until(|cluster| cluster.reply(request).is_some());
-        }
-    }
-
-    /// A restarted node without a snapshot applies its log again from the beginning. Meanwhile it takes a snapshot
-    /// for a new node at its applied index, which is far below the entries that are durable everywhere.
-    #[test]
-    fn a_snapshot_taken_during_log_replay_is_recognized() {
-        let options = Options {
-            // Entries are read back one at a time.
-            apply_bytes_max: 1,
-            tail_bytes_max: 0,
-            ..Options::default()
-        };
-        let mut cluster: Cluster<Registers> = Cluster::with_options(2, Network::default(), options);
-        let alone = cluster.elect();
-        let newcomer = NodeId(3 - alone.0);
-        let write = |cluster: &mut Cluster<Registers>| {
-            let request = cluster.propose(alone, "a+=1".parse().unwrap());
-            cluster.run_until(|cluster| cluster.reply(request).is_some());
-        };
-        write(&mut cluster);
-        let left = cluster.order(alone, Order::Solo);
-        cluster.run_until(|cluster| cluster.ordered(left).is_some());
-        for _ in 0..3_000 {
-            write(&mut cluster);
-        }
-        cluster.order(newcomer, Order::Reset);
-        cluster.run_until(|cluster| !cluster.is_running(newcomer));
-        cluster.start(newcomer).unwrap();
-        cluster.kill(alone);
-        cluster.start(alone).unwrap();
-        cluster.elect();
-        // Membership changes are refused until the new leader has committed an entry.
-        cluster.run_until(|cluster| cluster.commit_index() == cluster.status(alone).last.index);
-        let added = cluster.order(alone, Order::Add { node: newcomer });
-        cluster.run_until(|cluster| cluster.ordered(added).is_some());
-        assert!(cluster.ordered(added).unwrap().is_ok());
     }
 }

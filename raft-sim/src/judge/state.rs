@@ -8,9 +8,9 @@ use std::sync::Arc;
 use raft_core::replica::{Applied, Command, StateMachine};
 use raft_core::{Bytes, Configuration, EntryId, Index, Span};
 
-use super::snapshot::image_hash;
+use super::snapshot::ImageHasher;
 use crate::machine::{Machine, Tagged, Watched};
-use crate::world::Fresh;
+use crate::workload::Hooks;
 
 /// A change of the state machine.
 #[derive(Debug)]
@@ -25,7 +25,8 @@ pub(super) enum Change {
 
 /// The checker's own state machine.
 pub(super) struct GhostState<S: Machine> {
-    fresh: Fresh<S>,
+    /// `None` if the images are not canonical: no states are computed then, because they cannot be compared.
+    hooks: Option<Hooks<S>>,
     /// Changes after the earliest state.
     changes: VecDeque<(EntryId, Change)>,
     /// States by index. Later states are computed from them.
@@ -42,9 +43,9 @@ pub(super) struct GhostState<S: Machine> {
 const STATES_KEPT: usize = 4;
 
 impl<S: Machine> GhostState<S> {
-    pub(super) const fn new(fresh: Fresh<S>) -> Self {
+    pub(super) const fn new(hooks: Option<Hooks<S>>) -> Self {
         Self {
-            fresh,
+            hooks,
             changes: VecDeque::new(),
             states: BTreeMap::new(),
             configurations: VecDeque::new(),
@@ -96,7 +97,7 @@ impl<S: Machine> GhostState<S> {
         if self.has_gap || !self.make(index) {
             return None;
         }
-        let hash = image_hash(&self.states.get(&index)?.image());
+        let hash = ImageHasher { is_canonical: true }.machine(&self.states.get(&index)?.image());
         // Keep the earliest state, because all others are computed from it.
         while self.states.len() > STATES_KEPT
             && let Some(second) = self.states.keys().nth(1).copied()
@@ -106,9 +107,12 @@ impl<S: Machine> GhostState<S> {
         Some(hash)
     }
 
-    /// Computes the state at an index. Returns false if all remembered states are later.
+    /// Computes the state at an index. Returns false if states are not computed, or all remembered ones are later.
     fn make(&mut self, index: Index) -> bool {
-        let mut state = Watched::new((self.fresh)());
+        let Some(hooks) = &self.hooks else {
+            return false;
+        };
+        let mut state = Watched::new(hooks.fresh());
         let mut from = Index(0);
         if !self.states.is_empty() {
             let Some((at, before)) = self.states.range(..=index).next_back() else {
@@ -180,22 +184,21 @@ impl<S: Machine> GhostState<S> {
 mod tests {
     use std::sync::Arc;
 
-    use raft_core::replica::StateMachine;
+    use raft_core::replica::{Command, StateMachine};
     use raft_core::{Bytes, EntryId, Index, Term};
 
-    use super::{Change, GhostState};
-    use crate::judge::image_hash;
-    use crate::machine::{Watched, tag};
-    use crate::registers::{RegisterCommand, Registers};
+    use super::{Change, GhostState, ImageHasher};
+    use crate::machine::{Tagged, Watched};
+    use crate::registers::{RegisterCommand, RegisterWorkload, Registers};
 
     fn command(op: u64) -> Bytes {
         let command: RegisterCommand = "a+=1".parse().unwrap();
-        tag(op, &command)
+        Tagged::new(op, command).encode()
     }
 
     /// Returns a state after ten commands that each change it.
     fn ghost() -> GhostState<Registers> {
-        let mut ghost = GhostState::new(Arc::new(Registers::default));
+        let mut ghost = GhostState::new(Some(Arc::new(RegisterWorkload)));
         for index in 1..=10 {
             let id = EntryId {
                 term: Term(1),
@@ -210,10 +213,9 @@ mod tests {
     fn state_hashes_do_not_depend_on_the_query_order() {
         let mut in_order = ghost();
         let hashes: Vec<_> = (0..=10).map(|i| in_order.hash_at(Index(i))).collect();
-        assert_eq!(
-            hashes[0],
-            Some(image_hash(&Watched::new(Registers::default()).image()))
-        );
+        let empty = Watched::new(Registers::default()).image();
+        let hasher = ImageHasher { is_canonical: true };
+        assert_eq!(hashes[0], Some(hasher.machine(&empty)));
         for pair in hashes.windows(2) {
             assert_ne!(pair[0], pair[1]);
         }

@@ -7,7 +7,7 @@ use raft_core::{NodeId, Span, Time};
 
 use super::agenda::Act;
 use super::run::Run;
-use crate::workload::Workload;
+use crate::machine::Machine;
 
 /// The number of requests to each of the two nodes.
 const REQUESTS: u64 = 4;
@@ -21,7 +21,7 @@ pub(super) struct Aim {
     leader: Option<NodeId>,
 }
 
-impl<W: Workload> Run<'_, W> {
+impl<S: Machine + 'static> Run<S> {
     /// After a change of leadership, sends requests to both leaders while older messages are in transit and the new
     /// leader's disk is slow.
     pub(super) fn aim(&mut self) {

@@ -185,7 +185,7 @@ impl fmt::Display for Fault {
 }
 
 /// A function that draws a fault of one kind, for a number of nodes.
-pub(super) type DrawKind = fn(&mut Draw, u64) -> FaultKind;
+pub(crate) type DrawKind = fn(&mut Draw, u64) -> FaultKind;
 
 /// The lowest and highest rate of a clock, in parts per million.
 const CLOCK_RATES: (u64, u64) = (900_000, 1_100_000);
@@ -193,7 +193,7 @@ const CLOCK_RATES: (u64, u64) = (900_000, 1_100_000);
 /// The largest difference between two clock rates, relative to the slower one, in thousandths and rounded up.
 pub(super) const CLOCK_DRIFT_PER_MILLE: u32 = 223;
 
-const TOLERATED: [DrawKind; 12] = [
+pub(crate) const TOLERATED: [DrawKind; 12] = [
     |_, _| FaultKind::Crash { actions: None },
     |draw, _| FaultKind::Crash {
         actions: Some(few(draw)),

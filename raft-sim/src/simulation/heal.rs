@@ -2,6 +2,7 @@
 //!
 //! Invariant: the limits depend on the options and on the length of the longest log, never on measured time.
 
+use raft_core::replica::Command as _;
 use raft_core::{Member, NodeId, Span, Term, Time};
 
 use super::agenda::Act;
@@ -9,9 +10,9 @@ use super::fault::FaultKind;
 use super::run::Run;
 use crate::answers::RequestOf;
 use crate::judge::Invariant;
-use crate::machine::place;
+use crate::machine::{Machine, place};
 use crate::trace::Happening;
-use crate::workload::{Request, Workload};
+use crate::workload::Request;
 use crate::world::TRUE_RATE;
 
 /// The number of election timeouts that a healed cluster has to elect a leader and commit.
@@ -20,8 +21,15 @@ const ELECTION_TIMEOUTS: u64 = 30;
 /// The longest duration of a call of a state machine in a healed cluster.
 const QUICK_CALLS: Span = Span(100_000);
 
-/// The maximum size of three snapshots of a simulated state machine.
+/// The maximum size of three snapshots, if the image of the state machine has at most `SMALL_IMAGE_BYTES`.
 const SNAPSHOT_BYTES: u64 = 3_000;
+const SMALL_IMAGE_BYTES: u64 = 300;
+
+/// More than replicas and the simulator add to a command.
+const COMMAND_OVERHEAD_BYTES: u64 = 100;
+
+/// The number of requests among which a run looks for one of some kind.
+const REQUESTS_SEARCHED: u64 = 1_000;
 
 /// The fault that disconnects a node.
 pub(super) const AWAY: FaultKind = FaultKind::Isolate {
@@ -38,7 +46,7 @@ pub(super) struct Electorate {
     pub(super) others: Vec<NodeId>,
 }
 
-impl<W: Workload> Run<'_, W> {
+impl<S: Machine + 'static> Run<S> {
     /// Heals a majority, keeps all other faults, and checks that the majority elects a leader and commits.
     pub(super) fn heal_core(&mut self) {
         self.check_outcomes();
@@ -138,8 +146,12 @@ impl<W: Workload> Run<'_, W> {
             && !self.is_stranger(member.node)
     }
 
-    /// Whether a new proposal to these nodes commits. It is repeated while it is refused.
+    /// Whether a new proposal to these nodes commits. It is repeated while it is refused. A workload without a
+    /// command that the nodes accept has nothing to commit.
     pub(super) fn commits_something(&mut self, nodes: &[NodeId]) -> bool {
+        if self.find_request(Self::is_acceptable).is_none() {
+            return true;
+        }
         let end = self.cluster.now() + self.patience();
         let written = self.cluster.world.judge.written_by_clients();
         let mut next = self.cluster.now();
@@ -157,18 +169,24 @@ impl<W: Workload> Run<'_, W> {
         })
     }
 
-    /// Returns the next request number that stands for a command.
-    pub(super) fn next_command(&mut self) -> u64 {
-        self.next_request(|request| matches!(request, Request::Command(_)))
+    /// Whether a request is a command within the size limit of this run.
+    fn is_acceptable(&self, request: &RequestOf<S>) -> bool {
+        let limit = self.plan.options.command_bytes_max - COMMAND_OVERHEAD_BYTES;
+        matches!(request, Request::Command(command) if command.encode().len() as u64 <= limit)
     }
 
-    pub(super) fn next_request(&mut self, fits: impl Fn(&RequestOf<W::Machine>) -> bool) -> u64 {
-        for _ in 0..1_000 {
-            self.last_op += 1;
-            if fits(&self.request(self.last_op)) {
-                break;
-            }
-        }
+    fn find_request(&self, fits: impl Fn(&Self, &RequestOf<S>) -> bool) -> Option<u64> {
+        let mut ops = self.last_op + 1..=self.last_op + REQUESTS_SEARCHED;
+        ops.find(|op| fits(self, &self.request(*op)))
+    }
+
+    /// Returns the next request number that stands for a command.
+    pub(super) fn next_command(&mut self) -> u64 {
+        self.next_request(Self::is_acceptable)
+    }
+
+    pub(super) fn next_request(&mut self, fits: impl Fn(&Self, &RequestOf<S>) -> bool) -> u64 {
+        self.last_op = self.find_request(fits).unwrap_or(self.last_op + 1);
         self.last_op
     }
 
@@ -182,7 +200,16 @@ impl<W: Workload> Run<'_, W> {
         // With the smallest windows, each entry takes a round trip and two syncs.
         let network = &self.plan.network;
         let each = 2 * (network.delay_max + network.sync_max + network.batch_max + 1_000_000);
-        Span(ELECTION_TIMEOUTS * self.longest_timeout().0 + entries * each + self.transfers().0)
+        // So does each chunk of a large snapshot.
+        let chunks = self.large_snapshot_bytes() / self.plan.options.snapshot_chunk_bytes;
+        let elections = ELECTION_TIMEOUTS * self.longest_timeout().0;
+        Span(elections + (entries + chunks) * each + self.transfers().0)
+    }
+
+    /// Returns the bytes by which three snapshots may exceed `SNAPSHOT_BYTES`.
+    fn large_snapshot_bytes(&self) -> u64 {
+        let image = self.cluster.world.judge.machines.image_bytes_max;
+        3 * image.saturating_sub(SMALL_IMAGE_BYTES)
     }
 
     /// Returns the time that some snapshot transfers take, one after another.
@@ -190,7 +217,7 @@ impl<W: Workload> Run<'_, W> {
         let election = self.plan.options.election_timeout.0;
         match self.plan.options.snapshot_bytes_per_timeout {
             0 => Span(0),
-            bytes => Span(SNAPSHOT_BYTES * election / bytes),
+            bytes => Span((SNAPSHOT_BYTES + self.large_snapshot_bytes()) * election / bytes),
         }
     }
 

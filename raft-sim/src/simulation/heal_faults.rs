@@ -3,7 +3,7 @@
 //!
 //! Invariant: the checker excuses what a disk breaks by going back, so these checks state what must hold all the same.
 
-use raft_core::replica::{Replica, StateMachine};
+use raft_core::replica::Replica;
 use raft_core::{NodeId, Span};
 
 use super::heal::AWAY;
@@ -11,16 +11,16 @@ use super::plan::PATTERNS;
 use super::profile::Profile;
 use super::run::Run;
 use crate::judge::Invariant;
-use crate::machine::place;
+use crate::machine::{Machine, place};
 use crate::order::Order;
-use crate::workload::{Draw, Request, Workload};
+use crate::workload::{Draw, Request};
 use crate::world::MemoryDisk;
 
 /// The longest election timeouts for which the preferred node's disk is slow, and the terms that this may cost.
 const SLOW_TIMEOUTS: u64 = 80;
 const SLOW_TERMS: u64 = 16;
 
-impl<W: Workload> Run<'_, W> {
+impl<S: Machine + 'static> Run<S> {
     /// Reports a violation that no fault excuses.
     pub(super) fn insist(&mut self, invariant: Invariant, text: &str) {
         self.cluster.world.judge.insist();
@@ -152,8 +152,8 @@ impl<W: Workload> Run<'_, W> {
         else {
             return;
         };
-        let (plan, has_spare) = (self.plan, !others.is_empty());
-        let priority = |node: NodeId| plan.priorities[place(node)];
+        let (priorities, has_spare) = (self.plan.priorities.clone(), !others.is_empty());
+        let priority = |node: NodeId| priorities[place(node)];
         others.push(follower);
         let best = others.into_iter().map(priority).max();
         self.cluster.order(leader, Order::Transfer { to: None });
@@ -216,7 +216,7 @@ impl<W: Workload> Run<'_, W> {
         self.restart(follower, None);
         self.wait(2, |_| false);
         self.cut(&[(leader, follower)]);
-        let read = self.next_request(|request| matches!(request, Request::Query(_)));
+        let read = self.next_request(|_, request| matches!(request, Request::Query(_)));
         self.ask(follower, read);
         self.run_until(self.cluster.now() + heartbeat, |_| false);
         self.reconnect(follower);
@@ -241,7 +241,7 @@ impl<W: Workload> Run<'_, W> {
     /// (I19), and its state must reach no other node (I14).
     fn damage_state(&mut self, wrong: NodeId, node: NodeId) {
         if self.cluster.world.is_calling(wrong)
-            || self.workload.machine().canonical_image().is_none()
+            || self.source.workload.machine().canonical_image().is_none()
         {
             return;
         }

@@ -8,10 +8,11 @@ use raft_core::{ClusterId, Member, NodeId, Span};
 use super::heal::Electorate;
 use super::run::Run;
 use crate::judge::Invariant;
+use crate::machine::Machine;
 use crate::order::Order;
-use crate::workload::{Draw, Workload};
+use crate::workload::Draw;
 
-impl<W: Workload> Run<'_, W> {
+impl<S: Machine + 'static> Run<S> {
     /// Checks that membership changes and a leadership transfer complete in a healed cluster (V6).
     pub(super) fn change_something(&mut self) {
         let ordered = self.plan.has_orders();

@@ -8,8 +8,8 @@ use raft_core::{Index, NodeId, Span, Time};
 use super::heal::AWAY;
 use super::run::Run;
 use crate::judge::Invariant;
+use crate::machine::Machine;
 use crate::order::Order;
-use crate::workload::Workload;
 
 /// The number of message delays in a leadership transfer: the target receives missing entries and the request to
 /// take over, and then requests and receives votes.
@@ -19,7 +19,7 @@ const SNAPSHOTS: u64 = 3;
 /// The number of entries written during a transfer. Together they are smaller than the snapshot.
 const ENTRIES: u64 = 3;
 
-impl<W: Workload> Run<'_, W> {
+impl<S: Machine + 'static> Run<S> {
     /// Returns the leader, a follower of the smallest majority, and the followers that this majority does not need.
     pub(super) fn cast(&self) -> Option<(NodeId, NodeId, Vec<NodeId>)> {
         let electorate = self.electorate().filter(|_| !self.is_over())?;

@@ -6,9 +6,9 @@
 use raft_core::{Configuration, Index, Member, Members, NodeId};
 
 use super::run::Run;
-use crate::workload::Workload;
+use crate::machine::Machine;
 
-impl<W: Workload> Run<'_, W> {
+impl<S: Machine + 'static> Run<S> {
     /// Returns the plan's majority, extended by as many nodes as membership changes have made necessary.
     pub(super) fn majority(&self) -> Vec<NodeId> {
         let mut others = self.takers();
@@ -62,7 +62,7 @@ impl<W: Workload> Run<'_, W> {
     fn believed<'a>(
         &'a self,
         nodes: &[NodeId],
-    ) -> impl Iterator<Item = (Index, &'a Configuration)> + use<'a, W> {
+    ) -> impl Iterator<Item = (Index, &'a Configuration)> + use<'a, S> {
         let judge = &self.cluster.world.judge;
         let believed = nodes
             .iter()

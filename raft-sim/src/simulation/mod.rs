@@ -2,8 +2,9 @@
 
 mod agenda;
 mod aim;
-mod clients;
+mod extension;
 mod fault;
+mod fuzz;
 mod heal;
 mod heal_faults;
 mod heal_members;
@@ -14,23 +15,33 @@ mod plan_operator;
 mod profile;
 mod report;
 mod run;
+mod sessions;
 mod stores;
 mod strike;
 mod upgrade;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raft_core::replica::StateMachine as _;
 use raft_core::{Bytes, NodeId, Span};
 
+pub(crate) use self::fault::TOLERATED;
 pub use self::fault::{Fault, FaultKind};
 pub use self::plan::{Asked, Plan, Scope, Target};
+pub(crate) use self::plan::{READY, TURN};
 pub use self::profile::Profile;
 pub use self::report::{Report, Verdict};
-pub(crate) use self::run::{Course, Keep, request, run};
+pub(crate) use self::run::{Course, Keep, Run};
+pub(crate) use self::sessions::AGAIN;
+use crate::judge::{Invariant, OUTSIDE_THE_LOG};
+use crate::panics::quietly;
 use crate::trace::Trace;
-use crate::workload::Workload;
+use crate::workload::{RequestSource, Workload};
 use crate::world::Setup;
+
+/// How often a run that a state machine may have broken is repeated. The order of a small hash map often stays the same.
+pub(crate) const REPETITIONS: usize = 6;
 
 /// Runs of one workload, each from a seed.
 #[derive(Clone, Debug)]
@@ -38,6 +49,10 @@ pub struct Simulation<W> {
     workload: Arc<W>,
     scope: Scope,
     compare_interval: Span,
+    /// The plan of every seed, if a fuzzer's input determines it.
+    fixed: Option<Plan>,
+    /// The bytes of that input for each request.
+    inputs: Arc<BTreeMap<u64, Bytes>>,
 }
 
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
@@ -52,6 +67,8 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
                 profile: Profile::Tolerated,
             },
             compare_interval: Span(0),
+            fixed: None,
+            inputs: Arc::default(),
         }
     }
 
@@ -103,33 +120,43 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Returns the plan of a seed.
     #[must_use]
     pub fn plan(&self, seed: u64) -> Plan {
-        Plan::draw(seed, &self.scope)
+        let fixed = self.fixed.clone();
+        fixed.unwrap_or_else(|| Plan::draw(seed, &self.scope))
     }
 
-    pub(crate) fn workload(&self) -> &W {
-        &self.workload
+    pub(crate) fn source(&self, plan: &Plan) -> RequestSource<W::Machine> {
+        RequestSource {
+            workload: self.workload.clone(),
+            seed: plan.seed,
+            inputs: self.inputs.clone(),
+        }
+    }
+
+    /// Returns a run that has not begun.
+    pub(crate) fn prepare(&self, plan: &Plan, keep: Keep) -> Run<W::Machine> {
+        Run::new(self.source(plan), self.setup(plan), plan.clone(), keep)
     }
 
     pub(crate) fn course(&self, plan: &Plan, keep: Keep) -> Course {
-        run(&*self.workload, self.setup(plan), plan, keep)
+        self.prepare(plan, keep).complete()
     }
 
     pub(crate) fn setup(&self, plan: &Plan) -> Setup<W::Machine> {
-        let workload = self.workload.clone();
-        let latest = workload.machine().commands_version().max(1);
+        let latest = self.workload.machine().commands_version().max(1);
         Setup {
             nodes: plan.nodes,
             spares: plan.spares,
             options: plan.options,
             priorities: plan.priorities.clone(),
             wal_options: plan.wal_options,
-            fresh: Arc::new(move || workload.machine()),
+            hooks: self.workload.clone(),
             keeps_state: plan.keeps_state(),
             slow_calls: plan.slow_calls(),
             compare_interval: self.compare_interval,
             program: plan.has_upgrades().then_some(latest - 1),
             disk_traits: plan.disk_traits(),
             reference: self.workload.model(),
+            checks_images: true,
         }
     }
 
@@ -140,19 +167,34 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     }
 
     /// Executes the run of a seed.
+    ///
+    /// If the state machine may have caused a violation, the run is repeated. The violation says so if the results differ.
     #[must_use]
     pub fn run(&self, seed: u64) -> Report {
-        self.course(&self.plan(seed), Keep::default()).report
+        let plan = self.plan(seed);
+        let mut report = self.run_plan(&plan);
+        let ending = |report: &Report| {
+            let invariant = report.violation.as_ref().map(|it| it.invariant);
+            (invariant, report.events)
+        };
+        let first = ending(&report);
+        let differs = |_| ending(&quietly(|| self.run_plan(&plan))) != first;
+        if first.0.is_some_and(Invariant::concerns_machine)
+            && let Some(violation) = &mut report.violation
+            && !violation.is_unrepeatable()
+            && (0..REPETITIONS).any(differs)
+        {
+            violation.text += &format!(
+                " | but the same run has another result when repeated: the state machine or the workload {OUTSIDE_THE_LOG}"
+            );
+        }
+        report
     }
 
     /// Executes the run of a seed, and records a trace of all events.
     #[must_use]
     pub fn trace(&self, seed: u64) -> (Report, Trace) {
-        let keep = Keep {
-            trace: true,
-            ..Keep::default()
-        };
-        let course = self.course(&self.plan(seed), keep);
+        let course = self.course(&self.plan(seed), Keep::TRACE);
         (course.report, course.trace.unwrap_or_default())
     }
 
@@ -168,28 +210,5 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         };
         let course = self.course(&self.plan(seed), keep);
         (course.report, course.recordings)
-    }
-
-    /// Executes the runs of several seeds, up to the first violation.
-    ///
-    /// # Panics
-    ///
-    /// If an invariant is broken, with the seed; or if no run proved anything.
-    pub fn check(&self, seeds: std::ops::Range<u64>) {
-        let mut proved = false;
-        for seed in seeds.clone() {
-            let report = self.run(seed);
-            assert!(
-                report.verdict != Verdict::Violation || self.run(seed) == report,
-                "{report}\nThe same run has another result when repeated: the state machine or the workload depends \
-                 on something outside the log, such as a clock, random numbers or the order of a hash map."
-            );
-            report.assert_clean();
-            proved |= report.verdict == Verdict::Clean;
-        }
-        assert!(
-            proved,
-            "seeds {seeds:?} prove nothing: no run committed entries under faults"
-        );
     }
 }

@@ -98,6 +98,11 @@ pub(super) const PATTERNS: u64 = u64::MAX - 17;
 pub(super) const IDLE: u64 = u64::MAX - 18;
 pub(super) const IMAGES: u64 = u64::MAX - 19;
 
+/// The time by which the cluster of a plain plan has a leader, and has agreed on the version of its commands.
+pub(crate) const READY: Time = Time(1_100 * MILLI);
+/// The time in which that cluster answers a request.
+pub(crate) const TURN: Span = Span(5 * MILLI);
+
 pub(super) const MILLI: u64 = 1_000_000;
 pub(super) const SECOND: u64 = 1_000 * MILLI;
 
@@ -179,6 +184,21 @@ impl Plan {
         if plan.faults.iter().any(|f| f.kind == FaultKind::Clone) {
             plan.spares = plan.spares.max(1);
         }
+        plan
+    }
+
+    /// Returns a plan without faults and requests, on a reliable network, with frequent snapshots.
+    pub(crate) fn plain(seed: u64, nodes: u64) -> Self {
+        let scope = Scope {
+            nodes: Some(nodes),
+            time: Span(0),
+            // Runs of this profile end with their plan, and add no requests of their own.
+            profile: Profile::Reference,
+        };
+        let mut plan = Self::draw(seed, &scope);
+        plan.network = Network::default();
+        plan.options.snapshot_log_bytes = 2_000;
+        plan.options.compact_keep_bytes = 500;
         plan
     }
 

@@ -83,10 +83,18 @@ impl Report {
     pub fn assert_clean(&self) {
         assert!(
             self.verdict != Verdict::Violation,
-            "{self}\n`Simulation::trace({seed})` returns all events, `Simulation::shrink({seed})` a smaller run, and \
-             `Simulation::story` shows it",
-            seed = self.seed
+            "{self}\n{}",
+            self.advice()
         );
+    }
+
+    /// Returns the way to inspect a failed run.
+    pub(crate) fn advice(&self) -> String {
+        format!(
+            "`Simulation::trace({seed})` returns all events, and `Simulation::shrink({seed})` a smaller run for \
+             `Simulation::story` and `Simulation::picture`",
+            seed = self.seed
+        )
     }
 }
 

@@ -5,22 +5,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use raft_core::replica::Command as _;
 use raft_core::wal::RecoveryError;
 use raft_core::{Alert, Bytes, HaltReason, Index, Member, NodeId, Span, Time};
 
-use crate::answers::{Answers, RequestOf};
+use crate::answers::RequestOf;
 use crate::judge::Invariant;
+use crate::machine::Machine;
 use crate::schedule::Recorder;
 use crate::trace::{Happening, Trace};
-use crate::workload::{Draw, Request, Workload};
+use crate::workload::{Draw, Request, RequestSource};
 use crate::world::{Cluster, MemoryDisk, Setup};
 
 use super::agenda::{Act, Agenda};
 use super::aim::Aim;
-use super::clients::Clients;
+use super::fault::Fault;
 use super::plan::{IMAGES, Plan, Target};
 use super::profile::Profile;
 use super::report::{Report, Verdict};
+use super::sessions::Clients;
 
 /// The time until an operator restarts a node after a disk error.
 pub(super) const OPERATOR_DELAY: Span = Span(1_000_000_000);
@@ -34,6 +37,19 @@ pub(crate) struct Keep {
     pub(crate) recording_bytes: usize,
 }
 
+impl Keep {
+    pub(crate) const TRACE: Self = Self {
+        trace: true,
+        schedule: false,
+        recording_bytes: 0,
+    };
+    pub(crate) const SCHEDULE: Self = Self {
+        trace: false,
+        schedule: true,
+        recording_bytes: 0,
+    };
+}
+
 /// The report of a run, with the requested records.
 pub(crate) struct Course {
     pub(crate) report: Report,
@@ -42,12 +58,15 @@ pub(crate) struct Course {
     pub(crate) recordings: Vec<(NodeId, Bytes)>,
     /// The requests in words, if a schedule was recorded.
     pub(crate) requests: BTreeMap<u64, String>,
+    /// The first request of each command that was sent again in a session, by the number of the repetition.
+    pub(crate) repeated: BTreeMap<u64, u64>,
 }
 
-pub(super) struct Run<'a, W: Workload> {
-    pub(super) workload: &'a W,
-    pub(super) plan: &'a Plan,
-    pub(super) cluster: Cluster<W::Machine>,
+/// A cluster that executes a plan.
+pub(crate) struct Run<S: Machine + 'static> {
+    pub(super) source: RequestSource<S>,
+    pub(super) plan: Plan,
+    pub(crate) cluster: Cluster<S>,
     pub(super) agenda: Agenda,
     /// The node of each fault that has started.
     pub(super) places: BTreeMap<usize, NodeId>,
@@ -60,7 +79,6 @@ pub(super) struct Run<'a, W: Workload> {
     /// Lost stores, which do not take part any more.
     pub(super) lost: BTreeSet<NodeId>,
     hits: BTreeMap<&'static str, u64>,
-    checked: u64,
     halts: u64,
     dooms: u64,
     /// The downtime of processes that will be killed between two actions, and the name under which the fault is
@@ -71,58 +89,63 @@ pub(super) struct Run<'a, W: Workload> {
     pub(super) clients: Clients,
 }
 
-/// Executes a plan until its end or the first violation.
-pub(crate) fn run<W: Workload>(
-    workload: &W,
-    setup: Setup<W::Machine>,
-    plan: &Plan,
-    keep: Keep,
-) -> Course {
-    let mut cluster = Cluster::stopped(setup, plan.network);
-    cluster.keeps_replies = false;
-    cluster.listens = plan.clients > 0;
-    if !plan.has_orders() {
-        cluster.world.judge.expect_no_newcomers();
+impl<S: Machine + 'static> Run<S> {
+    pub(super) fn new(source: RequestSource<S>, setup: Setup<S>, plan: Plan, keep: Keep) -> Self {
+        let mut cluster = Cluster::stopped(setup, plan.network);
+        cluster.keeps_replies = false;
+        cluster.listens = plan.clients > 0;
+        if !plan.has_orders() {
+            cluster.world.judge.expect_no_newcomers();
+        }
+        if keep.trace {
+            cluster.start_trace();
+        }
+        cluster.world.recordings.bytes_max = keep.recording_bytes;
+        if keep.schedule {
+            cluster.recorder = Some(Recorder::default());
+        }
+        Self {
+            source,
+            cluster,
+            agenda: Agenda::default(),
+            places: BTreeMap::new(),
+            images: BTreeMap::new(),
+            earlier_images: BTreeMap::new(),
+            harmed: BTreeSet::new(),
+            lost: BTreeSet::new(),
+            hits: BTreeMap::new(),
+            halts: 0,
+            dooms: 0,
+            doomed: BTreeMap::new(),
+            last_op: plan.requests.iter().map(|it| it.op).max().unwrap_or(0),
+            aim: Aim::default(),
+            clients: Clients::new(plan.seed, plan.clients),
+            plan,
+        }
     }
-    if keep.trace {
-        cluster.start_trace();
-    }
-    cluster.world.recordings.bytes_max = keep.recording_bytes;
-    if keep.schedule {
-        cluster.recorder = Some(Recorder::default());
-    }
-    let mut run = Run {
-        workload,
-        plan,
-        cluster,
-        agenda: Agenda::default(),
-        places: BTreeMap::new(),
-        images: BTreeMap::new(),
-        earlier_images: BTreeMap::new(),
-        harmed: BTreeSet::new(),
-        lost: BTreeSet::new(),
-        hits: BTreeMap::new(),
-        checked: 0,
-        halts: 0,
-        dooms: 0,
-        doomed: BTreeMap::new(),
-        last_op: plan.requests.last().map_or(0, |asked| asked.op),
-        aim: Aim::default(),
-        clients: Clients::new(plan.seed, plan.clients),
-    };
-    let result = catch_unwind(AssertUnwindSafe(|| run.all()));
-    if let Err(panic) = result {
-        let text = crate::panics::text(&*panic);
-        run.cluster
-            .world
-            .judge
-            .report(None, Invariant::NothingPanics, text);
-    }
-    run.finish()
-}
 
-impl<W: Workload> Run<'_, W> {
-    fn all(&mut self) {
+    /// Executes the plan until its end or the first violation.
+    pub(super) fn complete(mut self) -> Course {
+        self.watch(Self::all);
+        self.finish()
+    }
+
+    /// Runs `work`, and reports a panic as a violation.
+    pub(crate) fn watch(&mut self, work: impl FnOnce(&mut Self)) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| work(self))) {
+            self.cluster.world.panicked(&*panic);
+        }
+    }
+
+    /// Adds a fault that is not in the plan.
+    pub(crate) fn add_fault(&mut self, fault: Fault) {
+        let place = self.plan.faults.len();
+        self.agenda.insert(fault.at, Act::Begin(place));
+        self.plan.faults.push(fault);
+    }
+
+    /// Starts the nodes, and schedules the faults and requests.
+    pub(crate) fn launch(&mut self) {
         for node in self.cluster.nodes() {
             self.start(node);
         }
@@ -140,6 +163,10 @@ impl<W: Workload> Run<'_, W> {
                 .insert(Time(at).max(self.cluster.now()), Act::CopyDisks);
         }
         self.agree_early();
+    }
+
+    fn all(&mut self) {
+        self.launch();
         self.run_until(Time(self.plan.time.0), |_| false);
         if self.is_over() || self.plan.profile == Profile::Reference {
             return;
@@ -148,6 +175,7 @@ impl<W: Workload> Run<'_, W> {
         if self.plan.profile != Profile::Outside {
             self.heal_core();
             self.heal_all();
+            self.extend();
         } else if self.has_only_older_disks() {
             self.recover_older_disks();
         }
@@ -165,7 +193,7 @@ impl<W: Workload> Run<'_, W> {
     }
 
     /// Executes events until a time, or until a condition holds. Returns whether it holds.
-    pub(super) fn run_until(
+    pub(crate) fn run_until(
         &mut self,
         end: Time,
         mut holds: impl FnMut(&mut Self) -> bool,
@@ -195,7 +223,6 @@ impl<W: Workload> Run<'_, W> {
             }
             self.hear();
             self.aim();
-            self.check_own();
             self.check_halts();
             self.check_dooms();
             self.check_differences();
@@ -285,36 +312,19 @@ impl<W: Workload> Run<'_, W> {
         }
     }
 
-    /// Checks the user's own invariants on the node that executed a command last.
-    fn check_own(&mut self) {
-        let executed = self.cluster.world.counts.executed;
-        if executed == self.checked {
-            return;
-        }
-        self.checked = executed;
-        let node = self.cluster.world.last_executed;
-        if !self.cluster.is_running(node) || self.cluster.world.is_calling(node) {
-            return;
-        }
-        if let Err(text) = self.workload.check(self.cluster.machine(node)) {
-            let judge = &mut self.cluster.world.judge;
-            judge.report(Some(node), Invariant::Own, text);
-        }
-    }
-
     fn act(&mut self, act: Act) {
         match act {
             Act::Begin(place) => {
                 self.check_outcomes();
-                let fault = &self.plan.faults[place];
+                let fault = self.plan.faults[place].clone();
                 let end = self.cluster.now() + fault.lasts;
-                self.begin(place, fault);
+                self.begin(place, &fault);
                 self.agenda.insert(end, Act::End(place));
             }
             Act::End(place) => {
                 self.check_outcomes();
                 let node = self.places.get(&place).copied().unwrap_or(NodeId(1));
-                self.end(node, &self.plan.faults[place]);
+                self.end(node, &self.plan.faults[place].clone());
             }
             Act::Ask(place) => {
                 let asked = self.plan.requests[place];
@@ -351,19 +361,26 @@ impl<W: Workload> Run<'_, W> {
             return;
         }
         match self.request(op) {
-            Request::Command(command) => self.propose(node, op, command),
+            Request::Command(command) => {
+                self.check_readable(&command);
+                self.propose(node, op, command);
+            }
             Request::Query(query) => self.cluster.query_as(op, node, query),
         }
     }
 
+    /// Checks that a command can be decoded. Nodes would only refuse it, and the run would not test it.
+    fn check_readable(&mut self, command: &S::Command) {
+        if let Err(error) = S::Command::decode(&command.encode()) {
+            let text =
+                format!("`decode` cannot read what `encode` writes for {command:?}: {error}");
+            self.cluster.world.judge.report(None, Invariant::Own, text);
+        }
+    }
+
     /// Returns the request for a number, given the replies so far.
-    pub(super) fn request(&self, op: u64) -> RequestOf<W::Machine> {
-        request(
-            self.workload,
-            self.plan.seed,
-            op,
-            &self.cluster.world.answers,
-        )
+    pub(super) fn request(&self, op: u64) -> RequestOf<S> {
+        self.source.request(op, &self.cluster.world.answers)
     }
 
     pub(super) fn hit(&mut self, name: &'static str) {
@@ -418,7 +435,6 @@ impl<W: Workload> Run<'_, W> {
             ..
         } = self;
         let odd = cluster.odd;
-        let asked = clients.counts;
         let counted = [
             ("full-disk", cluster.world.counts.full),
             ("solo-undone", cluster.world.counts.alone.undone),
@@ -434,8 +450,8 @@ impl<W: Workload> Run<'_, W> {
             ("told-down", odd.down),
             ("slow-call", odd.slow_calls),
             ("hashed-state", cluster.world.counts.hashed),
-            ("repeated-command", asked.repeats),
-            ("ended-session", asked.ended),
+            ("repeated-command", clients.repeated.len() as u64),
+            ("ended-session", clients.ended),
         ];
         hits.extend(counted.into_iter().filter(|(_, count)| *count > 0));
         let counts = cluster.world.counts;
@@ -473,20 +489,11 @@ impl<W: Workload> Run<'_, W> {
             .map(|_| cluster.world.answers.texts());
         Course {
             report,
+            repeated: clients.repeated,
             requests: requests.unwrap_or_default(),
             trace: cluster.world.trace.take(),
             recordings: cluster.world.take_recordings(),
             recorder: cluster.recorder.take(),
         }
     }
-}
-
-/// Returns the request for a number, given the replies to earlier ones.
-pub(crate) fn request<W: Workload>(
-    workload: &W,
-    seed: u64,
-    op: u64,
-    answers: &Answers<W::Machine>,
-) -> RequestOf<W::Machine> {
-    workload.request_after(&mut Draw::new(seed, op), answers)
 }

@@ -8,12 +8,12 @@ use raft_core::NodeId;
 use super::agenda::Act;
 use super::fault::FaultKind;
 use super::run::Run;
+use crate::machine::Machine;
 use crate::order::Order;
 use crate::trace::Happening;
-use crate::workload::Workload;
 use crate::world::MemoryDisk;
 
-impl<W: Workload> Run<'_, W> {
+impl<S: Machine + 'static> Run<S> {
     pub(super) fn strike_disk(&mut self, place: usize, node: NodeId, kind: &FaultKind) -> bool {
         if let FaultKind::SlowDisk { times } = kind {
             self.cluster.set_slow_disk(node, *times);
@@ -94,7 +94,7 @@ impl<W: Workload> Run<'_, W> {
     }
 
     pub(super) fn roll_back(&mut self, place: usize) {
-        let fault = &self.plan.faults[place];
+        let fault = self.plan.faults[place].clone();
         let Some(image) = self.images.remove(&place) else {
             return;
         };

@@ -4,15 +4,15 @@
 
 use raft_core::NodeId;
 
+use crate::machine::Machine;
 use crate::order::Order;
 use crate::trace::Happening;
-use crate::workload::Workload;
 use crate::world::{Death, TRUE_RATE};
 
 use super::fault::{Fault, FaultKind};
 use super::run::Run;
 
-impl<W: Workload> Run<'_, W> {
+impl<S: Machine + 'static> Run<S> {
     pub(super) fn begin(&mut self, place: usize, fault: &Fault) {
         let node = self.node_at(fault.target);
         self.places.insert(place, node);

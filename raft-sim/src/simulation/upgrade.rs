@@ -6,15 +6,15 @@
 //!
 //! Invariant: the simulated operators know no more than real ones, so they also upgrade too late and return too late.
 
-use raft_core::replica::StateMachine as _;
 use raft_core::{NodeId, Span, Time};
 
 use super::agenda::Act;
 use super::fault::{Fault, FaultKind};
 use super::plan::{MILLI, Plan, SECOND, Target, UPGRADE};
 use super::run::{OPERATOR_DELAY, Run};
+use crate::machine::Machine;
 use crate::order::Order;
-use crate::workload::{Draw, Workload};
+use crate::workload::Draw;
 
 impl Plan {
     /// Whether the programs of the nodes change during the run: in every eleventh one.
@@ -49,10 +49,10 @@ impl Plan {
     }
 }
 
-impl<W: Workload> Run<'_, W> {
+impl<S: Machine + 'static> Run<S> {
     /// Returns the latest version of the workload's commands, which is 1 if versions are only simulated.
     fn latest_version(&self) -> u32 {
-        self.workload.machine().commands_version().max(1)
+        self.source.workload.machine().commands_version().max(1)
     }
 
     /// Returns the version that a plan means.
@@ -90,7 +90,7 @@ impl<W: Workload> Run<'_, W> {
     /// If the state machine has versions of its own, lets the members agree on the latest one that all programs know, so
     /// that its commands are accepted.
     pub(super) fn agree_early(&mut self) {
-        let own = self.workload.machine().commands_version();
+        let own = self.source.workload.machine().commands_version();
         let world = &self.cluster.world;
         let versions = world.nodes().map(|node| world.server(node).program.version);
         let known = versions.map(|version| version.unwrap_or(own)).min();

@@ -112,6 +112,9 @@ fn fields(what: &Happening) -> Value {
         Happening::Ask { node, op, text } | Happening::Answer { node, op, text } => {
             json!({ "n": node.0, "op": op, "text": text })
         }
+        Happening::Applied {
+            node, index, text, ..
+        } => json!({ "n": node.0, "index": index.0, "text": text }),
         Happening::Up { node, text }
         | Happening::Disk { node, text }
         | Happening::Clock { node, text }

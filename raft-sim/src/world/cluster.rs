@@ -44,7 +44,7 @@ pub struct Cluster<S: Machine> {
     pub(super) seats: Vec<Seat>,
     /// Messages that may arrive again much later.
     pub(super) old: Vec<Flight>,
-    pub(super) last_op: OpId,
+    pub(crate) last_op: OpId,
     pub(super) replies: BTreeMap<RequestId, Result<S::Reply, RequestError>>,
     pub(super) ordered: BTreeMap<RequestId, Result<Outcome, RequestError>>,
     pub(super) snapshots: BTreeMap<RequestId, Result<EntryId, SnapshotRefusal>>,
@@ -288,7 +288,7 @@ impl<S: Machine> Cluster<S> {
 
     /// Starts to record a trace.
     pub fn start_trace(&mut self) {
-        self.world.trace.get_or_insert_default();
+        self.world.start_trace();
     }
 
     /// Runs until a node is the leader, and returns it.

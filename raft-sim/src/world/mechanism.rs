@@ -5,6 +5,7 @@
 //!
 //! Invariant: each action of a node is checked before it has any effect.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -29,9 +30,7 @@ use crate::machine::{Machine, OpId, Tagged, Watched, place};
 use crate::order::{Order, member};
 use crate::schedule_line::Trouble;
 use crate::trace::{Happening, Trace};
-
-/// Creates the initial state machine of a starting node.
-pub(crate) type Fresh<S> = Arc<dyn Fn() -> S + Send + Sync>;
+use crate::workload::{Hooks, Idle};
 
 /// Effects of a step that its driver must handle.
 pub(crate) struct Effects<R> {
@@ -74,8 +73,6 @@ pub(crate) struct Counts {
     pub(crate) dooms: u64,
     /// Disk operations that failed because the disk was full.
     pub(crate) full: u64,
-    /// Commands that state machines executed.
-    pub(crate) executed: u64,
     /// Stores that were restored from a damaged log.
     pub(crate) salvaged: u64,
     /// States that replicas hashed for a comparison.
@@ -104,7 +101,7 @@ pub(crate) struct World<S: Machine> {
     pub(super) options: Options,
     priorities: Vec<u32>,
     pub(super) wal_options: WalOptions,
-    pub(super) fresh: Fresh<S>,
+    pub(super) hooks: Hooks<S>,
     pub(super) keeps_state: bool,
     /// Whether some commands need a version that the state machine does not declare.
     has_versions: bool,
@@ -126,8 +123,6 @@ pub(crate) struct World<S: Machine> {
     pub(crate) given_up: Option<RequestId>,
     /// Nodes that were notified of their removal.
     pub(crate) removed: BTreeSet<NodeId>,
-    /// The node whose state machine executed a command last.
-    pub(crate) last_executed: NodeId,
     pub(crate) trace: Option<Trace>,
     pub(crate) recordings: Recordings,
     pub(super) outputs: Vec<Output<Watched<S>>>,
@@ -147,7 +142,7 @@ pub(crate) struct Setup<S: Machine> {
     /// Election priorities of servers that differ from the options.
     pub(crate) priorities: Vec<u32>,
     pub(crate) wal_options: WalOptions,
-    pub(crate) fresh: Fresh<S>,
+    pub(crate) hooks: Hooks<S>,
     /// Whether state machines keep their state on their nodes' disks.
     pub(crate) keeps_state: bool,
     /// The longest duration of a call of a state machine while its node goes on. If it is zero, replicas call their state
@@ -159,6 +154,9 @@ pub(crate) struct Setup<S: Machine> {
     pub(crate) program: Option<u32>,
     pub(crate) disk_traits: DiskTraits,
     pub(crate) reference: Reference<S>,
+    /// Whether images are checked from the start. Otherwise that begins with the first snapshot, so that a machine without
+    /// proper images can be tested in a cluster that takes none.
+    pub(crate) checks_images: bool,
 }
 
 impl<S: Machine> Setup<S> {
@@ -178,8 +176,9 @@ impl<S: Machine> Setup<S> {
             program: None,
             disk_traits: DiskTraits::default(),
             wal_options: WAL_OPTIONS,
-            fresh: Arc::new(S::default),
+            hooks: Arc::new(Idle(S::default)),
             reference: Box::new(S::default()),
+            checks_images: false,
         }
     }
 
@@ -244,9 +243,10 @@ impl<S: Machine> World<S> {
             check_invariants: true,
             ..setup.options
         };
-        let own = (setup.fresh)().commands_version();
+        let own = setup.hooks.fresh().commands_version();
         let has_versions = setup.program.is_some() && own == 0;
-        let judge = Judge::new(&members, &options, setup.reference, setup.fresh.clone());
+        let mut judge = Judge::new(&members, &options, setup.reference, setup.hooks.clone());
+        judge.machines.checks_images = setup.checks_images;
         Self {
             now: Time(1),
             servers: servers.collect(),
@@ -264,7 +264,7 @@ impl<S: Machine> World<S> {
             options,
             priorities: setup.priorities,
             wal_options: setup.wal_options,
-            fresh: setup.fresh,
+            hooks: setup.hooks,
             keeps_state: setup.keeps_state,
             slow_calls: setup.slow_calls,
             compare_interval: setup.compare_interval,
@@ -283,7 +283,6 @@ impl<S: Machine> World<S> {
             },
             counts: Counts::default(),
             alerts: Vec::new(),
-            last_executed: NodeId(1),
             trace: None,
             recordings: Recordings::default(),
             outputs: Vec::new(),
@@ -318,6 +317,26 @@ impl<S: Machine> World<S> {
 
     pub(crate) fn violation(&self) -> Option<&Violation> {
         self.judge.violation()
+    }
+
+    /// Starts to record a trace.
+    pub(crate) fn start_trace(&mut self) {
+        self.trace.get_or_insert_default();
+        self.judge.machines.applied.get_or_insert_default();
+    }
+
+    /// Adds the committed changes of the state to the trace.
+    pub(crate) fn note_applied(&mut self) {
+        if let (Some(trace), Some(applied)) = (&mut self.trace, &mut self.judge.machines.applied) {
+            applied.drain(..).for_each(|it| trace.note(self.now, it));
+        }
+    }
+
+    /// Reports a caught panic as a violation.
+    pub(crate) fn panicked(&mut self, panic: &(dyn Any + Send)) {
+        self.note_applied();
+        let text = crate::panics::text(panic);
+        self.judge.report(None, Invariant::NothingPanics, text);
     }
 
     pub(crate) fn note(&mut self, what: impl FnOnce() -> Happening) {
@@ -394,13 +413,13 @@ impl<S: Machine> World<S> {
     /// Creates a node's state machine, with its saved state if it keeps one.
     fn machine(&self, restored: &Restored, disk: MemoryDisk) -> Watched<S> {
         if !self.keeps_state {
-            return Watched::new((self.fresh)());
+            return Watched::new(self.hooks.fresh());
         }
         // An operator who empties a node's store also empties that of its state machine.
         if restored.identity.cluster == ClusterId::NONE {
             MachineStore::empty(&disk);
         }
-        let machine = Watched::stored((self.fresh)(), disk);
+        let machine = Watched::stored(self.hooks.fresh(), disk);
         machine.unwrap_or_else(|error| unreachable!("a machine cannot read what it wrote: {error}"))
     }
 
@@ -493,8 +512,8 @@ impl<S: Machine> World<S> {
     pub(crate) fn propose(&mut self, at: Time, node: NodeId, op: OpId, command: S::Command) {
         let now = self.now;
         self.note(|| Happening::ask(node, op, format!("{command:?}")));
-        self.answers.proposed(op, &command);
-        let tagged = Tagged { op, command };
+        let tagged = Tagged::new(op, command);
+        self.answers.proposed(op, tagged.encoded());
         if let Some(replica) = self.given(node) {
             replica.propose(at, RequestId(op), &tagged);
             self.judge.proposed(op, node, now, tagged.command);
@@ -511,9 +530,12 @@ impl<S: Machine> World<S> {
         } else {
             Consistency::Linearizable
         };
+        if self.server(node).process.is_some() {
+            let asked = (query.clone(), consistency);
+            self.judge.queried(op, node, now, asked);
+        }
         if let Some(replica) = self.given(node) {
-            replica.query_with(at, RequestId(op), consistency, query.clone());
-            self.judge.queried(op, node, now, (query, consistency));
+            replica.query_with(at, RequestId(op), consistency, query);
         }
     }
 

@@ -27,7 +27,7 @@ pub use self::cluster::Cluster;
 pub(crate) use self::disk::DiskTraits;
 pub use self::disk::{MemoryDisk, MemoryFile};
 pub(crate) use self::machine_store::MachineStore;
-pub(crate) use self::mechanism::{Fresh, Setup, WAL_OPTIONS, World};
+pub(crate) use self::mechanism::{Setup, WAL_OPTIONS, World};
 pub use self::network::Network;
 pub use self::server::Death;
 pub(crate) use self::sessions::Heard;

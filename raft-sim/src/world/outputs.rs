@@ -102,12 +102,11 @@ impl<S: Machine> World<S> {
         if !process.replica.is_calling() {
             for execution in process.replica.machine().executions.take() {
                 judge.executed(node, &execution);
-                self.counts.executed += 1;
-                self.last_executed = node;
             }
         }
         if let Some(trace) = &mut self.trace {
             trace.observe(self.now, node, &status);
+            self.note_applied();
         }
     }
 

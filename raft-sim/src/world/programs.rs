@@ -57,7 +57,7 @@ impl<S: Machine> World<S> {
     pub(super) fn introduce(&mut self, node: NodeId, joiner: NodeId) {
         let server = self.server(joiner);
         let version = server.program.version;
-        let version = version.unwrap_or_else(|| (self.fresh)().commands_version());
+        let version = version.unwrap_or_else(|| self.hooks.fresh().commands_version());
         let member = server.member;
         if let Some(replica) = self.given(node) {
             replica.introduce(member, Versions::of_program(version));

@@ -82,8 +82,8 @@ impl<S: Machine> World<S> {
             session, sequence, ..
         } = serial;
         self.note(|| Happening::ask(node, op, format!("{command:?} as {session}:{sequence}")));
-        self.answers.proposed(op, &command);
-        let tagged = Tagged { op, command };
+        let tagged = Tagged::new(op, command);
+        self.answers.proposed(op, tagged.encoded());
         if let Some(replica) = self.given(node) {
             replica.propose_in(at, RequestId(op), serial, &tagged);
             self.judge.proposed(op, node, now, tagged.command);

@@ -12,7 +12,6 @@ use raft_core::{NodeId, Options, Time};
 
 use super::disk::MemoryDisk;
 use super::mechanism::World;
-use crate::judge::image_hash;
 use crate::machine::{Machine, Watched};
 use crate::trace::Happening;
 
@@ -65,6 +64,7 @@ impl<S: Machine> World<S> {
 
     /// Executes the next job of the snapshot lane.
     pub(crate) fn snapshot_lane(&mut self, at: Time, node: NodeId) {
+        let hasher = self.judge.hasher;
         let Some(process) = self.process_mut(node) else {
             return;
         };
@@ -77,7 +77,7 @@ impl<S: Machine> World<S> {
         let (text, is_hash) = (describe(&done), matches!(done, SnapshotDone::Hashed(_)));
         let mut restoring = None;
         if let SnapshotDone::Restored(id, Ok(image)) = &done {
-            restoring = Some((*id, image_hash(image.machine())));
+            restoring = Some((*id, hasher.machine(image.machine())));
         }
         lane.backoff.report(&mut process.replica, at, done);
         if restoring.is_some() {

@@ -8,6 +8,7 @@ mod explorer;
 mod graphs;
 mod incident;
 mod mangled;
+mod own_code;
 mod salvage;
 mod scenarios;
 mod seeds;

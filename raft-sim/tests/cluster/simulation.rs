@@ -272,8 +272,8 @@ fn a_shrunk_run_shows_the_necessary_commands() {
     let story = simulation.story(&shrunk);
     let (title, requests) = story.split_once('\n').unwrap();
     assert!(title.ends_with("four is enough"), "{story}");
-    assert!(!requests.is_empty(), "{story}");
-    let shows = |line: &str| line.ends_with(": Serde(1)");
+    assert_eq!(requests.lines().count(), 4, "{story}");
+    let shows = |line: &str| line.ends_with(": Serde(1) -> ()");
     assert!(requests.lines().all(shows), "{story}");
 }
 
@@ -342,7 +342,7 @@ fn clients_know_earlier_replies_in_a_shrunk_run() {
     let shrunk = simulation.shrink(0).unwrap();
     assert!(shrunk.violation.text.contains("ticket 3 was returned"));
     let story = simulation.story(&shrunk);
-    let asked = |command: &str| story.lines().filter(|line| line.ends_with(command)).count();
+    let asked = |command: &str| story.lines().filter(|line| line.contains(command)).count();
     assert_eq!(asked(": Serde(0)"), 3, "{story}");
     assert_eq!(asked(": Serde(3)"), 1, "{story}");
 }
@@ -426,7 +426,7 @@ fn a_trace_contains_leaders_and_requests() {
         "tracing must not change the run"
     );
     let kinds = [
-        "role", "log", "commit", "durable", "message", "ask", "answer", "up",
+        "role", "log", "commit", "durable", "message", "ask", "answer", "applied", "up",
     ];
     for kind in kinds {
         assert!(

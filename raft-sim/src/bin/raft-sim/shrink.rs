@@ -86,7 +86,7 @@ fn shrink_seed(arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
     };
     let schedule = Schedule::of(&shrunk, planted.clone());
     if shrunk.lines.is_empty() {
-        crate::print(&shrunk.story());
+        crate::print(&simulation.story(&shrunk));
     } else {
         crate::print(&format!("# {}\n{schedule}", shrunk.violation));
     }
@@ -106,7 +106,7 @@ fn shrink_seed(arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
         if shrunk.lines.is_empty() {
             return Err(Failure::Usage(format!(
                 "no schedule of single events violates {} again (a schedule cannot show missing progress \
-                 or a violation of a state machine's own invariants); use --emit-test, or view the seed",
+                 or every fault of a disk); use --emit-test, or view the seed",
                 shrunk.violation.invariant
             )));
         }

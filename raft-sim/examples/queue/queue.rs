@@ -1,27 +1,23 @@
-//! A queue with a bug that is hard to find with unit tests. The simulator finds it, and shrinks the run that shows
-//! it.
-//!
-//! `cargo run --release -p raft-sim --example queue`
+//! A queue with a bug that is hard to find with unit tests, and its clients. The fuzz target `queue` uses them, too.
 //!
 //! Each job gets a number. A snapshot contains the waiting jobs, and a restored queue continues with the number
 //! after the last of them. That is wrong if the queue was empty.
 
 use std::collections::VecDeque;
 
-use raft_core::Span;
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_sim::{Draw, Request, Simulation, Workload};
+use raft_sim::{Draw, Request, Workload};
 use serde::{Deserialize, Serialize};
 
 /// Numbers of the waiting jobs.
-#[derive(Default)]
-struct Queue {
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
     waiting: VecDeque<u64>,
     last: u64,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-enum Command {
+pub(crate) enum Command {
     Put,
     Take,
 }
@@ -60,7 +56,7 @@ impl StateMachine for Queue {
 }
 
 /// Clients that remove jobs slightly more often than they add them, so that the queue is sometimes empty.
-struct Workers;
+pub(crate) struct Workers;
 
 impl Workload for Workers {
     type Machine = Queue;
@@ -76,22 +72,8 @@ impl Workload for Workers {
             _ => Request::Query(()),
         }
     }
-}
 
-fn main() {
-    let simulation = Simulation::new(Workers).time(Span(20_000_000_000));
-    let found = (0..100).find_map(|seed| {
-        let violation = simulation.run(seed).violation?;
-        Some((seed, violation))
-    });
-    let (seed, violation) = found.expect("at least one of the runs should restore an empty queue");
-    println!("seed {seed}: {violation}\n");
-
-    let shrunk = simulation.shrink(seed).expect("the run should fail again");
-    println!(
-        "shrunk from {} events to {} steps:\n",
-        shrunk.events_before,
-        shrunk.lines.len()
-    );
-    println!("{}", shrunk.story());
+    fn describe(&self, queue: &Queue) -> Option<String> {
+        Some(format!("{queue:?}"))
+    }
 }

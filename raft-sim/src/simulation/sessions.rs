@@ -5,17 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::replica::{ClientSession, Sequence, Serial, StateMachine};
+use raft_core::replica::{ClientSession, Sequence, Serial};
 use raft_core::{NodeId, RequestId, Span};
 
 use super::agenda::Act;
 use super::run::Run;
 use crate::machine::{Machine, OpId};
-use crate::workload::{Draw, Request, Workload};
+use crate::workload::{Draw, Request};
 use crate::world::{Cluster, Heard, Repeat};
 
 /// Repeated requests are numbered from here on, above all requests of a plan.
-const AGAIN: OpId = 1 << 40;
+pub(crate) const AGAIN: OpId = 1 << 40;
 /// The random streams of clients: one for each request number.
 const CHANCE: u64 = 1 << 48;
 /// The number of attempts for a command. The client then gives it up.
@@ -30,15 +30,9 @@ pub(super) struct Clients {
     open: BTreeMap<OpId, Open>,
     /// The first request number of each sent request.
     sent: BTreeMap<OpId, OpId>,
+    /// The same for all repetitions, also after their commands were closed.
+    pub(super) repeated: BTreeMap<OpId, OpId>,
     last: OpId,
-    pub(super) counts: ClientCounts,
-}
-
-/// Numbers of session events.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct ClientCounts {
-    /// Commands that were sent again.
-    pub(super) repeats: u64,
     /// Sessions that ended although their clients still used them.
     pub(super) ended: u64,
 }
@@ -66,8 +60,9 @@ impl Clients {
             clients: vec![Client::default(); clients],
             open: BTreeMap::new(),
             sent: BTreeMap::new(),
+            repeated: BTreeMap::new(),
             last: AGAIN,
-            counts: ClientCounts::default(),
+            ended: 0,
         }
     }
 
@@ -122,8 +117,9 @@ impl Clients {
         let number = if open.sent_as.is_empty() {
             first
         } else {
-            self.counts.repeats += 1;
-            self.next()
+            let number = self.next();
+            self.repeated.insert(number, first);
+            number
         };
         let open = self.open.get_mut(&first)?;
         let client = &self.clients[open.client];
@@ -158,7 +154,7 @@ impl Clients {
         for first in of_client.map(|(first, _)| *first).collect::<Vec<_>>() {
             self.close(first);
         }
-        self.counts.ended += 1;
+        self.ended += 1;
         self.clients[client] = Client::default();
     }
 
@@ -181,11 +177,9 @@ impl Clients {
     }
 }
 
-type Command<W> = <<W as Workload>::Machine as StateMachine>::Command;
-
-impl<W: Workload> Run<'_, W> {
+impl<S: Machine + 'static> Run<S> {
     /// Proposes a command in its client's session, or without one if it has none.
-    pub(super) fn propose(&mut self, node: NodeId, op: OpId, command: Command<W>) {
+    pub(super) fn propose(&mut self, node: NodeId, op: OpId, command: S::Command) {
         let client = self.clients.client_of(op);
         if client.is_some_and(|client| self.clients.begin(op, client, &self.cluster)) {
             self.send(node, op, command);
@@ -209,7 +203,7 @@ impl<W: Workload> Run<'_, W> {
         self.cluster.register_as(number, node);
     }
 
-    fn send(&mut self, node: NodeId, first: OpId, command: Command<W>) {
+    fn send(&mut self, node: NodeId, first: OpId, command: S::Command) {
         let Some((number, repeat)) = self.clients.attempt(first) else {
             return;
         };

@@ -1,0 +1,181 @@
+//! The calls of a client to one cluster.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::rc::Rc;
+
+use raft_core::replica::{RequestError, Serial, SessionId};
+use raft_core::{NodeId, Span};
+
+use super::environment::Environment;
+use super::mishap::NODES;
+use super::site::{Answer, Message, Outcome, Site, WAY};
+use crate::machine::Machine;
+use crate::story::shortened;
+use crate::workload::Request;
+
+/// A client's access to a cluster with the nodes 1, 2 and 3. Any node accepts any request, and forwards it to the leader.
+pub struct Connection<S: Machine + 'static> {
+    environment: Environment,
+    site: Rc<RefCell<Site<S>>>,
+}
+
+/// A request that was sent. [`Connection::wait`] returns its outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket(usize);
+
+/// The reason why a call has no reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    /// The node does not run. The request has no effect.
+    #[error("the node is down")]
+    NodeDown,
+    /// No answer came in time. The request may have taken effect, or may do so later.
+    #[error("no answer in time")]
+    Timeout,
+    /// The node answered with an error. After [`RequestError::Unknown`] and [`RequestError::ReplyLost`], the command may
+    /// have taken effect.
+    #[error(transparent)]
+    Failed(RequestError),
+}
+
+impl<S: Machine + 'static> Connection<S> {
+    pub(super) const fn new(environment: Environment, site: Rc<RefCell<Site<S>>>) -> Self {
+        Self { environment, site }
+    }
+
+    /// Proposes a command at a node, and waits for the reply.
+    ///
+    /// # Errors
+    ///
+    /// If there is no reply within the timeout.
+    pub fn propose(
+        &self,
+        node: NodeId,
+        command: S::Command,
+        timeout: Span,
+    ) -> Result<S::Reply, CallError> {
+        self.wait(self.send(node, Request::Command(command)), timeout)
+    }
+
+    /// Sends a linearizable query to a node, and waits for the reply.
+    ///
+    /// # Errors
+    ///
+    /// If there is no reply within the timeout.
+    pub fn query(
+        &self,
+        node: NodeId,
+        query: S::Query,
+        timeout: Span,
+    ) -> Result<S::Reply, CallError> {
+        self.wait(self.send(node, Request::Query(query)), timeout)
+    }
+
+    /// Registers a session, for a [`ClientSession`](raft_core::replica::ClientSession).
+    ///
+    /// # Errors
+    ///
+    /// If there is no reply within the timeout.
+    pub fn register(&self, node: NodeId, timeout: Span) -> Result<SessionId, CallError> {
+        match self.outcome(self.transmit(node, Message::Register), timeout)? {
+            Answer::Session(session) => Ok(session),
+            Answer::Reply(_) => unreachable!("the state machine does not see a registration"),
+        }
+    }
+
+    /// Proposes a command of a session, and waits for the reply. Commands with the same serial take effect once.
+    ///
+    /// # Errors
+    ///
+    /// If there is no reply within the timeout.
+    pub fn propose_in(
+        &self,
+        node: NodeId,
+        serial: Serial,
+        command: S::Command,
+        timeout: Span,
+    ) -> Result<S::Reply, CallError> {
+        self.wait(
+            self.transmit(node, Message::InSession(serial, command)),
+            timeout,
+        )
+    }
+
+    /// Sends a request without waiting, so that several requests overlap.
+    pub fn send(&self, node: NodeId, request: Request<S::Command, S::Query>) -> Ticket {
+        self.transmit(node, Message::Plain(request))
+    }
+
+    /// Waits for the reply to a request of this connection. After a timeout, it can be called again.
+    ///
+    /// # Errors
+    ///
+    /// If there is no reply within the timeout.
+    pub fn wait(&self, ticket: Ticket, timeout: Span) -> Result<S::Reply, CallError> {
+        match self.outcome(ticket, timeout)? {
+            Answer::Reply(reply) => Ok(reply),
+            Answer::Session(_) => unreachable!("registrations have no public ticket"),
+        }
+    }
+
+    /// Looks at the state after all committed commands, which no real client could. Late requests may still change it:
+    /// see [`Environment::settle`]. The function must not use the connection or the environment.
+    pub fn inspect<T>(&self, inspect: impl FnOnce(&S) -> T) -> T {
+        inspect(
+            self.site
+                .borrow()
+                .run
+                .cluster
+                .world
+                .judge
+                .machines
+                .original(),
+        )
+    }
+
+    fn transmit(&self, node: NodeId, message: Message<S>) -> Ticket {
+        assert!(
+            (1..=NODES).contains(&node.0),
+            "expected a node from 1 to {NODES}, found {node}"
+        );
+        let (number, mishap) = self.environment.next_request();
+        self.site.borrow_mut().send(number, node, message, mishap);
+        Ticket(number)
+    }
+
+    fn outcome(&self, Ticket(number): Ticket, timeout: Span) -> Outcome<S::Reply> {
+        let is_own = self.site.borrow().calls.contains_key(&number);
+        assert!(is_own, "the ticket belongs to another cluster");
+        // Even the shortest wait takes time, so that a client that polls makes progress.
+        let end = self.environment.deadline(timeout.max(WAY));
+        let now = self.site.borrow_mut().run_until(end, Some(number));
+        self.environment.advance(now);
+        let mut site = self.site.borrow_mut();
+        let call = site
+            .calls
+            .get_mut(&number)
+            .expect("calls are never removed");
+        let arrived = call.outcome.clone().filter(|(at, _)| *at <= now);
+        let outcome = arrived.map_or(Err(CallError::Timeout), |(_, outcome)| outcome);
+        call.seen = Some(shortened(&match &outcome {
+            Ok(Answer::Reply(reply)) => format!("{reply:?}"),
+            Ok(Answer::Session(session)) => format!("session {session}"),
+            Err(CallError::Timeout) => "a timeout".to_string(),
+            Err(error) => format!("an error: {error}"),
+        }));
+        outcome
+    }
+}
+
+impl<S: Machine + 'static> Clone for Connection<S> {
+    fn clone(&self) -> Self {
+        Self::new(self.environment.clone(), self.site.clone())
+    }
+}
+
+impl<S: Machine + 'static> fmt::Debug for Connection<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.site.borrow().run.cluster.fmt(f)
+    }
+}

@@ -1,0 +1,225 @@
+//! The surroundings of a client: its clock, its random numbers and its clusters.
+//!
+//! Invariant: all clusters are at the client's time whenever the client runs.
+
+use std::cell::RefCell;
+use std::fmt::{self, Write as _};
+use std::panic::resume_unwind;
+use std::rc::Rc;
+
+use raft_core::{Span, Time};
+
+use super::connection::Connection;
+use super::mishap::{Cause, Mishap, NODES};
+use super::site::{AnySite, Site};
+use crate::judge::{Invariant, Violation};
+use crate::machine::Machine;
+use crate::simulation::{Asked, Keep, Plan, READY, Simulation, Target};
+use crate::workload::{Draw, Idle, Workload};
+
+/// The mean time between the requests of a workload.
+const LOAD_GAP: Span = Span::from_millis(20);
+/// The time for which a workload sends requests.
+const LOAD_TIME: Span = Span::from_millis(60_000);
+/// The time in which a healthy cluster completes the requests that it has received.
+const SETTLING: Span = Span::from_millis(10_000);
+/// The most lines of a story. The last ones are kept.
+const STORY_LINES_MAX: usize = 200;
+
+/// The simulated surroundings of a client. Clones share them.
+#[derive(Clone)]
+pub struct Environment(Rc<RefCell<State>>);
+
+struct State {
+    seed: u64,
+    now: Time,
+    time_max: Span,
+    draw: Draw,
+    /// Whether the causes are given. Otherwise they are drawn, and collected.
+    is_given: bool,
+    causes: Vec<(Time, Cause)>,
+    traces: bool,
+    /// The number of requests that the client has sent.
+    sent: usize,
+    sites: Vec<Rc<RefCell<dyn AnySite>>>,
+    notes: Vec<(Time, String)>,
+}
+
+impl Environment {
+    /// Starts a cluster of three nodes, whose state machines come from `machine`. It has a leader.
+    pub fn cluster<S: Machine + 'static>(
+        &self,
+        machine: impl Fn() -> S + Send + Sync + 'static,
+    ) -> Connection<S> {
+        self.start(Idle(machine), Span(0))
+    }
+
+    /// Starts a cluster like [`Environment::cluster`]. The workload checks its state, and for a minute sends about 50
+    /// requests a second, as other clients would.
+    pub fn cluster_with<W: Workload + Send + Sync + 'static>(
+        &self,
+        workload: W,
+    ) -> Connection<W::Machine> {
+        self.start(workload, LOAD_TIME)
+    }
+
+    /// Returns the time since the client began.
+    #[must_use]
+    pub fn now(&self) -> Time {
+        Time((self.0.borrow().now - READY).0)
+    }
+
+    /// Lets time pass.
+    pub fn sleep(&self, span: Span) {
+        self.advance(self.deadline(span));
+    }
+
+    /// Waits until late requests have arrived, faults have ended, and the clusters have completed what they received.
+    pub fn settle(&self) {
+        let sites = self.0.borrow().sites.clone();
+        let quiet = sites.iter().map(|site| site.borrow().quiet_at());
+        self.advance(quiet.fold(self.deadline(Span(0)), Time::max) + SETTLING);
+    }
+
+    /// Draws random values for the client, for example `environment.draw(|draw| draw.below(10))`.
+    pub fn draw<T>(&self, draw: impl FnOnce(&mut Draw) -> T) -> T {
+        draw(&mut self.0.borrow_mut().draw)
+    }
+
+    /// Adds a line to the story of the run.
+    pub fn note(&self, text: impl fmt::Display) {
+        let (text, state) = (text.to_string(), &mut *self.0.borrow_mut());
+        state.notes.push((state.now, text));
+    }
+
+    pub(super) fn new(seed: u64, time_max: Span, causes: Option<Vec<Cause>>, traces: bool) -> Self {
+        Self(Rc::new(RefCell::new(State {
+            seed,
+            now: READY,
+            time_max,
+            draw: Draw::new(seed, 0),
+            is_given: causes.is_some(),
+            causes: causes.into_iter().flatten().map(|it| (READY, it)).collect(),
+            traces,
+            sent: 0,
+            sites: Vec::new(),
+            notes: Vec::new(),
+        })))
+    }
+
+    fn start<W: Workload + Send + Sync + 'static>(
+        &self,
+        workload: W,
+        load: Span,
+    ) -> Connection<W::Machine> {
+        let mut state = self.0.borrow_mut();
+        let (number, now) = (state.sites.len(), state.now);
+        let mut plan = Plan::plain(state.seed ^ (number as u64) << 48, NODES);
+        let mut draw = Draw::new(plan.seed, 0);
+        for op in 1..=load.0 / LOAD_GAP.0 {
+            let at = now + Span((op - 1) * LOAD_GAP.0 + draw.below(LOAD_GAP.0));
+            let (cause, target) = (Cause::Load(number, op), Target::Leader);
+            if !state.is_given {
+                state.causes.push((at, cause));
+            } else if !state.causes.iter().any(|(_, given)| *given == cause) {
+                continue;
+            }
+            plan.requests.push(Asked { at, target, op });
+        }
+        let keep = if state.traces {
+            Keep::TRACE
+        } else {
+            Keep::default()
+        };
+        let site = Rc::new(RefCell::new(Site::new(
+            Simulation::new(workload).prepare(&plan, keep),
+        )));
+        state.sites.push(site.clone());
+        drop(state);
+        self.advance(now);
+        Connection::new(self.clone(), site)
+    }
+
+    /// Returns the number and the mishap of the client's next request.
+    pub(super) fn next_request(&self) -> (usize, Option<Mishap>) {
+        let state = &mut *self.0.borrow_mut();
+        let number = state.sent;
+        state.sent += 1;
+        if state.is_given {
+            let given = state.causes.iter().find_map(|(_, cause)| match cause {
+                Cause::Mishap(of, mishap) if *of == number => Some(mishap.clone()),
+                Cause::Mishap(..) | Cause::Load(..) => None,
+            });
+            return (number, given);
+        }
+        let mishap = Mishap::draw(state.seed, number);
+        let cause = mishap
+            .clone()
+            .map(|it| (state.now, Cause::Mishap(number, it)));
+        state.causes.extend(cause);
+        (number, mishap)
+    }
+
+    /// Returns the end of a wait, which is at most just after the client's time is up.
+    pub(super) fn deadline(&self, span: Span) -> Time {
+        let state = self.0.borrow();
+        let end = READY.0.saturating_add(state.time_max.0).saturating_add(1);
+        Time(state.now.0.saturating_add(span.0).min(end))
+    }
+
+    /// Runs all clusters until a time. Unwinds the client if one breaks an invariant, or if its time is up.
+    pub(super) fn advance(&self, end: Time) {
+        let state = &mut *self.0.borrow_mut();
+        state.now = end;
+        let broken = state
+            .sites
+            .iter()
+            .find_map(|site| site.borrow_mut().advance(end));
+        let late = (end - READY > state.time_max).then(|| Violation {
+            invariant: Invariant::OutcomesInTime,
+            node: None,
+            text: format!(
+                "the client does not return within {} simulated ms; `ClientSimulation::time` sets this limit",
+                state.time_max.0 / 1_000_000
+            ),
+        });
+        // The client may make calls while it unwinds, and a second panic would abort the process.
+        if let Some(violation) = broken.or(late).filter(|_| !std::thread::panicking()) {
+            resume_unwind(Box::new(violation));
+        }
+    }
+
+    /// Returns all that may have caused a failure so far.
+    pub(super) fn causes(&self) -> Vec<Cause> {
+        let state = self.0.borrow();
+        let past = state.causes.iter().filter(|(at, _)| *at <= state.now);
+        past.map(|(_, cause)| cause.clone()).collect()
+    }
+
+    pub(super) fn story(&self) -> String {
+        let state = self.0.borrow();
+        let mut lines = state.notes.clone();
+        for (site, number) in state.sites.iter().zip(1..) {
+            let prefix = (state.sites.len() > 1).then(|| format!("cluster {number}: "));
+            let prefix = prefix.unwrap_or_default();
+            let own = site.borrow().story().into_iter();
+            lines.extend(own.map(|(at, line)| (at, format!("{prefix}{line}"))));
+        }
+        lines.sort_by_key(|(at, _)| *at);
+        let omitted = lines.len().saturating_sub(STORY_LINES_MAX);
+        let mut story = String::new();
+        if omitted > 0 {
+            let _ = writeln!(story, "({omitted} earlier lines)");
+        }
+        for (at, line) in &lines[omitted..] {
+            let _ = writeln!(story, "{:>6} ms  {line}", (*at - READY).0 / 1_000_000);
+        }
+        story
+    }
+}
+
+impl fmt::Debug for Environment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Environment").finish_non_exhaustive()
+    }
+}

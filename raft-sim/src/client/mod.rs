@@ -1,0 +1,202 @@
+//! Your own client code in the simulation: it sends requests, waits, times out and retries, against one or several clusters.
+//!
+//! The client is an ordinary function. Its calls block, while the clusters run on simulated time. A seed determines the
+//! mishaps of its requests: a request or a reply is lost or late, or a fault strikes the cluster as the request arrives.
+//!
+//! ```
+//! use raft_core::{NodeId, Span};
+//! use raft_sim::Registers;
+//! use raft_sim::client::{ClientSimulation, Environment};
+//!
+//! fn client(environment: &Environment) -> Result<(), String> {
+//!     let cluster = environment.cluster(Registers::default);
+//!     for expected in 0..20 {
+//!         let before = loop {
+//!             // The bug: a command may have taken effect although the call failed.
+//!             match cluster.propose(NodeId(1), "a+=1".parse()?, Span::from_millis(500)) {
+//!                 Ok(before) => break before.unwrap_or(0),
+//!                 Err(_) => environment.sleep(Span::from_millis(100)),
+//!             }
+//!         };
+//!         if before != expected {
+//!             return Err(format!("{before} additions took effect, expected {expected}"));
+//!         }
+//!     }
+//!     Ok(())
+//! }
+//!
+//! // In a test, `check(0..100)` panics with the story of the first failure.
+//! let simulation = ClientSimulation::new(client);
+//! let failure = (0..20).find_map(|seed| simulation.shrink(seed)).expect("a seed finds the bug");
+//! assert_eq!(failure.violation.text, "1 additions took effect, expected 0");
+//! ```
+//!
+//! This is no general runtime: there are no threads and no futures. [`Connection::send`] lets requests overlap, and
+//! [`Environment::cluster_with`] adds other clients.
+
+mod connection;
+mod environment;
+mod mishap;
+mod site;
+
+use std::fmt;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use raft_core::Span;
+
+pub use self::connection::{CallError, Connection, Ticket};
+pub use self::environment::Environment;
+use self::mishap::Cause;
+use crate::judge::{Invariant, Violation};
+use crate::panics::{self, quietly};
+use crate::shrink::minimize;
+use crate::story::title;
+
+/// The most runs in which a failure is shrunk.
+const TRIES_MAX: u32 = 300;
+
+/// Runs of a client, each from a seed.
+#[derive(Clone, Debug)]
+pub struct ClientSimulation<F> {
+    client: F,
+    time: Span,
+}
+
+/// A failed run of a client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClientFailure {
+    /// The seed of the run.
+    pub seed: u64,
+    /// The error or the panic of the client, or the invariant that a cluster broke.
+    pub violation: Violation,
+    /// One line for each request, with what became of it, and for each fault.
+    pub story: String,
+}
+
+impl fmt::Display for ClientFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "seed {}\n{}{}",
+            self.seed,
+            title(&self.violation),
+            self.story
+        )
+    }
+}
+
+impl std::error::Error for ClientFailure {}
+
+impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
+    /// Creates runs of a client. It fails by returning an error or by a panic. Its time and its random numbers must come
+    /// from the environment, so that a run can be repeated.
+    pub const fn new(client: F) -> Self {
+        let time = Span::from_millis(600_000);
+        Self { client, time }
+    }
+
+    /// Sets the simulated time in which the client has to return. The default is ten minutes.
+    #[must_use]
+    pub const fn time(mut self, time: Span) -> Self {
+        self.time = time;
+        self
+    }
+
+    /// Executes the run of a seed.
+    ///
+    /// # Errors
+    ///
+    /// The failure, with the story of the whole run.
+    pub fn run(&self, seed: u64) -> Result<(), ClientFailure> {
+        match self.attempt(seed, None, false) {
+            Some((violation, failed)) => Err(self.tell(seed, violation, failed.causes())),
+            None => Ok(()),
+        }
+    }
+
+    /// Executes the run of a seed. If it fails, removes the mishaps and other clients' requests that the failure does not
+    /// need, and moves the remaining mishaps to the earliest requests.
+    #[must_use]
+    pub fn shrink(&self, seed: u64) -> Option<ClientFailure> {
+        let (violation, first) = self.attempt(seed, None, false)?;
+        let mut tries = 0..TRIES_MAX;
+        let mut fails = |causes: &[Cause]| {
+            tries.next()?;
+            let failed = quietly(|| self.attempt(seed, Some(causes.to_vec()), false));
+            Some(failed.is_some_and(|(found, _)| found.invariant == violation.invariant))
+        };
+        let mut causes = minimize(first.causes(), &mut fails);
+        for place in 0..causes.len() {
+            let mut earlier = mishap::earlier(&causes, place);
+            let found = earlier.find(|causes| fails(causes) == Some(true));
+            causes = found.unwrap_or(causes);
+        }
+        let causes = minimize(causes, &mut fails);
+        Some(self.tell(seed, violation, causes))
+    }
+
+    /// Executes the runs of several seeds, up to the first failure.
+    ///
+    /// # Panics
+    ///
+    /// If a run fails, with the seed and the story of the shrunk run.
+    #[track_caller]
+    pub fn check(&self, mut seeds: Range<u64>) {
+        assert!(
+            !seeds.is_empty(),
+            "expected at least one seed, found {seeds:?}"
+        );
+        if let Some(failure) = seeds.find_map(|seed| self.shrink(seed)) {
+            panic!("{failure}");
+        }
+    }
+
+    /// Runs the client with the mishaps of the seed, or with the given causes only. Returns the failure, if there is one.
+    fn attempt(
+        &self,
+        seed: u64,
+        causes: Option<Vec<Cause>>,
+        traces: bool,
+    ) -> Option<(Violation, Environment)> {
+        let environment = Environment::new(seed, self.time, causes, traces);
+        let (invariant, text) = match catch_unwind(AssertUnwindSafe(|| (self.client)(&environment)))
+        {
+            Ok(Ok(())) => return None,
+            Ok(Err(text)) => (Invariant::Own, text),
+            Err(panic) => match panic.downcast::<Violation>() {
+                Ok(violation) => return Some((*violation, environment)),
+                Err(panic) => (
+                    Invariant::NothingPanics,
+                    format!("the client {}", panics::text(&*panic)),
+                ),
+            },
+        };
+        let node = None;
+        Some((
+            Violation {
+                invariant,
+                node,
+                text,
+            },
+            environment,
+        ))
+    }
+
+    /// Repeats a failure for its story.
+    fn tell(&self, seed: u64, violation: Violation, causes: Vec<Cause>) -> ClientFailure {
+        let (violation, story) = match quietly(|| self.attempt(seed, Some(causes), true)) {
+            Some((violation, environment)) => (violation, environment.story()),
+            None => (violation, UNREPEATABLE.to_string()),
+        };
+        ClientFailure {
+            seed,
+            violation,
+            story,
+        }
+    }
+}
+
+const UNREPEATABLE: &str = "The run passes when repeated: the client or a state machine depends on something outside the \
+                            simulation, such as a clock, random numbers, the order of a hash map or an earlier run.\n";

@@ -1,0 +1,272 @@
+//! A cluster with the requests that travel between it and the client.
+//!
+//! Invariant: a request reaches its node at most once, as over a connection. Only the client repeats it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_core::replica::{Serial, SessionId};
+use raft_core::{NodeId, RequestId, Span, Time};
+
+use super::connection::CallError;
+use super::mishap::Mishap;
+use crate::answers::RequestOf;
+use crate::judge::Violation;
+use crate::machine::Machine;
+use crate::simulation::{Fault, Run, Target};
+use crate::story;
+use crate::trace::Happening;
+use crate::workload::Request;
+
+/// The time that a request or a reply travels.
+pub(super) const WAY: Span = Span(500_000);
+/// The time without a new fault after each one, so that a client that keeps trying gets through.
+const CALM: Span = Span::from_millis(2_000);
+/// The client's requests are numbered from here on, above those of a workload.
+const FIRST_OP: u64 = 1 << 41;
+
+pub(super) enum Message<S: Machine> {
+    Plain(RequestOf<S>),
+    InSession(Serial, S::Command),
+    Register,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Answer<R> {
+    Reply(R),
+    Session(SessionId),
+}
+
+pub(super) type Outcome<R> = Result<Answer<R>, CallError>;
+
+/// A request of the client, and what became of it.
+pub(super) struct Call<S: Machine> {
+    sent: Time,
+    node: NodeId,
+    text: String,
+    mishap: Option<Mishap>,
+    request: Option<RequestId>,
+    /// The outcome, with the time at which it reaches the client.
+    pub(super) outcome: Option<(Time, Outcome<S::Reply>)>,
+    /// What the client got when it last waited for the outcome.
+    pub(super) seen: Option<String>,
+}
+
+pub(super) struct Site<S: Machine + 'static> {
+    pub(super) run: Run<S>,
+    /// The client's requests, by their numbers.
+    pub(super) calls: BTreeMap<usize, Call<S>>,
+    /// Requests on their way, by the time of their arrival.
+    travelling: BTreeMap<(Time, usize), Message<S>>,
+    /// Requests that a running node has not answered yet.
+    open: BTreeSet<usize>,
+    calm_until: Time,
+}
+
+/// The part of a site that does not depend on its state machine.
+pub(super) trait AnySite {
+    /// Runs until a time. Returns the violation, if there is one.
+    fn advance(&mut self, end: Time) -> Option<Violation>;
+    /// Returns the time by which all requests have arrived and all faults have ended.
+    fn quiet_at(&self) -> Time;
+    fn story(&self) -> Vec<(Time, String)>;
+}
+
+impl<S: Machine + 'static> Site<S> {
+    pub(super) fn new(mut run: Run<S>) -> Self {
+        run.cluster.keeps_replies = true;
+        run.cluster.last_op = FIRST_OP;
+        run.watch(Run::launch);
+        Self {
+            run,
+            calls: BTreeMap::new(),
+            travelling: BTreeMap::new(),
+            open: BTreeSet::new(),
+            calm_until: Time(0),
+        }
+    }
+
+    pub(super) fn send(
+        &mut self,
+        number: usize,
+        node: NodeId,
+        message: Message<S>,
+        mut mishap: Option<Mishap>,
+    ) {
+        let sent = self.run.cluster.now();
+        let text = match &message {
+            Message::Plain(Request::Command(command)) => format!("{command:?}"),
+            Message::Plain(Request::Query(query)) => format!("the query {query:?}"),
+            Message::InSession(serial, command) => {
+                format!("{command:?} as {}:{}", serial.session, serial.sequence)
+            }
+            Message::Register => "a request for a session".to_string(),
+        };
+        let mut arrival = sent + WAY;
+        mishap.take_if(|mishap| matches!(mishap, Mishap::Fault { .. }) && sent < self.calm_until);
+        if let Some(Mishap::LateRequest(by)) = mishap {
+            arrival = arrival + by;
+        } else if let Some(Mishap::Fault {
+            kind,
+            at_leader,
+            after,
+            lasts,
+        }) = mishap.clone()
+        {
+            let at = arrival + after;
+            let target = if at_leader {
+                Target::Leader
+            } else {
+                Target::Node(node)
+            };
+            self.run.add_fault(Fault {
+                at,
+                target,
+                kind,
+                lasts,
+            });
+            self.calm_until = at + lasts + CALM;
+        }
+        if mishap != Some(Mishap::LostRequest) {
+            self.travelling.insert((arrival, number), message);
+        }
+        let call = Call {
+            sent,
+            node,
+            text,
+            mishap,
+            request: None,
+            outcome: None,
+            seen: None,
+        };
+        self.calls.insert(number, call);
+    }
+
+    /// Runs until a time, or until the outcome of a request reaches the client. Returns the time then.
+    pub(super) fn run_until(&mut self, mut end: Time, awaited: Option<usize>) -> Time {
+        loop {
+            let now = self.run.cluster.now();
+            let outcome = awaited.and_then(|number| self.calls[&number].outcome.as_ref());
+            end = outcome.map_or(end, |(at, _)| end.min(now.max(*at)));
+            if now >= end || self.run.cluster.violation().is_some() {
+                return now;
+            }
+            let arrival = self.travelling.first_key_value().map(|((at, _), _)| *at);
+            if arrival.is_some_and(|at| at <= now) {
+                self.arrive();
+                continue;
+            }
+            let (calls, open) = (&mut self.calls, &mut self.open);
+            let until = arrival.map_or(end, |at| at.min(end));
+            self.run.watch(|run| {
+                run.run_until(until, |run| {
+                    let before = open.len();
+                    open.retain(|number| {
+                        calls
+                            .get_mut(number)
+                            .is_some_and(|call| call.stays_open(run))
+                    });
+                    open.len() < before
+                });
+            });
+        }
+    }
+
+    /// Passes the next request to its node.
+    fn arrive(&mut self) {
+        let Some(((now, number), message)) = self.travelling.pop_first() else {
+            return;
+        };
+        let Some(call) = self.calls.get_mut(&number) else {
+            return;
+        };
+        let (node, awake) = (call.node, self.run.cluster.paused_until(call.node));
+        if awake > now {
+            self.travelling.insert((awake, number), message);
+        } else if self.run.cluster.is_running(node) {
+            self.open.insert(number);
+            self.run.watch(|Run { cluster, .. }| {
+                call.request = Some(match message {
+                    Message::Plain(Request::Command(command)) => cluster.propose(node, command),
+                    Message::Plain(Request::Query(query)) => cluster.query(node, query),
+                    Message::InSession(serial, command) => {
+                        cluster.propose_in(node, serial, command)
+                    }
+                    Message::Register => cluster.register(node),
+                });
+            });
+        } else {
+            call.answer(now, Err(CallError::NodeDown));
+        }
+    }
+}
+
+impl<S: Machine + 'static> Call<S> {
+    /// Sends the outcome if the node has one. Returns whether it may still come.
+    fn stays_open(&mut self, Run { cluster, .. }: &Run<S>) -> bool {
+        let Some(request) = self.request else {
+            return false;
+        };
+        let outcome = match (cluster.reply(request), cluster.session(request)) {
+            (Some(reply), _) => reply.clone().map(Answer::Reply).map_err(CallError::Failed),
+            (None, Some(session)) => Ok(Answer::Session(session)),
+            (None, None) => return cluster.is_running(self.node),
+        };
+        self.answer(cluster.now(), outcome);
+        false
+    }
+
+    fn answer(&mut self, now: Time, outcome: Outcome<S::Reply>) {
+        self.outcome = match self.mishap {
+            Some(Mishap::LostReply) => None,
+            Some(Mishap::LateReply(by)) => Some((now + WAY + by, outcome)),
+            Some(_) | None => Some((now + WAY, outcome)),
+        };
+    }
+}
+
+impl<S: Machine + 'static> AnySite for Site<S> {
+    fn advance(&mut self, end: Time) -> Option<Violation> {
+        self.run_until(end, None);
+        self.run.cluster.violation().cloned()
+    }
+
+    fn quiet_at(&self) -> Time {
+        let arrivals = self.travelling.keys().map(|(at, _)| *at);
+        arrivals.fold(self.calm_until, Time::max)
+    }
+
+    fn story(&self) -> Vec<(Time, String)> {
+        let Some(trace) = self.run.cluster.trace() else {
+            return Vec::new();
+        };
+        let mut applied = BTreeMap::new();
+        for event in &trace.events {
+            if let Happening::Applied {
+                index,
+                op: Some(op),
+                ..
+            } = event.what
+            {
+                applied.insert(RequestId(op), format!("applied as entry {index}"));
+            }
+        }
+        let calls = self.calls.values().map(|call| {
+            let fate = [
+                call.request.and_then(|request| applied.remove(&request)),
+                call.mishap.as_ref().map(ToString::to_string),
+                call.seen
+                    .as_ref()
+                    .map(|seen| format!("the client gets {seen}")),
+            ];
+            let fate: Vec<String> = fate.into_iter().flatten().collect();
+            let text = story::shortened(&call.text);
+            (
+                call.sent,
+                format!("node {} is sent {text}: {}", call.node, fate.join("; ")),
+            )
+        });
+        calls
+            .chain(story::lines(trace, |op| op < FIRST_OP))
+            .collect()
+    }
+}

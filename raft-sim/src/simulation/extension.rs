@@ -1,0 +1,49 @@
+//! The extension of a run that has committed few commands: more requests, for the checker's machines alone.
+//!
+//! Many runs have slow clients or no leader for most of the time, and would say little about the state machine.
+
+use raft_core::NodeId;
+
+use super::run::Run;
+use crate::machine::{Machine, Tagged};
+use crate::trace::Happening;
+use crate::workload::Request;
+
+/// The number of changes and further requests that the machines get in every run.
+const REQUESTS_MIN: u64 = 200;
+
+impl<S: Machine + 'static> Run<S> {
+    pub(super) fn extend(&mut self) {
+        let node = self.cluster.leader().unwrap_or(NodeId(1));
+        let missing = self.cluster.world.judge.machines.changes..REQUESTS_MIN;
+        if !missing.is_empty() && !self.is_over() {
+            self.note("the cluster stops, and further requests go straight to the state machine");
+        }
+        for _ in missing {
+            if self.is_over() {
+                return;
+            }
+            self.last_op += 1;
+            let (op, request) = (self.last_op, self.request(self.last_op));
+            let world = &mut self.cluster.world;
+            let result = match request {
+                Request::Query(query) => {
+                    world.note(|| Happening::ask(node, op, format!("{query:?}?")));
+                    world.judge.machines.query(&query).map(|()| None)
+                }
+                Request::Command(command) => {
+                    world.note(|| Happening::ask(node, op, format!("{command:?}")));
+                    let tagged = Tagged::new(op, command);
+                    world.answers.proposed(op, tagged.encoded());
+                    world.judge.machines.pretend(node, &tagged)
+                }
+            };
+            world.note_applied();
+            match result {
+                Ok(Some((op, reply))) => world.answers.answered(op, &reply),
+                Ok(None) => {}
+                Err((invariant, text)) => world.judge.report(None, invariant, text),
+            }
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Plans that the input of a fuzzer determines.
+//!
+//! The first byte selects the cluster. Each further step is a byte for its kind and its node, and the bytes that it draws.
+//!
+//! Invariant: every input is a valid plan, and a step uses as few bytes as it can, so that mutations change little else.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use raft_core::{Bytes, NodeId, Span, Time};
+
+use super::Simulation;
+use super::fault::{Fault, FaultKind, TOLERATED};
+use super::plan::{Asked, MILLI, Plan, READY, TURN, Target};
+use crate::order::Order;
+use crate::workload::{Draw, Workload};
+use crate::world::Network;
+
+impl<W: Workload + Send + Sync + 'static> Simulation<W> {
+    /// Returns a simulation with a single run, which every seed stands for. It can be run, traced and shrunk like any other.
+    ///
+    /// The input determines the requests, the pauses between them, and faults of the profile `Tolerated`. It also provides
+    /// the numbers that the workload draws, so a fuzzer can find rare values. The run ends with the input or at
+    /// [`Simulation::time`], and does not check that the cluster recovers.
+    #[must_use]
+    pub fn with_input(&self, input: &[u8]) -> Self {
+        let mut draw = Draw::new(0, 0);
+        draw.input = Bytes::copy_from_slice(input);
+        let mut plan = self.first_plan(draw.below(256));
+        let mut inputs = BTreeMap::new();
+        let mut at = READY;
+        while !draw.input.is_empty() && at - READY < self.scope.time {
+            let byte = draw.below(256);
+            let target = match byte / 16 % (plan.nodes + 1) {
+                0 => Target::Leader,
+                node => Target::Node(NodeId(node)),
+            };
+            match byte % 16 {
+                0..=11 => {
+                    let op = plan.requests.len() as u64 + 1;
+                    inputs.insert(op, draw.input.clone());
+                    // This skips the bytes of the request. The run draws it again, when the earlier replies are known.
+                    self.workload.request(&mut draw);
+                    plan.requests.push(Asked { at, target, op });
+                }
+                12 | 13 => at = at + span(&mut draw),
+                _ => plan.faults.push(fault(&mut draw, at, target, plan.nodes)),
+            }
+            at = at + TURN;
+        }
+        // Nodes that return at the end restore their state and catch up.
+        let ends = plan.faults.iter().map(|fault| fault.at + fault.lasts);
+        plan.time = Span(ends.fold(at, Time::max).0 + 100 * MILLI);
+        Self {
+            workload: self.workload.clone(),
+            fixed: Some(plan),
+            inputs: Arc::new(inputs),
+            ..*self
+        }
+    }
+
+    /// Returns the cluster that the first byte selects. A single node is much faster, and enough for most bugs.
+    fn first_plan(&self, byte: u64) -> Plan {
+        let nodes = if byte & 1 == 0 { 1 } else { 3 };
+        let mut plan = Plan::plain(byte, self.scope.nodes.unwrap_or(nodes));
+        plan.clients = byte >> 1 & 1;
+        if byte >> 2 & 3 == 3 {
+            plan.network = Network::bad();
+        }
+        plan
+    }
+}
+
+/// Draws a duration of up to four seconds from one byte. Most are short.
+fn span(draw: &mut Draw) -> Span {
+    Span(draw.below(256).pow(2) * MILLI / 16)
+}
+
+fn fault(draw: &mut Draw, at: Time, target: Target, nodes: u64) -> Fault {
+    let kind = if draw.percent(90) {
+        draw.pick(&TOLERATED)(draw, nodes)
+    } else {
+        let order = Order::Transfer { to: None };
+        FaultKind::Order { order }
+    };
+    Fault {
+        at,
+        target,
+        kind,
+        lasts: span(draw),
+    }
+}

@@ -1,0 +1,24 @@
+//! The simulator on a user's code: planted bugs in a state machine and in its clients, and the correct versions.
+
+#![expect(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
+
+mod clients;
+mod false_alarms;
+mod fuzzing;
+mod machines;
+mod shop;
+mod snapshots;
+
+/// The seeds within which every planted bug is found.
+const SEEDS_TO_FIND: u64 = 20;
+
+/// Returns the seeds that correct code has to pass. Debug builds are slow, so they run fewer.
+const fn seeds_to_pass(debug: u64) -> std::ops::Range<u64> {
+    0..if cfg!(debug_assertions) { debug } else { 1_000 }
+}
+
+/// Returns the message with which `work` panics.
+fn panic_of(work: impl FnOnce()) -> String {
+    let panic = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).unwrap_err();
+    *panic.downcast().unwrap()
+}
