@@ -1,5 +1,6 @@
 //! Errors, grouped by who has to act.
 
+use crate::entry::RunError;
 use crate::types::{EntryId, Index, Term};
 use crate::versions::Versions;
 
@@ -94,4 +95,22 @@ pub enum RestoreError {
         /// The latest versions that this program knows.
         known: Versions,
     },
+    /// The restored configurations contradict an entry of the log, or the snapshot.
+    #[error(
+        "the restored configurations differ from the log or the snapshot at entry {index}; restore the configuration at the \
+         start of the log, and exactly those in the log"
+    )]
+    Configuration {
+        /// The entry, or the last entry of the snapshot.
+        index: Index,
+    },
+    /// The store has entries or a snapshot and belongs to no cluster, so its identity was lost or a wipe is incomplete.
+    #[error("the restored identity has no cluster, and the log ends with entry {}", last.index)]
+    NoCluster {
+        /// The last entry of the log.
+        last: EntryId,
+    },
+    /// An entry of the store does not continue the log.
+    #[error("the restored entries do not form a log: {0}")]
+    Entries(#[from] RunError),
 }

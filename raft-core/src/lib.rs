@@ -167,7 +167,8 @@ pub use self::message::{
 pub use self::node::parts::inflight::Inflight;
 pub use self::node::parts::progress::ProgressState;
 pub use self::node::{
-    LeaderChange, LeaderChangeReason, Leadership, Node, Refused, Restored, Status, TransferCause,
+    LeaderChange, LeaderChangeReason, Leadership, Node, PendingAction, Refused, Restored, Status,
+    TransferCause,
 };
 pub use self::options::Options;
 pub use self::snapshot::{SnapshotMark, SnapshotMeta};

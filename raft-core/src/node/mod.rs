@@ -20,6 +20,7 @@ mod membership;
 mod numbers;
 mod outgoing;
 pub(crate) mod parts;
+mod pending;
 mod persist;
 mod proposals;
 mod quorum_check;
@@ -28,6 +29,7 @@ mod reads;
 mod reasons;
 mod replication;
 mod requests;
+mod restored;
 mod rollback;
 mod snapshot;
 mod status;
@@ -45,16 +47,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, HaltReason, Outcome, Rejection, RoleKind};
-use crate::entry::Entry;
 use crate::error::RestoreError;
-use crate::log::{Log, TermRuns};
+use crate::log::Log;
 use crate::membership::configuration::{Configuration, Configurations};
 use crate::node::parts::by_member::ByMember;
 use crate::node::parts::freshness::Freshness;
 use crate::node::parts::lease_promise::Promise;
 use crate::node::parts::pending_writes::Persistence;
 use crate::options::Options;
-use crate::snapshot::SnapshotMeta;
 use crate::types::{Boot, EntryId, HardState, Identity, Index, Member, Span, Time};
 
 use self::apply::ApplyLane;
@@ -63,53 +63,13 @@ use self::follower::Follower;
 pub use self::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
 pub use self::leadership::Leadership;
 use self::numbers::Counted;
+pub use self::pending::PendingAction;
 use self::rare::Rare;
 use self::replication::Leader;
+pub use self::restored::Restored;
 use self::snapshot::Snapshots;
 use self::status::Reports;
 pub use self::status::{Refused, Status};
-
-/// Contents of a store from which a node starts. All of it is durable.
-#[derive(Clone, Debug, Hash)]
-pub struct Restored {
-    /// Identity recorded in the store.
-    pub identity: Identity,
-    /// Number of this boot: one more than the last one recorded in the store.
-    pub boot: Boot,
-    /// Term, vote, commit index and longest promise.
-    pub hard_state: HardState,
-    /// Terms of all entries in the log.
-    pub terms: TermRuns,
-    /// The last entries of the log, as many as should be kept in memory; may be empty.
-    pub tail: Vec<Entry>,
-    /// Configuration in force at the start of the log.
-    pub configuration: Arc<Configuration>,
-    /// Entry that contains this configuration.
-    pub configured: EntryId,
-    /// Configurations in the log, oldest first.
-    pub configurations: Vec<(Index, Arc<Configuration>)>,
-    /// Snapshot from which the state machine is restored. Its last entry lies between the start and the end of the log.
-    /// Without a snapshot, the state machine starts empty, and the log must start with the first entry.
-    pub snapshot: Option<SnapshotMeta>,
-}
-
-impl Restored {
-    /// Returns the contents of a new store: its identity and the initial configuration.
-    #[must_use]
-    pub fn new(identity: Identity, configuration: Configuration) -> Self {
-        Self {
-            identity,
-            boot: Boot(1),
-            hard_state: HardState::default(),
-            terms: TermRuns::new(EntryId::ZERO),
-            tail: Vec::new(),
-            configuration: Arc::new(configuration),
-            configured: EntryId::ZERO,
-            configurations: Vec::new(),
-            snapshot: None,
-        }
-    }
-}
 
 /// One member of a consensus group.
 ///
@@ -194,33 +154,7 @@ impl Node {
     fn with(at: Time, options: Arc<Options>, restored: Restored) -> Result<Self, RestoreError> {
         options.validate()?;
         let last = restored.terms.last();
-        check_tail(&restored.terms, &restored.tail)?;
-        if restored.hard_state.term < last.term {
-            return Err(RestoreError::Term {
-                found: restored.hard_state.term,
-                last,
-            });
-        }
-        let begins = check_snapshot(&restored.terms, restored.snapshot.as_ref())?;
-        let base = restored.terms.base().index;
-        if restored.configured.index > base {
-            return Err(RestoreError::Gap {
-                expected: base,
-                found: restored.configured.index,
-            });
-        }
-        let mut configurations = Configurations::new(restored.configured, restored.configuration);
-        for (index, configuration) in restored.configurations {
-            let term = restored.terms.term(index);
-            let term = term.filter(|_| index > configurations.latest_index());
-            let Some(term) = term else {
-                return Err(RestoreError::Gap {
-                    expected: configurations.latest_index(),
-                    found: index,
-                });
-            };
-            configurations.append(EntryId { term, index }, configuration);
-        }
+        let (begins, configurations) = restored.check()?;
         // Only a hint: the commit index need not be durable (S11).
         let commit_index = restored.hard_state.commit.clamp(begins, last.index);
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
@@ -371,46 +305,4 @@ impl Node {
         let (bytes, limit) = (command.len() as u64, self.options.command_bytes_max);
         (bytes > limit).then_some(Rejection::TooLarge { bytes, limit })
     }
-}
-
-/// Checks that the last entry of the snapshot is in the log or at its base, and that a compacted log has a snapshot.
-/// Returns the index up to which entries are certainly committed.
-fn check_snapshot(
-    terms: &TermRuns,
-    snapshot: Option<&SnapshotMeta>,
-) -> Result<Index, RestoreError> {
-    let (base, last) = (terms.base(), terms.last());
-    match snapshot {
-        None if base.index == Index(0) => Ok(Index(0)),
-        None => Err(RestoreError::NoSnapshot { base }),
-        Some(snapshot) if terms.term(snapshot.id.index) == Some(snapshot.id.term) => {
-            Ok(snapshot.id.index)
-        }
-        Some(snapshot) => Err(RestoreError::Snapshot {
-            found: snapshot.id,
-            base,
-            last,
-        }),
-    }
-}
-
-/// Checks that the tail consists of the last entries of the log, without a gap.
-fn check_tail(terms: &TermRuns, tail: &[Entry]) -> Result<(), RestoreError> {
-    let mut expected = terms
-        .last()
-        .index
-        .0
-        .checked_sub(tail.len() as u64)
-        .map(Index);
-    for entry in tail {
-        let next = expected.unwrap_or_default().next();
-        if expected.is_none() || entry.id.index != next || terms.term(next) != Some(entry.id.term) {
-            return Err(RestoreError::Gap {
-                expected: next,
-                found: entry.id.index,
-            });
-        }
-        expected = Some(next);
-    }
-    Ok(())
 }

@@ -72,6 +72,16 @@ impl Snapshots {
             ..Self::default()
         }
     }
+
+    /// Returns whether the driver was asked to take a snapshot, and has not reported one.
+    pub(super) const fn is_taking(&self) -> bool {
+        self.overdue.is_some()
+    }
+
+    /// Returns whether the driver was asked to fetch a snapshot, and has not reported the result.
+    pub(super) const fn is_receiving(&self) -> bool {
+        self.receiving.is_some()
+    }
 }
 
 /// Position of a snapshot's last entry relative to the log.

@@ -17,6 +17,7 @@ use crate::types::{
     Boot, ClusterId, EntryId, Identity, Index, Member, NodeId, Span, StorageId, Term, Time,
 };
 
+use super::pending::Whole;
 use super::{HaltReason, LeaderChange, LeaderChangeReason, Node, Role};
 
 /// Status of a node at one moment.
@@ -83,6 +84,7 @@ pub struct Status<'a> {
     configurations: &'a Configurations,
     full_disks: &'a [(Member, Time)],
     role_state: &'a Role,
+    pub(super) node: Whole<'a>,
 }
 
 impl<'a> Status<'a> {
@@ -301,6 +303,7 @@ impl Node {
             configurations: &self.configurations,
             full_disks: &reports.full_disks,
             role_state: &self.role,
+            node: Whole(self),
         }
     }
 

@@ -2,7 +2,7 @@
 
 use raft_core::{
     Action, AppendOutcome, Body, Configuration, EntryId, HardState, Index, Input, LogReadOutcome,
-    Options, ProgressState, ReadTicket, Restored, Term, TermRuns,
+    Options, ProgressState, ReadTicket, Restored, SnapshotMeta, Term, TermRuns,
 };
 
 use super::subject::{
@@ -29,7 +29,10 @@ fn compacted(nodes: u64) -> Restored {
             ..HardState::default()
         },
         terms,
-        snapshot: Some(snapshot(1, 7)),
+        snapshot: Some(SnapshotMeta {
+            configuration: empty(nodes).configuration,
+            ..snapshot(1, 7)
+        }),
         ..empty(nodes)
     }
 }
@@ -133,10 +136,9 @@ fn an_outgoing_voter_is_also_offered_a_snapshot() {
         outgoing: (1..=3).map(member).collect(),
         ..Configuration::of_voters((1..=2).map(member))
     };
-    let restored = Restored {
-        configuration: configuration.into(),
-        ..compacted(3)
-    };
+    let mut restored = compacted(3);
+    restored.configuration = configuration.into();
+    restored.snapshot.as_mut().unwrap().configuration = restored.configuration.clone();
     let mut subject = Subject::from_store(3, restored, Options::default());
     assert_eq!(restores(&subject.settle(Input::Tick)), [id(1, 7)]);
     subject.elect();

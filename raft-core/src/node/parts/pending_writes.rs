@@ -160,6 +160,11 @@ impl Persistence {
         self.done >= self.hard_state_in
     }
 
+    /// Returns whether an issued write is not durable yet.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.done < self.handed
+    }
+
     /// Withholds a message until the current hard state is durable. Returns the message if it already is.
     pub(crate) fn withhold(&mut self, envelope: Box<Envelope>) -> Option<Box<Envelope>> {
         if self.hard_state_is_durable() {
