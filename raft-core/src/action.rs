@@ -9,6 +9,7 @@ use alloc::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::entry::Entry;
+use crate::event::Input;
 use crate::membership::change::{ChangeRefusal, Laggards};
 use crate::membership::configuration::Configuration;
 use crate::message::Envelope;
@@ -94,6 +95,18 @@ pub struct Persist {
     pub identity: Option<Box<Identity>>,
     /// Contiguous entries. They replace all entries in the log from the index of the first one on.
     pub entries: Arc<[Entry]>,
+}
+
+impl Persist {
+    /// Returns the input that reports this write, and all earlier ones, as durable.
+    #[must_use]
+    pub const fn persisted(&self) -> Input {
+        Input::Persisted {
+            store: self.store,
+            boot: self.boot,
+            id: self.id,
+        }
+    }
 }
 
 /// The new beginning of the log.

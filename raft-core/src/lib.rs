@@ -13,6 +13,7 @@
 //! | create a node | [`Options`], [`Configuration`], [`Restored`] |
 //! | drive it | [`Node`], [`Input`], [`Action`], [`Outcome`] |
 //! | drive it with a state machine and files | [`replica::Replica`], [`replica::Output`], [`wal::Wal`] |
+//! | keep log and snapshots in a database | [`StoreState`], [`replica::SnapshotTable`] |
 //!
 //! # The driving loop
 //!
@@ -62,7 +63,8 @@
 //! ```
 //!
 //! `examples/custom_runtime.rs` drives three nodes over UDP, `examples/many_groups.rs` hundreds of groups on an async
-//! executor, and `raft-sim/examples/durable_replica.rs` a state machine with a log and snapshots. The crate
+//! executor, and `raft-sim/examples/durable_replica.rs` a state machine with a log and snapshots.
+//! `raft-sim/examples/tokio_redb` is a complete runtime on tokio, with its storage in a database. The crate
 //! `raft-threaded` runs servers on threads, files and TCP.
 //!
 //! Test your own runtime with `raft_sim::conformance`: it reports violations of the contract below.
@@ -105,6 +107,7 @@
 //! | `node/` `log/` | consensus, with one submodule for each section of the paper or each task; its data structures (`node/parts/`); the log in memory |
 //! | `replica/` | the host of a `StateMachine`: requests, sessions, applying, snapshots, comparison of states, administration |
 //! | `wal/` | the log files: records, segments, recovery; the snapshot files |
+//! | `store` | the state of a store besides its entries, for a log in a database |
 //! | `record/` | recordings of a node, and their replay |
 //! | `codec/` | the encoding of messages and records |
 //!
@@ -140,6 +143,7 @@ pub mod quorum;
 pub mod record;
 pub mod replica;
 mod snapshot;
+mod store;
 mod types;
 mod versions;
 pub mod wal;
@@ -172,6 +176,7 @@ pub use self::node::{
 };
 pub use self::options::Options;
 pub use self::snapshot::{SnapshotMark, SnapshotMeta};
+pub use self::store::StoreState;
 pub use self::types::{
     Boot, ClusterId, EntryId, GroupId, HardState, Identity, Index, Member, NodeId, PersistId,
     ReadTicket, RequestId, Round, SnapshotTicket, Span, StorageId, Term, Time,

@@ -61,6 +61,7 @@ pub use self::snapshots::fetch::Receiving;
 pub use self::snapshots::image::ReplicaImage;
 pub(crate) use self::snapshots::image::copy_without_sessions;
 pub use self::snapshots::jobs::{SnapshotDone, SnapshotJob};
+pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
 pub use self::snapshots::transfer::ReadChunk;
 use self::snapshots::transfer::Transfer;
 

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use raft_core::{
-    EntryId, HardState, Index, Node, Options, RestoreError, Restored, Term, TermRuns, Time,
+    ClusterId, Configuration, EntryId, GroupId, HardState, Identity, Index, Member, Node, NodeId,
+    Options, Payload, RestoreError, Restored, SnapshotMeta, StorageId, StoreState, Term, TermRuns,
+    Time,
 };
 
 use super::subject::{empty, id, log};
@@ -57,4 +59,86 @@ fn configurations_must_be_log_entries_in_ascending_order() {
         });
         assert_eq!(found, error, "{indexes:?}");
     }
+}
+
+#[test]
+fn configurations_must_agree_with_the_entries_in_memory() {
+    let differs = Some(RestoreError::Configuration { index: Index(2) });
+    // The number of voters in the entry and in the list, if they have a configuration.
+    for (in_entry, listed, error) in [
+        (Some(2), Some(2), None),
+        (Some(2), Some(1), differs),
+        (Some(2), None, differs),
+        (None, Some(2), differs),
+    ] {
+        let found = wrong(|restored| {
+            restored.tail = log(&[(1, 2)]);
+            if let Some(voters) = in_entry {
+                restored.tail[0].payload = Payload::Configuration(empty(voters).configuration);
+            }
+            let listed = listed.map(|voters| (Index(2), empty(voters).configuration));
+            restored.configurations.extend(listed);
+        });
+        assert_eq!(found, error, "{in_entry:?}, {listed:?}");
+    }
+}
+
+/// Compacts the first entry into a snapshot with so many voters.
+fn compact(restored: &mut Restored, voters: u64) {
+    restored.terms.compact(Index(1));
+    restored.snapshot = Some(SnapshotMeta {
+        id: id(1, 1),
+        term: Term(1),
+        configured: EntryId::ZERO,
+        configuration: empty(voters).configuration,
+    });
+}
+
+#[test]
+fn the_snapshot_must_have_the_configuration_of_its_entry() {
+    assert_eq!(wrong(|restored| compact(restored, 3)), None);
+    let differs = RestoreError::Configuration { index: Index(1) };
+    assert_eq!(wrong(|restored| compact(restored, 2)), Some(differs));
+}
+
+#[test]
+fn the_entries_in_memory_must_not_include_the_base() {
+    let found = wrong(|restored| {
+        compact(restored, 3);
+        restored.tail = log(&[(1, 1), (1, 2)]);
+    });
+    assert_eq!(found, gap(2, 1));
+}
+
+#[test]
+fn a_store_with_entries_must_have_a_cluster() {
+    let found = wrong(|restored| restored.identity.cluster = ClusterId::NONE);
+    assert_eq!(found, Some(RestoreError::NoCluster { last: id(1, 2) }));
+}
+
+#[test]
+fn a_commit_index_above_the_log_is_valid() {
+    assert_eq!(
+        wrong(|restored| restored.hard_state.commit = Index(9)),
+        None
+    );
+}
+
+#[test]
+fn the_encoding_of_a_store_state_is_stable() {
+    let member = Member {
+        node: NodeId(2),
+        store: StorageId(3),
+    };
+    let identity = Identity {
+        group: GroupId(4),
+        cluster: ClusterId(5),
+        member,
+    };
+    let state = StoreState::new(identity, Configuration::of_voters([member]));
+    let bytes = state.encode();
+    let expected = [4, 5, 2, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 0, 0, 0, 0];
+    assert_eq!(bytes, expected);
+    assert_eq!(StoreState::decode(&bytes), Ok(state));
+    assert!(StoreState::decode(&bytes[1..]).is_err());
 }

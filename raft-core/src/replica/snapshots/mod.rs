@@ -11,6 +11,7 @@ pub(crate) mod image;
 pub(crate) mod jobs;
 mod rate;
 mod serve;
+pub(crate) mod table;
 pub(crate) mod transfer;
 
 use alloc::collections::VecDeque;

@@ -1,0 +1,245 @@
+//! Snapshots in a table of a database: each is one value, which has to fit into memory.
+//!
+//! A value consists of the metadata, the image, and a checksum of both.
+//!
+//! Invariant: a received snapshot is stored only once it is complete and verified.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::codec;
+use crate::replica::{Image, ReadChunk, ReplicaImage, SnapshotDone, SnapshotJob};
+use crate::snapshot::SnapshotMeta;
+use crate::types::EntryId;
+use crate::wal::{Chunk, SnapshotError};
+
+/// A table with one value for each snapshot. [`TableSnapshots`] does all work on snapshots with it.
+pub trait SnapshotTable {
+    /// The error of the database.
+    type Error;
+
+    /// Returns the value of a snapshot, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// If the database fails.
+    fn get(&mut self, id: EntryId) -> Result<Option<Bytes>, Self::Error>;
+
+    /// Stores the value of a snapshot atomically. It is durable on return.
+    ///
+    /// # Errors
+    ///
+    /// If the database fails.
+    fn put(&mut self, id: EntryId, value: &[u8]) -> Result<(), Self::Error>;
+
+    /// Removes all other snapshots.
+    ///
+    /// # Errors
+    ///
+    /// If the database fails.
+    fn retain(&mut self, keep: &[EntryId]) -> Result<(), Self::Error>;
+}
+
+/// Runs [`SnapshotJob`]s on a [`SnapshotTable`]. For snapshots that do not fit into memory, use
+/// [`SnapshotStore`](crate::wal::SnapshotStore). The two have different formats, so all nodes of a cluster need the same.
+#[derive(Debug, Default)]
+pub struct TableSnapshots {
+    /// The snapshot that is being received, and its bytes so far.
+    receiving: Option<(EntryId, Vec<u8>)>,
+    /// The verified value that a peer is fetching, so that it is not read again for each chunk.
+    serving: Option<(EntryId, Bytes)>,
+}
+
+impl TableSnapshots {
+    /// Does the work of a job. Pass the result to [`Replica::snapshot_done`](crate::replica::Replica::snapshot_done).
+    ///
+    /// # Errors
+    ///
+    /// The error of the table. Missing and damaged snapshots are reported in the result.
+    pub fn run<I: Image, T: SnapshotTable>(
+        &mut self,
+        job: SnapshotJob<I>,
+        table: &mut T,
+    ) -> Result<SnapshotDone<I>, T::Error> {
+        Ok(match job {
+            SnapshotJob::Take(meta, image) => {
+                let value = encode(&meta, &image);
+                if let Ok(value) = &value {
+                    table.put(meta.id, value)?;
+                }
+                SnapshotDone::Taken(meta, value.map(|value| value.len() as u64))
+            }
+            SnapshotJob::Restore(id) => SnapshotDone::Restored(id, image_of(id, table.get(id)?)),
+            SnapshotJob::Read(read) => SnapshotDone::Read(read, self.chunk(&read, table)?),
+            SnapshotJob::BeginReceive(id, total) => {
+                self.receiving = Some((id, Vec::new()));
+                SnapshotDone::ReceiveBegun(id, total, Ok(0))
+            }
+            SnapshotJob::Receive(id, offset, bytes) => {
+                SnapshotDone::Received(id, self.receive(id, offset, &bytes))
+            }
+            SnapshotJob::FinishReceive(id) => {
+                let received = self.receiving.take_if(|(own, _)| *own == id);
+                let value = received.map(|(_, value)| value).unwrap_or_default();
+                let meta = verify(id, &value).map(|(meta, _)| meta);
+                if meta.is_ok() {
+                    table.put(id, &value)?;
+                }
+                SnapshotDone::ReceivedAll(id, meta)
+            }
+            SnapshotJob::Retain(keep) => {
+                self.serving.take_if(|(id, _)| !keep.contains(id));
+                table.retain(&keep)?;
+                SnapshotDone::Retained(Ok(()))
+            }
+            SnapshotJob::Hash(state) => SnapshotDone::Hashed(state.hash()),
+        })
+    }
+
+    fn chunk<T: SnapshotTable>(
+        &mut self,
+        read: &ReadChunk,
+        table: &mut T,
+    ) -> Result<Result<Chunk, SnapshotError>, T::Error> {
+        let id = read.id;
+        let value = match self.serving.take_if(|(own, _)| *own == id) {
+            Some((_, value)) => Ok(value),
+            None => verified(id, table.get(id)?),
+        };
+        Ok(value.map(|value| {
+            let within =
+                |at: u64| usize::try_from(at).map_or(value.len(), |at| at.min(value.len()));
+            let end = within(read.offset.saturating_add(read.bytes_max));
+            let (total, bytes) = (value.len() as u64, value.slice(within(read.offset)..end));
+            if end < value.len() {
+                self.serving = Some((id, value));
+            }
+            Chunk { total, bytes }
+        }))
+    }
+
+    /// Adds a chunk, which may overlap earlier ones. Returns the number of bytes received.
+    fn receive(&mut self, id: EntryId, offset: u64, bytes: &[u8]) -> Result<u64, SnapshotError> {
+        let Some((_, value)) = self.receiving.as_mut().filter(|(own, _)| *own == id) else {
+            return Err(SnapshotError::NotReceiving { name: name(id) });
+        };
+        let expected = value.len() as u64;
+        let Some(known) = expected.checked_sub(offset) else {
+            let found = offset;
+            return Err(SnapshotError::OutOfPlace { expected, found });
+        };
+        let known = usize::try_from(known).unwrap_or(usize::MAX);
+        value.extend_from_slice(bytes.get(known..).unwrap_or_default());
+        Ok(value.len() as u64)
+    }
+}
+
+fn encode<I: Image>(
+    meta: &SnapshotMeta,
+    image: &ReplicaImage<I>,
+) -> Result<Vec<u8>, SnapshotError> {
+    let mut value = codec::value_bytes(meta);
+    image.write(&mut value)?;
+    let checksum = crc32fast::hash(&value);
+    value.extend_from_slice(&checksum.to_le_bytes());
+    // The log is compacted once the snapshot is reported, so the image has to be readable.
+    decode::<I>(meta.id, &value)?;
+    Ok(value)
+}
+
+fn verified(id: EntryId, value: Option<Bytes>) -> Result<Bytes, SnapshotError> {
+    let value = value.ok_or_else(|| missing(id))?;
+    verify(id, &value)?;
+    Ok(value)
+}
+
+fn image_of<I: Image>(id: EntryId, value: Option<Bytes>) -> Result<ReplicaImage<I>, SnapshotError> {
+    decode(id, &value.ok_or_else(|| missing(id))?)
+}
+
+fn decode<I: Image>(id: EntryId, value: &[u8]) -> Result<ReplicaImage<I>, SnapshotError> {
+    let (_, mut image) = verify(id, value)?;
+    Ok(ReplicaImage::read(&mut image)?)
+}
+
+/// Checks a value, and returns its metadata and the bytes of its image.
+fn verify(id: EntryId, value: &[u8]) -> Result<(SnapshotMeta, &[u8]), SnapshotError> {
+    let damaged = |expected: &str, found: String| SnapshotError::Damaged {
+        file: name(id),
+        offset: 0,
+        expected: expected.to_string(),
+        found,
+    };
+    let parts = value.split_last_chunk();
+    let parts = parts.filter(|(rest, sum)| crc32fast::hash(rest).to_le_bytes() == **sum);
+    let Some((mut rest, _)) = parts else {
+        let found = format!("{} bytes without one", value.len());
+        return Err(damaged("a matching checksum", found));
+    };
+    match codec::take_value::<SnapshotMeta>(&mut rest) {
+        Ok(meta) if meta.id == id => Ok((meta, rest)),
+        Ok(meta) => Err(damaged("its own metadata", name(meta.id))),
+        Err(error) => Err(damaged("its metadata", error.to_string())),
+    }
+}
+
+fn missing(id: EntryId) -> SnapshotError {
+    SnapshotError::Missing { name: name(id) }
+}
+
+fn name(id: EntryId) -> String {
+    format!("{}.{}", id.term, id.index)
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::{TableSnapshots, decode, encode};
+    use crate::replica::{ReplicaImage, Serde, Sessions};
+    use crate::snapshot::SnapshotMeta;
+    use crate::types::{EntryId, Term};
+    use crate::versions::Versions;
+
+    #[test]
+    fn a_value_that_is_changed_cut_or_of_another_snapshot_is_refused() {
+        let id = EntryId::of(1, 7);
+        let meta = SnapshotMeta {
+            id,
+            term: Term(1),
+            configured: EntryId::ZERO,
+            configuration: Default::default(),
+        };
+        let image = ReplicaImage {
+            agreed: Versions::default(),
+            sessions: Sessions::default(),
+            machine: Serde(5_u8),
+        };
+        let value = encode(&meta, &image).unwrap();
+        let read = |id, value: &[u8]| decode::<Serde<u8>>(id, value).ok();
+        assert_eq!(read(id, &value), Some(image));
+        assert_eq!(read(EntryId::of(2, 7), &value), None);
+        for place in 0..value.len() {
+            let mut changed = value.clone();
+            changed[place] ^= 1;
+            assert_eq!(read(id, &changed), None);
+            assert_eq!(read(id, &value[..place]), None);
+        }
+    }
+
+    #[test]
+    fn chunks_may_overlap_but_leave_no_gap() {
+        let id = EntryId::of(1, 7);
+        let mut snapshots = TableSnapshots::default();
+        assert!(snapshots.receive(id, 0, b"ab").is_err());
+        snapshots.receiving = Some((id, Vec::new()));
+        assert_eq!(snapshots.receive(id, 0, b"ab"), Ok(2));
+        assert_eq!(snapshots.receive(id, 1, b"bc"), Ok(3));
+        assert_eq!(snapshots.receive(id, 0, b"a"), Ok(3));
+        assert!(snapshots.receive(id, 4, b"e").is_err());
+        assert_eq!(snapshots.receiving, Some((id, b"abc".to_vec())));
+    }
+}
