@@ -144,11 +144,7 @@ impl Server {
         let input = match action {
             Action::Persist(persist) => {
                 self.log.append(&persist)?;
-                self.written = Some(Input::Persisted {
-                    store: persist.store,
-                    boot: persist.boot,
-                    id: persist.id,
-                });
+                self.written = Some(persist.persisted());
                 return Ok(());
             }
             Action::CompactLog(compact) => {

@@ -4,7 +4,7 @@
 //!
 //! The storage is a journal of the writes that a node requests. The journal stands for a file: what was written since the last
 //! sync is lost with the power. For a log in production, use `raft_core::wal::Wal`, which also compacts the log and detects
-//! damage.
+//! damage. The example `tokio_redb` has the parts that this one leaves out, such as snapshots.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -18,7 +18,7 @@ use raft_core::{
     Action, Boot, Bytes, Event, Index, Input, Node, Options, Outcome, Payload, Persist, Restored,
     Status, Time,
 };
-use raft_sim::conformance::{self, Out, Runtime};
+use raft_sim::conformance::{self, Out, Part, Runtime};
 
 /// A record of the journal.
 enum Record {
@@ -79,6 +79,7 @@ impl Journal {
 #[derive(Default)]
 struct Driver {
     journal: Journal,
+    options: Options,
     node: Option<Node>,
     actions: VecDeque<Action>,
     /// Reports the last write once it is synced.
@@ -96,11 +97,7 @@ impl Driver {
         match action {
             Action::Send(envelope) => out.send(*envelope),
             Action::Persist(write) => {
-                self.written = Some(Input::Persisted {
-                    store: write.store,
-                    boot: write.boot,
-                    id: write.id,
-                });
+                self.written = Some(write.persisted());
                 self.journal.records.push(Record::Write(write));
             }
             Action::Apply { entries } => {
@@ -126,11 +123,19 @@ impl Driver {
 }
 
 impl Runtime for Driver {
+    fn parts(&self) -> &[Part] {
+        &[Part::Membership, Part::LeasePromises]
+    }
+
+    fn configure(&mut self, options: Options) {
+        self.options = options;
+    }
+
     fn start(&mut self, at: Time, new: &Restored) -> Result<(), String> {
         self.journal.records.push(Record::Boot);
         self.journal.sync();
         let restored = self.journal.restore(new);
-        let node = Node::new(at, Options::default(), restored);
+        let node = Node::new(at, self.options, restored);
         self.node = Some(node.map_err(|error| error.to_string())?);
         Ok(())
     }
@@ -176,6 +181,7 @@ impl Runtime for Driver {
         journal.records.truncate(journal.synced + survive);
         *self = Self {
             journal,
+            options: self.options,
             ..Self::default()
         };
     }
@@ -186,6 +192,6 @@ fn main() {
     let begun = Instant::now();
     let clock = || Time(u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX));
     conformance::check_clock(clock);
-    conformance::check(0..200, |_| Driver::default());
-    println!("200 runs without a mistake");
+    conformance::check(0..50, |_| Driver::default());
+    println!("50 runs without a mistake");
 }

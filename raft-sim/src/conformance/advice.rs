@@ -1,0 +1,64 @@
+//! Advice for symptoms that do not name their cause: panics, failed starts and halts.
+
+use std::any::Any;
+
+use raft_core::HaltReason;
+
+pub(super) const TRUNCATE: &str = "`Persist::entries` replace all entries from the index of the first one on, and an installed \
+    snapshot replaces the whole log: truncate the log, so that no stale entries stay behind them";
+pub(super) const SYNC: &str =
+    "sync all writes, in the order of their ids, before `Input::Persisted`";
+pub(super) const IDENTITY: &str = "store `Persist::identity` with the rest of its write, and restore it; `Action::Wipe` erases \
+    everything and stores the new id, in one atomic step after all earlier writes";
+pub(super) const CONFIGURATIONS: &str = "restore in `Restored::configurations` exactly those of the log, and in `configuration` and \
+    `configured` those of the latest `CompactLog` or installed snapshot";
+pub(super) const MARK: &str = "store the mark in `Persist::snapshot` with the rest of its write, and restore it with all metadata";
+const GAP: &str = "the stored entries have a gap: do writes in order and atomically, let `CompactLog` remove exactly the entries \
+    up to its base, and begin `Restored::terms` at the base of the latest `CompactLog` or installed snapshot";
+const TERM: &str = "store `Persist::hard_state` with the rest of its write, and restore it";
+const INSTALL: &str = "make each `CompactLog`, and each installed snapshot with its mark, one atomic write, and restore the \
+    base of the log with its term";
+const KEEP: &str =
+    "sync a snapshot before it is reported, and keep it until the mark of a newer one is durable";
+
+/// Words in the errors and panics of `raft_core`, with the advice for each.
+const CAUSES: &[(&str, &str)] = &[
+    ("terms never decrease", TRUNCATE),
+    ("has term", TRUNCATE),
+    ("appended directly after", GAP),
+    ("follows entry", GAP),
+    ("has a gap", GAP),
+    ("truncated below its base", GAP),
+    ("restored configurations", CONFIGURATIONS),
+    ("restored identity", IDENTITY),
+    ("restored term", TERM),
+    ("restored snapshot", INSTALL),
+    ("without a snapshot", MARK),
+    ("snapshot", KEEP),
+];
+
+/// Adds the advice to the text of an error or a panic.
+pub(super) fn explained(text: &str) -> String {
+    let cause = CAUSES.iter().find(|(words, _)| text.contains(words));
+    let advice = cause.map_or("debug this seed to find the cause", |(_, advice)| advice);
+    format!("{text}; {advice}")
+}
+
+pub(super) fn panicked(method: &str, panic: Box<dyn Any + Send>) -> String {
+    format!("in `{method}` {}", explained(&crate::panics::text(&*panic)))
+}
+
+pub(super) fn halted(reason: HaltReason) -> String {
+    if let HaltReason::LogDamaged { index } = reason {
+        return format!(
+            "halts, because it cannot read entry {index}: answer `Action::ReadLog` with the entries from `from` on, as they were \
+             last written, or with `Compacted` if the log begins later. Do writes in the order of their ids, and let \
+             `CompactLog` remove no entry above its base"
+        );
+    }
+    if let HaltReason::SnapshotDamaged { id } = reason {
+        let index = id.index;
+        return format!("halts, because it cannot read the snapshot at entry {index}: {KEEP}");
+    }
+    format!("halts: {reason}; write each `Persist` atomically, and restore it unchanged")
+}

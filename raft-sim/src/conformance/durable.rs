@@ -1,0 +1,126 @@
+//! The comparison of a start with the state that the node had been told was durable.
+//!
+//! Invariant: a store may keep any prefix of the pending writes, so only a state that no prefix explains is a mistake.
+
+use raft_core::{
+    Boot, ClusterId, EntryId, HardState, Identity, Index, PendingAction, Status, TermRuns,
+};
+
+use super::advice::{IDENTITY, MARK, SYNC, TRUNCATE};
+
+/// The state of a node at a loss of power.
+pub(super) struct Crash {
+    identity: Identity,
+    boot: Boot,
+    terms: TermRuns,
+    durable: Index,
+    commit_index: Index,
+    snapshot: Option<EntryId>,
+    is_persisted: bool,
+    /// The operation that was interrupted, as an addition to the description of a mistake.
+    pub(super) during: &'static str,
+}
+
+impl Crash {
+    pub(super) fn of(status: &Status<'_>) -> Self {
+        let during = if status.waits_for(PendingAction::Wipe) || status.halted.is_some() {
+            ". The power failed at an `Action::Wipe`, which has to be atomic and to erase everything"
+        } else if status.durable < status.terms().base().index {
+            ". The power failed during the write of an installed snapshot, which has to be atomic"
+        } else {
+            ""
+        };
+        Self {
+            identity: status.identity,
+            boot: status.boot,
+            terms: status.terms().clone(),
+            durable: status.durable,
+            commit_index: status.commit_index,
+            snapshot: status.snapshot,
+            is_persisted: status.is_persisted(),
+            during,
+        }
+    }
+
+    /// Compares the status of a node that has started with its state before.
+    pub(super) fn compare(&self, durable: &Durable, start: &Status<'_>) -> Result<(), String> {
+        let (had, has) = (durable.identity, start.identity);
+        if has != had && has != self.identity {
+            return Err(format!("starts with {has:?} after {had:?}: {IDENTITY}"));
+        }
+        let (had, has) = (self.boot.0, start.boot.0);
+        if has <= had {
+            let advice = "store the number of each start before it sends a message";
+            return Err(format!(
+                "starts with boot number {has} after {had}: {advice}"
+            ));
+        }
+        self.compare_log(start)?;
+        // A store without a cluster has promised nothing, and may go back to an earlier term.
+        let is_bound = durable.identity.cluster != ClusterId::NONE;
+        let had = is_bound.then_some(durable.hard_state);
+        let (had, has) = (had.unwrap_or_default(), start.hard_state());
+        let commits = durable.commit..=self.commit_index.min(start.last.index);
+        let (field, loss) = if has.term < had.term {
+            ("term", "forgot its term")
+        } else if has.term == had.term && had.voted_for.is_some() && has.voted_for != had.voted_for
+        {
+            ("voted_for", "forgot its vote")
+        } else if has.promised < had.promised {
+            ("promised", "forgot its lease promise")
+        } else if !commits.contains(&has.commit.max(start.commit_index)) {
+            ("commit", "has a commit index that no write had")
+        } else {
+            return Ok(());
+        };
+        Err(format!(
+            "has a wrong hard state: a start {loss}. Restore `HardState::{field}` as it was written, write each `Persist` \
+             atomically, and {SYNC}. Reported as durable: {had:?}, found {has:?}"
+        ))
+    }
+
+    fn compare_log(&self, start: &Status<'_>) -> Result<(), String> {
+        let (last, found, durable) = (self.terms.last(), start.last, self.durable);
+        let terms = self.terms.term(durable).zip(start.terms().term(durable));
+        let reported = "which was reported as durable";
+        Err(if start.snapshot < self.snapshot {
+            format!("starts without its latest snapshot, {reported}: {MARK}; {SYNC}")
+        } else if found.index < durable {
+            format!("starts without entry {durable}, {reported}: {SYNC}")
+        } else if terms.is_some_and(|(had, has)| had != has) {
+            format!("starts with another entry {durable} than the one {reported}: {TRUNCATE}")
+        } else if self.is_persisted && found != last {
+            format!("starts with a log up to {found:?}, expected {last:?}: {TRUNCATE}")
+        } else {
+            return Ok(());
+        })
+    }
+}
+
+/// The latest values that were reported as durable.
+pub(super) struct Durable {
+    pub(super) identity: Identity,
+    hard_state: HardState,
+    /// The commit index in the latest durable write.
+    commit: Index,
+}
+
+impl Durable {
+    pub(super) fn new(identity: Identity) -> Self {
+        Self {
+            identity,
+            hard_state: HardState::default(),
+            commit: Index(0),
+        }
+    }
+
+    pub(super) fn observe(&mut self, status: &Status<'_>) {
+        if status.is_hard_state_durable() {
+            self.identity = status.identity;
+            self.hard_state = status.hard_state();
+        }
+        if status.is_persisted() {
+            self.commit = status.hard_state().commit;
+        }
+    }
+}

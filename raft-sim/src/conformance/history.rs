@@ -1,0 +1,123 @@
+//! The history of a cluster: the entries that leaders have sent, and the commands that were applied and acknowledged.
+//!
+//! Invariant: an entry's id determines its content and all entries before it (Log Matching), so the last entry of a log
+//! determines the whole log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use raft_core::{Body, Bytes, Configuration, EntryId, Index, NodeId, Payload, RequestId, Status};
+
+use super::Broken;
+use super::advice::{CONFIGURATIONS, TRUNCATE};
+
+pub(super) const APPLY: &str = "apply each command of `Action::Apply` once and in order. A snapshot has to contain exactly the \
+    commands up to its entry, and `RestoreSnapshot` has to replace the whole state";
+
+#[derive(Default)]
+pub(super) struct History {
+    /// The first configuration of the cluster.
+    pub(super) first: Arc<Configuration>,
+    /// The predecessor and the content of each entry that was sent.
+    entries: BTreeMap<EntryId, (EntryId, Payload)>,
+    /// The command of each request.
+    pub(super) proposed: BTreeMap<RequestId, Bytes>,
+    /// The node that acknowledged each request.
+    pub(super) acknowledged: BTreeMap<RequestId, NodeId>,
+    /// All commands that a node has applied, in order.
+    pub(super) journal: Vec<Bytes>,
+}
+
+impl History {
+    /// Records the entries of a message.
+    pub(super) fn sent(&mut self, body: &Body) -> Result<(), String> {
+        let Body::AppendEntries {
+            previous, entries, ..
+        } = body
+        else {
+            return Ok(());
+        };
+        let mut previous = *previous;
+        for entry in entries.iter() {
+            let sent = (previous, entry.payload.clone());
+            let known = self.entries.entry(entry.id).or_insert_with(|| sent.clone());
+            if *known != sent {
+                let advice = "return entries unchanged in `Restored::tail` and `LogRead`";
+                return Err(format!("sends {entry:?} after {:?}: {advice}", known.1));
+            }
+            previous = entry.id;
+        }
+        Ok(())
+    }
+
+    /// Compares the terms and configurations of a log with those that lead to its last entry.
+    pub(super) fn compare_log(&self, status: &Status<'_>) -> Result<(), String> {
+        let (terms, base) = (status.terms(), status.terms().base().index);
+        let id_at = |index| terms.term(index).map(|term| EntryId { term, index });
+        // A leader may have entries that it never sent.
+        let ids = (base.0..=status.last.index.0).rev().map(Index);
+        let mut ids = ids.filter_map(id_at);
+        let sent = ids.find(|id| self.entries.contains_key(id));
+        let last = sent.unwrap_or(terms.base());
+        let (mut id, mut expected) = (last, Vec::new());
+        while id.index > Index(0) {
+            if id_at(id.index).is_some_and(|own| own != id) {
+                return Err(format!("lacks {id:?}, which precedes {last:?}: {TRUNCATE}"));
+            }
+            let Some((previous, payload)) = self.entries.get(&id) else {
+                let text = format!("lacks entries before {id:?}: restore the base with its term");
+                return if id.index > base { Ok(()) } else { Err(text) };
+            };
+            if let Payload::Configuration(configuration) = payload {
+                expected.push((id, configuration));
+            }
+            id = *previous;
+        }
+        expected.push((EntryId::ZERO, &self.first));
+        expected.truncate(expected.partition_point(|(id, _)| id.index > base) + 1);
+        expected.reverse();
+        let found = status.configurations().iter();
+        let found: Vec<_> = found.filter(|(id, _)| id.index <= last.index).collect();
+        if found == expected {
+            return Ok(());
+        }
+        Err(format!(
+            "has other configurations than its log: {CONFIGURATIONS}, and transfer a snapshot's metadata unchanged. Expected \
+             {expected:?}, found {found:?}"
+        ))
+    }
+
+    /// Compares the commands of a state machine with those of the other nodes.
+    pub(super) fn compare_applied(&mut self, applied: &[Bytes]) -> Result<(), String> {
+        for (place, command) in applied.iter().enumerate() {
+            let other = self.journal.get(place);
+            if other == Some(command) {
+                continue;
+            }
+            return Err(if !self.proposed.values().any(|known| known == command) {
+                format!("applies the unknown {command:?}: store entries and their kinds unchanged")
+            } else if applied[..place].contains(command) {
+                format!("applies {command:?} twice: {APPLY}")
+            } else if let Some(other) = other {
+                format!("applies {command:?} where another node or start had {other:?}: {APPLY}")
+            } else {
+                self.journal.push(command.clone());
+                continue;
+            });
+        }
+        Ok(())
+    }
+
+    pub(super) fn find_acknowledged(&self) -> Result<(), Broken> {
+        for (request, command) in &self.proposed {
+            if let Some(node) = self.acknowledged.get(request)
+                && !self.journal.contains(command)
+            {
+                let advice = "acknowledge only `Outcome::Committed`, and apply every command";
+                let text = format!("{command:?} was acknowledged, and no node has it: {advice}");
+                return Err((*node, format!("is wrong: {text}")));
+            }
+        }
+        Ok(())
+    }
+}

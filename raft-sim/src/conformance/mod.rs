@@ -1,0 +1,228 @@
+//! A conformance test for runtimes: your own driver of a [`Node`](raft_core::Node) or
+//! [`Replica`](raft_core::replica::Replica), with your own storage.
+//!
+//! [`check`] runs clusters of three of your nodes in virtual time. It delays, loses, repeats and reorders messages, cuts
+//! nodes off, and cuts the power between any two steps of a driver. Each start is compared with the state that the node
+//! had been told was durable, and each log with the entries that leaders have sent. The test finds, among other mistakes:
+//!
+//! - a write that is reported as durable before it is, is not atomic, or is out of order;
+//! - a term, vote, promise, boot number, identity, configuration, snapshot or entry that a start forgets;
+//! - an entry that is applied twice or not at all, or that stays after it was replaced;
+//! - an action that is not carried out, or whose completion is not reported;
+//! - a panic, and a [`Runtime::step`] that never runs out of work.
+//!
+//! Snapshots, membership and the other [`Part`]s are tested if [`Runtime::parts`] lists them, and [`cover`] returns those
+//! that were not. `raft-sim/examples/own_runtime.rs` is a small driver under test, and `raft-sim/examples/tokio_redb` a
+//! complete one.
+//!
+//! Virtual time cannot test how you read the clock: [`check_clock`] does. Disks do not fail, fill up or roll back, and a
+//! call that never returns blocks the test.
+
+mod advice;
+mod cluster;
+mod durable;
+mod history;
+mod parts;
+mod plan;
+mod seat;
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::io::Write;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::{Duration, Instant};
+
+use raft_core::{
+    Bytes, Envelope, Event, Input, NodeId, Options, RequestId, Restored, Status, Time,
+};
+
+use self::cluster::Cluster;
+pub use self::parts::Part;
+use self::seat::LastCall;
+
+/// The node that made a mistake, and its description.
+type Broken = (NodeId, String);
+
+/// A runtime under test: the driver of one node, and its storage.
+///
+/// The nodes use the election timeout of [`Options::default`], or a shorter one.
+pub trait Runtime {
+    /// Starts the node with the contents of its storage. If the storage is empty, the node starts with `new`.
+    ///
+    /// # Errors
+    ///
+    /// A description of the reason why the node cannot start. It fails the test.
+    fn start(&mut self, at: Time, new: &Restored) -> Result<(), String>;
+
+    /// Returns the status of the node, also after it has halted.
+    fn status(&self) -> Status<'_>;
+
+    /// Returns the time of the next tick.
+    fn next_deadline(&self) -> Option<Time>;
+
+    /// Passes a message, a tick or a request to the node. The resulting work is done in [`Runtime::step`].
+    fn handle(&mut self, event: Event);
+
+    /// Proposes a command. By default, this is an input of the node. With a replica, call its `propose`.
+    fn propose(&mut self, at: Time, request: RequestId, command: Bytes) {
+        let input = Input::Propose { request, command };
+        self.handle(Event { at, input });
+    }
+
+    /// Does the next step of the pending work, for example one action, one write or one sync. Returns false if there was
+    /// nothing to do. The power can fail after each step.
+    fn step(&mut self, at: Time, out: &mut Out) -> bool;
+
+    /// Returns all commands that the state machine has applied, in order. They are its state, so snapshots contain them.
+    fn applied(&self) -> &[Bytes];
+
+    /// Cuts the power: the process ends, and the storage loses what was not synced, or a part of it. Use `pattern` to
+    /// select the part. The next call is [`Runtime::start`].
+    fn lose_power(&mut self, pattern: u64);
+
+    /// Returns the optional parts of the contract that the runtime implements, such as [`Part::ALL`]. By default, none.
+    fn parts(&self) -> &[Part] {
+        &[]
+    }
+
+    /// Receives the options for all starts, before the first one. Their small limits make a short run reach the
+    /// [parts](Runtime::parts) of the runtime.
+    fn configure(&mut self, _options: Options) {}
+
+    /// Begins a snapshot of the applied state, unless there is one. [`Part::Snapshots`] needs it.
+    fn take_snapshot(&mut self, _at: Time) {}
+}
+
+/// The messages and acknowledgements that a runtime sends in a step.
+#[derive(Debug, Default)]
+pub struct Out {
+    sent: Vec<Envelope>,
+    acknowledged: Vec<RequestId>,
+}
+
+impl Out {
+    /// Sends a message to another node.
+    pub fn send(&mut self, envelope: Envelope) {
+        self.sent.push(envelope);
+    }
+
+    /// Tells a client that its command is committed.
+    pub fn acknowledge(&mut self, request: RequestId) {
+        self.acknowledged.push(request);
+    }
+}
+
+/// A mistake of a runtime.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Mistake {
+    /// The seed of the run.
+    pub seed: u64,
+    /// The node, if the mistake concerns one.
+    pub node: Option<NodeId>,
+    /// A description, with advice.
+    pub text: String,
+}
+
+impl fmt::Display for Mistake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(node) = self.node {
+            write!(f, "node {node} ")?;
+        }
+        write!(f, "{} (seed {})", self.text, self.seed)
+    }
+}
+
+impl std::error::Error for Mistake {}
+
+/// Runs a cluster for each seed. `new` creates the runtime of a node, with an empty storage. Parts of the contract that
+/// were not tested are listed on the standard error stream.
+///
+/// # Panics
+///
+/// If a runtime makes a mistake, with its description and the seed.
+pub fn check<R: Runtime>(seeds: Range<u64>, new: impl FnMut(NodeId) -> R) {
+    let untested = cover(seeds, new).unwrap_or_else(|mistake| panic!("{mistake}"));
+    let advice = "List them in `Runtime::parts`, and use the options of `Runtime::configure`";
+    if !untested.is_empty() {
+        // The test harness hides the output of `eprintln!` if a test passes.
+        let mut stderr = std::io::stderr();
+        writeln!(
+            stderr,
+            "these parts were not tested: {untested:?}. {advice}"
+        )
+        .ok();
+    }
+}
+
+/// Runs a cluster for each seed, and returns the parts that no run has reached, whether the runtime lists them or not.
+///
+/// # Errors
+///
+/// The first mistake of a runtime.
+pub fn cover<R: Runtime>(
+    seeds: Range<u64>,
+    mut new: impl FnMut(NodeId) -> R,
+) -> Result<Vec<Part>, Mistake> {
+    let mut untested = Part::ALL.to_vec();
+    for seed in seeds {
+        let tested = run_caught(seed, &mut new)?;
+        untested.retain(|part| !tested.contains(part));
+    }
+    Ok(untested)
+}
+
+/// Runs the cluster of one seed.
+///
+/// # Errors
+///
+/// The first mistake of a runtime.
+pub fn run<R: Runtime>(seed: u64, new: impl FnMut(NodeId) -> R) -> Result<(), Mistake> {
+    run_caught(seed, new).map(drop)
+}
+
+/// Compares the clock of a runtime with that of the operating system for a twentieth of a second.
+///
+/// # Panics
+///
+/// If the clock does not count nanoseconds, like [`Options`]. With another unit, the first election could be due in days.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a real clock is the subject of this test"
+)]
+pub fn check_clock(mut clock: impl FnMut() -> Time) {
+    let (begun, first) = (Instant::now(), clock());
+    std::thread::park_timeout(Duration::from_millis(50));
+    let last = clock();
+    let expected = u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX);
+    let found = (last - first).0;
+    assert!(
+        (expected / 2..=expected.saturating_mul(2)).contains(&found),
+        "the clock advanced by {found} in {expected} ns: expected a clock that counts nanoseconds"
+    );
+}
+
+/// Runs the cluster of one seed, and returns the parts that it has tested. A panic of a runtime is a mistake.
+fn run_caught<R: Runtime>(
+    seed: u64,
+    new: impl FnMut(NodeId) -> R,
+) -> Result<BTreeSet<Part>, Mistake> {
+    let last_call = LastCall::new((NodeId(1), "new").into());
+    let mut cluster = None;
+    let result = catch_unwind(AssertUnwindSafe(|| {
+        cluster.insert(Cluster::new(seed, new, &last_call)).run()
+    }));
+    let (node, method) = last_call.get();
+    // Runtimes are dropped apart from the run, because a second panic during the first would abort the process.
+    let dropped = catch_unwind(AssertUnwindSafe(|| drop(cluster)));
+    let panicked = |method, panic| (node, advice::panicked(method, panic));
+    let result = result.unwrap_or_else(|panic| Err(panicked(method, panic)));
+    let dropped = dropped.map_err(|panic| panicked("drop", panic));
+    let result = result.and_then(|tested| dropped.map(|()| tested));
+    result.map_err(|(node, text)| Mistake {
+        seed,
+        node: Some(node),
+        text,
+    })
+}

@@ -1,0 +1,248 @@
+//! The course of a run: episodes that lead to each part of the contract, with random faults.
+//!
+//! Each episode ends with a start of the node that it concerns, because only a start shows the contents of a store.
+
+use std::collections::BTreeSet;
+
+use raft_core::{
+    Bytes, ClusterId, Configuration, Input, MemberChange, MembershipChange, PendingAction,
+    RequestId, RoleKind, Span, Status, StorageId,
+};
+
+use super::cluster::Cluster;
+use super::seat::{CLUSTER, RARE_WRITE};
+use super::{Broken, Part, Runtime};
+
+/// The number of commands that clients propose to random nodes.
+const COMMANDS: u64 = 40;
+
+impl<R: Runtime> Cluster<R> {
+    /// Runs all episodes that the runtime supports, and returns the parts that were tested.
+    pub(super) fn run(&mut self) -> Result<BTreeSet<Part>, Broken> {
+        self.reach("a leader", |it| it.leader().is_some(), |_| {})?;
+        if self.has(Part::Joining) {
+            self.add_voter(2)?;
+        }
+        if self.has(Part::Membership) {
+            let place = self.pick();
+            let member = self.seats[place].durable.identity.member;
+            let node = member.node;
+            self.change(&MemberChange::Demote { node }, |it| !it.is_voter(member))?;
+            self.restart(place..=place)?;
+            self.add_voter(place)?;
+        }
+        self.churn()?;
+        self.isolate_leader(false)?;
+        if self.has(Part::Compaction) {
+            (0..3).try_for_each(|_| self.isolate_leader(true))?;
+        }
+        self.restart(0..=2)?;
+        self.commit_more()?;
+        if self.has(Part::Wipe) {
+            let rounds = if self.has(Part::Joining) { 3 } else { 1 };
+            (1..=rounds).try_for_each(|round| self.wipe(StorageId(u128::MAX - round)))?;
+        }
+        if self.has(Part::Joining) {
+            self.leave()?;
+        }
+        let tested = self.seats.iter().flat_map(|seat| &seat.tested);
+        Ok(tested.copied().collect())
+    }
+
+    /// Proposes commands, takes snapshots and cuts the power, all at random nodes.
+    fn churn(&mut self) -> Result<(), Broken> {
+        for _ in 0..COMMANDS {
+            self.allow_faults();
+            let [proposer, other] = [self.pick(), self.pick()];
+            self.propose(proposer);
+            match self.draw.below(10) {
+                0 => self.lose_power(other),
+                1 => self.light_fuse(other, 100),
+                2 | 3 => self.take_snapshot(other),
+                _ => {}
+            }
+            for _ in 0..self.draw.below(60) {
+                self.happen()?;
+            }
+        }
+        self.agree()
+    }
+
+    /// Lets a leader append entries that cannot commit. A shorter log replaces them, or a snapshot if `compacts`.
+    fn isolate_leader(&mut self, compacts: bool) -> Result<(), Broken> {
+        self.commit_more()?;
+        let Some((old, status)) = self.leader() else {
+            return Ok(());
+        };
+        let shared = status.last.index;
+        if self.has(Part::Membership) {
+            let (node, address) = (self.seats[old].node(), format!("lost after {shared}"));
+            self.request_change(&MemberChange::SetAddress { node, address });
+        }
+        self.cut_off = Some(old);
+        (0..8).for_each(|_| self.propose(old));
+        self.allow_faults();
+        let has_passed = |it: &Self| {
+            let new = it.leader().filter(|(place, _)| *place != old);
+            new.is_some_and(|(_, status)| !compacts || status.first > shared.next())
+        };
+        if compacts {
+            let goal = "a compaction. Implement `Runtime::take_snapshot` and `Runtime::configure`";
+            let take = |it: &mut Self| (1..3).for_each(|next| it.take_snapshot((old + next) % 3));
+            self.reach(goal, has_passed, take)?;
+        }
+        self.reach("a new leader", has_passed, |_| {})?;
+        self.cut_off = None;
+        self.allow_faults();
+        self.restart(old..=old)
+    }
+
+    /// Commits another command, and checks that all acknowledged ones are applied.
+    fn commit_more(&mut self) -> Result<(), Broken> {
+        let first = RequestId(self.requests + 1);
+        let goal = "a call of `Out::acknowledge` for a committed command";
+        let is_done = |it: &Self| it.history.acknowledged.range(first..).next().is_some();
+        let place = self.pick();
+        self.reach(goal, is_done, |it| it.propose(place))?;
+        self.agree()?;
+        self.history.find_acknowledged()
+    }
+
+    /// Resets a node while it has a write to do, and adds it again if the runtime can join a cluster.
+    fn wipe(&mut self, store: StorageId) -> Result<(), Broken> {
+        let place = self.leader().map_or(0, |(place, _)| place);
+        let node = self.seats[place].node();
+        let mut identity = self.seats[place].durable.identity;
+        (identity.cluster, identity.member.store) = (ClusterId::NONE, store);
+        self.seats[place].wiped_to = Some(identity);
+        self.propose(place);
+        for _ in 0..self.draw.below(6) {
+            self.happen()?;
+        }
+        self.allow_faults();
+        let is_done = |it: &Self| it.seats[place].wiped_to.is_none();
+        self.reach("a reset", is_done, |it| {
+            let status = it.seats[place].status();
+            if status.is_some_and(|status| !status.waits_for(PendingAction::Wipe)) {
+                it.light_fuse(place, RARE_WRITE);
+                it.request(place, |request| Input::Reset { request, store });
+            }
+        })?;
+        if self.has(Part::Joining) {
+            let is_removed = |it: &Configuration| it.member_of(node).is_none();
+            self.change(&MemberChange::Remove { node }, is_removed)?;
+            self.add_voter(place)?;
+        }
+        Ok(())
+    }
+
+    /// Makes a node a cluster of one, with a new store id.
+    fn leave(&mut self) -> Result<(), Broken> {
+        let (place, cluster, store) = (self.pick(), ClusterId(u128::MAX), StorageId(u128::MAX));
+        let expect = CLUSTER;
+        let solo = |request| Input::Solo {
+            request,
+            expect,
+            cluster,
+            store,
+        };
+        let is_done = |it: &Self| it.seats[place].durable.identity.cluster == cluster;
+        self.reach("a cluster of one", is_done, |it| it.request(place, solo))?;
+        self.lose_power(place);
+        self.reach("a start", |it| it.seats[place].down_until.is_none(), |_| {})
+    }
+
+    fn add_voter(&mut self, place: usize) -> Result<(), Broken> {
+        let member = self.seats[place].durable.identity.member;
+        let address = format!("node {}", member.node);
+        let change = MemberChange::AddVoter { member, address };
+        self.change(&change, |it| it.is_voter(member))?;
+        self.restart(place..=place)
+    }
+
+    fn change(
+        &mut self,
+        change: &MemberChange,
+        holds: impl Fn(&Configuration) -> bool,
+    ) -> Result<(), Broken> {
+        self.allow_faults();
+        let is_done = |it: &Self| {
+            let leader = it.leader().map(|(_, status)| status);
+            let committed = leader.filter(|it| it.configured.index <= it.commit_index);
+            let configuration = committed.map(|it| it.configuration);
+            configuration.is_some_and(|it| it.outgoing.is_empty() && holds(it))
+        };
+        self.reach("new members", is_done, |it| it.request_change(change))
+    }
+
+    /// Cuts the power of nodes once all nodes agree, and waits until they agree again.
+    fn restart(&mut self, places: impl Iterator<Item = usize>) -> Result<(), Broken> {
+        self.agree()?;
+        places.for_each(|place| self.lose_power(place));
+        self.agree()
+    }
+
+    /// Waits until there is a leader, all nodes have applied the same commands, and none has more to do.
+    fn agree(&mut self) -> Result<(), Broken> {
+        let agrees = |it: &Self| {
+            let is_idle = it.seats.iter().all(|seat| seat.busy == 0);
+            let Some((_, leader)) = is_idle.then(|| it.leader()).flatten() else {
+                return false;
+            };
+            it.seats.iter().all(|seat| {
+                let own = seat.status().map(|own| (own.last, own.last_applied));
+                own == Some((leader.last, leader.last.index))
+                    && seat.ask("applied").applied() == it.history.journal
+            })
+        };
+        self.reach("all nodes to apply the same commands", agrees, |_| {})
+    }
+
+    /// Returns the node that leads in the latest term, once it has committed an entry of that term.
+    fn leader(&self) -> Option<(usize, Status<'_>)> {
+        let seats = self.seats.iter().enumerate();
+        let running = seats.filter_map(|(place, seat)| Some((place, seat.status()?)));
+        let leaders = running.filter(|(_, status)| status.role == RoleKind::Leader);
+        let (place, status) = leaders.max_by_key(|(_, status)| status.term)?;
+        let has_committed = status.terms().term(status.commit_index) == Some(status.term);
+        has_committed.then_some((place, status))
+    }
+
+    fn has(&self, part: Part) -> bool {
+        self.parts.contains(&part)
+    }
+
+    fn allow_faults(&mut self) {
+        self.lossy_until = self.now + Span(8 * self.timeout.0);
+        self.fuses = 3;
+    }
+
+    fn propose(&mut self, place: usize) {
+        self.requests += 1;
+        let (at, request) = (self.now, RequestId(self.requests));
+        let command = Bytes::from(format!("command {}", request.0));
+        self.history.proposed.insert(request, command.clone());
+        self.seats[place].tell("propose", |it| it.propose(at, request, command));
+    }
+
+    fn take_snapshot(&mut self, place: usize) {
+        if self.has(Part::Snapshots) {
+            self.seats[place].tell("take_snapshot", |it| it.take_snapshot(self.now));
+            self.light_fuse(place, 20);
+        }
+    }
+
+    /// Asks the leader for a change. A request that is delayed beyond the next change has no effect.
+    fn request_change(&mut self, change: &MemberChange) {
+        if let Some((place, status)) = self.leader() {
+            let mut change = MembershipChange::new([change.clone()]);
+            change.expect = Some(status.configured);
+            self.request(place, |request| Input::ChangeMembership { request, change });
+        }
+    }
+
+    fn request(&mut self, place: usize, input: impl FnOnce(RequestId) -> Input) {
+        self.requests += 1;
+        self.seats[place].hear(self.now, input(RequestId(self.requests)));
+    }
+}

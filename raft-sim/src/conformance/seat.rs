@@ -1,0 +1,211 @@
+//! One runtime under test: its starts, steps and losses of power, and the checks after each.
+//!
+//! Invariant: every call of the runtime is recorded first, so that a panic can be attributed to it.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use raft_core::{
+    Body, ClusterId, Configuration, EntryId, Event, GroupId, HaltReason, HardState, Identity,
+    Index, Input, Member, NodeId, PendingAction, Restored, Status, Time,
+};
+
+use super::durable::{Crash, Durable};
+use super::history::History;
+use super::{Out, Part, Runtime, advice};
+
+/// The cluster that the nodes form.
+pub(super) const CLUSTER: ClusterId = ClusterId(1);
+/// The chance, in percent, that the power fails during a wipe or the installation of a snapshot.
+pub(super) const RARE_WRITE: u64 = 75;
+
+/// The node and the method of the latest call of a runtime.
+pub(super) type LastCall = Rc<Cell<(NodeId, &'static str)>>;
+
+pub(super) struct Seat<R> {
+    runtime: R,
+    last_call: LastCall,
+    new: Restored,
+    /// The time at which the node starts again; `None` while it runs.
+    pub(super) down_until: Option<Time>,
+    /// The number of steps since the node was idle, plus one; 0 while it is idle.
+    pub(super) busy: u64,
+    /// The number of steps after which the power fails.
+    pub(super) fuse: Option<u64>,
+    pub(super) durable: Durable,
+    pub(super) crash: Option<Crash>,
+    /// The identity after a requested wipe.
+    pub(super) wiped_to: Option<Identity>,
+    /// Whether the wipe was reported as durable.
+    pub(super) is_wiped: bool,
+    /// The end of the lease promise that the latest start has restored.
+    bound_until: Time,
+    /// The base of the log, the hard state and the snapshot after the latest step.
+    seen: (EntryId, HardState, Option<EntryId>),
+    /// The base of the latest compaction.
+    compacted: Option<EntryId>,
+    /// The last applied entry and the number of commands, at the latest comparison.
+    compared: Option<(Index, usize)>,
+    pub(super) tested: BTreeSet<Part>,
+}
+
+impl<R: Runtime> Seat<R> {
+    /// Creates a seat whose store has no cluster, unless the first configuration contains it.
+    pub(super) fn new(runtime: R, member: Member, first: &Configuration, last: &LastCall) -> Self {
+        let (group, cluster) = (GroupId(0), CLUSTER);
+        let identity = Identity {
+            group,
+            cluster,
+            member,
+        };
+        let mut new = Restored::new(identity, first.clone());
+        if !first.contains(member) {
+            (new.identity.cluster, new.configuration) = (ClusterId::NONE, Default::default());
+        }
+        Self {
+            runtime,
+            last_call: last.clone(),
+            durable: Durable::new(new.identity),
+            new,
+            down_until: Some(Time(1)),
+            busy: 0,
+            fuse: None,
+            crash: None,
+            wiped_to: None,
+            is_wiped: false,
+            bound_until: Time(0),
+            seen: Default::default(),
+            compacted: None,
+            compared: None,
+            tested: BTreeSet::new(),
+        }
+    }
+
+    pub(super) const fn node(&self) -> NodeId {
+        self.new.identity.member.node
+    }
+
+    /// Returns the runtime for a call that only reads.
+    pub(super) fn ask(&self, method: &'static str) -> &R {
+        self.last_call.set((self.node(), method));
+        &self.runtime
+    }
+
+    /// Makes a call that may cause work, if the node runs.
+    pub(super) fn tell(&mut self, method: &'static str, call: impl FnOnce(&mut R)) {
+        if self.down_until.is_none() {
+            self.ask(method);
+            self.busy = self.busy.max(1);
+            call(&mut self.runtime);
+        }
+    }
+
+    pub(super) fn hear(&mut self, at: Time, input: Input) {
+        self.tell("handle", |runtime| runtime.handle(Event { at, input }));
+    }
+
+    /// Returns the status of the node, if it runs.
+    pub(super) fn status(&self) -> Option<Status<'_>> {
+        let runs = self.down_until.is_none();
+        runs.then(|| self.ask("status").status())
+    }
+
+    pub(super) fn lose_power(&mut self, pattern: u64, until: Time) {
+        if self.down_until.is_none() {
+            self.crash = self.status().as_ref().map(Crash::of);
+            self.tell("lose_power", |runtime| runtime.lose_power(pattern));
+            (self.down_until, self.busy, self.fuse) = (Some(until), 0, None);
+        }
+    }
+
+    /// Starts the node, and compares its state with what it must have stored.
+    pub(super) fn start(&mut self, at: Time, history: &History) -> Result<(), String> {
+        self.ask("start");
+        let started = self.runtime.start(at, &self.new);
+        started.map_err(|error| format!("cannot start: {}", advice::explained(&error)))?;
+        (self.down_until, self.compared, self.busy) = (None, None, 1);
+        self.ask("status");
+        let status = self.runtime.status();
+        let is_empty = (status.last, status.configuration.members().len()) == (EntryId::ZERO, 0);
+        if self.wiped_to == Some(status.identity) && is_empty {
+            (self.wiped_to, self.is_wiped) = (None, false);
+            self.durable = Durable::new(status.identity);
+            self.tested.insert(Part::Wipe);
+        } else if self.is_wiped || self.wiped_to == Some(status.identity) {
+            let text = "is not an empty store with the new id after a wipe";
+            return Err(format!("{text}: {}", advice::IDENTITY));
+        } else if let Some(crash) = &self.crash {
+            crash.compare(&self.durable, &status)?;
+        }
+        let is_member = status.identity.cluster == CLUSTER;
+        if is_member {
+            history.compare_log(&status)?;
+        }
+        self.durable.observe(&status);
+        self.seen = (status.terms().base(), status.hard_state(), status.snapshot);
+        self.bound_until = at + status.hard_state().promised;
+        let was_blank = self.new.identity.cluster == ClusterId::NONE;
+        let has_entries = status.last != status.snapshot.unwrap_or_default();
+        let reached = [
+            (Part::Snapshots, status.snapshot.is_some()),
+            (Part::Compaction, self.compacted == Some(self.seen.0)),
+            (Part::Membership, status.configured.index > Index(0)),
+            (Part::Joining, is_member && was_blank),
+            (Part::LogReads, has_entries && status.tail_bytes == 0),
+            (Part::LeasePromises, self.bound_until > at),
+        ];
+        let reached = reached.into_iter().filter(|(_, is_so)| *is_so);
+        self.tested.extend(reached.map(|(part, _)| part));
+        Ok(())
+    }
+
+    /// Does one step, and checks what it has sent and applied.
+    pub(super) fn step(&mut self, at: Time, history: &mut History) -> Result<Out, String> {
+        let mut out = Out::default();
+        self.ask("step");
+        let has_worked = self.runtime.step(at, &mut out);
+        self.busy = if has_worked { self.busy + 1 } else { 0 };
+        for envelope in &out.sent {
+            history.sent(&envelope.body)?;
+            if matches!(envelope.body, Body::RequestPreVote { .. }) && at < self.bound_until {
+                let text = "campaigns before its restored lease promise has ended";
+                return Err(format!("{text}: create the node at the time of the start"));
+            }
+        }
+        let status = self.ask("status").status();
+        let applied = self.ask("applied").applied();
+        let progress = Some((status.last_applied, applied.len()));
+        // A cluster of one has a history of its own.
+        if progress != self.compared && status.identity.cluster == CLUSTER {
+            history.compare_applied(applied)?;
+        }
+        self.compared = progress;
+        Ok(out)
+    }
+
+    /// Records the effects of a step. Returns the chance, in percent, with which the power should fail in the next steps.
+    pub(super) fn observe(&mut self, history: &History) -> Result<u64, String> {
+        self.ask("status");
+        let status = self.runtime.status();
+        match status.halted {
+            Some(HaltReason::Emptied) if self.wiped_to.is_some() => self.is_wiped = true,
+            Some(reason) => return Err(advice::halted(reason)),
+            None => {}
+        }
+        self.durable.observe(&status);
+        if status.waits_for(PendingAction::ReadLog) {
+            self.tested.insert(Part::LogReads);
+        }
+        let (before, base) = (self.seen, status.terms().base());
+        self.seen = (base, status.hard_state(), status.snapshot);
+        if base != before.0 && status.restoring.is_some() {
+            // A snapshot is being installed.
+            self.compacted = None;
+            return history.compare_log(&status).map(|()| RARE_WRITE);
+        } else if base != before.0 {
+            self.compacted = Some(base);
+        }
+        Ok(if self.seen == before { 0 } else { 15 })
+    }
+}

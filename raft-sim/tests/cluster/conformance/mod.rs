@@ -1,0 +1,255 @@
+//! The conformance test of runtimes accepts correct drivers, and names the mistakes of others.
+
+#![expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "a driver needs only some actions, and each place has only some bugs"
+)]
+
+mod driver;
+mod on_wal;
+mod store;
+
+use raft_core::Time;
+use raft_sim::conformance::{self, Part};
+
+use self::driver::Driver;
+
+/// The number of seeds that correct drivers pass.
+const SEEDS: u64 = if cfg!(debug_assertions) { 8 } else { 1_000 };
+
+/// A mistake that a driver or its storage makes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Bug {
+    #[default]
+    None,
+    /// No mistake: a compaction may be done late.
+    NeverCompacts,
+    ReportsBeforeSync,
+    ReportsAnotherBoot,
+    OverwritesWithoutTruncating,
+    WritesHardStateApart,
+    StoresNoopsAsCommands,
+    ReversesActions,
+    CountsNoBoots,
+    SyncsNoBoot,
+    TakesTermFromLog,
+    ForgetsVote,
+    ForgetsPromise,
+    RoundsPromise,
+    StartsAtTimeZero,
+    ForgetsCommit,
+    CommitsWholeLog,
+    RestoresNoConfigurations,
+    RestoresFirstIdentity,
+    StoresNoNewStoreId,
+    RestoresNoSnapshot,
+    StoresNoTakenMark,
+    SyncsNoTakenSnapshot,
+    SyncsNoReceivedSnapshot,
+    RemovesOldSnapshotEarly,
+    LabelsSnapshotTooEarly,
+    RestoreMerges,
+    RestoreLoadsNothing,
+    TransfersNoAddresses,
+    InstallsInTwoSteps,
+    KeepsEntriesBehindSnapshot,
+    CompactsInTwoSteps,
+    CompactsOneTooMany,
+    ForgetsTermOfBase,
+    ReadsFromNextEntry,
+    ReadsCutCommands,
+    WipeKeepsEntries,
+    WipeStoresNoId,
+    WipesInTwoSteps,
+    ReportsWipedBeforeSync,
+    NeverReportsApplied,
+    IgnoresReadLog,
+    IgnoresTakeSnapshot,
+    NeverReportsRestored,
+    NeverReportsFailedFetch,
+    NeverReportsWiped,
+    AppliesTwice,
+    AcknowledgesAll,
+    AcknowledgesNothing,
+    DropsTicks,
+    IsAlwaysBusy,
+    Panics,
+}
+
+/// Checks that each bug is found within 20 seeds, and that the first report has the expected words.
+fn check(bugs: &[(Bug, &str)]) {
+    let mut missed = Vec::new();
+    for (bug, expected) in bugs {
+        let found = conformance::cover(0..20, |_| Driver::new(*bug)).err();
+        let found = found.filter(|mistake| mistake.node.is_some());
+        let text = found.map_or_else(String::new, |mistake| mistake.to_string());
+        println!("{bug:?}: {text}");
+        if !text.contains(expected) {
+            missed.push(format!("{bug:?}: expected '{expected}', found '{text}'"));
+        }
+    }
+    assert!(missed.is_empty(), "{missed:#?}");
+}
+
+#[test]
+fn a_correct_driver_of_a_node_passes_all_parts() {
+    let untested = conformance::cover(0..SEEDS, |_| Driver::new(Bug::None));
+    assert_eq!(untested, Ok(vec![]));
+}
+
+#[test]
+fn a_correct_driver_of_a_replica_passes_all_parts() {
+    let untested = conformance::cover(0..SEEDS, |_| on_wal::Driver::new(Part::ALL));
+    assert_eq!(untested, Ok(vec![]));
+}
+
+#[test]
+fn a_driver_without_optional_parts_passes_and_is_told_which_are_untested() {
+    let untested = conformance::cover(0..SEEDS / 4, |_| on_wal::Driver::new(&[]));
+    let mut untested = untested.unwrap();
+    // A start may load only the end of the log, so some runs read the rest.
+    untested.retain(|part| *part != Part::LogReads);
+    assert_eq!(untested.len(), Part::ALL.len() - 1);
+}
+
+#[test]
+fn each_part_can_be_tested_without_the_later_ones() {
+    let rounds = SEEDS.div_ceil(50);
+    for count in 1..Part::ALL.len() {
+        let parts = &Part::ALL[..count];
+        let untested = conformance::cover(0..rounds, |_| on_wal::Driver::new(parts));
+        assert!(untested.is_ok(), "{parts:?}: {untested:?}");
+    }
+}
+
+#[test]
+fn a_part_that_is_listed_but_never_reached_is_untested() {
+    let untested = conformance::cover(0..2, |_| Driver::new(Bug::NeverCompacts));
+    assert_eq!(untested, Ok(vec![Part::Compaction]));
+}
+
+#[test]
+fn mistakes_in_writes_are_named() {
+    check(&[
+        (Bug::ReportsBeforeSync, "before `Input::Persisted`"),
+        (
+            Bug::ReportsAnotherBoot,
+            "the `store` and `boot` of the write",
+        ),
+        (Bug::OverwritesWithoutTruncating, "truncate the log"),
+        (Bug::WritesHardStateApart, "write each `Persist` atomically"),
+        (Bug::StoresNoopsAsCommands, "unchanged"),
+        (Bug::ReversesActions, "in the order of their ids"),
+    ]);
+}
+
+#[test]
+fn mistakes_in_the_restored_state_are_named() {
+    check(&[
+        (Bug::CountsNoBoots, "starts with boot number 1 after 1"),
+        (Bug::SyncsNoBoot, "store the number of each start"),
+        (Bug::TakesTermFromLog, "`HardState::term`"),
+        (Bug::ForgetsVote, "a start forgot its vote"),
+        (Bug::ForgetsPromise, "`HardState::promised`"),
+        (Bug::RoundsPromise, "`HardState::promised`"),
+        (
+            Bug::StartsAtTimeZero,
+            "before its restored lease promise has ended",
+        ),
+        (Bug::ForgetsCommit, "`HardState::commit`"),
+        (Bug::CommitsWholeLog, "`HardState::commit`"),
+        (Bug::RestoresNoConfigurations, "`Restored::configurations`"),
+        (Bug::RestoresFirstIdentity, "`Persist::identity`"),
+        (Bug::StoresNoNewStoreId, "`Persist::identity`"),
+    ]);
+}
+
+#[test]
+fn mistakes_with_snapshots_are_named() {
+    check(&[
+        (Bug::RestoresNoSnapshot, "`Persist::snapshot`"),
+        (Bug::StoresNoTakenMark, "`Persist::snapshot`"),
+        (
+            Bug::SyncsNoTakenSnapshot,
+            "sync a snapshot before it is reported",
+        ),
+        (
+            Bug::SyncsNoReceivedSnapshot,
+            "sync a snapshot before it is reported",
+        ),
+        (
+            Bug::RemovesOldSnapshotEarly,
+            "keep it until the mark of a newer one is durable",
+        ),
+        (
+            Bug::LabelsSnapshotTooEarly,
+            "exactly the commands up to its entry",
+        ),
+        (Bug::RestoreMerges, "replace the whole state"),
+        (Bug::RestoreLoadsNothing, "replace the whole state"),
+        (
+            Bug::TransfersNoAddresses,
+            "transfer a snapshot's metadata unchanged",
+        ),
+        (
+            Bug::InstallsInTwoSteps,
+            "installed snapshot, which has to be atomic",
+        ),
+        (Bug::KeepsEntriesBehindSnapshot, "replaces the whole log"),
+    ]);
+}
+
+#[test]
+fn mistakes_in_compactions_reads_and_wipes_are_named() {
+    check(&[
+        (Bug::CompactsInTwoSteps, "`CompactLog`"),
+        (Bug::CompactsOneTooMany, "`CompactLog`"),
+        (Bug::ForgetsTermOfBase, "base of the log with its term"),
+        (Bug::ReadsFromNextEntry, "answer `Action::ReadLog`"),
+        (Bug::ReadsCutCommands, "unchanged"),
+        (Bug::WipeKeepsEntries, "`Action::Wipe`"),
+        (Bug::WipeStoresNoId, "after a wipe"),
+        (
+            Bug::WipesInTwoSteps,
+            "`Action::Wipe`, which has to be atomic",
+        ),
+        (Bug::ReportsWipedBeforeSync, "after a wipe"),
+    ]);
+}
+
+#[test]
+fn missing_completions_are_named() {
+    check(&[
+        (Bug::NeverReportsApplied, "waits for `Action::Apply`"),
+        (Bug::IgnoresReadLog, "waits for `Action::ReadLog`"),
+        (Bug::IgnoresTakeSnapshot, "waits for `Action::TakeSnapshot`"),
+        (
+            Bug::NeverReportsRestored,
+            "waits for `Action::RestoreSnapshot`",
+        ),
+        (Bug::NeverReportsFailedFetch, "`SnapshotFailed`"),
+        (Bug::NeverReportsWiped, "waits for `Action::Wipe`"),
+    ]);
+}
+
+#[test]
+fn mistakes_in_the_loop_are_named() {
+    check(&[
+        (Bug::AppliesTwice, "twice"),
+        (Bug::AcknowledgesAll, "was acknowledged, and no node has it"),
+        (Bug::AcknowledgesNothing, "`Out::acknowledge`"),
+        (Bug::DropsTicks, "pass each `Input::Tick`"),
+        (Bug::IsAlwaysBusy, "`step` has to return false"),
+        (Bug::Panics, "in `propose` panics: the queue is closed"),
+    ]);
+}
+
+#[test]
+#[should_panic(expected = "expected a clock that counts nanoseconds")]
+fn a_clock_in_milliseconds_is_detected() {
+    let mut time = 0;
+    conformance::check_clock(|| {
+        time += 50;
+        Time(time)
+    });
+}
