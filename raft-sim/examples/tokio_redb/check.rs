@@ -1,0 +1,145 @@
+//! The conformance test of the driver and its storage, on a file that loses unsynced writes with the power.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use raft_core::{Bytes, Event, Options, RequestId, Restored, Status, StoreState, Time};
+use raft_sim::conformance::{Out, Part, Runtime};
+use redb::{Database, StorageBackend};
+
+use crate::driver::{Driver, Step};
+
+#[derive(Debug, Default)]
+struct Contents {
+    bytes: Vec<u8>,
+    /// The offset and the former bytes of each write since the last sync.
+    unsynced: Vec<(usize, Vec<u8>)>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct File(Arc<Mutex<Contents>>);
+
+impl File {
+    fn lock(&self) -> MutexGuard<'_, Contents> {
+        self.0.lock().expect("no call has panicked")
+    }
+}
+
+fn place(offset: u64) -> usize {
+    usize::try_from(offset).expect("the file fits into memory")
+}
+
+impl StorageBackend for File {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.lock().bytes.len() as u64)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        out.copy_from_slice(&self.lock().bytes[place(offset)..][..out.len()]);
+        Ok(())
+    }
+
+    fn set_len(&self, length: u64) -> io::Result<()> {
+        let (mut bytes, mut file) = (vec![0; place(length)], self.lock());
+        let kept = bytes.len().min(file.bytes.len());
+        bytes[..kept].copy_from_slice(&file.bytes[..kept]);
+        file.bytes = bytes;
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.lock().unsynced.clear();
+        Ok(())
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let Contents { bytes, unsynced } = &mut *self.lock();
+        let target = &mut bytes[place(offset)..][..data.len()];
+        unsynced.push((place(offset), target.to_vec()));
+        target.copy_from_slice(data);
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Tested {
+    file: File,
+    options: Options,
+    driver: Option<Driver>,
+}
+
+impl Tested {
+    fn driver(&self) -> &Driver {
+        self.driver.as_ref().expect("the node runs")
+    }
+
+    fn driver_mut(&mut self) -> &mut Driver {
+        self.driver.as_mut().expect("the node runs")
+    }
+}
+
+impl Runtime for Tested {
+    fn parts(&self) -> &[Part] {
+        Part::ALL
+    }
+
+    fn configure(&mut self, options: Options) {
+        self.options = options;
+    }
+
+    fn start(&mut self, at: Time, new: &Restored) -> Result<(), String> {
+        let database = Database::builder().create_with_backend(self.file.clone());
+        let database = database.map_err(|error| error.to_string())?;
+        let new = StoreState::new(new.identity, new.configuration.clone());
+        let driver = Driver::start(at, self.options, database, new);
+        self.driver = Some(driver.map_err(|error| error.to_string())?);
+        Ok(())
+    }
+
+    fn status(&self) -> Status<'_> {
+        self.driver().replica.status()
+    }
+
+    fn next_deadline(&self) -> Option<Time> {
+        self.driver().replica.next_deadline()
+    }
+
+    fn handle(&mut self, event: Event) {
+        self.driver_mut().replica.handle(event);
+    }
+
+    fn propose(&mut self, at: Time, request: RequestId, command: Bytes) {
+        self.driver_mut().replica.propose(at, request, &command);
+    }
+
+    fn take_snapshot(&mut self, at: Time) {
+        self.driver_mut().replica.snapshot(at, RequestId(0));
+    }
+
+    fn step(&mut self, at: Time, out: &mut Out) -> bool {
+        match self.driver_mut().step(at).expect("the database works") {
+            Step::Idle => return false,
+            Step::Send(envelope) => out.send(envelope),
+            Step::Answer(request, Some(_)) => out.acknowledge(request),
+            Step::Worked | Step::Answer(_, None) | Step::Halted(_) => {}
+        }
+        true
+    }
+
+    fn applied(&self) -> &[Bytes] {
+        &self.driver().replica.machine().0
+    }
+
+    fn lose_power(&mut self, _pattern: u64) {
+        // The database writes when it is dropped, so the next start gets a copy of the file.
+        let mut bytes = self.file.lock().bytes.clone();
+        for (offset, former) in self.file.lock().unsynced.iter().rev() {
+            if let Some(target) = bytes.get_mut(*offset..offset + former.len()) {
+                target.copy_from_slice(former);
+            }
+        }
+        self.driver = None;
+        self.file = File::default();
+        self.file.lock().bytes = bytes;
+    }
+}
