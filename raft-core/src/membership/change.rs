@@ -238,15 +238,9 @@ impl MembershipChange {
         }
     }
 
-    /// Returns whether the change adds this member, or promotes it.
+    /// Returns whether the change adds this member.
     pub(crate) fn adds(&self, member: Member) -> bool {
-        self.changes.iter().any(|change| {
-            matches!(
-                change,
-                MemberChange::AddVoter { member: added, .. }
-                | MemberChange::AddLearner { member: added, .. } if *added == member
-            )
-        })
+        self.changes.iter().any(|it| it.added() == Some(member))
     }
 }
 

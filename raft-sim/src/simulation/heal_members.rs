@@ -91,10 +91,13 @@ impl<S: Machine + 'static> Run<S> {
         let is_done = self.cluster.world.carried_out == Some(request);
         self.wait(8, Self::has_converged);
         // A node with small windows can be too slow for the few rounds that some plans allow.
-        if self.is_over() || self.cluster.world.given_up == Some(request) {
+        let is_given_up = self.cluster.world.given_up == Some(request);
+        if self.is_over() {
             return;
         }
-        if demoted && self.is_as_ordered(Order::Attach { node }) {
+        if self.cluster.world.orders.contains_key(&request) {
+            self.report(Invariant::OutcomesInTime, "an attachment has no outcome");
+        } else if demoted && self.is_as_ordered(Order::Attach { node }) {
             self.report(
                 Invariant::MembershipChanges,
                 "an attachment reverts a later demotion",
@@ -104,7 +107,7 @@ impl<S: Machine + 'static> Run<S> {
                 Invariant::MembershipChanges,
                 "an attachment does not wait for the next leader",
             );
-        } else if !demoted && self.is_as_ordered(Order::Learner { node }) {
+        } else if !demoted && !is_given_up && self.is_as_ordered(Order::Learner { node }) {
             self.report(
                 Invariant::MembershipChanges,
                 "an attachment leaves a learner behind",

@@ -18,7 +18,8 @@ use crate::kv::resp::{Link, Reply, write_request};
 use crate::net::dns::TimeLimit;
 use crate::net::password::Password;
 use crate::types::address::parse_address;
-use crate::types::retry::{Attempts, Failure, Retry, wait};
+use crate::types::retry::{Attempts, Failure, Retry};
+use crate::base::clock::sleep;
 
 /// The options of a [`KvClient`].
 ///
@@ -259,7 +260,7 @@ impl KvClient {
         }
         let next = attempts.failed(failure, clock::now());
         let pause = KvClientError::unless_again(next, failure, self.options.timeout, &last)?;
-        wait(pause);
+        sleep(pause);
         self.retries += 1;
         Ok(())
     }

@@ -169,25 +169,14 @@ impl Subscribers {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{
-        ClusterId, Configuration, GroupId, Identity, Member, Node, NodeId, Options, Restored,
-        StorageId,
-    };
+    use raft_core::{Configuration, Node, Options, Restored};
 
     use super::*;
 
     /// Returns the state of a node with this token.
     fn state(token: Option<u64>) -> Leadership {
-        let member = Member {
-            node: NodeId(1),
-            store: StorageId(1),
-        };
-        let identity = Identity {
-            group: GroupId(0),
-            cluster: ClusterId(1),
-            member,
-        };
-        let restored = Restored::new(identity, Configuration::of_voters([member]));
+        let identity = crate::base::fixtures::identity(1);
+        let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
         let node = Node::new(Time(0), Options::default(), restored).unwrap();
         let mut state = node.leadership(Time(0));
         state.token = token.map(Term);

@@ -164,11 +164,6 @@ impl Attempts {
     }
 }
 
-/// Blocks for a pause.
-pub(crate) fn wait(pause: Duration) {
-    crate::base::clock::sleep(pause);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,8 +3,9 @@
 //! If a leader fails during an attachment, nodes that were catching up remain learners, and no leader would promote
 //! them.
 //!
-//! Invariant: an attachment is repeated only on top of the exact configuration that this node has checked, and only
-//! in the cluster for which it was requested. So it takes effect once and never reverts another change.
+//! Invariant: after a failure, an attachment is repeated only on top of the exact configuration that this node has checked,
+//! and only in the cluster for which it was requested. So it takes effect once and never reverts another change. If the
+//! leader finds that some nodes are members already, the request for the others requires no configuration.
 
 use crate::action::{Outcome, Quota, Rejection};
 use crate::membership::change::{ChangeRefusal, MemberChange, MembershipChange};
@@ -245,10 +246,12 @@ impl Admin {
         {
             Next::Leave
         } else if settled {
-            // If the attachment cannot continue now, another change is the cause.
-            let found = status.configured;
-            attachment.note_failure(Rejection::Change(ChangeRefusal::Stale { found }).into());
-            attachment.next(status.configuration, status.configured)
+            let next = attachment.next(status.configuration, status.configured);
+            if next == Next::Leave {
+                let found = status.configured;
+                attachment.note_failure(Rejection::Change(ChangeRefusal::Stale { found }).into());
+            }
+            next
         } else if attachment.until.is_some_and(|until| now < until) {
             attachment.check_at = Some(now + self.pause);
             return None;

@@ -9,7 +9,8 @@ use raft_core::replica::{ClientSession, RequestError, Serial, StateMachine};
 use crate::base::clock::{self, after};
 use crate::server::client::Client;
 use crate::types::error::ClientError;
-use crate::types::retry::{Attempts, Failure, Next, wait};
+use crate::types::retry::{Attempts, Failure, Next};
+use crate::base::clock::sleep;
 
 /// A client whose commands take effect at most once despite lost messages and changes of leader. Each command is
 /// retried until it is answered or the timeout has passed.
@@ -97,7 +98,7 @@ impl<S: StateMachine> Session<S> {
                 (self.account, serial) = (None, None);
             }
             match attempts.failed(failure, clock::now()) {
-                Next::Again(pause) => wait(pause),
+                Next::Again(pause) => sleep(pause),
                 Next::Unknown if error != ClientError::Stopped => break Err(UNKNOWN),
                 Next::Unknown | Next::NotDone | Next::Fail => break Err(error),
             }
@@ -124,7 +125,7 @@ impl<S: StateMachine> Session<S> {
                 Err(error) => error,
             };
             match attempts.failed(error.failure(), clock::now()) {
-                Next::Again(pause) => wait(pause),
+                Next::Again(pause) => sleep(pause),
                 Next::Fail | Next::NotDone | Next::Unknown => return Err(error),
             }
         }

@@ -124,9 +124,9 @@ impl Target {
             let left = end.saturating_duration_since(start);
             let answer = call(&self.to, words, left.max(SOCKET_TIMEOUT_MIN));
             attempts += 1;
-            let time_left = now() + BETWEEN_ATTEMPTS < end && now() < start + ATTEMPT_MAX;
+            let (time_left, took) = (now() + BETWEEN_ATTEMPTS < end, now() - start);
             match answer {
-                Err(CallError::Refused(error)) if time_left && is_repeated(&error, attempts) => {
+                Err(CallError::Refused(error)) if time_left && is_repeated(&error, attempts, took) => {
                     sleep(BETWEEN_ATTEMPTS);
                 }
                 answer => return answer,
@@ -136,10 +136,10 @@ impl Target {
 }
 
 /// Whether to send a request again that the cluster refused only for the moment.
-fn is_repeated(error: &str, attempts: u32) -> bool {
+fn is_repeated(error: &str, attempts: u32, took: Duration) -> bool {
     let kinds = ["BUSY ", "CLUSTERDOWN ", "NOTLEADER "];
     let is_early = kinds.iter().any(|kind| error.starts_with(kind));
-    is_early && (attempts < ATTEMPTS || error.starts_with(OTHER_CHANGE))
+    (is_early && attempts < ATTEMPTS && took < ATTEMPT_MAX) || error.starts_with(OTHER_CHANGE)
 }
 
 #[cfg(test)]
@@ -150,9 +150,10 @@ mod tests {
     #[test]
     fn a_request_waits_for_another_change_until_its_timeout() {
         let change = format!("{OTHER_CHANGE}: add node 2");
-        assert!(is_repeated(&change, ATTEMPTS * 100));
-        let busy = "BUSY the leader is transferring leadership";
-        assert!(is_repeated(busy, 1) && !is_repeated(busy, ATTEMPTS));
-        assert!(!is_repeated("ERR node 2 is not a member", 1));
+        assert!(is_repeated(&change, ATTEMPTS * 100, ATTEMPT_MAX));
+        let (busy, at_once) = ("BUSY the leader is transferring leadership", Duration::ZERO);
+        assert!(is_repeated(busy, 1, at_once) && !is_repeated(busy, ATTEMPTS, at_once));
+        assert!(!is_repeated(busy, 1, ATTEMPT_MAX));
+        assert!(!is_repeated("ERR node 2 is not a member", 1, at_once));
     }
 }
