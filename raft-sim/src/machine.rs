@@ -16,6 +16,7 @@ use crate::world::{MachineStore, MemoryDisk};
 pub(crate) type OpId = u64;
 
 /// Returns the index of a node in a list of all nodes. Node numbers begin with 1.
+#[inline]
 pub(crate) fn place(node: NodeId) -> usize {
     usize::try_from(node.0).map_or(usize::MAX, |number| number.wrapping_sub(1))
 }

@@ -100,7 +100,7 @@ pub struct Wal<D: Disk> {
     written: usize,
     /// Positions from which entries can be read, ascending by index.
     points: Vec<Point>,
-    /// Positions at which incomplete reads ended, the latest last.
+    /// Positions at which reads ended, the latest last.
     ended: Vec<Point>,
     spare: Option<Spare<D::File>>,
     /// Files of removed segments, kept as later spares.

@@ -16,8 +16,8 @@ use super::record::{self, Kind};
 use super::segment::segment_name;
 use super::{Wal, walk};
 
-/// Number of concurrent readers that can continue where they stopped: some peers, and the state machine.
-const READERS: usize = 4;
+/// Number of reads whose end is remembered. Peers and the state machine continue there, and a peer may go back a little.
+const ENDS_MAX: usize = 32;
 
 /// Position at which a run of entries begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,15 +120,20 @@ impl<D: Disk> Wal<D> {
                         continue;
                     }
                     bytes += entry.memory_bytes();
+                    let here = Point {
+                        first: wanted,
+                        segment: point.segment,
+                        offset: begin,
+                    };
                     if bytes > bytes_max && !entries.is_empty() {
-                        self.ended(Point {
-                            first: wanted,
-                            segment: point.segment,
-                            offset: begin,
-                        });
+                        self.ended(here);
                         return Ok(entries);
                     }
                     entries.push(entry);
+                    // The next entry may be in the same record.
+                    if wanted == to {
+                        self.ended(here);
+                    }
                     wanted = wanted.next();
                 }
             }
@@ -142,17 +147,15 @@ impl<D: Disk> Wal<D> {
 
     /// Returns the offset from which to read an entry between this point and the next: the end of an earlier read, if
     /// that is closer.
-    fn go_on(&mut self, point: Point, wanted: Index) -> u64 {
-        let goes_on = |ended: &Point| {
-            ended.segment == point.segment && ended.offset > point.offset && ended.first <= wanted
-        };
-        let found = self.ended.iter().position(goes_on);
-        found.map_or(point.offset, |place| self.ended.remove(place).offset)
+    fn go_on(&self, point: Point, wanted: Index) -> u64 {
+        let ends = self.ended.iter();
+        let before = ends.filter(|end| end.segment == point.segment && end.first <= wanted);
+        before.fold(point.offset, |offset, end| offset.max(end.offset))
     }
 
-    /// Remembers the position of an entry that is likely to be read next.
+    /// Remembers the position at which the next read is likely to begin.
     fn ended(&mut self, at: Point) {
-        if self.ended.len() == READERS {
+        if self.ended.len() == ENDS_MAX {
             self.ended.remove(0);
         }
         self.ended.push(at);

@@ -10,7 +10,7 @@ use crate::types::Identity;
 use super::Wal;
 use super::disk::{Disk, DiskError};
 use super::record::{Kind, Seed};
-use super::segment::{Beginning, Header, Link, Summary, segment_name};
+use super::segment::{Beginning, Header, Link, Summary, segment_name, segment_number};
 use super::spare::{Room, name_segment, seal};
 
 /// The segment that is being written.
@@ -58,13 +58,15 @@ impl<D: Disk> Wal<D> {
     /// Returns an error if a file of the log was deleted or moved: no start would accept what is written afterwards.
     fn check_files(&mut self) -> Result<(), DiskError> {
         // A failed listing, for example with too many open files, says nothing about the log.
-        let Ok(mut names) = self.disk.list() else {
+        let Ok(names) = self.disk.list() else {
             return Ok(());
         };
-        names.sort_unstable();
-        let mut expected = self.segments.keys().map(|number| segment_name(*number));
-        let missing = expected.find(|name| names.binary_search(name).is_err());
-        missing.map_or(Ok(()), |name| Err(DiskError::NotFound { name }))
+        let mut found: Vec<u64> = names.iter().filter_map(|it| segment_number(it)).collect();
+        found.sort_unstable();
+        let mut expected = self.segments.keys();
+        let missing = expected.find(|number| found.binary_search(number).is_err());
+        let name = missing.copied().map(segment_name);
+        name.map_or(Ok(()), |name| Err(DiskError::NotFound { name }))
     }
 
     /// Turns the spare into the current segment.

@@ -84,6 +84,8 @@ type Answers<R> = Vec<(OpId, Witnessed<R>)>;
 /// All client requests that can still matter.
 pub(super) struct Requests<S: Machine> {
     requests: BTreeMap<OpId, Request<S>>,
+    /// The requests without an outcome. Most others are refused ones, which stay for long.
+    open: BTreeSet<OpId>,
     /// Committed entries above `base`.
     facts: VecDeque<Fact<S::Reply>>,
     base: Index,
@@ -114,6 +116,7 @@ impl<S: Machine> Requests<S> {
     pub(super) fn new(reference: Reference<S>) -> Self {
         Self {
             requests: BTreeMap::new(),
+            open: BTreeSet::new(),
             facts: VecDeque::new(),
             base: Index(0),
             floor: Index(0),
@@ -153,6 +156,7 @@ impl<S: Machine> Requests<S> {
             ending: Ending::Open,
         };
         self.requests.insert(op, request);
+        self.open.insert(op);
     }
 
     /// Marks a new read that a leader may answer from its lease.
@@ -293,6 +297,7 @@ impl<S: Machine> Requests<S> {
             let text = format!("request {op} has a second outcome: {result:?}");
             return Err((Invariant::AtMostOnce, text));
         }
+        self.open.remove(&op);
         let floor = request.floor;
         let is_read = matches!(request.call, Call::Read(_));
         if is_read {
@@ -460,13 +465,9 @@ impl<S: Machine> Requests<S> {
 
     /// Marks the open requests of a stopped node as unknown.
     pub(super) fn node_died(&mut self, node: NodeId) {
-        let open = |request: &Request<S>| request.node == node && request.ending == Ending::Open;
-        let lost: Vec<OpId> = self
-            .requests
-            .iter()
-            .filter_map(|(op, request)| open(request).then_some(*op))
-            .collect();
-        for op in lost {
+        let lost = self.open().filter(|(_, at, _)| *at == node);
+        for op in lost.map(|(op, ..)| op).collect::<Vec<_>>() {
+            self.open.remove(&op);
             if let Some(request) = self.requests.get_mut(&op) {
                 request.ending = Ending::Unknown;
                 let floor = request.floor;
@@ -578,8 +579,10 @@ impl<S: Machine> Requests<S> {
 
     /// Returns the open requests: the operation, its node and the time of the request.
     pub(super) fn open(&self) -> impl Iterator<Item = (OpId, NodeId, Time)> {
-        let open = self.requests.iter();
-        let open = open.filter(|(_, request)| request.ending == Ending::Open);
+        let open = self
+            .open
+            .iter()
+            .filter_map(|op| self.requests.get_key_value(op));
         open.map(|(op, request)| (*op, request.node, request.asked))
     }
 

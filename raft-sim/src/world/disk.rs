@@ -44,6 +44,10 @@ pub struct MemoryFile(u64);
 struct Contents {
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
+    /// The names that may differ between these two.
+    changed_names: Vec<String>,
+    /// The files that may have no name any more.
+    unlinked: Vec<u64>,
     files: BTreeMap<u64, File>,
     next_file: u64,
     capacity: Option<u64>,
@@ -108,6 +112,36 @@ impl Contents {
     fn drop_unsynced(&mut self, id: u64) {
         if let Some(file) = self.files.get_mut(&id) {
             file.unsynced.clear();
+        }
+    }
+
+    /// Gives a name to a file, or removes the name. Returns the file that had it.
+    fn set_name(&mut self, name: &str, id: Option<u64>) -> Option<u64> {
+        self.changed_names.push(name.to_string());
+        match id {
+            Some(id) => self.names.insert(name.to_string(), id),
+            None => self.names.remove(name),
+        }
+    }
+
+    /// Records that a file has lost its name. It stays readable until the directory is synced.
+    fn unlink(&mut self, id: Option<u64>) {
+        if let Some(id) = id {
+            self.drop_unsynced(id);
+            self.unlinked.push(id);
+        }
+    }
+
+    /// Makes the names durable, in a time that does not depend on the number of files.
+    fn sync_names(&mut self) {
+        for name in self.changed_names.drain(..) {
+            match self.names.get(&name) {
+                Some(id) => self.durable_names.insert(name, *id),
+                None => self.durable_names.remove(&name),
+            };
+        }
+        for id in self.unlinked.drain(..) {
+            self.files.remove(&id);
         }
     }
 
@@ -212,6 +246,9 @@ impl MemoryDisk {
         } else {
             contents.names = contents.durable_names.clone();
         }
+        let named: BTreeSet<u64> = contents.names.values().copied().collect();
+        let files = contents.files.keys().copied();
+        contents.unlinked = files.filter(|id| !named.contains(id)).collect();
         let (size, is_destroyed) = (contents.block_bytes(), contents.block.is_some());
         for file in contents.files.values_mut() {
             let mut bytes = core::mem::take(&mut file.synced);
@@ -333,6 +370,8 @@ impl MemoryDisk {
         let Contents {
             names,
             durable_names,
+            changed_names,
+            unlinked,
             files,
             next_file,
             ..
@@ -340,6 +379,7 @@ impl MemoryDisk {
         let mut contents = self.contents();
         contents.names = names;
         contents.durable_names = durable_names;
+        (contents.changed_names, contents.unlinked) = (changed_names, unlinked);
         contents.files = files;
         contents.next_file = next_file.max(contents.next_file);
     }
@@ -421,10 +461,8 @@ impl Disk for MemoryDisk {
         contents.operate("creating", On::Name(name))?;
         let id = contents.next_file;
         contents.next_file += 1;
-        let replaced = contents.names.insert(name.to_string(), id);
-        if let Some(replaced) = replaced {
-            contents.drop_unsynced(replaced);
-        }
+        let replaced = contents.set_name(name, Some(id));
+        contents.unlink(replaced);
         contents.files.insert(id, File::default());
         Ok(MemoryFile(id))
     }
@@ -473,10 +511,10 @@ impl Disk for MemoryDisk {
                 name: format!("file {}", file.0),
             });
         }
-        if open.bytes.len() < end {
-            open.bytes.resize(end, 0);
-        }
-        open.bytes[index(offset)..end].copy_from_slice(bytes);
+        open.bytes.resize(open.bytes.len().max(index(offset)), 0);
+        let (inside, beyond) = bytes.split_at(end.min(open.bytes.len()) - index(offset));
+        open.bytes[index(offset)..][..inside.len()].copy_from_slice(inside);
+        open.bytes.extend_from_slice(beyond);
         open.unsynced.push((offset, bytes.len() as u64));
         Ok(())
     }
@@ -526,19 +564,21 @@ impl Disk for MemoryDisk {
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut contents = self.contents();
         contents.operate("renaming", On::Name(from))?;
-        let id = contents.names.remove(from).ok_or_else(|| not_found(from))?;
-        let replaced = contents.names.insert(to.to_string(), id);
-        if let Some(replaced) = replaced {
-            contents.drop_unsynced(replaced);
-        }
+        let id = contents
+            .set_name(from, None)
+            .ok_or_else(|| not_found(from))?;
+        let replaced = contents.set_name(to, Some(id));
+        contents.unlink(replaced);
         Ok(())
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let mut contents = self.contents();
         contents.operate("removing", On::Name(name))?;
-        let id = contents.names.remove(name).ok_or_else(|| not_found(name))?;
-        contents.drop_unsynced(id);
+        let id = contents
+            .set_name(name, None)
+            .ok_or_else(|| not_found(name))?;
+        contents.unlink(Some(id));
         Ok(())
     }
 
@@ -550,10 +590,7 @@ impl Disk for MemoryDisk {
         let mut contents = self.contents();
         contents.operate("syncing", On::Name("the directory"))?;
         if !contents.lying {
-            let contents = &mut *contents;
-            contents.durable_names = contents.names.clone();
-            let named: BTreeSet<_> = contents.names.values().collect();
-            contents.files.retain(|id, _| named.contains(id));
+            contents.sync_names();
         }
         Ok(())
     }

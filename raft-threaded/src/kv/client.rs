@@ -9,6 +9,7 @@ use raft_core::Time;
 
 /// The reason why a command has no reply.
 pub use crate::RemoteError as KvClientError;
+use crate::base::clock::sleep;
 use crate::base::clock::{self, after};
 use crate::kv::parse::table;
 use crate::kv::parse::{Local, Parsed};
@@ -19,7 +20,6 @@ use crate::net::dns::TimeLimit;
 use crate::net::password::Password;
 use crate::types::address::parse_address;
 use crate::types::retry::{Attempts, Failure, Retry};
-use crate::base::clock::sleep;
 
 /// The options of a [`KvClient`].
 ///

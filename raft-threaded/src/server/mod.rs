@@ -382,17 +382,17 @@ where
             let status = client.status();
             if status.is_some_and(|status| status.is_leader() && status.voters.len() > 1) {
                 info!("this server is stopping and leads, so it transfers leadership first");
-                                let mut next = client.requests.retire().wait();
+                let mut next = client.requests.retire().wait();
                 if matches!(next, Err(ClientError::Request(NOBODY_ELSE))) {
                     // A newly elected leader has not received a message from any follower yet: wait and try again.
-                    crate::base::clock::sleep(GOODBYE);
+                    clock::sleep(GOODBYE);
                     next = client.requests.retire().wait();
                 }
                 match next {
                     Ok(_) => {
                         info!("transferred leadership");
                         // Keep running while requests that other nodes forwarded to this one are returned to them.
-                        crate::base::clock::sleep(GOODBYE);
+                        clock::sleep(GOODBYE);
                     }
                     Err(error) => info!(%error, "stopping without a leadership transfer"),
                 }

@@ -112,7 +112,10 @@ impl Audit {
         if let Some(order) = self.open.get_mut(&request)
             && core::mem::replace(&mut order.resumed, index) != index
         {
-            info!(index, "repeating an attachment that has waited for a leader");
+            info!(
+                index,
+                "repeating an attachment that has waited for a leader"
+            );
         }
     }
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 use raft_core::Rejection;
 use raft_core::replica::{ClientSession, RequestError, Serial, StateMachine};
 
+use crate::base::clock::sleep;
 use crate::base::clock::{self, after};
 use crate::server::client::Client;
 use crate::types::error::ClientError;
 use crate::types::retry::{Attempts, Failure, Next};
-use crate::base::clock::sleep;
 
 /// A client whose commands take effect at most once despite lost messages and changes of leader. Each command is
 /// retried until it is answered or the timeout has passed.

@@ -126,7 +126,9 @@ impl Target {
             attempts += 1;
             let (time_left, took) = (now() + BETWEEN_ATTEMPTS < end, now() - start);
             match answer {
-                Err(CallError::Refused(error)) if time_left && is_repeated(&error, attempts, took) => {
+                Err(CallError::Refused(error))
+                    if time_left && is_repeated(&error, attempts, took) =>
+                {
                     sleep(BETWEEN_ATTEMPTS);
                 }
                 answer => return answer,
