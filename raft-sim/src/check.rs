@@ -53,7 +53,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         let violation = report.violation.as_ref();
         let shrunk = violation
             .filter(|violation| violation.invariant.concerns_machine())
-            .and_then(|_| quietly(|| self.shrink_quickly(report.seed)));
+            .and_then(|_| quietly(|| self.shrink_quickly(report)));
         shrunk.map_or_else(String::new, |shrunk| {
             format!("\nA smaller run that fails:\n{}", self.story(&shrunk))
         })

@@ -7,6 +7,8 @@
 //! | task | items to start with |
 //! | --- | --- |
 //! | test a state machine under random faults | [`Simulation`], [`Workload`], [`Request`], [`Draw`], [`Profile`], [`Invariant`] |
+//! | test your client code, with its timeouts and retries | [`client`] |
+//! | fuzz a state machine | [`Simulation::fuzz`] |
 //! | control faults yourself | [`Cluster`], [`Order`], [`scenario`] |
 //! | test your own runtime, or a recorded history | [`conformance`], [`history`] |
 //!
@@ -15,7 +17,8 @@
 //! [`Simulation`] runs any [`StateMachine`](raft_core::replica::StateMachine) under a [`Workload`], which
 //! defines the requests of clients and the invariants of the state. The simulator compares every reply with that
 //! of a machine that never crashes (a second instance of yours, or a simpler one from [`Workload::model`]). It
-//! also checks that reads are linearizable and that no command takes effect twice.
+//! also checks that reads are linearizable, that no command takes effect twice, and that
+//! a machine that has restored an image behaves like the original.
 //!
 //! ```
 //! use raft_core::Span;
@@ -179,7 +182,7 @@
 //! # When an invariant is violated
 //!
 //! The report names the invariant ([`Invariant`]), the node and the seed. [`Simulation::shrink`] reduces the
-//! run, [`Simulation::trace`] records its events, and [`Timeline`] draws them:
+//! run, and [`Simulation::story`] tells it. [`Simulation::trace`] records all events, and [`Timeline`] draws them:
 //!
 //! ```
 //! use raft_core::Span;
@@ -211,7 +214,8 @@
 //! | `simulation/` | the plan of faults and requests for a seed, its execution, and the checks after faults end |
 //! | `workload` `answers` `machine` `registers` | client requests, their replies, and the state machines |
 //! | `schedule` `schedule_line` `schedule_file` `shrink` | runs as lists of steps: replaying, saving and shrinking |
-//! | `trace` `timeline/` | the events of a run, as text and as an HTML page |
+//! | `trace` `timeline/` `story` `check` | the events of a run, as text and as an HTML page; the reports of failures |
+//! | [`client`] | the user's client code in the simulation |
 //! | [`history`] | linearizability checker for histories from any source |
 //! | [`scenario`] | text scenarios with expected states |
 //! | [`conformance`] | the test of runtimes that are written for `raft-core` |

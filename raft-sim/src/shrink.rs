@@ -18,7 +18,7 @@ use crate::schedule::{Ask, Play, play, play_what_is_left};
 use crate::schedule_file::Schedule;
 use crate::schedule_line::{Line, Step};
 use crate::simulation::{
-    AGAIN, Asked, Course, Keep, Plan, READY, REPETITIONS, Simulation, TURN, Target,
+    AGAIN, Asked, Course, Keep, Plan, READY, REPETITIONS, Report, Simulation, TURN, Target,
 };
 use crate::trace::Happening;
 use crate::workload::Workload;
@@ -100,7 +100,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     #[must_use]
     pub fn shrink_with(&self, seed: u64, mut progress: impl FnMut(u64)) -> Option<Shrunk> {
         quietly(|| {
-            let mut shrunk = self.shrink_within(seed, u64::MAX, &mut progress)?;
+            let mut shrunk = self.shrink_within(&self.run(seed), u64::MAX, &mut progress)?;
             if !shrunk.violation.invariant.is_liveness()
                 && !shrunk.violation.is_unrepeatable()
                 && let Some(recorder) = self.course(&shrunk.plan, Keep::SCHEDULE).recorder
@@ -114,19 +114,18 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     }
 
     /// Shrinks only the plan, in a time that a failing test can wait for.
-    pub(crate) fn shrink_quickly(&self, seed: u64) -> Option<Shrunk> {
-        self.shrink_within(seed, EVENTS_MAX, &mut |_| {})
+    pub(crate) fn shrink_quickly(&self, report: &Report) -> Option<Shrunk> {
+        self.shrink_within(report, EVENTS_MAX, &mut |_| {})
     }
 
     fn shrink_within(
         &self,
-        seed: u64,
+        report: &Report,
         events_max: u64,
         progress: &mut impl FnMut(u64),
     ) -> Option<Shrunk> {
-        let plan = self.plan(seed);
-        let report = self.run(seed);
-        let violation = report.violation?;
+        let plan = self.plan(report.seed);
+        let violation = report.violation.clone()?;
         let mut shrunk = Shrunk {
             faults: (0..plan.faults.len()).collect(),
             requests: (0..plan.requests.len()).collect(),

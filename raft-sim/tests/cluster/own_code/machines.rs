@@ -247,8 +247,8 @@ fn a_story_has_every_command_that_was_applied() {
     let simulation = Simulation::new(UpToFour).time(Span::from_millis(10_000));
     let commands = (1..=5).map(|count| format!("entry {}: Serde(()) -> {count}\n", count + 1));
     let expected = format!("# own: five\n{}", commands.collect::<String>());
-    let shrunk: Vec<_> = (0..10).filter_map(|seed| simulation.shrink(seed)).collect();
-    assert!(shrunk.len() > 5);
+    let shrunk: Vec<_> = (0..5).filter_map(|seed| simulation.shrink(seed)).collect();
+    assert_eq!(shrunk.len(), 5);
     for shrunk in shrunk {
         assert_eq!(simulation.story(&shrunk), expected);
     }
