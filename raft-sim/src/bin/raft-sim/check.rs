@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use indicatif::ProgressBar;
 use raft_core::Span;
-use raft_sim::history::{History, HistoryError, ModelKind, Verdict, check, picture};
+use raft_sim::history::{History, ModelKind, Verdict, check, picture};
 
 use crate::{Ending, Failure, text};
 
@@ -51,12 +51,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     };
     let reader = text::reader(reader).map_err(|error| Failure::reading(path, &error))?;
     let history = History::parse(reader, arguments.model);
-    let History {
-        operations,
-        skipped,
-        ..
-    } = history
-        .map_err(|error: HistoryError| Failure::Usage(format!("{}: {error}", path.display())))?;
+    let history = history.map_err(|error| Failure::invalid(path, &error))?;
+    let (operations, skipped) = (history.operations, history.skipped);
     if skipped.total() > 0 {
         crate::print(&format!("{skipped}\n"));
     }
@@ -74,7 +70,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
         Verdict::NotLinearizable(found) => {
             crate::print(&format!("not linearizable\n{found}\n"));
             if let Some(path) = &arguments.html {
-                std::fs::write(path, picture(&found)).map_err(|e| Failure::writing(path, &e))?;
+                crate::write(path, picture(&found))?;
                 crate::print(&format!("{}: open it in a browser\n", path.display()));
             }
             Ok(Ending::Broken)

@@ -1,15 +1,13 @@
 //! `raft-sim explore`: exhaustive state-space exploration within bounds.
 
-use std::io::IsTerminal as _;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use raft_sim::explore::{Bounds, Explored, Limits, Preset, Progress, explore, wander};
 use raft_sim::{Schedule, Timeline};
-use rayon::iter::{IntoParallelIterator as _, ParallelIterator as _};
 
-use crate::run::{parse_seeds, pool, progress};
+use crate::run::{in_parallel, parse_seeds, progress, shown};
 use crate::text::number;
 use crate::{Ending, Failure};
 
@@ -141,7 +139,8 @@ impl Arguments {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     arguments.planting.plant()?;
-    let (bounds, bar) = (arguments.bounds(), bar());
+    let bounds = arguments.bounds();
+    let bar = shown(ProgressBar::new_spinner(), "{spinner} {elapsed} {msg}");
     let explored = match &arguments.walks {
         Some(seeds) => walk(&bounds, seeds, arguments)?,
         None => explore(&bounds, arguments.limits(), |progress| show(&bar, progress)),
@@ -167,8 +166,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
                 plant: arguments.planting.planted(),
                 ..found.schedule.clone()
             };
-            std::fs::write(path, schedule.to_string())
-                .map_err(|error| Failure::writing(path, &error))?;
+            crate::write(path, schedule.to_string())?;
             crate::print(&format!(
                 "{0}: replay it with raft-sim replay {0}\n",
                 path.display()
@@ -182,7 +180,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
                 trace: &found.trace,
                 violation: Some(&found.violation),
             };
-            std::fs::write(path, page.html()).map_err(|error| Failure::writing(path, &error))?;
+            crate::write(path, page.html())?;
             crate::print(&format!("{}: open it in a browser\n", path.display()));
         }
         return Ok(Ending::Broken);
@@ -201,28 +199,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
 /// Takes all walks in parallel and adds up their results. Keeps the first violation.
 fn walk(bounds: &Bounds, seeds: &Range<u64>, arguments: &Arguments) -> Result<Explored, Failure> {
     let bar = progress(seeds.end - seeds.start, "walks, {per_sec}");
-    let walks: Vec<Explored> = pool(arguments.jobs)?.install(|| {
-        let walk = |seed| {
-            let explored = wander(bounds, seed, arguments.steps);
-            bar.inc(1);
-            explored
-        };
-        seeds.clone().into_par_iter().map(walk).collect()
-    });
-    bar.finish_and_clear();
+    let walk = |seed| wander(bounds, seed, arguments.steps);
+    let walks = in_parallel(seeds.clone(), arguments.jobs, &bar, walk)?;
     let sum = walks.into_iter().reduce(Explored::and);
     Ok(sum.unwrap_or_else(|| unreachable!("a range of seeds has at least one")))
-}
-
-fn bar() -> ProgressBar {
-    if !std::io::stderr().is_terminal() {
-        return ProgressBar::hidden();
-    }
-    let bar = ProgressBar::new_spinner();
-    if let Ok(style) = ProgressStyle::with_template("{spinner} {elapsed} {msg}") {
-        bar.set_style(style);
-    }
-    bar
 }
 
 fn show(bar: &ProgressBar, progress: Progress) {

@@ -1,11 +1,9 @@
 //! `raft-sim graphs`: tests liveness for every graph of network links.
 
-use indicatif::ProgressBar;
 use raft_sim::graphs::{Course, Digraph, GraphReport, NODES_MAX, Survey, timeouts};
 use raft_sim::{Happening, Trace};
-use rayon::iter::{IntoParallelIterator as _, ParallelIterator as _};
 
-use crate::run::{Shard, parse_shard, progress};
+use crate::run::{Shard, in_parallel, parse_shard, print_json, progress};
 use crate::text::number;
 use crate::{Ending, Failure};
 
@@ -56,43 +54,27 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     arguments.planting.plant()?;
     if let Some(links) = &arguments.graph {
         let graph = Digraph::parse(arguments.nodes, links);
-        let graph = graph.map_err(|error| Failure::Usage(error.to_string()))?;
+        let graph = graph.map_err(Failure::usage)?;
         return Ok(tell(graph, arguments.rounds));
     }
     let shapes = Digraph::shapes(arguments.nodes);
     let wanted = sample(&shapes, arguments.sample);
     let own: Vec<Digraph> = arguments.shard.pick(wanted);
-    let pool = crate::run::pool(arguments.jobs)?;
     let bar = progress(own.len() as u64, "graphs, {per_sec}");
-    let reports: Vec<GraphReport> = pool.install(|| {
-        own.into_par_iter()
-            .map(|graph| one(graph, arguments.rounds, &bar))
-            .collect()
-    });
-    bar.finish_and_clear();
-    let events: u64 = reports
-        .iter()
-        .flat_map(|r| &r.courses)
-        .map(|(_, o)| o.events)
-        .sum();
+    let one = |graph| GraphReport::run(graph, arguments.rounds);
+    let reports = in_parallel(own, arguments.jobs, &bar, one)?;
+    let courses = reports.iter().flat_map(|report| &report.courses);
+    let events: u64 = courses.map(|(_, outcome)| outcome.events).sum();
     eprintln!("{events} events in {:.1?}", bar.elapsed());
     let survey = Survey::new(arguments.nodes, arguments.rounds, reports);
     if arguments.json {
         for report in survey.reports() {
-            let line = serde_json::to_string(&report.record());
-            let line = line.map_err(|error| Failure::Own(error.to_string()))?;
-            crate::print(&(line + "\n"));
+            print_json(report.record())?;
         }
     } else {
         crate::print(&survey.to_string());
     }
     Ok(ending(&survey))
-}
-
-fn one(graph: Digraph, rounds: u64, bar: &ProgressBar) -> GraphReport {
-    let report = GraphReport::run(graph, rounds);
-    bar.inc(1);
-    report
 }
 
 fn ending(survey: &Survey) -> Ending {

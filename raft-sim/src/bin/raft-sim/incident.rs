@@ -45,7 +45,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     }
     crate::print(&incident.to_string());
     let write = |path: &Path, text: String| {
-        std::fs::write(path, text).map_err(|error| Failure::writing(path, &error))?;
+        crate::write(path, text)?;
         crate::print(&format!("\nwrote {}\n", path.display()));
         Ok::<_, Failure>(())
     };

@@ -15,6 +15,8 @@ mod shrink;
 mod text;
 mod view;
 
+use std::fmt::Display;
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -56,13 +58,13 @@ enum Verb {
     Man(pages::Man),
 }
 
-/// Result of a subcommand that ran to its end.
+/// Result of a subcommand that ran to its end, with its exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ending {
-    Held,
-    Broken,
-    Undecided,
-    NothingProved,
+    Held = 0,
+    Broken = 100,
+    Undecided = 3,
+    NothingProved = 4,
 }
 
 /// Reason why a subcommand failed.
@@ -75,13 +77,33 @@ enum Failure {
 }
 
 impl Failure {
-    fn reading(path: &std::path::Path, error: &dyn std::fmt::Display) -> Self {
+    fn usage(error: impl Display) -> Self {
+        Self::Usage(error.to_string())
+    }
+
+    fn own(error: impl Display) -> Self {
+        Self::Own(error.to_string())
+    }
+
+    fn invalid(path: &Path, error: &dyn Display) -> Self {
+        Self::Usage(format!("{}: {error}", path.display()))
+    }
+
+    fn reading(path: &Path, error: &dyn Display) -> Self {
         Self::Usage(format!("cannot read {}: {error}", path.display()))
     }
 
-    fn writing(path: &std::path::Path, error: &std::io::Error) -> Self {
+    fn writing(path: &Path, error: &std::io::Error) -> Self {
         Self::Own(format!("cannot write {}: {error}", path.display()))
     }
+}
+
+fn read(path: &Path) -> Result<String, Failure> {
+    text::read(path).map_err(|error| Failure::reading(path, &error))
+}
+
+fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
+    std::fs::write(path, contents).map_err(|error| Failure::writing(path, &error))
 }
 
 /// Writes to standard output. Ignores errors: the reader may have closed the pipe.
@@ -108,37 +130,20 @@ fn main() -> ExitCode {
         Verb::Graphs(arguments) => graphs::run(&arguments),
         Verb::Explore(arguments) => explore::run(&arguments),
         Verb::Play(arguments) => play::run(&arguments),
-        Verb::Completions(arguments) => {
-            print(&pages::completions(&arguments));
-            Ok(Ending::Held)
-        }
-        Verb::Man(arguments) => match pages::man(&arguments) {
-            Ok(()) => Ok(Ending::Held),
-            Err(error) => Err(Failure::Own(format!("cannot write manual pages: {error}"))),
-        },
+        Verb::Completions(arguments) => Ok(pages::completions(&arguments)),
+        Verb::Man(arguments) => pages::man(&arguments),
     };
-    let result = std::panic::catch_unwind(work);
-    match result {
-        Ok(Ok(Ending::Held)) => ExitCode::SUCCESS,
-        Ok(Ok(Ending::Broken)) => ExitCode::from(100),
-        Ok(Ok(Ending::Undecided)) => ExitCode::from(3),
-        Ok(Ok(Ending::NothingProved)) => ExitCode::from(4),
-        Ok(Err(Failure::Usage(text))) => {
-            eprintln!("raft-sim: {text}");
-            ExitCode::from(2)
-        }
-        Ok(Err(Failure::Own(text))) => {
-            eprintln!("raft-sim: {text}");
-            ExitCode::FAILURE
-        }
+    let (code, text) = match std::panic::catch_unwind(work) {
+        Ok(Ok(ending)) => return ExitCode::from(ending as u8),
+        Ok(Err(Failure::Usage(text))) => (2, text),
+        Ok(Err(Failure::Own(text))) => (1, text),
         Err(panic) => {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-            eprintln!(
-                "raft-sim: internal error (please report it): {}",
-                text.unwrap_or("no message")
-            );
-            ExitCode::FAILURE
+            let text = text.unwrap_or("no message");
+            (1, format!("internal error (please report it): {text}"))
         }
-    }
+    };
+    eprintln!("raft-sim: {text}");
+    ExitCode::from(code)
 }

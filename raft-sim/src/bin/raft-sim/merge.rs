@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use raft_sim::sweep::{Record, Sweep};
 
-use crate::{Ending, Failure, text};
+use crate::{Ending, Failure};
 
 /// Combine the records of shards into the summary of the whole sweep
 ///
@@ -23,7 +23,7 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let mut records: Vec<Record> = Vec::new();
     for path in &arguments.files {
-        let text = text::read(path).map_err(|error| Failure::reading(path, &error))?;
+        let text = crate::read(path)?;
         for (place, line) in text
             .lines()
             .enumerate()
@@ -39,9 +39,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
             records.push(record?);
         }
     }
-    let sweep = Sweep::new(records).map_err(|error| Failure::Usage(error.to_string()))?;
-    sweep
-        .check_whole()
-        .map_err(|error| Failure::Usage(error.to_string()))?;
+    let sweep = Sweep::new(records).map_err(Failure::usage)?;
+    sweep.check_whole().map_err(Failure::usage)?;
     crate::run::show(&sweep, arguments.json)
 }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::CommandFactory as _;
 use clap_complete::Shell;
 
+use crate::{Ending, Failure};
+
 /// Print completions for a shell
 ///
 /// Examples:
@@ -16,11 +18,12 @@ pub(crate) struct Completions {
     shell: Shell,
 }
 
-pub(crate) fn completions(arguments: &Completions) -> String {
+pub(crate) fn completions(arguments: &Completions) -> Ending {
     let mut text = Vec::new();
     let mut command = crate::Arguments::command();
     clap_complete::generate(arguments.shell, &mut command, "raft-sim", &mut text);
-    String::from_utf8_lossy(&text).into_owned()
+    crate::print(&String::from_utf8_lossy(&text));
+    Ending::Held
 }
 
 /// Write manual pages, one for each subcommand
@@ -34,7 +37,9 @@ pub(crate) struct Man {
     folder: PathBuf,
 }
 
-pub(crate) fn man(arguments: &Man) -> std::io::Result<()> {
-    std::fs::create_dir_all(&arguments.folder)?;
-    clap_mangen::generate_to(crate::Arguments::command(), &arguments.folder)
+pub(crate) fn man(arguments: &Man) -> Result<Ending, Failure> {
+    std::fs::create_dir_all(&arguments.folder)
+        .and_then(|()| clap_mangen::generate_to(crate::Arguments::command(), &arguments.folder))
+        .map_err(|error| Failure::Own(format!("cannot write manual pages: {error}")))?;
+    Ok(Ending::Held)
 }

@@ -119,7 +119,7 @@ impl Helper for Words {}
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     arguments.planting.plant()?;
     let beginning = match &arguments.file {
-        Some(path) => text::read(path).map_err(|error| Failure::reading(path, &error))?,
+        Some(path) => crate::read(path)?,
         // `wait` starts the nodes.
         None => format!(
             "cluster {} spares={}\nhold *>*\nwait 0ms\n",
@@ -241,7 +241,7 @@ fn save(path: &str, text: &str, purpose: &str) -> Result<String, Failure> {
         return Err(Failure::Usage("expected a file name".to_string()));
     }
     let path = Path::new(path);
-    std::fs::write(path, text).map_err(|error| Failure::writing(path, &error))?;
+    crate::write(path, text)?;
     Ok(format!("{}: {purpose}\n", path.display()))
 }
 

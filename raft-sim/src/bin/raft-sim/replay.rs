@@ -33,6 +33,17 @@ pub(crate) struct Seen {
     pub(crate) violation: Option<Violation>,
 }
 
+impl Seen {
+    /// Prints the violation, if there is one, and returns the result.
+    pub(crate) fn ending(&self) -> Ending {
+        let Some(violation) = &self.violation else {
+            return Ending::Held;
+        };
+        crate::print(&format!("{violation}\n"));
+        Ending::Broken
+    }
+}
+
 impl Source {
     pub(crate) fn see(&self, scope: &scope::Arguments) -> Result<Seen, Failure> {
         match self {
@@ -75,9 +86,7 @@ pub(crate) fn read_schedule(path: &Path) -> Result<Schedule, Failure> {
             path.display()
         ))
     })?;
-    let schedule = Schedule::parse(&text);
-    let schedule =
-        schedule.map_err(|error| Failure::Usage(format!("{}: {error}", path.display())))?;
+    let schedule = Schedule::parse(&text).map_err(|error| Failure::invalid(path, &error))?;
     scope::plant(schedule.plant.as_deref())?;
     Ok(schedule)
 }
@@ -152,7 +161,7 @@ fn record(arguments: &Arguments, folder: &Path) -> Result<(), Failure> {
     std::fs::create_dir_all(folder).map_err(|error| Failure::writing(folder, &error))?;
     for (number, (node, file)) in recordings.iter().enumerate() {
         let path = folder.join(format!("{number:02}-node-{node}.rec"));
-        std::fs::write(&path, file).map_err(|error| Failure::writing(&path, &error))?;
+        crate::write(&path, file)?;
     }
     Ok(())
 }
@@ -181,11 +190,5 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let _ = out.flush();
     drop(out);
     crate::print(&format!("{}: {}\n", seen.title, seen.subtitle));
-    Ok(match seen.violation {
-        None => Ending::Held,
-        Some(violation) => {
-            crate::print(&format!("{violation}\n"));
-            Ending::Broken
-        }
-    })
+    Ok(seen.ending())
 }

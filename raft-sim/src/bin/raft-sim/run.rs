@@ -2,13 +2,13 @@
 
 use std::io::IsTerminal as _;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use raft_core::Span;
 use raft_sim::sweep::{Record, Sweep, simulated};
-use raft_sim::{RegisterWorkload, Simulation, Verdict};
-use rayon::iter::{IntoParallelIterator as _, ParallelIterator as _};
+use raft_sim::{Report, Verdict};
+use rayon::iter::{IntoParallelIterator, ParallelIterator as _};
 
 use crate::text::{number, whole};
 use crate::{Ending, Failure, scope};
@@ -89,6 +89,23 @@ struct Done {
     faults: AtomicU64,
 }
 
+impl Done {
+    fn add(&self, report: &Report) {
+        self.events.fetch_add(report.events, Relaxed);
+        self.simulated_ms
+            .fetch_add(report.time.0 / 1_000_000, Relaxed);
+        self.faults.fetch_add(report.hits.values().sum(), Relaxed);
+    }
+
+    fn rates(&self, bar: &ProgressBar) -> String {
+        let millis = bar.elapsed().as_millis().max(1);
+        let rate = |total: &AtomicU64| u128::from(total.load(Relaxed)) / millis;
+        let (events, seconds) = (rate(&self.events), rate(&self.simulated_ms));
+        let faults = self.faults.load(Relaxed);
+        format!("{events} k events/s, {seconds} simulated s/s, {faults} faults injected")
+    }
+}
+
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let seeds = arguments
         .seed
@@ -96,93 +113,69 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let own: Vec<u64> = arguments.shard.pick(seeds.clone());
     let simulation = arguments.scope.simulation()?;
     let planted = arguments.scope.planting.planted();
-    let pool = pool(arguments.jobs)?;
     let bar = progress(own.len() as u64, "seeds, {per_sec}, {msg}");
     let done = Done::default();
-    let records: Vec<Record> = pool.install(|| {
-        own.into_par_iter()
-            .map(|seed| one(&simulation, &seeds, seed, planted.clone(), &bar, &done))
-            .collect()
-    });
-    summarize(&bar, &done);
-    let sweep = Sweep::new(records).map_err(|error| Failure::Own(error.to_string()))?;
+    let records = in_parallel(own, arguments.jobs, &bar, |seed| {
+        let report = simulation.run(seed);
+        done.add(&report);
+        bar.set_message(done.rates(&bar));
+        Record::new(simulation.scope(), &seeds, planted.clone(), &report)
+    })?;
+    // The speed goes to standard error, so that standard output is the same in every run.
+    let millis = done.simulated_ms.load(Relaxed);
+    let simulated = simulated(Span(millis.saturating_mul(1_000_000)));
+    let rates = done.rates(&bar);
+    eprintln!("{simulated} simulated in {:.1?}: {rates}", bar.elapsed());
+    let sweep = Sweep::new(records).map_err(Failure::own)?;
     show(&sweep, arguments.json)
 }
 
-/// Creates a pool of `jobs` threads, or one for each core.
-pub(crate) fn pool(jobs: Option<u64>) -> Result<rayon::ThreadPool, Failure> {
+/// Does `work` for each item, on `jobs` threads or one for each core. Returns the results in the order of the items.
+pub(crate) fn in_parallel<I: Send, T: Send>(
+    items: impl IntoParallelIterator<Item = I> + Send,
+    jobs: Option<u64>,
+    bar: &ProgressBar,
+    work: impl Fn(I) -> T + Send + Sync,
+) -> Result<Vec<T>, Failure> {
     let jobs = jobs.map_or(0, |jobs| usize::try_from(jobs).unwrap_or(1));
     let pool = rayon::ThreadPoolBuilder::new().num_threads(jobs).build();
-    pool.map_err(|error| Failure::Own(error.to_string()))
+    let pool = pool.map_err(Failure::own)?;
+    let all = || items.into_par_iter().map(work).inspect(|_| bar.inc(1));
+    let results = pool.install(|| all().collect());
+    bar.finish_and_clear();
+    Ok(results)
 }
 
-fn one(
-    simulation: &Simulation<RegisterWorkload>,
-    seeds: &Range<u64>,
-    seed: u64,
-    planted: Option<String>,
-    bar: &ProgressBar,
-    done: &Done,
-) -> Record {
-    let report = simulation.run(seed);
-    let events = done.events.fetch_add(report.events, Ordering::Relaxed) + report.events;
-    let millis = report.time.0 / 1_000_000;
-    let millis = done.simulated_ms.fetch_add(millis, Ordering::Relaxed) + millis;
-    let hits: u64 = report.hits.values().sum();
-    let hits = done.faults.fetch_add(hits, Ordering::Relaxed) + hits;
-    bar.inc(1);
-    bar.set_message(rates(bar, events, millis, hits));
-    Record::new(simulation.scope(), seeds, planted, &report)
-}
-
-fn rates(bar: &ProgressBar, events: u64, simulated_ms: u64, faults: u64) -> String {
-    let millis = u64::try_from(bar.elapsed().as_millis())
-        .unwrap_or(u64::MAX)
-        .max(1);
-    format!(
-        "{} k events/s, {} simulated s/s, {faults} faults injected",
-        events / millis,
-        simulated_ms / millis
-    )
-}
-
-/// Creates a progress bar, hidden unless standard error is a terminal.
+/// Creates a progress bar for `length` items.
 pub(crate) fn progress(length: u64, of_what: &str) -> ProgressBar {
+    let template = format!("{{wide_bar}} {{pos}}/{{len}} {of_what}, {{eta}} left");
+    shown(ProgressBar::new(length), &template)
+}
+
+/// Gives a progress bar its template. It is hidden unless standard error is a terminal.
+pub(crate) fn shown(bar: ProgressBar, template: &str) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
-    let bar = ProgressBar::new(length);
-    let template = format!("{{wide_bar}} {{pos}}/{{len}} {of_what}, {{eta}} left");
-    if let Ok(style) = ProgressStyle::with_template(&template) {
+    if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);
     }
     bar
 }
 
-/// Prints the speed to standard error, so that standard output is the same in every run.
-fn summarize(bar: &ProgressBar, done: &Done) {
-    let events = done.events.load(Ordering::Relaxed);
-    let millis = done.simulated_ms.load(Ordering::Relaxed);
-    let faults = done.faults.load(Ordering::Relaxed);
-    let rates = rates(bar, events, millis, faults);
-    bar.finish_and_clear();
-    let simulated = simulated(Span(millis.saturating_mul(1_000_000)));
-    eprintln!("{simulated} simulated in {:.1?}: {rates}", bar.elapsed());
+/// Prints a line of JSON.
+pub(crate) fn print_json(record: impl serde::Serialize) -> Result<(), Failure> {
+    crate::print(&(serde_json::to_string(&record).map_err(Failure::own)? + "\n"));
+    Ok(())
 }
 
 /// Prints a sweep and returns its result.
 pub(crate) fn show(sweep: &Sweep, json: bool) -> Result<Ending, Failure> {
-    let mut out = String::new();
     if json {
-        for record in sweep.records() {
-            let line = serde_json::to_string(record);
-            out += &line.map_err(|error| Failure::Own(error.to_string()))?;
-            out.push('\n');
-        }
+        sweep.records().try_for_each(print_json)?;
     } else {
-        out = sweep.to_string();
+        crate::print(&sweep.to_string());
     }
-    crate::print(&out);
     Ok(match sweep.verdict() {
         Some(Verdict::Violation) => Ending::Broken,
         Some(Verdict::Clean) => Ending::Held,

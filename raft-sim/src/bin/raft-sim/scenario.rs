@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use raft_sim::scenario::{self, ScenarioError};
 
-use crate::{Ending, Failure, text};
+use crate::{Ending, Failure};
 
 /// Run text scenarios
 ///
@@ -26,7 +26,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let update = std::env::var_os("UPDATE_EXPECT").is_some();
     let mut ending = Ending::Held;
     for path in &arguments.files {
-        let text = text::read(path).map_err(|error| Failure::reading(path, &error))?;
+        let text = crate::read(path)?;
         let result = if update {
             scenario::updated(&text).map(|text| std::fs::write(path, text))
         } else {
@@ -36,7 +36,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
             Ok(Ok(())) => crate::print(&format!("{}: ok\n", path.display())),
             Ok(Err(error)) => return Err(Failure::writing(path, &error)),
             Err(error @ ScenarioError::Command { .. }) => {
-                return Err(Failure::Usage(format!("{}: {error}", path.display())));
+                return Err(Failure::invalid(path, &error));
             }
             Err(error) => {
                 crate::print(&format!("{}: {error}\n", path.display()));

@@ -11,10 +11,10 @@ use crate::text::{number, time};
 pub(crate) struct Arguments {
     /// Number of voters [1 to 64]; by default each seed draws it from 1 to 12.
     #[arg(long, value_parser = number::<u64>(1..=64))]
-    nodes: Option<u64>,
+    pub(crate) nodes: Option<u64>,
     /// Duration of the faults in each run, in simulated time: 500ms, 60s, 10m.
     #[arg(long, default_value = "60s", value_parser = time)]
-    time: Span,
+    pub(crate) time: Span,
     /// Faults to inject: quiet, tolerated, detected, outside, reference.
     ///
     /// tolerated: crashes, power loss, network and clock faults, full disks. All invariants must hold.
@@ -50,50 +50,24 @@ impl Arguments {
     pub(crate) fn compare_interval(&self) -> Option<Span> {
         self.compare.then(|| Span::from_millis(1_000))
     }
-
-    pub(crate) const fn nodes(&self) -> Option<u64> {
-        self.nodes
-    }
-
-    pub(crate) const fn time(&self) -> Span {
-        self.time
-    }
 }
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Planting {
     /// Plant a bug in the code under test, by its id.
-    #[cfg(raft_planted)]
-    #[arg(long)]
+    #[cfg_attr(raft_planted, arg(long))]
+    #[cfg_attr(not(raft_planted), arg(skip))]
     plant: Option<String>,
 }
 
 impl Planting {
     pub(crate) fn plant(&self) -> Result<(), Failure> {
-        plant(self.wanted().as_deref())
+        plant(self.plant.as_deref())
     }
 
-    #[cfg(raft_planted)]
-    fn wanted(&self) -> Option<String> {
-        self.plant.clone()
-    }
-
-    #[cfg(not(raft_planted))]
-    #[expect(clippy::unused_self, reason = "uses self in builds with planted bugs")]
-    const fn wanted(&self) -> Option<String> {
-        None
-    }
-
-    #[cfg(raft_planted)]
+    /// Returns the id of the bug. [`Planting::plant`] rejects unknown ones.
     pub(crate) fn planted(&self) -> Option<String> {
-        let id = self.plant.as_deref()?;
-        find_bug(id).map(|bug| bug.id().to_string())
-    }
-
-    #[cfg(not(raft_planted))]
-    #[expect(clippy::unused_self, reason = "uses self in builds with planted bugs")]
-    pub(crate) const fn planted(&self) -> Option<String> {
-        None
+        self.plant.clone()
     }
 }
 
@@ -108,12 +82,6 @@ pub(crate) fn planting_lines(bug: Option<&str>) -> String {
     lines.unwrap_or_default()
 }
 
-#[cfg(raft_planted)]
-fn find_bug(id: &str) -> Option<raft_core::planted::Bug> {
-    let mut bugs = raft_core::planted::Bug::ALL.iter().copied();
-    bugs.find(|bug| bug.id() == id)
-}
-
 /// Plants a bug, or removes the planted one. Only builds with `--cfg raft_planted` contain bugs to plant.
 #[cfg(raft_planted)]
 pub(crate) fn plant(bug: Option<&str>) -> Result<(), Failure> {
@@ -122,7 +90,8 @@ pub(crate) fn plant(bug: Option<&str>) -> Result<(), Failure> {
     let bug = bug.map(|id| {
         let ids: Vec<&str> = Bug::ALL.iter().map(|bug| bug.id()).collect();
         let text = format!("unknown bug {id}: expected one of {}", ids.join(", "));
-        find_bug(id).ok_or(Failure::Usage(text))
+        let bug = Bug::ALL.iter().copied().find(|bug| bug.id() == id);
+        bug.ok_or(Failure::Usage(text))
     });
     plant(bug.transpose()?);
     Ok(())

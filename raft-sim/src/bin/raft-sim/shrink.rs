@@ -1,6 +1,5 @@
 //! `raft-sim shrink`: reduces a failing run to a minimal one, and writes it as a schedule or a test.
 
-use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
@@ -40,11 +39,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
 
 /// Runs `work`, which reports the number of its attempts, and shows them on a terminal.
 fn showing_attempts<T>(work: impl FnOnce(&dyn Fn(u64)) -> T) -> T {
-    let bar = if std::io::stderr().is_terminal() {
-        ProgressBar::new_spinner()
-    } else {
-        ProgressBar::hidden()
-    };
+    let bar = crate::run::shown(ProgressBar::new_spinner(), "{spinner} {msg}");
     let result = work(&|tries| {
         bar.set_message(format!("attempt {tries}"));
         bar.tick();
@@ -66,12 +61,10 @@ fn shrink_file(arguments: &Arguments, path: &Path) -> Result<Ending, Failure> {
     if let Some(path) = &arguments.emit_test {
         let planting = scope::planting_lines(shrunk.plant.as_deref());
         let body = planting + &body_of(&shrunk);
-        let text = test_of("the_schedule", &violation, &body);
-        std::fs::write(path, text).map_err(|error| Failure::writing(path, &error))?;
+        crate::write(path, test_of("the_schedule", &violation, &body))?;
     }
     if let Some(path) = &arguments.schedule {
-        let text = format!("# {violation}\n{shrunk}");
-        std::fs::write(path, text).map_err(|error| Failure::writing(path, &error))?;
+        crate::write(path, format!("# {violation}\n{shrunk}"))?;
     }
     Ok(Ending::Broken)
 }
@@ -99,8 +92,7 @@ fn shrink_seed(arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
         shrunk.tries
     );
     if let Some(path) = &arguments.emit_test {
-        let text = test(arguments, &shrunk, &schedule);
-        std::fs::write(path, text).map_err(|error| Failure::writing(path, &error))?;
+        crate::write(path, test(arguments, &shrunk, &schedule))?;
     }
     if let Some(path) = &arguments.schedule {
         if shrunk.lines.is_empty() {
@@ -110,8 +102,7 @@ fn shrink_seed(arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
                 shrunk.violation.invariant
             )));
         }
-        let text = format!("# {}\n{schedule}", shrunk.violation);
-        std::fs::write(path, text).map_err(|error| Failure::writing(path, &error))?;
+        crate::write(path, format!("# {}\n{schedule}", shrunk.violation))?;
     }
     Ok(Ending::Broken)
 }
@@ -125,10 +116,9 @@ fn test(arguments: &Arguments, shrunk: &Shrunk, schedule: &Schedule) -> String {
             "    let simulation = raft_sim::Simulation::new(raft_sim::RegisterWorkload)\n        \
              .time(raft_core::Span({}))\n        \
              .profile(raft_sim::Profile::{:?})",
-            arguments.scope.time().0,
-            plan.profile
+            arguments.scope.time.0, plan.profile
         );
-        if let Some(nodes) = arguments.scope.nodes() {
+        if let Some(nodes) = arguments.scope.nodes {
             body += &format!("\n        .nodes({nodes})");
         }
         if let Some(interval) = arguments.scope.compare_interval() {

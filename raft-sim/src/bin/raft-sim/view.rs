@@ -35,17 +35,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
         violation: seen.violation.as_ref(),
     };
     let path = &arguments.html;
-    std::fs::write(path, page.html()).map_err(|error| Failure::writing(path, &error))?;
+    crate::write(path, page.html())?;
     crate::print(&format!(
         "{}: {} events; open it in a browser\n",
         path.display(),
         seen.trace.events.len()
     ));
-    Ok(match seen.violation {
-        None => Ending::Held,
-        Some(violation) => {
-            crate::print(&format!("{violation}\n"));
-            Ending::Broken
-        }
-    })
+    Ok(seen.ending())
 }
