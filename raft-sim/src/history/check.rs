@@ -68,7 +68,8 @@ pub fn check(
                 put_off.push((key, operations));
                 continue;
             }
-            match judge(&items(&operations), model, effort, &mut budget) {
+            let items = Item::all(operations.iter().copied());
+            match judge(&items, model, effort, &mut budget) {
                 Judgement::Good => {}
                 Judgement::Bad(shrunk) => {
                     let found = explain::counterexample(key, &operations, shrunk, model);
@@ -146,16 +147,4 @@ fn judge<'a>(
         }
         Outcome::Undecided => Judgement::Undecided,
     }
-}
-
-fn items<'a>(operations: &[&'a Operation]) -> Vec<Item<'a>> {
-    let items = operations.iter().enumerate();
-    items
-        .map(|(source, operation)| Item {
-            source,
-            call: &operation.call,
-            invoked: operation.invoked,
-            returned: operation.returned,
-        })
-        .collect()
 }

@@ -114,47 +114,27 @@ struct Past<'a> {
 impl Past<'_> {
     /// Returns the reason why `operation` cannot come next while the key has this value.
     fn reason(&self, operation: &Operation, value: &Value) -> String {
-        let by = by(operation);
+        let (verb, by) = (verb(&operation.call), by(operation));
+        let found = |seen| brief(seen) + &self.fate(operation, seen, value);
         match &operation.call {
-            Call::Read(seen) => {
-                format!(
-                    "read {by} returned {}{}",
-                    brief(seen),
-                    self.fate(operation, seen, value)
-                )
+            Call::Read(seen) => format!("read {by} returned {}", found(seen)),
+            Call::Cas { old, .. } if operation.call.is_failed_cas() => {
+                format!("{verb} {by} found a value other than {}", brief(old))
             }
-            Call::Cas {
-                succeeded: false,
-                old,
-                ..
-            } => format!(
-                "{} {by} found a value other than {}",
-                verb(&operation.call),
-                brief(old)
-            ),
-            Call::Cas { old, .. } => format!(
-                "{} {by} found {}{}",
-                verb(&operation.call),
-                brief(old),
-                self.fate(operation, old, value)
-            ),
+            Call::Cas { old, .. } => format!("{verb} {by} found {}", found(old)),
             Call::Write(_) | Call::Append(_) => {
                 let what = match self.model {
                     ModelKind::Register => "a register",
                     ModelKind::Kv => "a value that is not a string",
                 };
-                format!("{} {by} was applied to {what}", verb(&operation.call))
+                format!("{verb} {by} was applied to {what}")
             }
         }
     }
 
     /// Returns a relative clause about the origin of the value that `operation` observed.
     fn fate(&self, operation: &Operation, seen: &Value, value: &Value) -> String {
-        if self
-            .operations
-            .iter()
-            .any(|other| matches!(other.call, Call::Append(_)))
-        {
+        if self.operations.iter().any(|other| other.call.is_append()) {
             return compare_texts(seen, value);
         }
         let writers: Vec<&Operation> = self
@@ -163,33 +143,24 @@ impl Past<'_> {
             .copied()
             .filter(|other| !ptr::eq(*other, operation) && other.call.produced() == Some(seen))
             .collect();
-        let earliest = writers.iter().min_by_key(|writer| writer.invoked);
-        let Some(earliest) = earliest else {
-            return match seen {
-                Value::Null => self.overwriter(operation, seen, None),
-                Value::Bool(_) | Value::Integer(_) | Value::Fraction(_) | Value::Text(_) => {
-                    self.unwritten(operation, seen)
-                }
-            };
+        if *seen == Value::Null && writers.is_empty() {
+            return self.overwriter(operation, seen, None);
+        }
+        let Some(earliest) = writers.iter().min_by_key(|writer| writer.invoked) else {
+            return self.unwritten(operation, seen);
         };
-        let too_early = operation
-            .returned
-            .is_some_and(|returned| returned < earliest.invoked);
         if *seen == Value::Null {
             return String::new();
         }
-        if too_early {
+        if operation.returned.is_some_and(|at| at < earliest.invoked) {
             return format!(", which was written only later: {}", named(earliest));
         }
         // If the last value to be completed was certainly overwritten, all were.
-        match writers
-            .iter()
-            .map(|writer| writer.returned)
-            .max_by_key(|time| time.unwrap_or(u64::MAX))
-        {
-            Some(Some(last)) => self.overwriter(operation, seen, Some(last)),
-            Some(None) | None => String::new(),
-        }
+        let returns: Option<Vec<u64>> = writers.iter().map(|writer| writer.returned).collect();
+        let last = returns.and_then(|returns| returns.into_iter().max());
+        last.map_or_else(String::new, |last| {
+            self.overwriter(operation, seen, Some(last))
+        })
     }
 
     /// Returns the clause for a value that was never written. Some clients write numbers and read them as strings.

@@ -362,18 +362,27 @@ pub fn to_json_lines(operations: &[Operation]) -> String {
             operation.returned,
         )
     });
-    let mut lines: Vec<(u64, &Operation, Written)> = Vec::new();
+    let mut lines: Vec<(u64, &Operation, &str)> = Vec::new();
     for operation in operations {
-        lines.push((operation.invoked, operation, Written::Invoke));
-        // The time at which an outcome became unknown is irrelevant, and the process may continue.
-        let returned = operation.returned.unwrap_or(operation.invoked);
-        lines.push((returned, operation, Written::Completion));
+        lines.push((operation.invoked, operation, "invoke"));
+        lines.push(match operation.returned {
+            // The time at which an outcome became unknown is irrelevant, and the process may continue.
+            None => (operation.invoked, operation, "info"),
+            Some(time) if operation.call.is_failed_cas() => (time, operation, "fail"),
+            Some(time) => (time, operation, "ok"),
+        });
     }
     lines.sort_by_key(|(time, _, _)| *time);
     let mut text = String::new();
-    for (index, (time, operation, written)) in lines.into_iter().enumerate() {
+    for (index, (time, operation, kind)) in lines.into_iter().enumerate() {
         let process = operation.process;
-        let (kind, function, value) = written.fields(operation);
+        let (function, value) = match &operation.call {
+            Call::Read(_) if kind == "invoke" => ("read", "null".to_owned()),
+            Call::Read(value) => ("read", value.to_string()),
+            Call::Write(value) => ("write", value.to_string()),
+            Call::Cas { old, new, .. } => ("cas", format!("[{old},{new}]")),
+            Call::Append(suffix) => ("append", Value::from(suffix.as_str()).to_string()),
+        };
         let key = match operation.key.as_str() {
             "" => String::new(),
             key if serde_json::from_str::<serde_json::Value>(key).is_ok() => {
@@ -392,31 +401,4 @@ pub fn to_json_lines(operations: &[Operation]) -> String {
         .expect("writing to a string cannot fail");
     }
     text
-}
-
-#[derive(Clone, Copy)]
-enum Written {
-    Invoke,
-    Completion,
-}
-
-impl Written {
-    /// Returns the type, the function and the value.
-    fn fields(self, operation: &Operation) -> (&'static str, &'static str, String) {
-        let (function, value) = match &operation.call {
-            Call::Read(value) => ("read", value.to_string()),
-            Call::Write(value) => ("write", value.to_string()),
-            Call::Cas { old, new, .. } => ("cas", format!("[{old},{new}]")),
-            Call::Append(suffix) => ("append", Value::from(suffix.as_str()).to_string()),
-        };
-        match (self, operation.returned) {
-            (Self::Invoke, _) if function == "read" => ("invoke", function, "null".to_owned()),
-            (Self::Invoke, _) => ("invoke", function, value),
-            (Self::Completion, None) => ("info", function, value),
-            (Self::Completion, Some(_)) if operation.call.is_failed_cas() => {
-                ("fail", function, value)
-            }
-            (Self::Completion, Some(_)) => ("ok", function, value),
-        }
-    }
 }

@@ -78,15 +78,10 @@ impl Json {
 
     /// Returns the name, if this is a string or a keyword.
     pub(super) fn name(&self) -> Option<&str> {
-        match self {
-            Self::Scalar(Value::Text(name)) => Some(name.strip_prefix(':').unwrap_or(name)),
-            Self::Missing
-            | Self::Scalar(_)
-            | Self::Pair(..)
-            | Self::Keyed(..)
-            | Self::Listed(_)
-            | Self::Other(_) => None,
-        }
+        let Self::Scalar(Value::Text(name)) = self else {
+            return None;
+        };
+        Some(name.strip_prefix(':').unwrap_or(name))
     }
 
     /// Returns the first element of an array, or the value itself.

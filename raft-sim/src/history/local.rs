@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::budget::Budget;
 use super::model::ModelKind;
-use super::operation::{Call, Value};
+use super::operation::Value;
 use super::search::Item;
 use super::shrink::{Shrinker, Shrunk, Start, cuts, end_at, start_at};
 
@@ -37,17 +37,10 @@ pub(super) fn refute_locally<'a>(
         let ended = end_at(items, end.unwrap_or(u64::MAX));
         let stretch = start_at(&ended, cut);
         shrinker.budget.allow(8 * STEPS_PER_STRETCH);
-        let refuted = shrinker.refute(&stretch, value);
+        let shown_by = Some(cut.source);
+        let refuted = shrinker.refute(stretch, Start { value, shown_by });
         shrinker.budget.spend(items.len() as u64 / 16);
-        if let Some(refuted) = refuted {
-            let mut small = Shrunk {
-                items: stretch,
-                start: Start {
-                    value,
-                    shown_by: Some(cut.source),
-                },
-                refuted,
-            };
+        if let Some(mut small) = refuted {
             shrinker.budget.allow(STEPS_PER_STRETCH * 100);
             shrinker.minimise(&mut small);
             return Some(small);
@@ -61,10 +54,7 @@ pub(super) fn refute_locally<'a>(
 
 /// Searches for an operation that observed a value which no operation wrote. All other operations can be omitted.
 fn refute_unwritten<'a>(shrinker: &mut Shrinker<'_, '_>, items: &[Item<'a>]) -> Option<Shrunk<'a>> {
-    if items
-        .iter()
-        .any(|item| matches!(item.call, Call::Append(_)))
-    {
+    if items.iter().any(|item| item.call.is_append()) {
         return None;
     }
     let writers = items.iter().filter(|item| !item.call.only_observes());
@@ -74,18 +64,8 @@ fn refute_unwritten<'a>(shrinker: &mut Shrinker<'_, '_>, items: &[Item<'a>]) -> 
         item.returned.is_some()
             && seen.is_some_and(|value| *value != Value::Null && !written.contains(value))
     })?;
-    let start = Start {
-        value: &Value::Null,
-        shown_by: None,
-    };
     shrinker.budget.allow(8 * STEPS_PER_STRETCH);
-    let items = vec![*unwritten];
-    let refuted = shrinker.refute(&items, start.value)?;
-    Some(Shrunk {
-        items,
-        start,
-        refuted,
-    })
+    shrinker.refute(vec![*unwritten], Start::WHOLE)
 }
 
 #[cfg(test)]

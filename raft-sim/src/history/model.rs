@@ -148,8 +148,7 @@ pub(super) struct States<'a> {
 impl<'a> States<'a> {
     /// Returns the states that `calls` can distinguish.
     pub(super) fn new(model: ModelKind, calls: impl Iterator<Item = &'a Call> + Clone) -> Self {
-        let appends =
-            model == ModelKind::Kv && calls.clone().any(|call| matches!(call, Call::Append(_)));
+        let appends = model == ModelKind::Kv && calls.clone().any(Call::is_append);
         let mut values: BTreeSet<&Value> = calls.filter_map(Call::observed).collect();
         let root = Node {
             byte: 0,
@@ -193,17 +192,13 @@ impl<'a> States<'a> {
     }
 
     pub(super) fn state(&self, value: &Value) -> State {
-        match value {
-            Value::Text(text) if self.appends => self.extend(0, text),
-            Value::Null
-            | Value::Bool(_)
-            | Value::Integer(_)
-            | Value::Fraction(_)
-            | Value::Text(_) => self
-                .listed
-                .get(value)
-                .map_or(State::Unseen, |place| State::Listed(*place)),
+        if self.appends
+            && let Value::Text(text) = value
+        {
+            return self.extend(0, text);
         }
+        let place = self.listed.get(value);
+        place.map_or(State::Unseen, |place| State::Listed(*place))
     }
 
     /// Returns the child of `node` for `byte`, or 0 if there is none.

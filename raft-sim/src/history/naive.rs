@@ -67,16 +67,12 @@ pub(super) fn operations(drawn: &[Drawn], text: bool) -> Vec<Operation> {
 
 /// Returns the events up to `end`.
 pub(super) fn items(operations: &[Operation], end: u64) -> Vec<Item<'_>> {
-    let items = operations
-        .iter()
-        .enumerate()
-        .map(|(source, operation)| Item {
-            source,
-            call: &operation.call,
-            invoked: operation.invoked,
-            returned: operation.returned.filter(|returned| *returned <= end),
-        });
-    items.filter(|item| item.invoked <= end).collect()
+    let mut items = Item::all(operations);
+    items.retain(|item| item.invoked <= end);
+    for item in &mut items {
+        item.returned.take_if(|returned| *returned > end);
+    }
+    items
 }
 
 /// Tries every order of every subset of the operations with an unknown outcome.

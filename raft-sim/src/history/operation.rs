@@ -19,42 +19,19 @@ pub enum Value {
     Text(String),
 }
 
-impl From<bool> for Value {
-    fn from(value: bool) -> Self {
-        Self::Bool(value)
-    }
+macro_rules! value_from {
+    ($($from:ty => $variant:ident),*) => {$(
+        impl From<$from> for Value {
+            fn from(value: $from) -> Self {
+                Self::$variant(value.into())
+            }
+        }
+    )*};
 }
 
-impl From<i64> for Value {
-    fn from(value: i64) -> Self {
-        Self::Integer(value.into())
-    }
-}
-
-impl From<u64> for Value {
-    fn from(value: u64) -> Self {
-        Self::Integer(value.into())
-    }
-}
-
-// The type of an integer literal such as `1`.
-impl From<i32> for Value {
-    fn from(value: i32) -> Self {
-        Self::Integer(value.into())
-    }
-}
-
-impl From<&str> for Value {
-    fn from(value: &str) -> Self {
-        Self::Text(value.to_owned())
-    }
-}
-
-impl From<String> for Value {
-    fn from(value: String) -> Self {
-        Self::Text(value)
-    }
-}
+value_from!(bool => Bool, &str => Text, String => Text);
+// `i32` is the type of an integer literal such as `1`.
+value_from!(i32 => Integer, i64 => Integer, u64 => Integer);
 
 /// Prints JSON. Control characters are escaped, so that a terminal does not interpret them.
 impl fmt::Display for Value {
@@ -122,6 +99,10 @@ impl Call {
             } => Some(value),
             Self::Read(_) | Self::Cas { .. } | Self::Append(_) => None,
         }
+    }
+
+    pub(super) const fn is_append(&self) -> bool {
+        matches!(self, Self::Append(_))
     }
 
     pub(super) const fn is_failed_cas(&self) -> bool {

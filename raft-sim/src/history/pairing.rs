@@ -77,10 +77,7 @@ struct Open {
 /// Matches invocations with their completions.
 pub(super) fn pair(events: Vec<Event>) -> Result<History, HistoryError> {
     let mut open: BTreeMap<u64, Open> = BTreeMap::new();
-    let History {
-        mut operations,
-        mut skipped,
-    } = History::default();
+    let (mut operations, mut skipped) = (Vec::new(), Skipped::default());
     for Event { head, kind } in events {
         let (place, process) = (Place(head.line), head.process);
         if let Kind::Invoke(call) = kind {

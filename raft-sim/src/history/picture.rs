@@ -60,28 +60,17 @@ pub fn picture(found: &Counterexample) -> String {
     page
 }
 
-/// Text that is escaped for HTML text and attributes.
-struct Escaped<'a>(&'a str);
-
-impl fmt::Display for Escaped<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for char in self.0.chars() {
-            match char {
-                '&' => f.write_str("&amp;")?,
-                '<' => f.write_str("&lt;")?,
-                '>' => f.write_str("&gt;")?,
-                '"' => f.write_str("&quot;")?,
-                '\'' => f.write_str("&#39;")?,
-                char => f.write_char(char)?,
-            }
-        }
-        Ok(())
-    }
+/// Escapes a text for HTML text and attributes.
+fn escaped(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+        .replace('"', "&quot;")
+        .replace('\'', "&#39;")
 }
 
 fn write_page(page: &mut String, found: &Counterexample) -> fmt::Result {
-    let title = found.title();
-    let title = Escaped(&title);
+    let title = escaped(&found.title());
     write!(
         page,
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
@@ -92,10 +81,10 @@ fn write_page(page: &mut String, found: &Counterexample) -> fmt::Result {
     writeln!(
         page,
         "<p>{}, but one of these operations would have to come next:</p>\n<ul>",
-        Escaped(&reached)
+        escaped(&reached)
     )?;
     for obstacle in found.obstacles() {
-        writeln!(page, "<li class=\"bad-ink\">{}</li>", Escaped(&obstacle))?;
+        writeln!(page, "<li class=\"bad-ink\">{}</li>", escaped(&obstacle))?;
     }
     page.push_str("</ul>\n<div class=\"drawing\">\n");
     Drawing::new(found).write(page)?;
@@ -106,7 +95,7 @@ fn write_page(page: &mut String, found: &Counterexample) -> fmt::Result {
             brief(&found.start),
             named(operation)
         );
-        writeln!(page, "<p>{}</p>", Escaped(&start))?;
+        writeln!(page, "<p>{}</p>", escaped(&start))?;
     }
     let extent = found.extent();
     write!(
@@ -114,7 +103,7 @@ fn write_page(page: &mut String, found: &Counterexample) -> fmt::Result {
         "<p>Time runs from left to right, not to scale; {}. Numbers show the longest order that \
          explains the results. Red operations cannot follow it.</p>\n\
          <script>{SELF_TEST}</script>\n</body>\n</html>\n",
-        Escaped(&extent)
+        escaped(&extent)
     )
 }
 
@@ -187,7 +176,7 @@ impl<'a> Drawing<'a> {
                 "<line class=\"lane\" x1=\"{LEFT}\" y1=\"{y}\" x2=\"{width}\" y2=\"{y}\"/>\
                  <text x=\"4\" y=\"{}\">{}</text>",
                 y + 4,
-                Escaped(&fitted(&format!("process {process}"), LEFT))
+                escaped(&fitted(&format!("process {process}"), LEFT))
             )?;
         }
         // Draw later operations above earlier ones that fade out below them.
@@ -217,12 +206,12 @@ impl<'a> Drawing<'a> {
             page,
             "<g{class}><title>{}</title><rect class=\"bar{open}\" x=\"{start}\" y=\"{}\" \
              width=\"{}\" height=\"{BAR}\" rx=\"4\"/><text x=\"{}\" y=\"{}\">{}</text></g>",
-            Escaped(&hover),
+            escaped(&hover),
             middle - BAR / 2,
             end - start,
             start + 4,
             middle - BAR / 2 - 4,
-            Escaped(&label)
+            escaped(&label)
         )
     }
 

@@ -27,7 +27,7 @@ use super::budget::Budget;
 use super::events::{Done, Event, Events};
 use super::memory::{Memory, Position};
 use super::model::{ModelKind, State, States, Step};
-use super::operation::{Call, Value};
+use super::operation::{Call, Operation, Value};
 
 /// An operation as the search sees it.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +38,24 @@ pub(super) struct Item<'a> {
     pub(super) invoked: u64,
     /// `None` if the operation may or may not take effect.
     pub(super) returned: Option<u64>,
+}
+
+impl<'a> Item<'a> {
+    /// Returns the operations, with their positions as sources.
+    pub(super) fn all(operations: impl IntoIterator<Item = &'a Operation>) -> Vec<Self> {
+        let item = |(source, operation): (usize, &'a Operation)| Self {
+            source,
+            call: &operation.call,
+            invoked: operation.invoked,
+            returned: operation.returned,
+        };
+        operations.into_iter().enumerate().map(item).collect()
+    }
+
+    /// Whether the operation has information: observations of unknown outcome have none.
+    pub(super) fn matters(&self) -> bool {
+        self.returned.is_some() || !self.call.only_observes()
+    }
 }
 
 /// The result of a search.
@@ -126,8 +144,7 @@ struct Search<'a> {
 impl<'a> Search<'a> {
     fn new(items: &[Item<'a>], initial: &'a Value, model: ModelKind) -> Self {
         let mut items: Vec<Item<'a>> = items.to_vec();
-        // An observation without a result has no information.
-        items.retain(|item| item.returned.is_some() || !item.call.only_observes());
+        items.retain(Item::matters);
         // Sorted so that the operations that are done are mostly the first ones.
         items.sort_by_key(|item| (item.returned.is_none(), item.invoked));
         let calls = || items.iter().map(|item| item.call);

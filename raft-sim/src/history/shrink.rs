@@ -49,6 +49,14 @@ pub(super) struct Start<'a> {
     pub(super) shown_by: Option<usize>,
 }
 
+impl Start<'_> {
+    /// The start of the whole history.
+    pub(super) const WHOLE: Self = Self {
+        value: &Value::Null,
+        shown_by: None,
+    };
+}
+
 /// Shrinks `items`, which have no order, as far as the budget allows.
 pub(super) fn shrink<'a>(
     items: &[Item<'a>],
@@ -59,10 +67,7 @@ pub(super) fn shrink<'a>(
     let mut shrinker = Shrinker { model, budget };
     let mut whole = Shrunk {
         items: items.to_vec(),
-        start: Start {
-            value: &Value::Null,
-            shown_by: None,
-        },
+        start: Start::WHOLE,
         refuted,
     };
     let ended = end_at(&whole.items, whole.refuted.stuck);
@@ -71,8 +76,7 @@ pub(super) fn shrink<'a>(
     // Keep half of the steps for the case that this is not enough.
     let all = shrinker.budget.left();
     shrinker.budget.allow(all / 2);
-    let appends = |item: &Item<'_>| matches!(item.call, Call::Append(_));
-    if !whole.items.iter().any(appends) {
+    if !whole.items.iter().any(|item| item.call.is_append()) {
         shrinker.minimise(&mut small);
     }
     let left = shrinker.budget.left();
@@ -97,12 +101,7 @@ pub(super) fn end_at<'a>(items: &[Item<'a>], end: u64) -> Vec<Item<'a>> {
         returned: item.returned.filter(|returned| *returned <= end),
         ..*item
     });
-    items.filter(matters).collect()
-}
-
-/// Whether the operation has information: observations of unknown outcome have none.
-fn matters(item: &Item<'_>) -> bool {
-    item.returned.is_some() || !item.call.only_observes()
+    items.filter(Item::matters).collect()
 }
 
 /// Checks with the search whether the remaining operations still have no order.
@@ -114,27 +113,33 @@ pub(super) struct Shrinker<'b, 'c> {
 impl Shrinker<'_, '_> {
     /// Returns the proof if `items` have no order. It uses a limited part of the budget, so that later checks are
     /// possible.
-    pub(super) fn refute(&mut self, items: &[Item<'_>], initial: &Value) -> Option<Refuted> {
+    pub(super) fn refute<'a>(
+        &mut self,
+        items: Vec<Item<'a>>,
+        start: Start<'a>,
+    ) -> Option<Shrunk<'a>> {
         let all = self.budget.left();
         self.budget.allow(all / 8);
-        let outcome = search(items, initial, self.model, self.budget);
+        let outcome = search(&items, start.value, self.model, self.budget);
         let used = all / 8 - self.budget.left();
         self.budget.allow(all - used);
         match outcome {
-            Outcome::Refuted(refuted) => Some(refuted),
+            Outcome::Refuted(refuted) => Some(Shrunk {
+                items,
+                start,
+                refuted,
+            }),
             Outcome::Linearizable | Outcome::Undecided => None,
         }
     }
 
     /// Replaces the operations by `items` if those have no order either.
     fn accept<'a>(&mut self, shrunk: &mut Shrunk<'a>, items: Vec<Item<'a>>) -> bool {
-        let refuted = self.refute(&items, shrunk.start.value);
-        let accepted = refuted.is_some();
-        if let Some(refuted) = refuted {
-            shrunk.items = items;
-            shrunk.refuted = refuted;
-        }
-        accepted
+        let Some(fewer) = self.refute(items, shrunk.start) else {
+            return false;
+        };
+        *shrunk = fewer;
+        true
     }
 
     /// Removes as many operations as possible.
@@ -177,16 +182,10 @@ impl Shrinker<'_, '_> {
         let mut distance = 1;
         while let Some(place) = cuts.len().checked_sub(distance) {
             let (cut, value) = cuts[place];
+            let shown_by = Some(cut.source);
             let items = start_at(&whole.items, cut);
-            if let Some(refuted) = self.refute(&items, value) {
-                return Some(Shrunk {
-                    items,
-                    start: Start {
-                        value,
-                        shown_by: Some(cut.source),
-                    },
-                    refuted,
-                });
+            if let Some(shrunk) = self.refute(items, Start { value, shown_by }) {
+                return Some(shrunk);
             }
             distance *= 2;
         }
@@ -246,7 +245,7 @@ struct Staying<'a> {
 impl<'a> Staying<'a> {
     fn add(&mut self, call: &'a Call) {
         self.compared.extend(call.observed());
-        self.appends |= matches!(call, Call::Append(_));
+        self.appends |= call.is_append();
         self.failed_cas |= call.is_failed_cas();
     }
 
@@ -301,7 +300,7 @@ pub(super) fn start_at<'a>(items: &[Item<'a>], cut: Item<'a>) -> Vec<Item<'a>> {
             returned: item.returned.filter(|_| after(item)),
             ..*item
         })
-        .filter(matters)
+        .filter(Item::matters)
         .collect()
 }
 

@@ -21,7 +21,7 @@
 use std::collections::BTreeMap;
 
 use super::budget::Budget;
-use super::operation::{Call, Value};
+use super::operation::Value;
 use super::search::Item;
 use super::shrink::end_at;
 
@@ -41,8 +41,7 @@ pub(super) fn judge_by_zones<'a>(
     initial: &Value,
     budget: &mut Budget<'_>,
 ) -> Judged<'a> {
-    let appends = |item: &Item<'_>| matches!(item.call, Call::Append(_));
-    if items.iter().any(appends) {
+    if items.iter().any(|item| item.call.is_append()) {
         return Judged::Unsuited;
     }
     match judge(items, initial, budget) {
