@@ -16,6 +16,11 @@ pub(crate) fn text(panic: &(dyn Any + Send)) -> String {
     format!("panics: {}", one_line(&message(panic)))
 }
 
+/// Runs `work`. If it panics, returns the message.
+pub(crate) fn caught<T>(work: impl FnOnce() -> T) -> Result<T, String> {
+    panic::catch_unwind(AssertUnwindSafe(work)).map_err(|panic| text(&*panic))
+}
+
 fn message(panic: &(dyn Any + Send)) -> String {
     let text = panic
         .downcast_ref::<String>()

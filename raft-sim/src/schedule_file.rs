@@ -64,10 +64,7 @@ fn fields(options: &Options) -> BTreeMap<String, Value> {
 
 /// Sets an option by its name.
 pub(crate) fn set_option(options: &mut Options, name: &str, value: &str) -> Result<(), LineError> {
-    let wrong = |expected, found: &str| LineError {
-        expected,
-        found: found.to_string(),
-    };
+    let wrong = LineError::new;
     let mut fields = fields(options);
     let field = fields.get_mut(name).filter(|field| field.is_u64());
     let field = field.ok_or_else(|| wrong("an option of raft_core::Options", name))?;
@@ -147,10 +144,8 @@ impl Schedule {
     fn check(&self) -> Result<(), LineError> {
         let ranges = self.plan.options.validate();
         let ranges = ranges.and_then(|()| self.plan.wal_options.validate());
-        ranges.map_err(|error| LineError {
-            expected: "options within their limits",
-            found: error.to_string(),
-        })?;
+        ranges
+            .map_err(|error| LineError::new("options within their limits", &error.to_string()))?;
         let mut asked = self.lines.iter().filter_map(|line| line.step.asks());
         match asked.find(|op| !self.requests.contains_key(op)) {
             None => Ok(()),
@@ -162,10 +157,7 @@ impl Schedule {
     }
 
     fn take(&mut self, line: &str) -> Result<(), LineError> {
-        let wrong = |expected| LineError {
-            expected,
-            found: line.to_string(),
-        };
+        let wrong = |expected| LineError::new(expected, line);
         let number = |word: &str, expected| word.parse().map_err(|_| wrong(expected));
         let words: Vec<&str> = line.split_whitespace().collect();
         match words.as_slice() {
@@ -252,12 +244,9 @@ impl Schedule {
     ///
     /// If an invariant is violated.
     pub fn assert_clean(&self) {
-        let violation = self.violation();
-        assert!(
-            violation.is_none(),
-            "{}",
-            violation.map_or(String::new(), |v| v.to_string())
-        );
+        if let Some(violation) = self.violation() {
+            panic!("{violation}");
+        }
     }
 }
 
@@ -298,20 +287,13 @@ impl fmt::Display for Schedule {
             writeln!(f, "log_tail_bytes_max {tail_bytes_max}")?;
         }
         for line in &self.lines {
-            let text = line.to_string();
-            let Some(op) = line.step.asks() else {
-                writeln!(f, "{text}")?;
-                continue;
-            };
             // The command or query follows the number of the request.
-            let (head, at) = match text.split_once(" @") {
-                Some((head, at)) => (head.to_string(), format!(" @{at}")),
-                None => (text, String::new()),
-            };
-            match self.requests.get(&op) {
+            let (text, op) = (line.to_string(), line.step.asks());
+            let (head, at) = text.split_at(text.find(" @").unwrap_or(text.len()));
+            match op.and_then(|op| self.requests.get(&op)) {
                 Some(Request::Command(command)) => writeln!(f, "{head} {command}{at}")?,
                 Some(Request::Query(query)) => writeln!(f, "{head} {query}{at}")?,
-                None => writeln!(f, "{head}{at}")?,
+                None => writeln!(f, "{text}")?,
             }
         }
         Ok(())

@@ -108,34 +108,43 @@ pub enum Step {
     Order { node: NodeId, order: Order },
 }
 
+/// Borrows the node that a step concerns, in the way in which the step is borrowed.
+macro_rules! node_of {
+    ($step:expr) => {
+        match $step {
+            Step::Timeout { node }
+            | Step::Disk { node }
+            | Step::Snapshots { node }
+            | Step::Call { node }
+            | Step::Snapshot { node }
+            | Step::Trouble { node, .. }
+            | Step::Drain { node }
+            | Step::Request { node, .. }
+            | Step::Register { node, .. }
+            | Step::InSession { node, .. }
+            | Step::Seed { node, .. }
+            | Step::Start { node }
+            | Step::Kill { node }
+            | Step::LosePower { node, .. }
+            | Step::Doom { node, .. }
+            | Step::FailSync { node }
+            | Step::MendDisk { node }
+            | Step::TurnOff { node, .. }
+            | Step::Flip { node, .. }
+            | Step::Room { node, .. }
+            | Step::Order { node, .. } => node,
+            Step::Deliver {
+                message: Sent { to, .. },
+            } => to,
+        }
+    };
+}
+
 impl Step {
     /// Returns the node that the step concerns.
     #[must_use]
     pub const fn node(&self) -> NodeId {
-        match self {
-            Self::Timeout { node }
-            | Self::Disk { node }
-            | Self::Snapshots { node }
-            | Self::Call { node }
-            | Self::Snapshot { node }
-            | Self::Trouble { node, .. }
-            | Self::Drain { node }
-            | Self::Request { node, .. }
-            | Self::Register { node, .. }
-            | Self::InSession { node, .. }
-            | Self::Seed { node, .. }
-            | Self::Start { node }
-            | Self::Kill { node }
-            | Self::LosePower { node, .. }
-            | Self::Doom { node, .. }
-            | Self::FailSync { node }
-            | Self::MendDisk { node }
-            | Self::TurnOff { node, .. }
-            | Self::Flip { node, .. }
-            | Self::Room { node, .. }
-            | Self::Order { node, .. } => *node,
-            Self::Deliver { message } => message.to,
-        }
+        *node_of!(self)
     }
 
     /// Returns the request whose command or query the step sends.
@@ -151,38 +160,13 @@ impl Step {
 
     /// Renumbers all nodes. Returns `None` if `number` has no number for one of them.
     pub(crate) fn rename(&mut self, number: &dyn Fn(NodeId) -> Option<NodeId>) -> Option<()> {
-        match self {
-            Self::Timeout { node }
-            | Self::Disk { node }
-            | Self::Snapshots { node }
-            | Self::Call { node }
-            | Self::Snapshot { node }
-            | Self::Drain { node }
-            | Self::Request { node, .. }
-            | Self::Register { node, .. }
-            | Self::InSession { node, .. }
-            | Self::Seed { node, .. }
-            | Self::Start { node }
-            | Self::Kill { node }
-            | Self::LosePower { node, .. }
-            | Self::Doom { node, .. }
-            | Self::FailSync { node }
-            | Self::MendDisk { node }
-            | Self::TurnOff { node, .. }
-            | Self::Flip { node, .. }
-            | Self::Room { node, .. } => *node = number(*node)?,
-            Self::Trouble { node, peer, .. } => {
-                *node = number(*node)?;
-                *peer = number(*peer)?;
-            }
-            Self::Order { node, order } => {
-                *node = number(*node)?;
-                order.rename(number)?;
-            }
-            Self::Deliver { message } => {
-                message.from = number(message.from)?;
-                message.to = number(message.to)?;
-            }
+        *node_of!(self) = number(self.node())?;
+        if let Self::Trouble { peer, .. } = self {
+            *peer = number(*peer)?;
+        } else if let Self::Deliver { message } = self {
+            message.from = number(message.from)?;
+        } else if let Self::Order { order, .. } = self {
+            order.rename(number)?;
         }
         Some(())
     }
@@ -290,6 +274,13 @@ pub struct LineError {
     pub found: String,
 }
 
+impl LineError {
+    pub(crate) fn new(expected: &'static str, found: &str) -> Self {
+        let found = found.to_string();
+        Self { expected, found }
+    }
+}
+
 pub(crate) const STEPS: &str = "timeout, deliver, disk, snapshots, call, snapshot, act, request, register, in-session, seed, start, kill, lose-power, doom, fail-sync, \
                      mend-disk, unreachable, down, turn-off, flip, room or order, and a node";
 
@@ -297,10 +288,7 @@ impl FromStr for Line {
     type Err = LineError;
 
     fn from_str(line: &str) -> Result<Self, LineError> {
-        let wrong = |expected| LineError {
-            expected,
-            found: line.to_string(),
-        };
+        let wrong = |expected| LineError::new(expected, line);
         let mut words: Vec<&str> = line.split_whitespace().collect();
         let mut at = None;
         if let Some(mark) = words.last().and_then(|word| word.strip_prefix('@')) {
@@ -358,10 +346,13 @@ fn parse_sent(link: &str, rest: &[&str]) -> Option<Sent> {
 
 fn parse_step(verb: &str, node: &str, rest: &[&str]) -> Option<Step> {
     let node = NodeId(node.parse().ok()?);
-    let mut numbers = Vec::new();
-    for word in rest {
-        numbers.push(word.parse::<u64>().ok()?);
-    }
+    let numbers = rest.iter().map(|word| word.parse().ok());
+    let numbers: Vec<u64> = numbers.collect::<Option<_>>()?;
+    let trouble = |peer, trouble| Step::Trouble {
+        node,
+        peer: NodeId(peer),
+        trouble,
+    };
     let step = match (verb, numbers.as_slice()) {
         ("timeout", []) => Step::Timeout { node },
         ("disk", []) => Step::Disk { node },
@@ -396,20 +387,11 @@ fn parse_step(verb: &str, node: &str, rest: &[&str]) -> Option<Step> {
         ("turn-off", &[operations]) => Step::TurnOff { node, operations },
         ("fail-sync", []) => Step::FailSync { node },
         ("mend-disk", []) => Step::MendDisk { node },
-        ("unreachable", &[peer]) => Step::Trouble {
+        ("unreachable", &[peer]) => trouble(peer, Trouble::Unreachable),
+        ("down", &[peer]) => trouble(peer, Trouble::Down),
+        ("room", [] | [_]) => Step::Room {
             node,
-            peer: NodeId(peer),
-            trouble: Trouble::Unreachable,
-        },
-        ("down", &[peer]) => Step::Trouble {
-            node,
-            peer: NodeId(peer),
-            trouble: Trouble::Down,
-        },
-        ("room", []) => Step::Room { node, bytes: None },
-        ("room", &[bytes]) => Step::Room {
-            node,
-            bytes: Some(bytes),
+            bytes: numbers.first().copied(),
         },
         _ => return None,
     };

@@ -245,20 +245,11 @@ impl Sweep {
     }
 }
 
-/// A number printed with thousands separators.
-struct Thousands(u64);
-
-impl fmt::Display for Thousands {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let digits = self.0.to_string();
-        let mut text = String::new();
-        for (place, digit) in digits.chars().enumerate() {
-            if place > 0 && (digits.len() - place).is_multiple_of(3) {
-                text.push(',');
-            }
-            text.push(digit);
-        }
-        f.pad_integral(true, "", &text)
+/// Formats a number with thousands separators.
+fn thousands(number: u64) -> String {
+    match number / 1_000 {
+        0 => number.to_string(),
+        high => format!("{},{:03}", thousands(high), number % 1_000),
     }
 }
 
@@ -305,7 +296,7 @@ impl fmt::Display for Sweep {
             ("alerts and halts", self.sum(|r| r.alerts)),
         ];
         for (name, value) in rows {
-            writeln!(f, "{name:<28} {:>16}", Thousands(value))?;
+            writeln!(f, "{name:<28} {:>16}", thousands(value))?;
         }
         let time = simulated(Span(self.sum(|r| r.simulated_ns)));
         writeln!(f, "{:<28} {time:>16}", "simulated time")?;
@@ -320,7 +311,7 @@ impl fmt::Display for Sweep {
             writeln!(f, "faults injected")?;
         }
         for (name, count) in hits {
-            writeln!(f, "  {name:<26} {:>16}", Thousands(count))?;
+            writeln!(f, "  {name:<26} {:>16}", thousands(count))?;
         }
         if first.profile == Profile::Outside.as_str() {
             let excused = self.records.values().filter(|r| r.excused.is_some());

@@ -5,12 +5,11 @@ use std::fmt;
 use raft_core::replica::RequestError;
 use raft_core::{
     Alert, AppendOutcome, Body, DiskHealth, Entry, EntryId, Envelope, Index, Input, NodeId,
-    Outcome, Payload, Persist, Restored, RoleKind, Status, Term, Time,
+    Payload, Persist, Restored, RoleKind, Status, Term, Time,
 };
 use serde::Serialize;
 
 use crate::machine::{OpId, Witnessed, op_of};
-use crate::order::Order;
 
 /// The beginning of the text of an entry that advances the replicated clock.
 pub(crate) const CLOCK_READS: &str = "the replicated clock reads";
@@ -200,22 +199,9 @@ impl Happening {
         Self::Answer { node, op, text }
     }
 
-    pub(crate) fn order(node: NodeId, order: Order) -> Self {
-        Self::Note {
-            node: Some(node),
-            text: format!("operator command: {order}"),
-        }
-    }
-
-    pub(crate) fn ordered(
-        node: NodeId,
-        order: Order,
-        outcome: &Result<Outcome, RequestError>,
-    ) -> Self {
-        Self::Note {
-            node: Some(node),
-            text: order.told(outcome),
-        }
+    pub(crate) const fn remark(node: NodeId, text: String) -> Self {
+        let node = Some(node);
+        Self::Note { node, text }
     }
 
     pub(crate) fn alert(node: NodeId, alert: &Alert) -> Self {
@@ -226,15 +212,12 @@ impl Happening {
     pub(crate) fn log(node: NodeId, persist: &Persist) -> Self {
         let Some(first) = persist.entries.first() else {
             let text = match &persist.hard_state {
-                Some(hard_state) => match hard_state.voted_for {
-                    Some(vote) => {
-                        format!(
-                            "writes term {} and a vote for node {}",
-                            hard_state.term, vote.node
-                        )
-                    }
-                    None => format!("writes term {}", hard_state.term),
-                },
+                Some(state) => {
+                    let vote = state
+                        .voted_for
+                        .map(|vote| format!(" and a vote for node {}", vote.node));
+                    format!("writes term {}{}", state.term, vote.unwrap_or_default())
+                }
                 None => "writes nothing".to_string(),
             };
             return Self::Disk { node, text };
@@ -484,12 +467,10 @@ impl fmt::Display for Happening {
                 node,
                 first,
                 entries,
-            } if entries.is_empty() => write!(f, "{node}: its log is empty from {first} on"),
-            Self::Log {
-                node,
-                first,
-                entries,
             } => {
+                if entries.is_empty() {
+                    return write!(f, "{node}: its log is empty from {first} on");
+                }
                 write!(f, "{node}: writes entries from {first}:")?;
                 for (term, text) in entries.iter().take(8) {
                     write!(f, " [{term}: {text}]")?;

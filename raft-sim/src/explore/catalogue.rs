@@ -5,12 +5,11 @@
 
 use std::collections::BTreeSet;
 use std::hash::Hasher as _;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use raft_core::{Members, Payload, RoleKind, Time};
 
-use super::host::{Happening, Host, Parcel, Said, Wish};
+use super::host::{Cause, Host, Parcel, Said};
 use super::names::{EPOCH, Names, Tokens, mix, place_of};
 use super::table::Table;
 use crate::{Invariant, Violation, panics};
@@ -83,17 +82,6 @@ pub(super) struct Step {
     pub(super) violation: Option<Violation>,
 }
 
-/// An event on a node, in compact form.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Cause {
-    Message(u32),
-    Ticked,
-    Waited,
-    Deserted,
-    Written,
-    Asked(Wish),
-}
-
 /// Behavior of the disk and the process after an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum After {
@@ -140,14 +128,16 @@ struct Shelf<T> {
     places: Table,
 }
 
-impl<T> Shelf<T> {
-    fn new() -> Self {
+impl<T> Default for Shelf<T> {
+    fn default() -> Self {
         Self {
             things: Vec::new(),
             places: Table::new(),
         }
     }
+}
 
+impl<T> Shelf<T> {
     fn find(&self, print: u64) -> Option<Arc<T>> {
         let place = usize::try_from(self.places.get(print)?).ok()?;
         self.things.get(place).cloned()
@@ -167,7 +157,7 @@ impl<T> Shelf<T> {
 }
 
 /// All known states, messages and steps.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Shelves {
     locals: Shelf<Local>,
     messages: Shelf<Message>,
@@ -202,11 +192,7 @@ impl Catalogue {
     pub(super) fn new(namings: Vec<Names>) -> Self {
         Self {
             namings,
-            shelves: Mutex::new(Shelves {
-                locals: Shelf::new(),
-                messages: Shelf::new(),
-                steps: Shelf::new(),
-            }),
+            shelves: Mutex::default(),
         }
     }
 
@@ -301,37 +287,32 @@ impl Catalogue {
         message
     }
 
-    fn work_out(&self, from: &Local, what: &Happening, after: After) -> Step {
+    fn work_out(&self, from: &Local, cause: Cause, parcel: Option<&Parcel>, after: After) -> Step {
         let (mut host, mut now) = (from.host.clone(), from.now);
-        let said = catch_unwind(AssertUnwindSafe(|| {
-            let mut said = host.happen(&mut now, what);
+        let said = panics::caught(|| {
+            let mut said = host.happen(&mut now, cause, parcel);
             if let After::Crashed(durable) = after {
-                said.and(host.happen(&mut now, &Happening::Crashed(durable.into())));
+                said.and(host.crash(now, durable));
             }
             let settles = matches!(after, After::Settled | After::Ended);
             while settles && host.writes() > 0 && said.violation.is_none() {
-                said.and(host.happen(&mut now, &Happening::Written));
+                said.and(host.happen(&mut now, Cause::Written, None));
             }
             if after == After::Ended {
-                said.and(host.happen(&mut now, &Happening::Crashed(0)));
+                said.and(host.crash(now, 0));
             }
             said
-        }));
-        let said = said.unwrap_or_else(|panic| {
+        });
+        let said = said.unwrap_or_else(|text| {
             host = from.host.clone();
             Said {
-                violation: Some(
-                    from.host
-                        .broken(Invariant::NothingPanics, panics::text(&*panic)),
-                ),
+                violation: Some(from.host.broken(Invariant::NothingPanics, text)),
                 ..Said::default()
             }
         });
         let to = self.local(host, now);
-        let violation = said.violation.or_else(|| {
-            let restarts = after.restarts();
-            broken_alone(from, &to).filter(|_| !restarts)
-        });
+        let alone = || broken_alone(from, &to).filter(|_| !after.restarts());
+        let violation = said.violation.or_else(alone);
         let was_leader = from.leads && from.term == to.term;
         Step {
             elected: to.leads && !was_leader,
@@ -399,7 +380,7 @@ impl<'a> Reader<'a> {
             catalogue,
             locals: Vec::new(),
             messages: Vec::new(),
-            steps: Shelf::new(),
+            steps: Shelf::default(),
         }
     }
 
@@ -423,23 +404,18 @@ impl<'a> Reader<'a> {
         }
         let known = self.catalogue.shelves().steps.find(key);
         let step = known.unwrap_or_else(|| {
-            let step = Arc::new(self.catalogue.work_out(from, &self.happening(cause), after));
+            let message = if let Cause::Message(id) = cause {
+                Some(self.message(id))
+            } else {
+                None
+            };
+            let parcel = message.as_ref().map(|message| &message.parcel);
+            let step = Arc::new(self.catalogue.work_out(from, cause, parcel, after));
             self.catalogue.shelves().steps.put(key, &step);
             step
         });
         self.steps.put(key, &step);
         step
-    }
-
-    pub(super) fn happening(&mut self, cause: Cause) -> Happening {
-        match cause {
-            Cause::Message(id) => Happening::Delivered(Box::new(self.message(id).parcel.clone())),
-            Cause::Ticked => Happening::Ticked,
-            Cause::Waited => Happening::Waited,
-            Cause::Deserted => Happening::Deserted,
-            Cause::Written => Happening::Written,
-            Cause::Asked(wish) => Happening::Asked(wish),
-        }
     }
 }
 

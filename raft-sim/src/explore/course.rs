@@ -3,12 +3,12 @@
 
 use raft_core::{NodeId, Span, Time};
 
-use super::catalogue::{After, Cause};
-use super::host::{Wish, options};
+use super::catalogue::After;
+use super::host::{Cause, Wish, options};
 use super::names::ELECTION_TIMEOUT;
 use super::situation::{Move, Situation, Walker};
 use crate::order::Order;
-use crate::registers::{RegisterWorkload, Registers};
+use crate::registers::{RegisterCommand, RegisterQuery, RegisterWorkload, Registers};
 use crate::schedule::{Player, named};
 use crate::schedule_file::Schedule;
 use crate::schedule_line::{Line, Sent, Step};
@@ -21,7 +21,7 @@ const WORK_MAX: usize = 100;
 
 /// A schedule that is built while it is played.
 pub(super) struct Course {
-    schedule: Schedule,
+    pub(super) schedule: Schedule,
     player: Player<Registers>,
     /// Messages in flight, by the explorer's id.
     sent: Vec<(u32, Sent)>,
@@ -44,11 +44,6 @@ impl Course {
         course
     }
 
-    /// Returns the schedule so far.
-    pub(super) fn schedule(self) -> Schedule {
-        self.schedule
-    }
-
     fn happen(&mut self, step: Step) {
         let acts = step.is_input();
         self.play(step, None, acts);
@@ -65,9 +60,9 @@ impl Course {
 
     fn ask(&mut self, node: NodeId, wish: Wish) {
         let op = wish.number();
-        let text = match wish {
-            Wish::Command(number) => format!("a={number}"),
-            Wish::Read => "a".to_string(),
+        let request = match wish {
+            Wish::Command(number) => Request::Command(RegisterCommand::set(0, number.into())),
+            Wish::Read => Request::Query(RegisterQuery::of(0)),
             Wish::Transfer(to) => {
                 let to = Some(NodeId(u64::from(to) + 1));
                 let order = Order::Transfer { to };
@@ -80,11 +75,7 @@ impl Course {
             }
             Wish::Snapshot => return self.happen(Step::Snapshot { node }),
         };
-        let request = text.parse().map(Request::Command);
-        let request = request.or_else(|_| text.parse().map(Request::Query));
-        if let Ok(request) = request {
-            self.schedule.requests.insert(op, request);
-        }
+        self.schedule.requests.insert(op, request);
         self.happen(Step::Request { node, op });
     }
 

@@ -8,10 +8,9 @@
 use std::collections::VecDeque;
 
 use raft_core::{
-    Action, AppendOutcome, Body, Boot, Bytes, ChangeWay, Consistency, Entry, Envelope, Event,
-    Identity, Index, Input, LogReadOutcome, Member, MemberChange, MembershipChange, Node, NodeId,
-    Options, Outcome, Payload, Persist, RequestId, Session, SnapshotMark, SnapshotTicket, Span,
-    Term, Time,
+    Action, AppendOutcome, Body, Boot, Bytes, Consistency, Entry, Envelope, Event, Identity, Index,
+    Input, LogReadOutcome, Member, MemberChange, MembershipChange, Node, NodeId, Options, Outcome,
+    Payload, Persist, RequestId, Session, SnapshotMark, SnapshotTicket, Span, Term, Time,
 };
 
 use super::names::{ELECTION_TIMEOUT, EPOCH, member, number_of};
@@ -22,10 +21,10 @@ use crate::{Invariant, Violation};
 const NEVER: Span = Span(1 << 61);
 
 /// An event on a node.
-#[derive(Clone, Debug)]
-pub(super) enum Happening {
-    /// A message arrives.
-    Delivered(Box<Parcel>),
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The message with this id arrives.
+    Message(u32),
     /// The next timer expires: an election timeout, or a leader's heartbeat timer.
     Ticked,
     /// The node receives nothing for almost an election timeout.
@@ -34,8 +33,6 @@ pub(super) enum Happening {
     Deserted,
     /// The oldest pending write becomes durable, and the node is notified.
     Written,
-    /// The node restarts. This number of pending writes became durable without a notification.
-    Crashed(usize),
     /// A client or an operator sends a request.
     Asked(Wish),
 }
@@ -88,13 +85,9 @@ impl Wish {
             },
             Self::Removal(place) => Input::ChangeMembership {
                 request,
-                change: MembershipChange {
-                    expect: None,
-                    way: ChangeWay::Joint,
-                    changes: vec![MemberChange::Remove {
-                        node: member(place).node,
-                    }],
-                },
+                change: MembershipChange::new([MemberChange::Remove {
+                    node: member(place).node,
+                }]),
             },
         })
     }
@@ -252,50 +245,34 @@ impl Host {
     }
 
     /// Executes an event at a time of the node's own clock, which the event may advance.
-    pub(super) fn happen(&mut self, now: &mut Time, what: &Happening) -> Said {
+    /// `parcel` is the message that arrives, if one does.
+    pub(super) fn happen(&mut self, now: &mut Time, cause: Cause, parcel: Option<&Parcel>) -> Said {
         let mut said = Said::default();
-        let input = match what {
-            Happening::Delivered(parcel) => match self.receive(parcel, &mut said) {
-                Some(input) => input,
-                None => return said,
-            },
-            Happening::Ticked => {
-                *now = self.node.next_deadline().unwrap_or(*now).max(*now);
-                Input::Tick
-            }
-            Happening::Waited => {
-                let deadline = self.node.next_deadline().unwrap_or(*now);
-                *now = Time(deadline.0 - 1).max(*now);
-                Input::Tick
-            }
-            Happening::Deserted => {
-                *now = Time(now.0 + 2 * ELECTION_TIMEOUT.0);
-                Input::Tick
-            }
-            Happening::Written => match self.write(&mut said) {
-                Ok(Some(input)) => input,
-                Ok(None) => return said,
-                Err(violation) => {
-                    said.violation = Some(violation);
-                    return said;
-                }
-            },
-            Happening::Crashed(durable) => {
-                for _ in 0..*durable {
-                    if let Err(violation) = self.write(&mut said) {
-                        said.violation = Some(violation);
-                        return said;
-                    }
-                }
-                *self = Self::start(*now, self.store.clone());
-                return said;
-            }
-            Happening::Asked(wish) => match wish.input(&self.node) {
-                Some(input) => input,
-                None => return said,
-            },
+        let before = *now;
+        let mut tick = |at: Time| {
+            *now = at.max(*now);
+            Some(Input::Tick)
         };
-        self.handle(*now, input, &mut said);
+        let input = match cause {
+            Cause::Message(_) => parcel.and_then(|parcel| self.receive(parcel, &mut said)),
+            Cause::Ticked => tick(self.node.next_deadline().unwrap_or(before)),
+            Cause::Waited => tick(Time(self.node.next_deadline().unwrap_or(before).0 - 1)),
+            Cause::Deserted => tick(Time(before.0 + 2 * ELECTION_TIMEOUT.0)),
+            Cause::Written => self.write(&mut said),
+            Cause::Asked(wish) => wish.input(&self.node),
+        };
+        if let Some(input) = input {
+            self.handle(*now, input, &mut said);
+        }
+        said
+    }
+
+    /// Restarts the node. This number of pending writes became durable without a notification.
+    pub(super) fn crash(&mut self, now: Time, durable: u8) -> Said {
+        let mut said = Said::default();
+        if (0..durable).all(|_| self.write(&mut said).is_some()) {
+            *self = Self::start(now, self.store.clone());
+        }
         said
     }
 
@@ -351,24 +328,23 @@ impl Host {
         }
     }
 
-    /// Executes the oldest pending write.
-    fn write(&mut self, said: &mut Said) -> Result<Option<Input>, Violation> {
-        let Some(write) = self.writes.pop_front() else {
-            return Ok(None);
-        };
-        self.store
-            .check(&write)
-            .map_err(|(invariant, text)| self.broken(invariant, text))?;
+    /// Executes the oldest pending write. Returns `None` if there is none, or it violates an invariant.
+    fn write(&mut self, said: &mut Said) -> Option<Input> {
+        let write = self.writes.pop_front()?;
+        if let Err((invariant, text)) = self.store.check(&write) {
+            said.violation = Some(self.broken(invariant, text));
+            return None;
+        }
         if let Some(new) = &write.hard_state {
             self.store.hard_state = **new;
         }
         self.store.put(&write, &self.arrived);
         said.installed |= matches!(write.snapshot.as_deref(), Some(SnapshotMark::Installed(_)));
-        Ok(Some(Input::Persisted {
+        Some(Input::Persisted {
             store: write.store,
             boot: write.boot,
             id: write.id,
-        }))
+        })
     }
 
     fn handle(&mut self, at: Time, input: Input, said: &mut Said) {

@@ -19,7 +19,7 @@ mod bounds;
 mod catalogue;
 mod course;
 mod host;
-mod names;
+pub(crate) mod names;
 mod search;
 mod situation;
 mod store;

@@ -42,12 +42,12 @@ pub(super) fn number_of(member: Member) -> NodeId {
 }
 
 /// A renaming: the new name of each node, by index.
-pub(super) type Names = [u8; NODES_MAX as usize];
+pub(crate) type Names = [u8; NODES_MAX as usize];
 /// The original names.
 const OWN: Names = [0, 1, 2, 3, 4];
 
 /// Returns all renamings of `nodes` nodes, beginning with the original names.
-pub(super) fn namings(nodes: u8) -> Vec<Names> {
+pub(crate) fn namings(nodes: u8) -> Vec<Names> {
     let (mut names, mut all) = (OWN, Vec::new());
     permute(&mut names, 0, usize::from(nodes), &mut all);
     all

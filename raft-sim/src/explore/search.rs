@@ -1,11 +1,11 @@
 //! Breadth-first search, which finds a violation with the fewest steps.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 
 use super::bounds::Bounds;
-use super::catalogue::{Catalogue, Reader};
+use super::catalogue::Catalogue;
 use super::course::Course;
 use super::host::Host;
 use super::names::{EPOCH, namings};
@@ -50,6 +50,8 @@ type Broken = (u64, Move, Violation);
 #[derive(Default)]
 struct Found {
     blocks: Vec<Vec<u32>>,
+    distinct: u64,
+    generated: u64,
     sometimes: Sometimes,
     broken: Option<Broken>,
 }
@@ -60,8 +62,6 @@ struct Layer<'a> {
     known: &'a Known,
     blocks: &'a [Vec<u32>],
     next: AtomicUsize,
-    distinct: &'a AtomicU64,
-    generated: &'a AtomicU64,
 }
 
 impl Layer<'_> {
@@ -71,17 +71,17 @@ impl Layer<'_> {
         let (mut from, mut block) = (Situation::default(), Vec::new());
         let nodes = usize::from(self.bounds.nodes);
         while let Some(words) = self.blocks.get(self.next.fetch_add(1, Ordering::Relaxed)) {
-            let (mut place, mut new, mut made) = (0, 0, 0);
+            let mut place = 0;
             while place < words.len() {
                 place += from.take(nodes, &words[place..]);
                 walker.keep(&from);
                 walker.follow(&from, |own, step, what| {
-                    made += 1;
+                    found.generated += 1;
                     match what {
                         Ok((print, to, sometimes)) => {
                             found.sometimes.add(sometimes);
                             if self.known.add(print, own) {
-                                new += 1;
+                                found.distinct += 1;
                                 to.put(nodes, &mut block);
                             }
                         }
@@ -92,8 +92,6 @@ impl Layer<'_> {
                     found.blocks.push(std::mem::take(&mut block));
                 }
             }
-            self.distinct.fetch_add(new, Ordering::Relaxed);
-            self.generated.fetch_add(made, Ordering::Relaxed);
         }
         if !block.is_empty() {
             found.blocks.push(block);
@@ -123,9 +121,8 @@ pub fn explore(bounds: &Bounds, limits: Limits, mut tell: impl FnMut(Progress)) 
     let start = beginning(bounds, &catalogue);
     let mut blocks = vec![Vec::new()];
     start.put(bounds.nodes.into(), &mut blocks[0]);
-    let (distinct, generated) = (AtomicU64::new(1), AtomicU64::new(0));
     let mut walkers: Vec<Walker<'_>> = (0..limits.threads.max(1))
-        .map(|_| Walker::new(bounds, catalogue.namings(), Reader::new(&catalogue)))
+        .map(|_| Walker::new(bounds, &catalogue))
         .collect();
     known.add(walkers[0].print_of(&start), 0);
     let (mut progress, mut sometimes, mut broken) =
@@ -136,8 +133,6 @@ pub fn explore(bounds: &Bounds, limits: Limits, mut tell: impl FnMut(Progress)) 
             known: &known,
             blocks: &blocks,
             next: AtomicUsize::new(0),
-            distinct: &distinct,
-            generated: &generated,
         };
         let found: Vec<Found> = thread::scope(|scope| {
             let work = |walker| scope.spawn(|| layer.work(walker));
@@ -150,16 +145,16 @@ pub fn explore(bounds: &Bounds, limits: Limits, mut tell: impl FnMut(Progress)) 
         blocks = Vec::new();
         for found in found {
             blocks.extend(found.blocks);
+            progress.distinct += found.distinct;
+            progress.generated += found.generated;
             sometimes.add(found.sometimes);
             if let Some(other) = found.broken {
                 first(&mut broken, other);
             }
         }
-        progress = Progress {
-            distinct: distinct.load(Ordering::Relaxed),
-            generated: generated.load(Ordering::Relaxed),
-            depth: progress.depth + 1,
-        };
+        // The initial state counts with the first layer.
+        progress.distinct += u64::from(progress.depth == 0);
+        progress.depth += 1;
         tell(progress);
     }
     Explored {
@@ -231,7 +226,7 @@ impl Counterexample {
             steps: steps.len() as u64,
             violation,
             trace: story.trace,
-            schedule: course.schedule(),
+            schedule: course.schedule,
         }
     }
 }

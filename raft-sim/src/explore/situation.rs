@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::Sometimes;
 use super::bounds::Bounds;
-use super::catalogue::{After, Cause, Local, Message, Reader, Step};
-use super::host::Wish;
+use super::catalogue::{After, Catalogue, Local, Message, Reader, Step};
+use super::host::{Cause, Wish};
 use super::names::{NODES_MAX, Names, mix};
 use crate::{Invariant, Violation};
 
@@ -177,11 +177,11 @@ pub(super) struct Walker<'a> {
 }
 
 impl<'a> Walker<'a> {
-    pub(super) fn new(bounds: &'a Bounds, namings: &'a [Names], reader: Reader<'a>) -> Self {
+    pub(super) fn new(bounds: &'a Bounds, catalogue: &'a Catalogue) -> Self {
         Self {
             bounds,
-            namings,
-            reader,
+            namings: catalogue.namings(),
+            reader: Reader::new(catalogue),
             here: Vec::new(),
             on_the_way: Vec::new(),
             sums: Vec::new(),

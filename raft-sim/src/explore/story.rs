@@ -2,8 +2,8 @@
 
 use raft_core::{Index, NodeId, Payload, Time};
 
-use super::catalogue::{After, Cause, Local};
-use super::host::Wish;
+use super::catalogue::{After, Local};
+use super::host::{Cause, Wish};
 use super::situation::{Move, Situation, Walker};
 use crate::trace::{Fate, Happening, Trace};
 

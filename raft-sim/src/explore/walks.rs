@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::bounds::Bounds;
-use super::catalogue::{Catalogue, Reader};
+use super::catalogue::Catalogue;
 use super::names::namings;
 use super::search::beginning;
 use super::situation::{Move, Situation, Walker};
@@ -45,7 +45,7 @@ struct Place {
 pub fn wander(bounds: &Bounds, seed: u64, steps: u64) -> Explored {
     bounds.check();
     let catalogue = Catalogue::new(namings(bounds.nodes));
-    let mut walker = Walker::new(bounds, catalogue.namings(), Reader::new(&catalogue));
+    let mut walker = Walker::new(bounds, &catalogue);
     let mut places = vec![Place {
         situation: beginning(bounds, &catalogue),
         from: None,

@@ -6,7 +6,6 @@
 //! Invariant: the graph, the leader at the cut and the round determine a run completely.
 
 use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft_core::{Input, NodeId, Options, RequestId, RoleKind, Span, Term, Time};
 
@@ -151,16 +150,15 @@ impl Run {
     }
 
     fn all(&mut self, course: &Course) {
-        let result = catch_unwind(AssertUnwindSafe(|| {
+        let result = crate::panics::caught(|| {
             self.begin(course.leader);
             if course.round > 0 {
                 self.pass_through_another_graph(course.graph.nodes());
             }
             self.cut(course.graph);
             self.watch(course.graph);
-        }));
-        if let Err(panic) = result {
-            let text = crate::panics::text(&*panic);
+        });
+        if let Err(text) = result {
             self.report(Invariant::NothingPanics, text);
         }
         self.outcome.violation = self.cluster.violation().cloned();

@@ -7,6 +7,7 @@ use std::fmt;
 
 use raft_core::NodeId;
 
+use crate::explore::names::namings;
 use crate::workload::Draw;
 
 /// The one-way links between some nodes.
@@ -60,18 +61,9 @@ struct Renaming {
 
 impl Renaming {
     fn all(nodes: u32) -> Vec<Self> {
-        let mut orders: Vec<Vec<u32>> = vec![Vec::new()];
-        for node in 0..nodes {
-            let longer = orders.iter().flat_map(|order| {
-                (0..=order.len()).map(move |at| {
-                    let mut order = order.clone();
-                    order.insert(at, node);
-                    order
-                })
-            });
-            orders = longer.collect();
-        }
-        let all = orders.into_iter().map(|names| {
+        let count = u8::try_from(nodes).expect("there are few nodes");
+        let all = namings(count).into_iter().map(|names| {
+            let names = names.map(u32::from).to_vec();
             let name = |node: u32| names[node as usize];
             let places = pairs(nodes).map(|(from, to)| place(nodes, name(from), name(to)));
             let places = places.collect();

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::Time;
+use raft_core::record::Recording;
 
 use super::replayed::{Message, Replayed};
 
@@ -51,10 +52,10 @@ fn fastest(from: &Replayed, to: &Replayed) -> Option<i128> {
 }
 
 /// Returns the shift of each node. The first node's clock is the reference.
-pub(super) fn align(nodes: &[Replayed]) -> Vec<Shift> {
-    let calendar = |node: &Replayed| {
-        let unix = node.occasion.unix_nanos;
-        let known = i128::from(unix) - i128::from(node.occasion.at.0);
+pub(super) fn align(nodes: &[Replayed], recordings: &[Recording]) -> Vec<Shift> {
+    let calendar = |recording: &Recording| {
+        let unix = recording.occasion().unix_nanos;
+        let known = i128::from(unix) - i128::from(recording.occasion().at.0);
         if unix == 0 { 0 } else { known }
     };
     let mut shifts: Vec<Option<Shift>> = vec![None; nodes.len()];
@@ -64,7 +65,7 @@ pub(super) fn align(nodes: &[Replayed]) -> Vec<Shift> {
         }
         // Nodes that exchanged no messages with earlier ones are placed by their calendar clocks.
         shifts[start] = Some(Shift {
-            nanos: calendar(&nodes[start]),
+            nanos: calendar(&recordings[start]),
             error: (start == 0).then_some(0),
         });
         let mut reached = vec![start];

@@ -50,23 +50,21 @@ pub struct Incident {
 impl Incident {
     /// Replays recordings, each with its name.
     pub fn new(recordings: impl IntoIterator<Item = (String, Recording)>) -> Self {
-        let recordings: Vec<(String, Recording)> = recordings.into_iter().collect();
+        let (names, recordings): (Vec<String>, Vec<Recording>) = recordings.into_iter().unzip();
         let mut order: Vec<usize> = (0..recordings.len()).collect();
-        order.sort_by_key(|place| recordings[*place].1.occasion().at);
+        order.sort_by_key(|place| recordings[*place].occasion().at);
         let mut nodes = Vec::new();
         for place in &order {
-            let (name, recording) = &recordings[*place];
-            nodes.push(Replayed::new(name, recording, &nodes));
+            nodes.push(Replayed::new(&names[*place], &recordings[*place], &nodes));
         }
         let mut nodes: Vec<_> = order.into_iter().zip(nodes).collect();
         nodes.sort_by_key(|(place, _)| *place);
         let nodes: Vec<Replayed> = nodes.into_iter().map(|(_, node)| node).collect();
-        let recordings = recordings.into_iter().map(|(_, recording)| recording);
-        let shifts = align(&nodes);
+        let shifts = align(&nodes, &recordings);
         let messages = links::messages(&nodes, &shifts);
         let outages = links::outages(&messages);
         Self {
-            recordings: recordings.collect(),
+            recordings,
             nodes,
             shifts,
             messages,

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use raft_core::record::{Call, Occasion, Recording, Step};
+use raft_core::record::{Call, Recording, Step};
 use raft_core::{
     Action, Boot, ClusterId, Envelope, Input, LeaderChange, NodeId, Observation, Outcome, RoleKind,
     Term, Time,
@@ -25,14 +24,13 @@ pub(super) struct Message {
 }
 
 /// The replay of one recording.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Replayed {
     pub(super) node: NodeId,
     pub(super) boot: Boot,
     /// The clusters to which the node belonged.
     pub(super) clusters: BTreeSet<ClusterId>,
     pub(super) name: String,
-    pub(super) occasion: Occasion,
     pub(super) calls: u64,
     /// The first call whose actions differ from the recorded ones.
     pub(super) differs: Option<u64>,
@@ -65,34 +63,20 @@ impl Replayed {
         let mut replayed = Self {
             node,
             boot,
-            clusters: BTreeSet::new(),
             name: name.to_string(),
-            occasion: recording.occasion().clone(),
-            calls: 0,
-            differs: None,
-            panic: None,
-            first: Time(0),
-            last: Time(0),
             known: same.map(|other| other.last).max().unwrap_or_default(),
-            events: Vec::new(),
-            sent: Vec::new(),
-            received: Vec::new(),
-            changes: Vec::new(),
-            changes_members: false,
-            led: Vec::new(),
-            failures: BTreeMap::new(),
-            broken: Vec::new(),
+            ..Self::default()
         };
         if status.role == RoleKind::Leader {
             replayed.led.push((status.identity.cluster, status.term));
         }
         let mut promises = Promises::new(&status);
         loop {
-            let step = match catch_unwind(AssertUnwindSafe(|| replay.next())) {
+            let step = match crate::panics::caught(|| replay.next()) {
                 Ok(Some(step)) => step,
                 Ok(None) => break,
-                Err(panic) => {
-                    replayed.panic = Some(crate::panics::text(&*panic));
+                Err(text) => {
+                    replayed.panic = Some(text);
                     break;
                 }
             };
@@ -167,8 +151,7 @@ impl Replayed {
             self.changes_members = true;
         } else if let Input::PeerDown { peer } = input {
             let text = format!("its transport reports that node {} is down", peer.node);
-            let node = Some(node);
-            self.note(Happening::Note { node, text });
+            self.note(Happening::remark(node, text));
         } else if matches!(
             input,
             Input::StorageFull | Input::StorageAvailable | Input::StorageFailed

@@ -96,7 +96,8 @@ impl Incident {
         let (first, last) = (shift.common(node.first), shift.common(node.last));
         let (from, to) = (Moment(first), Moment(last));
         writeln!(f, "node {} ({}), {from} to {to}", node.node, node.name)?;
-        writeln!(f, "  saved because: {}", node.occasion.reason)?;
+        let reason = &self.recordings[place].occasion().reason;
+        writeln!(f, "  saved because: {reason}")?;
         match (&node.panic, node.differs) {
             (Some(panic), _) => writeln!(f, "  after {} calls, the replay {panic}", node.calls)?,
             (None, Some(call)) => writeln!(

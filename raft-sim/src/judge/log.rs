@@ -83,18 +83,9 @@ impl<S: Machine> Judge<S> {
         entries: &[Entry],
         links: &mut Vec<Link>,
     ) {
-        let cut_from = first;
-        let cut_to = self
-            .ghost(node)
-            .handed
-            .last_index()
-            .min(self.commit_index());
-        let mut cut = Vec::new();
-        let mut index = cut_from;
-        while index <= cut_to {
-            cut.push((index, self.ghost(node).handed.get(index)));
-            index = index.next();
-        }
+        let handed = &self.ghost(node).handed;
+        let cut = (first.0..=handed.last_index().min(self.commit_index()).0).map(Index);
+        let mut cut: Vec<_> = cut.map(|index| (index, handed.get(index))).collect();
         self.ghost_mut(node).handed.truncate(first);
         for entry in entries {
             let handed = &mut self.ghost_mut(node).handed;

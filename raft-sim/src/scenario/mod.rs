@@ -42,7 +42,6 @@ mod stage;
 mod traffic;
 
 use std::fmt::Write as _;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 pub use self::playground::Playground;
 pub use self::stage::CommandError;
@@ -153,24 +152,24 @@ fn walk(text: &str, mut compare: impl FnMut(usize, &str, &str)) -> Result<(), Sc
 
 /// Executes one command. The first one creates the stage.
 fn carry_out(stage: &mut Option<Stage>, number: usize, line: &str) -> Result<(), ScenarioError> {
-    let carried_out = catch_unwind(AssertUnwindSafe(|| match stage {
+    let carried_out = crate::panics::caught(|| match stage {
         None => Stage::new(line).map(|new| *stage = Some(new)),
         Some(stage) => stage.command(line),
-    }));
-    let result = carried_out.map_err(|panic| ScenarioError::Violation {
+    });
+    let result = carried_out.map_err(|text| ScenarioError::Violation {
         line: number,
         violation: Violation {
             invariant: Invariant::NothingPanics,
             node: None,
-            text: crate::panics::text(&*panic),
+            text,
         },
     })?;
     result.map_err(|error| ScenarioError::Command {
         line: number,
         error,
     })?;
-    let violation = stage.as_ref().and_then(Stage::violation);
-    violation.map_or(Ok(()), |violation| {
+    let violation = stage.as_ref().and_then(|stage| stage.world.violation());
+    violation.cloned().map_or(Ok(()), |violation| {
         Err(ScenarioError::Violation {
             line: number,
             violation,

@@ -122,7 +122,7 @@ impl Playground {
 
     /// Returns the held messages, oldest first.
     pub fn held(&self) -> impl Iterator<Item = Happening> + use<'_> {
-        self.stage.iter().flat_map(Stage::held)
+        self.stage.iter().flat_map(|stage| stage.traffic.held())
     }
 
     /// Returns the events that followed from the last command.
@@ -135,13 +135,14 @@ impl Playground {
     /// of the trace's time, and `wait` takes none.
     #[must_use]
     pub fn trace(&self) -> Option<&Trace> {
-        self.stage.as_ref()?.trace()
+        self.stage.as_ref()?.world.trace.as_ref()
     }
 
     /// Returns the number of nodes.
     #[must_use]
     pub fn nodes(&self) -> u64 {
-        self.stage.as_ref().map_or(0, Stage::nodes)
+        let stage = self.stage.as_ref();
+        stage.map_or(0, |stage| stage.world.nodes().count() as u64)
     }
 
     /// Returns the violated invariant, if any.
@@ -173,7 +174,7 @@ impl Playground {
             }
         }
         if let Some(stage) = &mut self.stage {
-            stage.start_trace();
+            stage.world.trace.get_or_insert_default();
             self.states = stage.states();
         }
         self.lines.push(line.to_string());

@@ -4,11 +4,10 @@ use std::fmt::Write as _;
 
 use raft_core::{Input, NodeId, Options, Span, Term, Time};
 
-use crate::judge::Violation;
 use crate::registers::{RegisterCommand, RegisterQuery, Registers};
 use crate::schedule_file::set_option;
 use crate::schedule_line::{Line, STEPS, Step};
-use crate::trace::{Fate, Happening, Trace};
+use crate::trace::{Fate, Happening};
 use crate::world::{Setup, World};
 
 use super::traffic::{Block, Flight, Link, Stop, Traffic};
@@ -44,12 +43,12 @@ const WAIT_MAX: Span = Span::from_millis(60_000);
 const STEP: Span = Span(1_000_000);
 
 pub(super) struct Stage {
-    world: World<Registers>,
+    pub(super) world: World<Registers>,
     /// Time on the clocks of all nodes.
     now: Time,
     /// Time in the trace.
     told: Time,
-    traffic: Traffic,
+    pub(super) traffic: Traffic,
     answers: Vec<String>,
     last_op: u64,
     election_timeout: Span,
@@ -96,28 +95,6 @@ impl Stage {
         })
     }
 
-    /// Records a trace from now on.
-    pub(super) fn start_trace(&mut self) {
-        self.world.trace.get_or_insert_default();
-    }
-
-    pub(super) const fn trace(&self) -> Option<&Trace> {
-        self.world.trace.as_ref()
-    }
-
-    /// Returns the held messages, oldest first.
-    pub(super) fn held(&self) -> impl Iterator<Item = Happening> + use<'_> {
-        self.traffic.held()
-    }
-
-    pub(super) fn nodes(&self) -> u64 {
-        self.world.nodes().count() as u64
-    }
-
-    pub(super) fn violation(&self) -> Option<Violation> {
-        self.world.violation().cloned()
-    }
-
     pub(super) fn command(&mut self, line: &str) -> Result<(), CommandError> {
         self.go_on();
         let words: Vec<&str> = line.split_whitespace().collect();
@@ -125,7 +102,6 @@ impl Stage {
             ["log", node, terms @ ..] => self.log(line, node, terms)?,
             ["campaign", node] => {
                 let node = self.running(node)?;
-                self.start_all()?;
                 // Nodes that recently received a message from a leader refuse to vote.
                 self.now = self.now + Span(2 * self.election_timeout.0);
                 self.give(node, Input::Campaign);
@@ -138,17 +114,8 @@ impl Stage {
                 let links = self.links(link)?;
                 self.cut(links, line);
             }
-            ["block", link, words @ ..] => {
-                let (words, passes) = after(words, line)?;
-                if words.is_empty() {
-                    return Err(wrong("words of the messages after the link", line));
-                }
-                self.block(link, words, passes, Stop::Lose)?;
-            }
-            ["hold", link, words @ ..] => {
-                let (words, passes) = after(words, line)?;
-                self.block(link, words, passes, Stop::Hold)?;
-            }
+            ["block", link, words @ ..] => self.block(link, words, Stop::Lose, line)?,
+            ["hold", link, words @ ..] => self.block(link, words, Stop::Hold, line)?,
             ["deliver", which @ ..] => {
                 for flight in self.taken(which, line)? {
                     self.arrive(flight);
@@ -311,7 +278,7 @@ impl Stage {
     }
 
     fn cut(&mut self, links: Vec<Link>, text: &str) {
-        self.traffic.cut(links.iter().copied());
+        self.traffic.cut.extend(&links);
         let text = text.to_string();
         self.world.note(|| Happening::Cut { links, text });
     }
@@ -337,11 +304,15 @@ impl Stage {
         &mut self,
         link: &str,
         words: &[&str],
-        passes: u32,
         stop: Stop,
+        line: &str,
     ) -> Result<(), CommandError> {
+        let (words, passes) = after(words, line)?;
+        if stop == Stop::Lose && words.is_empty() {
+            return Err(wrong("words of the messages after the link", line));
+        }
         for link in self.links(link)? {
-            self.traffic.block(Block {
+            self.traffic.blocks.push(Block {
                 link,
                 words: owned(words),
                 passes,
@@ -372,14 +343,11 @@ impl Stage {
     fn settle(&mut self, line: &str) -> Result<(), CommandError> {
         for _ in 0..STEPS_MAX {
             self.collect();
-            let busy = self
-                .world
+            let world = &self.world;
+            let busy = world.nodes().find(|node| world.lane_is_busy(*node));
+            let moves = world
                 .nodes()
-                .find(|node| self.world.lane_is_busy(*node));
-            let moves = self
-                .world
-                .nodes()
-                .find(|node| self.world.snapshot_lane_is_busy(*node));
+                .find(|node| world.snapshot_lane_is_busy(*node));
             if let Some(node) = busy {
                 self.world.lane(self.now, node);
                 self.world.drain(node);
@@ -400,10 +368,9 @@ impl Stage {
 
     fn arrive(&mut self, flight: Flight) {
         let to = flight.envelope.to.node;
-        let fate = self.traffic.fate(&flight);
+        let mut fate = self.traffic.fate(&flight);
         if fate == Fate::Delivered && self.world.status(to).is_none() {
-            self.tell(&flight, Fate::Nobody);
-            return;
+            fate = Fate::Nobody;
         }
         self.tell(&flight, fate);
         if fate == Fate::Delivered {

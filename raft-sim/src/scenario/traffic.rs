@@ -57,8 +57,8 @@ pub(super) enum Stop {
 pub(super) struct Traffic {
     /// Messages in flight, in the order in which they were sent.
     underway: VecDeque<Flight>,
-    cut: BTreeSet<Link>,
-    blocks: Vec<Block>,
+    pub(super) cut: BTreeSet<Link>,
+    pub(super) blocks: Vec<Block>,
     /// Messages held back, oldest first.
     held: Vec<Flight>,
 }
@@ -120,14 +120,6 @@ impl Traffic {
     pub(super) fn held(&self) -> impl Iterator<Item = Happening> + use<'_> {
         let delivered = |flight: &Flight| flight.happening(Fate::Delivered);
         self.held.iter().map(delivered)
-    }
-
-    pub(super) fn cut(&mut self, links: impl Iterator<Item = Link>) {
-        self.cut.extend(links);
-    }
-
-    pub(super) fn block(&mut self, block: Block) {
-        self.blocks.push(block);
     }
 
     /// Restores all links and removes all `block` rules. Returns the links that were cut.

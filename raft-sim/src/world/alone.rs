@@ -43,6 +43,14 @@ pub(crate) struct AloneCounts {
 }
 
 impl Leaving {
+    const fn new(member: Member, cluster: ClusterId) -> Self {
+        Self {
+            member,
+            cluster,
+            writes: Vec::new(),
+        }
+    }
+
     /// Keeps a write that is made under the new identity. Returns false if it was made under the old one.
     pub(super) fn keeps(&mut self, persist: &Persist) -> bool {
         let as_itself = persist.store == self.member.store;
@@ -120,12 +128,8 @@ impl<S: Machine> World<S> {
             return;
         };
         if identity.member == member && self.server(node).member != member {
-            let leaving = Leaving {
-                member,
-                cluster: identity.cluster,
-                writes: Vec::new(),
-            };
-            self.leaving.insert(node, leaving);
+            self.leaving
+                .insert(node, Leaving::new(member, identity.cluster));
         }
     }
 
@@ -149,12 +153,7 @@ impl<S: Machine> World<S> {
         }
         let cluster = self.next_cluster(Order::Solo);
         self.counts.alone.stopped += 1;
-        let leaving = Leaving {
-            member,
-            cluster,
-            writes: Vec::new(),
-        };
-        self.leaving.insert(node, leaving);
+        self.leaving.insert(node, Leaving::new(member, cluster));
         let mut inputs = vec![Input::Solo {
             request: RequestId(self.last_order),
             expect: identity.cluster,
@@ -231,12 +230,7 @@ impl<S: Machine> World<S> {
 
     /// Handles a node that is certainly a cluster of its own.
     fn is_alone(&mut self, leaving: Leaving) {
-        let Leaving {
-            member,
-            cluster,
-            writes,
-        } = leaving;
-        let node = member.node;
+        let (member, node) = (leaving.member, leaving.member.node);
         self.alone.insert(node, member);
         if !self.judge.may_be_judged_by(node) {
             self.counts.alone.behind += 1;
@@ -247,7 +241,7 @@ impl<S: Machine> World<S> {
         }
         self.server_mut(node).member = member;
         self.removed.clear();
-        self.cluster = cluster;
+        self.cluster = leaving.cluster;
         self.judge.alone(member);
         let others: Vec<NodeId> = self.nodes().filter(|other| *other != node).collect();
         for other in others {
@@ -255,7 +249,7 @@ impl<S: Machine> World<S> {
                 self.judge.estrange(other);
             }
         }
-        for write in &writes {
+        for write in &leaving.writes {
             self.judge.persisting(node, write, None);
         }
     }

@@ -21,7 +21,7 @@ impl<S: Machine> World<S> {
     pub(crate) fn order(&mut self, at: Time, node: NodeId, order: Order) -> RequestId {
         self.last_order += 1;
         let request = RequestId(self.last_order);
-        self.note(|| Happening::order(node, order));
+        self.note(|| Happening::remark(node, format!("operator command: {order}")));
         let mut next = self.server(node).member;
         if matches!(order, Order::Reset | Order::Solo) {
             let server = self.server_mut(node);
@@ -200,7 +200,7 @@ impl<S: Machine> World<S> {
                     let joiner = self.server(joiner).member;
                     self.judge.check_attached(node, joiner, id);
                 }
-                self.note(|| Happening::ordered(node, order, &outcome));
+                self.note(|| Happening::remark(node, order.told(&outcome)));
                 self.effects.ordered.push((request, order, outcome));
             }
             None => {
