@@ -1,0 +1,584 @@
+//! A copy of the driver and the store in `conformance`, with further bugs.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use raft_core::replica::{decode_reply, encode_reply};
+use raft_core::{
+    Action, Body, Boot, Bytes, Entry, EntryId, Envelope, Event, Index, Input, LogReadOutcome,
+    Member, Node, Options, Outcome, Payload, ReadLog, Restored, Session, SnapshotMeta,
+    SnapshotTicket, Status, Time,
+};
+use raft_sim::conformance::{Out, Part, Runtime};
+
+use self::store::Store;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Bug {
+    #[default]
+    None,
+    /// No mistake: a compaction may be done late.
+    NeverCompacts,
+    ReportsBeforeSync,
+    ReportsAnotherBoot,
+    OverwritesWithoutTruncating,
+    WritesHardStateApart,
+    StoresNoopsAsCommands,
+    ReversesActions,
+    CountsNoBoots,
+    SyncsNoBoot,
+    TakesTermFromLog,
+    ForgetsVote,
+    ForgetsPromise,
+    RoundsPromise,
+    StartsAtTimeZero,
+    ForgetsCommit,
+    CommitsWholeLog,
+    RestoresNoConfigurations,
+    RestoresFirstIdentity,
+    StoresNoNewStoreId,
+    RestoresNoSnapshot,
+    StoresNoTakenMark,
+    SyncsNoTakenSnapshot,
+    SyncsNoReceivedSnapshot,
+    RemovesOldSnapshotEarly,
+    LabelsSnapshotTooEarly,
+    RestoreMerges,
+    RestoreLoadsNothing,
+    TransfersNoAddresses,
+    InstallsInTwoSteps,
+    KeepsEntriesBehindSnapshot,
+    CompactsInTwoSteps,
+    CompactsOneTooMany,
+    ForgetsTermOfBase,
+    ReadsFromNextEntry,
+    ReadsCutCommands,
+    WipeKeepsEntries,
+    WipeStoresNoId,
+    WipesInTwoSteps,
+    ReportsWipedBeforeSync,
+    NeverReportsApplied,
+    IgnoresReadLog,
+    IgnoresTakeSnapshot,
+    NeverReportsRestored,
+    NeverReportsFailedFetch,
+    NeverReportsWiped,
+    AppliesTwice,
+    AcknowledgesAll,
+    AcknowledgesNothing,
+    DropsTicks,
+    IsAlwaysBusy,
+    Panics,
+    LittleEndianKeys,
+    CommandsAsText,
+    EmptyIsNoop,
+    LengthInOneByte,
+    SyncsOnlyEntries,
+    SyncsNoVote,
+    ForgetsOutgoing,
+    KeepsBaseConfiguration,
+    AcknowledgesUnknown,
+    TransfersNoTerm,
+}
+
+type Snapshot = (SnapshotMeta, Vec<Vec<u8>>);
+
+#[derive(Default)]
+pub(super) struct Driver {
+    bug: Bug,
+    options: Options,
+    store: Store,
+    node: Option<Node>,
+    actions: VecDeque<Action>,
+    /// The reports that wait for the next sync.
+    written: Vec<Input>,
+    /// The snapshot that is being fetched, and the time at which that fails.
+    fetch: Option<(SnapshotTicket, EntryId, Time)>,
+    applied: Vec<Bytes>,
+    last_applied: Index,
+}
+
+impl Driver {
+    pub(super) fn new(bug: Bug) -> Self {
+        Self {
+            bug,
+            ..Self::default()
+        }
+    }
+
+    fn node(&mut self) -> &mut Node {
+        self.node.as_mut().expect("the node runs")
+    }
+
+    /// Carries out an action, and returns its completion if that can be reported now.
+    fn carry_out(&mut self, at: Time, action: Action, out: &mut Out) -> Option<Input> {
+        let bug = self.bug;
+        match action {
+            Action::Send(envelope) => out.send(*envelope),
+            Action::Persist(mut write) => {
+                if bug == Bug::ReportsAnotherBoot {
+                    write.boot = Boot(1);
+                }
+                let persisted = write.persisted();
+                let is_bare = write.entries.is_empty()
+                    && write.snapshot.is_none()
+                    && write.identity.is_none();
+                let votes = write
+                    .hard_state
+                    .as_ref()
+                    .is_some_and(|it| it.voted_for.is_some());
+                self.store.persist(bug, write);
+                let skips = bug == Bug::SyncsOnlyEntries || (bug == Bug::SyncsNoVote && votes);
+                if skips && is_bare && self.written.is_empty() {
+                    return Some(persisted);
+                }
+                if bug == Bug::ReportsBeforeSync {
+                    self.written.push(Input::Tick);
+                    return Some(persisted);
+                }
+                self.written.push(persisted);
+            }
+            Action::CompactLog(log) => self.store.compact(bug, log),
+            Action::Wipe { store } => {
+                self.store.wipe(bug, store);
+                match bug {
+                    Bug::NeverReportsWiped => {}
+                    Bug::ReportsWipedBeforeSync => return Some(Input::Wiped { store }),
+                    _ => self.written.push(Input::Wiped { store }),
+                }
+            }
+            Action::ReadLog(read) if bug != Bug::IgnoresReadLog => return Some(self.read(read)),
+            Action::Apply { entries } => return self.apply(&entries),
+            Action::TakeSnapshot if bug != Bug::IgnoresTakeSnapshot => return self.take(),
+            Action::RestoreSnapshot { snapshot } => return self.restore(snapshot.id),
+            Action::ReceiveSnapshot {
+                ticket,
+                at_least,
+                source,
+            } => {
+                self.fetch = Some((ticket, at_least, at + self.options.election_timeout));
+                let (id, at_least, offset) = (None, at_least.index, 0);
+                self.send(
+                    source,
+                    Body::FetchSnapshot {
+                        id,
+                        at_least,
+                        offset,
+                    },
+                );
+            }
+            Action::Resolve { request, outcome } => {
+                let is_committed = matches!(outcome, Outcome::Committed(_))
+                    || (bug == Bug::AcknowledgesUnknown
+                        && format!("{outcome:?}").starts_with("Unknown"));
+                if (is_committed || bug == Bug::AcknowledgesAll) && bug != Bug::AcknowledgesNothing
+                {
+                    out.acknowledge(request);
+                }
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn read(&self, read: ReadLog) -> Input {
+        let from = read.from.0 + u64::from(self.bug == Bug::ReadsFromNextEntry);
+        let tables = &self.store.tables;
+        let stored = tables.entries.range(from..).map(|(_, entry)| entry.clone());
+        let state = tables.state.as_ref().expect("the store was started");
+        let mut outcome = state.read(&read, stored);
+        if let (Bug::ReadsCutCommands, LogReadOutcome::Entries(entries)) = (self.bug, &mut outcome)
+        {
+            for entry in entries {
+                if let Payload::Command(command) = &mut entry.payload {
+                    command.truncate(7);
+                }
+            }
+        }
+        let ticket = read.ticket;
+        Input::LogRead { ticket, outcome }
+    }
+
+    fn apply(&mut self, entries: &[Entry]) -> Option<Input> {
+        for entry in entries {
+            if let Payload::Command(command) = &entry.payload {
+                self.applied.push(command.clone());
+            }
+            self.last_applied = entry.id.index;
+        }
+        if self.bug == Bug::AppliesTwice {
+            self.applied.extend(self.applied.last().cloned());
+        }
+        let index = self.last_applied;
+        (self.bug != Bug::NeverReportsApplied).then_some(Input::Applied { index })
+    }
+
+    fn take(&mut self) -> Option<Input> {
+        let mut index = self.last_applied;
+        if self.bug == Bug::LabelsSnapshotTooEarly && !self.applied.is_empty() {
+            index = index.previous();
+        }
+        let snapshot = self.node().snapshot_meta(index)?;
+        let commands = self.applied.iter().map(|command| command.to_vec());
+        let value = encode_reply::<Snapshot>(&(snapshot.clone(), commands.collect()));
+        if self.bug == Bug::RemovesOldSnapshotEarly {
+            self.store.snapshots.clear();
+        }
+        let is_synced = self.bug != Bug::SyncsNoTakenSnapshot;
+        self.store.snapshots.insert(snapshot.id, (value, is_synced));
+        Some(Input::SnapshotTaken { snapshot })
+    }
+
+    fn restore(&mut self, id: EntryId) -> Option<Input> {
+        let Some((value, _)) = self.store.snapshots.get(&id) else {
+            return Some(Input::SnapshotDamaged { id });
+        };
+        let (_, commands): Snapshot = decode_reply(value).expect("it was encoded");
+        if self.bug != Bug::RestoreMerges {
+            self.applied.clear();
+        }
+        if self.bug != Bug::RestoreLoadsNothing {
+            self.applied.extend(commands.into_iter().map(Bytes::from));
+        }
+        self.last_applied = id.index;
+        (self.bug != Bug::NeverReportsRestored).then_some(Input::SnapshotRestored { id })
+    }
+
+    fn send(&mut self, to: Member, body: Body) {
+        let status = self.status();
+        let (from, boot, term, session) = (
+            status.identity,
+            status.boot,
+            status.term,
+            Session::default(),
+        );
+        let envelope = Envelope {
+            from,
+            boot,
+            to,
+            term,
+            session,
+            body,
+        };
+        self.actions.push_back(Action::Send(Box::new(envelope)));
+    }
+
+    /// Handles the transfer of a snapshot, which is one chunk.
+    fn transfer(&mut self, envelope: &Envelope) -> Option<Input> {
+        if let Body::SnapshotChunk { id, bytes, .. } = &envelope.body {
+            let (ticket, ..) = self
+                .fetch
+                .take_if(|(_, at_least, _)| at_least.index <= id.index)?;
+            let is_synced = self.bug != Bug::SyncsNoReceivedSnapshot;
+            self.store.snapshots.insert(*id, (bytes.clone(), is_synced));
+            let (mut snapshot, _): Snapshot = decode_reply(bytes).expect("it was encoded");
+            if self.bug == Bug::TransfersNoTerm {
+                snapshot.term = raft_core::Term(0);
+            }
+            if self.bug == Bug::TransfersNoAddresses {
+                Arc::make_mut(&mut snapshot.configuration).addresses.clear();
+            }
+            return Some(Input::SnapshotReceived { ticket, snapshot });
+        }
+        let id = self.status().snapshot?;
+        let bytes = self.store.snapshots.get(&id)?.0.clone();
+        let (offset, total) = (0, bytes.len() as u64);
+        self.send(
+            envelope.from.member,
+            Body::SnapshotChunk {
+                id,
+                offset,
+                total,
+                bytes,
+            },
+        );
+        None
+    }
+
+    fn tell(&mut self, at: Time, input: Option<Input>) {
+        if let Some(input) = input {
+            self.node().handle(Event { at, input });
+        }
+    }
+}
+
+impl Runtime for Driver {
+    fn parts(&self) -> &[Part] {
+        Part::ALL
+    }
+
+    fn configure(&mut self, options: Options) {
+        self.options = options;
+    }
+
+    fn start(&mut self, at: Time, new: &Restored) -> Result<(), String> {
+        let restored = self
+            .store
+            .start(self.bug, new, self.options.tail_bytes_max)?;
+        let at = if self.bug == Bug::StartsAtTimeZero {
+            Time(0)
+        } else {
+            at
+        };
+        let node = Node::new(at, self.options, restored);
+        self.node = Some(node.map_err(|error| error.to_string())?);
+        Ok(())
+    }
+
+    fn status(&self) -> Status<'_> {
+        self.node.as_ref().expect("the node runs").status()
+    }
+
+    fn next_deadline(&self) -> Option<Time> {
+        self.node.as_ref()?.next_deadline()
+    }
+
+    fn handle(&mut self, Event { at, input }: Event) {
+        let input = match input {
+            Input::Receive(envelope) if envelope.body.is_between_replicas() => {
+                self.transfer(&envelope)
+            }
+            Input::Tick if self.bug == Bug::DropsTicks => None,
+            Input::Propose { .. } if self.bug == Bug::Panics => panic!("the queue is closed"),
+            other => Some(other),
+        };
+        self.tell(at, input);
+        if self.bug != Bug::NeverReportsFailedFetch {
+            let failed = self.fetch.take_if(|(.., end)| *end <= at);
+            self.tell(
+                at,
+                failed.map(|(ticket, ..)| Input::SnapshotFailed { ticket }),
+            );
+        }
+    }
+
+    fn take_snapshot(&mut self, _at: Time) {
+        self.actions.push_back(Action::TakeSnapshot);
+    }
+
+    fn step(&mut self, at: Time, out: &mut Out) -> bool {
+        let action = match self.bug {
+            Bug::ReversesActions => self.actions.pop_back(),
+            _ => self.actions.pop_front(),
+        };
+        if let Some(action) = action {
+            let completion = self.carry_out(at, action, out);
+            self.tell(at, completion);
+            return true;
+        }
+        let mut actions = Vec::new();
+        self.node().drain(&mut actions);
+        self.actions.extend(actions);
+        if self.actions.is_empty() && !self.written.is_empty() {
+            self.store.sync();
+            for input in std::mem::take(&mut self.written) {
+                self.tell(at, Some(input));
+            }
+            return true;
+        }
+        !self.actions.is_empty() || self.bug == Bug::IsAlwaysBusy
+    }
+
+    fn applied(&self) -> &[Bytes] {
+        &self.applied
+    }
+
+    fn lose_power(&mut self, pattern: u64) {
+        let mut store = std::mem::take(&mut self.store);
+        store.lose_power(pattern);
+        let options = self.options;
+        *self = Self {
+            options,
+            store,
+            ..Self::new(self.bug)
+        };
+    }
+}
+
+mod store {
+    //! A storage in memory whose transactions are atomic, and lost with the power unless they were synced.
+
+    use std::collections::BTreeMap;
+
+    use raft_core::{
+        Boot, Bytes, CompactLog, Entry, EntryId, HardState, Index, Payload, Persist, Restored,
+        SnapshotMark, Span, StorageId, StoreState, Term,
+    };
+
+    use super::Bug;
+
+    #[derive(Clone, Default)]
+    pub(super) struct Tables {
+        pub(super) state: Option<StoreState>,
+        pub(super) entries: BTreeMap<u64, Entry>,
+    }
+
+    #[derive(Default)]
+    pub(super) struct Store {
+        pub(super) tables: Tables,
+        /// The tables before each transaction that is not synced.
+        earlier: Vec<Tables>,
+        /// Each snapshot, and whether it is synced.
+        pub(super) snapshots: BTreeMap<EntryId, (Bytes, bool)>,
+    }
+
+    impl Tables {
+        pub(super) fn state(&mut self) -> &mut StoreState {
+            self.state.as_mut().expect("the store was started")
+        }
+
+        fn persist(&mut self, bug: Bug, write: &Persist) {
+            let replaced = self.state().persist(write);
+            let installs = matches!(write.snapshot.as_deref(), Some(SnapshotMark::Installed(_)));
+            let replaced = match (bug, write.snapshot.as_deref()) {
+                (Bug::KeepsEntriesBehindSnapshot, Some(SnapshotMark::Installed(meta))) => {
+                    self.entries.retain(|index, _| *index > meta.id.index.0);
+                    None
+                }
+                (Bug::OverwritesWithoutTruncating, _) if !installs => None,
+                _ => replaced,
+            };
+            if let Some(replaced) = replaced {
+                self.entries.split_off(&replaced.start);
+            }
+            for entry in write.entries.iter() {
+                let mut entry = entry.clone();
+                if bug == Bug::StoresNoopsAsCommands && entry.payload == Payload::Noop {
+                    entry.payload = Payload::Command(Bytes::new());
+                }
+                match (bug, &mut entry.payload) {
+                    (Bug::CommandsAsText, Payload::Command(it)) => {
+                        *it = String::from_utf8_lossy(it).into_owned().into()
+                    }
+                    (Bug::LengthInOneByte, Payload::Command(it)) => it.truncate(it.len() % 256),
+                    (Bug::EmptyIsNoop, Payload::Command(it)) if it.is_empty() => {
+                        entry.payload = Payload::Noop
+                    }
+                    (Bug::ForgetsOutgoing, Payload::Configuration(it)) => {
+                        std::sync::Arc::make_mut(it).outgoing = Default::default()
+                    }
+                    _ => {}
+                }
+                self.entries.insert(entry.id.index.0, entry);
+            }
+        }
+    }
+
+    impl Store {
+        fn begin(&mut self) -> &mut Tables {
+            self.earlier.push(self.tables.clone());
+            &mut self.tables
+        }
+
+        pub(super) fn sync(&mut self) {
+            self.earlier.clear();
+        }
+
+        pub(super) fn lose_power(&mut self, pattern: u64) {
+            let kept =
+                usize::try_from(pattern % (self.earlier.len() as u64 + 1)).expect("it is small");
+            if let Some(tables) = self.earlier.drain(..).nth(kept) {
+                self.tables = tables;
+            }
+            self.snapshots.retain(|_, (_, is_synced)| *is_synced);
+        }
+
+        pub(super) fn start(
+            &mut self,
+            bug: Bug,
+            new: &Restored,
+            tail_bytes_max: u64,
+        ) -> Result<Restored, String> {
+            let Tables { state, entries } = self.begin();
+            let first = || StoreState::new(new.identity, new.configuration.clone());
+            let mut stored: Vec<Entry> = entries.values().cloned().collect();
+            if bug == Bug::LittleEndianKeys {
+                stored.sort_by_key(|entry| entry.id.index.0.to_le_bytes());
+            }
+            let started = state
+                .get_or_insert_with(first)
+                .start(stored, tail_bytes_max);
+            let mut restored = started.map_err(|error| error.to_string())?;
+            if bug != Bug::SyncsNoBoot {
+                self.sync();
+            }
+            let HardState {
+                term,
+                voted_for,
+                promised,
+                commit,
+            } = &mut restored.hard_state;
+            match bug {
+                Bug::CountsNoBoots => restored.boot = Boot(1),
+                Bug::TakesTermFromLog => *term = restored.terms.last().term,
+                Bug::ForgetsVote => *voted_for = None,
+                Bug::ForgetsPromise => *promised = Span(0),
+                Bug::RoundsPromise => *promised = Span::from_millis(promised.0 / 1_000_000),
+                Bug::ForgetsCommit => *commit = Index(0),
+                Bug::CommitsWholeLog => *commit = restored.terms.last().index,
+                Bug::RestoresNoConfigurations => restored.configurations.clear(),
+                Bug::RestoresFirstIdentity => restored.identity = new.identity,
+                Bug::RestoresNoSnapshot => restored.snapshot = None,
+                _ => {}
+            }
+            Ok(restored)
+        }
+
+        pub(super) fn persist(&mut self, bug: Bug, mut write: Persist) {
+            let installs = matches!(write.snapshot.as_deref(), Some(SnapshotMark::Installed(_)));
+            match bug {
+                Bug::StoresNoNewStoreId => drop(write.identity.take_if(|it| it.cluster.0 > 1)),
+                Bug::StoresNoTakenMark if !installs => write.snapshot = None,
+                Bug::InstallsInTwoSteps if installs => self.begin().entries.clear(),
+                Bug::WritesHardStateApart if write.hard_state.is_some() => {
+                    let (entries, snapshot, identity) = (Default::default(), None, None);
+                    let first = Persist {
+                        entries,
+                        snapshot,
+                        identity,
+                        ..write.clone()
+                    };
+                    self.begin().persist(bug, &first);
+                }
+                _ => {}
+            }
+            self.begin().persist(bug, &write);
+        }
+
+        pub(super) fn compact(&mut self, bug: Bug, mut log: CompactLog) {
+            match bug {
+                Bug::NeverCompacts | Bug::StoresNoTakenMark => return,
+                Bug::CompactsInTwoSteps => self
+                    .begin()
+                    .entries
+                    .retain(|index, _| *index > log.base.index.0),
+                Bug::KeepsBaseConfiguration => {
+                    let Tables { state, entries } = self.tables.clone();
+                    let old = state.unwrap().start(entries.into_values(), 0).unwrap();
+                    (log.configured, log.configuration) = (old.configured, old.configuration);
+                }
+                Bug::ForgetsTermOfBase => log.base.term = Term(0),
+                _ => {}
+            }
+            let tables = self.begin();
+            let mut last = tables.state().compact(&log).end;
+            last += u64::from(bug == Bug::CompactsOneTooMany);
+            tables.entries.retain(|index, _| *index > last);
+        }
+
+        pub(super) fn wipe(&mut self, bug: Bug, store: StorageId) {
+            if bug == Bug::WipesInTwoSteps {
+                self.begin().entries.clear();
+                self.sync();
+            }
+            let tables = self.begin();
+            tables.state().wipe(store);
+            if bug != Bug::WipeKeepsEntries {
+                tables.entries.clear();
+            }
+            if bug == Bug::WipeStoresNoId {
+                tables.state = None;
+            }
+        }
+    }
+}
