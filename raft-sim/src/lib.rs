@@ -20,120 +20,7 @@
 //! also checks that reads are linearizable, that no command takes effect twice, and that
 //! a machine that has restored an image behaves like the original.
 //!
-//! ```
-//! use raft_core::Span;
-//! use raft_core::replica::{Applied, Serde, StateMachine};
-//! use raft_sim::{Draw, Request, Simulation, Workload};
-//!
-//! /// Accounts. Transfers keep the total unchanged.
-//! #[derive(Default)]
-//! struct Bank([u64; 4]);
-//!
-//! impl StateMachine for Bank {
-//!     type Command = Serde<(u8, u8, u64)>;
-//!     type Query = u8;
-//!     type Reply = u64;
-//!
-//!     fn apply(&mut self, entry: Applied<Self::Command>) -> u64 {
-//!         let Serde((from, to, amount)) = entry.command;
-//!         let moved = amount.min(self.0[usize::from(from)]);
-//!         self.0[usize::from(from)] -= moved;
-//!         self.0[usize::from(to)] += moved;
-//!         moved
-//!     }
-//!
-//!     fn query(&self, account: &u8) -> u64 {
-//!         self.0[usize::from(*account)]
-//!     }
-//!
-//!     type Image = Serde<[u64; 4]>;
-//!
-//!     fn image(&self) -> Serde<[u64; 4]> {
-//!         Serde(self.0)
-//!     }
-//!
-//!     fn restore(&mut self, image: Serde<[u64; 4]>) {
-//!         self.0 = image.0;
-//!     }
-//! }
-//!
-//! struct Transfers;
-//!
-//! impl Workload for Transfers {
-//!     type Machine = Bank;
-//!
-//!     fn machine(&self) -> Bank {
-//!         Bank([100; 4])
-//!     }
-//!
-//!     fn request(&self, draw: &mut Draw) -> Request<Serde<(u8, u8, u64)>, u8> {
-//!         let accounts = [0, 1, 2, 3];
-//!         let (from, to) = (draw.pick(&accounts), draw.pick(&accounts));
-//!         Request::Command(Serde((from, to, draw.below(50))))
-//!     }
-//!
-//!     fn check(&self, bank: &Bank) -> Result<(), String> {
-//!         let money: u64 = bank.0.iter().sum();
-//!         if money == 400 { Ok(()) } else { Err(format!("{money} left of 400")) }
-//!     }
-//! }
-//!
-//! Simulation::new(Transfers).time(Span(5_000_000_000)).check(0..5);
-//! ```
-//!
-//! The simulator detects a state machine that is not deterministic, and reports the first index at which
-//! replicas diverge:
-//!
-//! ```
-//! # use raft_core::replica::{Applied, Serde, StateMachine};
-//! # use raft_sim::{Draw, Invariant, Profile, Request, Simulation, Workload};
-//! # use std::sync::atomic::{AtomicU64, Ordering};
-//! static LIVES: AtomicU64 = AtomicU64::new(0);
-//!
-//! /// Numbers its commands, starting from a value that is not in the log.
-//! struct Numbering(u64);
-//!
-//! impl StateMachine for Numbering {
-//!     // …
-//! #     type Command = Serde<()>;
-//! #     type Query = ();
-//! #     type Reply = u64;
-//! #
-//!     fn apply(&mut self, _: Applied<Serde<()>>) -> u64 {
-//!         self.0 += 1;
-//!         self.0
-//!     }
-//! #
-//! #     fn query(&self, (): &()) -> u64 {
-//! #         self.0
-//! #     }
-//!
-//!     type Image = Serde<u64>;
-//!
-//!     fn image(&self) -> Serde<u64> {
-//!         Serde(self.0)
-//!     }
-//!
-//!     fn restore(&mut self, image: Serde<u64>) {
-//!         self.0 = image.0;
-//!     }
-//! }
-//! # struct Numbers;
-//! # impl Workload for Numbers {
-//! #     type Machine = Numbering;
-//! #     fn machine(&self) -> Numbering {
-//! #         Numbering(LIVES.fetch_add(1, Ordering::Relaxed))
-//! #     }
-//! #     fn request(&self, _: &mut Draw) -> Request<Serde<()>, ()> {
-//! #         Request::Command(Serde(()))
-//! #     }
-//! # }
-//!
-//! let report = Simulation::new(Numbers).profile(Profile::Quiet).nodes(3).run(0);
-//! let violation = report.violation.expect("three machines count from different numbers");
-//! assert_eq!(violation.invariant, Invariant::EqualLogsEqualStates);
-//! assert!(violation.text.contains("diverge at entry 2"));
-//! ```
+//! The [`guide`] has a complete example, and shows how failures are reported.
 //!
 //! # Manual control
 //!
@@ -141,41 +28,15 @@
 //! and propose commands. The invariant checker runs here, too.
 //!
 //! ```
-//! use raft_core::replica::Serde;
-//! # use raft_core::replica::{Applied, StateMachine};
-//! use raft_sim::{Cluster, Network};
-//! # #[derive(Default)]
-//! # struct Sum(u64);
-//! # impl StateMachine for Sum {
-//! #     type Command = Serde<u64>;
-//! #     type Query = ();
-//! #     type Reply = u64;
-//! #     fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
-//! #         self.0 += entry.command.0;
-//! #         self.0
-//! #     }
-//! #     fn query(&self, (): &()) -> u64 {
-//! #         self.0
-//! #     }
-//! #
-//! #     type Image = Serde<u64>;
-//! #
-//! #     fn image(&self) -> Serde<u64> {
-//! #         Serde(self.0)
-//! #     }
-//! #
-//! #     fn restore(&mut self, image: Serde<u64>) {
-//! #         self.0 = image.0;
-//! #     }
-//! # }
+//! use raft_sim::{Cluster, Network, Registers};
 //!
-//! let mut cluster = Cluster::<Sum>::new(3, 42, Network::bad());
+//! let mut cluster = Cluster::<Registers>::new(3, 42, Network::bad());
 //! let leader = cluster.elect();
-//! let request = cluster.propose(leader, Serde(7));
+//! cluster.propose(leader, "a=7".parse().unwrap());
 //! cluster.lose_power(leader);
 //! cluster.start(leader).expect("an intact log");
 //! let leader = cluster.elect();
-//! let request = cluster.propose(leader, Serde(1));
+//! let request = cluster.propose(leader, "a+=1".parse().unwrap());
 //! cluster.run_until(|cluster| cluster.reply(request).is_some());
 //! ```
 //!
@@ -251,6 +112,7 @@ mod shrink;
 mod simulation;
 mod story;
 pub mod sweep;
+mod text;
 mod timeline;
 mod trace;
 mod workload;
@@ -275,7 +137,5 @@ pub use self::trace::{Clock, Fate, Happening, Trace, TraceEvent};
 pub use self::workload::{Draw, Request, Workload};
 pub use self::world::{Cluster, Death, MemoryDisk, MemoryFile, Network, Repeat};
 
-/// The guide to testing of `raft-core`, whose examples are compiled and run as doc tests here.
-#[cfg(doctest)]
 #[doc = include_str!("../docs/testing.md")]
-mod testing {}
+pub mod guide {}

@@ -5,6 +5,8 @@ use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
+use crate::text::one_line;
+
 thread_local! {
     static IS_QUIET: Cell<bool> = const { Cell::new(false) };
     /// The place in the source code of the last panic that was not printed.
@@ -31,11 +33,6 @@ fn message(panic: &(dyn Any + Send)) -> String {
         Some(location) => format!("{text} (at {location})"),
         None => text.to_string(),
     }
-}
-
-/// Joins the lines of a text, because every violation is described on one line.
-pub(crate) fn one_line(text: &str) -> String {
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Makes a call of the user's code. If it panics, the panic goes on with a message that names the call.

@@ -13,14 +13,13 @@ use crate::panics::quietly;
 use crate::schedule::Play;
 use crate::shrink::Shrunk;
 use crate::simulation::{Asked, Keep, Simulation};
+use crate::text::shortened;
 use crate::timeline::Timeline;
 use crate::trace::{CLOCK_READS, Happening, Trace};
 use crate::workload::Workload;
 
 /// How often a shrunk run is tried, because it may depend on the order of a hash map.
 const ATTEMPTS: usize = 20;
-/// The most characters of a line. Commands and replies can be large.
-const LINE_CHARS_MAX: usize = 300;
 
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Formats a minimal run of this simulation.
@@ -130,13 +129,6 @@ impl Shrunk {
 /// Returns the first lines of a story: the violation, and each state that it describes.
 pub(crate) fn title(violation: &Violation) -> String {
     format!("# {violation}\n").replace(" | ", "\n#   ")
-}
-
-pub(crate) fn shortened(line: &str) -> String {
-    match line.char_indices().nth(LINE_CHARS_MAX) {
-        Some((end, _)) => format!("{}…", &line[..end]),
-        None => line.to_string(),
-    }
 }
 
 /// Returns the events of a trace that the author of a state machine or a client cares about. `shows` selects the requests.

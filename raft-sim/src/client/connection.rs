@@ -9,9 +9,9 @@ use raft_core::{NodeId, Span};
 
 use super::environment::Environment;
 use super::mishap::NODES;
-use super::site::{Answer, Message, Outcome, Site, WAY};
+use super::site::{Answer, Message, Outcome, Site};
 use crate::machine::Machine;
-use crate::story::shortened;
+use crate::text::shortened;
 use crate::workload::Request;
 
 /// A client's access to a cluster with the nodes 1, 2 and 3. Any node accepts any request, and forwards it to the leader.
@@ -147,8 +147,7 @@ impl<S: Machine + 'static> Connection<S> {
     fn outcome(&self, Ticket(number): Ticket, timeout: Span) -> Outcome<S::Reply> {
         let is_own = self.site.borrow().calls.contains_key(&number);
         assert!(is_own, "the ticket belongs to another cluster");
-        // Even the shortest wait takes time, so that a client that polls makes progress.
-        let end = self.environment.deadline(timeout.max(WAY));
+        let end = self.environment.deadline(timeout);
         let now = self.site.borrow_mut().run_until(end, Some(number));
         self.environment.advance(now);
         let mut site = self.site.borrow_mut();

@@ -6,15 +6,16 @@ use std::cell::RefCell;
 use std::fmt::{self, Write as _};
 use std::panic::resume_unwind;
 use std::rc::Rc;
+use std::thread::panicking;
 
 use raft_core::{Span, Time};
 
 use super::connection::Connection;
 use super::mishap::{Cause, Mishap, NODES};
-use super::site::{AnySite, Site};
+use super::site::{AnySite, Site, WAY};
 use crate::judge::{Invariant, Violation};
 use crate::machine::Machine;
-use crate::simulation::{Asked, Keep, Plan, READY, Simulation, Target};
+use crate::simulation::{Asked, Keep, MILLI, Plan, READY, Simulation, Target};
 use crate::workload::{Draw, Idle, Workload};
 
 /// The mean time between the requests of a workload.
@@ -23,6 +24,8 @@ const LOAD_GAP: Span = Span::from_millis(20);
 const LOAD_TIME: Span = Span::from_millis(60_000);
 /// The time in which a healthy cluster completes the requests that it has received.
 const SETTLING: Span = Span::from_millis(10_000);
+/// The time after its limit in which a client has to unwind.
+const UNWINDING_MILLIS: u64 = 600_000;
 /// The most lines of a story. The last ones are kept.
 const STORY_LINES_MAX: usize = 200;
 
@@ -43,6 +46,8 @@ struct State {
     sent: usize,
     sites: Vec<Rc<RefCell<dyn AnySite>>>,
     notes: Vec<(Time, String)>,
+    /// The reason why the client was stopped.
+    violation: Option<Violation>,
 }
 
 impl Environment {
@@ -92,18 +97,23 @@ impl Environment {
         state.notes.push((state.now, text));
     }
 
-    pub(super) fn new(seed: u64, time_max: Span, causes: Option<Vec<Cause>>, traces: bool) -> Self {
+    pub(super) fn new(seed: u64, time_max: Span, causes: Option<&[Cause]>, traces: bool) -> Self {
         Self(Rc::new(RefCell::new(State {
             seed,
             now: READY,
             time_max,
             draw: Draw::new(seed, 0),
             is_given: causes.is_some(),
-            causes: causes.into_iter().flatten().map(|it| (READY, it)).collect(),
+            causes: causes
+                .into_iter()
+                .flatten()
+                .map(|it| (READY, it.clone()))
+                .collect(),
             traces,
             sent: 0,
             sites: Vec::new(),
             notes: Vec::new(),
+            violation: None,
         })))
     }
 
@@ -160,33 +170,43 @@ impl Environment {
         (number, mishap)
     }
 
-    /// Returns the end of a wait, which is at most just after the client's time is up.
+    /// Returns the end of a wait. Even the shortest takes time, so that a client that polls reaches its time limit.
     pub(super) fn deadline(&self, span: Span) -> Time {
         let state = self.0.borrow();
-        let end = READY.0.saturating_add(state.time_max.0).saturating_add(1);
-        Time(state.now.0.saturating_add(span.0).min(end))
+        let left = (state.time_max.0).saturating_sub((state.now - READY).0);
+        // A client that unwinds gets more time, for calls in `Drop`.
+        let longest = if panicking() { SETTLING.0 } else { left };
+        state.now + Span(span.0.min(longest).max(WAY.0))
     }
 
     /// Runs all clusters until a time. Unwinds the client if one breaks an invariant, or if its time is up.
     pub(super) fn advance(&self, end: Time) {
         let state = &mut *self.0.borrow_mut();
         state.now = end;
-        let broken = state
-            .sites
-            .iter()
-            .find_map(|site| site.borrow_mut().advance(end));
-        let late = (end - READY > state.time_max).then(|| Violation {
-            invariant: Invariant::OutcomesInTime,
-            node: None,
-            text: format!(
-                "the client does not return within {} simulated ms; `ClientSimulation::time` sets this limit",
-                state.time_max.0 / 1_000_000
-            ),
+        let advance = |site: &Rc<RefCell<dyn AnySite>>| site.borrow_mut().advance(end);
+        let (took, limit) = ((end - READY).0 / MILLI, state.time_max.0 / MILLI);
+        let late = (took >= limit).then(|| {
+            let text = format!("the client does not return within {limit} simulated ms; `ClientSimulation::time` sets this limit");
+            Violation::new(Invariant::OutcomesInTime, None, text)
         });
-        // The client may make calls while it unwinds, and a second panic would abort the process.
-        if let Some(violation) = broken.or(late).filter(|_| !std::thread::panicking()) {
-            resume_unwind(Box::new(violation));
+        let Some(found) = state.sites.iter().find_map(advance).or(late) else {
+            return;
+        };
+        // A second panic aborts the process, so it is the last resort against a `Drop` that retries without end.
+        let violation = state.violation.get_or_insert(found);
+        if !panicking() {
+            resume_unwind(Box::new(()));
+        } else if took > limit.saturating_add(UNWINDING_MILLIS) {
+            eprintln!(
+                "seed {}: {violation}\nThe client goes on calling while it is dropped.",
+                state.seed
+            );
+            resume_unwind(Box::new(()));
         }
+    }
+
+    pub(super) fn violation(&self) -> Option<Violation> {
+        self.0.borrow().violation.clone()
     }
 
     /// Returns all that may have caused a failure so far.
@@ -212,7 +232,7 @@ impl Environment {
             let _ = writeln!(story, "({omitted} earlier lines)");
         }
         for (at, line) in &lines[omitted..] {
-            let _ = writeln!(story, "{:>6} ms  {line}", (*at - READY).0 / 1_000_000);
+            let _ = writeln!(story, "{:>6} ms  {line}", (*at - READY).0 / MILLI);
         }
         story
     }

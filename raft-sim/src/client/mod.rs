@@ -41,7 +41,6 @@ mod site;
 
 use std::fmt;
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft_core::Span;
 
@@ -51,10 +50,16 @@ use self::mishap::Cause;
 use crate::judge::{Invariant, Violation};
 use crate::panics::{self, quietly};
 use crate::shrink::minimize;
+use crate::simulation::REPETITIONS;
 use crate::story::title;
 
 /// The most runs in which a failure is shrunk.
 const TRIES_MAX: u32 = 300;
+/// The number of letters by which failures are told apart. The rest of a message may list values.
+const KIND_CHARS: usize = 20;
+
+const UNREPEATABLE: &str = "The run has another result when repeated: the client or a state machine depends on something \
+                            outside the simulation, such as a clock, random numbers, the order of a hash map or an earlier run.\n";
 
 /// Runs of a client, each from a seed.
 #[derive(Clone, Debug)]
@@ -111,7 +116,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     /// The failure, with the story of the whole run.
     pub fn run(&self, seed: u64) -> Result<(), ClientFailure> {
         match self.attempt(seed, None, false) {
-            Some((violation, failed)) => Err(self.tell(seed, violation, failed.causes())),
+            Some((violation, failed)) => Err(self.tell(seed, violation, &failed.causes())),
             None => Ok(()),
         }
     }
@@ -124,8 +129,8 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
         let mut tries = 0..TRIES_MAX;
         let mut fails = |causes: &[Cause]| {
             tries.next()?;
-            let failed = quietly(|| self.attempt(seed, Some(causes.to_vec()), false));
-            Some(failed.is_some_and(|(found, _)| found.invariant == violation.invariant))
+            let failed = quietly(|| self.attempt(seed, Some(causes), false));
+            Some(failed.is_some_and(|(found, _)| kind_of(&found) == kind_of(&violation)))
         };
         let mut causes = minimize(first.causes(), &mut fails);
         for place in 0..causes.len() {
@@ -134,7 +139,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
             causes = found.unwrap_or(causes);
         }
         let causes = minimize(causes, &mut fails);
-        Some(self.tell(seed, violation, causes))
+        Some(self.tell(seed, violation, &causes))
     }
 
     /// Executes the runs of several seeds, up to the first failure.
@@ -154,42 +159,31 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     }
 
     /// Runs the client with the mishaps of the seed, or with the given causes only. Returns the failure, if there is one.
-    fn attempt(
-        &self,
-        seed: u64,
-        causes: Option<Vec<Cause>>,
-        traces: bool,
-    ) -> Option<(Violation, Environment)> {
+    fn attempt(&self, seed: u64, causes: Option<&[Cause]>, traces: bool) -> Option<Failed> {
         let environment = Environment::new(seed, self.time, causes, traces);
-        let (invariant, text) = match catch_unwind(AssertUnwindSafe(|| (self.client)(&environment)))
-        {
-            Ok(Ok(())) => return None,
-            Ok(Err(text)) => (Invariant::Own, text),
-            Err(panic) => match panic.downcast::<Violation>() {
-                Ok(violation) => return Some((*violation, environment)),
-                Err(panic) => (
-                    Invariant::NothingPanics,
-                    format!("the client {}", panics::text(&*panic)),
-                ),
-            },
+        let (invariant, text) = match panics::caught(|| (self.client)(&environment)) {
+            Ok(Ok(())) if environment.violation().is_none() => return None,
+            Ok(result) => (Invariant::Own, result.err().unwrap_or_default()),
+            Err(text) => (Invariant::NothingPanics, format!("the client {text}")),
         };
-        let node = None;
-        Some((
-            Violation {
-                invariant,
-                node,
-                text,
-            },
-            environment,
-        ))
+        let own = Violation::new(invariant, None, text);
+        Some((environment.violation().unwrap_or(own), environment))
     }
 
-    /// Repeats a failure for its story.
-    fn tell(&self, seed: u64, violation: Violation, causes: Vec<Cause>) -> ClientFailure {
-        let (violation, story) = match quietly(|| self.attempt(seed, Some(causes), true)) {
-            Some((violation, environment)) => (violation, environment.story()),
-            None => (violation, UNREPEATABLE.to_string()),
-        };
+    /// Repeats a failure for its story, and says so if the repetitions differ.
+    fn tell(&self, seed: u64, violation: Violation, causes: &[Cause]) -> ClientFailure {
+        let again = |_| quietly(|| self.attempt(seed, Some(causes), true));
+        let runs: Vec<Option<Failed>> = (0..=REPETITIONS).map(again).collect();
+        let ending =
+            |run: &Option<Failed>| run.as_ref().map(|(found, at)| (found.invariant, at.now()));
+        let is_steady = runs
+            .iter()
+            .all(|run| run.is_some() && ending(run) == ending(&runs[0]));
+        let failed = runs.into_iter().flatten().next();
+        let (violation, story) = failed.map_or((violation, String::new()), |(found, at)| {
+            (found, at.story())
+        });
+        let story = story + if is_steady { "" } else { UNREPEATABLE };
         ClientFailure {
             seed,
             violation,
@@ -198,5 +192,18 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     }
 }
 
-const UNREPEATABLE: &str = "The run passes when repeated: the client or a state machine depends on something outside the \
-                            simulation, such as a clock, random numbers, the order of a hash map or an earlier run.\n";
+/// The violation of a run, and its surroundings at the end.
+type Failed = (Violation, Environment);
+
+/// Returns what stays the same while a failure is shrunk: the client's own words, without the numbers.
+fn kind_of(violation: &Violation) -> (Invariant, String) {
+    let words = violation.text.chars().filter(|it| it.is_alphabetic());
+    let is_own = matches!(
+        violation.invariant,
+        Invariant::Own | Invariant::NothingPanics
+    );
+    (
+        violation.invariant,
+        words.take(if is_own { KIND_CHARS } else { 0 }).collect(),
+    )
+}

@@ -14,6 +14,7 @@ use crate::judge::Violation;
 use crate::machine::Machine;
 use crate::simulation::{Fault, Run, Target};
 use crate::story;
+use crate::text::shortened;
 use crate::trace::Happening;
 use crate::workload::Request;
 
@@ -38,7 +39,7 @@ pub(super) enum Answer<R> {
 
 pub(super) type Outcome<R> = Result<Answer<R>, CallError>;
 
-/// A request of the client, and what became of it.
+/// A request of the client, and its outcome.
 pub(super) struct Call<S: Machine> {
     sent: Time,
     node: NodeId,
@@ -148,7 +149,7 @@ impl<S: Machine + 'static> Site<S> {
             let outcome = awaited.and_then(|number| self.calls[&number].outcome.as_ref());
             end = outcome.map_or(end, |(at, _)| end.min(now.max(*at)));
             if now >= end || self.run.cluster.violation().is_some() {
-                return now;
+                return end;
             }
             let arrival = self.travelling.first_key_value().map(|((at, _), _)| *at);
             if arrival.is_some_and(|at| at <= now) {
@@ -259,7 +260,7 @@ impl<S: Machine + 'static> AnySite for Site<S> {
                     .map(|seen| format!("the client gets {seen}")),
             ];
             let fate: Vec<String> = fate.into_iter().flatten().collect();
-            let text = story::shortened(&call.text);
+            let text = shortened(&call.text);
             (
                 call.sent,
                 format!("node {} is sent {text}: {}", call.node, fate.join("; ")),

@@ -2,9 +2,9 @@
 //!
 //! Read first: §5.4.2, and Figure 3 "Leader Completeness".
 
-use raft_core::replica::command_of;
+use raft_core::replica::{Command as _, command_of};
 use raft_core::{
-    Configuration, EntryId, Index, Member, Members, NodeId, Payload, RoleKind, Status, Term,
+    Configuration, EntryId, Index, Member, Members, NodeId, Payload, RoleKind, Status, Term, Time,
     Versions,
 };
 
@@ -13,7 +13,7 @@ use super::invariant::Invariant;
 use super::sessions::{Asked, Deed};
 use super::state::Change;
 use super::{Judge, TERMS_KEPT, keep_latest, place};
-use crate::machine::Machine;
+use crate::machine::{Machine, Tagged};
 
 impl<S: Machine> Judge<S> {
     /// Checks a node's new commit index, and records newly committed entries.
@@ -187,16 +187,28 @@ impl<S: Machine> Judge<S> {
     }
 
     /// Applies a committed change to the checker's own machines. Nodes and the model must give the same reply.
-    fn change(&mut self, node: NodeId, id: EntryId, change: Change) {
-        match self.machines.change(node, id, &change) {
-            Ok(Some((op, reply))) => {
-                let result = self.requests.executed(id.index, op, &reply);
-                self.check(node, result);
-            }
-            Ok(None) => {}
-            Err((invariant, text)) => self.report(None, invariant, text),
-        }
+    fn change(&mut self, node: NodeId, id: EntryId, change: Change) -> Option<S::Reply> {
+        let result = self.machines.change(node, id, &change);
         self.state.happens(id, change);
+        let result = result.map_err(|(invariant, text)| self.report(None, invariant, text));
+        let (op, reply) = result.ok()??;
+        let result = self.requests.executed(id.index, op, &reply);
+        self.check(node, result);
+        Some(reply)
+    }
+
+    /// Applies a command as if it were the next committed entry, unless a leader would refuse it. No node may run any more.
+    pub(crate) fn pretend(&mut self, node: NodeId, tagged: Tagged<S::Command>) -> Option<S::Reply> {
+        let (op, change) = (tagged.op, Change::Command(tagged.encode()));
+        let command = Some(tagged.command).filter(|it| self.machines.accepts(it))?;
+        let term = self.committed.last_id().term.max(Term(1));
+        self.requests.proposed(op, node, Time(0), command);
+        let result = self.requests.committed(term, Deed::Executes(op));
+        let index = self.requests.last_index();
+        let reply = self.change(node, EntryId { term, index }, change);
+        let result = result.and_then(|()| self.requests.advance());
+        self.check(node, result);
+        reply
     }
 
     /// Replaces a leader's match index for a follower, and returns the previous one.

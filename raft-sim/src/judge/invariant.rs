@@ -159,6 +159,14 @@ pub struct Violation {
 }
 
 impl Violation {
+    pub(crate) const fn new(invariant: Invariant, node: Option<NodeId>, text: String) -> Self {
+        Self {
+            invariant,
+            node,
+            text,
+        }
+    }
+
     /// Whether its run may end differently when it is repeated.
     pub(crate) fn is_unrepeatable(&self) -> bool {
         self.text.contains(OUTSIDE_THE_LOG)

@@ -7,14 +7,15 @@
 //! Invariant: machines are compared by their replies, and by the bytes of their images only if those are canonical.
 
 use raft_core::replica::{Applied, Command, Image};
-use raft_core::{Bytes, EntryId, Index, NodeId, Span, Term};
+use raft_core::{Bytes, EntryId, Index, NodeId, Span};
 
 use super::chain::mix;
 use super::invariant::{Invariant, OUTSIDE_THE_LOG};
 use super::requests::Broken;
 use super::state::Change;
 use crate::machine::{Machine, OpId, Tagged, command_text, image_bytes};
-use crate::panics::{naming, one_line};
+use crate::panics::naming;
+use crate::text::{contrasted, one_line, shortened};
 use crate::trace::{CLOCK_READS, Happening};
 use crate::workload::Hooks;
 
@@ -148,25 +149,13 @@ impl<S: Machine> MachineCheck<S> {
         Ok(answered)
     }
 
-    /// Applies a command as if it were the next entry, unless a leader would refuse it. No committed entry may follow.
-    pub(crate) fn pretend(
-        &mut self,
-        node: NodeId,
-        tagged: &Tagged<S::Command>,
-    ) -> Result<Option<(OpId, S::Reply)>, Broken> {
-        let agreed = self.agreed.map_or(0, |(_, version)| version);
-        if self.original().version_of(&tagged.command) > agreed {
-            return Ok(None);
-        }
-        let id = EntryId {
-            term: self.last.term.max(Term(1)),
-            index: self.last.index.next(),
-        };
-        self.change(node, id, &Change::Command(tagged.encode()))
+    /// Whether a leader would accept a command now.
+    pub(super) fn accepts(&self, command: &S::Command) -> bool {
+        self.original().version_of(command) <= self.agreed.map_or(0, |(_, version)| version)
     }
 
     /// Compares the answers to a query.
-    pub(crate) fn query(&mut self, query: &S::Query) -> Result<(), Broken> {
+    pub(super) fn query(&mut self, query: &S::Query) -> Result<(), Broken> {
         if self.is_stopped {
             return Ok(());
         }
@@ -186,7 +175,7 @@ impl<S: Machine> MachineCheck<S> {
             return Ok(None);
         };
         let (op, encoded) = (tagged.op, tagged.encoded());
-        let name = || command_text::<S>(encoded);
+        let name = || shortened(&command_text::<S>(encoded));
         let mut is_encoded = false;
         let replies = self.each(name, |kind, machine| {
             let reply = (kind == Kind::Encoded).then(|| machine.apply_encoded(id, encoded));
@@ -212,14 +201,8 @@ impl<S: Machine> MachineCheck<S> {
         mut call: impl FnMut(Kind, &mut S) -> T,
     ) -> [T; KINDS] {
         Kind::ALL.map(|kind| {
-            let name = || {
-                format!(
-                    "{} at entry {}, on {}",
-                    name(),
-                    self.last.index,
-                    kind.name()
-                )
-            };
+            let (index, which) = (self.last.index, kind.name());
+            let name = || format!("{} at entry {index}, on {which}", name());
             naming(name, || call(kind, &mut self.machines[kind as usize]))
         })
     }
@@ -244,8 +227,9 @@ impl<S: Machine> MachineCheck<S> {
         let Some(kind) = first_different(replies) else {
             return Ok(());
         };
-        let (name, expected, found) = (name(), &replies[0], &replies[kind as usize]);
-        let finding = format!("replies {found:?} to {name}, and the original {expected:?}");
+        let texts = [&replies[0], &replies[kind as usize]].map(|reply| format!("{reply:?}"));
+        let (name, [expected, found]) = (name(), contrasted(texts));
+        let finding = format!("replies {found} to {name}, and the original {expected}");
         Err(self.blame(kind, &finding))
     }
 
@@ -294,24 +278,36 @@ impl<S: Machine> MachineCheck<S> {
             &mut self.spare,
         );
         self.restored_at = self.last.index;
-        let agreed = self.agreed;
-        let results = self.each(
-            || "`restore`".into(),
-            |kind, machine| match kind {
-                Kind::Original | Kind::Twin | Kind::Encoded => Ok(()),
-                Kind::RestoredNew | Kind::RestoredUsed => {
-                    restore(machine, &bytes[kind as usize], agreed)
-                }
-            },
-        );
-        let error = results.into_iter().find_map(Result::err);
-        error.map_or(Ok(()), |error| {
-            let text = format!(
-                "the image of entry {} cannot be read back: {error}",
-                self.last.index
-            );
-            Err(broken(text + &self.states(Kind::Original)))
-        })
+        for kind in [Kind::RestoredNew, Kind::RestoredUsed] {
+            let (machine, bytes) = (&mut self.machines[kind as usize], &bytes[kind as usize]);
+            if let Err(error) = restore(machine, bytes, self.agreed) {
+                let (index, state) = (self.last.index, self.states(Kind::Original));
+                return Err(broken(format!(
+                    "the image of entry {index} cannot be read back: {error}{state}"
+                )));
+            }
+        }
+        self.check_deadline(&bytes[0])
+    }
+
+    /// Checks that a restored machine does not miss a deadline. A later one than the original's is no proof, because that
+    /// may be out of date. It is a proof if a call of `elapsed` without any passing of time brings the earlier one back.
+    fn check_deadline(&self, image: &[u8]) -> Result<(), Broken> {
+        let deadline = |machine: &S| machine.next_deadline().unwrap_or(Span(u64::MAX));
+        let restored = &self.machines[Kind::RestoredNew as usize];
+        if deadline(restored) <= deadline(self.original()) {
+            return Ok(());
+        }
+        let mut probe = self.hooks.fresh();
+        let _ = restore(&mut probe, image, self.agreed);
+        probe.elapsed(self.last, self.clock);
+        if deadline(&probe) >= deadline(restored) {
+            return Ok(());
+        }
+        let (found, expected) = (restored.next_deadline(), self.original().next_deadline());
+        let finding =
+            format!("returns {found:?} from `next_deadline`, and the original {expected:?}");
+        Err(self.blame(Kind::RestoredNew, &finding))
     }
 
     /// Explains why a machine differs from the original.
@@ -350,13 +346,15 @@ impl<S: Machine> MachineCheck<S> {
 
     /// Returns the states of the original and of another machine, if the workload describes them.
     fn states(&self, other: Kind) -> String {
-        let kinds = Kind::ALL.into_iter();
-        let kinds = kinds.filter(|kind| [Kind::Original, other].contains(kind));
-        let states = kinds.filter_map(|kind| {
-            let state = self.hooks.description(&self.machines[kind as usize])?;
-            Some(format!(" | {}: {}", kind.name(), one_line(&state)))
-        });
-        states.collect()
+        let describe = |kind: Kind| self.hooks.description(&self.machines[kind as usize]);
+        let (Some(original), Some(state)) = (describe(Kind::Original), describe(other)) else {
+            return String::new();
+        };
+        if other == Kind::Original {
+            return format!(" | the state: {}", shortened(&one_line(&state)));
+        }
+        let [original, state] = contrasted([original, state].map(|it| one_line(&it)));
+        format!(" | the original: {original} | {}: {state}", other.name())
     }
 }
 
@@ -378,7 +376,7 @@ fn restore<S: Machine>(
             bytes.len()
         ));
     }
-    machine.restore(image);
+    naming(|| "`restore`".into(), || machine.restore(image));
     if let Some((id, version)) = agreed {
         machine.version_agreed(id, version);
     }

@@ -161,11 +161,7 @@ impl<S: Machine> Judge<S> {
         } else {
             &mut self.violation
         };
-        slot.get_or_insert(Violation {
-            invariant,
-            node,
-            text,
-        });
+        slot.get_or_insert(Violation::new(invariant, node, text));
     }
 
     /// Declares that no new node will join, so that more can be forgotten.
@@ -464,12 +460,17 @@ impl<S: Machine> Judge<S> {
         if self.is_stranger(node) {
             return;
         }
-        if let Err((invariant, text)) = self.machines.query(&query) {
-            self.report(None, invariant, text);
-        }
+        self.probe(&query);
         self.requests.queried(op, node, at, query);
         if consistency == Consistency::Lease {
             self.requests.rests_on_a_lease(op);
+        }
+    }
+
+    /// Compares the answers of the checker's own machines to a query.
+    pub(crate) fn probe(&mut self, query: &S::Query) {
+        if let Err((invariant, text)) = self.machines.query(query) {
+            self.report(None, invariant, text);
         }
     }
 

@@ -27,7 +27,7 @@ pub(crate) type Reference<S> = Box<
 >;
 
 /// A broken invariant with its description, before the node is known.
-pub(crate) type Broken = (Invariant, String);
+pub(super) type Broken = (Invariant, String);
 
 #[derive(Debug)]
 enum Call<C, Q> {
@@ -190,7 +190,7 @@ impl<S: Machine> Requests<S> {
         if let Deed::Repeats { op, first, at } = deed {
             return self.repeated(op, first, at);
         }
-        let index = Index(self.base.0 + self.facts.len() as u64);
+        let index = self.last_index();
         let Some(op) = op else {
             return Ok(());
         };
@@ -230,6 +230,10 @@ impl<S: Machine> Requests<S> {
             return Err((Invariant::RefusedHasNoEffect, text));
         }
         Ok(())
+    }
+
+    pub(super) fn last_index(&self) -> Index {
+        Index(self.base.0 + self.facts.len() as u64)
     }
 
     fn fact_mut(&mut self, index: Index) -> Option<&mut Fact<S::Reply>> {
@@ -481,7 +485,7 @@ impl<S: Machine> Requests<S> {
     /// Executes committed entries on the reference machine, up to the first index that an open read may need, and
     /// compares replies.
     pub(super) fn advance(&mut self) -> Result<(), Broken> {
-        let committed = Index(self.base.0 + self.facts.len() as u64);
+        let committed = self.last_index();
         let limit = self
             .open_reads
             .first()

@@ -16,33 +16,32 @@ impl<S: Machine + 'static> Run<S> {
     pub(super) fn extend(&mut self) {
         let node = self.cluster.leader().unwrap_or(NodeId(1));
         let missing = self.cluster.world.judge.machines.changes..REQUESTS_MIN;
-        if !missing.is_empty() && !self.is_over() {
-            self.note("the cluster stops, and further requests go straight to the state machine");
+        if missing.is_empty() || self.is_over() {
+            return;
         }
-        for _ in missing {
+        self.note("the cluster stops, and further requests go straight to the state machine");
+        for node in self.cluster.nodes() {
+            self.cluster.world.judge.ended(node);
+        }
+        for op in missing.map(|number| self.last_op + 1 + number) {
             if self.is_over() {
                 return;
             }
-            self.last_op += 1;
-            let (op, request) = (self.last_op, self.request(self.last_op));
-            let world = &mut self.cluster.world;
-            let result = match request {
+            let (request, world) = (self.request(op), &mut self.cluster.world);
+            match request {
                 Request::Query(query) => {
                     world.note(|| Happening::ask(node, op, format!("{query:?}?")));
-                    world.judge.machines.query(&query).map(|()| None)
+                    world.judge.probe(&query);
                 }
                 Request::Command(command) => {
                     world.note(|| Happening::ask(node, op, format!("{command:?}")));
                     let tagged = Tagged::new(op, command);
                     world.answers.proposed(op, tagged.encoded());
-                    world.judge.machines.pretend(node, &tagged)
+                    if let Some(reply) = world.judge.pretend(node, tagged) {
+                        world.answers.answered(op, &reply);
+                    }
+                    world.note_applied();
                 }
-            };
-            world.note_applied();
-            match result {
-                Ok(Some((op, reply))) => world.answers.answered(op, &reply),
-                Ok(None) => {}
-                Err((invariant, text)) => world.judge.report(None, invariant, text),
             }
         }
     }

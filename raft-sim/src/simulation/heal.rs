@@ -24,6 +24,8 @@ const QUICK_CALLS: Span = Span(100_000);
 /// The maximum size of three snapshots, if the image of the state machine has at most `SMALL_IMAGE_BYTES`.
 const SNAPSHOT_BYTES: u64 = 3_000;
 const SMALL_IMAGE_BYTES: u64 = 300;
+/// The most election timeouts that a run waits for the transfers of larger images.
+const TRANSFER_TIMEOUTS_MAX: u64 = 1_000;
 
 /// More than replicas and the simulator add to a command.
 const COMMAND_OVERHEAD_BYTES: u64 = 100;
@@ -204,6 +206,12 @@ impl<S: Machine + 'static> Run<S> {
         let chunks = self.large_snapshot_bytes() / self.plan.options.snapshot_chunk_bytes;
         let elections = ELECTION_TIMEOUTS * self.longest_timeout().0;
         Span(elections + (entries + chunks) * each + self.transfers().0)
+    }
+
+    /// Whether the state is too large for the slow transfers of this run, so that healing would take millions of events.
+    pub(super) fn transfers_take_too_long(&self) -> bool {
+        let rate = self.plan.options.snapshot_bytes_per_timeout;
+        rate > 0 && self.large_snapshot_bytes() > TRANSFER_TIMEOUTS_MAX * rate
     }
 
     /// Returns the bytes by which three snapshots may exceed `SNAPSHOT_BYTES`.

@@ -29,7 +29,7 @@ use raft_core::{Bytes, NodeId, Span};
 pub(crate) use self::fault::TOLERATED;
 pub use self::fault::{Fault, FaultKind};
 pub use self::plan::{Asked, Plan, Scope, Target};
-pub(crate) use self::plan::{READY, TURN};
+pub(crate) use self::plan::{MILLI, READY, TURN};
 pub use self::profile::Profile;
 pub use self::report::{Report, Verdict};
 pub(crate) use self::run::{Course, Keep, Run};

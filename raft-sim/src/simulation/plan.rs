@@ -103,7 +103,7 @@ pub(crate) const READY: Time = Time(1_100 * MILLI);
 /// The time in which that cluster answers a request.
 pub(crate) const TURN: Span = Span(5 * MILLI);
 
-pub(super) const MILLI: u64 = 1_000_000;
+pub(crate) const MILLI: u64 = 1_000_000;
 pub(super) const SECOND: u64 = 1_000 * MILLI;
 
 impl fmt::Display for Target {

@@ -172,7 +172,9 @@ impl<S: Machine + 'static> Run<S> {
             return;
         }
         // After a fault that breaks the protocol's assumptions, progress is not guaranteed.
-        if self.plan.profile != Profile::Outside {
+        if self.plan.profile != Profile::Outside && self.transfers_take_too_long() {
+            self.extend();
+        } else if self.plan.profile != Profile::Outside {
             self.heal_core();
             self.heal_all();
             self.extend();

@@ -9,7 +9,7 @@ use raft_core::{Boot, Input, NodeId, RequestId, Span, Time};
 use rand_core::Rng;
 
 use super::clock::LocalClock;
-use super::cluster::Cluster;
+use super::cluster::{Cluster, seat_of};
 use super::sessions::Heard;
 use crate::judge::{Invariant, mix};
 use crate::machine::Machine;
@@ -43,12 +43,18 @@ pub(super) struct Scheduled {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum What {
     Deliver(u32),
-    Lane(NodeId, Boot),
-    Snapshots(NodeId, Boot),
-    Call(NodeId, Boot),
-    Trouble(NodeId, Boot, NodeId, Trouble),
-    Drain(NodeId, Boot),
     Tick(NodeId),
+    /// An event of one boot of a node.
+    Process(NodeId, Boot, Work),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Work {
+    Lane,
+    Snapshots,
+    Call,
+    Trouble(NodeId, Trouble),
+    Drain,
 }
 
 impl Ord for Scheduled {
@@ -107,12 +113,13 @@ impl<S: Machine> Cluster<S> {
         self.world.now = at;
         match what {
             What::Deliver(slot) => self.deliver(slot),
-            What::Lane(node, boot) => self.lane(node, boot),
-            What::Snapshots(node, boot) => self.snapshots(node, boot),
-            What::Call(node, boot) => self.call(node, boot),
-            What::Trouble(node, boot, peer, trouble) => self.trouble(node, boot, peer, trouble),
-            What::Drain(node, boot) => self.drain(node, boot),
             What::Tick(node) => self.tick(node),
+            What::Process(node, boot, work) => {
+                // The boot may be over, or the node paused.
+                if self.boot(node) == Some(boot) && !self.postponed(node, what) {
+                    self.work(node, work);
+                }
+            }
         }
         true
     }
@@ -134,11 +141,6 @@ impl<S: Machine> Cluster<S> {
             self.schedule(until, what);
         }
         paused
-    }
-
-    /// Whether an event of this boot can happen now. The boot may be over, or the node paused.
-    fn lives(&mut self, node: NodeId, boot: Boot, what: What) -> bool {
-        self.boot(node) == Some(boot) && !self.postponed(node, what)
     }
 
     fn count(&mut self, kind: u64, node: NodeId) {
@@ -169,59 +171,36 @@ impl<S: Machine> Cluster<S> {
         self.settle(to);
     }
 
-    fn lane(&mut self, node: NodeId, boot: Boot) {
-        if !self.lives(node, boot, What::Lane(node, boot)) {
-            return;
+    fn work(&mut self, node: NodeId, work: Work) {
+        let (at, seat) = (self.local(node), &mut self.seats[seat_of(node)]);
+        let (kind, step, scheduled) = match work {
+            Work::Lane => (2, Step::Disk { node }, Some(&mut seat.lane)),
+            Work::Drain => (4, Step::Drain { node }, Some(&mut seat.drain)),
+            Work::Snapshots => (5, Step::Snapshots { node }, Some(&mut seat.snapshots)),
+            Work::Call => (7, Step::Call { node }, Some(&mut seat.call)),
+            Work::Trouble(peer, trouble) => {
+                self.odd.unreachable += u64::from(trouble == Trouble::Unreachable);
+                self.odd.down += u64::from(trouble == Trouble::Down);
+                (
+                    6,
+                    Step::Trouble {
+                        node,
+                        peer,
+                        trouble,
+                    },
+                    None,
+                )
+            }
+        };
+        scheduled.and_then(Option::take);
+        self.count(kind, node);
+        self.record(|| step.clone());
+        self.world.step(at, &step).expect("only a start can fail");
+        if work == Work::Drain {
+            self.collect(node);
+        } else {
+            self.settle(node);
         }
-        self.count(2, node);
-        self.record(|| Step::Disk { node });
-        self.seat_mut(node).lane = None;
-        let at = self.local(node);
-        self.world.lane(at, node);
-        self.settle(node);
-    }
-
-    fn snapshots(&mut self, node: NodeId, boot: Boot) {
-        if !self.lives(node, boot, What::Snapshots(node, boot)) {
-            return;
-        }
-        self.count(5, node);
-        self.record(|| Step::Snapshots { node });
-        self.seat_mut(node).snapshots = None;
-        let at = self.local(node);
-        self.world.snapshot_lane(at, node);
-        self.settle(node);
-    }
-
-    fn call(&mut self, node: NodeId, boot: Boot) {
-        if !self.lives(node, boot, What::Call(node, boot)) {
-            return;
-        }
-        self.count(7, node);
-        self.record(|| Step::Call { node });
-        self.seat_mut(node).call = None;
-        let at = self.local(node);
-        self.world.end_call(at, node);
-        self.settle(node);
-    }
-
-    fn trouble(&mut self, node: NodeId, boot: Boot, peer: NodeId, trouble: Trouble) {
-        if !self.lives(node, boot, What::Trouble(node, boot, peer, trouble)) {
-            return;
-        }
-        self.count(6, node);
-        match trouble {
-            Trouble::Unreachable => self.odd.unreachable += 1,
-            Trouble::Down => self.odd.down += 1,
-        }
-        self.record(|| Step::Trouble {
-            node,
-            peer,
-            trouble,
-        });
-        let at = self.local(node);
-        self.world.trouble(at, node, peer, trouble);
-        self.settle(node);
     }
 
     fn tick(&mut self, node: NodeId) {
@@ -260,17 +239,6 @@ impl<S: Machine> Cluster<S> {
         }
     }
 
-    fn drain(&mut self, node: NodeId, boot: Boot) {
-        if !self.lives(node, boot, What::Drain(node, boot)) {
-            return;
-        }
-        self.count(4, node);
-        self.record(|| Step::Drain { node });
-        self.seat_mut(node).drain = None;
-        self.world.drain(node);
-        self.collect(node);
-    }
-
     /// Processes a node's new inputs, immediately or together with others that arrive soon.
     pub(super) fn settle(&mut self, node: NodeId) {
         if self.network.batch_max == 0 {
@@ -284,7 +252,7 @@ impl<S: Machine> Cluster<S> {
             self.seat_mut(node).drain = boot;
             let wait = Span(1 + self.rng.next_u64() % self.network.batch_max);
             if let Some(boot) = boot {
-                self.schedule(self.now() + wait, What::Drain(node, boot));
+                self.schedule(self.now() + wait, What::Process(node, boot, Work::Drain));
             }
         }
     }
@@ -343,7 +311,10 @@ impl<S: Machine> Cluster<S> {
         self.seat_mut(node).snapshots = Some(boot);
         let takes = 1 + self.rng.next_u64() % (READ_MAX.0 + self.network.sync_max);
         let takes = Span(takes * self.seat(node).slow);
-        self.schedule(self.now() + takes, What::Snapshots(node, boot));
+        self.schedule(
+            self.now() + takes,
+            What::Process(node, boot, Work::Snapshots),
+        );
     }
 
     /// Draws the duration of a call. Most are quick.
@@ -362,7 +333,7 @@ impl<S: Machine> Cluster<S> {
             READ_MAX
         };
         let takes = Span(1 + self.rng.next_u64() % longest.0);
-        self.schedule(self.now() + takes, What::Call(node, boot));
+        self.schedule(self.now() + takes, What::Process(node, boot, Work::Call));
     }
 
     fn schedule_lane(&mut self, node: NodeId) {
@@ -385,7 +356,7 @@ impl<S: Machine> Cluster<S> {
             let takes = 1 + self.rng.next_u64() % longest;
             Span(takes * self.seat(node).slow + self.seat(node).lag.0)
         };
-        self.schedule(self.now() + takes, What::Lane(node, boot));
+        self.schedule(self.now() + takes, What::Process(node, boot, Work::Lane));
     }
 
     pub(super) fn schedule_tick(&mut self, node: NodeId) {

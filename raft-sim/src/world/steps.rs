@@ -15,7 +15,7 @@ impl<S: Machine> World<S> {
     /// If the node should start, and its log cannot be recovered.
     pub(crate) fn step(&mut self, at: Time, step: &Step) -> Result<(), RecoveryError> {
         let node = step.node();
-        let disk = self.server(node).disk.clone();
+        let disk = |world: &Self| world.server(node).disk.clone();
         match step {
             Step::Timeout { .. } => self.handle(at, node, Input::Tick),
             Step::Disk { .. } => self.lane(at, node),
@@ -40,13 +40,13 @@ impl<S: Machine> World<S> {
             Step::LosePower { pattern, .. } => self.lose_power(node, *pattern),
             Step::Doom { death, .. } => self.doom(node, *death),
             Step::TurnOff { operations, .. } => {
-                disk.turn_off_after(disk.operations().saturating_add(*operations));
+                disk(self).turn_off_after(disk(self).operations().saturating_add(*operations));
             }
-            Step::Flip { file, bit, .. } => disk.flip(file, *bit),
-            Step::FailSync { .. } => disk.fail_next_sync(),
-            Step::MendDisk { .. } => disk.mend(),
+            Step::Flip { file, bit, .. } => disk(self).flip(file, *bit),
+            Step::FailSync { .. } => disk(self).fail_next_sync(),
+            Step::MendDisk { .. } => disk(self).mend(),
             Step::Room { bytes, .. } => {
-                disk.set_capacity(bytes.map(|bytes| disk.used().saturating_add(bytes)));
+                disk(self).set_capacity(bytes.map(|bytes| disk(self).used().saturating_add(bytes)));
             }
             Step::Start { .. }
             | Step::Deliver { .. }

@@ -4,7 +4,7 @@ use raft_core::{Bytes, ClusterId, Envelope, NodeId, Span, Term, Time, codec};
 use rand_core::Rng;
 
 use super::cluster::{Cluster, Flight, seat_of};
-use super::events::What;
+use super::events::{What, Work};
 use crate::machine::Machine;
 use crate::schedule_line::Trouble;
 use crate::trace::Fate;
@@ -89,7 +89,7 @@ impl<S: Machine> Cluster<S> {
         if let Some(boot) = self.boot(whom) {
             let chance = self.rng.next_u64();
             let after = Span((chance >> 8) % (1 + self.network.delay_max));
-            let told = What::Trouble(whom, boot, peer, trouble(chance));
+            let told = What::Process(whom, boot, Work::Trouble(peer, trouble(chance)));
             self.schedule(self.now() + after, told);
         }
     }

@@ -1,12 +1,14 @@
 //! Clients in the simulation: their bugs are found and shrunk, and correct ones pass.
 
+#![expect(clippy::disallowed_types, reason = "users keep hash sets")]
+
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use raft_core::replica::{Applied, ClientSession, RequestError, Serde, StateMachine};
 use raft_core::{NodeId, Span};
 use raft_sim::client::{CallError, ClientFailure, ClientSimulation, Connection, Environment};
-use raft_sim::{Draw, Invariant, Request, Workload};
+use raft_sim::{Draw, Invariant, Registers, Request, Workload};
 use serde::{Deserialize, Serialize};
 
 use super::{SEEDS_TO_FIND, panic_of, seeds_to_pass};
@@ -319,4 +321,134 @@ fn a_client_that_depends_on_an_earlier_run_is_told_so() {
         failure.story.contains("outside the simulation"),
         "{failure}"
     );
+}
+
+/// Releases a lock when it is dropped, and retries until that works.
+struct Guard<'a>(Connection<Registers>, &'a Cell<u64>);
+
+impl Drop for Guard<'_> {
+    fn drop(&mut self) {
+        let timeout = Span::from_millis(500);
+        while self.1.get() < 5_000
+            && self
+                .0
+                .propose(NodeId(1), "a+=1".parse().unwrap(), timeout)
+                .is_err()
+        {
+            self.1.set(self.1.get() + 1);
+        }
+    }
+}
+
+#[test]
+fn a_guard_that_retries_in_drop_does_not_hang_the_test() {
+    let tries = Cell::new(0);
+    let client = |environment: &Environment| {
+        let _guard = Guard(environment.cluster(Registers::default), &tries);
+        environment.sleep(Span::from_millis(5_000));
+        Ok(())
+    };
+    let result = ClientSimulation::new(client)
+        .time(Span::from_millis(2_000))
+        .run(0);
+    assert!(
+        result.is_err() && tries.get() < 5_000,
+        "only the test's own limit ended the retries"
+    );
+}
+
+#[test]
+fn a_client_that_polls_with_a_backoff_of_zero_reaches_its_time_limit() {
+    let client = |environment: &Environment| {
+        (0..1_000).for_each(|_| environment.sleep(Span(0)));
+        assert!(environment.now().0 > 0, "no time passes");
+        Ok(())
+    };
+    let result = ClientSimulation::new(client)
+        .time(Span::from_millis(100))
+        .run(0);
+    let text = result.unwrap_err().violation.text;
+    assert!(text.contains("does not return"), "{text}");
+}
+
+#[test]
+fn a_shrunk_client_failure_is_the_failure_that_was_found() {
+    let client = |environment: &Environment| {
+        let cluster = environment.cluster(Registers::default);
+        let mut retries = 0;
+        for expected in 0..20 {
+            let before = loop {
+                match cluster.propose(NodeId(1), "a+=1".parse()?, Span::from_millis(500)) {
+                    Ok(before) => break before.unwrap_or(0),
+                    Err(_) => retries += 1,
+                }
+            };
+            if before != expected {
+                return Err("an addition took effect twice".to_string());
+            }
+        }
+        if retries == 0 {
+            Err("the test needs a retry".to_string())
+        } else {
+            Ok(())
+        }
+    };
+    let simulation = ClientSimulation::new(client);
+    let is_twice = |seed: &u64| {
+        simulation
+            .run(*seed)
+            .is_err_and(|it| it.violation.text.contains("twice"))
+    };
+    let seed = (0..20).find(is_twice).unwrap();
+    let shrunk = simulation.shrink(seed).unwrap();
+    assert!(
+        shrunk.violation.text.contains("twice"),
+        "{}",
+        shrunk.violation.text
+    );
+}
+
+/// Replies with the first element of a hash set. Its image and `restore` are correct.
+#[derive(Default)]
+struct First(HashSet<u8>);
+
+impl StateMachine for First {
+    type Command = Serde<u8>;
+    type Query = ();
+    type Reply = Option<u8>;
+    type Image = Serde<HashSet<u8>>;
+
+    fn apply(&mut self, entry: Applied<Serde<u8>>) -> Option<u8> {
+        self.0.insert(entry.command.0);
+        self.query(&())
+    }
+
+    fn query(&self, _: &()) -> Option<u8> {
+        self.0.iter().next().copied()
+    }
+
+    fn image(&self) -> Self::Image {
+        Serde(self.0.clone())
+    }
+
+    fn restore(&mut self, image: Self::Image) {
+        self.0 = image.0;
+    }
+}
+
+#[test]
+fn a_client_run_that_depends_on_a_hash_map_says_so() {
+    let simulation = ClientSimulation::new(|environment: &Environment| {
+        let cluster = environment.cluster(First::default);
+        for key in 0..10 {
+            cluster
+                .propose(NodeId(1), Serde(key), Span::from_millis(500))
+                .ok();
+        }
+        Ok(())
+    });
+    let texts = (0..20).filter_map(|seed| simulation.shrink(seed));
+    let texts = texts.map(|it| it.to_string());
+    let wrong: Vec<_> = texts.filter(|it| !it.contains("hash map")).collect();
+    assert!(wrong.is_empty(), "{} of 20: {}", wrong.len(), wrong[0]);
 }

@@ -117,7 +117,7 @@ fn a_broken_invariant_is_shown_with_the_state() {
         Bug::KeepsEmptyShelf,
         &[
             "own: a shelf is empty",
-            "the original: stock {",
+            "the state: stock {",
             "Stock",
             "Sell",
         ],

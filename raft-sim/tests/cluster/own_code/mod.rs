@@ -8,6 +8,7 @@ mod fuzzing;
 mod machines;
 mod shop;
 mod snapshots;
+mod unusual_machines;
 
 /// The seeds within which every planted bug is found.
 const SEEDS_TO_FIND: u64 = 20;
