@@ -2,9 +2,19 @@
 
 use std::ops::Range;
 
-use crate::panics::quietly;
+use raft_core::replica::{Applied, StateMachine};
+use raft_core::{EntryId, Index, Term};
+
+use crate::answers::Answers;
+use crate::judge::OUTSIDE_THE_LOG;
+use crate::panics::{caught, quietly};
 use crate::simulation::{Report, Simulation, Verdict};
-use crate::workload::Workload;
+use crate::workload::{Request, Workload};
+
+/// The number of requests whose replies are compared before and after a check.
+const REHEARSED: u64 = 200;
+
+type Reply<W> = <<W as Workload>::Machine as StateMachine>::Reply;
 
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Executes the runs of several seeds, up to the first violation.
@@ -15,12 +25,22 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     #[track_caller]
     pub fn check(&self, seeds: Range<u64>) {
         let mut proved = false;
+        let before = self.rehearse(REHEARSED);
         for seed in seeds.clone() {
             let report = self.run(seed);
             if report.verdict == Verdict::Violation {
                 panic!("{report}\n{}\n{}", self.explain(&report), report.advice());
             }
             proved |= report.verdict == Verdict::Clean;
+        }
+        // A run is too short to notice a clock that counts seconds.
+        let pairs = before.into_iter().zip(self.rehearse(REHEARSED));
+        for ((request, before), (_, after)) in pairs.take_while(|(one, other)| one.0 == other.0) {
+            assert!(
+                before == after,
+                "a new machine replied {before:?} to {request} when the check began, and {after:?} now, after the same \
+                 requests: it {OUTSIDE_THE_LOG}"
+            );
         }
         assert!(
             proved,
@@ -46,6 +66,30 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         if let Some(violation) = &report.violation {
             panic!("{violation}\n{}", simulation.explain(&report));
         }
+        // libFuzzer takes values from the last comparisons of a run, which must be the machine's and not the cluster's.
+        simulation.rehearse(simulation.plan(0).requests.len() as u64);
+    }
+
+    /// Sends the first requests of seed 0 straight to a new machine. Returns them in words, with their replies.
+    fn rehearse(&self, count: u64) -> Vec<(String, Reply<W>)> {
+        let (source, mut answers) = (self.source(&self.plan(0)), Answers::default());
+        let mut machine = source.workload.machine();
+        let ask = |op| {
+            let request = source.request(op, &answers);
+            let text = format!("{request:?}");
+            answers.asked(op, &request);
+            let (term, index) = (Term(1), Index(op));
+            let id = EntryId { term, index };
+            let reply = match request {
+                Request::Command(command) if machine.version_of(&command) > 0 => return None,
+                Request::Command(command) => machine.apply(Applied { id, command }),
+                Request::Query(query) => machine.query(&query),
+            };
+            answers.answered(op, &reply);
+            Some((text, reply))
+        };
+        // Runs report panics.
+        quietly(|| caught(|| (1..=count).filter_map(ask).collect())).unwrap_or_default()
     }
 
     /// Returns the story of a failure that the state machine can have caused. Others take too long to shrink.

@@ -158,9 +158,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         let violation = (0..runs).find_map(|_| {
             let report = self.run_plan(&plan);
             *events_left = events_left.saturating_sub(report.events + 1);
-            report
-                .violation
-                .filter(|it| shrunk.violation.is_shown_by(it))
+            shrunk.violation.again(report.violation)
         });
         let Some(violation) = violation else {
             return Some(false);

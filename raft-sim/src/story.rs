@@ -13,13 +13,15 @@ use crate::panics::quietly;
 use crate::schedule::Play;
 use crate::shrink::Shrunk;
 use crate::simulation::{Asked, Keep, Simulation};
-use crate::text::shortened;
+use crate::text::{joined, shortened};
 use crate::timeline::Timeline;
-use crate::trace::{CLOCK_READS, Happening, Trace};
+use crate::trace::{AS_OF, CLOCK_READS, Happening, Trace};
 use crate::workload::Workload;
 
 /// How often a shrunk run is tried, because it may depend on the order of a hash map.
 const ATTEMPTS: usize = 20;
+/// The most lines of such a run that are shown.
+const LUCKY_LINES_MAX: usize = 12;
 
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Formats a minimal run of this simulation.
@@ -39,10 +41,11 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
                 "# The run passes when repeated: the machine {OUTSIDE_THE_LOG}"
             );
         }
-        for (_, line) in lines(&trace, |_| true) {
-            let _ = writeln!(story, "{}", shortened(&line));
-        }
-        story
+        // A failure that comes and goes may not shrink, and its commands are not the cause.
+        let is_luck = violation.is_none() || shrunk.violation.is_unrepeatable();
+        let lines = lines(&trace, |_| true).into_iter();
+        let lines = lines.map(|(_, line)| shortened(&line)).collect();
+        story + &joined(lines, if is_luck { LUCKY_LINES_MAX } else { usize::MAX })
     }
 
     /// Draws a minimal run of this simulation as a [`Timeline`], and returns the HTML page.
@@ -72,11 +75,10 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             }
             self.play(&shrunk.plan, &shrunk.lines, true)
         };
-        let mut attempts = (1..ATTEMPTS).map(|_| quietly(attempt));
-        let failed = attempts.find(|play| {
-            play.violation
-                .as_ref()
-                .is_some_and(|it| shrunk.violation.is_shown_by(it))
+        let failed = (1..ATTEMPTS).find_map(|_| {
+            let Play { violation, trace } = quietly(attempt);
+            let violation = Some(shrunk.violation.again(violation)?);
+            Some(Play { violation, trace })
         });
         failed.unwrap_or_else(|| quietly(attempt))
     }
@@ -146,8 +148,10 @@ pub(crate) fn lines(trace: &Trace, shows: impl Fn(u64) -> bool) -> Vec<(Time, St
                 format!("entry {index}: {text}")
             }
             Happening::Answer { node, op, text } if shows(*op) => match queries.remove(op) {
-                Some(query) => format!("node {node} answers the query {query}: {text}"),
-                None => continue,
+                Some(query) if text.contains(AS_OF) => {
+                    format!("node {node} answers the query {query}: {text}")
+                }
+                Some(_) | None => continue,
             },
             Happening::Role {
                 node,

@@ -33,3 +33,12 @@ pub(crate) fn contrasted(texts: [String; 2]) -> [String; 2] {
         format!("…{}", shortened(&rest))
     })
 }
+
+/// Joins lines, and omits those in the middle if there are too many.
+pub(crate) fn joined(mut lines: Vec<String>, max: usize) -> String {
+    if lines.len() > max {
+        let omitted = max / 2..lines.len() - max / 2;
+        lines.splice(omitted.clone(), [format!("({} more lines)", omitted.len())]);
+    }
+    lines.into_iter().map(|line| line + "\n").collect()
+}

@@ -14,6 +14,9 @@ use crate::machine::{OpId, Witnessed, op_of};
 /// The beginning of the text of an entry that advances the replicated clock.
 pub(crate) const CLOCK_READS: &str = "the replicated clock reads";
 
+/// The words between a reply and the last entry that it reflects.
+pub(crate) const AS_OF: &str = ", as of entry ";
+
 /// Outcome of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -193,7 +196,7 @@ impl Happening {
         result: &Result<Witnessed<R>, RequestError>,
     ) -> Self {
         let text = match result {
-            Ok(witnessed) => format!("{:?}, as of entry {}", witnessed.reply, witnessed.at),
+            Ok(witnessed) => format!("{:?}{AS_OF}{}", witnessed.reply, witnessed.at),
             Err(error) => error.to_string(),
         };
         Self::Answer { node, op, text }

@@ -90,7 +90,9 @@ impl Draw {
     /// # Panics
     ///
     /// If `of` is empty.
+    #[track_caller]
     pub fn pick<T: Copy>(&mut self, of: &[T]) -> T {
+        assert!(!of.is_empty(), "`pick` needs at least one element");
         let place = self.below(of.len() as u64);
         of[usize::try_from(place).unwrap_or(0)]
     }

@@ -3,7 +3,7 @@
 //! Invariant: all clusters are at the client's time whenever the client runs.
 
 use std::cell::RefCell;
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::panic::resume_unwind;
 use std::rc::Rc;
 use std::thread::panicking;
@@ -16,6 +16,7 @@ use super::site::{AnySite, Site, WAY};
 use crate::judge::{Invariant, Violation};
 use crate::machine::Machine;
 use crate::simulation::{Asked, Keep, MILLI, Plan, READY, Simulation, Target};
+use crate::text::joined;
 use crate::workload::{Draw, Idle, Workload};
 
 /// The mean time between the requests of a workload.
@@ -26,8 +27,10 @@ const LOAD_TIME: Span = Span::from_millis(60_000);
 const SETTLING: Span = Span::from_millis(10_000);
 /// The time after its limit in which a client has to unwind.
 const UNWINDING_MILLIS: u64 = 600_000;
-/// The most lines of a story. The last ones are kept.
-const STORY_LINES_MAX: usize = 200;
+/// The most requests of a client. One that sends more is taken to be in an endless loop.
+const REQUESTS_MAX: usize = 20_000;
+/// The most lines of a story.
+const STORY_LINES_MAX: usize = 60;
 
 /// The simulated surroundings of a client. Clones share them.
 #[derive(Clone)]
@@ -68,7 +71,7 @@ impl Environment {
         self.start(workload, LOAD_TIME)
     }
 
-    /// Returns the time since the client began.
+    /// Returns the time since the client began. It passes only in calls that wait.
     #[must_use]
     pub fn now(&self) -> Time {
         Time((self.0.borrow().now - READY).0)
@@ -185,8 +188,10 @@ impl Environment {
         state.now = end;
         let advance = |site: &Rc<RefCell<dyn AnySite>>| site.borrow_mut().advance(end);
         let (took, limit) = ((end - READY).0 / MILLI, state.time_max.0 / MILLI);
-        let late = (took >= limit).then(|| {
-            let text = format!("the client does not return within {limit} simulated ms; `ClientSimulation::time` sets this limit");
+        let late = (took >= limit || state.sent > REQUESTS_MAX).then(|| {
+            let text = format!(
+                "the client does not return within {limit} simulated ms (`ClientSimulation::time`) and {REQUESTS_MAX} requests"
+            );
             Violation::new(Invariant::OutcomesInTime, None, text)
         });
         let Some(found) = state.sites.iter().find_map(advance).or(late) else {
@@ -226,15 +231,9 @@ impl Environment {
             lines.extend(own.map(|(at, line)| (at, format!("{prefix}{line}"))));
         }
         lines.sort_by_key(|(at, _)| *at);
-        let omitted = lines.len().saturating_sub(STORY_LINES_MAX);
-        let mut story = String::new();
-        if omitted > 0 {
-            let _ = writeln!(story, "({omitted} earlier lines)");
-        }
-        for (at, line) in &lines[omitted..] {
-            let _ = writeln!(story, "{:>6} ms  {line}", (*at - READY).0 / MILLI);
-        }
-        story
+        let timed =
+            |(at, line): (Time, String)| format!("{:>6} ms  {line}", (at - READY).0 / MILLI);
+        joined(lines.into_iter().map(timed).collect(), STORY_LINES_MAX)
     }
 }
 

@@ -126,7 +126,12 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     #[must_use]
     pub fn shrink(&self, seed: u64) -> Option<ClientFailure> {
         let (violation, first) = self.attempt(seed, None, false)?;
-        let mut tries = 0..TRIES_MAX;
+        // Each run of a client that does not return is long.
+        let mut tries = 0..if violation.invariant.is_liveness() {
+            TRIES_MAX / 20
+        } else {
+            TRIES_MAX
+        };
         let mut fails = |causes: &[Cause]| {
             tries.next()?;
             let failed = quietly(|| self.attempt(seed, Some(causes), false));

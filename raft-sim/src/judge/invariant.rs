@@ -172,12 +172,24 @@ impl Violation {
         self.text.contains(OUTSIDE_THE_LOG)
     }
 
-    /// Whether another violation shows the same failure.
-    pub(crate) fn is_shown_by(&self, other: &Self) -> bool {
-        if self.is_unrepeatable() {
-            return other.is_unrepeatable();
+    /// Says first that its run has ended differently when it was repeated.
+    pub(crate) fn unrepeatable(mut self) -> Self {
+        if !self.is_unrepeatable() {
+            let cause =
+                "the run has another result when repeated, so the state machine or the workload";
+            self.text = format!("{cause} {OUTSIDE_THE_LOG} | {}", self.text);
         }
-        self.invariant == other.invariant
+        self
+    }
+
+    /// Returns the violation of another run, if it shows the same failure.
+    pub(crate) fn again(&self, other: Option<Self>) -> Option<Self> {
+        let other = other?;
+        if !self.is_unrepeatable() {
+            return (self.invariant == other.invariant).then_some(other);
+        }
+        // By chance, only a restored machine may differ. That would blame the image.
+        (other.invariant != Invariant::SnapshotsMatchLog).then(|| other.unrepeatable())
     }
 }
 

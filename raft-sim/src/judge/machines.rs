@@ -23,6 +23,9 @@ use crate::workload::Hooks;
 /// grow with the square of a large state.
 const DENSE_CHANGES: u64 = 100;
 
+/// The most calls of `elapsed` that a machine may need for one deadline.
+const OVERDUE_CALLS_MAX: u64 = 1_000;
+
 const KINDS: usize = 5;
 
 /// The history of one of the machines.
@@ -66,6 +69,8 @@ pub(crate) struct MachineCheck<S: Machine> {
     last: EntryId,
     restored_at: Index,
     clock: Span,
+    /// A deadline that has passed, and the calls of `elapsed` since.
+    overdue: (Option<Span>, u64),
     agreed: Option<(EntryId, u32)>,
     pub(crate) changes: u64,
     /// Whether the machine implements `apply_encoded`.
@@ -87,6 +92,7 @@ impl<S: Machine> MachineCheck<S> {
             last: EntryId::default(),
             restored_at: Index(0),
             clock: Span(0),
+            overdue: (None, 0),
             agreed: None,
             changes: 0,
             has_encoded: false,
@@ -128,6 +134,7 @@ impl<S: Machine> MachineCheck<S> {
                     format!("{CLOCK_READS} {} ms", clock.0 / 1_000_000)
                 });
                 self.each(|| "`elapsed`".into(), |_, it| it.elapsed(id, clock));
+                self.check_overdue()?;
             }
             Change::Agreed(version) => {
                 self.agreed = Some((id, version));
@@ -229,6 +236,12 @@ impl<S: Machine> MachineCheck<S> {
         };
         let texts = [&replies[0], &replies[kind as usize]].map(|reply| format!("{reply:?}"));
         let (name, [expected, found]) = (name(), contrasted(texts));
+        if replies[0] != replies[0].clone() {
+            let text = format!(
+                "the reply {expected} to {name} is not equal to itself, so replies cannot be compared"
+            );
+            return Err((Invariant::Own, text));
+        }
         let finding = format!("replies {found} to {name}, and the original {expected}");
         Err(self.blame(kind, &finding))
     }
@@ -290,6 +303,29 @@ impl<S: Machine> MachineCheck<S> {
         self.check_deadline(&bytes[0])
     }
 
+    /// Checks that `elapsed` moves a deadline that has passed. Otherwise the leader appends entries without end.
+    fn check_overdue(&mut self) -> Result<(), Broken> {
+        let due = self
+            .original()
+            .next_deadline()
+            .filter(|it| *it <= self.clock);
+        self.overdue = (
+            due,
+            if due == self.overdue.0 {
+                self.overdue.1 + 1
+            } else {
+                0
+            },
+        );
+        if due.is_none() || self.overdue.1 < OVERDUE_CALLS_MAX {
+            return Ok(());
+        }
+        let text = format!(
+            "`next_deadline` still returns {due:?} after {OVERDUE_CALLS_MAX} calls of `elapsed` with that time or a later one"
+        );
+        Err((Invariant::Own, text + &self.states(Kind::Original)))
+    }
+
     /// Checks that a restored machine does not miss a deadline. A later one than the original's is no proof, because that
     /// may be out of date. It is a proof if a call of `elapsed` without any passing of time brings the earlier one back.
     fn check_deadline(&self, image: &[u8]) -> Result<(), Broken> {
@@ -338,8 +374,12 @@ impl<S: Machine> MachineCheck<S> {
                 return (Invariant::EqualLogsEqualStates, text);
             }
         };
+        let agreed = self.agreed.map_or(
+            "",
+            |_| ", or `version_agreed` changes it when it is repeated",
+        );
         let text = format!(
-            "{cause}: a {which} machine that restored the image of entry {at} {finding}{states}"
+            "{cause}{agreed}: a {which} machine that restored the image of entry {at} {finding}{states}"
         );
         (Invariant::SnapshotsMatchLog, text)
     }

@@ -34,7 +34,7 @@ pub use self::profile::Profile;
 pub use self::report::{Report, Verdict};
 pub(crate) use self::run::{Course, Keep, Run};
 pub(crate) use self::sessions::AGAIN;
-use crate::judge::{Invariant, OUTSIDE_THE_LOG};
+use crate::judge::{Invariant, Violation};
 use crate::panics::quietly;
 use crate::trace::Trace;
 use crate::workload::{RequestSource, Workload};
@@ -179,14 +179,8 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         };
         let first = ending(&report);
         let differs = |_| ending(&quietly(|| self.run_plan(&plan))) != first;
-        if first.0.is_some_and(Invariant::concerns_machine)
-            && let Some(violation) = &mut report.violation
-            && !violation.is_unrepeatable()
-            && (0..REPETITIONS).any(differs)
-        {
-            violation.text += &format!(
-                " | but the same run has another result when repeated: the state machine or the workload {OUTSIDE_THE_LOG}"
-            );
+        if first.0.is_some_and(Invariant::concerns_machine) && (0..REPETITIONS).any(differs) {
+            report.violation = report.violation.map(Violation::unrepeatable);
         }
         report
     }

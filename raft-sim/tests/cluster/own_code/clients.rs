@@ -304,7 +304,7 @@ fn a_client_that_never_returns_is_stopped() {
     });
     let failure = simulation.time(Span::from_millis(300)).run(0).unwrap_err();
     assert_eq!(failure.violation.invariant, Invariant::OutcomesInTime);
-    assert!(failure.story.starts_with('('), "{failure}");
+    assert!(failure.story.contains(" more lines)"), "{failure}");
 }
 
 #[test]

@@ -100,6 +100,22 @@ fn a_dependence_on_the_wall_clock_is_named() {
 }
 
 #[test]
+fn a_deadline_that_never_moves_is_named() {
+    check(
+        Bug::IgnoresElapsed,
+        &["`next_deadline` still returns", "Spoil"],
+    );
+}
+
+#[test]
+fn a_command_that_no_version_allows_is_found() {
+    check(
+        Bug::CommandNeedsUnknownVersion,
+        &["above the `commands_version` 0"],
+    );
+}
+
+#[test]
 fn a_panic_is_named_with_its_command_and_its_place() {
     check(
         Bug::SellsWhatItLacks,

@@ -25,6 +25,8 @@ pub(super) enum Bug {
     RestoreForgetsTotal,
     UsesHashOrder,
     UsesWallClock,
+    IgnoresElapsed,
+    CommandNeedsUnknownVersion,
     SellsWhatItLacks,
     KeepsEmptyShelf,
     ApplyEncodedDiffers,
@@ -194,11 +196,18 @@ impl StateMachine for Shop {
         }
     }
 
+    fn version_of(&self, _: &Serde<Order>) -> u32 {
+        self.has(Bug::CommandNeedsUnknownVersion).into()
+    }
+
     fn next_deadline(&self) -> Option<Span> {
         self.spoiling.next_deadline()
     }
 
     fn elapsed(&mut self, _: EntryId, clock: Span) {
+        if self.has(Bug::IgnoresElapsed) {
+            return;
+        }
         for item in self.spoiling.elapsed(clock) {
             self.discard(item);
         }

@@ -1,6 +1,7 @@
 //! Bugs that need a machine of their own: a cached deadline, a large state, a model.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use raft_core::replica::{Applied, Serde, StateMachine};
 use raft_core::{EntryId, Span};
@@ -232,4 +233,33 @@ fn the_extension_of_a_run_is_compared_with_the_model() {
         .filter(|seed| short(Modelled).run(*seed).violation.is_none())
         .collect();
     assert_eq!(missed, [0; 0]);
+}
+
+/// Its machines begin with the time of a clock that moves between two runs only: when a model is made.
+struct SlowClock(AtomicU64);
+
+impl Workload for SlowClock {
+    type Machine = Wraps;
+
+    fn machine(&self) -> Wraps {
+        Wraps(self.0.load(Ordering::Relaxed), u64::MAX)
+    }
+
+    fn model(&self) -> Box<dyn StateMachine<Command = Serde<()>, Query = (), Reply = u64>> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Box::new(self.machine())
+    }
+
+    fn request(&self, _: &mut Draw) -> Request<Serde<()>, ()> {
+        Request::Command(Serde(()))
+    }
+}
+
+#[test]
+fn a_clock_that_no_run_notices_is_found_at_the_end_of_the_check() {
+    let message = panic_of(|| short(SlowClock(AtomicU64::new(0))).check(0..1));
+    assert!(
+        message.contains("when the check began") && message.contains("such as a clock"),
+        "{message}"
+    );
 }
