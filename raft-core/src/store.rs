@@ -5,6 +5,7 @@
 //! Invariant: the state and the entries agree if every change of both is one transaction.
 
 use alloc::collections::VecDeque;
+use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::{RangeFrom, RangeToInclusive};
@@ -21,6 +22,9 @@ use crate::membership::configuration::Configuration;
 use crate::node::Restored;
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
 use crate::types::{Boot, ClusterId, EntryId, HardState, Identity, Index, StorageId, Term};
+
+/// The first byte of an encoded state. A change of any type in the state needs a new version, and a decoder for the old one.
+const VERSION: u8 = 1;
 
 /// Everything that a store contains besides entries and the contents of snapshots.
 ///
@@ -55,19 +59,30 @@ impl StoreState {
         }
     }
 
-    /// Returns the bytes to store. Later versions of this crate can decode them.
+    /// Returns the bytes to store. They begin with the version of their format, so later versions of this crate can decode
+    /// them. The form that `Serialize` gives has no version.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        codec::value_bytes(self)
+        codec::value_bytes(&(VERSION, self))
     }
 
     /// Decodes the result of [`StoreState::encode`]. It has no checksum.
     ///
     /// # Errors
     ///
-    /// If the bytes are not a state.
+    /// If the bytes are not a state, or have a format that this version does not know.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        codec::decode_large(bytes)
+        match bytes {
+            [VERSION, state @ ..] => codec::decode_large(state),
+            [found, ..] => Err(DecodeError::Control(format!(
+                "the state of the store has format {found}, expected {VERSION}"
+            ))),
+            [] => Err(DecodeError::Truncated {
+                what: "the state of a store",
+                needed: 1,
+                found: 0,
+            }),
+        }
     }
 
     /// Begins the next boot with all stored entries, in order. Make the state durable before the node runs.

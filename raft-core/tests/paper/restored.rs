@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use raft_core::{
-    ClusterId, Configuration, EntryId, GroupId, HardState, Identity, Index, Member, Node, NodeId,
-    Options, Payload, RestoreError, Restored, SnapshotMeta, StorageId, StoreState, Term, TermRuns,
-    Time,
+    Boot, ClusterId, Configuration, EntryId, GroupId, HardState, Identity, Index, Member, Node,
+    NodeId, Options, Payload, RestoreError, Restored, SnapshotMeta, Span, StorageId, StoreState,
+    Term, TermRuns, Time,
 };
 
 use super::subject::{empty, id, log};
@@ -137,8 +137,76 @@ fn the_encoding_of_a_store_state_is_stable() {
     };
     let state = StoreState::new(identity, Configuration::of_voters([member]));
     let bytes = state.encode();
-    let expected = [4, 5, 2, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 0, 0, 0, 0];
+    let expected = [
+        1, 4, 5, 2, 3, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3, 0, 0, 0, 0,
+    ];
     assert_eq!(bytes, expected);
     assert_eq!(StoreState::decode(&bytes), Ok(state));
-    assert!(StoreState::decode(&bytes[1..]).is_err());
+}
+
+/// A state in format 1, with a value in every field. Stores contain such bytes, so they must never change.
+const FORMAT_1: &[&[u8]] = &[
+    &[1],                           // version
+    &[4, 5, 2, 3, 6],               // identity, boot
+    &[9, 1, 7, 8, 251, 44, 1, 30],  // hard state
+    &[7, 20, 6, 10],                // base, configured
+    &[1, 2, 3, 1, 7, 8, 1, 11, 12], // voters, outgoing, learners
+    &[1, 2, 3, 1, b'a'],            // addresses
+    &[1, 8, 25, 9, 7, 21],          // snapshot: id, term, configured
+    &[1, 2, 3, 0, 0, 0],            // its configuration
+];
+
+#[test]
+fn a_store_state_of_format_1_is_decoded() {
+    let member = |node, store| Member {
+        node: NodeId(node),
+        store: StorageId(store),
+    };
+    let bytes = FORMAT_1.concat();
+    let mut state = StoreState::decode(&bytes).unwrap();
+    assert_eq!(state.encode(), bytes);
+    let found = state.start([], 0).unwrap();
+    let identity = Identity {
+        group: GroupId(4),
+        cluster: ClusterId(5),
+        member: member(2, 3),
+    };
+    assert_eq!((found.identity, found.boot), (identity, Boot(7)));
+    let hard_state = HardState {
+        term: Term(9),
+        voted_for: Some(member(7, 8)),
+        promised: Span(300),
+        commit: Index(30),
+    };
+    assert_eq!(found.hard_state, hard_state);
+    assert_eq!(
+        (found.terms.base(), found.configured),
+        (id(7, 20), id(6, 10))
+    );
+    let voters = Configuration::of_voters([member(2, 3)]);
+    let joint = Configuration {
+        outgoing: [member(7, 8)].into_iter().collect(),
+        learners: [member(11, 12)].into_iter().collect(),
+        addresses: [(member(2, 3), "a".into())].into(),
+        ..voters.clone()
+    };
+    assert_eq!(*found.configuration, joint);
+    let snapshot = SnapshotMeta {
+        id: id(8, 25),
+        term: Term(9),
+        configured: id(7, 21),
+        configuration: voters.into(),
+    };
+    assert_eq!(found.snapshot, Some(snapshot));
+}
+
+#[test]
+fn a_store_state_that_is_cut_or_of_another_format_is_refused() {
+    let mut bytes = FORMAT_1.concat();
+    for length in 0..bytes.len() {
+        assert!(StoreState::decode(&bytes[..length]).is_err(), "{length}");
+    }
+    bytes[0] = 2;
+    let error = StoreState::decode(&bytes).unwrap_err().to_string();
+    assert!(error.ends_with("has format 2, expected 1"), "{error}");
 }
