@@ -8,6 +8,7 @@ use raft_sim::conformance::{Out, Part, Runtime};
 use redb::{Database, StorageBackend};
 
 use crate::driver::{Driver, Step};
+use crate::store::{self, Store};
 
 #[derive(Debug, Default)]
 struct Contents {
@@ -69,6 +70,17 @@ pub(crate) struct Tested {
 }
 
 impl Tested {
+    /// Starts the driver. The first start of a run also sets up the store.
+    fn open(&self, at: Time, new: &Restored) -> store::Result<Driver> {
+        let is_first = self.file.lock().bytes.is_empty();
+        let mut database = Database::builder().create_with_backend(self.file.clone())?;
+        if is_first {
+            let state = StoreState::new(new.identity, new.configuration.clone());
+            database = Store::create(database, state)?;
+        }
+        Driver::start(at, self.options, database)
+    }
+
     fn driver(&self) -> &Driver {
         self.driver.as_ref().expect("the node runs")
     }
@@ -88,10 +100,7 @@ impl Runtime for Tested {
     }
 
     fn start(&mut self, at: Time, new: &Restored) -> Result<(), String> {
-        let database = Database::builder().create_with_backend(self.file.clone());
-        let database = database.map_err(|error| error.to_string())?;
-        let new = StoreState::new(new.identity, new.configuration.clone());
-        let driver = Driver::start(at, self.options, database, new);
+        let driver = self.open(at, new);
         self.driver = Some(driver.map_err(|error| error.to_string())?);
         Ok(())
     }

@@ -3,9 +3,7 @@
 use std::collections::VecDeque;
 
 use raft_core::replica::{Applied, Output, Replica, Serde, StateMachine, TableSnapshots};
-use raft_core::{
-    Action, Bytes, Envelope, Event, HaltReason, Input, Options, RequestId, StoreState, Time,
-};
+use raft_core::{Action, Bytes, Envelope, Event, HaltReason, Input, Options, RequestId, Time};
 use redb::Database;
 
 use crate::store::{Result, Store};
@@ -56,13 +54,8 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    pub(crate) fn start(
-        at: Time,
-        options: Options,
-        database: Database,
-        new: StoreState,
-    ) -> Result<Self> {
-        let (store, restored) = Store::open(database, new, options.tail_bytes_max)?;
+    pub(crate) fn start(at: Time, options: Options, database: Database) -> Result<Self> {
+        let (store, restored) = Store::open(database, options.tail_bytes_max)?;
         Ok(Self {
             replica: Replica::new(at, options, restored, List::default())?,
             store,

@@ -26,7 +26,7 @@ use raft_sim::conformance;
 use tokio::sync::{mpsc, oneshot};
 
 use self::server::{Message, Network, Request, serve};
-use self::store::Result;
+use self::store::{Result, Store};
 
 fn member(node: u64) -> Member {
     // A real store draws its id at random.
@@ -73,11 +73,12 @@ async fn ask(network: &Network, node: u64, request: Request) -> Result<usize> {
 async fn run_cluster(folder: &Path) -> Result<()> {
     let (senders, inboxes): (Vec<_>, Vec<_>) = (1..=4).map(|_| mpsc::channel(1_024)).unzip();
     let network = Network::new((1..=4).map(NodeId).zip(senders).collect());
+    let path = |node: u64| folder.join(format!("{node}.redb"));
+    (1..=4).try_for_each(|node| store::create_file(&path(node), new_store(node)))?;
     let start = |node: u64, mut inbox| {
-        let (path, network) = (folder.join(format!("{node}.redb")), network.clone());
+        let (path, network) = (path(node), network.clone());
         tokio::spawn(async move {
-            let database = redb::Database::create(path)?;
-            let driver = serve(database, new_store(node), network, &mut inbox).await?;
+            let driver = serve(store::open_file(&path)?, network, &mut inbox).await?;
             Result::Ok((driver.replica.status().snapshot, inbox))
         })
     };
@@ -112,6 +113,13 @@ async fn run_cluster(folder: &Path) -> Result<()> {
         network[&NodeId(node)].send(Message::Stop).await?;
         task.await??;
     }
+
+    // A node whose file is lost or empty must not return as the same voter.
+    assert!(store::create_file(&path(1), new_store(1)).is_err());
+    std::fs::remove_file(path(1))?;
+    assert!(store::open_file(&path(1)).is_err());
+    assert!(Store::open(redb::Database::create(path(1))?, 0).is_err());
+    println!("node 1 does not start without its store");
     Ok(())
 }
 

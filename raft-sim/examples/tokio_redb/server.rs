@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{
-    Bytes, Event, Input, MembershipChange, NodeId, Options, RequestId, StoreState, Time,
-};
+use raft_core::{Bytes, Event, Input, MembershipChange, NodeId, Options, RequestId, Time};
 use redb::Database;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::block_in_place;
@@ -34,7 +32,6 @@ pub(crate) enum Request {
 /// Runs a node until it is stopped, and returns its driver.
 pub(crate) async fn serve(
     database: Database,
-    new: StoreState,
     network: Network,
     inbox: &mut mpsc::Receiver<Message>,
 ) -> Result<Driver> {
@@ -46,7 +43,7 @@ pub(crate) async fn serve(
         compact_keep_bytes: 0,
         ..Options::default()
     };
-    let mut driver = block_in_place(|| Driver::start(now(), options, database, new))?;
+    let mut driver = block_in_place(|| Driver::start(now(), options, database))?;
     let (mut clients, mut requests) = (BTreeMap::<_, oneshot::Sender<usize>>::new(), 0);
     loop {
         // The database blocks, so other tasks move to another thread meanwhile.

@@ -1,6 +1,8 @@
 //! The storage of a node in a redb database. Each method is one transaction, which is durable on return.
 
 use std::error::Error;
+use std::fs::File;
+use std::path::Path;
 
 use raft_core::codec::{decode_entries, encode_entries};
 use raft_core::replica::SnapshotTable;
@@ -17,27 +19,54 @@ const ENTRIES: TableDefinition<u64, &[u8]> = TableDefinition::new("entries");
 /// Snapshots by the index of their last entry.
 const SNAPSHOTS: TableDefinition<u64, &[u8]> = TableDefinition::new("snapshots");
 
+/// The advice for a store that is lost.
+const REPLACE: &str =
+    "if it is lost, create one with a new id and no cluster, and add it as a new member";
+
+/// Creates the file of a new store, which must not exist.
+pub(crate) fn create_file(path: &Path, state: StoreState) -> Result<()> {
+    let database = Database::builder().create_file(File::create_new(path)?)?;
+    Store::create(database, state)?;
+    // The name of the file is durable only after a sync of its directory.
+    let path = path.canonicalize()?;
+    Ok(File::open(path.parent().ok_or("the file has no directory")?)?.sync_all()?)
+}
+
+/// Opens the file of a store, which must exist.
+pub(crate) fn open_file(path: &Path) -> Result<Database> {
+    let name = path.display();
+    Database::open(path).map_err(|error| format!("cannot open {name}: {error}; {REPLACE}").into())
+}
+
 pub(crate) struct Store {
     database: Database,
     state: StoreState,
 }
 
 impl Store {
-    /// Begins the next boot. An empty database gets the state `new`.
-    pub(crate) fn open(
-        database: Database,
-        new: StoreState,
-        tail_bytes_max: u64,
-    ) -> Result<(Self, Restored)> {
+    /// Writes the first state of a store. Do this once, when an operator sets up the node, and never because a start finds no
+    /// store: a voter that returns empty with its old `StorageId` can elect a leader that lacks committed entries.
+    pub(crate) fn create(database: Database, state: StoreState) -> Result<Database> {
+        let transaction = database.begin_write()?;
+        if transaction.open_table(STATE)?.get(())?.is_some() {
+            return Err("the database has a store already".into());
+        }
+        transaction.open_table(SNAPSHOTS)?;
+        let store = Self { database, state };
+        store.commit(transaction)?;
+        Ok(store.database)
+    }
+
+    /// Begins the next boot of an existing store.
+    pub(crate) fn open(database: Database, tail_bytes_max: u64) -> Result<(Self, Restored)> {
         let transaction = database.begin_write()?;
         let state = match transaction.open_table(STATE)?.get(())? {
             Some(bytes) => StoreState::decode(bytes.value())?,
-            None => new,
+            None => return Err(format!("the database has no store; {REPLACE}").into()),
         };
         let mut store = Self { database, state };
         let entries = load(&transaction.open_table(ENTRIES)?, 0, u64::MAX)?;
         let restored = store.state.start(entries, tail_bytes_max)?;
-        transaction.open_table(SNAPSHOTS)?;
         store.commit(transaction)?;
         Ok((store, restored))
     }
