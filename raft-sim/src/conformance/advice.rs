@@ -1,11 +1,11 @@
 //! Advice for symptoms that do not name their cause: panics, failed starts and halts.
 
-use std::any::Any;
-
 use raft_core::HaltReason;
 
 pub(super) const TRUNCATE: &str = "`Persist::entries` replace all entries from the index of the first one on, and an installed \
     snapshot replaces the whole log: truncate the log, so that no stale entries stay behind them";
+pub(super) const UNCHANGED: &str =
+    "store and return entries unchanged: a command is any bytes, of any length, even none";
 pub(super) const SYNC: &str =
     "sync all writes, in the order of their ids, before `Input::Persisted`";
 pub(super) const IDENTITY: &str = "store `Persist::identity` with the rest of its write, and restore it; `Action::Wipe` erases \
@@ -13,11 +13,13 @@ pub(super) const IDENTITY: &str = "store `Persist::identity` with the rest of it
 pub(super) const CONFIGURATIONS: &str = "restore in `Restored::configurations` exactly those of the log, and in `configuration` and \
     `configured` those of the latest `CompactLog` or installed snapshot";
 pub(super) const MARK: &str = "store the mark in `Persist::snapshot` with the rest of its write, and restore it with all metadata";
-const GAP: &str = "the stored entries have a gap: do writes in order and atomically, let `CompactLog` remove exactly the entries \
-    up to its base, and begin `Restored::terms` at the base of the latest `CompactLog` or installed snapshot";
+const GAP: &str = "the stored entries have a gap: sort their keys as numbers, do writes atomically and in the order of their ids, \
+    let `CompactLog` remove exactly the entries up to its base, and begin `Restored::terms` at the latest base or installed snapshot";
 const TERM: &str = "store `Persist::hard_state` with the rest of its write, and restore it";
 const INSTALL: &str = "make each `CompactLog`, and each installed snapshot with its mark, one atomic write, and restore the \
     base of the log with its term";
+const READ: &str = "answer `Action::ReadLog` with the entries from `from` on, as they were last written, or with `Compacted` if \
+    the log begins later. Do writes in the order of their ids, and let `CompactLog` remove no entry above its base";
 const KEEP: &str =
     "sync a snapshot before it is reported, and keep it until the mark of a newer one is durable";
 
@@ -44,21 +46,13 @@ pub(super) fn explained(text: &str) -> String {
     format!("{text}; {advice}")
 }
 
-pub(super) fn panicked(method: &str, panic: Box<dyn Any + Send>) -> String {
-    format!("in `{method}` {}", explained(&crate::panics::text(&*panic)))
-}
-
 pub(super) fn halted(reason: HaltReason) -> String {
     if let HaltReason::LogDamaged { index } = reason {
-        return format!(
-            "halts, because it cannot read entry {index}: answer `Action::ReadLog` with the entries from `from` on, as they were \
-             last written, or with `Compacted` if the log begins later. Do writes in the order of their ids, and let \
-             `CompactLog` remove no entry above its base"
-        );
-    }
-    if let HaltReason::SnapshotDamaged { id } = reason {
+        format!("halts, because it cannot read entry {index}: {READ}")
+    } else if let HaltReason::SnapshotDamaged { id } = reason {
         let index = id.index;
-        return format!("halts, because it cannot read the snapshot at entry {index}: {KEEP}");
+        format!("halts, because it cannot read the snapshot at entry {index}: {KEEP}")
+    } else {
+        format!("halts: {reason}; write each `Persist` atomically, and restore it unchanged")
     }
-    format!("halts: {reason}; write each `Persist` atomically, and restore it unchanged")
 }

@@ -4,16 +4,18 @@
 
 use std::collections::VecDeque;
 
-use raft_core::{Configuration, Envelope, Input, Member, NodeId, Options, Span, StorageId, Time};
+use raft_core::{
+    Body, Configuration, Envelope, Input, Member, NodeId, Options, Span, StorageId, Term, Time,
+};
 
 use super::history::{APPLY, History};
 use super::seat::{LastCall, RARE_WRITE, Seat};
-use super::{Broken, Part, Runtime, parts};
+use super::{Part, Runtime};
 use crate::workload::Draw;
 
 /// The number of election timeouts in which a cluster has to reach a goal.
 const PATIENCE: u64 = 120;
-/// The number of steps in a row after which a node finishes its work before anything else happens.
+/// The number of steps in a row after which time stands still while a node works.
 const STEPS_SHARED_MAX: u64 = 200;
 /// The number of steps without an input, or of ticks at one time, that count as an endless loop.
 const ENDLESS: u64 = 10_000;
@@ -22,11 +24,8 @@ pub(super) struct Cluster<R> {
     pub(super) draw: Draw,
     pub(super) now: Time,
     pub(super) timeout: Span,
-    pub(super) parts: Vec<Part>,
     pub(super) seats: Vec<Seat<R>>,
     pub(super) history: History,
-    /// The number of requests so far.
-    pub(super) requests: u64,
     /// The node that neither sends nor receives messages.
     pub(super) cut_off: Option<usize>,
     /// The time until which messages are lost.
@@ -44,7 +43,7 @@ impl<R: Runtime> Cluster<R> {
     pub(super) fn new(seed: u64, mut new: impl FnMut(NodeId) -> R, last_call: &LastCall) -> Self {
         let members = [1, 2, 3].map(|number| Member {
             node: NodeId(number),
-            store: StorageId(number.into()),
+            store: StorageId(u128::from(number) << 100 | u128::from(number)),
         });
         let mut runtimes = members.map(|member| {
             last_call.set((member.node, "new"));
@@ -55,7 +54,7 @@ impl<R: Runtime> Cluster<R> {
         let mut history = History::default();
         history.first = Configuration::of_voters(members.into_iter().take(voters)).into();
         let mut draw = Draw::new(seed, 0);
-        let options = parts::options(&parts, &mut draw);
+        let options = options(&parts, &mut draw);
         runtimes.iter_mut().for_each(|it| it.configure(options));
         let seat = |(member, runtime)| Seat::new(runtime, member, &history.first, last_call);
         let seats = members.into_iter().zip(runtimes).map(seat).collect();
@@ -63,10 +62,8 @@ impl<R: Runtime> Cluster<R> {
             draw,
             now: Time(1),
             timeout: Options::default().election_timeout,
-            parts,
             seats,
             history,
-            requests: 0,
             cut_off: None,
             lossy_until: Time(0),
             fuses: 0,
@@ -101,14 +98,13 @@ impl<R: Runtime> Cluster<R> {
         goal: &str,
         is_reached: impl Fn(&Self) -> bool,
         request: impl Fn(&mut Self),
-    ) -> Result<(), Broken> {
+    ) -> Result<(), String> {
         let (mut again, end) = (self.now, self.now + Span(PATIENCE * self.timeout.0));
         while !is_reached(self) {
-            if self.now >= end {
-                (0..self.seats.len()).try_for_each(|place| self.finish(place))?;
-                let (node, cause) = self.blame();
+            if self.now >= end && self.is_idle() {
+                let cause = self.blame().unwrap_or("does not run".into());
                 let text = format!("No progress in {PATIENCE} election timeouts; expected {goal}");
-                return Err((node, format!("{cause}. {text}")));
+                return Err(format!("{cause}. {text}"));
             }
             if self.now >= again {
                 again = self.now + self.timeout;
@@ -121,59 +117,48 @@ impl<R: Runtime> Cluster<R> {
 
     /// Does one step of a busy node; if there is none, and sometimes before, continues with the next message, tick or
     /// start.
-    pub(super) fn happen(&mut self) -> Result<(), Broken> {
+    pub(super) fn happen(&mut self) -> Result<(), String> {
         let first = self.pick();
         let mut places = (first..self.seats.len()).chain(0..first);
         match places.find(|place| self.seats[*place].busy > 0) {
-            Some(place) if self.seats[place].busy > STEPS_SHARED_MAX => self.finish(place),
+            Some(place) if self.seats[place].busy > STEPS_SHARED_MAX => self.work(place),
             Some(place) if !self.draw.percent(10) => self.work(place),
             Some(_) | None => self.advance(),
         }
     }
 
-    /// Returns the node that is the most likely reason for a lack of progress, with advice.
-    fn blame(&self) -> Broken {
+    /// Describes the node that is the most likely reason for a lack of progress, with advice, if one runs.
+    fn blame(&self) -> Option<String> {
         let running = |seat| Some((seat, Seat::status(seat)?));
         let mut running: Vec<_> = self.seats.iter().filter_map(running).collect();
         running.sort_by_key(|(_, it)| (it.pending_actions().next().ok_or(()), it.last_applied));
-        let Some((seat, status)) = running.first() else {
-            return (NodeId(1), "does not run".into());
-        };
+        let (seat, status) = running.first()?;
         let (found, expected) = (seat.ask("applied").applied(), &self.history.journal);
-        let text = if let Some(action) = status.pending_actions().next() {
+        Some(if let Some(action) = status.pending_actions().next() {
             format!("waits for {action}: report every completion")
         } else if status.last_applied == status.last.index && found != expected {
             format!("lacks commands: transfer snapshots, and {APPLY}")
         } else {
             "is stuck: carry out every action, pass on all inputs and messages unchanged".into()
-        };
-        (seat.node(), text)
+        })
     }
 
-    /// Lets a node work until it is idle.
-    fn finish(&mut self, place: usize) -> Result<(), Broken> {
-        while self.seats[place].busy > 0 {
-            if self.seats[place].busy > ENDLESS {
-                let text = "is always busy: `step` has to return false once it has nothing to do";
-                return Err((self.seats[place].node(), text.into()));
-            }
-            self.work(place)?;
+    pub(super) fn is_idle(&self) -> bool {
+        self.seats.iter().all(|seat| seat.busy == 0)
+    }
+
+    fn work(&mut self, place: usize) -> Result<(), String> {
+        let seat = &mut self.seats[place];
+        let sent = seat.step(self.now, &mut self.history)?.sent;
+        let chance = seat.observe(&mut self.history)?;
+        if seat.busy > ENDLESS {
+            return Err(
+                "is always busy: `step` has to return false once it has nothing to do".into(),
+            );
         }
-        Ok(())
-    }
-
-    fn work(&mut self, place: usize) -> Result<(), Broken> {
-        let (seat, history) = (&mut self.seats[place], &mut self.history);
-        let node = seat.node();
-        let out = seat.step(self.now, history).map_err(|text| (node, text))?;
-        let chance = seat.observe(history).map_err(|text| (node, text))?;
-        let acknowledged = out.acknowledged.into_iter().map(|request| (request, node));
-        history.acknowledged.extend(acknowledged);
-        let fails = seat.is_wiped || seat.fuse == Some(0);
+        let fails = seat.fuse == Some(0);
         seat.fuse = seat.fuse.and_then(|steps| steps.checked_sub(1));
-        for envelope in out.sent {
-            self.send(place, &envelope);
-        }
+        sent.into_iter().for_each(|it| self.send(place, it));
         if fails {
             self.lose_power(place);
         } else {
@@ -183,9 +168,13 @@ impl<R: Runtime> Cluster<R> {
     }
 
     /// Sends a message, which may be lost, late or repeated.
-    fn send(&mut self, from: usize, envelope: &Envelope) {
+    fn send(&mut self, from: usize, mut envelope: Envelope) {
         if self.cut_off == Some(from) || (self.now < self.lossy_until && self.draw.percent(10)) {
             return;
+        }
+        // Pre-votes for term 1 are refused in a high term, so that all terms need more than 32 bits.
+        if envelope.session.term == Term(1) && matches!(envelope.body, Body::PreVoteReply { .. }) {
+            (envelope.term, envelope.body) = (Term(1 << 32), Body::PreVoteReply { granted: false });
         }
         let repeats = u64::from(self.draw.percent(10));
         for _ in 0..=repeats {
@@ -197,7 +186,7 @@ impl<R: Runtime> Cluster<R> {
     }
 
     /// Continues with the next message, tick or start.
-    fn advance(&mut self) -> Result<(), Broken> {
+    fn advance(&mut self) -> Result<(), String> {
         let seats = self.seats.iter().enumerate();
         let due = seats.filter_map(|(place, seat)| {
             let deadline = || seat.ask("next_deadline").next_deadline();
@@ -214,21 +203,38 @@ impl<R: Runtime> Cluster<R> {
             }
             return Ok(());
         }
-        let text = "has no deadline: return the node's `next_deadline`";
-        let (at, place) = due.ok_or_else(|| (NodeId(1), text.into()))?;
+        let (at, place) = due.ok_or("has no deadline: return the node's `next_deadline`")?;
         self.ticks = if at > self.now { 0 } else { self.ticks + 1 };
         self.now = self.now.max(at);
         let seat = &mut self.seats[place];
         if seat.down_until.is_some() {
-            let started = seat.start(self.now, &self.history);
+            let started = seat.start(self.now, &mut self.history);
             let during = seat.crash.as_ref().map_or("", |crash| crash.during);
-            return started.map_err(|text| (seat.node(), text + during));
-        }
-        if self.ticks > ENDLESS {
-            let text = "has a deadline that never advances: pass each `Input::Tick` to the node, with its time";
-            return Err((seat.node(), text.into()));
+            return started.map_err(|text| text + during);
         }
         seat.hear(self.now, Input::Tick);
+        if self.ticks > ENDLESS {
+            let advice = "pass each `Input::Tick` to the node, with its time";
+            return Err(format!("has a deadline that never advances: {advice}"));
+        }
         Ok(())
     }
+}
+
+/// Returns options with which a short run reaches the parts.
+fn options(parts: &[Part], draw: &mut Draw) -> Options {
+    let mut options = Options::default();
+    options.append_bytes_max = draw.pick(&[300, options.append_bytes_max]);
+    options.apply_bytes_max = draw.pick(&[300, options.apply_bytes_max]);
+    for part in parts {
+        match part {
+            Part::Snapshots => options.snapshot_chunk_bytes = 256,
+            Part::Compaction => options.compact_keep_bytes = 0,
+            Part::LogReads => options.tail_bytes_max = draw.pick(&[0, 0, 300]),
+            // A storage that rounds the promise changes this value.
+            Part::LeasePromises => options.lease_promise = Span(200_000_123),
+            Part::Membership | Part::Joining | Part::Wipe => {}
+        }
+    }
+    options
 }

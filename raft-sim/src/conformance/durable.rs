@@ -8,6 +8,9 @@ use raft_core::{
 
 use super::advice::{IDENTITY, MARK, SYNC, TRUNCATE};
 
+/// The latest identity and hard state that were reported as durable.
+pub(super) type Durable = (Identity, HardState);
+
 /// The state of a node at a loss of power.
 pub(super) struct Crash {
     identity: Identity,
@@ -17,6 +20,8 @@ pub(super) struct Crash {
     commit_index: Index,
     snapshot: Option<EntryId>,
     is_persisted: bool,
+    /// Whether a wipe was reported as durable.
+    pub(super) is_wiped: bool,
     /// The operation that was interrupted, as an addition to the description of a mistake.
     pub(super) during: &'static str,
 }
@@ -38,13 +43,15 @@ impl Crash {
             commit_index: status.commit_index,
             snapshot: status.snapshot,
             is_persisted: status.is_persisted(),
+            is_wiped: status.halted.is_some(),
             during,
         }
     }
 
-    /// Compares the status of a node that has started with its state before.
-    pub(super) fn compare(&self, durable: &Durable, start: &Status<'_>) -> Result<(), String> {
-        let (had, has) = (durable.identity, start.identity);
+    /// Compares the status of a node that has started with its state before, and with its `durable` values.
+    pub(super) fn compare(&self, durable: Durable, start: &Status<'_>) -> Result<(), String> {
+        let (identity, hard_state) = durable;
+        let (had, has) = (identity, start.identity);
         if has != had && has != self.identity {
             return Err(format!("starts with {has:?} after {had:?}: {IDENTITY}"));
         }
@@ -57,10 +64,8 @@ impl Crash {
         }
         self.compare_log(start)?;
         // A store without a cluster has promised nothing, and may go back to an earlier term.
-        let is_bound = durable.identity.cluster != ClusterId::NONE;
-        let had = is_bound.then_some(durable.hard_state);
+        let had = (identity.cluster != ClusterId::NONE).then_some(hard_state);
         let (had, has) = (had.unwrap_or_default(), start.hard_state());
-        let commits = durable.commit..=self.commit_index.min(start.last.index);
         let (field, loss) = if has.term < had.term {
             ("term", "forgot its term")
         } else if has.term == had.term && had.voted_for.is_some() && has.voted_for != had.voted_for
@@ -68,7 +73,8 @@ impl Crash {
             ("voted_for", "forgot its vote")
         } else if has.promised < had.promised {
             ("promised", "forgot its lease promise")
-        } else if !commits.contains(&has.commit.max(start.commit_index)) {
+        } else if has.commit.max(start.commit_index) > self.commit_index.min(start.last.index) {
+            // A lower one is correct, because the commit index need not be durable (S11).
             ("commit", "has a commit index that no write had")
         } else {
             return Ok(());
@@ -94,33 +100,5 @@ impl Crash {
         } else {
             return Ok(());
         })
-    }
-}
-
-/// The latest values that were reported as durable.
-pub(super) struct Durable {
-    pub(super) identity: Identity,
-    hard_state: HardState,
-    /// The commit index in the latest durable write.
-    commit: Index,
-}
-
-impl Durable {
-    pub(super) fn new(identity: Identity) -> Self {
-        Self {
-            identity,
-            hard_state: HardState::default(),
-            commit: Index(0),
-        }
-    }
-
-    pub(super) fn observe(&mut self, status: &Status<'_>) {
-        if status.is_hard_state_durable() {
-            self.identity = status.identity;
-            self.hard_state = status.hard_state();
-        }
-        if status.is_persisted() {
-            self.commit = status.hard_state().commit;
-        }
     }
 }

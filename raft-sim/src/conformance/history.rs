@@ -3,16 +3,19 @@
 //! Invariant: an entry's id determines its content and all entries before it (Log Matching), so the last entry of a log
 //! determines the whole log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::sync::Arc;
 
-use raft_core::{Body, Bytes, Configuration, EntryId, Index, NodeId, Payload, RequestId, Status};
+use raft_core::{
+    Body, Bytes, Configuration, EntryId, Index, Payload, RequestId, SnapshotMeta, Status,
+};
 
-use super::Broken;
-use super::advice::{CONFIGURATIONS, TRUNCATE};
+use super::Part;
+use super::advice::{CONFIGURATIONS, TRUNCATE, UNCHANGED};
 
-pub(super) const APPLY: &str = "apply each command of `Action::Apply` once and in order. A snapshot has to contain exactly the \
-    commands up to its entry, and `RestoreSnapshot` has to replace the whole state";
+pub(super) const APPLY: &str = "apply each command of `Action::Apply` once and in order, even an empty one. A snapshot has to \
+    contain exactly the commands up to its entry, and `RestoreSnapshot` has to replace the whole state";
 
 #[derive(Default)]
 pub(super) struct History {
@@ -20,10 +23,15 @@ pub(super) struct History {
     pub(super) first: Arc<Configuration>,
     /// The predecessor and the content of each entry that was sent.
     entries: BTreeMap<EntryId, (EntryId, Payload)>,
+    /// The number of requests so far.
+    pub(super) requests: u64,
     /// The command of each request.
     pub(super) proposed: BTreeMap<RequestId, Bytes>,
-    /// The node that acknowledged each request.
-    pub(super) acknowledged: BTreeMap<RequestId, NodeId>,
+    /// The latest request that a node has acknowledged.
+    pub(super) acknowledged: Option<RequestId>,
+    pub(super) tested: BTreeSet<Part>,
+    /// The metadata of the snapshots that nodes have reported.
+    snapshots: Vec<SnapshotMeta>,
     /// All commands that a node has applied, in order.
     pub(super) journal: Vec<Bytes>,
 }
@@ -42,8 +50,8 @@ impl History {
             let sent = (previous, entry.payload.clone());
             let known = self.entries.entry(entry.id).or_insert_with(|| sent.clone());
             if *known != sent {
-                let advice = "return entries unchanged in `Restored::tail` and `LogRead`";
-                return Err(format!("sends {entry:?} after {:?}: {advice}", known.1));
+                let (found, first) = (brief(&(previous, entry)), brief(known));
+                return Err(format!("sends {found} after {first}: {UNCHANGED}"));
             }
             previous = entry.id;
         }
@@ -87,6 +95,19 @@ impl History {
         ))
     }
 
+    /// Records the metadata that a driver has reported. That of an installed snapshot has to come from another node.
+    pub(super) fn reported(&mut self, meta: &SnapshotMeta, installs: bool) -> Result<(), String> {
+        if self.snapshots.contains(meta) {
+            return Ok(());
+        }
+        if installs && let Some(source) = self.snapshots.iter().find(|it| it.id == meta.id) {
+            let advice = "transfer a snapshot's metadata unchanged";
+            return Err(format!("installs {meta:?}, expected {source:?}: {advice}"));
+        }
+        self.snapshots.push(meta.clone());
+        Ok(())
+    }
+
     /// Compares the commands of a state machine with those of the other nodes.
     pub(super) fn compare_applied(&mut self, applied: &[Bytes]) -> Result<(), String> {
         for (place, command) in applied.iter().enumerate() {
@@ -94,12 +115,13 @@ impl History {
             if other == Some(command) {
                 continue;
             }
+            let found = brief(command);
             return Err(if !self.proposed.values().any(|known| known == command) {
-                format!("applies the unknown {command:?}: store entries and their kinds unchanged")
+                format!("applies the unknown {found}: {UNCHANGED}")
             } else if applied[..place].contains(command) {
-                format!("applies {command:?} twice: {APPLY}")
-            } else if let Some(other) = other {
-                format!("applies {command:?} where another node or start had {other:?}: {APPLY}")
+                format!("applies {found} twice: {APPLY}")
+            } else if let Some(other) = other.map(brief) {
+                format!("applies {found} where another node or start had {other}: {APPLY}")
             } else {
                 self.journal.push(command.clone());
                 continue;
@@ -107,17 +129,9 @@ impl History {
         }
         Ok(())
     }
+}
 
-    pub(super) fn find_acknowledged(&self) -> Result<(), Broken> {
-        for (request, command) in &self.proposed {
-            if let Some(node) = self.acknowledged.get(request)
-                && !self.journal.contains(command)
-            {
-                let advice = "acknowledge only `Outcome::Committed`, and apply every command";
-                let text = format!("{command:?} was acknowledged, and no node has it: {advice}");
-                return Err((*node, format!("is wrong: {text}")));
-            }
-        }
-        Ok(())
-    }
+/// Describes a value that may contain a long command.
+pub(super) fn brief(value: &impl Debug) -> String {
+    format!("{:.250}", format!("{value:?}"))
 }

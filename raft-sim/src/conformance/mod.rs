@@ -7,6 +7,7 @@
 //!
 //! - a write that is reported as durable before it is, is not atomic, or is out of order;
 //! - a term, vote, promise, boot number, identity, configuration, snapshot or entry that a start forgets;
+//! - a storage that changes binary, empty or long commands, cuts terms or ids, or sorts its keys as text;
 //! - an entry that is applied twice or not at all, or that stays after it was replaced;
 //! - an action that is not carried out, or whose completion is not reported;
 //! - a panic, and a [`Runtime::step`] that never runs out of work.
@@ -22,27 +23,21 @@ mod advice;
 mod cluster;
 mod durable;
 mod history;
-mod parts;
 mod plan;
 mod seat;
 
-use std::collections::BTreeSet;
 use std::fmt;
-use std::io::Write;
+use std::io::{Write, stderr};
 use std::ops::Range;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use raft_core::{
-    Bytes, Envelope, Event, Input, NodeId, Options, RequestId, Restored, Status, Time,
+    Bytes, Envelope, Event, Input, NodeId, Options, RequestId, Restored, SnapshotMeta, Status, Time,
 };
 
 use self::cluster::Cluster;
-pub use self::parts::Part;
 use self::seat::LastCall;
-
-/// The node that made a mistake, and its description.
-type Broken = (NodeId, String);
+use crate::panics;
 
 /// A runtime under test: the driver of one node, and its storage.
 ///
@@ -92,6 +87,47 @@ pub trait Runtime {
 
     /// Begins a snapshot of the applied state, unless there is one. [`Part::Snapshots`] needs it.
     fn take_snapshot(&mut self, _at: Time) {}
+
+    /// Returns the metadata in the latest `SnapshotTaken` or `SnapshotReceived` that the driver has reported, so that the
+    /// test can check transfers. Implement it for [`Part::Compaction`], unless a replica transfers the snapshots.
+    fn reported_snapshot(&self) -> Option<&SnapshotMeta> {
+        None
+    }
+}
+
+/// A part of the contract that a runtime may leave out. See [`Runtime::parts`].
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Part {
+    /// Snapshots are taken, and restored after a start.
+    Snapshots,
+    /// The log is compacted, and a node that is behind installs a snapshot. Needs `Snapshots`. A driver without a replica
+    /// can transfer it with `Body::FetchSnapshot` and `Body::SnapshotChunk`.
+    Compaction,
+    /// The membership changes, and a start restores the configurations.
+    Membership,
+    /// A node without a cluster joins one, a node becomes a cluster of one, and a start restores the new identity. Needs
+    /// `Snapshots` and their transfer.
+    Joining,
+    /// A reset erases the store, and gives it a new id.
+    Wipe,
+    /// Entries that are not in memory are read from the log.
+    LogReads,
+    /// A start restores the lease promise.
+    LeasePromises,
+}
+
+impl Part {
+    /// All parts.
+    pub const ALL: &[Self] = &[
+        Self::Snapshots,
+        Self::Compaction,
+        Self::Membership,
+        Self::Joining,
+        Self::Wipe,
+        Self::LogReads,
+        Self::LeasePromises,
+    ];
 }
 
 /// The messages and acknowledgements that a runtime sends in a step.
@@ -144,15 +180,11 @@ impl std::error::Error for Mistake {}
 /// If a runtime makes a mistake, with its description and the seed.
 pub fn check<R: Runtime>(seeds: Range<u64>, new: impl FnMut(NodeId) -> R) {
     let untested = cover(seeds, new).unwrap_or_else(|mistake| panic!("{mistake}"));
-    let advice = "List them in `Runtime::parts`, and use the options of `Runtime::configure`";
     if !untested.is_empty() {
+        let text = format!("these parts were not tested: {untested:?}");
+        let advice = "List them in `Runtime::parts`, and use the options of `Runtime::configure`";
         // The test harness hides the output of `eprintln!` if a test passes.
-        let mut stderr = std::io::stderr();
-        writeln!(
-            stderr,
-            "these parts were not tested: {untested:?}. {advice}"
-        )
-        .ok();
+        writeln!(stderr(), "{text}. {advice}").ok();
     }
 }
 
@@ -167,8 +199,7 @@ pub fn cover<R: Runtime>(
 ) -> Result<Vec<Part>, Mistake> {
     let mut untested = Part::ALL.to_vec();
     for seed in seeds {
-        let tested = run_caught(seed, &mut new)?;
-        untested.retain(|part| !tested.contains(part));
+        run_caught(seed, &mut new, &mut untested)?;
     }
     Ok(untested)
 }
@@ -179,7 +210,7 @@ pub fn cover<R: Runtime>(
 ///
 /// The first mistake of a runtime.
 pub fn run<R: Runtime>(seed: u64, new: impl FnMut(NodeId) -> R) -> Result<(), Mistake> {
-    run_caught(seed, new).map(drop)
+    run_caught(seed, new, &mut Vec::new())
 }
 
 /// Compares the clock of a runtime with that of the operating system for a twentieth of a second.
@@ -203,26 +234,22 @@ pub fn check_clock(mut clock: impl FnMut() -> Time) {
     );
 }
 
-/// Runs the cluster of one seed, and returns the parts that it has tested. A panic of a runtime is a mistake.
+/// Runs the cluster of one seed, and removes the parts that it has tested. A panic of a runtime is a mistake.
 fn run_caught<R: Runtime>(
     seed: u64,
     new: impl FnMut(NodeId) -> R,
-) -> Result<BTreeSet<Part>, Mistake> {
+    untested: &mut Vec<Part>,
+) -> Result<(), Mistake> {
     let last_call = LastCall::new((NodeId(1), "new").into());
     let mut cluster = None;
-    let result = catch_unwind(AssertUnwindSafe(|| {
-        cluster.insert(Cluster::new(seed, new, &last_call)).run()
-    }));
+    let result = panics::caught(|| cluster.insert(Cluster::new(seed, new, &last_call)).run());
     let (node, method) = last_call.get();
+    untested.retain(|part| !cluster.iter().any(|it| it.history.tested.contains(part)));
     // Runtimes are dropped apart from the run, because a second panic during the first would abort the process.
-    let dropped = catch_unwind(AssertUnwindSafe(|| drop(cluster)));
-    let panicked = |method, panic| (node, advice::panicked(method, panic));
-    let result = result.unwrap_or_else(|panic| Err(panicked(method, panic)));
-    let dropped = dropped.map_err(|panic| panicked("drop", panic));
-    let result = result.and_then(|tested| dropped.map(|()| tested));
-    result.map_err(|(node, text)| Mistake {
-        seed,
-        node: Some(node),
-        text,
-    })
+    let dropped = panics::caught(|| drop(cluster));
+    let panicked = |method, text: String| format!("in `{method}` {}", advice::explained(&text));
+    let result = result.unwrap_or_else(|text| Err(panicked(method, text)));
+    let result = result.and(dropped.map_err(|text| panicked("drop", text)));
+    let node = Some(node);
+    result.map_err(|text| Mistake { seed, node, text })
 }

@@ -2,30 +2,28 @@
 //!
 //! Each episode ends with a start of the node that it concerns, because only a start shows the contents of a store.
 
-use std::collections::BTreeSet;
-
 use raft_core::{
-    Bytes, ClusterId, Configuration, Input, MemberChange, MembershipChange, PendingAction,
+    Bytes, ClusterId, Configuration, Index, Input, MemberChange, MembershipChange, PendingAction,
     RequestId, RoleKind, Span, Status, StorageId,
 };
 
 use super::cluster::Cluster;
-use super::seat::{CLUSTER, RARE_WRITE};
-use super::{Broken, Part, Runtime};
+use super::seat::{CLUSTER, RARE_WRITE, Seat};
+use super::{Part, Runtime};
 
 /// The number of commands that clients propose to random nodes.
 const COMMANDS: u64 = 40;
 
 impl<R: Runtime> Cluster<R> {
-    /// Runs all episodes that the runtime supports, and returns the parts that were tested.
-    pub(super) fn run(&mut self) -> Result<BTreeSet<Part>, Broken> {
+    /// Runs all episodes that the runtime supports.
+    pub(super) fn run(&mut self) -> Result<(), String> {
         self.reach("a leader", |it| it.leader().is_some(), |_| {})?;
         if self.has(Part::Joining) {
             self.add_voter(2)?;
         }
         if self.has(Part::Membership) {
             let place = self.pick();
-            let member = self.seats[place].durable.identity.member;
+            let member = self.seats[place].durable.0.member;
             let node = member.node;
             self.change(&MemberChange::Demote { node }, |it| !it.is_voter(member))?;
             self.restart(place..=place)?;
@@ -38,19 +36,20 @@ impl<R: Runtime> Cluster<R> {
         }
         self.restart(0..=2)?;
         self.commit_more()?;
-        if self.has(Part::Wipe) {
-            let rounds = if self.has(Part::Joining) { 3 } else { 1 };
-            (1..=rounds).try_for_each(|round| self.wipe(StorageId(u128::MAX - round)))?;
+        let (joins, wipes) = (self.has(Part::Joining), self.has(Part::Wipe));
+        if joins && wipes {
+            (1..=3).try_for_each(|round| self.wipe(StorageId(u128::MAX - round)))?;
         }
-        if self.has(Part::Joining) {
-            self.leave()?;
+        self.fill()?;
+        match (joins, wipes) {
+            (true, _) => self.leave(),
+            (false, true) => self.wipe(StorageId(u128::MAX)),
+            (false, false) => Ok(()),
         }
-        let tested = self.seats.iter().flat_map(|seat| &seat.tested);
-        Ok(tested.copied().collect())
     }
 
     /// Proposes commands, takes snapshots and cuts the power, all at random nodes.
-    fn churn(&mut self) -> Result<(), Broken> {
+    fn churn(&mut self) -> Result<(), String> {
         for _ in 0..COMMANDS {
             self.allow_faults();
             let [proposer, other] = [self.pick(), self.pick()];
@@ -69,12 +68,9 @@ impl<R: Runtime> Cluster<R> {
     }
 
     /// Lets a leader append entries that cannot commit. A shorter log replaces them, or a snapshot if `compacts`.
-    fn isolate_leader(&mut self, compacts: bool) -> Result<(), Broken> {
+    fn isolate_leader(&mut self, compacts: bool) -> Result<(), String> {
         self.commit_more()?;
-        let Some((old, status)) = self.leader() else {
-            return Ok(());
-        };
-        let shared = status.last.index;
+        let (old, shared) = self.end_of_log();
         if self.has(Part::Membership) {
             let (node, address) = (self.seats[old].node(), format!("lost after {shared}"));
             self.request_change(&MemberChange::SetAddress { node, address });
@@ -97,24 +93,34 @@ impl<R: Runtime> Cluster<R> {
         self.restart(old..=old)
     }
 
+    /// Restarts with an empty command, one above 64 KiB, and a log beyond index 256. This comes after the last snapshot,
+    /// so the log is not compacted, and no transfer is long.
+    fn fill(&mut self) -> Result<(), String> {
+        self.agree()?;
+        let (place, last) = self.end_of_log();
+        self.propose_command(place, Bytes::new());
+        self.propose_command(place, (0..=255).cycle().take(66_000).collect());
+        (last.0..256).for_each(|_| self.propose(place));
+        self.restart(0..=2)?;
+        self.commit_more()
+    }
+
     /// Commits another command, and checks that all acknowledged ones are applied.
-    fn commit_more(&mut self) -> Result<(), Broken> {
-        let first = RequestId(self.requests + 1);
+    fn commit_more(&mut self) -> Result<(), String> {
+        let first = RequestId(self.history.requests + 1);
         let goal = "a call of `Out::acknowledge` for a committed command";
-        let is_done = |it: &Self| it.history.acknowledged.range(first..).next().is_some();
+        let is_done = |it: &Self| it.history.acknowledged >= Some(first);
         let place = self.pick();
         self.reach(goal, is_done, |it| it.propose(place))?;
         self.agree()?;
-        self.history.find_acknowledged()
+        self.seats.iter().try_for_each(Seat::find_acknowledged)
     }
 
     /// Resets a node while it has a write to do, and adds it again if the runtime can join a cluster.
-    fn wipe(&mut self, store: StorageId) -> Result<(), Broken> {
-        let place = self.leader().map_or(0, |(place, _)| place);
+    fn wipe(&mut self, store: StorageId) -> Result<(), String> {
+        let (place, _) = self.end_of_log();
         let node = self.seats[place].node();
-        let mut identity = self.seats[place].durable.identity;
-        (identity.cluster, identity.member.store) = (ClusterId::NONE, store);
-        self.seats[place].wiped_to = Some(identity);
+        self.seats[place].wiped_to = Some(store);
         self.propose(place);
         for _ in 0..self.draw.below(6) {
             self.happen()?;
@@ -137,7 +143,7 @@ impl<R: Runtime> Cluster<R> {
     }
 
     /// Makes a node a cluster of one, with a new store id.
-    fn leave(&mut self) -> Result<(), Broken> {
+    fn leave(&mut self) -> Result<(), String> {
         let (place, cluster, store) = (self.pick(), ClusterId(u128::MAX), StorageId(u128::MAX));
         let expect = CLUSTER;
         let solo = |request| Input::Solo {
@@ -146,14 +152,14 @@ impl<R: Runtime> Cluster<R> {
             cluster,
             store,
         };
-        let is_done = |it: &Self| it.seats[place].durable.identity.cluster == cluster;
+        let is_done = |it: &Self| it.seats[place].durable.0.cluster == cluster;
         self.reach("a cluster of one", is_done, |it| it.request(place, solo))?;
         self.lose_power(place);
         self.reach("a start", |it| it.seats[place].down_until.is_none(), |_| {})
     }
 
-    fn add_voter(&mut self, place: usize) -> Result<(), Broken> {
-        let member = self.seats[place].durable.identity.member;
+    fn add_voter(&mut self, place: usize) -> Result<(), String> {
+        let member = self.seats[place].durable.0.member;
         let address = format!("node {}", member.node);
         let change = MemberChange::AddVoter { member, address };
         self.change(&change, |it| it.is_voter(member))?;
@@ -164,7 +170,7 @@ impl<R: Runtime> Cluster<R> {
         &mut self,
         change: &MemberChange,
         holds: impl Fn(&Configuration) -> bool,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), String> {
         self.allow_faults();
         let is_done = |it: &Self| {
             let leader = it.leader().map(|(_, status)| status);
@@ -176,17 +182,16 @@ impl<R: Runtime> Cluster<R> {
     }
 
     /// Cuts the power of nodes once all nodes agree, and waits until they agree again.
-    fn restart(&mut self, places: impl Iterator<Item = usize>) -> Result<(), Broken> {
+    fn restart(&mut self, places: impl Iterator<Item = usize>) -> Result<(), String> {
         self.agree()?;
         places.for_each(|place| self.lose_power(place));
         self.agree()
     }
 
     /// Waits until there is a leader, all nodes have applied the same commands, and none has more to do.
-    fn agree(&mut self) -> Result<(), Broken> {
+    fn agree(&mut self) -> Result<(), String> {
         let agrees = |it: &Self| {
-            let is_idle = it.seats.iter().all(|seat| seat.busy == 0);
-            let Some((_, leader)) = is_idle.then(|| it.leader()).flatten() else {
+            let Some((_, leader)) = it.is_idle().then(|| it.leader()).flatten() else {
                 return false;
             };
             it.seats.iter().all(|seat| {
@@ -208,8 +213,14 @@ impl<R: Runtime> Cluster<R> {
         has_committed.then_some((place, status))
     }
 
+    /// Returns the leader and its last index.
+    fn end_of_log(&self) -> (usize, Index) {
+        let leader = self.leader().map(|(place, it)| (place, it.last.index));
+        leader.unwrap_or_default()
+    }
+
     fn has(&self, part: Part) -> bool {
-        self.parts.contains(&part)
+        self.seats[0].ask("parts").parts().contains(&part)
     }
 
     fn allow_faults(&mut self) {
@@ -217,10 +228,15 @@ impl<R: Runtime> Cluster<R> {
         self.fuses = 3;
     }
 
+    /// Proposes a new command, which is not valid text.
     fn propose(&mut self, place: usize) {
-        self.requests += 1;
-        let (at, request) = (self.now, RequestId(self.requests));
-        let command = Bytes::from(format!("command {}", request.0));
+        let name = format!("command {}", self.history.requests + 1);
+        self.propose_command(place, [name.as_bytes(), b"\0\xff\n"].concat().into());
+    }
+
+    fn propose_command(&mut self, place: usize, command: Bytes) {
+        self.history.requests += 1;
+        let (at, request) = (self.now, RequestId(self.history.requests));
         self.history.proposed.insert(request, command.clone());
         self.seats[place].tell("propose", |it| it.propose(at, request, command));
     }
@@ -242,7 +258,7 @@ impl<R: Runtime> Cluster<R> {
     }
 
     fn request(&mut self, place: usize, input: impl FnOnce(RequestId) -> Input) {
-        self.requests += 1;
-        self.seats[place].hear(self.now, input(RequestId(self.requests)));
+        self.history.requests += 1;
+        self.seats[place].hear(self.now, input(RequestId(self.history.requests)));
     }
 }

@@ -1,18 +1,17 @@
 //! One runtime under test: its starts, steps and losses of power, and the checks after each.
 //!
-//! Invariant: every call of the runtime is recorded first, so that a panic can be attributed to it.
+//! Invariant: every call of the runtime is recorded first, so that a panic or a mistake can be attributed to it.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use raft_core::{
-    Body, ClusterId, Configuration, EntryId, Event, GroupId, HaltReason, HardState, Identity,
-    Index, Input, Member, NodeId, PendingAction, Restored, Status, Time,
+    Body, Bytes, ClusterId, Configuration, EntryId, Event, GroupId, HaltReason, HardState,
+    Identity, Index, Input, Member, NodeId, PendingAction, Restored, Status, StorageId, Time,
 };
 
 use super::durable::{Crash, Durable};
-use super::history::History;
+use super::history::{History, brief};
 use super::{Out, Part, Runtime, advice};
 
 /// The cluster that the nodes form.
@@ -20,7 +19,7 @@ pub(super) const CLUSTER: ClusterId = ClusterId(1);
 /// The chance, in percent, that the power fails during a wipe or the installation of a snapshot.
 pub(super) const RARE_WRITE: u64 = 75;
 
-/// The node and the method of the latest call of a runtime.
+/// The node and the method of the latest call of a runtime. A panic or a mistake belongs to that node.
 pub(super) type LastCall = Rc<Cell<(NodeId, &'static str)>>;
 
 pub(super) struct Seat<R> {
@@ -35,10 +34,8 @@ pub(super) struct Seat<R> {
     pub(super) fuse: Option<u64>,
     pub(super) durable: Durable,
     pub(super) crash: Option<Crash>,
-    /// The identity after a requested wipe.
-    pub(super) wiped_to: Option<Identity>,
-    /// Whether the wipe was reported as durable.
-    pub(super) is_wiped: bool,
+    /// The id of the store after a requested wipe.
+    pub(super) wiped_to: Option<StorageId>,
     /// The end of the lease promise that the latest start has restored.
     bound_until: Time,
     /// The base of the log, the hard state and the snapshot after the latest step.
@@ -47,7 +44,8 @@ pub(super) struct Seat<R> {
     compacted: Option<EntryId>,
     /// The last applied entry and the number of commands, at the latest comparison.
     compared: Option<(Index, usize)>,
-    pub(super) tested: BTreeSet<Part>,
+    /// The commands that the node has acknowledged.
+    acknowledged: Vec<Bytes>,
 }
 
 impl<R: Runtime> Seat<R> {
@@ -66,19 +64,18 @@ impl<R: Runtime> Seat<R> {
         Self {
             runtime,
             last_call: last.clone(),
-            durable: Durable::new(new.identity),
+            durable: (new.identity, HardState::default()),
             new,
             down_until: Some(Time(1)),
             busy: 0,
             fuse: None,
             crash: None,
             wiped_to: None,
-            is_wiped: false,
             bound_until: Time(0),
             seen: Default::default(),
             compacted: None,
             compared: None,
-            tested: BTreeSet::new(),
+            acknowledged: Vec::new(),
         }
     }
 
@@ -120,7 +117,7 @@ impl<R: Runtime> Seat<R> {
     }
 
     /// Starts the node, and compares its state with what it must have stored.
-    pub(super) fn start(&mut self, at: Time, history: &History) -> Result<(), String> {
+    pub(super) fn start(&mut self, at: Time, history: &mut History) -> Result<(), String> {
         self.ask("start");
         let started = self.runtime.start(at, &self.new);
         started.map_err(|error| format!("cannot start: {}", advice::explained(&error)))?;
@@ -128,21 +125,21 @@ impl<R: Runtime> Seat<R> {
         self.ask("status");
         let status = self.runtime.status();
         let is_empty = (status.last, status.configuration.members().len()) == (EntryId::ZERO, 0);
-        if self.wiped_to == Some(status.identity) && is_empty {
-            (self.wiped_to, self.is_wiped) = (None, false);
-            self.durable = Durable::new(status.identity);
-            self.tested.insert(Part::Wipe);
-        } else if self.is_wiped || self.wiped_to == Some(status.identity) {
+        let has_new_id = self.wiped_to == Some(status.identity.member.store);
+        if has_new_id && is_empty && status.identity.cluster == ClusterId::NONE {
+            self.wiped_to = None;
+            history.tested.insert(Part::Wipe);
+        } else if has_new_id || self.crash.as_ref().is_some_and(|crash| crash.is_wiped) {
             let text = "is not an empty store with the new id after a wipe";
             return Err(format!("{text}: {}", advice::IDENTITY));
         } else if let Some(crash) = &self.crash {
-            crash.compare(&self.durable, &status)?;
+            crash.compare(self.durable, &status)?;
         }
         let is_member = status.identity.cluster == CLUSTER;
         if is_member {
             history.compare_log(&status)?;
         }
-        self.durable.observe(&status);
+        self.durable = (status.identity, status.hard_state());
         self.seen = (status.terms().base(), status.hard_state(), status.snapshot);
         self.bound_until = at + status.hard_state().promised;
         let was_blank = self.new.identity.cluster == ClusterId::NONE;
@@ -156,11 +153,11 @@ impl<R: Runtime> Seat<R> {
             (Part::LeasePromises, self.bound_until > at),
         ];
         let reached = reached.into_iter().filter(|(_, is_so)| *is_so);
-        self.tested.extend(reached.map(|(part, _)| part));
+        history.tested.extend(reached.map(|(part, _)| part));
         Ok(())
     }
 
-    /// Does one step, and checks what it has sent and applied.
+    /// Does one step, and checks what it has sent.
     pub(super) fn step(&mut self, at: Time, history: &mut History) -> Result<Out, String> {
         let mut out = Out::default();
         self.ask("step");
@@ -173,7 +170,29 @@ impl<R: Runtime> Seat<R> {
                 return Err(format!("{text}: create the node at the time of the start"));
             }
         }
-        let status = self.ask("status").status();
+        for request in &out.acknowledged {
+            let command = history.proposed.get(request);
+            self.acknowledged.extend(command.cloned());
+            history.acknowledged = history.acknowledged.max(Some(*request));
+        }
+        Ok(out)
+    }
+
+    /// Checks that the node has applied all commands that it has acknowledged.
+    pub(super) fn find_acknowledged(&self) -> Result<(), String> {
+        let applied = self.ask("applied").applied();
+        let Some(lost) = self.acknowledged.iter().find(|it| !applied.contains(it)) else {
+            return Ok(());
+        };
+        let advice = "acknowledge only `Outcome::Committed`, and apply every command";
+        let text = format!("{} was acknowledged, and no node has it", brief(lost));
+        Err(format!("is wrong: {text}: {advice}; {}", advice::UNCHANGED))
+    }
+
+    /// Records the effects of a step. Returns the chance, in percent, with which the power should fail in the next steps.
+    pub(super) fn observe(&mut self, history: &mut History) -> Result<u64, String> {
+        self.ask("status");
+        let status = self.runtime.status();
         let applied = self.ask("applied").applied();
         let progress = Some((status.last_applied, applied.len()));
         // A cluster of one has a history of its own.
@@ -181,26 +200,24 @@ impl<R: Runtime> Seat<R> {
             history.compare_applied(applied)?;
         }
         self.compared = progress;
-        Ok(out)
-    }
-
-    /// Records the effects of a step. Returns the chance, in percent, with which the power should fail in the next steps.
-    pub(super) fn observe(&mut self, history: &History) -> Result<u64, String> {
-        self.ask("status");
-        let status = self.runtime.status();
         match status.halted {
-            Some(HaltReason::Emptied) if self.wiped_to.is_some() => self.is_wiped = true,
+            Some(HaltReason::Emptied) if self.wiped_to.is_some() => self.fuse = Some(0),
             Some(reason) => return Err(advice::halted(reason)),
             None => {}
         }
-        self.durable.observe(&status);
+        if status.is_hard_state_durable() {
+            self.durable = (status.identity, status.hard_state());
+        }
         if status.waits_for(PendingAction::ReadLog) {
-            self.tested.insert(Part::LogReads);
+            history.tested.insert(Part::LogReads);
         }
         let (before, base) = (self.seen, status.terms().base());
         self.seen = (base, status.hard_state(), status.snapshot);
-        if base != before.0 && status.restoring.is_some() {
-            // A snapshot is being installed.
+        let installs = base != before.0 && status.restoring.is_some();
+        if let Some(meta) = self.ask("reported_snapshot").reported_snapshot() {
+            history.reported(meta, installs)?;
+        }
+        if installs {
             self.compacted = None;
             return history.compare_log(&status).map(|()| RARE_WRITE);
         } else if base != before.0 {

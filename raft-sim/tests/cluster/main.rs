@@ -9,7 +9,6 @@ mod graphs;
 mod incident;
 mod mangled;
 mod own_code;
-mod review;
 mod salvage;
 mod scenarios;
 mod seeds;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use raft_core::replica::{decode_reply, encode_reply};
 use raft_core::{
     Action, Body, Boot, Bytes, Entry, EntryId, Envelope, Event, Index, Input, LogReadOutcome,
-    Member, Node, Options, Outcome, Payload, ReadLog, Restored, Session, SnapshotMeta,
-    SnapshotTicket, Status, Time,
+    Member, Node, Options, Outcome, Payload, Persist, ReadLog, Restored, Session, SnapshotMeta,
+    SnapshotTicket, Status, Term, Time,
 };
 use raft_sim::conformance::{Out, Part, Runtime};
 
@@ -27,6 +27,7 @@ pub(super) struct Driver {
     written: Vec<Input>,
     /// The snapshot that is being fetched, and the time at which that fails.
     fetch: Option<(SnapshotTicket, EntryId, Time)>,
+    reported_snapshot: Option<SnapshotMeta>,
     applied: Vec<Bytes>,
     last_applied: Index,
 }
@@ -53,7 +54,11 @@ impl Driver {
                     write.boot = Boot(1);
                 }
                 let persisted = write.persisted();
+                let skips_sync = skips_sync(bug, &write) && self.written.is_empty();
                 self.store.persist(bug, write);
+                if skips_sync {
+                    return Some(persisted);
+                }
                 if bug == Bug::ReportsBeforeSync {
                     self.written.push(Input::Tick);
                     return Some(persisted);
@@ -90,7 +95,8 @@ impl Driver {
                 );
             }
             Action::Resolve { request, outcome } => {
-                let is_committed = matches!(outcome, Outcome::Committed(_));
+                let is_committed = matches!(outcome, Outcome::Committed(_))
+                    || (bug == Bug::AcknowledgesUnknown && matches!(outcome, Outcome::Unknown));
                 if (is_committed || bug == Bug::AcknowledgesAll) && bug != Bug::AcknowledgesNothing
                 {
                     out.acknowledge(request);
@@ -192,6 +198,9 @@ impl Driver {
             let is_synced = self.bug != Bug::SyncsNoReceivedSnapshot;
             self.store.snapshots.insert(*id, (bytes.clone(), is_synced));
             let (mut snapshot, _): Snapshot = decode_reply(bytes).expect("it was encoded");
+            if self.bug == Bug::TransfersNoTerm {
+                snapshot.term = Term(0);
+            }
             if self.bug == Bug::TransfersNoAddresses {
                 Arc::make_mut(&mut snapshot.configuration).addresses.clear();
             }
@@ -214,9 +223,23 @@ impl Driver {
 
     fn tell(&mut self, at: Time, input: Option<Input>) {
         if let Some(input) = input {
+            if let Input::SnapshotTaken { snapshot } | Input::SnapshotReceived { snapshot, .. } =
+                &input
+            {
+                self.reported_snapshot = Some(snapshot.clone());
+            }
             self.node().handle(Event { at, input });
         }
     }
+}
+
+fn skips_sync(bug: Bug, write: &Persist) -> bool {
+    let is_bare = write.entries.is_empty() && write.snapshot.is_none() && write.identity.is_none();
+    let votes = write
+        .hard_state
+        .as_ref()
+        .is_some_and(|it| it.voted_for.is_some());
+    is_bare && (bug == Bug::SyncsOnlyEntries || (bug == Bug::SyncsNoVote && votes))
 }
 
 impl Runtime for Driver {
@@ -271,6 +294,10 @@ impl Runtime for Driver {
 
     fn take_snapshot(&mut self, _at: Time) {
         self.actions.push_back(Action::TakeSnapshot);
+    }
+
+    fn reported_snapshot(&self) -> Option<&SnapshotMeta> {
+        self.reported_snapshot.as_ref()
     }
 
     fn step(&mut self, at: Time, out: &mut Out) -> bool {

@@ -24,11 +24,24 @@ enum Bug {
     None,
     /// No mistake: a compaction may be done late.
     NeverCompacts,
+    /// No mistake: the commit index need not be durable.
+    ForgetsCommit,
     ReportsBeforeSync,
     ReportsAnotherBoot,
     OverwritesWithoutTruncating,
     WritesHardStateApart,
     StoresNoopsAsCommands,
+    SyncsOnlyEntries,
+    SyncsNoVote,
+    LittleEndianKeys,
+    DecimalKeys,
+    CommandsAsText,
+    EmptyIsNoop,
+    LengthInOneByte,
+    LengthInTwoBytes,
+    TermIn32Bits,
+    VoteIn64Bits,
+    ForgetsOutgoing,
     ReversesActions,
     CountsNoBoots,
     SyncsNoBoot,
@@ -37,7 +50,6 @@ enum Bug {
     ForgetsPromise,
     RoundsPromise,
     StartsAtTimeZero,
-    ForgetsCommit,
     CommitsWholeLog,
     RestoresNoConfigurations,
     RestoresFirstIdentity,
@@ -51,11 +63,13 @@ enum Bug {
     RestoreMerges,
     RestoreLoadsNothing,
     TransfersNoAddresses,
+    TransfersNoTerm,
     InstallsInTwoSteps,
     KeepsEntriesBehindSnapshot,
     CompactsInTwoSteps,
     CompactsOneTooMany,
     ForgetsTermOfBase,
+    KeepsBaseConfiguration,
     ReadsFromNextEntry,
     ReadsCutCommands,
     WipeKeepsEntries,
@@ -70,6 +84,7 @@ enum Bug {
     NeverReportsWiped,
     AppliesTwice,
     AcknowledgesAll,
+    AcknowledgesUnknown,
     AcknowledgesNothing,
     DropsTicks,
     IsAlwaysBusy,
@@ -129,6 +144,28 @@ fn a_part_that_is_listed_but_never_reached_is_untested() {
 }
 
 #[test]
+fn a_driver_that_stores_no_commit_index_passes() {
+    let untested = conformance::cover(0..SEEDS / 2, |_| Driver::new(Bug::ForgetsCommit));
+    assert_eq!(untested, Ok(vec![]));
+}
+
+/// Such storages passed while all commands were short text, and all indexes, terms and ids were small.
+#[test]
+fn mistakes_in_encodings_are_named() {
+    check(&[
+        (Bug::LittleEndianKeys, "sort their keys as numbers"),
+        (Bug::DecimalKeys, "sort their keys as numbers"),
+        (Bug::CommandsAsText, "a command is any bytes"),
+        (Bug::EmptyIsNoop, "of any length, even none"),
+        (Bug::LengthInOneByte, "of any length"),
+        (Bug::LengthInTwoBytes, "of any length"),
+        (Bug::TermIn32Bits, "`Persist::hard_state`"),
+        (Bug::VoteIn64Bits, "`HardState::voted_for`"),
+        (Bug::ForgetsOutgoing, "configuration"),
+    ]);
+}
+
+#[test]
 fn mistakes_in_writes_are_named() {
     check(&[
         (Bug::ReportsBeforeSync, "before `Input::Persisted`"),
@@ -139,6 +176,8 @@ fn mistakes_in_writes_are_named() {
         (Bug::OverwritesWithoutTruncating, "truncate the log"),
         (Bug::WritesHardStateApart, "write each `Persist` atomically"),
         (Bug::StoresNoopsAsCommands, "unchanged"),
+        (Bug::SyncsOnlyEntries, "sync all writes"),
+        (Bug::SyncsNoVote, "sync all writes"),
         (Bug::ReversesActions, "in the order of their ids"),
     ]);
 }
@@ -156,7 +195,6 @@ fn mistakes_in_the_restored_state_are_named() {
             Bug::StartsAtTimeZero,
             "before its restored lease promise has ended",
         ),
-        (Bug::ForgetsCommit, "`HardState::commit`"),
         (Bug::CommitsWholeLog, "`HardState::commit`"),
         (Bug::RestoresNoConfigurations, "`Restored::configurations`"),
         (Bug::RestoresFirstIdentity, "`Persist::identity`"),
@@ -195,6 +233,10 @@ fn mistakes_with_snapshots_are_named() {
             Bug::InstallsInTwoSteps,
             "installed snapshot, which has to be atomic",
         ),
+        (
+            Bug::TransfersNoTerm,
+            "transfer a snapshot's metadata unchanged",
+        ),
         (Bug::KeepsEntriesBehindSnapshot, "replaces the whole log"),
     ]);
 }
@@ -205,6 +247,10 @@ fn mistakes_in_compactions_reads_and_wipes_are_named() {
         (Bug::CompactsInTwoSteps, "`CompactLog`"),
         (Bug::CompactsOneTooMany, "`CompactLog`"),
         (Bug::ForgetsTermOfBase, "base of the log with its term"),
+        (
+            Bug::KeepsBaseConfiguration,
+            "those of the latest `CompactLog`",
+        ),
         (Bug::ReadsFromNextEntry, "answer `Action::ReadLog`"),
         (Bug::ReadsCutCommands, "unchanged"),
         (Bug::WipeKeepsEntries, "`Action::Wipe`"),
@@ -237,6 +283,10 @@ fn mistakes_in_the_loop_are_named() {
     check(&[
         (Bug::AppliesTwice, "twice"),
         (Bug::AcknowledgesAll, "was acknowledged, and no node has it"),
+        (
+            Bug::AcknowledgesUnknown,
+            "acknowledge only `Outcome::Committed`",
+        ),
         (Bug::AcknowledgesNothing, "`Out::acknowledge`"),
         (Bug::DropsTicks, "pass each `Input::Tick`"),
         (Bug::IsAlwaysBusy, "`step` has to return false"),

@@ -1,6 +1,7 @@
 //! A storage in memory whose transactions are atomic, and lost with the power unless they were synced.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use raft_core::{
     Boot, Bytes, CompactLog, Entry, EntryId, HardState, Index, Payload, Persist, Restored,
@@ -44,13 +45,30 @@ impl Tables {
             self.entries.split_off(&replaced.start);
         }
         for entry in write.entries.iter() {
-            let mut entry = entry.clone();
-            if bug == Bug::StoresNoopsAsCommands && entry.payload == Payload::Noop {
-                entry.payload = Payload::Command(Bytes::new());
-            }
-            self.entries.insert(entry.id.index.0, entry);
+            self.entries
+                .insert(entry.id.index.0, stored(bug, entry.clone()));
         }
     }
+}
+
+/// Returns an entry as the storage reads it back.
+fn stored(bug: Bug, mut entry: Entry) -> Entry {
+    match (bug, &mut entry.payload) {
+        (Bug::StoresNoopsAsCommands, Payload::Noop) => {
+            entry.payload = Payload::Command(Bytes::new())
+        }
+        (Bug::CommandsAsText, Payload::Command(it)) => {
+            *it = String::from_utf8_lossy(it).into_owned().into()
+        }
+        (Bug::EmptyIsNoop, Payload::Command(it)) if it.is_empty() => entry.payload = Payload::Noop,
+        (Bug::LengthInOneByte, Payload::Command(it)) => it.truncate(it.len() % (1 << 8)),
+        (Bug::LengthInTwoBytes, Payload::Command(it)) => it.truncate(it.len() % (1 << 16)),
+        (Bug::ForgetsOutgoing, Payload::Configuration(it)) => {
+            Arc::make_mut(it).outgoing = Default::default()
+        }
+        _ => {}
+    }
+    entry
 }
 
 impl Store {
@@ -79,9 +97,15 @@ impl Store {
     ) -> Result<Restored, String> {
         let Tables { state, entries } = self.begin();
         let first = || StoreState::new(new.identity, new.configuration.clone());
+        let mut stored: Vec<_> = entries.values().cloned().collect();
+        match bug {
+            Bug::LittleEndianKeys => stored.sort_by_key(|it| it.id.index.0.to_le_bytes()),
+            Bug::DecimalKeys => stored.sort_by_key(|it| it.id.index.0.to_string()),
+            _ => {}
+        }
         let started = state
             .get_or_insert_with(first)
-            .start(entries.values().cloned(), tail_bytes_max);
+            .start(stored, tail_bytes_max);
         let mut restored = started.map_err(|error| error.to_string())?;
         if bug != Bug::SyncsNoBoot {
             self.sync();
@@ -95,6 +119,8 @@ impl Store {
         match bug {
             Bug::CountsNoBoots => restored.boot = Boot(1),
             Bug::TakesTermFromLog => *term = restored.terms.last().term,
+            Bug::TermIn32Bits => term.0 %= 1 << 32,
+            Bug::VoteIn64Bits => voted_for.iter_mut().for_each(|it| it.store.0 %= 1 << 64),
             Bug::ForgetsVote => *voted_for = None,
             Bug::ForgetsPromise => *promised = Span(0),
             Bug::RoundsPromise => *promised = Span::from_millis(promised.0 / 1_000_000),
@@ -136,6 +162,15 @@ impl Store {
                 .begin()
                 .entries
                 .retain(|index, _| *index > log.base.index.0),
+            Bug::KeepsBaseConfiguration => {
+                let old = self
+                    .tables
+                    .state()
+                    .clone()
+                    .start([], 0)
+                    .expect("an empty log has no gap");
+                (log.configured, log.configuration) = (old.configured, old.configuration);
+            }
             Bug::ForgetsTermOfBase => log.base.term = Term(0),
             _ => {}
         }
