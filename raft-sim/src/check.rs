@@ -6,15 +6,13 @@ use raft_core::replica::{Applied, StateMachine};
 use raft_core::{EntryId, Index, Term};
 
 use crate::answers::Answers;
-use crate::judge::{OUTSIDE_THE_LOG, mix_bytes};
+use crate::judge::OUTSIDE_THE_LOG;
 use crate::panics::{caught, quietly};
 use crate::simulation::{Report, Simulation, Verdict};
 use crate::workload::{Request, Workload};
 
 /// The number of requests whose replies are compared before and after a check.
 const REHEARSED: u64 = 200;
-/// One of this many inputs of a fuzzer runs in a cluster, which takes about as long as the others together.
-const CLUSTER_ONE_IN: u64 = 32;
 
 type Reply<W> = <<W as Workload>::Machine as StateMachine>::Reply;
 
@@ -27,7 +25,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     #[track_caller]
     pub fn check(&self, seeds: Range<u64>) {
         let mut proved = false;
-        let before = self.rehearse(REHEARSED).unwrap_or_default();
+        let before = self.rehearse();
         for seed in seeds.clone() {
             let report = self.run(seed);
             if report.verdict == Verdict::Violation {
@@ -36,9 +34,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             proved |= report.verdict == Verdict::Clean;
         }
         // A run is too short to notice a clock that counts seconds.
-        let pairs = before
-            .into_iter()
-            .zip(self.rehearse(REHEARSED).unwrap_or_default());
+        let pairs = before.into_iter().zip(self.rehearse());
         for ((request, before), (_, after)) in pairs.take_while(|(one, other)| one.0 == other.0) {
             assert!(
                 before == after,
@@ -52,9 +48,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         );
     }
 
-    /// Tests an input of a fuzzer. Its requests go to a machine without a cluster first, which is fast enough to find rare
-    /// values. If that machine panics or fails its check, and for one of 32 other inputs, the whole run of
-    /// [`Simulation::with_input`] follows. This is a complete fuzz target:
+    /// Executes the run that a fuzzer's input determines: see [`Simulation::with_input`]. This is a whole fuzz target:
     ///
     /// ```
     /// # use raft_sim::{RegisterWorkload, Simulation};
@@ -68,22 +62,14 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     #[track_caller]
     pub fn fuzz(&self, input: &[u8]) {
         let simulation = self.with_input(input);
-        // libFuzzer takes values from the last comparisons of a run. Here they are the machine's, and not a cluster's.
-        let passes = simulation
-            .rehearse(simulation.plan(0).requests.len() as u64)
-            .is_some();
-        if passes && !mix_bytes(0, input).is_multiple_of(CLUSTER_ONE_IN) {
-            return;
-        }
         let report = quietly(|| simulation.run(0));
         if let Some(violation) = &report.violation {
             panic!("{violation}\n{}", simulation.explain(&report));
         }
     }
 
-    /// Sends the first requests of seed 0 straight to a new machine. Returns them in words, with their replies; `None`
-    /// if the machine panics or fails its check, which a run reports.
-    fn rehearse(&self, count: u64) -> Option<Vec<(String, Reply<W>)>> {
+    /// Sends the first requests of seed 0 straight to a new machine. Returns them in words, with their replies.
+    fn rehearse(&self) -> Vec<(String, Reply<W>)> {
         let (source, mut answers) = (self.source(&self.plan(0)), Answers::default());
         let mut machine = source.workload.machine();
         let ask = |op| {
@@ -97,11 +83,11 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
                 Request::Command(command) => machine.apply(Applied { id, command }),
                 Request::Query(query) => machine.query(&query),
             };
-            assert!(source.workload.check(&machine).is_ok());
             answers.answered(op, &reply);
             Some((text, reply))
         };
-        quietly(|| caught(|| (1..=count).filter_map(ask).collect())).ok()
+        // Runs report panics.
+        quietly(|| caught(|| (1..=REHEARSED).filter_map(ask).collect())).unwrap_or_default()
     }
 
     /// Returns the story of a failure that the state machine can have caused. Others take too long to shrink.

@@ -26,8 +26,8 @@ use raft_core::{
     Span, Status, Term, Time,
 };
 
+pub(crate) use self::chain::mix;
 use self::chain::{Chain, Link};
-pub(crate) use self::chain::{mix, mix_bytes};
 use self::ghost::Ghost;
 pub(crate) use self::invariant::OUTSIDE_THE_LOG;
 pub use self::invariant::{Invariant, Violation};

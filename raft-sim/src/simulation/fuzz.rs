@@ -20,7 +20,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Returns a simulation with a single run, which every seed stands for. It can be run, traced and shrunk like any other.
     ///
     /// The input determines the requests, the pauses between them, and faults of the profile `Tolerated`. It also provides
-    /// the numbers that the workload draws, so a fuzzer can find rare values. The run ends with the input or at
+    /// the numbers that the workload draws. The run ends with the input or at
     /// [`Simulation::time`], and does not check that the cluster recovers.
     #[must_use]
     pub fn with_input(&self, input: &[u8]) -> Self {

@@ -36,7 +36,6 @@ fn an_input_gives_the_same_run_for_every_seed() {
     );
 }
 
-/// A fuzzer finds such a value by the comparison in the machine. No seed would.
 #[test]
 fn the_input_provides_the_numbers_that_a_workload_draws_and_is_shrunk() {
     let sell = [0, 3, 0, 0, 0, 0];
