@@ -61,14 +61,11 @@ impl Recorder {
 
 /// Returns the name of a message, assuming that no equal message was sent before.
 pub(crate) fn named(envelope: &Envelope) -> Sent {
+    let (name, text) = (message_name(&envelope.body), message_text(envelope));
     Sent {
         from: envelope.from.member.node,
         to: envelope.to.node,
-        text: format!(
-            "{} {}",
-            message_name(&envelope.body),
-            message_text(envelope)
-        ),
+        text: format!("{name} {text}"),
         nth: 1,
     }
 }
@@ -179,23 +176,18 @@ impl<S: Machine> Player<S> {
         }
     }
 
-    fn clock(&mut self, node: NodeId) -> &mut Time {
-        let place = place(node);
-        &mut self.clocks[place]
-    }
-
     /// Executes a step if it is possible.
     pub(crate) fn play(&mut self, line: &Line, request: &Ask<'_, S>) {
         let node = line.step.node();
         if node.0 == 0 || node.0 > self.clocks.len() as u64 {
             return;
         }
-        let before = *self.clock(node);
+        let before = self.clocks[place(node)];
         let mut at = before.max(line.at.unwrap_or(before));
         if let Step::Timeout { .. } = line.step {
             at = at.max(self.world.next_deadline(node).unwrap_or(at));
         }
-        *self.clock(node) = at;
+        self.clocks[place(node)] = at;
         self.world.now = self.clocks.iter().copied().max().unwrap_or(at);
         self.happens(&line.step, at, request);
         if line.acts {
@@ -211,7 +203,7 @@ impl<S: Machine> Player<S> {
             self.deliver(message, at);
         } else if let Step::Request { op, .. } = step {
             match request(*op, &world.answers) {
-                Some(Request::Command(command)) => world.propose(at, node, *op, command),
+                Some(Request::Command(command)) => world.propose(at, node, *op, (command, None)),
                 Some(Request::Query(query)) => world.query(at, node, *op, query),
                 None => {}
             }
@@ -222,7 +214,7 @@ impl<S: Machine> Player<S> {
             let command = again.or_else(|| request(first, &world.answers));
             let command = command.and_then(Request::command);
             if let (Some(session), Some(command)) = (session, command) {
-                world.propose_in(at, node, *op, (repeat.serial(*session), command));
+                world.propose(at, node, *op, (command, Some(repeat.serial(*session))));
             }
         } else {
             if let Step::Flip { .. } = step {
@@ -241,9 +233,7 @@ impl<S: Machine> Player<S> {
             Err(_) if self.harmed.contains(&node) => {}
             Err(error) => {
                 let text = format!("cannot start, although its disk is undamaged: {error}");
-                self.world
-                    .judge
-                    .report(Some(node), Invariant::DamageIsReported, text);
+                self.world.report(node, Invariant::DamageIsReported, text);
             }
         }
     }

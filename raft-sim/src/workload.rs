@@ -10,6 +10,7 @@ use raft_core::Bytes;
 use raft_core::replica::StateMachine;
 
 use crate::answers::{Answers, RequestOf};
+use crate::judge::Reference;
 use crate::machine::{Machine, OpId};
 
 /// A request of a client.
@@ -164,8 +165,9 @@ pub trait Workload {
 }
 
 /// The methods of a workload that concern its machine.
-pub(crate) trait MachineHooks<S> {
+pub(crate) trait MachineHooks<S: StateMachine> {
     fn fresh(&self) -> S;
+    fn reference(&self) -> Reference<S>;
     fn invariant(&self, machine: &S) -> Result<(), String>;
     fn description(&self, machine: &S) -> Option<String>;
 }
@@ -176,6 +178,10 @@ pub(crate) type Hooks<S> = Arc<dyn MachineHooks<S> + Send + Sync>;
 impl<W: Workload> MachineHooks<W::Machine> for W {
     fn fresh(&self) -> W::Machine {
         self.machine()
+    }
+
+    fn reference(&self) -> Reference<W::Machine> {
+        self.model()
     }
 
     fn invariant(&self, machine: &W::Machine) -> Result<(), String> {

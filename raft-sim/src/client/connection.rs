@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::fmt;
 use std::rc::Rc;
 
-use raft_core::replica::{RequestError, Serial, SessionId};
+use raft_core::replica::{RequestError, Serial, SessionId, StateMachine};
 use raft_core::{NodeId, Span};
 
 use super::environment::Environment;
@@ -19,6 +19,8 @@ pub struct Connection<S: Machine + 'static> {
     environment: Environment,
     site: Rc<RefCell<Site<S>>>,
 }
+
+type Reply<S> = Result<<S as StateMachine>::Reply, CallError>;
 
 /// A request that was sent. [`Connection::wait`] returns its outcome.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,12 +51,7 @@ impl<S: Machine + 'static> Connection<S> {
     /// # Errors
     ///
     /// If there is no reply within the timeout.
-    pub fn propose(
-        &self,
-        node: NodeId,
-        command: S::Command,
-        timeout: Span,
-    ) -> Result<S::Reply, CallError> {
+    pub fn propose(&self, node: NodeId, command: S::Command, timeout: Span) -> Reply<S> {
         self.wait(self.send(node, Request::Command(command)), timeout)
     }
 
@@ -63,12 +60,7 @@ impl<S: Machine + 'static> Connection<S> {
     /// # Errors
     ///
     /// If there is no reply within the timeout.
-    pub fn query(
-        &self,
-        node: NodeId,
-        query: S::Query,
-        timeout: Span,
-    ) -> Result<S::Reply, CallError> {
+    pub fn query(&self, node: NodeId, query: S::Query, timeout: Span) -> Reply<S> {
         self.wait(self.send(node, Request::Query(query)), timeout)
     }
 
@@ -95,11 +87,9 @@ impl<S: Machine + 'static> Connection<S> {
         serial: Serial,
         command: S::Command,
         timeout: Span,
-    ) -> Result<S::Reply, CallError> {
-        self.wait(
-            self.transmit(node, Message::InSession(serial, command)),
-            timeout,
-        )
+    ) -> Reply<S> {
+        let ticket = self.transmit(node, Message::InSession(serial, command));
+        self.wait(ticket, timeout)
     }
 
     /// Sends a request without waiting, so that several requests overlap.
@@ -112,7 +102,7 @@ impl<S: Machine + 'static> Connection<S> {
     /// # Errors
     ///
     /// If there is no reply within the timeout.
-    pub fn wait(&self, ticket: Ticket, timeout: Span) -> Result<S::Reply, CallError> {
+    pub fn wait(&self, ticket: Ticket, timeout: Span) -> Reply<S> {
         match self.outcome(ticket, timeout)? {
             Answer::Reply(reply) => Ok(reply),
             Answer::Session(_) => unreachable!("registrations have no public ticket"),
@@ -122,16 +112,8 @@ impl<S: Machine + 'static> Connection<S> {
     /// Looks at the state after all committed commands, which no real client could. Late requests may still change it:
     /// see [`Environment::settle`]. The function must not use the connection or the environment.
     pub fn inspect<T>(&self, inspect: impl FnOnce(&S) -> T) -> T {
-        inspect(
-            self.site
-                .borrow()
-                .run
-                .cluster
-                .world
-                .judge
-                .machines
-                .original(),
-        )
+        let site = self.site.borrow();
+        inspect(site.run.cluster.world.judge.machines.original())
     }
 
     fn transmit(&self, node: NodeId, message: Message<S>) -> Ticket {
@@ -151,10 +133,8 @@ impl<S: Machine + 'static> Connection<S> {
         let now = self.site.borrow_mut().run_until(end, Some(number));
         self.environment.advance(now);
         let mut site = self.site.borrow_mut();
-        let call = site
-            .calls
-            .get_mut(&number)
-            .expect("calls are never removed");
+        let call = site.calls.get_mut(&number);
+        let call = call.expect("calls are never removed");
         let arrived = call.outcome.clone().filter(|(at, _)| *at <= now);
         let outcome = arrived.map_or(Err(CallError::Timeout), |(_, outcome)| outcome);
         call.seen = Some(shortened(&match &outcome {

@@ -44,7 +44,7 @@ struct State {
     /// Whether the causes are given. Otherwise they are drawn, and collected.
     is_given: bool,
     causes: Vec<(Time, Cause)>,
-    traces: bool,
+    keep: Keep,
     /// The number of requests that the client has sent.
     sent: usize,
     sites: Vec<Rc<RefCell<dyn AnySite>>>,
@@ -100,19 +100,16 @@ impl Environment {
         state.notes.push((state.now, text));
     }
 
-    pub(super) fn new(seed: u64, time_max: Span, causes: Option<&[Cause]>, traces: bool) -> Self {
+    pub(super) fn new(seed: u64, time_max: Span, causes: Option<&[Cause]>, keep: Keep) -> Self {
+        let given = causes.into_iter().flatten();
         Self(Rc::new(RefCell::new(State {
             seed,
             now: READY,
             time_max,
             draw: Draw::new(seed, 0),
             is_given: causes.is_some(),
-            causes: causes
-                .into_iter()
-                .flatten()
-                .map(|it| (READY, it.clone()))
-                .collect(),
-            traces,
+            causes: given.map(|it| (READY, it.clone())).collect(),
+            keep,
             sent: 0,
             sites: Vec::new(),
             notes: Vec::new(),
@@ -139,14 +136,8 @@ impl Environment {
             }
             plan.requests.push(Asked { at, target, op });
         }
-        let keep = if state.traces {
-            Keep::TRACE
-        } else {
-            Keep::default()
-        };
-        let site = Rc::new(RefCell::new(Site::new(
-            Simulation::new(workload).prepare(&plan, keep),
-        )));
+        let run = Simulation::new(workload).prepare(&plan, state.keep);
+        let site = Rc::new(RefCell::new(Site::new(run)));
         state.sites.push(site.clone());
         drop(state);
         self.advance(now);
@@ -166,10 +157,8 @@ impl Environment {
             return (number, given);
         }
         let mishap = Mishap::draw(state.seed, number);
-        let cause = mishap
-            .clone()
-            .map(|it| (state.now, Cause::Mishap(number, it)));
-        state.causes.extend(cause);
+        let cause = |it| (state.now, Cause::Mishap(number, it));
+        state.causes.extend(mishap.clone().map(cause));
         (number, mishap)
     }
 

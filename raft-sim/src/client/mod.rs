@@ -50,7 +50,7 @@ use self::mishap::Cause;
 use crate::judge::{Invariant, Violation};
 use crate::panics::{self, quietly};
 use crate::shrink::minimize;
-use crate::simulation::REPETITIONS;
+use crate::simulation::{Keep, REPETITIONS};
 use crate::story::title;
 
 /// The most runs in which a failure is shrunk.
@@ -82,13 +82,8 @@ pub struct ClientFailure {
 
 impl fmt::Display for ClientFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "seed {}\n{}{}",
-            self.seed,
-            title(&self.violation),
-            self.story
-        )
+        let title = title(&self.violation);
+        write!(f, "seed {}\n{title}{}", self.seed, self.story)
     }
 }
 
@@ -115,7 +110,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     ///
     /// The failure, with the story of the whole run.
     pub fn run(&self, seed: u64) -> Result<(), ClientFailure> {
-        match self.attempt(seed, None, false) {
+        match self.attempt(seed, None, Keep::default()) {
             Some((violation, failed)) => Err(self.tell(seed, violation, &failed.causes())),
             None => Ok(()),
         }
@@ -125,7 +120,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     /// need, and moves the remaining mishaps to the earliest requests.
     #[must_use]
     pub fn shrink(&self, seed: u64) -> Option<ClientFailure> {
-        let (violation, first) = self.attempt(seed, None, false)?;
+        let (violation, first) = self.attempt(seed, None, Keep::default())?;
         // Each run of a client that does not return is long.
         let mut tries = 0..if violation.invariant.is_liveness() {
             TRIES_MAX / 20
@@ -134,7 +129,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
         };
         let mut fails = |causes: &[Cause]| {
             tries.next()?;
-            let failed = quietly(|| self.attempt(seed, Some(causes), false));
+            let failed = quietly(|| self.attempt(seed, Some(causes), Keep::default()));
             Some(failed.is_some_and(|(found, _)| kind_of(&found) == kind_of(&violation)))
         };
         let mut causes = minimize(first.causes(), &mut fails);
@@ -164,8 +159,8 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     }
 
     /// Runs the client with the mishaps of the seed, or with the given causes only. Returns the failure, if there is one.
-    fn attempt(&self, seed: u64, causes: Option<&[Cause]>, traces: bool) -> Option<Failed> {
-        let environment = Environment::new(seed, self.time, causes, traces);
+    fn attempt(&self, seed: u64, causes: Option<&[Cause]>, keep: Keep) -> Option<Failed> {
+        let environment = Environment::new(seed, self.time, causes, keep);
         let (invariant, text) = match panics::caught(|| (self.client)(&environment)) {
             Ok(Ok(())) if environment.violation().is_none() => return None,
             Ok(result) => (Invariant::Own, result.err().unwrap_or_default()),
@@ -177,7 +172,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
 
     /// Repeats a failure for its story, and says so if the repetitions differ.
     fn tell(&self, seed: u64, violation: Violation, causes: &[Cause]) -> ClientFailure {
-        let again = |_| quietly(|| self.attempt(seed, Some(causes), true));
+        let again = |_| quietly(|| self.attempt(seed, Some(causes), Keep::TRACE));
         let runs: Vec<Option<Failed>> = (0..=REPETITIONS).map(again).collect();
         let ending =
             |run: &Option<Failed>| run.as_ref().map(|(found, at)| (found.invariant, at.now()));
@@ -203,12 +198,8 @@ type Failed = (Violation, Environment);
 /// Returns what stays the same while a failure is shrunk: the client's own words, without the numbers.
 fn kind_of(violation: &Violation) -> (Invariant, String) {
     let words = violation.text.chars().filter(|it| it.is_alphabetic());
-    let is_own = matches!(
-        violation.invariant,
-        Invariant::Own | Invariant::NothingPanics
-    );
-    (
-        violation.invariant,
-        words.take(if is_own { KIND_CHARS } else { 0 }).collect(),
-    )
+    let invariant = violation.invariant;
+    let is_own = matches!(invariant, Invariant::Own | Invariant::NothingPanics);
+    let chars = if is_own { KIND_CHARS } else { 0 };
+    (invariant, words.take(chars).collect())
 }

@@ -119,12 +119,7 @@ impl<S: Machine + 'static> Site<S> {
             } else {
                 Target::Node(node)
             };
-            self.run.add_fault(Fault {
-                at,
-                target,
-                kind,
-                lasts,
-            });
+            self.run.add_fault(Fault::new(at, target, kind, lasts));
             self.calm_until = at + lasts + CALM;
         }
         if mishap != Some(Mishap::LostRequest) {

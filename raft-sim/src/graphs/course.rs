@@ -317,12 +317,12 @@ impl Run {
     }
 
     fn run_to(&mut self, end: Time) {
-        let mut acknowledged = self.cluster.world.judge.acknowledged();
+        let mut acknowledged = self.cluster.world.judge.requests.acknowledged;
         while self.cluster.next_event().is_some_and(|at| at <= end)
             && self.cluster.violation().is_none()
         {
             self.cluster.step();
-            let now_acknowledged = self.cluster.world.judge.acknowledged();
+            let now_acknowledged = self.cluster.world.judge.requests.acknowledged;
             if now_acknowledged > acknowledged {
                 acknowledged = now_acknowledged;
                 self.collect_answers();

@@ -43,11 +43,8 @@ impl<S: Machine> Judge<S> {
     /// Checks leader completeness for later leaders that were elected before the entry was counted as committed. It
     /// was already on a majority of disks at that time.
     fn check_later_leaders(&mut self, term: Term, index: Index) {
-        if self
-            .leaders
-            .last_key_value()
-            .is_none_or(|(last, _)| *last <= term)
-        {
+        let latest = self.leaders.last_key_value();
+        if latest.is_none_or(|(last, _)| *last <= term) {
             return;
         }
         let committed = self.committed.get(index);
@@ -91,13 +88,9 @@ impl<S: Machine> Judge<S> {
         }
     }
 
-    fn count_in(
-        &self,
-        configuration: &Configuration,
-        status: &Status<'_>,
-    ) -> Result<Member, String> {
+    fn count_in(&self, used: &Configuration, status: &Status<'_>) -> Result<Member, String> {
         let index = status.commit_index;
-        let members = configuration.members();
+        let members = used.members();
         let mut links = members.iter().filter_map(|m| self.durable_of(*m, index));
         let Some(link) = links.rfind(|link| link.term == status.term) else {
             return Err(format!(
@@ -106,7 +99,7 @@ impl<S: Machine> Judge<S> {
             ));
         };
         let has = |member: &Member| self.durable_of(*member, index) == Some(link);
-        if !quorum_has(configuration, has) {
+        if !quorum_has(used, has) {
             let holders = members.iter().filter(|m| has(m));
             let holders: Vec<u64> = holders.map(|m| m.node.0).collect();
             return Err(format!(

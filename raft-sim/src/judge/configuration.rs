@@ -8,7 +8,6 @@ use std::sync::Arc;
 use raft_core::{Configuration, EntryId, Index, Input, Member, NodeId, RoleKind, Status, Time};
 
 use super::Judge;
-use super::chain::Link;
 use super::commit::is_majority;
 use super::ghost::{Configured, Ghost};
 use super::invariant::Invariant;
@@ -19,18 +18,9 @@ const MEMBERS_TRIED: usize = 12;
 
 impl Ghost {
     /// Records a configuration that was written to the log.
-    pub(super) fn configured(
-        &mut self,
-        index: Index,
-        link: Link,
-        configuration: &Arc<Configuration>,
-    ) {
-        self.configurations.retain(|known| known.index < index);
-        self.configurations.push(Configured {
-            index,
-            link,
-            configuration: configuration.clone(),
-        });
+    pub(super) fn configured(&mut self, new: Configured) {
+        self.configurations.retain(|known| known.index < new.index);
+        self.configurations.push(new);
     }
 
     /// Returns the latest known configuration at or below an index.
@@ -47,10 +37,7 @@ impl Ghost {
 
     /// Whether a member is part of the latest configuration in the log, or of the last reported one.
     pub(super) fn knows(&self, member: Member) -> bool {
-        let last = self
-            .configurations()
-            .next()
-            .map(|known| &known.configuration);
+        let last = self.configurations().next().map(|it| &it.configuration);
         let mut known = self.shown_last().into_iter().chain(last);
         known.any(|known| known.contains(member))
     }
@@ -106,11 +93,8 @@ impl<S: Machine> Judge<S> {
         let (ghost, recent) = (self.ghost(own.node), self.limits.recent);
         let leads =
             status.role == RoleKind::Leader && ghost.leading == Some(id.term) && !ghost.stranger;
-        let Some(old) = ghost
-            .shown
-            .as_ref()
-            .filter(|old| leads && old.voters != new.voters && old.contains(own))
-        else {
+        let shown = ghost.shown.as_ref().filter(|_| leads);
+        let Some(old) = shown.filter(|old| old.voters != new.voters && old.contains(own)) else {
             return;
         };
         let is_recent = |at: &Time| ghost.clock - *at <= recent;

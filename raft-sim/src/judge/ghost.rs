@@ -81,13 +81,20 @@ pub(super) struct Ghost {
     pub(super) matches: Vec<(Member, Index)>,
 }
 
+impl Configured {
+    pub(super) fn new(index: Index, link: Link, configuration: &Arc<Configuration>) -> Self {
+        Self {
+            index,
+            link,
+            configuration: configuration.clone(),
+        }
+    }
+}
+
 impl Pending {
     /// Returns the last entry of a log after this write.
     fn end(&self, before: EntryId) -> EntryId {
-        let before = self
-            .installed
-            .as_ref()
-            .map_or(before, |chain| chain.last_id());
+        let before = self.installed.as_ref().map_or(before, Chain::last_id);
         match self.links.last() {
             Some(link) => EntryId {
                 term: link.term,

@@ -9,7 +9,7 @@ use raft_core::{
 
 use super::Judge;
 use super::chain::{Chain, Link};
-use super::ghost::Pending;
+use super::ghost::{Configured, Pending};
 use super::invariant::Invariant;
 use crate::machine::Machine;
 
@@ -42,7 +42,7 @@ impl<S: Machine> Judge<S> {
             installed = Some(self.ghost(node).handed.clone());
         }
         let ghost = self.ghost(node);
-        let mut links = Vec::with_capacity(persist.entries.len());
+        let mut links = Vec::new();
         let first = persist.entries.first().map_or(Index(0), |e| e.id.index);
         if !persist.entries.is_empty() {
             let last = ghost.handed.last_index();
@@ -57,7 +57,7 @@ impl<S: Machine> Judge<S> {
                 let text = format!("leader of term {} replaces its entry {first}", status.term);
                 self.report(Some(node), Invariant::LeaderAppendOnly, text);
             }
-            self.append(node, first, &persist.entries, &mut links);
+            links = self.append(node, first, &persist.entries);
             let changes = |e: &Entry| matches!(e.payload, Payload::Configuration(_));
             if let Some(status) = leads
                 && leads_for_certain
@@ -76,13 +76,8 @@ impl<S: Machine> Judge<S> {
         });
     }
 
-    pub(super) fn append(
-        &mut self,
-        node: NodeId,
-        first: Index,
-        entries: &[Entry],
-        links: &mut Vec<Link>,
-    ) {
+    fn append(&mut self, node: NodeId, first: Index, entries: &[Entry]) -> Vec<Link> {
+        let mut links = Vec::with_capacity(entries.len());
         let handed = &self.ghost(node).handed;
         let cut = (first.0..=handed.last_index().min(self.commit_index()).0).map(Index);
         let mut cut: Vec<_> = cut.map(|index| (index, handed.get(index))).collect();
@@ -93,8 +88,8 @@ impl<S: Machine> Judge<S> {
             handed.push(link);
             links.push(link);
             if let Payload::Configuration(configuration) = &entry.payload {
-                let index = entry.id.index;
-                self.ghost_mut(node).configured(index, link, configuration);
+                let new = Configured::new(entry.id.index, link, configuration);
+                self.ghost_mut(node).configured(new);
             }
             self.know(node, entry, link);
         }
@@ -115,6 +110,7 @@ impl<S: Machine> Judge<S> {
                 self.report(Some(node), Invariant::CommittedStays, text);
             }
         }
+        links
     }
 
     /// Returns the log with these terms, as far as nodes have written its entries before.
@@ -135,12 +131,8 @@ impl<S: Machine> Judge<S> {
     /// not change.
     fn check_promises(&mut self, node: NodeId, next: HardState) {
         let ghost = self.ghost_mut(node);
-        let before = ghost
-            .lane
-            .iter()
-            .rev()
-            .find_map(|pending| pending.hard_state);
-        let before = before.unwrap_or(ghost.hard_state);
+        let mut states = ghost.lane.iter().filter_map(|pending| pending.hard_state);
+        let before = states.next_back().unwrap_or(ghost.hard_state);
         if next.term < before.term && !ghost.is_blank() {
             let text = format!("writes term {} after term {}", next.term, before.term);
             self.report(Some(node), Invariant::TermsNeverFall, text);

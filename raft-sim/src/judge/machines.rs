@@ -6,12 +6,12 @@
 //!
 //! Invariant: machines are compared by their replies, and by the bytes of their images only if those are canonical.
 
-use raft_core::replica::{Applied, Command, Image};
+use raft_core::replica::{Applied, Command, Image, StateMachine};
 use raft_core::{Bytes, EntryId, Index, NodeId, Span};
 
 use super::chain::mix;
 use super::invariant::{Invariant, OUTSIDE_THE_LOG};
-use super::requests::Broken;
+use super::requests::{Broken, Checked};
 use super::state::Change;
 use crate::machine::{Machine, OpId, Tagged, command_text, image_bytes};
 use crate::panics::naming;
@@ -27,6 +27,9 @@ const DENSE_CHANGES: u64 = 100;
 const OVERDUE_CALLS_MAX: u64 = 1_000;
 
 const KINDS: usize = 5;
+
+/// The request and its reply, if a change is a command.
+type Replied<S> = Checked<Option<(OpId, <S as StateMachine>::Reply)>>;
 
 /// The history of one of the machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,12 +117,7 @@ impl<S: Machine> MachineCheck<S> {
     }
 
     /// Applies the next committed change. Returns the request and its reply, if the change is a command.
-    pub(super) fn change(
-        &mut self,
-        node: NodeId,
-        id: EntryId,
-        change: &Change,
-    ) -> Result<Option<(OpId, S::Reply)>, Broken> {
+    pub(super) fn change(&mut self, node: NodeId, id: EntryId, change: &Change) -> Replied<S> {
         if self.is_stopped {
             return Ok(None);
         }
@@ -162,7 +160,7 @@ impl<S: Machine> MachineCheck<S> {
     }
 
     /// Compares the answers to a query.
-    pub(super) fn query(&mut self, query: &S::Query) -> Result<(), Broken> {
+    pub(super) fn query(&mut self, query: &S::Query) -> Checked {
         if self.is_stopped {
             return Ok(());
         }
@@ -171,12 +169,7 @@ impl<S: Machine> MachineCheck<S> {
         self.compare(&replies, name)
     }
 
-    fn apply(
-        &mut self,
-        node: NodeId,
-        id: EntryId,
-        tagged: &Bytes,
-    ) -> Result<Option<(OpId, S::Reply)>, Broken> {
+    fn apply(&mut self, node: NodeId, id: EntryId, tagged: &Bytes) -> Replied<S> {
         // Commands that cannot be decoded are not executed.
         let Ok(tagged) = Tagged::<S::Command>::decode(tagged) else {
             return Ok(None);
@@ -226,11 +219,7 @@ impl<S: Machine> MachineCheck<S> {
         }
     }
 
-    fn compare(
-        &self,
-        replies: &[S::Reply; KINDS],
-        name: impl Fn() -> String,
-    ) -> Result<(), Broken> {
+    fn compare(&self, replies: &[S::Reply; KINDS], name: impl Fn() -> String) -> Checked {
         let Some(kind) = first_different(replies) else {
             return Ok(());
         };
@@ -246,7 +235,7 @@ impl<S: Machine> MachineCheck<S> {
         Err(self.blame(kind, &finding))
     }
 
-    fn check_invariant(&mut self) -> Result<(), Broken> {
+    fn check_invariant(&mut self) -> Checked {
         let hooks = self.hooks.clone();
         let results = self.each(|| "`check`".into(), |_, machine| hooks.invariant(machine));
         let mut results = Kind::ALL.into_iter().zip(results);
@@ -260,7 +249,7 @@ impl<S: Machine> MachineCheck<S> {
     }
 
     /// Replaces the restored machines by others that have restored their images, by way of the bytes.
-    fn restore(&mut self) -> Result<(), Broken> {
+    fn restore(&mut self) -> Checked {
         let broken = |text| (Invariant::SnapshotsMatchLog, text);
         if let Some((image, before)) = &self.held
             && unordered_hash(&image_bytes(image)) != *before
@@ -272,10 +261,8 @@ impl<S: Machine> MachineCheck<S> {
             )));
         }
         let images = self.each(|| "`image`".into(), |_, machine| machine.image());
-        let bytes = naming(
-            || "`Image::write`".into(),
-            || images.each_ref().map(image_bytes),
-        );
+        let name = || "`Image::write`".into();
+        let bytes = naming(name, || images.each_ref().map(image_bytes));
         self.image_bytes_max = self.image_bytes_max.max(bytes[0].len() as u64);
         let [image, ..] = images;
         self.held = Some((image, unordered_hash(&bytes[0])));
@@ -286,10 +273,8 @@ impl<S: Machine> MachineCheck<S> {
             return Err(self.blame(kind, finding));
         }
         self.machines[Kind::RestoredNew as usize] = self.hooks.fresh();
-        core::mem::swap(
-            &mut self.machines[Kind::RestoredUsed as usize],
-            &mut self.spare,
-        );
+        let used = &mut self.machines[Kind::RestoredUsed as usize];
+        core::mem::swap(used, &mut self.spare);
         self.restored_at = self.last.index;
         for kind in [Kind::RestoredNew, Kind::RestoredUsed] {
             let (machine, bytes) = (&mut self.machines[kind as usize], &bytes[kind as usize]);
@@ -304,19 +289,11 @@ impl<S: Machine> MachineCheck<S> {
     }
 
     /// Checks that `elapsed` moves a deadline that has passed. Otherwise the leader appends entries without end.
-    fn check_overdue(&mut self) -> Result<(), Broken> {
-        let due = self
-            .original()
-            .next_deadline()
-            .filter(|it| *it <= self.clock);
-        self.overdue = (
-            due,
-            if due == self.overdue.0 {
-                self.overdue.1 + 1
-            } else {
-                0
-            },
-        );
+    fn check_overdue(&mut self) -> Checked {
+        let deadline = self.original().next_deadline();
+        let due = deadline.filter(|it| *it <= self.clock);
+        let (before, calls) = self.overdue;
+        self.overdue = (due, if due == before { calls + 1 } else { 0 });
         if due.is_none() || self.overdue.1 < OVERDUE_CALLS_MAX {
             return Ok(());
         }
@@ -328,7 +305,7 @@ impl<S: Machine> MachineCheck<S> {
 
     /// Checks that a restored machine does not miss a deadline. A later one than the original's is no proof, because that
     /// may be out of date. It is a proof if a call of `elapsed` without any passing of time brings the earlier one back.
-    fn check_deadline(&self, image: &[u8]) -> Result<(), Broken> {
+    fn check_deadline(&self, image: &[u8]) -> Checked {
         let deadline = |machine: &S| machine.next_deadline().unwrap_or(Span(u64::MAX));
         let restored = &self.machines[Kind::RestoredNew as usize];
         if deadline(restored) <= deadline(self.original()) {
@@ -374,10 +351,8 @@ impl<S: Machine> MachineCheck<S> {
                 return (Invariant::EqualLogsEqualStates, text);
             }
         };
-        let agreed = self.agreed.map_or(
-            "",
-            |_| ", or `version_agreed` changes it when it is repeated",
-        );
+        let repeated = ", or `version_agreed` changes it when it is repeated";
+        let agreed = self.agreed.map_or("", |_| repeated);
         let text = format!(
             "{cause}{agreed}: a {which} machine that restored the image of entry {at} {finding}{states}"
         );

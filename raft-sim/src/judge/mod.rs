@@ -20,7 +20,6 @@ mod state;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use raft_core::replica::RequestError;
 use raft_core::{
     Consistency, Index, Member, NodeId, Options, Payload, Persist, PersistId, Restored, RoleKind,
     Span, Status, Term, Time,
@@ -32,12 +31,13 @@ use self::ghost::Ghost;
 pub(crate) use self::invariant::OUTSIDE_THE_LOG;
 pub use self::invariant::{Invariant, Violation};
 use self::machines::MachineCheck;
-pub(crate) use self::requests::Reference;
-use self::requests::{Broken, Requests};
+pub(crate) use self::requests::{Answer, Reference};
+use self::requests::{Checked, Requests};
 use self::sessions::GhostSessions;
 use self::snapshot::ImageHasher;
+pub(crate) use self::snapshot::ImageOf;
 use self::state::GhostState;
-use crate::machine::{Execution, Machine, OpId, Witnessed, place};
+use crate::machine::{Execution, Machine, OpId, place};
 use crate::workload::Hooks;
 
 /// The checker's record of a cluster.
@@ -54,7 +54,7 @@ pub(crate) struct Judge<S: Machine> {
     /// The highest index that leaders up to each term have committed.
     commits: BTreeMap<Term, Index>,
     leaders: BTreeMap<Term, NodeId>,
-    requests: Requests<S>,
+    pub(crate) requests: Requests<S>,
     /// The state that results from the committed log.
     state: GhostState<S>,
     pub(crate) machines: MachineCheck<S>,
@@ -64,16 +64,17 @@ pub(crate) struct Judge<S: Machine> {
     limits: Limits,
     violation: Option<Violation>,
     /// An injected fault broke a promise that the protocol relies on: later violations are recorded as excused.
-    lenient: bool,
-    excused: Option<Violation>,
+    pub(crate) lenient: bool,
+    /// The first excused violation.
+    pub(crate) excused: Option<Violation>,
     /// The node whose state was damaged on purpose.
     pub(crate) damaged: Option<NodeId>,
     /// Number of comparisons. A run with few of them proves little.
     pub(crate) checks: u64,
     until_pruned: u32,
     /// Whether nodes can still join. For a new node, a member takes a snapshot at its applied index, even while it
-    /// replays its log after a restart.
-    fills_newcomers: bool,
+    /// replays its log after a restart. Without new nodes, more can be forgotten.
+    pub(crate) fills_newcomers: bool,
 }
 
 /// Limits on a node's memory and queues (P5), derived from its options.
@@ -164,29 +165,9 @@ impl<S: Machine> Judge<S> {
         slot.get_or_insert(Violation::new(invariant, node, text));
     }
 
-    /// Declares that no new node will join, so that more can be forgotten.
-    pub(crate) const fn expect_no_newcomers(&mut self) {
-        self.fills_newcomers = false;
-    }
-
-    /// Excuses later violations, because of a fault that no protocol can mask.
-    pub(crate) fn excuse(&mut self) {
-        self.lenient = true;
-    }
-
-    /// Stops excusing violations.
-    pub(crate) const fn insist(&mut self) {
-        self.lenient = false;
-    }
-
     /// Keeps all entries, because a disk may go back to any of them.
     pub(crate) const fn forget_nothing(&mut self) {
         self.until_pruned = u32::MAX;
-    }
-
-    /// Whether violations are excused.
-    pub(crate) const fn is_lenient(&self) -> bool {
-        self.lenient
     }
 
     /// Marks a store as lost, so that nothing is kept for it.
@@ -248,12 +229,7 @@ impl<S: Machine> Judge<S> {
         others.clone().any(Ghost::takes_part) && !others.any(|ghost| ghost.knows(member))
     }
 
-    /// Returns the first excused violation.
-    pub(crate) fn excused(&self) -> Option<&Violation> {
-        self.excused.as_ref()
-    }
-
-    fn check(&mut self, node: NodeId, result: Result<(), Broken>) {
+    fn check(&mut self, node: NodeId, result: Checked) {
         self.checks += 1;
         if let Err((invariant, text)) = result {
             self.report(Some(node), invariant, text);
@@ -270,14 +246,6 @@ impl<S: Machine> Judge<S> {
 
     pub(crate) fn commit_index(&self) -> Index {
         self.committed.last_index()
-    }
-
-    pub(crate) fn written_by_clients(&self) -> u64 {
-        self.requests.written
-    }
-
-    pub(crate) fn acknowledged(&self) -> u64 {
-        self.requests.acknowledged
     }
 
     /// Records a write to the log of a stopped node.
@@ -331,10 +299,9 @@ impl<S: Machine> Judge<S> {
 
     /// Marks a node's writes up to this one as durable.
     pub(crate) fn synced(&mut self, node: NodeId, id: PersistId) {
-        if self.is_stranger(node) {
-            return;
+        if !self.is_stranger(node) {
+            self.ghost_mut(node).synced(id);
         }
-        self.ghost_mut(node).synced(id);
     }
 
     /// Whether a node's whole log was handed to the disk. The number of writes in progress is limited, so this can
@@ -378,10 +345,8 @@ impl<S: Machine> Judge<S> {
             self.report(Some(node), Invariant::TermsNeverFall, text);
         }
         if status.commit_index < commit {
-            let text = format!(
-                "its commit index decreases from {commit} to {}",
-                status.commit_index
-            );
+            let lower = status.commit_index;
+            let text = format!("its commit index decreases from {commit} to {lower}");
             self.report(Some(node), Invariant::CommittedStays, text);
         } else if status.commit_index > commit {
             self.claim(node, status, led);
@@ -404,25 +369,16 @@ impl<S: Machine> Judge<S> {
         // When leadership ends, all waiting reads, and requests delayed by a transfer, are answered at the same time.
         let owed = 2 * u64::from(limits.requests);
         let actions_max = owed + (limits.actions * (1 + inputs)) as u64;
-        let found = [
-            (
-                "requests without an outcome",
-                u64::from(status.pending_requests),
-                limits.requests.into(),
-            ),
-            (
-                "bytes of entries in memory",
-                status.tail_bytes,
-                limits.tail_bytes,
-            ),
-            ("actions after one event", actions as u64, actions_max),
-        ];
-        for (what, found, limit) in found {
+        let mut check = |found: u64, what: &str, limit: u64| {
             if found > limit {
                 let text = format!("{found} {what}, limit {limit}");
                 self.report(Some(node), Invariant::BoundedMemory, text);
             }
-        }
+        };
+        let (open, tail) = (u64::from(status.pending_requests), status.tail_bytes);
+        check(open, "requests without an outcome", limits.requests.into());
+        check(tail, "bytes of entries in memory", limits.tail_bytes);
+        check(actions as u64, "actions after one event", actions_max);
     }
 
     /// Records an operation that a node's state machine executed.
@@ -444,10 +400,9 @@ impl<S: Machine> Judge<S> {
     }
 
     pub(crate) fn proposed(&mut self, op: OpId, node: NodeId, at: Time, command: S::Command) {
-        if self.is_stranger(node) {
-            return;
+        if !self.is_stranger(node) {
+            self.requests.proposed(op, node, at, command);
         }
-        self.requests.proposed(op, node, at, command);
     }
 
     pub(crate) fn queried(
@@ -475,23 +430,13 @@ impl<S: Machine> Judge<S> {
     }
 
     /// Records a reply to a client.
-    pub(crate) fn answered(
-        &mut self,
-        node: NodeId,
-        op: OpId,
-        result: &Result<Witnessed<S::Reply>, RequestError>,
-    ) {
+    pub(crate) fn answered(&mut self, node: NodeId, op: OpId, result: &Answer<S>) {
         if self.is_stranger(node) {
             return;
         }
         let result = self.requests.answered(op, result);
         let result = result.and_then(|()| self.requests.advance());
         self.check(node, result);
-    }
-
-    /// Returns the open requests: the operation, its node and the time of the request.
-    pub(crate) fn open_requests(&self) -> impl Iterator<Item = (OpId, NodeId, Time)> {
-        self.requests.open()
     }
 
     /// Whether all committed entries are durable on a node.

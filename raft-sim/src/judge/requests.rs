@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft_core::replica::{Applied, RequestError, StateMachine};
-use raft_core::{EntryId, Index, NodeId, Span, Term, Time};
+use raft_core::{EntryId, Index, NodeId, Term, Time};
 
 use super::invariant::Invariant;
 use super::sessions::Deed;
@@ -28,16 +28,15 @@ pub(crate) type Reference<S> = Box<
 
 /// A broken invariant with its description, before the node is known.
 pub(super) type Broken = (Invariant, String);
+pub(super) type Checked<T = ()> = Result<T, Broken>;
+
+/// The outcome of a client's request.
+pub(crate) type Answer<S> = Result<Witnessed<<S as StateMachine>::Reply>, RequestError>;
 
 #[derive(Debug)]
 enum Call<C, Q> {
-    Write {
-        /// Taken when the reference machine executes it.
-        command: Option<C>,
-        committed: Option<Index>,
-        /// The earlier request of the session that this one repeats, and whose index is `committed`.
-        repeats: Option<OpId>,
-    },
+    /// The command is taken when the reference machine executes it.
+    Write(Option<C>),
     Read(Q),
 }
 
@@ -57,6 +56,10 @@ struct Request<S: StateMachine> {
     node: NodeId,
     asked: Time,
     call: Call<S::Command, S::Query>,
+    /// The entry of a write, once it is committed.
+    committed: Option<Index>,
+    /// The earlier request of the session that this one repeats, and whose index is `committed`.
+    repeats: Option<OpId>,
     /// The last index that had taken effect when the request was made.
     floor: Index,
     /// For a lease read: the last index that was committed when the request was made, even if no node knew it yet.
@@ -67,22 +70,16 @@ struct Request<S: StateMachine> {
 /// The part of a committed entry that concerns clients.
 struct Fact<R> {
     term: Term,
-    op: Option<OpId>,
-    /// The operation that this entry repeats, if it does.
-    repeats: Option<OpId>,
+    deed: Deed,
     /// The reply of the first state machine that executed the entry.
     reply: Option<R>,
-    /// The replicated clock from this entry on, if the entry changes it.
-    clock: Option<Span>,
-    /// The version of the commands on which the members agree with this entry, if they do.
-    agreed: Option<u32>,
 }
 
 /// Answered reads of one index, with their replies.
 type Answers<R> = Vec<(OpId, Witnessed<R>)>;
 
 /// All client requests that can still matter.
-pub(super) struct Requests<S: Machine> {
+pub(crate) struct Requests<S: Machine> {
     requests: BTreeMap<OpId, Request<S>>,
     /// The requests without an outcome. Most others are refused ones, which stay for long.
     open: BTreeSet<OpId>,
@@ -104,9 +101,9 @@ pub(super) struct Requests<S: Machine> {
     answers: BTreeMap<Index, Answers<S::Reply>>,
     /// Refused requests and those with an unknown outcome, oldest first.
     watched: VecDeque<OpId>,
-    pub(super) acknowledged: u64,
+    pub(crate) acknowledged: u64,
     /// The number of acknowledged requests that changed the state.
-    pub(super) written: u64,
+    pub(crate) written: u64,
 }
 
 /// The most refused or unknown requests that are watched. The oldest ones are dropped.
@@ -133,12 +130,7 @@ impl<S: Machine> Requests<S> {
     }
 
     pub(super) fn proposed(&mut self, op: OpId, node: NodeId, asked: Time, command: S::Command) {
-        let call = Call::Write {
-            command: Some(command),
-            committed: None,
-            repeats: None,
-        };
-        self.asked(op, node, asked, call);
+        self.asked(op, node, asked, Call::Write(Some(command)));
     }
 
     pub(super) fn queried(&mut self, op: OpId, node: NodeId, asked: Time, query: S::Query) {
@@ -151,6 +143,8 @@ impl<S: Machine> Requests<S> {
             node,
             asked,
             call,
+            committed: None,
+            repeats: None,
             floor: self.floor,
             lease: None,
             ending: Ending::Open,
@@ -168,43 +162,25 @@ impl<S: Machine> Requests<S> {
     }
 
     /// Records the effect of the next committed entry.
-    pub(super) fn committed(&mut self, term: Term, deed: Deed) -> Result<(), Broken> {
-        let (op, repeats) = match deed {
-            Deed::Nothing | Deed::Tells(_) | Deed::Agrees(_) => (None, None),
-            Deed::Executes(op) => (Some(op), None),
-            Deed::Repeats { first, .. } => (None, Some(first)),
+    pub(super) fn committed(&mut self, term: Term, deed: Deed) -> Checked {
+        let reply = None;
+        self.facts.push_back(Fact { term, deed, reply });
+        let op = match deed {
+            Deed::Executes(op) => op,
+            Deed::Repeats { op, first, at } => return self.repeated(op, first, at),
+            Deed::Nothing | Deed::Tells(_) | Deed::Agrees(_) => return Ok(()),
         };
-        let (clock, agreed) = match deed {
-            Deed::Tells(clock) => (Some(clock), None),
-            Deed::Agrees(version) => (None, Some(version)),
-            Deed::Nothing | Deed::Executes(_) | Deed::Repeats { .. } => (None, None),
-        };
-        self.facts.push_back(Fact {
-            term,
-            op,
-            repeats,
-            reply: None,
-            clock,
-            agreed,
-        });
-        if let Deed::Repeats { op, first, at } = deed {
-            return self.repeated(op, first, at);
-        }
         let index = self.last_index();
-        let Some(op) = op else {
-            return Ok(());
-        };
         self.effective = index;
         let Some(request) = self.requests.get_mut(&op) else {
             return Ok(());
         };
-        if let Call::Write { committed, .. } = &mut request.call {
-            if let Some(before) = committed {
-                let text =
-                    format!("request {op} is committed twice: as entries {before} and {index}");
-                return Err((Invariant::AtMostOnce, text));
-            }
-            *committed = Some(index);
+        if let Some(before) = request.committed {
+            let text = format!("request {op} is committed twice: as entries {before} and {index}");
+            return Err((Invariant::AtMostOnce, text));
+        }
+        if let Call::Write(_) = request.call {
+            request.committed = Some(index);
         }
         if request.ending == Ending::Refused {
             let text = format!("request {op} was refused, but is committed as entry {index}");
@@ -214,16 +190,12 @@ impl<S: Machine> Requests<S> {
     }
 
     /// Records a committed repetition of an earlier request in its session. Both have the same reply.
-    fn repeated(&mut self, op: OpId, first: OpId, at: Index) -> Result<(), Broken> {
+    fn repeated(&mut self, op: OpId, first: OpId, at: Index) -> Checked {
         let Some(request) = self.requests.get_mut(&op) else {
             return Ok(());
         };
-        if let Call::Write {
-            committed, repeats, ..
-        } = &mut request.call
-        {
-            *committed = Some(at);
-            *repeats = Some(first);
+        if let Call::Write(_) = request.call {
+            (request.committed, request.repeats) = (Some(at), Some(first));
         }
         if request.ending == Ending::Refused {
             let text = format!("request {op} was refused, but is committed");
@@ -242,12 +214,7 @@ impl<S: Machine> Requests<S> {
     }
 
     /// Checks an operation that a node executed.
-    pub(super) fn executed(
-        &mut self,
-        index: Index,
-        op: OpId,
-        reply: &S::Reply,
-    ) -> Result<(), Broken> {
+    pub(super) fn executed(&mut self, index: Index, op: OpId, reply: &S::Reply) -> Checked {
         if index <= self.base {
             return Ok(());
         }
@@ -255,21 +222,16 @@ impl<S: Machine> Requests<S> {
             let text = format!("request {op} is executed at entry {index}, which is not committed");
             return Err((Invariant::StateMachineSafety, text));
         };
-        if fact.op != Some(op) {
-            if let Some(first) = fact.repeats {
-                let text = format!(
-                    "request {op} is executed at entry {index}, although it repeats request {first}"
-                );
-                return Err((Invariant::AtMostOnce, text));
-            }
-            let text = match fact.op {
-                Some(other) => format!(
-                    "request {op} is executed at entry {index}, where request {other} is committed"
-                ),
-                None => {
-                    format!(
-                        "request {op} is executed at entry {index}, where no request is committed"
-                    )
+        if fact.deed != Deed::Executes(op) {
+            let text = format!("request {op} is executed at entry {index}");
+            let text = match fact.deed {
+                Deed::Repeats { first, .. } => {
+                    let text = format!("{text}, although it repeats request {first}");
+                    return Err((Invariant::AtMostOnce, text));
+                }
+                Deed::Executes(other) => format!("{text}, where request {other} is committed"),
+                Deed::Nothing | Deed::Tells(_) | Deed::Agrees(_) => {
+                    text + ", where no request is committed"
                 }
             };
             return Err((Invariant::StateMachineSafety, text));
@@ -289,11 +251,7 @@ impl<S: Machine> Requests<S> {
     }
 
     /// Checks a reply to a client.
-    pub(super) fn answered(
-        &mut self,
-        op: OpId,
-        result: &Result<Witnessed<S::Reply>, RequestError>,
-    ) -> Result<(), Broken> {
+    pub(super) fn answered(&mut self, op: OpId, result: &Answer<S>) -> Checked {
         let Some(request) = self.requests.get_mut(&op) else {
             return Ok(());
         };
@@ -309,11 +267,8 @@ impl<S: Machine> Requests<S> {
         }
         match result {
             Ok(witnessed) if is_read => self.read_answered(op, floor, witnessed),
-            Ok(witnessed) => {
-                let reply = witnessed.reply.clone();
-                self.write_answered(op, floor, witnessed.at, Some(reply))
-            }
-            Err(RequestError::ReplyLost(id)) => self.write_answered(op, floor, id.index, None),
+            Ok(witnessed) => self.write_answered(op, witnessed.at, Some(&witnessed.reply)),
+            Err(RequestError::ReplyLost(id)) => self.write_answered(op, id.index, None),
             Err(
                 RequestError::Rejected(_)
                 | RequestError::Superseded(_)
@@ -332,31 +287,20 @@ impl<S: Machine> Requests<S> {
         }
     }
 
-    fn write_answered(
-        &mut self,
-        op: OpId,
-        floor: Index,
-        at: Index,
-        reply: Option<S::Reply>,
-    ) -> Result<(), Broken> {
+    fn write_answered(&mut self, op: OpId, at: Index, reply: Option<&S::Reply>) -> Checked {
         let Some(request) = self.requests.get_mut(&op) else {
             return Ok(());
         };
         request.ending = Ending::Done;
-        let Call::Write {
-            committed, repeats, ..
-        } = request.call
+        let (Call::Write(_), repeats, floor) = (&request.call, request.repeats, request.floor)
         else {
             return Ok(());
         };
-        if committed != Some(at) {
-            let text = match committed {
-                Some(other) => {
-                    format!(
-                        "request {op} is acknowledged as entry {at}, but committed as entry {other}"
-                    )
-                }
-                None => format!("request {op} is acknowledged as entry {at}, but not committed"),
+        if request.committed != Some(at) {
+            let text = format!("request {op} is acknowledged as entry {at}");
+            let text = match request.committed {
+                Some(other) => format!("{text}, but committed as entry {other}"),
+                None => text + ", but not committed",
             };
             return Err((Invariant::AcknowledgedStays, text));
         }
@@ -369,7 +313,7 @@ impl<S: Machine> Requests<S> {
             return Err((Invariant::Linearizability, text));
         }
         if let Some(reply) = reply {
-            self.executed(at, repeats.unwrap_or(op), &reply)?;
+            self.executed(at, repeats.unwrap_or(op), reply)?;
         }
         self.acknowledged += 1;
         self.written += u64::from(repeats.is_none());
@@ -387,7 +331,7 @@ impl<S: Machine> Requests<S> {
         op: OpId,
         floor: Index,
         witnessed: &Witnessed<S::Reply>,
-    ) -> Result<(), Broken> {
+    ) -> Checked {
         let at = witnessed.at;
         let mut lease = None;
         if let Some(request) = self.requests.get_mut(&op) {
@@ -419,28 +363,20 @@ impl<S: Machine> Requests<S> {
         Ok(())
     }
 
-    fn refused(&mut self, op: OpId) -> Result<(), Broken> {
+    fn refused(&mut self, op: OpId) -> Checked {
         let Some(request) = self.requests.get_mut(&op) else {
             return Ok(());
         };
         request.ending = Ending::Refused;
-        match request.call {
-            Call::Write {
-                committed: Some(index),
-                ..
-            } => {
-                let text = format!("request {op} is refused, but committed as entry {index}");
-                Err((Invariant::RefusedHasNoEffect, text))
-            }
-            Call::Write { .. } => {
-                self.watch(op);
-                Ok(())
-            }
-            Call::Read(_) => {
-                self.requests.remove(&op);
-                Ok(())
-            }
+        if let Some(index) = request.committed {
+            let text = format!("request {op} is refused, but committed as entry {index}");
+            return Err((Invariant::RefusedHasNoEffect, text));
         }
+        match request.call {
+            Call::Write(_) => self.watch(op),
+            Call::Read(_) => drop(self.requests.remove(&op)),
+        }
+        Ok(())
     }
 
     /// Keeps a request that may still appear in the log. The number of such requests is limited.
@@ -458,7 +394,7 @@ impl<S: Machine> Requests<S> {
         let settled = self.requests.get(&op).is_some_and(|request| {
             request.ending != Ending::Open
                 && match request.call {
-                    Call::Write { committed, .. } => committed.is_some_and(|at| at <= self.base),
+                    Call::Write(_) => request.committed.is_some_and(|at| at <= self.base),
                     Call::Read(_) => request.ending == Ending::Unknown,
                 }
         });
@@ -484,13 +420,10 @@ impl<S: Machine> Requests<S> {
 
     /// Executes committed entries on the reference machine, up to the first index that an open read may need, and
     /// compares replies.
-    pub(super) fn advance(&mut self) -> Result<(), Broken> {
+    pub(super) fn advance(&mut self) -> Checked {
         let committed = self.last_index();
-        let limit = self
-            .open_reads
-            .first()
-            .map_or(committed, |(floor, _)| *floor);
-        let limit = limit.min(committed);
+        let first = self.open_reads.first();
+        let limit = first.map_or(committed, |(floor, _)| committed.min(*floor));
         loop {
             self.compare_answers()?;
             if self.executed >= limit {
@@ -500,7 +433,7 @@ impl<S: Machine> Requests<S> {
         }
     }
 
-    fn compare_answers(&mut self) -> Result<(), Broken> {
+    fn compare_answers(&mut self) -> Checked {
         while let Some(entry) = self.answers.first_entry()
             && *entry.key() <= self.executed
         {
@@ -525,35 +458,33 @@ impl<S: Machine> Requests<S> {
         Ok(())
     }
 
-    fn execute_next(&mut self) -> Result<(), Broken> {
+    fn execute_next(&mut self) -> Checked {
         let index = self.executed.next();
         self.executed = index;
-        let Some(fact) = self.fact_mut(index) else {
-            return Ok(());
-        };
-        let (term, clock) = (fact.term, fact.clock);
-        let (op, agreed) = (fact.op, fact.agreed);
-        if let Some(version) = agreed {
-            let id = EntryId { term, index };
-            self.reference.version_agreed(id, version);
-        }
-        if let Some(clock) = clock {
-            self.reference.elapsed(EntryId { term, index }, clock);
-            self.commanded = index;
-        }
-        let Some(op) = op else {
-            return Ok(());
-        };
-        let Some(request) = self.requests.get_mut(&op) else {
-            return Ok(());
-        };
-        let Call::Write { command, .. } = &mut request.call else {
-            return Ok(());
-        };
-        let Some(command) = command.take() else {
+        let Some(&mut Fact { term, deed, .. }) = self.fact_mut(index) else {
             return Ok(());
         };
         let id = EntryId { term, index };
+        match deed {
+            Deed::Executes(op) => return self.execute(id, op),
+            Deed::Agrees(version) => self.reference.version_agreed(id, version),
+            Deed::Tells(clock) => {
+                self.reference.elapsed(id, clock);
+                self.commanded = index;
+            }
+            Deed::Nothing | Deed::Repeats { .. } => {}
+        }
+        Ok(())
+    }
+
+    fn execute(&mut self, id: EntryId, op: OpId) -> Checked {
+        let command = match self.requests.get_mut(&op).map(|it| &mut it.call) {
+            Some(Call::Write(command)) => command.take(),
+            Some(Call::Read(_)) | None => None,
+        };
+        let (index, Some(command)) = (id.index, command) else {
+            return Ok(());
+        };
         self.commanded = index;
         let name = || format!("`apply` of the model at entry {index}");
         let reply = naming(name, || self.reference.apply(Applied { id, command }));
@@ -575,19 +506,16 @@ impl<S: Machine> Requests<S> {
             && let Some(fact) = self.facts.pop_front()
         {
             self.base = self.base.next();
-            if let Some(op) = fact.op {
+            if let Deed::Executes(op) = fact.deed {
                 self.forget_if_settled(op);
             }
         }
     }
 
     /// Returns the open requests: the operation, its node and the time of the request.
-    pub(super) fn open(&self) -> impl Iterator<Item = (OpId, NodeId, Time)> {
-        let open = self
-            .open
-            .iter()
-            .filter_map(|op| self.requests.get_key_value(op));
-        open.map(|(op, request)| (*op, request.node, request.asked))
+    pub(crate) fn open(&self) -> impl Iterator<Item = (OpId, NodeId, Time)> {
+        let request = |op| self.requests.get(op).map(|it| (*op, it.node, it.asked));
+        self.open.iter().filter_map(request)
     }
 
     /// Returns the number of remembered facts, to test that it is bounded.
@@ -615,15 +543,8 @@ mod tests {
         if rests_on_a_lease {
             requests.rests_on_a_lease(3);
         }
-        let (at, reply) = (Index(1), Some(5));
-        let answered = requests.answered(
-            3,
-            &Ok(Witnessed {
-                at,
-                clock: Span(0),
-                reply,
-            }),
-        );
+        let (at, clock, reply) = (Index(1), Span(0), Some(5));
+        let answered = requests.answered(3, &Ok(Witnessed { at, clock, reply }));
         answered.err().map(|(invariant, _)| invariant)
     }
 

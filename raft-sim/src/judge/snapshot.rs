@@ -1,13 +1,17 @@
 //! Snapshots (§7): the metadata must match the log, and the contents the state at that index.
 
-use raft_core::replica::{Image, ReplicaImage};
+use raft_core::replica::{Image, ReplicaImage, StateMachine};
 use raft_core::{EntryId, NodeId, SnapshotMeta};
 
 use super::chain::{Chain, mix_bytes};
 use super::ghost::Configured;
 use super::invariant::Invariant;
 use super::{Judge, keep_latest};
-use crate::machine::{Machine, WatchedImage, image_bytes};
+use crate::machine::{Machine, Watched, WatchedImage, image_bytes};
+
+/// The image of a simulated state machine.
+pub(crate) type ImageOf<S> = <Watched<S> as StateMachine>::Image;
+type Frozen<S> = ReplicaImage<ImageOf<S>>;
 
 /// A snapshot that some node took.
 #[derive(Clone, Debug)]
@@ -46,12 +50,7 @@ impl ImageHasher {
 
 impl<S: Machine> Judge<S> {
     /// Checks the state that a node freezes for a snapshot.
-    pub(crate) fn freezing<I: Image>(
-        &mut self,
-        node: NodeId,
-        meta: &SnapshotMeta,
-        image: &ReplicaImage<WatchedImage<I>>,
-    ) {
+    pub(crate) fn freezing(&mut self, node: NodeId, meta: &SnapshotMeta, image: &Frozen<S>) {
         if self.is_stranger(node) {
             return;
         }
@@ -144,13 +143,7 @@ impl<S: Machine> Judge<S> {
 
     /// Checks a node's state machine after it was restored from a snapshot. `read` is the hash of the image that was
     /// read.
-    pub(crate) fn restored<I: Image>(
-        &mut self,
-        node: NodeId,
-        id: EntryId,
-        read: u64,
-        now: &WatchedImage<I>,
-    ) {
+    pub(crate) fn restored(&mut self, node: NodeId, id: EntryId, read: u64, now: &ImageOf<S>) {
         if self.is_stranger(node) {
             return;
         }
@@ -194,12 +187,8 @@ impl<S: Machine> Judge<S> {
             self.report(Some(node), Invariant::CommittedStays, text);
         }
         let ghost = self.ghost_mut(node);
-        let installed = vec![Configured {
-            index: meta.configured.index,
-            link,
-            configuration: meta.configuration.clone(),
-        }];
-        let before = core::mem::replace(&mut ghost.configurations, installed);
+        let installed = Configured::new(meta.configured.index, link, &meta.configuration);
+        let before = core::mem::replace(&mut ghost.configurations, vec![installed]);
         ghost.replaced.get_or_insert(before);
         true
     }

@@ -151,27 +151,12 @@ impl<S: Machine> GhostState<S> {
         if self.make(index) {
             self.states = self.states.split_off(&index);
         }
-        while self
-            .changes
-            .front()
-            .is_some_and(|(id, _)| id.index <= index)
-        {
-            self.changes.pop_front();
-        }
-        while self
-            .configurations
-            .get(1)
-            .is_some_and(|(at, _)| *at <= index)
-        {
-            self.configurations.pop_front();
-        }
-        while self
-            .agreements
-            .get(1)
-            .is_some_and(|(id, _)| id.index <= index)
-        {
-            self.agreements.pop_front();
-        }
+        let past = self.changes.partition_point(|(id, _)| id.index <= index);
+        self.changes.drain(..past);
+        let past = self.configurations.partition_point(|(at, _)| *at <= index);
+        self.configurations.drain(..past.saturating_sub(1));
+        let past = self.agreements.partition_point(|(id, _)| id.index <= index);
+        self.agreements.drain(..past.saturating_sub(1));
     }
 
     /// Returns the number of remembered facts, to test that it is bounded.

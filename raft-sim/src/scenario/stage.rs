@@ -216,7 +216,8 @@ impl Stage {
             .parse()
             .map_err(|_| wrong("a register command like a=5, a+=5 or a:3>5", command))?;
         self.last_op += 1;
-        self.world.propose(self.now, node, self.last_op, command);
+        self.world
+            .propose(self.now, node, self.last_op, (command, None));
         self.world.drain(node);
         Ok(())
     }

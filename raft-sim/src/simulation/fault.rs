@@ -72,6 +72,17 @@ pub struct Fault {
     pub lasts: Span,
 }
 
+impl Fault {
+    pub(crate) const fn new(at: Time, target: Target, kind: FaultKind, lasts: Span) -> Self {
+        Self {
+            at,
+            target,
+            kind,
+            lasts,
+        }
+    }
+}
+
 impl FaultKind {
     /// Returns the name under which reports count the fault.
     #[must_use]
@@ -80,9 +91,7 @@ impl FaultKind {
             Self::Crash { actions: None } => "crash",
             Self::Crash { actions: Some(_) } => "crash-between-actions",
             Self::PowerLoss { actions: None, .. } => "power-loss",
-            Self::PowerLoss {
-                actions: Some(_), ..
-            } => "power-loss-between-actions",
+            Self::PowerLoss { .. } => "power-loss-between-actions",
             Self::CrashWhileStarting { .. } => "crash-while-starting",
             Self::SoloStopped { .. } => "solo-stopped",
             Self::Pause => "pause",

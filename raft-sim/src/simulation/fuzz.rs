@@ -83,10 +83,5 @@ fn fault(draw: &mut Draw, at: Time, target: Target, nodes: u64) -> Fault {
         let order = Order::Transfer { to: None };
         FaultKind::Order { order }
     };
-    Fault {
-        at,
-        target,
-        kind,
-        lasts: span(draw),
-    }
+    Fault::new(at, target, kind, span(draw))
 }

@@ -3,10 +3,9 @@
 //! Invariant: the limits depend on the options and on the length of the longest log, never on measured time.
 
 use raft_core::replica::Command as _;
-use raft_core::{Member, NodeId, Span, Term, Time};
+use raft_core::{Member, NodeId, Span, Status, Term, Time};
 
 use super::agenda::Act;
-use super::fault::FaultKind;
 use super::run::Run;
 use crate::answers::RequestOf;
 use crate::judge::Invariant;
@@ -32,12 +31,6 @@ const COMMAND_OVERHEAD_BYTES: u64 = 100;
 
 /// The number of requests among which a run looks for one of some kind.
 const REQUESTS_SEARCHED: u64 = 1_000;
-
-/// The fault that disconnects a node.
-pub(super) const AWAY: FaultKind = FaultKind::Isolate {
-    inbound: true,
-    outbound: true,
-};
 
 /// The voters of the leader's configuration.
 pub(super) struct Electorate {
@@ -65,24 +58,17 @@ impl<S: Machine + 'static> Run<S> {
         // Commands of operators that were sent earlier may still take effect, and may need other nodes.
         let owed = |run: &Self| !run.is_over() && run.needs_nobody_but(&core);
         if !elected && owed(self) {
-            self.report(
-                Invariant::ElectsLeader,
-                "a majority healed, but no majority follows a leader",
-            );
+            let text = "a majority healed, but no majority follows a leader";
+            self.report(Invariant::ElectsLeader, text);
         }
-        let end = self.cluster.now() + self.patience();
-        let committed = self.run_until(end, Self::leader_has_committed_all);
+        let committed = self.patiently(Self::leader_has_committed_all);
         if !committed && owed(self) {
-            self.report(
-                Invariant::CommitsProposals,
-                "a majority healed, but its leader does not commit its log",
-            );
+            let text = "a majority healed, but its leader does not commit its log";
+            self.report(Invariant::CommitsProposals, text);
         }
         if !self.commits_something(&core) && owed(self) {
-            self.report(
-                Invariant::CommitsProposals,
-                "the healed majority does not commit any new proposal",
-            );
+            let text = "the healed majority does not commit any new proposal";
+            self.report(Invariant::CommitsProposals, text);
         }
     }
 
@@ -104,9 +90,12 @@ impl<S: Machine + 'static> Run<S> {
     /// Whether the leader has committed its whole log. No new proposal is needed for this: its first entry is enough
     /// (S44).
     pub(super) fn leader_has_committed_all(&mut self) -> bool {
-        let world = &self.cluster.world;
-        let leader = world.leader().and_then(|(node, _)| world.status(node));
+        let leader = self.leader_status();
         leader.is_some_and(|status| status.commit_index == status.last.index)
+    }
+
+    pub(super) fn leader_status(&self) -> Option<Status<'_>> {
+        self.cluster.world.status(self.cluster.leader()?)
     }
 
     /// Whether a majority of the leader's voters is in its term and follows it.
@@ -155,7 +144,7 @@ impl<S: Machine + 'static> Run<S> {
             return true;
         }
         let end = self.cluster.now() + self.patience();
-        let written = self.cluster.world.judge.written_by_clients();
+        let written = self.cluster.world.judge.requests.written;
         let mut next = self.cluster.now();
         let pause = Span(self.longest_timeout().0 / 4);
         let mut turn = 0;
@@ -167,7 +156,7 @@ impl<S: Machine + 'static> Run<S> {
                 let op = run.next_command();
                 run.ask(node, op);
             }
-            run.cluster.world.judge.written_by_clients() > written
+            run.cluster.world.judge.requests.written > written
         })
     }
 
@@ -234,7 +223,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn heal(&mut self, nodes: &[NodeId]) {
-        let calls = &mut self.cluster.world.slow_calls;
+        let calls = &mut self.cluster.world.setup.slow_calls;
         *calls = QUICK_CALLS.min(*calls);
         // Wait until all pauses have ended.
         let paused = nodes.iter().map(|node| self.cluster.paused_until(*node));
@@ -244,7 +233,7 @@ impl<S: Machine + 'static> Run<S> {
             self.cluster.mend_disk(*node);
             self.cluster.set_clock_rate(*node, TRUE_RATE);
             self.cluster.set_slow_disk(*node, 1);
-            self.cluster.set_room(*node, None);
+            self.set_room(*node, None);
             self.cluster.undoom(*node);
             for other in nodes {
                 if other != node {
@@ -270,10 +259,7 @@ impl<S: Machine + 'static> Run<S> {
             self.start(*node);
         }
         // The membership is known only when no node is leaving its cluster any more.
-        let end = self.cluster.now() + self.patience();
-        self.run_until(end, |run| {
-            !nodes.iter().any(|node| run.cluster.world.is_leaving(*node))
-        });
+        self.patiently(|run| !nodes.iter().any(|node| run.cluster.world.is_leaving(*node)));
     }
 
     /// Heals everything, and checks that logs converge, requests are answered and terms stay the same.
@@ -282,29 +268,19 @@ impl<S: Machine + 'static> Run<S> {
             return;
         }
         self.note("everything heals");
-        let whole: Vec<NodeId> = self.cluster.nodes();
-        let whole: Vec<NodeId> = whole
-            .into_iter()
-            .filter(|n| !self.lost.contains(n))
-            .collect();
+        let mut whole = self.cluster.nodes();
+        whole.retain(|node| !self.lost.contains(node));
         self.agenda.clear();
         self.cluster.links.mend_all();
         self.agree_early();
         self.heal(&whole);
-        let known = whole.into_iter().filter(|node| !self.is_stranger(*node));
-        let whole: Vec<NodeId> = known.collect();
-        let end = self.cluster.now() + self.patience();
-        let converged = self.run_until(end, Self::has_converged);
-        if !converged && !self.is_over() {
-            self.report(
-                Invariant::FollowersCatchUp,
-                "the logs of a healed cluster do not converge",
-            );
-        }
-        if !self.commits_something(&whole) && !self.is_over() {
-            let text = "a healed cluster does not commit any new proposal";
-            self.report(Invariant::CommitsProposals, text);
-        }
+        whole.retain(|node| !self.is_stranger(*node));
+        let converged = self.patiently(Self::has_converged);
+        let text = "the logs of a healed cluster do not converge";
+        self.require(converged, Invariant::FollowersCatchUp, text);
+        let commits = self.commits_something(&whole);
+        let text = "a healed cluster does not commit any new proposal";
+        self.require(commits, Invariant::CommitsProposals, text);
         self.answer_everything();
         self.change_something();
         self.complete_upgrade();
@@ -315,7 +291,7 @@ impl<S: Machine + 'static> Run<S> {
         {
             self.keep_still(&whole, &others[..1]);
         }
-        self.run_until(self.cluster.now() + self.patience(), Self::has_converged);
+        self.patiently(Self::has_converged);
         if let Some((_, follower, _)) = self.cast()
             && !self.commits_something(&[follower])
         {
@@ -355,44 +331,37 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn met_two_histories(&self) -> bool {
-        !self.lost.is_empty() || self.cluster.world.judge.excused().is_some()
+        !self.lost.is_empty() || self.cluster.world.judge.excused.is_some()
     }
 
     /// Whether all available members have the same log, completely committed and applied.
     pub(super) fn has_converged(&mut self) -> bool {
-        let Some((leader, term)) = self.cluster.world.leader() else {
+        let (world, Some(leader)) = (&self.cluster.world, self.leader_status()) else {
             return false;
         };
-        let world = &self.cluster.world;
-        let Some(status) = world.status(leader) else {
-            return false;
+        let (last, configuration) = (leader.last, leader.configuration);
+        let is_level = |member: Member| {
+            world.status(member.node).is_some_and(|status| {
+                status.last == last
+                    && status.term == leader.term
+                    && status.commit_index == last.index
+                    && status.last_applied == last.index
+                    && world.judge.has_all(member.node)
+            })
         };
-        let (last, configuration) = (status.last, status.configuration);
         // Lost stores are ignored. Their logs may end anywhere.
-        let members = configuration.members();
+        let mut members = configuration.members().into_iter();
         !configuration.is_joint()
-            && configuration.is_voter(status.identity.member)
-            && members
-                .iter()
-                .filter(|member| self.takes_part(**member))
-                .map(|member| member.node)
-                .all(|node| {
-                    world.status(node).is_some_and(|status| {
-                        status.last == last
-                            && status.term == term
-                            && status.commit_index == last.index
-                            && status.last_applied == last.index
-                            && world.judge.has_all(node)
-                    })
-                })
+            && configuration.is_voter(leader.identity.member)
+            && members.all(|member| !self.takes_part(member) || is_level(member))
     }
 
     fn answer_everything(&mut self) {
-        let patience = self.cluster.world.request_timeout();
+        let patience = self.plan.options.request_timeout;
         // A slow call of a state machine may have begun before.
         let end = self.cluster.now() + patience + self.longest_timeout() + self.plan.slow_calls();
         let answered = self.run_until(end, |run| {
-            run.cluster.world.judge.open_requests().next().is_none()
+            run.cluster.world.judge.requests.open().next().is_none()
         });
         let rounds = u64::from(self.plan.options.catch_up_rounds);
         let patience = rounds * self.plan.options.catch_up_timeout.0;
@@ -414,8 +383,7 @@ impl<S: Machine + 'static> Run<S> {
         // A proposal is forwarded, committed and applied. Each step may take the request timeout by the node's clock,
         // which may be slow.
         // The state machine may have to complete two calls.
-        let world = &self.cluster.world;
-        let patience = Span(4 * world.request_timeout().0 + 3 * self.plan.slow_calls().0);
+        let patience = Span(4 * self.plan.options.request_timeout.0 + 3 * self.plan.slow_calls().0);
         let now = self.cluster.now();
         self.report_open(|run, (node, asked)| {
             let awake = asked.max(run.cluster.paused_until(node));
@@ -428,21 +396,17 @@ impl<S: Machine + 'static> Run<S> {
             let awake = (*given).max(self.cluster.paused_until(*node));
             !self.is_stranger(*node) && awake + patience < now
         });
-        if let Some((node, order, given)) = late.copied() {
-            let at = given.0;
+        if let Some((node, order, Time(at))) = late.copied() {
             let text = format!("a command to node {node} at {at} ns has no outcome: {order}");
             self.report(Invariant::OutcomesInTime, &text);
         }
     }
 
     fn report_open(&mut self, is_due: impl Fn(&Self, (NodeId, Time)) -> bool) {
-        let open = self.cluster.world.judge.open_requests();
+        let open = self.cluster.world.judge.requests.open();
         let due = open.filter(|(_, node, asked)| is_due(self, (*node, *asked)));
-        if let Some((op, node, asked)) = due.min_by_key(|(_, _, asked)| *asked) {
-            let text = format!(
-                "request {op} to node {node} at {} ns has no outcome",
-                asked.0
-            );
+        if let Some((op, node, Time(at))) = due.min_by_key(|(_, _, asked)| *asked) {
+            let text = format!("request {op} to node {node} at {at} ns has no outcome");
             self.report(Invariant::OutcomesInTime, &text);
         }
     }
@@ -456,10 +420,9 @@ impl<S: Machine + 'static> Run<S> {
         // earlier pauses, which have passed during the faults.
         let rest = Span(50 * self.plan.options.election_timeout.0 + self.plan.time.0);
         let end = self.cluster.now() + self.patience() + rest;
-        if !self.run_until(end, Self::is_led_by_the_most_willing) && !self.is_over() {
-            let text = "a healed cluster is not led by a node of the highest priority";
-            self.report(Invariant::ElectsLeader, text);
-        }
+        let is_led = self.run_until(end, Self::is_led_by_the_most_willing);
+        let text = "a healed cluster is not led by a node of the highest priority";
+        self.require(is_led, Invariant::ElectsLeader, text);
     }
 
     fn is_led_by_the_most_willing(&mut self) -> bool {
@@ -479,20 +442,17 @@ impl<S: Machine + 'static> Run<S> {
             return;
         };
         for node in away {
-            self.cut(&self.links_of(*node, &AWAY));
+            self.disconnect(*node);
         }
         self.wait(8, |_| false);
         for node in away {
             self.reconnect(*node);
         }
         self.wait(8, |_| false);
-        let later = nodes
-            .iter()
-            .filter_map(|node| self.cluster.world.status(*node));
-        let later = later.map(|status| status.term).max().unwrap_or(term);
-        if later > term && !self.is_over() {
-            let text = format!("term {later} follows term {term} in a healthy cluster");
-            self.report(Invariant::NoNeedlessTerms, &text);
-        }
+        let world = &self.cluster.world;
+        let terms = nodes.iter().filter_map(|it| Some(world.status(*it)?.term));
+        let later = terms.max().unwrap_or(term);
+        let text = format!("term {later} follows term {term} in a healthy cluster");
+        self.require(later <= term, Invariant::NoNeedlessTerms, &text);
     }
 }

@@ -6,7 +6,6 @@
 use raft_core::replica::Replica;
 use raft_core::{NodeId, Span};
 
-use super::heal::AWAY;
 use super::plan::PATTERNS;
 use super::profile::Profile;
 use super::run::Run;
@@ -23,14 +22,8 @@ const SLOW_TERMS: u64 = 16;
 impl<S: Machine + 'static> Run<S> {
     /// Reports a violation that no fault excuses.
     pub(super) fn insist(&mut self, invariant: Invariant, text: &str) {
-        self.cluster.world.judge.insist();
+        self.cluster.world.judge.lenient = false;
         self.report(invariant, text);
-    }
-
-    pub(super) fn reconnect(&mut self, node: NodeId) {
-        for (from, to) in self.links_of(node, &AWAY) {
-            self.cluster.links.mend(from, to);
-        }
     }
 
     fn lead(&mut self, from: NodeId, to: NodeId) {
@@ -102,7 +95,7 @@ impl<S: Machine + 'static> Run<S> {
     ) {
         let (image, lag) = (self.cluster.disk(node).image(), draw.percent(50));
         for node in spared.iter().filter(|_| lag) {
-            self.cut(&self.links_of(*node, &AWAY));
+            self.disconnect(*node);
         }
         let is_written = self.commits_something(&[leader])
             && self.wait(4, |run| run.cluster.world.judge.has_all(node));
@@ -111,8 +104,7 @@ impl<S: Machine + 'static> Run<S> {
         self.cut(&[(node, leader)]);
         self.restart(node, is_written.then_some(&image));
         let knows = self.wait(1, |run| {
-            let process = run.cluster.world.server(node).process.as_ref();
-            process.is_some_and(|it| {
+            run.cluster.world.process(node).is_some_and(|it| {
                 it.replica.status().recovering >= Some(written)
                     && it.inputs == 0
                     && it.lane_is_done()
@@ -125,10 +117,8 @@ impl<S: Machine + 'static> Run<S> {
             self.wait(30, |run| run.cluster.leader().is_some());
             match self.cluster.leader() {
                 Some(next) if self.cluster.status(next).last.index <= written => {
-                    self.insist(
-                        Invariant::LeaderCompleteness,
-                        "a node that knew of its loss elects a leader without it",
-                    );
+                    let text = "a node that knew of its loss elects a leader without it";
+                    self.insist(Invariant::LeaderCompleteness, text);
                 }
                 None if !lag => self.insist(
                     Invariant::ElectsLeader,
@@ -138,18 +128,15 @@ impl<S: Machine + 'static> Run<S> {
             }
             self.start(leader);
         }
-        [node]
-            .iter()
-            .chain(spared)
-            .for_each(|node| self.reconnect(*node));
+        self.reconnect(node);
+        spared.iter().for_each(|node| self.reconnect(*node));
     }
 
     /// Checks that a transfer without a target avoids priority 0 (V1), and that changes of leader die down while the
     /// disk of the preferred node is slower than an election (V4).
     pub(super) fn prefer_in_vain(&mut self) {
-        let Some((leader, follower, mut others)) =
-            self.cast().filter(|_| !self.plan.priorities.is_empty())
-        else {
+        let cast = self.cast().filter(|_| !self.plan.priorities.is_empty());
+        let Some((leader, follower, mut others)) = cast else {
             return;
         };
         let (priorities, has_spare) = (self.plan.priorities.clone(), !others.is_empty());
@@ -160,28 +147,20 @@ impl<S: Machine + 'static> Run<S> {
         self.wait(1, |run| {
             run.cluster.leader().is_some_and(|next| next != leader)
         });
-        let Some((next, before)) = self
-            .cluster
-            .world
-            .leader()
-            .filter(|(next, _)| *next != leader)
-        else {
+        let next = self.cluster.world.leader();
+        let Some((next, before)) = next.filter(|(next, _)| *next != leader) else {
             return;
         };
         if priority(next) == 0 && best > Some(0) {
-            self.report(
-                Invariant::ElectsLeader,
-                "a transfer without a target prefers priority 0",
-            );
+            let text = "a transfer without a target prefers priority 0";
+            self.report(Invariant::ElectsLeader, text);
         } else if has_spare && best < Some(priority(leader)) {
             self.cluster
                 .set_disk_lag(leader, Span(self.longest_timeout().0 * 5 / 4));
             self.wait(SLOW_TIMEOUTS, |_| false);
             if self.cluster.status(next).term.0 > before.0 + SLOW_TERMS {
-                self.report(
-                    Invariant::NoNeedlessTerms,
-                    "changes of leader do not die down beside a slow disk",
-                );
+                let text = "changes of leader do not die down beside a slow disk";
+                self.report(Invariant::NoNeedlessTerms, text);
             }
             self.cluster.set_disk_lag(leader, Span(0));
             self.wait(8, |_| false);
@@ -221,11 +200,11 @@ impl<S: Machine + 'static> Run<S> {
         self.run_until(self.cluster.now() + heartbeat, |_| false);
         self.reconnect(follower);
         self.wait(2, |run| {
-            run.cluster.world.judge.open_requests().count() == 0
+            run.cluster.world.judge.requests.open().count() == 0
         });
         self.cluster.kill(leader);
         for node in self.cluster.nodes() {
-            self.cut(&self.links_of(node, &AWAY));
+            self.disconnect(node);
         }
         self.wait(2, |_| false);
         self.cluster.links.mend_all();
@@ -252,10 +231,8 @@ impl<S: Machine + 'static> Run<S> {
             replica.machine().is_damaged.set(true);
         }
         let is_known = |run: &mut Self| {
-            run.cluster
-                .world
-                .replica(wrong)
-                .is_some_and(Replica::is_wrong)
+            let replica = run.cluster.world.replica(wrong);
+            replica.is_some_and(Replica::is_wrong)
         };
         if !self.wait(8, is_known) {
             return;

@@ -72,10 +72,8 @@ impl<S: Machine + 'static> Run<S> {
         self.hit("attach");
         if draw.percent(30) {
             self.restart_leader(asked);
-            self.run_until(
-                self.cluster.now() + Span(draw.below(self.longest_timeout().0)),
-                |_| false,
-            );
+            let end = self.cluster.now() + Span(draw.below(self.longest_timeout().0));
+            self.run_until(end, |_| false);
         }
         let before = self.cluster.status(asked).configured;
         let request = self.cluster.order(asked, Order::Attach { node });
@@ -98,20 +96,14 @@ impl<S: Machine + 'static> Run<S> {
         if self.cluster.world.orders.contains_key(&request) {
             self.report(Invariant::OutcomesInTime, "an attachment has no outcome");
         } else if demoted && self.is_as_ordered(Order::Attach { node }) {
-            self.report(
-                Invariant::MembershipChanges,
-                "an attachment reverts a later demotion",
-            );
+            let text = "an attachment reverts a later demotion";
+            self.report(Invariant::MembershipChanges, text);
         } else if !demoted && !is_done && self.cluster.status(asked).configured == before {
-            self.report(
-                Invariant::MembershipChanges,
-                "an attachment does not wait for the next leader",
-            );
+            let text = "an attachment does not wait for the next leader";
+            self.report(Invariant::MembershipChanges, text);
         } else if !demoted && !is_given_up && self.is_as_ordered(Order::Learner { node }) {
-            self.report(
-                Invariant::MembershipChanges,
-                "an attachment leaves a learner behind",
-            );
+            let text = "an attachment leaves a learner behind";
+            self.report(Invariant::MembershipChanges, text);
         }
     }
 
@@ -165,8 +157,7 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Returns a removed node that still considers itself a member.
     fn uninformed(&self) -> Option<NodeId> {
-        let world = &self.cluster.world;
-        let leader = world.leader().and_then(|(node, _)| world.status(node))?;
+        let (world, leader) = (&self.cluster.world, self.leader_status()?);
         let mut nodes = world.nodes().filter(|node| !self.is_stranger(*node));
         nodes.find(|node| {
             let Some(status) = world.status(*node) else {
@@ -187,8 +178,7 @@ impl<S: Machine + 'static> Run<S> {
         let mut given = Vec::new();
         let pause = Span(self.longest_timeout().0 / 4);
         let mut next = self.cluster.now();
-        let end = self.cluster.now() + self.patience();
-        let carried_out = self.run_until(end, |run| {
+        let carried_out = self.patiently(|run| {
             let world = &run.cluster.world;
             let done = world.carried_out.is_some_and(|done| given.contains(&done));
             // The reply may have been lost, so check the result.
@@ -202,22 +192,16 @@ impl<S: Machine + 'static> Run<S> {
             }
             false
         });
-        if !carried_out && !self.is_over() {
-            let text = format!("a healed cluster does not complete a command: {order}");
-            self.report(Invariant::MembershipChanges, &text);
-        }
+        let text = format!("a healed cluster does not complete a command: {order}");
+        self.require(carried_out, Invariant::MembershipChanges, &text);
     }
 
     /// Whether the membership is as requested.
     fn is_as_ordered(&self, order: Order) -> bool {
-        let world = &self.cluster.world;
-        let Some((leader, _)) = world.leader() else {
+        let Some(configuration) = self.leader_status().map(|status| status.configuration) else {
             return false;
         };
-        let Some(configuration) = world.status(leader).map(|status| status.configuration) else {
-            return false;
-        };
-        let member = |node| world.server(node).member;
+        let member = |node| self.cluster.world.server(node).member;
         match order {
             Order::Add { node }
             | Order::Attach { node }

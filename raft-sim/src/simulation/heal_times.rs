@@ -5,7 +5,6 @@
 use raft_core::replica::Receiving;
 use raft_core::{Index, NodeId, Span, Time};
 
-use super::heal::AWAY;
 use super::run::Run;
 use crate::judge::Invariant;
 use crate::machine::Machine;
@@ -50,26 +49,20 @@ impl<S: Machine + 'static> Run<S> {
             return;
         }
         for node in &spared {
-            self.cut(&self.links_of(*node, &AWAY));
+            self.disconnect(*node);
         }
         self.cluster.healthy_delay = Span(way);
         self.wait(4, |_| false);
-        let before = self.cluster.world.leader();
-        if before.map(|(node, _)| node) != Some(leader) || !self.leader_has_committed_all() {
+        if self.cluster.leader() != Some(leader) || !self.leader_has_committed_all() {
             return;
         }
         self.cluster.order(leader, Order::Transfer { to: Some(to) });
         let end = self.cluster.now() + allowed;
-        let is_done = self.run_until(end, |run| {
-            let leader = run.cluster.world.leader();
-            leader.is_some_and(|(node, _)| node == to)
-        });
-        if !is_done && !self.is_over() {
-            let text = format!(
-                "leadership is not transferred to node {to} within {WAYS} message delays and syncs"
-            );
-            self.report(Invariant::OutcomesInTime, &text);
-        }
+        let is_done = self.run_until(end, |run| run.cluster.leader() == Some(to));
+        let text = format!(
+            "leadership is not transferred to node {to} within {WAYS} message delays and syncs"
+        );
+        self.require(is_done, Invariant::OutcomesInTime, &text);
     }
 
     /// With slow snapshot transfers, disconnects a follower until its next entry is compacted, and waits until it
@@ -77,7 +70,7 @@ impl<S: Machine + 'static> Run<S> {
     fn starve(&mut self) -> Option<(NodeId, NodeId, Receiving)> {
         let (leader, _, spared) = self.cast().filter(|_| self.plan.has_long_transfers())?;
         let follower = *spared.first()?;
-        self.cut(&self.links_of(follower, &AWAY));
+        self.disconnect(follower);
         let lacks = self.last_of(follower).next();
         let pause = Span(self.plan.options.heartbeat_interval.0);
         let end = self.cluster.now() + self.patience();
@@ -126,8 +119,7 @@ impl<S: Machine + 'static> Run<S> {
         let Some((_, follower, _)) = self.starve() else {
             return;
         };
-        let end = self.cluster.now() + self.patience();
-        let is_whole = self.run_until(end, |run| run.cluster.world.verifies(follower));
+        let is_whole = self.patiently(|run| run.cluster.world.verifies(follower));
         if is_whole && self.cluster.world.may_leave(follower) {
             self.cluster.order(follower, Order::Solo);
             self.wait(1, |_| false);

@@ -42,9 +42,8 @@ impl<S: Machine + 'static> Run<S> {
     pub(super) fn is_complete(&self) -> bool {
         let world = &self.cluster.world;
         let leaves = |node: &NodeId| world.is_leaving(*node);
-        let servers = self.takers();
-        !servers.iter().any(leaves)
-            && self.believed(&servers).all(|(_, configuration)| {
+        !self.takers().iter().any(leaves)
+            && self.believed().all(|(_, configuration)| {
                 let mut voters = configuration.voters.iter().chain(&configuration.outgoing);
                 !voters.any(|voter| world.left.contains(voter))
             })
@@ -52,27 +51,20 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Whether no change of membership is pending.
     pub(super) fn is_settled(&self) -> bool {
-        let mut believed = self.believed(&self.takers());
+        let mut believed = self.believed();
         self.cluster.world.orders.is_empty()
             && self.is_complete()
             && !believed.any(|(_, configuration)| configuration.is_joint())
     }
 
-    /// Returns the configurations that these nodes use, with their indexes.
-    fn believed<'a>(
-        &'a self,
-        nodes: &[NodeId],
-    ) -> impl Iterator<Item = (Index, &'a Configuration)> + use<'a, S> {
-        let judge = &self.cluster.world.judge;
-        let believed = nodes
-            .iter()
-            .filter_map(|node| judge.configuration_of(*node));
-        believed.collect::<Vec<_>>().into_iter()
+    /// Returns the configurations that the nodes of this cluster use, with their indexes.
+    fn believed(&self) -> impl Iterator<Item = (Index, &Configuration)> {
+        let (nodes, judge) = (self.takers().into_iter(), &self.cluster.world.judge);
+        nodes.filter_map(|node| judge.configuration_of(node))
     }
 
     fn can_go_on_with(&self, nodes: &[NodeId]) -> bool {
-        let mut believed = self.believed(&self.takers());
-        believed.all(|(since, configuration)| {
+        self.believed().all(|(since, configuration)| {
             [&configuration.voters, &configuration.outgoing]
                 .into_iter()
                 .all(|voters| voters.is_empty() || self.is_majority(nodes, voters, since))

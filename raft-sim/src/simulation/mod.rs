@@ -155,7 +155,6 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             compare_interval: self.compare_interval,
             program: plan.has_upgrades().then_some(latest - 1),
             disk_traits: plan.disk_traits(),
-            reference: self.workload.model(),
             checks_images: true,
         }
     }

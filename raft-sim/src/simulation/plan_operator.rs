@@ -60,13 +60,9 @@ impl Plan {
         }
     }
 
-    fn push_order(&mut self, at: u64, target: Target, order: Order) {
-        self.faults.push(Fault {
-            at: Time(at),
-            target,
-            kind: FaultKind::Order { order },
-            lasts: Span(0),
-        });
+    pub(super) fn push_order(&mut self, at: u64, target: Target, order: Order) {
+        let fault = Fault::new(Time(at), target, FaultKind::Order { order }, Span(0));
+        self.faults.push(fault);
     }
 
     /// Sorts the commands among the other faults, and removes those after the faulty part.
@@ -97,17 +93,13 @@ impl Plan {
             return;
         }
         self.draw_catch_up(&mut draw);
-        let ended: Vec<(Time, Target)> = self
-            .faults
-            .iter()
-            .filter(|fault| fault.kind.ends_a_store())
-            .map(|fault| (fault.at + fault.lasts, fault.target))
-            .collect();
-        for (since, target) in ended {
-            let Target::Node(node) = target else {
+        let mut ended = self.faults.clone();
+        ended.retain(|fault| fault.kind.ends_a_store());
+        for fault in ended {
+            let target @ Target::Node(node) = fault.target else {
                 continue;
             };
-            let mut at = since.0 + draw.below(5 * SECOND);
+            let mut at = (fault.at + fault.lasts).0 + draw.below(5 * SECOND);
             self.push_order(at, target, Order::Reset);
             for _ in 0..draw.between(0, 6) {
                 at += draw.below(3 * SECOND);
@@ -215,12 +207,8 @@ impl Plan {
             2 | 4 => FaultKind::Crash { actions },
             _ => FaultKind::PowerLoss { actions, pattern },
         };
-        self.faults.push(Fault {
-            at,
-            target: Target::Node(node),
-            kind,
-            lasts: Span(draw.between(MILLI, 2 * SECOND)),
-        });
+        let (target, lasts) = (Target::Node(node), Span(draw.between(MILLI, 2 * SECOND)));
+        self.faults.push(Fault::new(at, target, kind, lasts));
     }
 
     fn draw_catch_up(&mut self, draw: &mut Draw) {

@@ -95,7 +95,7 @@ impl<S: Machine + 'static> Run<S> {
         cluster.keeps_replies = false;
         cluster.listens = plan.clients > 0;
         if !plan.has_orders() {
-            cluster.world.judge.expect_no_newcomers();
+            cluster.world.judge.fills_newcomers = false;
         }
         if keep.trace {
             cluster.start_trace();
@@ -172,11 +172,11 @@ impl<S: Machine + 'static> Run<S> {
             return;
         }
         // After a fault that breaks the protocol's assumptions, progress is not guaranteed.
-        if self.plan.profile != Profile::Outside && self.transfers_take_too_long() {
-            self.extend();
-        } else if self.plan.profile != Profile::Outside {
-            self.heal_core();
-            self.heal_all();
+        if self.plan.profile != Profile::Outside {
+            if !self.transfers_take_too_long() {
+                self.heal_core();
+                self.heal_all();
+            }
             self.extend();
         } else if self.has_only_older_disks() {
             self.recover_older_disks();
@@ -192,6 +192,16 @@ impl<S: Machine + 'static> Run<S> {
     pub(super) fn wait(&mut self, timeouts: u64, holds: impl FnMut(&mut Self) -> bool) -> bool {
         let end = self.cluster.now() + Span(timeouts * self.longest_timeout().0);
         self.run_until(end, holds)
+    }
+
+    /// Executes events for the time that a healed cluster may take, or until a condition holds. Returns whether it holds.
+    pub(super) fn patiently(&mut self, holds: impl FnMut(&mut Self) -> bool) -> bool {
+        self.run_until(self.cluster.now() + self.patience(), holds)
+    }
+
+    /// Schedules an action.
+    pub(super) fn after(&mut self, delay: Span, act: Act) {
+        self.agenda.insert(self.cluster.now() + delay, act);
     }
 
     /// Executes events until a time, or until a condition holds. Returns whether it holds.
@@ -234,7 +244,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Checks that no replica reports different states.
     fn check_differences(&mut self) {
         let world = &mut self.cluster.world;
-        let is_expected = world.judge.is_lenient() || world.judge.damaged.is_some();
+        let is_expected = world.judge.lenient || world.judge.damaged.is_some();
         if world.counts.differences == 0 || is_expected {
             return;
         }
@@ -243,8 +253,7 @@ impl<S: Machine + 'static> Run<S> {
         let found = alerts.find(|(_, alert)| is_difference(alert));
         let found = found.map(|(node, alert)| (*node, alert.to_string()));
         if let Some((node, text)) = found {
-            let invariant = Invariant::EqualLogsEqualStates;
-            world.judge.report(Some(node), invariant, text);
+            world.report(node, Invariant::EqualLogsEqualStates, text);
         }
     }
 
@@ -260,8 +269,7 @@ impl<S: Machine + 'static> Run<S> {
             }
             if let Some((lasts, name)) = self.doomed.remove(&node) {
                 self.hit(name);
-                let at = self.cluster.now() + lasts;
-                self.agenda.insert(at, Act::Restart(node));
+                self.after(lasts, Act::Restart(node));
             }
         }
     }
@@ -276,12 +284,11 @@ impl<S: Machine + 'static> Run<S> {
             let Some(reason) = self.cluster.halted(node) else {
                 continue;
             };
-            let excused = self.cluster.world.judge.is_lenient();
+            let excused = self.cluster.world.judge.lenient;
             let failed = self.plan.profile == Profile::Detected;
             match reason {
                 HaltReason::StorageFailed if failed || excused => {
-                    let at = self.cluster.now() + OPERATOR_DELAY;
-                    self.agenda.insert(at, Act::Restart(node));
+                    self.after(OPERATOR_DELAY, Act::Restart(node));
                 }
                 HaltReason::LogDamaged { .. } if self.harmed.contains(&node) || excused => {
                     self.lose(node, "its log is damaged");
@@ -307,8 +314,8 @@ impl<S: Machine + 'static> Run<S> {
                 | HaltReason::ProgramOutdated { .. }
                 | HaltReason::TermExhausted => {
                     let text = format!("halts without a fault: {reason}");
-                    let judge = &mut self.cluster.world.judge;
-                    judge.report(Some(node), Invariant::DamageIsReported, text);
+                    let world = &mut self.cluster.world;
+                    world.report(node, Invariant::DamageIsReported, text);
                 }
             }
         }
@@ -407,18 +414,17 @@ impl<S: Machine + 'static> Run<S> {
             Err(RecoveryError::Disk(_)) if self.cluster.disk(node).is_read_only() => {
                 self.hit("read-only");
                 self.cluster.mend_disk(node);
-                let at = self.cluster.now() + OPERATOR_DELAY;
-                self.agenda.insert(at, Act::Restart(node));
+                self.after(OPERATOR_DELAY, Act::Restart(node));
             }
             // A full disk may prevent the start. It is tried again when everything heals.
             Err(RecoveryError::Disk(_)) => {}
-            Err(error) if self.harmed.contains(&node) || self.cluster.world.judge.is_lenient() => {
+            Err(error) if self.harmed.contains(&node) || self.cluster.world.judge.lenient => {
                 self.lose(node, &error.to_string());
             }
             Err(error) => {
                 let text = format!("does not start, although its disk is not damaged: {error}");
-                let judge = &mut self.cluster.world.judge;
-                judge.report(Some(node), Invariant::DamageIsReported, text);
+                let world = &mut self.cluster.world;
+                world.report(node, Invariant::DamageIsReported, text);
             }
         }
     }
@@ -436,20 +442,22 @@ impl<S: Machine + 'static> Run<S> {
         self.cluster.world.judge.report(None, invariant, state);
     }
 
+    /// Reports a violation unless a condition holds, or the run has ended before.
+    pub(super) fn require(&mut self, holds: bool, invariant: Invariant, text: &str) {
+        if !holds && !self.is_over() {
+            self.report(invariant, text);
+        }
+    }
+
     fn finish(self) -> Course {
-        let Self {
-            plan,
-            mut cluster,
-            mut hits,
-            clients,
-            ..
-        } = self;
-        let odd = cluster.odd;
+        let (plan, mut cluster) = (self.plan, self.cluster);
+        let (mut hits, clients) = (self.hits, self.clients);
+        let (odd, counts) = (cluster.odd, cluster.world.counts);
         let counted = [
-            ("full-disk", cluster.world.counts.full),
-            ("solo-undone", cluster.world.counts.alone.undone),
-            ("solo-untold", cluster.world.counts.alone.untold),
-            ("solo-behind", cluster.world.counts.alone.behind),
+            ("full-disk", counts.full),
+            ("solo-undone", counts.alone.undone),
+            ("solo-untold", counts.alone.untold),
+            ("solo-behind", counts.alone.behind),
             ("lost-message", odd.lost),
             ("cut-message", odd.cut),
             ("repeated-message", odd.repeated),
@@ -459,12 +467,11 @@ impl<S: Machine + 'static> Run<S> {
             ("unreachable", odd.unreachable),
             ("told-down", odd.down),
             ("slow-call", odd.slow_calls),
-            ("hashed-state", cluster.world.counts.hashed),
+            ("hashed-state", counts.hashed),
             ("repeated-command", clients.repeated.len() as u64),
             ("ended-session", clients.ended),
         ];
         hits.extend(counted.into_iter().filter(|(_, count)| *count > 0));
-        let counts = cluster.world.counts;
         let judge = &cluster.world.judge;
         let violation = judge.violation().cloned();
         let commits = judge.commit_index();
@@ -474,36 +481,34 @@ impl<S: Machine + 'static> Run<S> {
             profile: plan.profile,
             verdict: match &violation {
                 Some(_) => Verdict::Violation,
-                None if commits == Index(0) || judge.acknowledged() == 0 => Verdict::Hollow,
+                None if commits == Index(0) || judge.requests.acknowledged == 0 => Verdict::Hollow,
                 None if hits.is_empty() && plan.profile != Profile::Quiet => Verdict::Hollow,
                 None => Verdict::Clean,
             },
             violation,
-            excused: judge.excused().cloned(),
+            excused: judge.excused.clone(),
             events: cluster.events(),
             time: Span(cluster.now().0),
             committed: commits.0,
-            acknowledged: judge.acknowledged(),
+            acknowledged: judge.requests.acknowledged,
             elections: counts.elections,
             starts: counts.starts,
             messages: counts.sent,
-            alerts: counts.alerts + cluster.world.counts.halts,
+            alerts: counts.alerts + counts.halts,
             checks: judge.checks,
             remembered: judge.remembered() as u64,
             hits,
             hash: cluster.trace_hash(),
         };
-        let requests = cluster
-            .recorder
-            .as_ref()
-            .map(|_| cluster.world.answers.texts());
+        let recorder = cluster.recorder.take();
+        let requests = recorder.as_ref().map(|_| cluster.world.answers.texts());
         Course {
             report,
             repeated: clients.repeated,
             requests: requests.unwrap_or_default(),
             trace: cluster.world.trace.take(),
             recordings: cluster.world.take_recordings(),
-            recorder: cluster.recorder.take(),
+            recorder,
         }
     }
 }

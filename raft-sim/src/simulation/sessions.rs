@@ -22,7 +22,7 @@ const CHANCE: u64 = 1 << 48;
 const ATTEMPTS_MAX: u32 = 6;
 
 /// All clients that may have a session.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Clients {
     seed: u64,
     clients: Vec<Client>,
@@ -58,11 +58,8 @@ impl Clients {
         Self {
             seed,
             clients: vec![Client::default(); clients],
-            open: BTreeMap::new(),
-            sent: BTreeMap::new(),
-            repeated: BTreeMap::new(),
             last: AGAIN,
-            ended: 0,
+            ..Self::default()
         }
     }
 
@@ -207,12 +204,11 @@ impl<S: Machine + 'static> Run<S> {
         let Some((number, repeat)) = self.clients.attempt(first) else {
             return;
         };
-        self.cluster.propose_again(number, node, repeat, command);
+        self.cluster.resend(number, node, repeat, command);
         let patience = self.plan.options.request_timeout.0;
         let waits = [1_000_000, 30_000_000, patience / 2, 2 * patience];
         let wait = Span(self.clients.draw(number).pick(&waits));
-        let at = self.cluster.now() + wait;
-        self.agenda.insert(at, Act::Again(first));
+        self.after(wait, Act::Again(first));
     }
 
     /// Sends an unanswered command again, to a random node.
@@ -229,14 +225,13 @@ impl<S: Machine + 'static> Run<S> {
             }
         } else {
             // The node is unavailable, so another one is tried soon.
-            let at = self.cluster.now() + self.plan.options.election_timeout;
-            self.agenda.insert(at, Act::Again(first));
+            self.after(self.plan.options.election_timeout, Act::Again(first));
         }
     }
 
     /// Passes new replies to the clients.
     pub(super) fn hear(&mut self) {
-        for (op, heard) in self.cluster.take_heard() {
+        for (op, heard) in core::mem::take(&mut self.cluster.heard) {
             self.clients.hear(op, heard);
         }
     }

@@ -10,49 +10,16 @@ use super::fault::FaultKind;
 use super::run::Run;
 use crate::machine::Machine;
 use crate::order::Order;
+use crate::schedule_line::Step;
 use crate::trace::Happening;
-use crate::world::MemoryDisk;
 
 impl<S: Machine + 'static> Run<S> {
-    pub(super) fn strike_disk(&mut self, place: usize, node: NodeId, kind: &FaultKind) -> bool {
-        if let FaultKind::SlowDisk { times } = kind {
-            self.cluster.set_slow_disk(node, *times);
-            return true;
-        }
-        if let FaultKind::FullDisk { bytes } = kind {
-            // Counted when a write fails.
-            self.cluster.set_room(node, Some(*bytes));
-            return false;
-        }
-        if let FaultKind::Damage { chance } = kind {
-            return self.damage(node, *chance);
-        }
-        if let FaultKind::Clone = kind {
-            return self.clone_of(node);
-        }
-        if let FaultKind::Rollback { age } = kind {
-            self.images.insert(place, self.cluster.disk(node).image());
-            let at = self.cluster.now() + *age;
-            self.agenda.insert(at, Act::RollBack(place));
-            return false;
-        }
-        if let FaultKind::FailedSync = kind {
-            self.cluster.fail_next_sync(node);
-            return self.cluster.is_running(node);
-        }
-        if let FaultKind::Wipe = kind {
-            self.cluster.kill(node);
-            self.cluster.disk(node).become_image(&MemoryDisk::new());
-            self.harmed.insert(node);
-        }
-        if let FaultKind::Lies { .. } = kind {
-            self.excuse();
-            self.cluster.disk(node).set_lying(true);
-        }
-        true
+    /// Limits the free space of a node's disk in bytes. `None` removes the limit.
+    pub(super) fn set_room(&mut self, node: NodeId, bytes: Option<u64>) {
+        self.cluster.perform(&Step::Room { node, bytes });
     }
 
-    fn damage(&mut self, node: NodeId, chance: u64) -> bool {
+    pub(super) fn damage(&mut self, node: NodeId, chance: u64) -> bool {
         // Only after a crash: after a power failure, there may be no evidence that the last write was synced.
         if !self.cluster.is_running(node) {
             return false;
@@ -62,25 +29,21 @@ impl<S: Machine + 'static> Run<S> {
         let mut names: Vec<String> = disk.names();
         names.retain(|name| name.ends_with(".wal"));
         let place = usize::try_from(chance % names.len().max(1) as u64).unwrap_or(0);
-        let Some(name) = names.get(place) else {
+        let Some(file) = names.get(place).cloned() else {
             return false;
         };
-        let bytes = disk.file(name).unwrap_or_default();
-        let used = bytes
-            .iter()
-            .rposition(|byte| *byte != 0)
-            .map_or(0, |last| last + 1);
-        if used == 0 {
+        let bytes = disk.file(&file).unwrap_or_default();
+        let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else {
             return false;
-        }
-        let bit = (chance >> 8) % (used as u64 * 8);
-        self.cluster.flip(node, name, bit);
+        };
+        let bit = (chance >> 8) % ((last as u64 + 1) * 8);
+        self.cluster.perform(&Step::Flip { node, file, bit });
         self.harmed.insert(node);
         true
     }
 
     /// Starts the last server, if it is a spare one, with a copy of a node's disk.
-    fn clone_of(&mut self, node: NodeId) -> bool {
+    pub(super) fn clone_of(&mut self, node: NodeId) -> bool {
         let double = NodeId(self.plan.servers());
         if self.plan.spares == 0 || node == double || !self.cluster.links.double(node, double) {
             return false;
@@ -104,8 +67,7 @@ impl<S: Machine + 'static> Run<S> {
         self.cluster.disk(node).become_image(&image);
         self.hit(fault.kind.name());
         self.excuse();
-        let end = self.cluster.now() + fault.lasts;
-        self.agenda.insert(end, Act::End(place));
+        self.after(fault.lasts, Act::End(place));
     }
 
     /// Empties a store that is damaged or lost, or whose node no cluster counts on.
@@ -146,7 +108,7 @@ impl<S: Machine + 'static> Run<S> {
         let before = self.cluster.world.counts.alone.stopped;
         self.cluster.kill(node);
         if !self.lost.contains(&node) && !self.harmed.contains(&node) && self.is_settled() {
-            self.cluster.turn_off_after(node, operations);
+            self.cluster.perform(&Step::TurnOff { node, operations });
             self.cluster.order(node, Order::Solo);
         }
         self.cluster.lose_power_with(node, pattern);
@@ -157,8 +119,7 @@ impl<S: Machine + 'static> Run<S> {
     pub(super) fn emptied(&mut self, node: NodeId) {
         self.lost.remove(&node);
         self.harmed.remove(&node);
-        let at = self.cluster.now() + self.plan.options.election_timeout;
-        self.agenda.insert(at, Act::Restart(node));
+        self.after(self.plan.options.election_timeout, Act::Restart(node));
     }
 
     /// Marks a store as lost, because its contents cannot be trusted.
@@ -176,11 +137,11 @@ impl<S: Machine + 'static> Run<S> {
         let mut faults = self.plan.faults.iter();
         let lies =
             faults.any(|fault| matches!(fault.kind, FaultKind::Lies { .. } | FaultKind::Clone));
-        !lies && self.lost.is_empty() && self.cluster.world.judge.excused().is_none()
+        !lies && self.lost.is_empty() && self.cluster.world.judge.excused.is_none()
     }
 
     /// Excuses later violations of this cluster, except panics.
     pub(super) fn excuse(&mut self) {
-        self.cluster.world.judge.excuse();
+        self.cluster.world.judge.lenient = true;
     }
 }

@@ -6,11 +6,22 @@ use raft_core::NodeId;
 
 use crate::machine::Machine;
 use crate::order::Order;
+use crate::schedule_line::Step;
 use crate::trace::Happening;
-use crate::world::{Death, TRUE_RATE};
+use crate::world::{Death, MemoryDisk, TRUE_RATE};
 
+use super::agenda::Act;
 use super::fault::{Fault, FaultKind};
 use super::run::Run;
+
+/// One direction of a link.
+type Link = (NodeId, NodeId);
+
+/// The fault that disconnects a node.
+const AWAY: FaultKind = FaultKind::Isolate {
+    inbound: true,
+    outbound: true,
+};
 
 impl<S: Machine + 'static> Run<S> {
     pub(super) fn begin(&mut self, place: usize, fault: &Fault) {
@@ -24,70 +35,62 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Starts a fault. Returns true if it had an effect, and is counted now.
-    fn strike(
-        &mut self,
-        place: usize,
-        node: NodeId,
-        fault: &Fault,
-        links: &[(NodeId, NodeId)],
-    ) -> bool {
-        let runs = self.cluster.is_running(node);
+    fn strike(&mut self, place: usize, node: NodeId, fault: &Fault, links: &[Link]) -> bool {
+        let (runs, now) = (self.cluster.is_running(node), self.cluster.now());
         match &fault.kind {
-            FaultKind::Crash {
-                actions: Some(actions),
-            } => self.doom(node, fault, *actions, None),
-            FaultKind::PowerLoss {
-                actions: Some(actions),
-                pattern,
-            } => self.doom(node, fault, *actions, Some(*pattern)),
-            FaultKind::Crash { actions: None } => {
-                self.cluster.kill(node);
-                runs
-            }
-            FaultKind::PowerLoss {
-                actions: None,
-                pattern,
-            } => {
-                self.cluster.lose_power_with(node, *pattern);
-                true
+            FaultKind::Crash { actions } => return self.crash(node, fault, *actions, None),
+            FaultKind::PowerLoss { actions, pattern } => {
+                return self.crash(node, fault, *actions, Some(*pattern));
             }
             FaultKind::CrashWhileStarting {
                 operations,
                 pattern,
-            } => self.crash_while_starting(node, *operations, *pattern),
+            } => return self.crash_while_starting(node, *operations, *pattern),
             FaultKind::SoloStopped {
                 operations,
                 pattern,
-            } => self.solo_stopped(node, *operations, *pattern),
+            } => return self.solo_stopped(node, *operations, *pattern),
             FaultKind::Pause => {
-                let until = self.cluster.now() + fault.lasts;
-                self.cluster.pause(node, until);
-                runs
+                self.cluster.pause(node, now + fault.lasts);
+                return runs;
             }
             FaultKind::Isolate { .. } | FaultKind::Cut { .. } => {
                 for (from, to) in links {
                     self.cluster.cut(*from, *to);
                 }
-                !links.is_empty()
+                return !links.is_empty();
             }
-            FaultKind::ClockRate { rate } => {
-                self.cluster.set_clock_rate(node, *rate);
-                true
+            FaultKind::ClockRate { rate } => self.cluster.set_clock_rate(node, *rate),
+            FaultKind::ClockJump { ahead } => self.cluster.jump_clock(node, *ahead),
+            FaultKind::SlowDisk { times } => self.cluster.set_slow_disk(node, *times),
+            FaultKind::FullDisk { bytes } => {
+                // Counted when a write fails.
+                self.set_room(node, Some(*bytes));
+                return false;
             }
-            FaultKind::ClockJump { ahead } => {
-                self.cluster.jump_clock(node, *ahead);
-                true
+            FaultKind::FailedSync => {
+                self.cluster.perform(&Step::FailSync { node });
+                return runs;
             }
-            FaultKind::SlowDisk { .. }
-            | FaultKind::FullDisk { .. }
-            | FaultKind::FailedSync
-            | FaultKind::Damage { .. }
-            | FaultKind::Wipe
-            | FaultKind::Rollback { .. }
-            | FaultKind::Clone
-            | FaultKind::Lies { .. } => self.strike_disk(place, node, &fault.kind),
-            FaultKind::Order { order } => self.give(node, *order),
+            FaultKind::Damage { chance } => return self.damage(node, *chance),
+            FaultKind::Wipe => {
+                self.cluster.kill(node);
+                self.cluster.disk(node).become_image(&MemoryDisk::new());
+                self.harmed.insert(node);
+            }
+            FaultKind::Rollback { age } => {
+                self.images.insert(place, self.cluster.disk(node).image());
+                self.after(*age, Act::RollBack(place));
+                return false;
+            }
+            FaultKind::Clone => return self.clone_of(node),
+            FaultKind::Lies { .. } => {
+                self.excuse();
+                self.cluster.disk(node).set_lying(true);
+            }
+            FaultKind::Order { order } => return self.give(node, *order),
         }
+        true
     }
 
     /// Sends an operator's command. Returns false if no node can take it, or if an operator would see that it is
@@ -126,54 +129,51 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Returns the links that a fault cuts.
-    pub(super) fn links_of(&self, node: NodeId, kind: &FaultKind) -> Vec<(NodeId, NodeId)> {
-        match kind {
-            FaultKind::Cut { links } => links.clone(),
-            FaultKind::Isolate { inbound, outbound } => {
-                let others = self
-                    .cluster
-                    .nodes()
-                    .into_iter()
-                    .filter(|other| *other != node);
-                others
-                    .flat_map(|other| {
-                        let inbound = inbound.then_some((other, node));
-                        inbound.into_iter().chain(outbound.then_some((node, other)))
-                    })
-                    .collect()
-            }
-            FaultKind::Crash { .. }
-            | FaultKind::PowerLoss { .. }
-            | FaultKind::CrashWhileStarting { .. }
-            | FaultKind::SoloStopped { .. }
-            | FaultKind::Pause
-            | FaultKind::SlowDisk { .. }
-            | FaultKind::FullDisk { .. }
-            | FaultKind::ClockRate { .. }
-            | FaultKind::ClockJump { .. }
-            | FaultKind::FailedSync
-            | FaultKind::Damage { .. }
-            | FaultKind::Wipe
-            | FaultKind::Rollback { .. }
-            | FaultKind::Lies { .. }
-            | FaultKind::Clone
-            | FaultKind::Order { .. } => Vec::new(),
+    fn links_of(&self, node: NodeId, kind: &FaultKind) -> Vec<Link> {
+        if let FaultKind::Cut { links } = kind {
+            return links.clone();
+        }
+        let FaultKind::Isolate { inbound, outbound } = kind else {
+            return Vec::new();
+        };
+        let others = self.cluster.world.nodes().filter(|other| *other != node);
+        let links = others.flat_map(|other| {
+            let inbound = inbound.then_some((other, node));
+            inbound.into_iter().chain(outbound.then_some((node, other)))
+        });
+        links.collect()
+    }
+
+    pub(super) fn disconnect(&mut self, node: NodeId) {
+        self.cut(&self.links_of(node, &AWAY));
+    }
+
+    pub(super) fn reconnect(&mut self, node: NodeId) {
+        for (from, to) in self.links_of(node, &AWAY) {
+            self.cluster.links.mend(from, to);
         }
     }
 
-    /// Lets the process be killed after some further actions. The fault is counted then.
-    fn doom(&mut self, node: NodeId, fault: &Fault, actions: u32, power: Option<u64>) -> bool {
-        if self.cluster.is_running(node) {
-            self.doomed.insert(node, (fault.lasts, fault.kind.name()));
-            self.cluster.doom(node, Death { actions, power });
+    /// Kills the process, at once or after some further actions. The fault is counted then.
+    fn crash(&mut self, node: NodeId, of: &Fault, after: Option<u32>, power: Option<u64>) -> bool {
+        let runs = self.cluster.is_running(node);
+        match (after, power) {
+            (None, None) => self.cluster.kill(node),
+            (None, Some(pattern)) => self.cluster.lose_power_with(node, pattern),
+            (Some(actions), _) if runs => {
+                self.doomed.insert(node, (of.lasts, of.kind.name()));
+                let death = Death { actions, power };
+                self.cluster.perform(&Step::Doom { node, death });
+            }
+            (Some(_), _) => {}
         }
-        false
+        after.is_none() && (runs || power.is_some())
     }
 
     /// Lets the power fail during recovery, which the next start must handle.
     fn crash_while_starting(&mut self, node: NodeId, operations: u64, pattern: u64) -> bool {
         self.cluster.kill(node);
-        self.cluster.turn_off_after(node, operations);
+        self.cluster.perform(&Step::TurnOff { node, operations });
         let cut_short = !self.lost.contains(&node) && self.cluster.start(node).is_err();
         // The machine is off now, whether or not the recovery completed.
         self.cluster.lose_power_with(node, pattern);
@@ -191,7 +191,7 @@ impl<S: Machine + 'static> Run<S> {
                 self.cluster.world.note(|| Happening::Heal { links, text });
             }
             FaultKind::SlowDisk { .. } => self.cluster.set_slow_disk(node, 1),
-            FaultKind::FullDisk { .. } => self.cluster.set_room(node, None),
+            FaultKind::FullDisk { .. } => self.set_room(node, None),
             FaultKind::ClockRate { .. } => self.cluster.set_clock_rate(node, TRUE_RATE),
             FaultKind::Lies { pattern } => {
                 self.cluster.lose_power_with(node, *pattern);
@@ -219,14 +219,13 @@ impl<S: Machine + 'static> Run<S> {
 }
 
 /// Returns the trace event of a fault.
-fn told(node: NodeId, fault: &Fault, links: Vec<(NodeId, NodeId)>) -> Happening {
+fn told(node: NodeId, fault: &Fault, links: Vec<Link>) -> Happening {
     let text = fault.to_string();
     if let FaultKind::ClockRate { .. } | FaultKind::ClockJump { .. } = fault.kind {
         return Happening::Clock { node, text };
     }
     if links.is_empty() {
-        let node = Some(node);
-        return Happening::Note { node, text };
+        return Happening::remark(node, text);
     }
     Happening::Cut { links, text }
 }

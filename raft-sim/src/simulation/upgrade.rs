@@ -6,10 +6,10 @@
 //!
 //! Invariant: the simulated operators know no more than real ones, so they also upgrade too late and return too late.
 
-use raft_core::{NodeId, Span, Time};
+use raft_core::replica::Replica;
+use raft_core::{NodeId, Span};
 
 use super::agenda::Act;
-use super::fault::{Fault, FaultKind};
 use super::plan::{MILLI, Plan, SECOND, Target, UPGRADE};
 use super::run::{OPERATOR_DELAY, Run};
 use crate::machine::Machine;
@@ -37,12 +37,8 @@ impl Plan {
                 6 => Order::Install { version: 0 },
                 _ => Order::Agree { version: 1 },
             };
-            self.faults.push(Fault {
-                at: Time(at),
-                target: Target::Node(NodeId(draw.between(1, self.servers()))),
-                kind: FaultKind::Order { order },
-                lasts: Span(0),
-            });
+            let node = NodeId(draw.between(1, self.servers()));
+            self.push_order(at, Target::Node(node), order);
             at += draw.below(2 * gap) + 1;
         }
         self.end_orders();
@@ -73,8 +69,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Replaces the program of a node that does not know the version on which the members have agreed.
     pub(super) fn install_version(&mut self, node: NodeId, version: u32) {
         self.cluster.order(node, Order::Install { version });
-        let at = self.cluster.now() + OPERATOR_DELAY;
-        self.agenda.insert(at, Act::Restart(node));
+        self.after(OPERATOR_DELAY, Act::Restart(node));
     }
 
     /// Asks for an agreement on a version.
@@ -103,18 +98,14 @@ impl<S: Machine + 'static> Run<S> {
         {
             self.cluster.order(leader, Order::Agree { version });
         }
-        let at = self.cluster.now() + Span(SECOND);
-        self.agenda.insert(at, Act::Agree);
+        self.after(Span(SECOND), Act::Agree);
     }
 
     /// Whether the members have agreed on this version or a later one.
     pub(super) fn is_agreed(&self, version: u32) -> bool {
         let world = &self.cluster.world;
         let mut nodes = world.nodes().filter(|node| !self.is_stranger(*node));
-        nodes.any(|node| {
-            let process = world.server(node).process.as_ref();
-            process.is_some_and(|process| process.replica.agreed_version() >= version)
-        })
+        nodes.any(|node| world.replica(node).map(Replica::agreed_version) >= Some(version))
     }
 
     /// Whether a node's program does not know the latest version.
@@ -127,8 +118,7 @@ impl<S: Machine + 'static> Run<S> {
     pub(super) fn upgrade_joiner(&mut self, node: NodeId) {
         if self.is_old(node) {
             self.install_version(node, self.latest_version());
-            let end = self.cluster.now() + self.patience();
-            self.run_until(end, |run| run.cluster.is_running(node));
+            self.patiently(|run| run.cluster.is_running(node));
         }
     }
 
@@ -142,15 +132,11 @@ impl<S: Machine + 'static> Run<S> {
         for node in self.cluster.nodes() {
             if self.is_old(node) && !self.lost.contains(&node) && !self.is_stranger(node) {
                 self.install_version(node, latest);
-                let end = self.cluster.now() + self.patience();
-                self.run_until(end, |run| {
-                    run.cluster.is_running(node) && run.has_converged()
-                });
+                self.patiently(|run| run.cluster.is_running(node) && run.has_converged());
             }
         }
         // A member whose store is lost cannot confirm anything.
-        let whole = self.cluster.leader().is_some_and(|leader| {
-            let status = self.cluster.status(leader);
+        let whole = self.leader_status().is_some_and(|status| {
             let mut members = status.configuration.members().into_iter();
             members.all(|member| self.takes_part(member))
         });

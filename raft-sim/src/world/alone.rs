@@ -77,34 +77,29 @@ impl<S: Machine> World<S> {
             && !self.is_leaving(node)
             && server.disk.is_sound()
             && self.status(node).is_some_and(voter)
-            && !self.judge.is_lenient()
+            && !self.judge.lenient
             && !self.judge.is_stranger(node)
     }
 
     /// Returns the progress of the snapshot that a node receives.
     pub(crate) fn receiving(&self, node: NodeId) -> Option<Receiving> {
-        let process = self.server(node).process.as_ref()?;
-        process.replica.receiving()
+        self.replica(node)?.receiving()
     }
 
     /// Whether a node has received a snapshot completely, and its store still has to verify it.
     pub(crate) fn verifies(&self, node: NodeId) -> bool {
-        let process = self.server(node).process.as_ref();
-        process.is_some_and(|process| process.snapshots.verifies())
+        self.process(node).is_some_and(|it| it.snapshots.verifies())
     }
 
     /// Checks that a cluster of one installs no snapshot: no node sends it one, so it would come from the old
     /// cluster.
     pub(super) fn check_alone(&mut self, node: NodeId, persist: &Persist) {
-        let installs = matches!(
-            persist.snapshot.as_deref(),
-            Some(SnapshotMark::Installed(_))
-        );
+        let mark = persist.snapshot.as_deref();
+        let installs = matches!(mark, Some(SnapshotMark::Installed(_)));
         let member = self.status(node).map(|status| status.identity.member);
         if installs && member.is_some() && self.alone.get(&node).copied() == member {
             let text = "is a cluster of one, but installs a received snapshot".to_string();
-            self.judge
-                .report(Some(node), Invariant::SnapshotsMatchLog, text);
+            self.report(node, Invariant::SnapshotsMatchLog, text);
         }
     }
 
@@ -138,13 +133,13 @@ impl<S: Machine> World<S> {
     pub(super) fn leave_stopped(&mut self, member: Member) {
         let node = member.node;
         let disk = self.server(node).disk.clone();
-        let Ok((mut wal, restored)) = Wal::recover(disk.clone(), self.wal_options) else {
+        let Ok((mut wal, restored)) = Wal::recover(disk.clone(), self.setup.wal_options) else {
             return;
         };
         self.recovered(node, &restored);
         let identity = restored.identity;
         let votes = |alone: &Node| alone.status().configuration.is_voter(identity.member);
-        let alone = Node::new(self.now, self.options, restored);
+        let alone = Node::new(self.now, self.setup.options, restored);
         let Some(mut alone) = alone.ok().filter(votes) else {
             return;
         };
@@ -194,9 +189,7 @@ impl<S: Machine> World<S> {
         }
         wal.append(persist).ok()?;
         wal.sync().ok()?;
-        let Persist {
-            store, boot, id, ..
-        } = *persist;
+        let (store, boot, id) = (persist.store, persist.boot, persist.id);
         self.settle_synced(node, id);
         self.judge.synced(node, id);
         Some(Input::Persisted { store, boot, id })
@@ -260,7 +253,7 @@ impl<S: Machine> World<S> {
         }
         // The log cannot be read, for example because the disk is full.
         let disk = self.server(node).disk.image();
-        let found = Wal::recover(disk, self.wal_options);
+        let found = Wal::recover(disk, self.setup.wal_options);
         found.map_or(true, |(_, restored)| {
             restored.identity.cluster != ClusterId::NONE
         })

@@ -19,8 +19,7 @@ impl<S: Machine> Process<S> {
 impl<S: Machine> World<S> {
     /// Whether a node's state machine is being called.
     pub(crate) fn is_calling(&self, node: NodeId) -> bool {
-        let process = self.server(node).process.as_ref();
-        process.is_some_and(|process| process.call.is_some())
+        self.process(node).is_some_and(|it| it.call.is_some())
     }
 
     /// Completes the call of a node's state machine.

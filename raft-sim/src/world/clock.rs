@@ -15,15 +15,14 @@ pub(crate) struct LocalClock {
     rate: u64,
 }
 
-impl LocalClock {
-    pub(crate) const fn new() -> Self {
-        Self {
-            world: Time(0),
-            local: Time(0),
-            rate: TRUE_RATE,
-        }
+impl Default for LocalClock {
+    fn default() -> Self {
+        let (world, local, rate) = (Time(0), Time(0), TRUE_RATE);
+        Self { world, local, rate }
     }
+}
 
+impl LocalClock {
     /// Returns the local time.
     pub(crate) fn at(&self, world: Time) -> Time {
         let passed = u128::from((world - self.world).0) * u128::from(self.rate);
@@ -59,7 +58,7 @@ mod tests {
 
     quickcheck! {
         fn a_clock_reaches_deadlines_at_the_predicted_time(changes: Vec<(u32, u32, u32)>) -> bool {
-            let mut clock = LocalClock::new();
+            let mut clock = LocalClock::default();
             let mut now = Time(0);
             changes.into_iter().all(|(wait, rate, jump)| {
                 now = now + Span(wait.into());

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt;
 
-use raft_core::replica::{RequestError, SessionId, SnapshotRefusal};
+use raft_core::replica::{Replica, RequestError, SessionId, SnapshotRefusal};
 use raft_core::wal::RecoveryError;
 use raft_core::{
     Alert, Boot, EntryId, Envelope, HaltReason, Index, NodeId, Options, Outcome, RequestId, Span,
@@ -21,7 +21,7 @@ use super::mechanism::{Setup, World};
 use super::network::{Links, Network};
 use super::sessions::Heard;
 use crate::judge::Violation;
-use crate::machine::{Machine, OpId};
+use crate::machine::{Machine, OpId, Watched, place};
 use crate::schedule::Recorder;
 use crate::schedule_line::{Sent, Step};
 use crate::trace::{Fate, Happening, Trace};
@@ -54,7 +54,7 @@ pub struct Cluster<S: Machine> {
     pub(crate) keeps_replies: bool,
     /// Whether replies are passed to the simulated clients.
     pub(crate) listens: bool,
-    pub(super) heard: Vec<(OpId, Heard)>,
+    pub(crate) heard: Vec<(OpId, Heard)>,
     pub(super) hash: u64,
     pub(super) events: u64,
     pub(crate) odd: OddCounts,
@@ -201,7 +201,7 @@ impl<S: Machine> Cluster<S> {
     /// Lets the replicas compare their states at this interval, if the state machine has a
     /// [canonical image](raft_core::replica::StateMachine::canonical_image). [`Cluster::alerts`] has the differences.
     pub fn compare_states(&mut self, interval: Span) {
-        self.world.compare_interval = interval;
+        self.world.setup.compare_interval = interval;
         for node in self.nodes() {
             if let Some(process) = self.world.process_mut(node) {
                 process.replica.compare_states(interval);
@@ -234,8 +234,7 @@ impl<S: Machine> Cluster<S> {
     /// If it does not run.
     #[must_use]
     pub fn status(&self, node: NodeId) -> Status<'_> {
-        let status = self.world.status(node);
-        status.unwrap_or_else(|| panic!("node {node} does not run"))
+        self.replica(node).status()
     }
 
     /// Returns the state machine of a running node.
@@ -245,9 +244,12 @@ impl<S: Machine> Cluster<S> {
     /// If it does not run.
     #[must_use]
     pub fn machine(&self, node: NodeId) -> &S {
-        let process = self.world.server(node).process.as_ref();
-        let process = process.unwrap_or_else(|| panic!("node {node} does not run"));
-        &process.replica.machine().machine
+        &self.replica(node).machine().machine
+    }
+
+    pub(super) fn replica(&self, node: NodeId) -> &Replica<Watched<S>> {
+        let replica = self.world.replica(node);
+        replica.unwrap_or_else(|| panic!("node {node} does not run"))
     }
 
     /// Returns the running leader of the highest term, if there is one.
@@ -343,11 +345,11 @@ impl<S: Machine> Cluster<S> {
     }
 
     pub(super) fn seat(&self, node: NodeId) -> &Seat {
-        &self.seats[seat_of(node)]
+        &self.seats[place(node)]
     }
 
     pub(super) fn seat_mut(&mut self, node: NodeId) -> &mut Seat {
-        &mut self.seats[seat_of(node)]
+        &mut self.seats[place(node)]
     }
 
     pub(super) fn local(&self, node: NodeId) -> Time {
@@ -355,12 +357,11 @@ impl<S: Machine> Cluster<S> {
     }
 
     pub(super) fn boot(&self, node: NodeId) -> Option<Boot> {
-        let process = self.world.server(node).process.as_ref();
-        process.map(|process| process.boot)
+        self.world.process(node).map(|process| process.boot)
     }
 
-    pub(super) fn trace_message(&mut self, flight: &Flight, to: NodeId, fate: Option<Fate>) {
-        let runs = self.is_running(to);
+    pub(super) fn trace_message(&mut self, flight: &Flight, fate: Option<Fate>) {
+        let (to, runs) = (flight.to, self.is_running(flight.to));
         let fate = fate.unwrap_or(if runs { Fate::Delivered } else { Fate::Nobody });
         self.world
             .note(|| Happening::message(&flight.envelope, to, flight.sent, fate));
@@ -382,10 +383,6 @@ impl<S: Machine> Cluster<S> {
     pub fn commit_index(&self) -> Index {
         self.world.commit_index()
     }
-}
-
-pub(super) fn seat_of(node: NodeId) -> usize {
-    usize::try_from(node.0 - 1).unwrap_or(usize::MAX)
 }
 
 impl<S: Machine> fmt::Debug for Cluster<S> {

@@ -6,17 +6,16 @@
 use std::cmp::Reverse;
 
 use raft_core::{Boot, Input, NodeId, RequestId, Span, Time};
-use rand_core::Rng;
 
 use super::clock::LocalClock;
-use super::cluster::{Cluster, seat_of};
+use super::cluster::Cluster;
 use super::sessions::Heard;
 use crate::judge::{Invariant, mix};
 use crate::machine::Machine;
 use crate::schedule_line::{Step, Trouble};
 
 /// The scheduling state of a server.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Seat {
     pub(super) clock: LocalClock,
     pub(super) tick: Option<Time>,
@@ -77,18 +76,10 @@ const MET_MAX: u32 = 16;
 const READ_MAX: Span = Span(100_000);
 
 impl Seat {
-    pub(super) const fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            clock: LocalClock::new(),
-            tick: None,
-            met: (Time(0), 0),
-            lane: None,
-            drain: None,
-            snapshots: None,
-            call: None,
-            paused_until: Time(0),
             slow: 1,
-            lag: Span(0),
+            ..Self::default()
         }
     }
 
@@ -96,6 +87,17 @@ impl Seat {
     /// boots from the beginning again.
     pub(super) const fn begin(&mut self) {
         (self.lane, self.drain, self.snapshots, self.call) = (None, None, None, None);
+    }
+
+    /// Returns the boot for which work is scheduled, if it is of a kind that is scheduled only once at a time.
+    const fn scheduled(&mut self, work: Work) -> Option<&mut Option<Boot>> {
+        match work {
+            Work::Lane => Some(&mut self.lane),
+            Work::Drain => Some(&mut self.drain),
+            Work::Snapshots => Some(&mut self.snapshots),
+            Work::Call => Some(&mut self.call),
+            Work::Trouble(..) => None,
+        }
     }
 }
 
@@ -161,7 +163,7 @@ impl<S: Machine> Cluster<S> {
         };
         self.free.push(slot);
         self.count(1, to);
-        self.trace_message(&flight, to, None);
+        self.trace_message(&flight, None);
         if let Some(message) = flight.name {
             self.record(|| Step::Deliver { message });
         }
@@ -172,30 +174,25 @@ impl<S: Machine> Cluster<S> {
     }
 
     fn work(&mut self, node: NodeId, work: Work) {
-        let (at, seat) = (self.local(node), &mut self.seats[seat_of(node)]);
-        let (kind, step, scheduled) = match work {
-            Work::Lane => (2, Step::Disk { node }, Some(&mut seat.lane)),
-            Work::Drain => (4, Step::Drain { node }, Some(&mut seat.drain)),
-            Work::Snapshots => (5, Step::Snapshots { node }, Some(&mut seat.snapshots)),
-            Work::Call => (7, Step::Call { node }, Some(&mut seat.call)),
+        let (kind, step) = match work {
+            Work::Lane => (2, Step::Disk { node }),
+            Work::Drain => (4, Step::Drain { node }),
+            Work::Snapshots => (5, Step::Snapshots { node }),
+            Work::Call => (7, Step::Call { node }),
             Work::Trouble(peer, trouble) => {
                 self.odd.unreachable += u64::from(trouble == Trouble::Unreachable);
                 self.odd.down += u64::from(trouble == Trouble::Down);
-                (
-                    6,
-                    Step::Trouble {
-                        node,
-                        peer,
-                        trouble,
-                    },
-                    None,
-                )
+                let step = Step::Trouble {
+                    node,
+                    peer,
+                    trouble,
+                };
+                (6, step)
             }
         };
-        scheduled.and_then(Option::take);
+        self.seat_mut(node).scheduled(work).and_then(Option::take);
         self.count(kind, node);
-        self.record(|| step.clone());
-        self.world.step(at, &step).expect("only a start can fail");
+        self.perform(&step);
         if work == Work::Drain {
             self.collect(node);
         } else {
@@ -207,10 +204,8 @@ impl<S: Machine> Cluster<S> {
         if self.seat(node).tick != Some(self.now()) {
             return;
         }
-        if self.seat(node).paused_until > self.now() {
-            let until = self.seat(node).paused_until;
-            self.seat_mut(node).tick = Some(until);
-            self.schedule(until, What::Tick(node));
+        if self.postponed(node, What::Tick(node)) {
+            self.seat_mut(node).tick = Some(self.paused_until(node));
             return;
         }
         self.seat_mut(node).tick = None;
@@ -233,9 +228,7 @@ impl<S: Machine> Cluster<S> {
         *met = (deadline, if met.0 == deadline { met.1 + 1 } else { 1 });
         if met.1 > MET_MAX {
             let text = format!("its timer expired {} times with the same deadline", met.1);
-            self.world
-                .judge
-                .report(Some(node), Invariant::BoundedMemory, text);
+            self.world.report(node, Invariant::BoundedMemory, text);
         }
     }
 
@@ -247,14 +240,7 @@ impl<S: Machine> Cluster<S> {
             self.collect(node);
             return;
         }
-        let boot = self.boot(node);
-        if boot.is_some() && self.seat(node).drain != boot {
-            self.seat_mut(node).drain = boot;
-            let wait = Span(1 + self.rng.next_u64() % self.network.batch_max);
-            if let Some(boot) = boot {
-                self.schedule(self.now() + wait, What::Process(node, boot, Work::Drain));
-            }
-        }
+        self.plan(node, Work::Drain, |it| 1 + it.draw(it.network.batch_max));
     }
 
     /// Collects the effects of a node's step, and schedules the events that follow.
@@ -295,68 +281,58 @@ impl<S: Machine> Cluster<S> {
             self.session_of.insert(RequestId(op), session);
         }
         self.hash = mix(self.hash, self.world.effects.state);
-        self.schedule_lane(node);
-        self.schedule_snapshots(node);
-        self.schedule_call(node);
+        self.schedule_work(node);
         self.schedule_tick(node);
     }
 
-    fn schedule_snapshots(&mut self, node: NodeId) {
-        let Some(boot) = self.boot(node) else {
+    /// Schedules work of a running node after `takes` nanoseconds, unless it is scheduled already.
+    fn plan(&mut self, node: NodeId, work: Work, takes: impl FnOnce(&mut Self) -> u64) {
+        if let Some(boot) = self.boot(node)
+            && let Some(scheduled) = self.seat_mut(node).scheduled(work)
+            && scheduled.replace(boot) != Some(boot)
+        {
+            let at = self.now() + Span(takes(self));
+            self.schedule(at, What::Process(node, boot, work));
+        }
+    }
+
+    /// Schedules the ends of what the lanes and the state machine of a node are doing.
+    fn schedule_work(&mut self, node: NodeId) {
+        let Some(process) = self.world.process(node) else {
             return;
         };
-        if !self.world.snapshot_lane_is_busy(node) || self.seat(node).snapshots == Some(boot) {
-            return;
+        let (snapshots, calls) = (process.snapshots.is_busy(), process.call.is_some());
+        let (slow, lag) = (self.seat(node).slow, self.seat(node).lag.0);
+        let sync_max = self.network.sync_max;
+        if process.lane_is_busy() {
+            let (full, syncs) = (process.is_full(), process.is_syncing());
+            let longest = if syncs { sync_max } else { READ_MAX.0 };
+            self.plan(node, Work::Lane, |it| {
+                if full {
+                    FULL_RETRY.0
+                } else {
+                    (1 + it.draw(longest)) * slow + lag
+                }
+            });
         }
-        self.seat_mut(node).snapshots = Some(boot);
-        let takes = 1 + self.rng.next_u64() % (READ_MAX.0 + self.network.sync_max);
-        let takes = Span(takes * self.seat(node).slow);
-        self.schedule(
-            self.now() + takes,
-            What::Process(node, boot, Work::Snapshots),
-        );
+        if snapshots {
+            let longest = READ_MAX.0 + sync_max;
+            self.plan(node, Work::Snapshots, |it| (1 + it.draw(longest)) * slow);
+        }
+        if calls {
+            self.plan(node, Work::Call, Self::draw_call);
+        }
     }
 
     /// Draws the duration of a call. Most are quick.
-    fn schedule_call(&mut self, node: NodeId) {
-        let Some(boot) = self.boot(node) else {
-            return;
-        };
-        if !self.world.is_calling(node) || self.seat(node).call == Some(boot) {
-            return;
-        }
-        self.seat_mut(node).call = Some(boot);
-        let longest = if self.rng.next_u64().is_multiple_of(8) {
+    fn draw_call(&mut self) -> u64 {
+        let longest = if self.draw(8) == 0 {
             self.odd.slow_calls += 1;
-            self.world.slow_calls
+            self.world.setup.slow_calls
         } else {
             READ_MAX
         };
-        let takes = Span(1 + self.rng.next_u64() % longest.0);
-        self.schedule(self.now() + takes, What::Process(node, boot, Work::Call));
-    }
-
-    fn schedule_lane(&mut self, node: NodeId) {
-        let Some(process) = &self.world.server(node).process else {
-            return;
-        };
-        let (boot, full, syncs) = (process.boot, process.is_full(), process.is_syncing());
-        if !process.lane_is_busy() || self.seat(node).lane == Some(boot) {
-            return;
-        }
-        self.seat_mut(node).lane = Some(boot);
-        let takes = if full {
-            FULL_RETRY
-        } else {
-            let longest = if syncs {
-                self.network.sync_max
-            } else {
-                READ_MAX.0
-            };
-            let takes = 1 + self.rng.next_u64() % longest;
-            Span(takes * self.seat(node).slow + self.seat(node).lag.0)
-        };
-        self.schedule(self.now() + takes, What::Process(node, boot, Work::Lane));
+        1 + self.draw(longest.0)
     }
 
     pub(super) fn schedule_tick(&mut self, node: NodeId) {

@@ -4,12 +4,18 @@ use raft_core::{NodeId, Span, Time};
 use rand_core::Rng;
 
 use super::cluster::Cluster;
-use super::server::Death;
 use crate::machine::Machine;
 use crate::schedule_line::Step;
 use crate::trace::Happening;
 
 impl<S: Machine> Cluster<S> {
+    /// Records a step and executes it. The caller collects its effects, if it has any.
+    pub(crate) fn perform(&mut self, step: &Step) {
+        self.record(|| step.clone());
+        let at = self.local(step.node());
+        self.world.step(at, step).expect("only a start can fail");
+    }
+
     /// Kills the process. Its writes stay in the page cache.
     pub fn kill(&mut self, node: NodeId) {
         self.record(|| Step::Kill { node });
@@ -27,12 +33,6 @@ impl<S: Machine> Cluster<S> {
         self.record(|| Step::LosePower { node, pattern });
         self.world.lose_power(node, pattern);
         self.collect(node);
-    }
-
-    /// Kills the process after a number of further actions.
-    pub(crate) fn doom(&mut self, node: NodeId, death: Death) {
-        self.record(|| Step::Doom { node, death });
-        self.world.doom(node, death);
     }
 
     /// Cuts all links between two groups of nodes, in both directions.
@@ -85,38 +85,10 @@ impl<S: Machine> Cluster<S> {
         self.schedule_tick(node);
     }
 
-    /// Limits the free space of a node's disk in bytes. `None` removes the limit.
-    pub(crate) fn set_room(&mut self, node: NodeId, bytes: Option<u64>) {
-        self.record(|| Step::Room { node, bytes });
-        let disk = self.disk(node);
-        disk.set_capacity(bytes.map(|bytes| disk.used() + bytes));
-    }
-
-    /// Turns the machine off after a number of further changes of its disk.
-    pub(crate) fn turn_off_after(&mut self, node: NodeId, operations: u64) {
-        self.record(|| Step::TurnOff { node, operations });
-        let disk = self.disk(node);
-        disk.turn_off_after(disk.operations() + operations);
-    }
-
-    /// Flips a bit in a file on a node's disk.
-    pub(crate) fn flip(&mut self, node: NodeId, file: &str, bit: u64) {
-        let file = file.to_string();
-        self.disk(node).flip(&file, bit);
-        self.record(|| Step::Flip { node, file, bit });
-    }
-
-    pub(crate) fn fail_next_sync(&mut self, node: NodeId) {
-        self.record(|| Step::FailSync { node });
-        self.disk(node).fail_next_sync();
-    }
-
     /// Repairs a node's disk if it does not accept writes.
     pub(crate) fn mend_disk(&mut self, node: NodeId) {
-        let disk = self.disk(node);
-        if !disk.is_whole() {
-            self.record(|| Step::MendDisk { node });
-            disk.mend();
+        if !self.disk(node).is_whole() {
+            self.perform(&Step::MendDisk { node });
         }
     }
 

@@ -9,7 +9,9 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raft_core::replica::{Admin, Output, Replica, RequestError, SessionId, SnapshotRefusal};
+use raft_core::replica::{
+    Admin, Output, Replica, RequestError, Serial, SessionId, SnapshotRefusal, StateMachine,
+};
 use raft_core::wal::{DiskError, RecoveryError, Wal, WalOptions};
 use raft_core::{
     Alert, Boot, ClusterId, Configuration, Consistency, Entry, EntryId, Envelope, Event, GroupId,
@@ -20,17 +22,20 @@ use raft_core::{
 use super::alone::{AloneCounts, Leaving};
 use super::disk::{DiskTraits, MemoryDisk};
 use super::machine_store::MachineStore;
-use super::programs::{Agreements, Program};
+use super::programs::Agreements;
 use super::recordings::Recordings;
-use super::server::{Death, Process, Server};
+use super::server::{Process, Server};
 use super::snapshot_lane::SnapshotLane;
 use crate::answers::Answers;
-use crate::judge::{Invariant, Judge, Reference, Violation};
+use crate::judge::{Invariant, Judge, Violation};
 use crate::machine::{Machine, OpId, Tagged, Watched, place};
 use crate::order::{Order, member};
 use crate::schedule_line::Trouble;
 use crate::trace::{Happening, Trace};
 use crate::workload::{Hooks, Idle};
+
+/// A command, with its serial if it belongs to a session.
+type Proposal<S> = (<S as StateMachine>::Command, Option<Serial>);
 
 /// Effects of a step that its driver must handle.
 pub(crate) struct Effects<R> {
@@ -63,11 +68,9 @@ impl<R> Effects<R> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counts {
     pub(crate) sent: u64,
-    pub(crate) persists: u64,
     pub(crate) elections: u64,
     pub(crate) starts: u64,
     pub(crate) alerts: u64,
-    pub(crate) refused: u64,
     pub(crate) halts: u64,
     /// Processes that were killed between two actions.
     pub(crate) dooms: u64,
@@ -98,18 +101,10 @@ pub(crate) struct World<S: Machine> {
     /// Nodes that are clusters of one.
     pub(super) alone: BTreeMap<NodeId, Member>,
     pub(crate) judge: Judge<S>,
-    pub(super) options: Options,
-    priorities: Vec<u32>,
-    pub(super) wal_options: WalOptions,
-    pub(super) hooks: Hooks<S>,
-    pub(super) keeps_state: bool,
+    pub(crate) setup: Setup<S>,
     /// Whether some commands need a version that the state machine does not declare.
     has_versions: bool,
     pub(super) agreements: Agreements,
-    pub(crate) slow_calls: Span,
-    /// The interval at which replicas compare their states; 0 if they do not.
-    pub(super) compare_interval: Span,
-    disk_traits: DiskTraits,
     pub(crate) effects: Effects<S::Reply>,
     pub(crate) answers: Answers<S>,
     pub(crate) counts: Counts,
@@ -153,7 +148,6 @@ pub(crate) struct Setup<S: Machine> {
     /// The version of commands that all programs know at first, if it is simulated. Some commands then need version 1.
     pub(crate) program: Option<u32>,
     pub(crate) disk_traits: DiskTraits,
-    pub(crate) reference: Reference<S>,
     /// Whether images are checked from the start. Otherwise that begins with the first snapshot, so that a machine without
     /// proper images can be tested in a cluster that takes none.
     pub(crate) checks_images: bool,
@@ -177,7 +171,6 @@ impl<S: Machine> Setup<S> {
             disk_traits: DiskTraits::default(),
             wal_options: WAL_OPTIONS,
             hooks: Arc::new(Idle(S::default)),
-            reference: Box::new(S::default()),
             checks_images: false,
         }
     }
@@ -220,7 +213,7 @@ pub(super) fn create(
 
 impl<S: Machine> World<S> {
     /// Creates the servers of a new cluster, none of them running.
-    pub(crate) fn new(setup: Setup<S>) -> Self {
+    pub(crate) fn new(mut setup: Setup<S>) -> Self {
         let members: Vec<Member> = (1..=setup.servers())
             .map(|n| member(NodeId(n), 0))
             .collect();
@@ -237,15 +230,12 @@ impl<S: Machine> World<S> {
             let mut disk = MemoryDisk::with(setup.disk_traits);
             create(&mut disk, *member, cluster, begins)
                 .expect("a log can be created on an empty disk");
-            Server::new(*member, disk, Program::initial(setup.program))
+            Server::new(*member, disk, setup.program)
         });
-        let options = Options {
-            check_invariants: true,
-            ..setup.options
-        };
+        setup.options.check_invariants = true;
+        let reference = setup.hooks.reference();
         let own = setup.hooks.fresh().commands_version();
-        let has_versions = setup.program.is_some() && own == 0;
-        let mut judge = Judge::new(&members, &options, setup.reference, setup.hooks.clone());
+        let mut judge = Judge::new(&members, &setup.options, reference, setup.hooks.clone());
         judge.machines.checks_images = setup.checks_images;
         Self {
             now: Time(1),
@@ -261,16 +251,9 @@ impl<S: Machine> World<S> {
             carried_out: None,
             given_up: None,
             removed: BTreeSet::new(),
-            options,
-            priorities: setup.priorities,
-            wal_options: setup.wal_options,
-            hooks: setup.hooks,
-            keeps_state: setup.keeps_state,
-            slow_calls: setup.slow_calls,
-            compare_interval: setup.compare_interval,
-            has_versions,
+            has_versions: setup.program.is_some() && own == 0,
+            setup,
             agreements: Agreements::new(),
-            disk_traits: setup.disk_traits,
             answers: Answers::default(),
             effects: Effects {
                 sent: Vec::new(),
@@ -294,17 +277,17 @@ impl<S: Machine> World<S> {
     }
 
     pub(crate) fn server(&self, node: NodeId) -> &Server<S> {
-        let place = place(node);
-        self.servers
-            .get(place)
-            .unwrap_or_else(|| panic!("there is no node {node}"))
+        let server = self.servers.get(place(node));
+        server.unwrap_or_else(|| panic!("there is no node {node}"))
     }
 
     pub(crate) fn server_mut(&mut self, node: NodeId) -> &mut Server<S> {
-        let place = place(node);
-        self.servers
-            .get_mut(place)
-            .unwrap_or_else(|| panic!("there is no node {node}"))
+        let server = self.servers.get_mut(place(node));
+        server.unwrap_or_else(|| panic!("there is no node {node}"))
+    }
+
+    pub(crate) fn process(&self, node: NodeId) -> Option<&Process<S>> {
+        self.server(node).process.as_ref()
     }
 
     pub(crate) fn process_mut(&mut self, node: NodeId) -> Option<&mut Process<S>> {
@@ -332,6 +315,11 @@ impl<S: Machine> World<S> {
         }
     }
 
+    /// Reports that a node has broken an invariant.
+    pub(crate) fn report(&mut self, node: NodeId, invariant: Invariant, text: String) {
+        self.judge.report(Some(node), invariant, text);
+    }
+
     /// Reports a caught panic as a violation.
     pub(crate) fn panicked(&mut self, panic: &(dyn Any + Send)) {
         self.note_applied();
@@ -347,24 +335,24 @@ impl<S: Machine> World<S> {
 
     /// Starts a node from the contents of its disk.
     pub(crate) fn start(&mut self, at: Time, node: NodeId) -> Result<(), RecoveryError> {
-        let server = self.server(node);
+        let (server, setup) = (self.server(node), &self.setup);
         assert!(server.process.is_none(), "node {node} is already running");
         let disk = server.disk.clone();
-        disk.set_refusing(self.disk_traits.refusing);
-        let recovered = match Wal::recover(disk.clone(), self.wal_options) {
+        disk.set_refusing(setup.disk_traits.refusing);
+        let recovered = match Wal::recover(disk.clone(), setup.wal_options) {
             // The start failed for a temporary reason, and is tried again.
             Err(RecoveryError::Disk(DiskError::Failed { .. })) => {
                 disk.set_refusing(None);
-                Wal::recover(disk.clone(), self.wal_options)
+                Wal::recover(disk.clone(), setup.wal_options)
             }
             recovered => recovered,
         };
         disk.set_refusing(None);
         let (mut wal, restored) = recovered?;
-        if self.options.seed.is_multiple_of(2) {
+        if setup.options.seed.is_multiple_of(2) {
             wal.keep_files(FILES_KEPT);
         }
-        let snapshots = SnapshotLane::new(disk.clone(), &self.options)?;
+        let snapshots = SnapshotLane::new(disk.clone(), &setup.options)?;
         self.recovered(node, &restored);
         self.counts.starts += 1;
         self.note(|| Happening::up(node, &restored));
@@ -375,22 +363,22 @@ impl<S: Machine> World<S> {
         let mut machine = self.machine(&restored, disk);
         machine.program = self.server(node).program.version;
         machine.has_versions = self.has_versions;
-        let priority = self.priorities.get(place(node)).copied();
+        let priority = self.setup.priorities.get(place(node)).copied();
         let options = Options {
-            priority: priority.unwrap_or(self.options.priority),
-            seed: self.server(node).seed.unwrap_or(self.options.seed),
-            ..self.options
+            priority: priority.unwrap_or(self.setup.options.priority),
+            seed: self.server(node).seed.unwrap_or(self.setup.options.seed),
+            ..self.setup.options
         };
         match Replica::new(at, options, restored, machine) {
             Ok(mut replica) => {
-                if self.slow_calls > Span(0) {
+                if self.setup.slow_calls > Span(0) {
                     replica.defer_calls();
                 }
-                if self.options.seed % 8 == 5 {
+                if self.setup.options.seed % 8 == 5 {
                     replica.skip_numbers(NUMBERS_USED);
                 }
                 replica.record(self.recordings.bytes_max);
-                replica.compare_states(self.compare_interval);
+                replica.compare_states(self.setup.compare_interval);
                 let admin =
                     Admin::new(&options, Span(LEADER_TIMEOUTS * options.election_timeout.0));
                 let server = self.server_mut(node);
@@ -403,8 +391,7 @@ impl<S: Machine> World<S> {
             }
             Err(error) => {
                 let text = format!("the recovered state contradicts itself: {error}");
-                self.judge
-                    .report(Some(node), Invariant::DamageIsReported, text);
+                self.report(node, Invariant::DamageIsReported, text);
             }
         }
         Ok(())
@@ -412,14 +399,14 @@ impl<S: Machine> World<S> {
 
     /// Creates a node's state machine, with its saved state if it keeps one.
     fn machine(&self, restored: &Restored, disk: MemoryDisk) -> Watched<S> {
-        if !self.keeps_state {
-            return Watched::new(self.hooks.fresh());
+        if !self.setup.keeps_state {
+            return Watched::new(self.setup.hooks.fresh());
         }
         // An operator who empties a node's store also empties that of its state machine.
         if restored.identity.cluster == ClusterId::NONE {
             MachineStore::empty(&disk);
         }
-        let machine = Watched::stored(self.hooks.fresh(), disk);
+        let machine = Watched::stored(self.setup.hooks.fresh(), disk);
         machine.unwrap_or_else(|error| unreachable!("a machine cannot read what it wrote: {error}"))
     }
 
@@ -480,11 +467,6 @@ impl<S: Machine> World<S> {
         }
     }
 
-    /// Kills the process after a number of further actions.
-    pub(crate) fn doom(&mut self, node: NodeId, death: Death) {
-        self.server_mut(node).death = Some(death);
-    }
-
     /// Returns a running node's replica for a new input.
     pub(super) fn given(&mut self, node: NodeId) -> Option<&mut Replica<Watched<S>>> {
         let process = self.process_mut(node)?;
@@ -494,7 +476,7 @@ impl<S: Machine> World<S> {
 
     /// Passes an input to a node. Its actions follow with the next drain.
     pub(crate) fn handle(&mut self, at: Time, node: NodeId, input: Input) {
-        let leases = self.options.lease_promise > Span(0);
+        let leases = self.setup.options.lease_promise > Span(0);
         let is_tick = matches!(input, Input::Tick);
         self.judge.given(node, at, &input);
         if let Some(process) = self.process_mut(node) {
@@ -509,13 +491,20 @@ impl<S: Machine> World<S> {
         }
     }
 
-    pub(crate) fn propose(&mut self, at: Time, node: NodeId, op: OpId, command: S::Command) {
-        let now = self.now;
-        self.note(|| Happening::ask(node, op, format!("{command:?}")));
+    pub(crate) fn propose(&mut self, at: Time, node: NodeId, op: OpId, proposal: Proposal<S>) {
+        let (now, (command, serial)) = (self.now, proposal);
+        let text = || match serial {
+            Some(serial) => format!("{command:?} as {}:{}", serial.session, serial.sequence),
+            None => format!("{command:?}"),
+        };
+        self.note(|| Happening::ask(node, op, text()));
         let tagged = Tagged::new(op, command);
         self.answers.proposed(op, tagged.encoded());
         if let Some(replica) = self.given(node) {
-            replica.propose(at, RequestId(op), &tagged);
+            match serial {
+                Some(serial) => replica.propose_in(at, RequestId(op), serial, &tagged),
+                None => replica.propose(at, RequestId(op), &tagged),
+            }
             self.judge.proposed(op, node, now, tagged.command);
         }
     }
@@ -525,7 +514,7 @@ impl<S: Machine> World<S> {
         self.note(|| Happening::ask(node, op, format!("{query:?}?")));
         self.answers.queried(op, &query);
         // With leases, every other query may be answered from one.
-        let consistency = if self.options.lease_promise > Span(0) && op.is_multiple_of(2) {
+        let consistency = if self.setup.options.lease_promise > Span(0) && op.is_multiple_of(2) {
             Consistency::Lease
         } else {
             Consistency::Linearizable
@@ -562,11 +551,8 @@ impl<S: Machine> World<S> {
             if done.is_real {
                 self.settle_synced(node, id);
                 self.judge.synced(node, id);
-                let durable = self.judge.durable_index(node);
-                self.note(|| Happening::Durable {
-                    node,
-                    index: durable,
-                });
+                let index = self.judge.durable_index(node);
+                self.note(|| Happening::Durable { node, index });
             }
             self.handle(at, node, Input::Persisted { store, boot, id });
         }
@@ -592,21 +578,19 @@ impl<S: Machine> World<S> {
 
     /// Whether a node's snapshot lane has work to do.
     pub(crate) fn snapshot_lane_is_busy(&self, node: NodeId) -> bool {
-        let process = self.server(node).process.as_ref();
-        process.is_some_and(|process| process.snapshots.is_busy())
+        self.process(node).is_some_and(|it| it.snapshots.is_busy())
     }
 
     /// Whether a node's log lane has work to do.
     pub(crate) fn lane_is_busy(&self, node: NodeId) -> bool {
-        let process = self.server(node).process.as_ref();
-        process.is_some_and(Process::lane_is_busy)
+        self.process(node).is_some_and(Process::lane_is_busy)
     }
 
     /// Writes entries with these terms to a new log.
     pub(crate) fn write_log(&mut self, node: NodeId, terms: &[Term]) {
         let server = self.server(node);
         let (mut wal, restored) =
-            Wal::recover(server.disk.clone(), self.wal_options).expect("a new log opens");
+            Wal::recover(server.disk.clone(), self.setup.wal_options).expect("a new log opens");
         let entries = terms.iter().zip(1..).map(|(term, index)| Entry {
             id: EntryId {
                 term: *term,
@@ -634,7 +618,7 @@ impl<S: Machine> World<S> {
 
     /// Returns the replica of a running node.
     pub(crate) fn replica(&self, node: NodeId) -> Option<&Replica<Watched<S>>> {
-        Some(&self.server(node).process.as_ref()?.replica)
+        Some(&self.process(node)?.replica)
     }
 
     /// Returns the status of a running node.
@@ -642,13 +626,15 @@ impl<S: Machine> World<S> {
         Some(self.replica(node)?.status())
     }
 
+    /// Returns the running nodes of the cluster that is checked, with their statuses.
+    fn statuses(&self) -> impl Iterator<Item = (NodeId, Status<'_>)> {
+        let nodes = self.nodes().filter(|node| !self.judge.is_stranger(*node));
+        nodes.filter_map(|node| Some((node, self.status(node)?)))
+    }
+
     /// Returns the running leader of the highest term, if there is one.
     pub(crate) fn leader(&self) -> Option<(NodeId, Term)> {
-        let statuses = self
-            .nodes()
-            .filter(|node| !self.judge.is_stranger(*node))
-            .filter_map(|node| Some((node, self.status(node)?)));
-        statuses
+        self.statuses()
             .filter(|(_, status)| status.role == RoleKind::Leader)
             .map(|(node, status)| (node, status.term))
             .max_by_key(|(_, term)| *term)
@@ -656,16 +642,13 @@ impl<S: Machine> World<S> {
 
     /// Returns the highest commit index of the running nodes.
     pub(crate) fn commit_index(&self) -> Index {
-        let commits = self
-            .nodes()
-            .filter(|node| !self.judge.is_stranger(*node))
-            .filter_map(|n| Some(self.status(n)?.commit_index));
+        let commits = self.statuses().map(|(_, status)| status.commit_index);
         commits.max().unwrap_or_default()
     }
 
     /// Returns the node's next deadline, in its local time.
     pub(crate) fn next_deadline(&self, node: NodeId) -> Option<Time> {
-        let process = self.server(node).process.as_ref()?;
+        let process = self.process(node)?;
         let deadlines = [
             process.replica.next_deadline(),
             process.admin.next_deadline(),
@@ -677,19 +660,12 @@ impl<S: Machine> World<S> {
     /// Reports a connection problem from a node's transport.
     pub(crate) fn trouble(&mut self, at: Time, node: NodeId, peer: NodeId, trouble: Trouble) {
         let peer = self.server(peer).member;
-        self.note(|| Happening::Note {
-            node: Some(node),
-            text: format!("its transport reports that node {} is {trouble}", peer.node),
-        });
+        let text = || format!("its transport reports that node {} is {trouble}", peer.node);
+        self.note(|| Happening::remark(node, text()));
         let input = match trouble {
             Trouble::Unreachable => Input::PeerUnreachable { peer },
             Trouble::Down => Input::PeerDown { peer },
         };
         self.handle(at, node, input);
-    }
-
-    /// Returns the longest time that a request waits for a reply.
-    pub(crate) fn request_timeout(&self) -> Span {
-        self.options.request_timeout
     }
 }

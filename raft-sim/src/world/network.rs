@@ -2,6 +2,9 @@
 
 use raft_core::{Body, Entry, Envelope, NodeId, Span, Time};
 
+use super::cluster::Flight;
+use crate::machine::place;
+
 /// Delays and faults of the simulated network and disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
@@ -94,8 +97,7 @@ impl Links {
     }
 
     fn place(&self, from: NodeId, to: NodeId) -> usize {
-        let number = |node: NodeId| usize::try_from(node.0 - 1).unwrap_or(usize::MAX);
-        number(from) * self.nodes + number(to)
+        place(from) * self.nodes + place(to)
     }
 
     /// Delivers messages to a node either to it or to a server that uses the same identity. Returns false if there is
@@ -147,15 +149,10 @@ impl Links {
     }
 
     /// Returns the time at which a message has left the sender, or `None` if the queue of the link is full.
-    pub(crate) fn departure(
-        &mut self,
-        now: Time,
-        envelope: &Envelope,
-        to: NodeId,
-        nanos_per_byte: u64,
-    ) -> Option<Time> {
-        let place = self.place(envelope.from.member.node, to);
-        let takes = bytes_of(envelope).saturating_mul(nanos_per_byte);
+    /// `cost` is the nanoseconds per byte.
+    pub(super) fn departure(&mut self, now: Time, flight: &Flight, cost: u64) -> Option<Time> {
+        let place = self.place(flight.envelope.from.member.node, flight.to);
+        let takes = bytes_of(&flight.envelope).saturating_mul(cost);
         let departure = Time(self.busy[place].max(now).0.saturating_add(takes));
         if departure - now > QUEUE_MAX {
             return None;

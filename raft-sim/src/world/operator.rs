@@ -90,8 +90,8 @@ impl<S: Machine> World<S> {
     fn salvage(&mut self, mut from: MemoryDisk, member: Member) -> Option<()> {
         let disk = self.server(member.node).disk.clone();
         let from = core::slice::from_mut(&mut from);
-        let made = wal::salvage(from, disk.clone(), member, self.wal_options).ok()?;
-        let (mut wal, restored) = Wal::recover(disk.image(), self.wal_options).ok()?;
+        let made = wal::salvage(from, disk.clone(), member, self.setup.wal_options).ok()?;
+        let (mut wal, restored) = Wal::recover(disk.image(), self.setup.wal_options).ok()?;
         let snapshot = restored.snapshot;
         let base = snapshot.as_ref().map_or(EntryId::ZERO, |meta| meta.id);
         let is_ours = made.identity.cluster == self.cluster && made.last != EntryId::ZERO;
@@ -109,8 +109,7 @@ impl<S: Machine> World<S> {
             });
             let LogReadOutcome::Entries(entries) = read else {
                 let text = "the salvaged log cannot be read".to_string();
-                self.judge
-                    .report(Some(member.node), Invariant::RecoversWhatWasSynced, text);
+                self.report(member.node, Invariant::RecoversWhatWasSynced, text);
                 return None;
             };
             entries
@@ -192,8 +191,7 @@ impl<S: Machine> World<S> {
                 if matches!(outcome, Ok(Outcome::Alone { .. })) && self.is_leaving(node) {
                     let text = "reports that it is a cluster of its own, but this is not durable"
                         .to_string();
-                    self.judge
-                        .report(Some(node), Invariant::DurablePromises, text);
+                    self.report(node, Invariant::DurablePromises, text);
                 }
                 if let (Order::Attach { node: joiner }, Ok(Outcome::Changed(id))) = (order, outcome)
                 {

@@ -10,8 +10,8 @@ use raft_core::{
 };
 
 use super::mechanism::{ORDERS, World};
-use crate::judge::mix;
-use crate::machine::{Machine, OpId, Watched, Witnessed, place};
+use crate::judge::{Answer, mix};
+use crate::machine::{Machine, OpId, Watched, place};
 use crate::trace::Happening;
 
 impl<S: Machine> World<S> {
@@ -189,17 +189,9 @@ impl<S: Machine> World<S> {
         true
     }
 
-    fn answer(
-        &mut self,
-        node: NodeId,
-        op: OpId,
-        result: Result<Witnessed<S::Reply>, RequestError>,
-    ) {
+    fn answer(&mut self, node: NodeId, op: OpId, result: Answer<S>) {
         self.judge.answered(node, op, &result);
         self.note(|| Happening::answer(node, op, &result));
-        if matches!(result, Err(RequestError::Rejected(_))) {
-            self.counts.refused += 1;
-        }
         let result = result.map(|witnessed| witnessed.reply);
         if let Ok(reply) = &result {
             self.answers.answered(op, reply);
@@ -209,7 +201,6 @@ impl<S: Machine> World<S> {
 
     fn persist(&mut self, node: NodeId, persist: Persist) {
         self.check_alone(node, &persist);
-        self.counts.persists += 1;
         self.note(|| Happening::log(node, &persist));
         self.note_agreements(&persist);
         if let Some(process) = self.process_mut(node) {
@@ -218,15 +209,9 @@ impl<S: Machine> World<S> {
     }
 
     fn observed(&mut self, node: NodeId, observation: &Observation) {
-        if let Observation::Role { term, role } = observation {
-            if *role == RoleKind::Leader {
-                self.counts.elections += 1;
-            }
-            self.note(|| Happening::Role {
-                node,
-                role: *role,
-                term: *term,
-            });
+        if let Observation::Role { term, role } = *observation {
+            self.counts.elections += u64::from(role == RoleKind::Leader);
+            self.note(|| Happening::Role { node, role, term });
         } else if let Observation::Configuration { id, configuration } = observation
             && let Some(process) = self.process_mut(node)
         {

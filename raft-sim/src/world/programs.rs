@@ -17,17 +17,7 @@ pub(crate) struct Program {
     /// The latest version of commands that it knows; `None` if the state machine decides that.
     pub(crate) version: Option<u32>,
     /// The time of its installation.
-    since: Time,
-}
-
-impl Program {
-    /// Returns a program that is installed from the start.
-    pub(super) const fn initial(version: Option<u32>) -> Self {
-        Self {
-            version,
-            since: Time(0),
-        }
-    }
+    pub(super) since: Time,
 }
 
 /// The agreements that leaders wrote to their logs: the time of the first one for each version.
@@ -57,7 +47,7 @@ impl<S: Machine> World<S> {
     pub(super) fn introduce(&mut self, node: NodeId, joiner: NodeId) {
         let server = self.server(joiner);
         let version = server.program.version;
-        let version = version.unwrap_or_else(|| self.hooks.fresh().commands_version());
+        let version = version.unwrap_or_else(|| self.setup.hooks.fresh().commands_version());
         let member = server.member;
         if let Some(replica) = self.given(node) {
             replica.introduce(member, Versions::of_program(version));
@@ -80,7 +70,7 @@ impl<S: Machine> World<S> {
     pub(crate) fn is_outdated_by_operator(&self, node: NodeId, agreed: u32) -> bool {
         let program = self.server(node).program;
         // The leader relies on answers of the last two election timeouts. Clocks differ, and answers take time.
-        let notice = self.options.election_timeout.0 * 10;
+        let notice = self.setup.options.election_timeout.0 * 10;
         let known = program.version.is_some_and(|version| version >= agreed);
         let written = self.agreements.get(&agreed);
         !known && written.is_some_and(|written| program.since.0 + notice >= written.0)
@@ -92,7 +82,7 @@ impl<S: Machine> World<S> {
             return;
         };
         // A machine with its own store starts with a later state than its node. One that is being called may be ahead.
-        if self.keeps_state || process.replica.is_calling() {
+        if self.setup.keeps_state || process.replica.is_calling() {
             return;
         }
         let applied = process.replica.status().last_applied;
@@ -106,8 +96,7 @@ impl<S: Machine> World<S> {
                 "uses version {found} of the commands, and its state machine version {machine}, after entry {applied}; \
                  the members have agreed on version {expected}"
             );
-            self.judge
-                .report(Some(node), Invariant::EqualLogsEqualStates, text);
+            self.report(node, Invariant::EqualLogsEqualStates, text);
         }
     }
 }

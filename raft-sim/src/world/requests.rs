@@ -26,7 +26,7 @@ impl<S: Machine> Cluster<S> {
     pub(crate) fn propose_as(&mut self, op: OpId, node: NodeId, command: S::Command) {
         self.record(|| Step::Request { node, op });
         let at = self.local(node);
-        self.world.propose(at, node, op, command);
+        self.world.propose(at, node, op, (command, None));
         self.settle(node);
     }
 

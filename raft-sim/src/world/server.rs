@@ -82,7 +82,8 @@ pub(crate) struct LaneStep {
 }
 
 impl<S: Machine> Server<S> {
-    pub(crate) const fn new(member: Member, disk: MemoryDisk, program: Program) -> Self {
+    pub(crate) const fn new(member: Member, disk: MemoryDisk, version: Option<u32>) -> Self {
+        let since = Time(0);
         Self {
             member,
             disk,
@@ -90,7 +91,7 @@ impl<S: Machine> Server<S> {
             halted: None,
             death: None,
             changes: 0,
-            program,
+            program: Program { version, since },
             seed: None,
         }
     }
@@ -219,7 +220,7 @@ impl<S: Machine> Process<S> {
                 LogTask::Compact(_) | LogTask::Wipe(_) if self.written.is_some() => break,
                 LogTask::Compact(_) => {}
                 // Otherwise a snapshot file that is written later would reappear.
-                LogTask::Wipe(_) => self.snapshots.end(),
+                LogTask::Wipe(_) => self.snapshots.jobs.clear(),
             }
             self.wal.perform(&self.waiting)?;
             match self.waiting.pop_front() {

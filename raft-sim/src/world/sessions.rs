@@ -5,7 +5,7 @@ use raft_core::{NodeId, RequestId, Time};
 
 use super::cluster::Cluster;
 use super::mechanism::World;
-use crate::machine::{Machine, OpId, Tagged};
+use crate::machine::{Machine, OpId};
 use crate::schedule_line::Step;
 use crate::trace::Happening;
 
@@ -69,29 +69,7 @@ impl<S: Machine> World<S> {
             replica.register(at, RequestId(op));
         }
     }
-
-    pub(crate) fn propose_in(
-        &mut self,
-        at: Time,
-        node: NodeId,
-        op: OpId,
-        (serial, command): InSession<S>,
-    ) {
-        let now = self.now;
-        let Serial {
-            session, sequence, ..
-        } = serial;
-        self.note(|| Happening::ask(node, op, format!("{command:?} as {session}:{sequence}")));
-        let tagged = Tagged::new(op, command);
-        self.answers.proposed(op, tagged.encoded());
-        if let Some(replica) = self.given(node) {
-            replica.propose_in(at, RequestId(op), serial, &tagged);
-            self.judge.proposed(op, node, now, tagged.command);
-        }
-    }
 }
-
-type InSession<S> = (Serial, <S as raft_core::replica::StateMachine>::Command);
 
 impl<S: Machine> Cluster<S> {
     /// Requests a session from a node. [`Cluster::session`] returns it, and [`Cluster::reply`] the error if there is
@@ -116,33 +94,22 @@ impl<S: Machine> Cluster<S> {
     pub fn propose_in(&mut self, node: NodeId, serial: Serial, command: S::Command) -> RequestId {
         self.last_op += 1;
         let (op, at) = (self.last_op, self.local(node));
-        self.world.propose_in(at, node, op, (serial, command));
+        self.world.propose(at, node, op, (command, Some(serial)));
         self.settle(node);
         RequestId(op)
     }
 
     /// Proposes a command by the request that registered its session, so that a schedule can repeat it. Does nothing
     /// if there is no session yet.
-    pub(crate) fn propose_again(
-        &mut self,
-        op: OpId,
-        node: NodeId,
-        repeat: Repeat,
-        command: S::Command,
-    ) {
+    pub(crate) fn resend(&mut self, op: OpId, node: NodeId, repeat: Repeat, command: S::Command) {
         let Some(session) = self.session(RequestId(repeat.registers)) else {
             return;
         };
         self.record(|| Step::InSession { node, op, repeat });
         let at = self.local(node);
-        let command = (repeat.serial(session), command);
-        self.world.propose_in(at, node, op, command);
+        let serial = Some(repeat.serial(session));
+        self.world.propose(at, node, op, (command, serial));
         self.settle(node);
-    }
-
-    /// Returns the replies since the last call.
-    pub(crate) fn take_heard(&mut self) -> Vec<(OpId, Heard)> {
-        core::mem::take(&mut self.heard)
     }
 
     /// Returns the sessions of a running node.
@@ -152,9 +119,7 @@ impl<S: Machine> Cluster<S> {
     /// If it does not run.
     #[must_use]
     pub fn sessions(&self, node: NodeId) -> &Sessions {
-        let process = self.world.server(node).process.as_ref();
-        let process = process.unwrap_or_else(|| panic!("node {node} does not run"));
-        process.replica.sessions()
+        self.replica(node).sessions()
     }
 
     /// Returns the session that a request registered, or `None` if there is none yet or its node stopped.

@@ -6,22 +6,20 @@
 
 use std::collections::VecDeque;
 
-use raft_core::replica::{Output, SnapshotBackoff, SnapshotDone, SnapshotJob, StateMachine};
+use raft_core::replica::{Output, SnapshotBackoff, SnapshotDone, SnapshotJob};
 use raft_core::wal::{DiskError, SnapshotStore};
 use raft_core::{NodeId, Options, Time};
 
 use super::disk::MemoryDisk;
 use super::mechanism::World;
+use crate::judge::ImageOf;
 use crate::machine::{Machine, Watched};
 use crate::trace::Happening;
-
-/// The image of a simulated state machine.
-type Image<S> = <Watched<S> as StateMachine>::Image;
 
 /// A server's snapshots, and the waiting jobs.
 pub(crate) struct SnapshotLane<S: Machine> {
     store: SnapshotStore<MemoryDisk>,
-    pub(super) jobs: VecDeque<SnapshotJob<Image<S>>>,
+    pub(super) jobs: VecDeque<SnapshotJob<ImageOf<S>>>,
     pub(super) backoff: SnapshotBackoff,
 }
 
@@ -32,11 +30,6 @@ impl<S: Machine> SnapshotLane<S> {
             jobs: VecDeque::new(),
             backoff: SnapshotBackoff::new(options),
         })
-    }
-
-    /// Drops all waiting jobs.
-    pub(super) fn end(&mut self) {
-        self.jobs.clear();
     }
 
     pub(crate) fn is_busy(&self) -> bool {

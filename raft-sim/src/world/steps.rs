@@ -38,7 +38,7 @@ impl<S: Machine> World<S> {
             }
             Step::Kill { .. } => self.kill(node),
             Step::LosePower { pattern, .. } => self.lose_power(node, *pattern),
-            Step::Doom { death, .. } => self.doom(node, *death),
+            Step::Doom { death, .. } => self.server_mut(node).death = Some(*death),
             Step::TurnOff { operations, .. } => {
                 disk(self).turn_off_after(disk(self).operations().saturating_add(*operations));
             }

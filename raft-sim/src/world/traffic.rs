@@ -3,9 +3,9 @@
 use raft_core::{Bytes, ClusterId, Envelope, NodeId, Span, Term, Time, codec};
 use rand_core::Rng;
 
-use super::cluster::{Cluster, Flight, seat_of};
+use super::cluster::{Cluster, Flight};
 use super::events::{What, Work};
-use crate::machine::Machine;
+use crate::machine::{Machine, place};
 use crate::schedule_line::Trouble;
 use crate::trace::Fate;
 
@@ -30,7 +30,7 @@ impl<S: Machine> Cluster<S> {
         };
         if self.links.is_cut(from, to) {
             self.odd.cut += 1;
-            self.trace_message(&flight, to, Some(Fate::Cut));
+            self.trace_message(&flight, Some(Fate::Cut));
             self.tell_cut(from, to);
             return;
         }
@@ -42,7 +42,7 @@ impl<S: Machine> Cluster<S> {
         let chance = self.rng.next_u64();
         if chance % 1_000 < network.lost_per_mille {
             self.odd.lost += 1;
-            self.trace_message(&flight, to, Some(Fate::Lost));
+            self.trace_message(&flight, Some(Fate::Lost));
             return;
         }
         if (chance / 1_000_000).is_multiple_of(ENCODED_ONE_IN) {
@@ -97,11 +97,10 @@ impl<S: Machine> Cluster<S> {
     fn fly(&mut self, flight: Flight, delay: u64) {
         let mut departure = self.now();
         if self.network.nanos_per_byte > 0 {
-            let (envelope, cost) = (&flight.envelope, self.network.nanos_per_byte);
-            let left = self.links.departure(departure, envelope, flight.to, cost);
-            let Some(left) = left else {
+            let cost = self.network.nanos_per_byte;
+            let Some(left) = self.links.departure(departure, &flight, cost) else {
                 self.odd.lost += 1;
-                self.trace_message(&flight, flight.to, Some(Fate::Lost));
+                self.trace_message(&flight, Some(Fate::Lost));
                 return;
             };
             departure = left;
@@ -110,13 +109,10 @@ impl<S: Machine> Cluster<S> {
     }
 
     fn arrive(&mut self, flight: Flight, at: Time) {
-        let slot = match self.free.pop() {
-            Some(slot) => slot,
-            None => {
-                self.flights.push(None);
-                u32::try_from(self.flights.len() - 1).expect("fewer messages than memory")
-            }
-        };
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.flights.push(None);
+            u32::try_from(self.flights.len() - 1).expect("fewer messages than memory")
+        });
         self.flights[slot as usize] = Some(flight);
         self.schedule(at, What::Deliver(slot));
     }
@@ -128,12 +124,11 @@ impl<S: Machine> Cluster<S> {
         if self.old.len() < OLD_KEPT {
             self.old.push(flight.clone());
         } else if chance.is_multiple_of(37) {
-            let place = seat_of(NodeId(1 + (chance >> 40) % OLD_KEPT as u64));
-            self.old[place] = flight.clone();
+            self.old[(chance >> 40) as usize % OLD_KEPT] = flight.clone();
         }
         if (chance >> 8) % 1_000 < network.old_per_mille {
-            let place = (chance >> 20) % self.old.len() as u64;
-            let old = self.old[seat_of(NodeId(1 + place))].clone();
+            let number = (chance >> 20) % self.old.len() as u64;
+            let old = self.old[place(NodeId(1 + number))].clone();
             if !self.links.is_cut(old.envelope.from.member.node, old.to) {
                 self.odd.old += 1;
                 self.fly(old, network.delay_min);
@@ -157,7 +152,7 @@ impl<S: Machine> Cluster<S> {
         if (chance >> 16) % 1_000 < network.flipped_per_mille {
             self.odd.flipped += 1;
             flip_a_bit(&flight.envelope, chance >> 24);
-            self.trace_message(flight, flight.to, Some(Fate::Refused));
+            self.trace_message(flight, Some(Fate::Refused));
             return false;
         }
         true
