@@ -175,7 +175,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
         let again = |_| quietly(|| self.attempt(seed, Some(causes), Keep::TRACE));
         let runs: Vec<Option<Failed>> = (0..=REPETITIONS).map(again).collect();
         let ending =
-            |run: &Option<Failed>| run.as_ref().map(|(found, at)| (found.invariant, at.now()));
+            |run: &Option<Failed>| run.as_ref().map(|(found, at)| (found.kind(), at.now()));
         let is_steady = runs
             .iter()
             .all(|run| run.is_some() && ending(run) == ending(&runs[0]));

@@ -48,7 +48,7 @@ pub(super) struct Call<S: Machine> {
     request: Option<RequestId>,
     /// The outcome, with the time at which it reaches the client.
     pub(super) outcome: Option<(Time, Outcome<S::Reply>)>,
-    /// What the client got when it last waited for the outcome.
+    /// The result of the client's last wait, in words.
     pub(super) seen: Option<String>,
 }
 

@@ -172,6 +172,11 @@ impl Violation {
         self.text.contains(OUTSIDE_THE_LOG)
     }
 
+    /// Returns what two runs with the same ending have in common. Their texts may show hash maps.
+    pub(crate) fn kind(&self) -> (Invariant, bool) {
+        (self.invariant, self.is_unrepeatable())
+    }
+
     /// Says first that its run has ended differently when it was repeated.
     pub(crate) fn unrepeatable(mut self) -> Self {
         if !self.is_unrepeatable() {

@@ -34,7 +34,7 @@ pub use self::profile::Profile;
 pub use self::report::{Report, Verdict};
 pub(crate) use self::run::{Course, Keep, Run};
 pub(crate) use self::sessions::AGAIN;
-use crate::judge::{Invariant, Violation};
+use crate::judge::Violation;
 use crate::panics::quietly;
 use crate::trace::Trace;
 use crate::workload::{RequestSource, Workload};
@@ -173,12 +173,12 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         let plan = self.plan(seed);
         let mut report = self.run_plan(&plan);
         let ending = |report: &Report| {
-            let invariant = report.violation.as_ref().map(|it| it.invariant);
-            (invariant, report.events)
+            let kind = report.violation.as_ref().map(Violation::kind);
+            (kind, report.events)
         };
         let first = ending(&report);
         let differs = |_| ending(&quietly(|| self.run_plan(&plan))) != first;
-        if first.0.is_some_and(Invariant::concerns_machine) && (0..REPETITIONS).any(differs) {
+        if first.0.is_some_and(|(it, _)| it.concerns_machine()) && (0..REPETITIONS).any(differs) {
             report.violation = report.violation.map(Violation::unrepeatable);
         }
         report
