@@ -3,6 +3,7 @@
 //! | question | page |
 //! | --- | --- |
 //! | How do I replicate my own state machine? | [`embedding`] |
+//! | What happens if my code panics, fails or hangs? | [`failures`] |
 //! | What do nodes need, and what to do after a failure? | [`operations`] |
 //! | What do the health checks, metrics and log messages mean? | [`monitoring`] |
 //! | How do I restart, upgrade, repair, back up or change a cluster, step by step? | [`procedures`] |
@@ -12,12 +13,16 @@
 //! `raft_core` has a guide to state machines, membership, reads and snapshots.
 
 // Link targets within rustdoc. The pages have their own definitions for readers of the files.
+/// [failures]: failures
 /// [encrypt]: procedures#turn-on-encryption
 /// [leases]: raft_kv#leases
 /// [different-data]: operations#different-data-on-the-nodes
 #[doc = ""]
 #[doc = include_str!("../docs/embedding.md")]
 pub mod embedding {}
+
+#[doc = include_str!("../docs/failures.md")]
+pub mod failures {}
 
 /// [administration]: embedding#administration
 /// [monitoring]: monitoring

@@ -26,6 +26,8 @@ pub use self::admin::standing::{LeaveRefusal, Standing};
 pub use self::admin::{Admin, AdminStep};
 use self::apply::agreed_version::Agreed;
 use self::apply::executor::Executor;
+pub use self::apply::failure::MachineFailure;
+use self::apply::failure::{Failures, contain, named};
 pub use self::apply::stopwatch::{MachineCall, MachineCalls, MethodCalls};
 use self::apply::task::Calls;
 pub use self::apply::task::{Done, Task};
@@ -46,8 +48,8 @@ pub use self::machine::processors::{
 pub use self::machine::{Applied, StateMachine};
 pub use self::output::{Output, RequestError};
 use self::requests::arena::Arena;
-use self::requests::encoding::put_plain;
 pub use self::requests::encoding::{ReplicatedRequest, command_of};
+use self::requests::encoding::{put_in_session, put_plain};
 use self::requests::held_commands::Held;
 pub use self::requests::stale_reads::Stale;
 use self::requests::waiting::{Committed, Waiting};
@@ -123,6 +125,7 @@ pub struct Replica<S: StateMachine> {
     is_wrong: bool,
     /// The calls of the state machine before the present task.
     machine_calls: MachineCalls,
+    failures: Failures,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -139,15 +142,18 @@ impl<S: StateMachine> Replica<S> {
         mut machine: S,
     ) -> Result<Self, RestoreError> {
         let options = options.into();
-        let own = machine.durable();
+        let own = named("StateMachine::durable", None, || machine.durable());
         let durable = durable::check(&mut restored, own.as_ref())?;
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
         let (sessions, versions) = durable::sessions(own.as_ref())?;
         let mut node = Node::new(at, options.clone(), restored)?;
         let stored = own.map_or(EntryId::ZERO, |own| own.applied);
         let agreed = Agreed::restored(versions, stored, &mut machine, &mut node)?;
-        let canonical = machine.canonical_image();
-        let executor = Executor::new(at, machine, sessions, versions, durable);
+        let canonical = named("StateMachine::canonical_image", None, || {
+            machine.canonical_image()
+        });
+        let mut executor = Executor::new(at, machine, sessions, versions, durable);
+        executor.is_sound_after("StateMachine::durable");
         Ok(Self {
             node: RecordedNode::new(node),
             executor: Some(Box::new(executor)),
@@ -176,6 +182,7 @@ impl<S: StateMachine> Replica<S> {
             comparison: None,
             is_wrong: false,
             machine_calls: MachineCalls::default(),
+            failures: Failures::default(),
         })
     }
 
@@ -311,8 +318,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Replicates a command. A later [`Replica::drain`] returns its reply.
     pub fn propose(&mut self, at: Time, request: RequestId, command: &S::Command) {
-        let encoded = self.arena.bytes(|out| put_plain(command, out));
-        self.submit(at, request, command, encoded, Bound::Nowhere);
+        self.submit(at, request, command, Bound::Nowhere);
     }
 
     /// Replicates a command that is appended in `term` or not at all, as [`Input::ProposeInTerm`]. Use it for a command that
@@ -324,20 +330,36 @@ impl<S: StateMachine> Replica<S> {
         term: Term,
         command: &S::Command,
     ) {
-        let encoded = self.arena.bytes(|out| put_plain(command, out));
-        self.submit(at, request, command, encoded, Bound::Term(term));
+        self.submit(at, request, command, Bound::Term(term));
     }
 
-    /// Proposes a command with its encoded request, unless it has to wait or is refused.
+    /// Proposes a command. The program's code runs before the node gets it, so a panic leaves no effect.
     #[inline]
-    fn submit(
+    fn submit(&mut self, at: Time, request: RequestId, command: &S::Command, bound: Bound) {
+        let contains = self.failures.contains;
+        if let Err(failure) = contain(contains, || {
+            self.encode_and_submit(at, request, command, bound)
+        }) {
+            let error = self.failures.of(request, failure);
+            self.refuse(at, request, error);
+        }
+    }
+
+    /// Proposes a command, unless it has to wait or is refused.
+    #[inline]
+    fn encode_and_submit(
         &mut self,
         at: Time,
         request: RequestId,
         command: &S::Command,
-        encoded: Bytes,
         bound: Bound,
     ) {
+        let encoded = self.arena.bytes(|out| {
+            named("Command::encode", None, || match bound {
+                Bound::Session(serial) => put_in_session(serial, command, out),
+                Bound::Nowhere | Bound::Term(_) => put_plain(command, out),
+            });
+        });
         if self.is_wrong {
             self.refuse(at, request, Rejection::WrongState.into());
         } else if self.holds() {
@@ -450,6 +472,7 @@ impl<S: StateMachine> Replica<S> {
         if self.is_wrong {
             Self::withhold_replies(&mut outputs[first..]);
         }
+        self.withhold_if_failed(outputs, first);
     }
 
     fn apply(&mut self, entries: Arc<[Entry]>, outputs: &mut Vec<Output<S>>) {

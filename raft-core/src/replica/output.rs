@@ -177,6 +177,10 @@ pub enum RequestError {
         /// The lowest sequence without a reply.
         lowest: Sequence,
     },
+    /// The request had no effect: the program's code panicked in the query, or before the command was replicated.
+    /// [`Replica::take_panic`] returns the method and the message.
+    #[error("the program's code panicked on this request, which had no effect")]
+    Panicked,
 }
 
 #[cfg(test)]

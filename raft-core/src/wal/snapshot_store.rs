@@ -105,11 +105,15 @@ impl<D: Disk> SnapshotStore<D> {
         let name = file_name(meta.id, Stage::Taking);
         let taken = self.write(&name, meta, write);
         if taken.is_err() {
-            // If this fails, the next start removes the file.
-            let _ = self.disk.remove(&name);
-            let _ = self.disk.sync_directory();
+            self.abandon(meta.id);
         }
         taken
+    }
+
+    /// Removes the file of a [`SnapshotStore::take`] that has panicked. If this fails, the next start removes it.
+    pub fn abandon(&mut self, id: EntryId) {
+        let _ = self.disk.remove(&file_name(id, Stage::Taking));
+        let _ = self.disk.sync_directory();
     }
 
     fn write(

@@ -302,6 +302,7 @@ fn survive(seed: u64, nodes: u64) {
                 | RequestError::SessionExpired
                 | RequestError::SequencePassed { .. }
                 | RequestError::Unreadable
+                | RequestError::Panicked
                 | RequestError::VersionNotAgreed { .. }
                 | RequestError::WindowFull { .. },
             )) => {

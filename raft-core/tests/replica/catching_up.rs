@@ -652,6 +652,7 @@ fn survive(seed: u64) -> u32 {
                 RequestError::SessionExpired
                 | RequestError::SequencePassed { .. }
                 | RequestError::Unreadable
+                | RequestError::Panicked
                 | RequestError::VersionNotAgreed { .. }
                 | RequestError::WindowFull { .. },
             ) => unreachable!("no request uses a session"),

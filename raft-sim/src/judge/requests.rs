@@ -320,6 +320,7 @@ impl<S: Machine> Requests<S> {
                 | RequestError::SessionExpired
                 | RequestError::SequencePassed { .. }
                 | RequestError::Unreadable
+                | RequestError::Panicked
                 | RequestError::VersionNotAgreed { .. }
                 | RequestError::WindowFull { .. },
             ) => self.refused(op),

@@ -32,6 +32,7 @@ impl Heard {
                 | RequestError::Superseded(_)
                 | RequestError::WindowFull { .. }
                 | RequestError::Unreadable
+                | RequestError::Panicked
                 | RequestError::VersionNotAgreed { .. }
                 | RequestError::Unknown,
             ) => Self::Nothing,

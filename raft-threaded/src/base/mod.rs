@@ -11,6 +11,7 @@ pub(crate) mod log_limit;
 pub(crate) mod mutex;
 pub(crate) mod random;
 pub(crate) mod request_map;
+pub(crate) mod serving;
 pub(crate) mod slot;
 mod sync;
 pub(crate) mod text;

@@ -12,6 +12,7 @@ use raft_core::replica::{Replica, StateMachine};
 use raft_core::{Leadership, Term, Time};
 
 use crate::base::clock;
+use crate::base::serving::{Service, WOULD_DEADLOCK};
 use crate::base::slot::Slot;
 
 /// The latest report to one receiver.
@@ -53,6 +54,7 @@ impl Report {
 ///
 /// Created by [`Server::leadership`](crate::Server::leadership).
 pub struct LeadershipEvents {
+    pub(crate) service: Service,
     report: Arc<Slot<Report>>,
     known: Option<Leadership>,
 }
@@ -79,7 +81,12 @@ impl LeadershipEvents {
     }
 
     /// Blocks the thread until the next change, as [`LeadershipEvents::next`].
+    ///
+    /// # Panics
+    ///
+    /// In a callback or in the state machine of this server, where it would wait forever.
     pub fn wait(&mut self) -> Option<Leadership> {
+        assert!(!self.service.would_deadlock(), "{WOULD_DEADLOCK}");
         let known = self.known;
         let next = self.report.wait(|report| report.next(clock::now(), known));
         self.known = next.or(known);
@@ -130,6 +137,7 @@ impl Drop for Subscriber {
 pub(crate) fn reports() -> (Subscriber, LeadershipEvents) {
     let report = Arc::new(Slot::new(Report::default()));
     let events = LeadershipEvents {
+        service: Service::default(),
         report: Arc::clone(&report),
         known: None,
     };

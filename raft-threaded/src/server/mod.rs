@@ -22,7 +22,7 @@ use crossbeam_channel::Receiver;
 use mio::Registry;
 use raft_core::replica::{RequestError, StateMachine};
 use raft_core::wal::{Wal, WalOptions};
-use raft_core::{Configuration, Identity, Options, Rejection, Restored, TransferRefusal, Versions};
+use raft_core::{Configuration, Identity, Options, Rejection, Restored, TransferRefusal};
 use tracing::{info, warn};
 
 use crate::base::clock;
@@ -40,7 +40,7 @@ use crate::runtime::leadership::{LeadershipEvents, reports};
 use crate::runtime::resources::Resources;
 use crate::server::client::Client;
 use crate::server::ports::Ports;
-use crate::server::start::{LOG_EVENTS_WAITING, ServerHandle, poller, start_group};
+use crate::server::start::{LOG_EVENTS_WAITING, ServerHandle, poller, start_group, versions};
 #[cfg(feature = "tls")]
 use crate::storage::folder::identity_of;
 use crate::storage::folder::recordings::{RecordError, save_recording};
@@ -214,7 +214,7 @@ where
         let own = Introduction {
             identity,
             boot: restored.boot,
-            versions: Versions::of_program(machine.commands_version()),
+            versions: versions(&machine)?,
         };
         let mut transport = transport(own, &registry, &wakeup)?;
         let members = latest(&restored);
@@ -366,7 +366,8 @@ where
     /// [The guide](crate::guide::embedding) says what a token guarantees.
     #[must_use]
     pub fn leadership(&self) -> LeadershipEvents {
-        let (subscriber, events) = reports();
+        let (subscriber, mut events) = reports();
+        events.service = self.handle.calls.service();
         self.handle.calls.send(Call::ReportLeadership(subscriber));
         events
     }
@@ -474,6 +475,13 @@ impl<S: StateMachine> Server<S> {
 
     fn join(&mut self) -> Result<(), StopError> {
         let panicked = |thread| StopError::Panicked { thread };
+        if self.replica.is_some() && self.handle.calls.service().would_deadlock() {
+            // The threads end by themselves.
+            (self.replica, self.log) = (None, None);
+            self.snapshots.clear();
+            self.ports.close();
+            return Err(StopError::WouldDeadlock);
+        }
         let mut result = Ok(());
         if let Some(replica) = self.replica.take() {
             result = replica.join();

@@ -1,23 +1,25 @@
 //! Clusters in one process, without sockets or files.
 
 use std::fmt;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::thread;
 
 use mio::Registry;
 use raft_core::replica::StateMachine;
 use raft_core::wal::{Disk, RecoveryError, Wal, WalOptions};
-use raft_core::{Boot, ClusterId, Configuration, Member, NodeId, Options, Versions};
+use raft_core::{Boot, ClusterId, Configuration, Member, NodeId, Options};
 
 use crate::base::inbox;
 use crate::base::random::random;
+use crate::base::serving::{Service, WOULD_DEADLOCK};
 use crate::runtime::front::NoFront;
 use crate::runtime::host::Host;
 use crate::runtime::host::io::Io;
 use crate::runtime::host::shared::{Entry, SharedThread};
 use crate::runtime::resources::Resources;
 use crate::server::Server;
-use crate::server::start::{LOG_EVENTS_WAITING, poller, start_group};
+use crate::server::start::{LOG_EVENTS_WAITING, poller, start_group, versions};
 use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::identity::new_member;
 use crate::storage::log::InlineLog;
@@ -200,10 +202,15 @@ impl Network {
             .node
             .validate()
             .map_err(raft_core::RestoreError::from)?;
+        if Service::of(self.shared.wakeup()).would_deadlock() {
+            return Err(StartError::system(WOULD_DEADLOCK)(
+                ErrorKind::Deadlock.into(),
+            ));
+        }
         let mut introduction = Introduction {
             identity: Wal::peek(&mut disk)?,
             boot: Boot(0),
-            versions: Versions::of_program(machine.commands_version()),
+            versions: versions(&machine)?,
         };
         let node = introduction.identity.member.node;
         // Join before opening the log: it may be in use by a running server of the same node.

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use mio::{Poll, Registry};
-use raft_core::replica::StateMachine;
+use raft_core::replica::{MachineFailure, StateMachine};
 use raft_core::wal::Disk;
-use raft_core::{Options, Restored};
+use raft_core::{Options, Restored, Versions};
 use tracing::info;
 
 use crate::base::inbox::{Outlet, Wakeup};
@@ -54,6 +54,14 @@ pub(crate) fn poller() -> Result<(Poll, Registry, Arc<Wakeup>), StartError> {
     Ok((poll, registry, wakeup))
 }
 
+/// Returns the versions that the program knows.
+pub(crate) fn versions(machine: &impl StateMachine) -> Result<Versions, StartError> {
+    let version = MachineFailure::catch("StateMachine::commands_version", || {
+        machine.commands_version()
+    })?;
+    Ok(Versions::of_program(version))
+}
+
 type Started<S> = (Box<dyn AnyGroup>, ServerHandle<S>, SnapshotThreads);
 
 /// Starts the snapshot threads, and creates the group with the handle for its clients.
@@ -71,7 +79,8 @@ pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Se
         .map_err(StartError::system("cannot start the snapshot threads"))?;
     // Servers that share a thread could not go on during a call.
     let has_threads = shared.is_none();
-    let group = Group::new((options, restored), served, snapshots, wakeup, has_threads)?;
+    let group = || Group::new((options, restored), served, snapshots, wakeup, has_threads);
+    let group = MachineFailure::catch("StateMachine", group)??;
     let handle = ServerHandle {
         calls: group.outlet.clone(),
         shared,

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, Sender};
-use raft_core::replica::{Image, SnapshotDone, SnapshotJob};
+use raft_core::replica::{Image, MachineFailure, SnapshotDone, SnapshotJob};
 use raft_core::wal::{Chunk, Disk, DiskError, SnapshotError, SnapshotStore};
 use raft_core::{EntryId, RequestId, Span, Time};
 use tracing::{debug, error, info, warn};
@@ -19,6 +19,7 @@ use tracing::{debug, error, info, warn};
 use crate::base::clock;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::log_limit::LogLimit;
+use crate::base::serving::Service;
 use crate::storage::disk::abortable::AbortableDisk;
 use crate::storage::folder::backup::PART_BYTES;
 use crate::storage::log::writer::{RETRY_PAUSE, RETRY_TIMEOUT};
@@ -42,6 +43,16 @@ pub(crate) enum Work<I> {
 pub(crate) enum SnapshotEvent<I> {
     Done(SnapshotDone<I>),
     Copied(RequestId, EntryId, Result<Chunk, SnapshotError>),
+    Panicked(ImageUse, Box<MachineFailure>),
+}
+
+/// What a job does with an image, whose code is the program's.
+#[derive(Debug)]
+pub(crate) enum ImageUse {
+    Take(EntryId),
+    Restore(EntryId),
+    Hash,
+    None,
 }
 
 /// The snapshot store of a server, on a disk whose operations can be aborted.
@@ -97,7 +108,9 @@ impl<I: Image> SnapshotWorkers<I> {
             let (store, ending, alive) = (store.clone(), Arc::clone(&ending), alive.clone());
             let outlet: Outlet<_> = outlet.clone();
             let thread = thread::Builder::new().name(name.to_string());
+            let service = Service::of(wakeup);
             threads.push(thread.spawn(move || {
+                let _serving = service.serve();
                 let _alive: Sender<Infallible> = alive;
                 run(store, &taken, &outlet, &ending);
             })?);
@@ -155,7 +168,17 @@ fn run<I: Image, D: Disk>(
         if ending.load(Ordering::SeqCst) {
             break;
         }
-        let event = carry_out(&mut store, &mut told, job, ending);
+        let (used, method) = match &job {
+            Work::Job(SnapshotJob::Take(meta, _)) => (ImageUse::Take(meta.id), "Image::write"),
+            Work::Job(SnapshotJob::Restore(id)) => (ImageUse::Restore(*id), "Image::read"),
+            Work::Job(SnapshotJob::Hash(_)) => (ImageUse::Hash, "Image::drop"),
+            Work::Job(_) | Work::Copy(..) => (ImageUse::None, ""),
+        };
+        let event = MachineFailure::catch(method, || carry_out(&mut store, &mut told, job, ending));
+        if let (Err(_), ImageUse::Take(id)) = (&event, &used) {
+            store.abandon(*id);
+        }
+        let event = event.unwrap_or_else(|panic| Some(SnapshotEvent::Panicked(used, panic)));
         // The replica thread may be waiting for this thread to end instead of receiving events.
         if event.is_none_or(|event| !events.send_until(event, || ending.load(Ordering::SeqCst))) {
             break;

@@ -4,12 +4,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use raft_core::replica::{RequestError, SnapshotRefusal};
+use raft_core::replica::{MachineFailure, RequestError, SnapshotRefusal};
 use raft_core::wal::{DiskError, RecoveryError, SnapshotError};
 use raft_core::{ClusterId, HaltReason, Index, NodeId, Rejection, RestoreError};
 
 use crate::base::advice::Advised;
 use crate::base::random::NoRandomness;
+use crate::base::serving::WOULD_DEADLOCK;
 use crate::types::address::InvalidAddress;
 use crate::types::membership::MoveError;
 use crate::types::retry::{Failure, Retry};
@@ -172,6 +173,9 @@ pub enum StartError {
         /// The problem with the file.
         error: String,
     },
+    /// The state machine panicked.
+    #[error("{0}; correct the program, and start it with the same data")]
+    Machine(#[from] Box<MachineFailure>),
     /// The operating system refused a resource.
     #[error("{what}: {error}")]
     System {
@@ -310,6 +314,12 @@ pub enum StopError {
          returns, or until the process ends"
     )]
     MachineHangs,
+    /// The program's code panicked, or the state machine reported an error: see [the guide](crate::guide::failures).
+    #[error("{0}; the log is intact: remove the cause, and start the node with the same data")]
+    Machine(Box<MachineFailure>),
+    /// The call was made on a thread of the server, which cannot wait for itself. The server stops afterwards.
+    #[error("{WOULD_DEADLOCK}")]
+    WouldDeadlock,
 }
 
 /// Reasons why a call of a [`crate::Client`] has no reply.
@@ -450,6 +460,15 @@ pub enum ClientError {
     /// New ids could not be generated.
     #[error("the operating system provides no random numbers")]
     NoRandomness,
+    /// The program's code panicked without changing the state. The request had no effect, and the node goes on.
+    #[error("{0}")]
+    Panicked(Box<MachineFailure>),
+    /// A blocking call was made on a thread of the server: in a callback, or in the state machine.
+    #[error("{WOULD_DEADLOCK}")]
+    WouldDeadlock {
+        /// Whether the request was already under way, so that it may take effect.
+        sent: bool,
+    },
 }
 
 impl ClientError {
@@ -468,6 +487,7 @@ impl ClientError {
                     Rejection::TooLarge { .. } | Rejection::OtherTerm { .. },
                 )
                 | RequestError::Unreadable
+                | RequestError::Panicked
                 | RequestError::VersionNotAgreed { .. }
                 | RequestError::SequencePassed { .. } => Failure::Refused,
                 RequestError::Rejected(_)
@@ -478,7 +498,7 @@ impl ClientError {
                 RequestError::SessionExpired => Failure::SessionEnded,
             },
             Self::Overloaded => Failure::NotDone,
-            Self::Stopped => Failure::Stopped,
+            Self::Stopped | Self::WouldDeadlock { sent: true } => Failure::Stopped,
             Self::NoCluster { .. } | Self::NotAMember { .. } | Self::Removed { .. } => {
                 Failure::NotHere
             }
@@ -493,6 +513,8 @@ impl ClientError {
             | Self::OtherVoters { .. }
             | Self::StillAMember { .. }
             | Self::Wanted { .. }
+            | Self::Panicked(_)
+            | Self::WouldDeadlock { sent: false }
             | Self::NoRandomness => Failure::Refused,
         }
     }
@@ -524,6 +546,8 @@ impl ClientError {
             | Self::NoAddress { .. }
             | Self::NoMajorityLeft { .. }
             | Self::Joiner(_)
+            | Self::Panicked(_)
+            | Self::WouldDeadlock { .. }
             | Self::NoRandomness => false,
         }
     }

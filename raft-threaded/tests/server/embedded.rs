@@ -178,8 +178,7 @@ fn a_state_machine_panic_stops_the_server_and_pending_calls() {
     let client = server.client();
     add(&client, 1);
     assert_eq!(client.propose(Serde(1_000)), Err(ClientError::Stopped));
-    let thread = "replica";
-    assert_eq!(server.wait(), Err(StopError::Panicked { thread }));
+    assert!(matches!(server.wait(), Err(StopError::Machine(_))));
 }
 
 /// Regression: a callback that panicked while the thread was already unwinding aborted the process.
@@ -198,8 +197,7 @@ fn a_callback_panic_during_unwinding_does_not_abort_the_process() {
             .unwrap();
     }
     go_on.send(()).unwrap();
-    let thread = "replica";
-    assert_eq!(server.wait(), Err(StopError::Panicked { thread }));
+    assert!(matches!(server.wait(), Err(StopError::Machine(_))));
 }
 
 /// Creates the folder of a node that waits to be attached.

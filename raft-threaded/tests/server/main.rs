@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
 mod embedded;
+mod failures;
 mod futures;
 mod leadership;
 mod network;

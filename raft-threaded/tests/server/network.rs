@@ -14,7 +14,6 @@ use crate::support::{
     Counter, Scarce, add, eventually, leader, lose_follower, scarce_cluster, sum,
 };
 
-const PANICKED: StopError = StopError::Panicked { thread: "replica" };
 const THREE: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 fn start(network: &Network, disk: &MemoryDisk) -> Server<Counter> {
@@ -435,6 +434,9 @@ fn a_state_machine_panic_stops_only_its_own_server() {
             }
         });
     }
-    assert_eq!(servers.remove(1).wait(), Err(PANICKED));
+    assert!(matches!(
+        servers.remove(1).wait(),
+        Err(StopError::Machine(_))
+    ));
     assert!(servers.iter().all(|server| !server.is_stopped()));
 }

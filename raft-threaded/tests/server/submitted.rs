@@ -12,7 +12,6 @@ use crate::support::{Counter, add, eventually, leader, sum};
 const THREE: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// A command at which the counter panics.
 const UNBEARABLE: u64 = 1_000;
-const PANICKED: StopError = StopError::Panicked { thread: "replica" };
 
 fn start_all(network: &Network, nodes: &[NodeId]) -> Vec<Server<Counter>> {
     let disks = Network::init(nodes).unwrap();
@@ -192,7 +191,7 @@ fn a_panic_in_a_callback_does_not_stop_the_server() {
         client.submit(Serde(command), reckless).unwrap();
     }
     drop(held);
-    assert_eq!(server.wait(), Err(PANICKED));
+    assert!(matches!(server.wait(), Err(StopError::Machine(_))));
     let other = start_all(&network, &[NodeId(2)]).remove(0);
     assert_eq!(sum(&other.client()), (0, 0));
 }

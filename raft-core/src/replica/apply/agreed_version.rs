@@ -17,6 +17,7 @@ use crate::types::{EntryId, Member, RequestId, Time};
 use crate::versions::Versions;
 
 use super::executor::Executor;
+use super::failure::named;
 use crate::replica::requests::encoding::ReplicatedRequest;
 use crate::replica::sessions::Executed;
 use crate::replica::{Command, CommandError, Output, Replica, RequestError, StateMachine};
@@ -50,7 +51,7 @@ impl Agreed {
         }
         if versions.commands > 0 {
             node.note_agreement(versions);
-            machine.version_agreed(at, versions.commands);
+            tell_agreed(machine, at, versions);
         }
         Ok(Self {
             versions,
@@ -98,7 +99,9 @@ impl<S: StateMachine> Replica<S> {
     /// Returns why a command must not be replicated, if so.
     #[inline]
     pub(crate) fn refusal(&self, command: &S::Command, encoded: &Bytes) -> Option<RequestError> {
-        let readable = command.is_readable(encoded);
+        let readable = named("Command::is_readable", None, || {
+            command.is_readable(encoded)
+        });
         let unreadable = (!readable).then_some(RequestError::Unreadable);
         self.executor().refusal(command).or(unreadable)
     }
@@ -111,7 +114,8 @@ impl<S: StateMachine> Replica<S> {
         let Ok(request) = ReplicatedRequest::decode(request) else {
             return Some(RequestError::Unreadable);
         };
-        match S::Command::decode(request.command()?) {
+        let command = request.command()?;
+        match named("Command::decode", None, || S::Command::decode(command)) {
             Ok(command) => self.executor().refusal(&command),
             Err(_) => Some(RequestError::Unreadable),
         }
@@ -185,11 +189,15 @@ impl<S: StateMachine> Executor<S> {
     /// Returns why the cluster cannot apply a command now, if so.
     #[inline]
     fn refusal(&self, command: &S::Command) -> Option<RequestError> {
-        let (needed, agreed) = (self.machine.version_of(command), self.agreed.commands);
+        let needed = named("StateMachine::version_of", None, || {
+            self.machine.version_of(command)
+        });
+        let agreed = self.agreed.commands;
         if needed > agreed {
             return Some(RequestError::VersionNotAgreed { needed, agreed });
         }
-        (!self.machine.knows(command)).then_some(RequestError::Unreadable)
+        let knows = named("StateMachine::knows", None, || self.machine.knows(command));
+        (!knows).then_some(RequestError::Unreadable)
     }
 
     /// Executes an entry that is no request to the sessions or the state machine: an agreement, or an entry that only
@@ -202,13 +210,15 @@ impl<S: StateMachine> Executor<S> {
         unknown: CommandError,
     ) -> Result<Executed<S::Reply>, CommandError> {
         let versions = Versions::of_command(command).ok_or(unknown)?;
-        if !Versions::of_program(self.machine.commands_version()).cover(versions) {
+        let known = || self.machine.commands_version();
+        let known = named("StateMachine::commands_version", Some(id.index), known);
+        if !Versions::of_program(known).cover(versions) {
             self.outdated = Some(versions);
             return Err(CommandError(alloc::format!("{versions}")));
         }
         let before = core::mem::replace(&mut self.agreed, versions);
         if versions.commands != before.commands {
-            self.machine.version_agreed(id, versions.commands);
+            tell_agreed(&mut self.machine, id, versions);
         }
         // No client waits for this entry.
         Ok(Err(RequestError::ReplyLost(id)))
@@ -218,7 +228,12 @@ impl<S: StateMachine> Executor<S> {
     pub(super) fn adopt(&mut self, id: EntryId, versions: Versions) {
         self.agreed = versions;
         if versions.commands > 0 {
-            self.machine.version_agreed(id, versions.commands);
+            tell_agreed(&mut self.machine, id, versions);
         }
     }
+}
+
+fn tell_agreed(machine: &mut impl StateMachine, id: EntryId, versions: Versions) {
+    let tell = || machine.version_agreed(id, versions.commands);
+    named("StateMachine::version_agreed", Some(id.index), tell);
 }

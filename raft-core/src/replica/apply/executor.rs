@@ -8,9 +8,10 @@
 use alloc::vec::Vec;
 
 use crate::entry::{Entry, Payload};
-use crate::types::{EntryId, Index, Span, Time};
+use crate::types::{EntryId, Index, RequestId, Span, Time};
 use crate::versions::Versions;
 
+use super::failure::{Caught, Failures, contain, named};
 use super::replicated_clock::Elapsed;
 use super::stopwatch::{Method, Stopwatch};
 use crate::replica::comparison::frozen::Freezer;
@@ -47,6 +48,7 @@ pub(crate) struct Executor<S: StateMachine> {
     /// The result of [`StateMachine::next_deadline`] in the present state.
     pub(crate) deadline: Option<Span>,
     pub(crate) freezer: Freezer<S>,
+    pub(crate) failures: Failures,
 }
 
 /// The effects of calls of the state machine that concern the node.
@@ -70,7 +72,9 @@ impl<S: StateMachine> Executor<S> {
         agreed: Versions,
         durable: Store,
     ) -> Self {
-        let deadline = machine.next_deadline();
+        let deadline = named("StateMachine::next_deadline", None, || {
+            machine.next_deadline()
+        });
         Self {
             machine,
             now,
@@ -83,6 +87,7 @@ impl<S: StateMachine> Executor<S> {
             stopwatch: Stopwatch::default(),
             deadline,
             freezer: Freezer::default(),
+            failures: Failures::default(),
         }
     }
 
@@ -95,20 +100,33 @@ impl<S: StateMachine> Executor<S> {
     ) -> Progress {
         self.stopwatch.start();
         let mut progress = Progress::default();
+        self.change(|this| this.apply_and_settle(entries, &mut progress, waiting, outputs));
+        progress
+    }
+
+    fn apply_and_settle(
+        &mut self,
+        entries: &[Entry],
+        progress: &mut Progress,
+        waiting: &mut Waiting<S>,
+        outputs: &mut Vec<Output<S>>,
+    ) {
         let mut rest = entries;
         while !rest.is_empty() && progress.unknown.is_none() {
             let (now, later) = rest.split_at(self.freeze(rest.len()));
-            self.apply_all(now, &mut progress, waiting, outputs);
+            self.apply_all(now, progress, waiting, outputs);
             rest = later;
             // Also before the state is frozen for a comparison: an image may lack what is not settled.
             self.stopwatch.ended(Method::Apply, self.applied);
+            if !self.is_sound_after("StateMachine::apply") {
+                return;
+            }
             if let Some(last) = progress.last.take() {
                 self.settle(last);
             }
         }
         self.freeze(0);
         self.look_at_deadline();
-        progress
     }
 
     /// Applies entries up to one that this program does not know.
@@ -120,7 +138,8 @@ impl<S: StateMachine> Executor<S> {
         outputs: &mut Vec<Output<S>>,
     ) {
         for entries in entries.chunks(PREPARED_MAX) {
-            self.machine.prepare(commands_of(entries));
+            let prepare = || self.machine.prepare(commands_of(entries));
+            named("StateMachine::prepare", Some(self.applied.next()), prepare);
             for entry in entries {
                 assert!(
                     entry.id.index == self.applied.next(),
@@ -154,31 +173,48 @@ impl<S: StateMachine> Executor<S> {
     /// Replaces the state by that of a snapshot, or keeps it if it already contains the snapshot's entries.
     pub(crate) fn restore(&mut self, id: EntryId, image: Option<ReplicaImage<S::Image>>) {
         self.applied = id.index;
-        let Some(image) = image else {
-            return;
-        };
+        if let Some(image) = image {
+            self.change(|this| this.replace(id, image));
+        }
+    }
+
+    fn replace(&mut self, id: EntryId, image: ReplicaImage<S::Image>) {
         self.stopwatch.start();
         self.stopwatch.count(Method::Restore);
-        self.machine.restore(image.machine);
+        named("StateMachine::restore", Some(id.index), || {
+            self.machine.restore(image.machine);
+        });
         self.stopwatch.ended(Method::Restore, id.index);
         self.sessions = image.sessions;
         self.adopt(id, image.agreed);
         self.elapsed.restored(self.now);
-        self.settle(id);
-        self.look_at_deadline();
+        if self.is_sound_after("StateMachine::restore") {
+            self.settle(id);
+            self.look_at_deadline();
+        }
     }
 
-    /// Freezes the state for a snapshot.
-    pub(crate) fn image(&mut self) -> ReplicaImage<S::Image> {
+    /// Freezes the state for a snapshot. Returns `None` if the state machine panics or has failed.
+    pub(crate) fn image(&mut self) -> Option<ReplicaImage<S::Image>> {
+        if self.failures.fatal.is_some() {
+            return None;
+        }
         self.stopwatch.start();
         self.stopwatch.count(Method::Image);
-        let image = ReplicaImage {
+        let image = || {
+            named("StateMachine::image", Some(self.applied), || {
+                self.machine.image()
+            })
+        };
+        let image = contain(self.failures.contains, image);
+        self.stopwatch.ended(Method::Image, self.applied);
+        let machine = image.map_err(|failure| self.failures.image = Some(failure));
+        let is_sound = self.is_sound_after("StateMachine::image");
+        Some(ReplicaImage {
             agreed: self.agreed,
             sessions: self.sessions.clone(),
-            machine: self.machine.image(),
-        };
-        self.stopwatch.ended(Method::Image, self.applied);
-        image
+            machine: machine.ok().filter(|_| is_sound)?,
+        })
     }
 
     /// Answers requests whose entry has been applied.
@@ -198,7 +234,9 @@ impl<S: StateMachine> Executor<S> {
             };
             outputs.push(Output::of(committed.request, result));
         }
+        named("Reply::drop", Some(self.applied), || drop(own));
         if waiting.has_query(self.applied) {
+            self.is_sound_after("StateMachine::apply");
             self.stopwatch.ended(Method::Apply, self.applied);
             self.answer_queries(waiting, outputs);
         }
@@ -208,12 +246,39 @@ impl<S: StateMachine> Executor<S> {
     fn answer_queries(&mut self, waiting: &mut Waiting<S>, outputs: &mut Vec<Output<S>>) {
         while let Some(queries) = waiting.next_queries(self.applied) {
             for (request, query, _) in queries {
-                let result = Ok(self.answer(&query));
+                let result = self.answer_request(request, query);
                 outputs.push(Output::Reply { request, result });
                 waiting.answered += 1;
             }
         }
         self.query_ended();
+    }
+
+    /// Answers the query of a request.
+    pub(crate) fn answer_request(
+        &mut self,
+        request: RequestId,
+        query: S::Query,
+    ) -> Result<S::Reply, RequestError> {
+        self.try_answer(query)
+            .map_err(|failure| match self.failures.fatal {
+                Some(_) => RequestError::Unknown,
+                None => self.failures.of(request, failure),
+            })
+    }
+
+    /// Answers a query, unless it panics or the state machine has failed.
+    pub(super) fn try_answer(&mut self, query: S::Query) -> Caught<S::Reply> {
+        if let Some(failure) = &self.failures.fatal {
+            return Err(failure.clone());
+        }
+        let reply = contain(self.failures.contains, || {
+            let reply = named("StateMachine::query", None, || self.answer(&query));
+            named("Query::drop", None, || drop(query));
+            reply
+        });
+        self.is_sound_after("StateMachine::query");
+        self.failures.fatal.clone().map_or(reply, Err)
     }
 
     /// Answers a query from the current state.
@@ -236,7 +301,8 @@ impl<S: StateMachine> Executor<S> {
     /// Asks a changed state machine for its next deadline.
     fn look_at_deadline(&mut self) {
         self.stopwatch.count(Method::NextDeadline);
-        self.deadline = self.machine.next_deadline();
+        let ask = || self.machine.next_deadline();
+        self.deadline = named("StateMachine::next_deadline", Some(self.applied), ask);
         self.stopwatch.ended(Method::NextDeadline, self.applied);
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod agreed_version;
 pub(crate) mod executor;
+pub(crate) mod failure;
 mod replicated_clock;
 pub(crate) mod stopwatch;
 pub(crate) mod task;

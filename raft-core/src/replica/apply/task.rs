@@ -19,7 +19,7 @@ use crate::types::{EntryId, Index, Time};
 use super::executor::{Executor, Progress};
 use crate::replica::requests::waiting::Waiting;
 use crate::replica::snapshots::image::ReplicaImage;
-use crate::replica::{Output, Replica, StateMachine};
+use crate::replica::{MachineFailure, Output, Replica, StateMachine};
 
 /// Calls that are due, and later their results.
 pub(crate) struct Calls<S: StateMachine> {
@@ -85,6 +85,8 @@ pub struct Done<S: StateMachine> {
     calls: Calls<S>,
     restored: Option<EntryId>,
     progress: Option<Progress>,
+    /// The snapshot for which the state machine gave no image.
+    untaken: Option<EntryId>,
 }
 
 impl<S: StateMachine> fmt::Debug for Task<S> {
@@ -108,10 +110,12 @@ impl<S: StateMachine> Task<S> {
             mut executor,
             mut calls,
         } = self;
+        let mut untaken = None;
         if let Some(snapshot) = calls.snapshot.take() {
-            let image = executor.image();
-            let output = Output::TakeSnapshot { snapshot, image };
-            calls.outputs.push(output);
+            match executor.image() {
+                Some(image) => calls.outputs.push(Output::TakeSnapshot { snapshot, image }),
+                None => untaken = Some(snapshot.id),
+            }
         }
         executor.freeze_now();
         let restored = calls.restore.take().map(|(id, image)| {
@@ -128,6 +132,7 @@ impl<S: StateMachine> Task<S> {
             calls,
             restored,
             progress,
+            untaken,
         }
     }
 }
@@ -145,6 +150,18 @@ impl<S: StateMachine> Done<S> {
     pub fn answer(&mut self, query: &S::Query) -> S::Reply {
         self.executor.stopwatch.start();
         let reply = self.executor.answer(query);
+        self.executor.query_ended();
+        reply
+    }
+
+    /// Answers a query like [`Done::answer`], and checks the state machine.
+    ///
+    /// # Errors
+    ///
+    /// If the state machine has failed, or the query panics after [`Replica::contain_panics`].
+    pub fn try_answer(&mut self, query: S::Query) -> Result<S::Reply, Box<MachineFailure>> {
+        self.executor.stopwatch.start();
+        let reply = self.executor.try_answer(query);
         self.executor.query_ended();
         reply
     }
@@ -210,6 +227,7 @@ impl<S: StateMachine> Replica<S> {
             mut calls,
             restored,
             progress,
+            untaken,
         } = done;
         self.now = self.now.max(at);
         self.results.append(&mut calls.outputs);
@@ -219,6 +237,10 @@ impl<S: StateMachine> Replica<S> {
         if self.calls.is_empty() {
             // Its buffers are empty, and can be used again.
             self.calls = calls;
+        }
+        self.halt_if_failed();
+        if let Some(id) = untaken {
+            self.snapshot_failed(at, id);
         }
         if let Some(id) = restored {
             self.restored_to(id);
@@ -260,6 +282,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Records the effects of calls of the state machine.
     pub(crate) fn progressed(&mut self, applied: Index, progress: Progress) {
+        self.halt_if_failed();
         self.applied = applied;
         self.snapshots.applied(progress.bytes);
         self.note_agreed(progress.outdated);

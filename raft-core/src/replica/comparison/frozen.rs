@@ -16,10 +16,10 @@ use core::hash::SipHasher;
 
 use crate::types::Index;
 
-use crate::replica::StateMachine;
 use crate::replica::apply::executor::Executor;
 use crate::replica::machine::image::{Image, ImageError, Sink};
 use crate::replica::snapshots::image::ReplicaImage;
+use crate::replica::{MachineFailure, StateMachine};
 
 /// The state of a replica after an entry, to be hashed by the driver: see [`Replica::take_frozen`].
 ///
@@ -58,10 +58,11 @@ impl<I: Image> FrozenState<I> {
         let hasher = SipHasher::new();
         let mut hashing = Hashing { hasher, is_over };
         let sessions = self.image.sessions.write_without_replies(&mut hashing);
-        let written = sessions.and_then(|()| self.image.machine.write(&mut hashing));
+        let write = || sessions.and_then(|()| self.image.machine.write(&mut hashing));
+        let written = MachineFailure::catch("Image::write", write);
         StateHash {
             index: self.index,
-            hash: written.is_ok().then(|| hashing.hasher.finish()),
+            hash: matches!(written, Ok(Ok(()))).then(|| hashing.hasher.finish()),
         }
     }
 }
@@ -147,8 +148,11 @@ impl<S: StateMachine> Executor<S> {
         }
         self.freezer.after = None;
         // A state machine with its own store may be ahead of the entries applied since this boot.
-        if after == self.applied && after >= self.durable.holds() {
-            let (index, image) = (after, self.image());
+        if after == self.applied
+            && after >= self.durable.holds()
+            && let Some(image) = self.image()
+        {
+            let index = after;
             self.freezer.frozen = Some(Box::new(FrozenState { index, image }));
         }
         count

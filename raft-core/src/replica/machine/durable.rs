@@ -17,6 +17,7 @@ use crate::versions::Versions;
 use super::image::Image;
 use crate::replica::StateMachine;
 use crate::replica::apply::executor::Executor;
+use crate::replica::apply::failure::named;
 use crate::replica::apply::stopwatch::Method;
 use crate::replica::sessions::table::Sessions;
 
@@ -107,10 +108,14 @@ impl<S: StateMachine> Executor<S> {
             && id.index > self.durable.holds()
         {
             self.stopwatch.count(Method::Settle);
-            self.machine.settle(&Durable {
+            let durable = Durable {
                 applied: id,
                 sessions: self.sessions_bytes(),
+            };
+            named("StateMachine::settle", Some(id.index), || {
+                self.machine.settle(&durable)
             });
+            self.is_sound_after("StateMachine::settle");
             self.stopwatch.ended(Method::Settle, id.index);
         }
     }

@@ -7,6 +7,8 @@ pub(crate) mod image;
 #[cfg(feature = "processors")]
 pub(crate) mod processors;
 
+use alloc::string::String;
+
 use bytes::Bytes;
 
 use crate::types::{EntryId, Span};
@@ -230,6 +232,16 @@ pub trait StateMachine {
     /// [`StateMachine::durable`] then returns them.
     fn settle(&mut self, durable: &Durable) {
         let _ = durable;
+    }
+
+    /// Returns an error after which the state cannot be trusted, such as a failed write to the machine's database. Keep
+    /// the error in the method in which it occurs, return any value there, and report it here from then on.
+    ///
+    /// The replica asks after each batch of entries, and after each query, `image`, `restore` and `settle`. It then
+    /// [halts](super::Replica::machine_failure): it gives out no reply of that batch, and does not settle the state or
+    /// take a snapshot of it. The rest of the batch is still applied, so make nothing durable after the error.
+    fn fatal_error(&self) -> Option<String> {
+        None
     }
 }
 

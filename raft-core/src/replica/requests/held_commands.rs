@@ -14,6 +14,7 @@ use crate::message::{Body, Envelope};
 use crate::options::Options;
 use crate::types::{RequestId, Time};
 
+use crate::replica::apply::failure::contain;
 use crate::replica::sessions::Bound;
 use crate::replica::{Output, Replica, RequestError, StateMachine};
 
@@ -103,7 +104,8 @@ impl<S: StateMachine> Replica<S> {
         let Held { own, forwarded, .. } = core::mem::take(&mut self.held);
         let now = self.now;
         for held in own {
-            match self.held_refusal(&held.command) {
+            let refusal = contain(self.failures.contains, || self.held_refusal(&held.command));
+            match refusal.unwrap_or_else(|failure| Some(self.failures.of(held.request, failure))) {
                 Some(error) => self.refuse(now, held.request, error),
                 None => self.propose_encoded(now, held.request, held.command, held.bound),
             }

@@ -155,7 +155,7 @@ impl<S: StateMachine> Replica<S> {
             && let Some(executor) = self.at_hand()
         {
             executor.stopwatch.start();
-            let result = Ok(executor.answer(&query));
+            let result = executor.answer_request(request, query);
             executor.query_ended();
             self.queries -= 1;
             outputs.push(Output::Reply { request, result });

@@ -10,15 +10,14 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::event::{Event, Input};
-use crate::types::{EntryId, RequestId, Span, Term, Time};
+use crate::types::{EntryId, Index, RequestId, Span, Term, Time};
 
 use self::client::{SESSION_WINDOW, Serial, SessionId};
 use self::table::{Answer, Sessions, Turn};
 use super::apply::executor::Executor;
+use super::apply::failure::{contain, named};
 use super::apply::stopwatch::Method;
-use super::requests::encoding::{
-    IN_SESSION_BYTES, PLAIN_BYTES, ReplicatedRequest, plain_command, put_in_session,
-};
+use super::requests::encoding::{IN_SESSION_BYTES, PLAIN_BYTES, ReplicatedRequest, plain_command};
 use super::{Applied, Command, CommandError, Output, Replica, RequestError, StateMachine};
 
 /// A request of this replica whose result the sessions may contain. It is needed if the entry is applied before this
@@ -118,8 +117,7 @@ impl<S: StateMachine> Replica<S> {
             self.refuse(at, request, error);
             return;
         }
-        let encoded = (self.arena).bytes(|out| put_in_session(serial, command, out));
-        self.submit(at, request, command, encoded, Bound::Session(serial));
+        self.submit(at, request, command, Bound::Session(serial));
     }
 
     /// Passes a command to the node that replicas can apply.
@@ -224,13 +222,16 @@ impl<S: StateMachine> Executor<S> {
     pub(super) fn knows(&self, request: &Bytes) -> bool {
         ReplicatedRequest::decode(request).is_ok_and(|request| {
             let command = request.command();
-            command.is_none_or(|command| self.decode(command).is_ok())
+            let knows = || command.is_none_or(|command| self.decode(None, command).is_ok());
+            contain(self.failures.contains, knows).unwrap_or(false)
         })
     }
 
-    fn decode(&self, command: &Bytes) -> Result<S::Command, CommandError> {
-        let command = S::Command::decode(command)?;
-        if self.machine.knows(&command) {
+    fn decode(&self, entry: Option<Index>, command: &Bytes) -> Result<S::Command, CommandError> {
+        let command = named("Command::decode", entry, || S::Command::decode(command))?;
+        if named("StateMachine::knows", entry, || {
+            self.machine.knows(&command)
+        }) {
             Ok(command)
         } else {
             Err(CommandError(
@@ -245,8 +246,11 @@ impl<S: StateMachine> Executor<S> {
         id: EntryId,
         command: &Bytes,
     ) -> Result<Executed<S::Reply>, CommandError> {
+        let entry = Some(id.index);
         if let Some(plain) = plain_command(command)
-            && let Some(reply) = self.machine.apply_encoded(id, plain)
+            && let Some(reply) = named("StateMachine::apply_encoded", entry, || {
+                self.machine.apply_encoded(id, plain)
+            })
         {
             self.stopwatch.count(Method::Apply);
             return Ok(Ok(Effect::Reply(reply)));
@@ -266,10 +270,13 @@ impl<S: StateMachine> Executor<S> {
                 match self.sessions.turn(id.index, serial) {
                     Ok(Turn::First) => {
                         let reply = self.execute_command(id, &command)?;
-                        self.sessions.keep(serial, id, S::encode_reply(&reply));
+                        let kept = named("StateMachine::encode_reply", entry, || {
+                            S::encode_reply(&reply)
+                        });
+                        self.sessions.keep(serial, id, kept);
                         Ok(Effect::Reply(reply))
                     }
-                    Ok(Turn::Again(answer)) => Self::repeat(&answer).map(Effect::Reply),
+                    Ok(Turn::Again(answer)) => self.repeat(&answer).map(Effect::Reply),
                     Err(error) => Err(error),
                 }
             }
@@ -291,7 +298,10 @@ impl<S: StateMachine> Executor<S> {
                 self.elapsed.applied(id, self.now);
                 self.stopwatch.ended(Method::Apply, id.index);
                 self.stopwatch.count(Method::Elapsed);
-                self.machine.elapsed(id, self.sessions.clock());
+                let clock = self.sessions.clock();
+                named("StateMachine::elapsed", entry, || {
+                    self.machine.elapsed(id, clock)
+                });
                 self.stopwatch.ended(Method::Elapsed, id.index);
                 // No client waits for this entry.
                 Err(RequestError::ReplyLost(id))
@@ -300,13 +310,17 @@ impl<S: StateMachine> Executor<S> {
     }
 
     fn execute_command(&mut self, id: EntryId, command: &Bytes) -> Result<S::Reply, CommandError> {
-        let command = self.decode(command)?;
+        let command = self.decode(Some(id.index), command)?;
         self.stopwatch.count(Method::Apply);
-        Ok(self.machine.apply(Applied { id, command }))
+        let apply = || self.machine.apply(Applied { id, command });
+        Ok(named("StateMachine::apply", Some(id.index), apply))
     }
 
-    fn repeat(answer: &Answer) -> Result<S::Reply, RequestError> {
-        let reply = answer.reply.as_ref().and_then(S::decode_reply);
+    fn repeat(&self, answer: &Answer) -> Result<S::Reply, RequestError> {
+        let decode = || answer.reply.as_ref().and_then(S::decode_reply);
+        let decode = || named("StateMachine::decode_reply", None, decode);
+        // The command has taken effect, which the error has to say.
+        let reply = contain(self.failures.contains, decode).unwrap_or(None);
         reply.ok_or(RequestError::ReplyLost(answer.id))
     }
 
@@ -319,7 +333,7 @@ impl<S: StateMachine> Executor<S> {
         match request {
             Some(SessionRequest::Register) => Ok(Effect::Registered(SessionId(id))),
             Some(SessionRequest::Command(serial)) => match self.sessions.answer(serial) {
-                Some(answer) => Self::repeat(answer).map(Effect::Reply),
+                Some(answer) => self.repeat(answer).map(Effect::Reply),
                 // The command was refused, or its result has been discarded. Sending it again gives the answer.
                 None => Err(RequestError::Unknown),
             },

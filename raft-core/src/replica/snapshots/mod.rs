@@ -351,8 +351,10 @@ impl<S: StateMachine> Replica<S> {
         });
         self.snapshots.storing(snapshot.id);
         if let Some(executor) = self.at_hand() {
-            let image = executor.image();
-            outputs.push(Output::TakeSnapshot { snapshot, image });
+            match executor.image() {
+                Some(image) => outputs.push(Output::TakeSnapshot { snapshot, image }),
+                None => self.snapshot_failed(self.now, snapshot.id),
+            }
         } else {
             self.calls.snapshot = Some(snapshot);
         }

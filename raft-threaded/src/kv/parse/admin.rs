@@ -227,6 +227,7 @@ pub(crate) fn explain(error: &RequestError, expected: EntryId) -> Option<String>
         | RequestError::SessionExpired
         | RequestError::SequencePassed { .. }
         | RequestError::Unreadable
+        | RequestError::Panicked
         | RequestError::VersionNotAgreed { .. }
         | RequestError::WindowFull { .. } => None,
     }

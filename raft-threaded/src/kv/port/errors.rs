@@ -46,6 +46,7 @@ fn explain(error: &RequestError) -> String {
         RequestError::Superseded(_) => "CLUSTERDOWN",
         RequestError::Unknown | RequestError::ReplyLost(_) => "UNKNOWN",
         RequestError::Unreadable
+        | RequestError::Panicked
         | RequestError::VersionNotAgreed { .. }
         | RequestError::SessionExpired
         | RequestError::SequencePassed { .. }
@@ -93,6 +94,8 @@ fn refusal(error: &ClientError) -> String {
         | ClientError::Joiner(_)
         | ClientError::Move(_)
         | ClientError::Snapshot(_)
+        | ClientError::Panicked(_)
+        | ClientError::WouldDeadlock { .. }
         | ClientError::NoRandomness => format!("ERR {error}{hint}"),
     }
 }
@@ -136,6 +139,7 @@ pub(super) fn explain_in_session(error: &RequestError, serial: Serial) -> Option
         RequestError::Rejected(_)
         | RequestError::Superseded(_)
         | RequestError::Unreadable
+        | RequestError::Panicked
         | RequestError::VersionNotAgreed { .. }
         | RequestError::WindowFull { .. } => None,
     }

@@ -6,13 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
 use mio::{Events, Poll, Registry, Token};
+use raft_core::replica::MachineFailure;
 use raft_core::replica::Serial;
 use raft_core::{Bytes, Span, Time};
 use tracing::error;
@@ -504,8 +504,8 @@ impl Driver {
         match ask.done {
             Some(done) => {
                 self.counts.ended();
-                if catch_unwind(AssertUnwindSafe(|| done(result))).is_err() {
-                    error!("a callback of `RemoteClient::submit` panicked");
+                if let Err(panic) = MachineFailure::catch("callback", || done(result)) {
+                    error!("cannot pass a result to a client: {panic}");
                 }
             }
             None => self.session_opened(result.err()),

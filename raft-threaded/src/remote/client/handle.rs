@@ -14,6 +14,7 @@ use serde::Serialize;
 
 use super::event_loop::{Driver, WAKER};
 use crate::base::inbox::Wakeup;
+use crate::base::serving::Service;
 use crate::base::slot::Outcome;
 use crate::remote::options::RemoteOptions;
 use crate::types::remote_error::RemoteError;
@@ -120,10 +121,18 @@ impl Handle {
             requests_max: options.requests_max,
         };
         let driver = Driver::new(options, registry, wakeup, orders, counts);
+        let service = handle.service();
         thread::Builder::new()
             .name("raft-remote".to_string())
-            .spawn(move || driver.run(poll))?;
+            .spawn(move || {
+                let _serving = service.serve();
+                driver.run(poll);
+            })?;
         Ok(handle)
+    }
+
+    pub(super) fn service(&self) -> Service {
+        Service::of(&self.wakeup)
     }
 
     /// Starts a request. `done` is called once, on the thread of the driver.

@@ -10,12 +10,13 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::replica::StateMachine;
+use raft_core::replica::{MachineFailure, StateMachine};
 use raft_core::{Bytes, Consistency};
 use serde::Serialize;
 
 use self::handle::{Answered, Handle, Task};
 use super::options::RemoteOptions;
+use crate::base::serving::WOULD_DEADLOCK;
 use crate::base::slot::Slot;
 use crate::server::client::pending::Pending;
 use crate::types::address::parse_address;
@@ -204,6 +205,9 @@ impl<S: StateMachine> RemoteClient<S> {
     }
 
     fn wait(&self, task: Task) -> Result<S::Reply, RemoteError> {
+        if self.driver.service().would_deadlock() {
+            return Err(RemoteError::Refused(WOULD_DEADLOCK.to_string()));
+        }
         let read = reader::<S>(&task);
         read(self.pend(task, Ok).wait()?)
     }
@@ -220,7 +224,10 @@ impl<S: StateMachine> RemoteClient<S> {
         if let Err(error) = self.driver.ask(task, self.timeout, Box::new(done)) {
             outcome.change(|slot| *slot = Some(Err(error)));
         }
-        Pending::new(outcome, None)
+        Pending::new(outcome, None).served_by(self.driver.service(), || RemoteError::Unknown {
+            timeout: Duration::ZERO,
+            last: WOULD_DEADLOCK.to_string(),
+        })
     }
 }
 
@@ -228,13 +235,17 @@ impl<S: StateMachine> RemoteClient<S> {
 fn reader<S: StateMachine>(task: &Task) -> fn(Bytes) -> Result<S::Reply, RemoteError> {
     const OTHER: &str =
         "this program cannot read the reply: run the same version on clients and servers";
+    fn decode<S: StateMachine>(reply: &Bytes) -> Result<S::Reply, String> {
+        let reply = MachineFailure::catch("StateMachine::decode_reply", || S::decode_reply(reply));
+        reply
+            .map_err(|panic| panic.to_string())?
+            .ok_or_else(|| OTHER.to_string())
+    }
     match task {
         Task::Command(_) | Task::Register => {
-            |reply| S::decode_reply(&reply).ok_or_else(|| RemoteError::ReplyLost(OTHER.to_string()))
+            |reply| decode::<S>(&reply).map_err(RemoteError::ReplyLost)
         }
-        Task::Query(..) => {
-            |reply| S::decode_reply(&reply).ok_or_else(|| RemoteError::Refused(OTHER.to_string()))
-        }
+        Task::Query(..) => |reply| decode::<S>(&reply).map_err(RemoteError::Refused),
     }
 }
 

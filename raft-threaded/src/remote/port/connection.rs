@@ -2,10 +2,9 @@
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::BytesMut;
-use raft_core::replica::{SessionId, StateMachine};
+use raft_core::replica::{MachineFailure, SessionId, StateMachine};
 use raft_core::{Bytes, Time};
 
 use crate::base::clock::span;
@@ -253,14 +252,6 @@ pub(crate) enum Outcome<R> {
     Registered(SessionId),
 }
 
-/// The reason if [`guarded`] returns nothing.
-pub(super) const PANICKED: &str = "its code panicked";
-
-/// Calls a function of the user's types. A panic must not end the thread that serves all clients.
-pub(super) fn guarded<T>(call: impl FnOnce() -> T) -> Option<T> {
-    catch_unwind(AssertUnwindSafe(call)).ok()
-}
-
 /// Returns the answer to a request.
 pub(crate) fn answer<S: StateMachine>(result: Result<Outcome<S::Reply>, ClientError>) -> Answer {
     let (reply, failure) = match result {
@@ -270,7 +261,11 @@ pub(crate) fn answer<S: StateMachine>(result: Result<Outcome<S::Reply>, ClientEr
         Ok(Outcome::Answered(reply)) => (reply, Failure::Refused),
         Err(error) => return Answer::Failed(error.failure(), error.to_string()),
     };
-    let encoded: Option<Bytes> = guarded(|| S::encode_reply(&reply)).flatten();
+    let encode = move || S::encode_reply(&reply);
+    let encoded: Option<Bytes> = match MachineFailure::catch("StateMachine::encode_reply", encode) {
+        Ok(encoded) => encoded,
+        Err(panic) => return Answer::Failed(failure, panic.to_string()),
+    };
     match encoded {
         Some(reply) if reply.len() as u64 <= ANSWER_BYTES_MAX / 2 => Answer::Reply(reply),
         Some(reply) => {

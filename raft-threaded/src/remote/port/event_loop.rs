@@ -12,13 +12,13 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Registry, Token};
-use raft_core::replica::{Command, StateMachine, decode_reply};
+use raft_core::replica::{Command, MachineFailure, StateMachine, decode_reply};
 use raft_core::{Span, Time};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::{error, warn};
 
-use super::connection::{Connection, Outcome, PANICKED, Stage, Taken, answer, guarded};
+use super::connection::{Connection, Outcome, Stage, Taken, answer};
 use crate::base::clock;
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
@@ -175,7 +175,9 @@ where
                     self.ready.insert(event.token());
                 }
             }
-            self.take_results();
+            while let Err(panic) = MachineFailure::catch("Reply::drop", || self.take_results()) {
+                error!("cannot drop the reply to a remote client: {panic}");
+            }
             self.accept();
             for token in core::mem::take(&mut self.ready) {
                 self.serve(token);
@@ -381,31 +383,33 @@ where
             }
             Request::Command(serial, command) => {
                 let bytes = command.len();
-                match guarded(|| S::Command::decode(&command)) {
-                    Some(Ok(command)) => {
+                match MachineFailure::catch("Command::decode", || S::Command::decode(&command)) {
+                    Ok(Ok(command)) => {
                         let done = self.completion(token, id, bytes, Outcome::Executed);
                         let request = request::Request::ProposeIn(serial, command);
                         (Call::Request(request, Waiter::Reply(done)), bytes)
                     }
-                    Some(Err(error)) => {
+                    Ok(Err(error)) => {
                         return connection.answer(id, &unreadable("command", &error));
                     }
-                    None => return connection.answer(id, &unreadable("command", &PANICKED)),
+                    Err(panic) => return connection.answer(id, &refused(panic.to_string())),
                 }
             }
             Request::Query(consistency, query) => {
                 let bytes = query.len();
-                match guarded(|| decode_reply::<S::Query>(&query)) {
-                    Some(Some(query)) => {
+                match MachineFailure::catch("Query::deserialize", || {
+                    decode_reply::<S::Query>(&query)
+                }) {
+                    Ok(Some(query)) => {
                         let done = self.completion(token, id, bytes, Outcome::Answered);
                         let request = request::Request::Query(consistency, query);
                         (Call::Request(request, Waiter::Reply(done)), bytes)
                     }
-                    Some(None) => {
+                    Ok(None) => {
                         let other = "it is of another type";
                         return connection.answer(id, &unreadable("query", &other));
                     }
-                    None => return connection.answer(id, &unreadable("query", &PANICKED)),
+                    Err(panic) => return connection.answer(id, &refused(panic.to_string())),
                 }
             }
             Request::Other(kind) => {

@@ -1,6 +1,6 @@
 //! Calls of the program's state machine. They run apart from the state of the server, which can go on meanwhile.
 
-use raft_core::replica::{Done, Stale, StateMachine};
+use raft_core::replica::{Done, MachineFailure, Stale, StateMachine};
 use raft_core::{Input, Rejection, RequestId, RoleKind};
 use tracing::warn;
 
@@ -9,6 +9,7 @@ use super::{Group, Hosted};
 use crate::runtime::front::Front;
 use crate::runtime::host::io::{AnyGroup, Io, Job, JobDone};
 use crate::runtime::request::Answer;
+use crate::types::error::ClientError;
 
 /// Calls that may wait for the state machine beside those of the replica.
 const READS_MAX: usize = 4_096;
@@ -43,7 +44,13 @@ impl<S: StateMachine> MachineReads<S> {
 }
 
 /// The state machine after a job, and its replies to stale queries.
-type Results<S> = (Done<S>, Vec<(RequestId, <S as StateMachine>::Reply)>);
+type Results<S> = (
+    Done<S>,
+    Vec<(
+        RequestId,
+        Result<<S as StateMachine>::Reply, Box<MachineFailure>>,
+    )>,
+);
 
 impl<S: Hosted, F: Front<S>> Group<S, F> {
     pub(super) fn due_calls(&mut self) -> Option<Job> {
@@ -58,7 +65,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 inspect(done.machine());
             }
             let stale = reads.stale.into_iter();
-            let stale = stale.map(|(request, query)| (request, done.answer(&query)));
+            let stale = stale.map(|(request, query)| (request, done.try_answer(query)));
             let stale = stale.collect();
             Box::<Results<S>>::new((done, stale))
         }))
@@ -73,10 +80,15 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         }
         let age = self.replica.staleness(io.now);
         for (request, reply) in stale {
-            if self.replica.is_wrong() {
-                self.fail(io, request, Rejection::WrongState.into());
-            } else {
-                self.answer(request, Answer::Stale(Stale { reply, age }));
+            match reply {
+                _ if self.replica.machine_failure().is_some() => {
+                    self.fail(io, request, ClientError::Stopped)
+                }
+                _ if self.replica.is_wrong() => {
+                    self.fail(io, request, Rejection::WrongState.into())
+                }
+                Ok(reply) => self.answer(request, Answer::Stale(Stale { reply, age })),
+                Err(panic) => self.fail(io, request, ClientError::Panicked(panic)),
             }
         }
     }

@@ -13,7 +13,10 @@ mod snapshots;
 use std::sync::Arc;
 
 use mio::Registry;
-use raft_core::replica::{Admin, Output, Replica, SnapshotBackoff, SnapshotJob, StateMachine};
+use raft_core::replica::{
+    Admin, MachineFailure, Output, Replica, RequestError, SnapshotBackoff, SnapshotJob,
+    SnapshotRefusal, StateMachine,
+};
 use raft_core::wal::{DiskError, LogTask};
 use raft_core::{
     Action, Event, Input, Observation, Options, Refusal, RequestId, RestoreError, Restored, Span,
@@ -63,6 +66,8 @@ pub(crate) struct Group<S: StateMachine, F> {
     front: F,
     snapshots: SnapshotWorkers<S::Image>,
     backoff: SnapshotBackoff,
+    /// The panic for which the latest snapshot has failed.
+    snapshot_panic: Option<Box<MachineFailure>>,
     admin: Admin,
     reporter: Reporter,
     leadership: Subscribers,
@@ -94,6 +99,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         has_threads: bool,
     ) -> Result<Self, RestoreError> {
         let mut replica = Replica::new(clock::now(), options, restored, machine)?;
+        replica.contain_panics();
         replica.time_calls(clock::now);
         if has_threads {
             replica.defer_calls();
@@ -107,6 +113,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             front,
             snapshots,
             backoff: SnapshotBackoff::new(&options),
+            snapshot_panic: None,
             admin: Admin::new(&options, LEADER_TIMEOUT),
             leadership: Subscribers::default(),
             calls,
@@ -130,6 +137,18 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         io.stopping = Some(Err(StopError::Log(error)));
     }
 
+    /// Stops the server after a failure of the program's code. Waiting clients learn that it has stopped.
+    fn lose_machine(&self, io: &mut Io, failure: Box<MachineFailure>) {
+        if !matches!(io.stopping, Some(Err(_))) {
+            let error = StopError::Machine(failure);
+            error!("stopping: {error}");
+            if let Some(incident) = self.incident(io, "the state machine failed") {
+                incident.save();
+            }
+            io.stopping = Some(Err(error));
+        }
+    }
+
     /// Updates the transport after the node has joined or left a cluster.
     fn follow_identity(&self, io: &mut Io) {
         let identity = self.replica.identity();
@@ -144,6 +163,11 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             Output::Action(action) => self.on_action(io, action),
             Output::Reply { request, result } => match result {
                 Ok(reply) => self.answer(request, Answer::Reply(reply)),
+                Err(RequestError::Panicked) => {
+                    let panic = self.replica.take_panic(request);
+                    let error = panic.map_or(RequestError::Panicked.into(), ClientError::Panicked);
+                    self.fail(io, request, error);
+                }
                 Err(error) => self.finished(io, request, Err(error)),
             },
             Output::Done { request, outcome } => self.finished(io, request, Ok(outcome)),
@@ -152,7 +176,11 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             }
             Output::Snapshot { request, result } => {
                 let result = result.map(AdminOutcome::Snapshot);
-                self.answer_admin(io, request, result.map_err(ClientError::from));
+                let result = result.map_err(|refusal| match (refusal, &self.snapshot_panic) {
+                    (SnapshotRefusal::Failed, Some(panic)) => ClientError::Panicked(panic.clone()),
+                    _ => refusal.into(),
+                });
+                self.answer_admin(io, request, result);
             }
             Output::TakeSnapshot { .. }
             | Output::RestoreSnapshot { .. }
@@ -294,6 +322,12 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
         self.takes_writes = false;
         let mut outputs = core::mem::take(&mut self.outputs);
         self.replica.drain(&mut outputs);
+        if let Some(failure) = self.replica.machine_failure() {
+            self.lose_machine(io, Box::new(failure.clone()));
+            outputs.clear();
+        } else if let Some(panic) = self.replica.take_image_panic() {
+            self.note_snapshot_panic(panic);
+        }
         self.follow_identity(io);
         self.leadership.report(io.now, &self.replica);
         if let Some(state) = self.replica.take_frozen() {
@@ -317,7 +351,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
 
     fn end_turn(&mut self, io: &Io, start: Time) -> bool {
         // The front also reads the state machine.
-        let at_hand = !self.replica.is_calling();
+        let at_hand = !self.replica.is_calling() && self.replica.machine_failure().is_none();
         if at_hand {
             self.front.settled(&self.replica);
         }

@@ -1,11 +1,10 @@
 //! Clients in this process that wait for the result of a request.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crossbeam_channel::Sender;
 use raft_core::RequestId;
-use raft_core::replica::{SessionId, Stale};
+use raft_core::replica::{MachineFailure, SessionId, Stale};
 use tracing::error;
 
 use super::{Group, Hosted};
@@ -30,17 +29,16 @@ enum Complete<R> {
 
 impl<R> Complete<R> {
     fn with(self, result: Result<R, ClientError>) {
-        match self {
-            // Catch a panic, which must not stop the server or affect other clients. If the thread is already
-            // unwinding, a second panic would abort the process.
-            Self::Call(complete) => {
-                if catch_unwind(AssertUnwindSafe(|| complete(result))).is_err() {
-                    error!("a callback of `Client::submit` panicked");
-                }
-            }
+        // A callback, a waker or the drop of a reply may panic, which must not stop the server or affect other clients.
+        // If the thread is already unwinding, a second panic would abort the process.
+        let completed = MachineFailure::catch("callback", || match self {
+            Self::Call(complete) => complete(result),
             // The queue may have been dropped.
             Self::Queue(token, replies) => drop(replies.send((token, result))),
             Self::Pending(outcome) => outcome.change(|place| *place = Some(result)),
+        });
+        if let Err(panic) = completed {
+            error!("cannot pass a result to a client: {panic}");
         }
     }
 }
@@ -131,6 +129,9 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         let error = audit
             .no_majority_left(&view, request, &error)
             .unwrap_or(error);
+        if let ClientError::Panicked(panic) = &error {
+            error!("a request has failed: {panic}");
+        }
         audit.note_failed(request, &error, io.now);
         if let Some(waiter) = self.waiters.remove(request) {
             waiter.end(Err(error));

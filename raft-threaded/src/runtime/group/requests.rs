@@ -1,6 +1,8 @@
 //! Client requests, and the checks before they are passed to the replica.
 
+use raft_core::replica::MachineFailure;
 use raft_core::{Quota, Rejection, RequestId};
+use tracing::error;
 
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
@@ -9,21 +11,33 @@ use crate::runtime::request::{AdminOp, Request};
 use crate::types::error::ClientError;
 use crate::types::standing;
 
+/// Drops a command or a query. A panic does not change the outcome of its request.
+fn discard<T>(request: T) {
+    if let Err(panic) = MachineFailure::catch("drop", || drop(request)) {
+        error!("cannot drop a request: {panic}");
+    }
+}
+
 impl<S: Hosted, F: Front<S>> Group<S, F> {
     pub(super) fn on_request(&mut self, io: &mut Io, id: RequestId, request: Request<S>) {
         if let Some(error) = self.refusal(io, &request) {
             self.fail(io, id, error);
-            return;
+            return discard(request);
         }
         let now = io.now;
         match request {
-            Request::Propose(command) => self.replica.propose(now, id, &command),
+            Request::Propose(command) => {
+                self.replica.propose(now, id, &command);
+                discard(command);
+            }
             Request::ProposeInTerm(term, command) => {
-                self.replica.propose_in_term(now, id, term, &command)
+                self.replica.propose_in_term(now, id, term, &command);
+                discard(command);
             }
             Request::Register => self.replica.register(now, id),
             Request::ProposeIn(serial, command) => {
                 self.replica.propose_in(now, id, serial, &command);
+                discard(command);
             }
             Request::Query(consistency, query) => {
                 self.replica.query_with(now, id, consistency, query);

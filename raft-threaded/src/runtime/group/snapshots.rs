@@ -1,13 +1,14 @@
 //! Work on snapshot files, and its results.
 
-use raft_core::replica::SnapshotDone;
+use raft_core::replica::{MachineFailure, SnapshotDone};
 use raft_core::wal::SnapshotError;
+use tracing::warn;
 
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
 use crate::runtime::host::io::Io;
 use crate::runtime::request::AdminOutcome;
-use crate::storage::snapshots::{SnapshotEvent, Work};
+use crate::storage::snapshots::{ImageUse, SnapshotEvent, Work};
 use crate::types::error::StopError;
 
 impl<S: Hosted, F: Front<S>> Group<S, F> {
@@ -15,6 +16,19 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         if !self.snapshots.queue(io.now, work) {
             io.stop(Err(StopError::Panicked { thread: "snapshot" }));
         }
+    }
+
+    /// Reports the panic for which a snapshot has failed. The replica tries again after a delay.
+    pub(super) fn note_snapshot_panic(&mut self, panic: Box<MachineFailure>) {
+        if self
+            .snapshot_panic
+            .as_ref()
+            .is_none_or(|last| last.message != panic.message)
+        {
+            warn!("cannot take a snapshot, so the log grows: {panic}");
+        }
+        self.reporter.snapshot_failure = Some(panic.to_string());
+        self.snapshot_panic = Some(panic);
     }
 
     /// Passes events of the snapshot threads to the replica.
@@ -25,7 +39,24 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 SnapshotEvent::Done(SnapshotDone::Restored(_, Err(SnapshotError::Disk(error)))) => {
                     self.lose_disk(io, error)
                 }
+                SnapshotEvent::Panicked(ImageUse::Take(id), panic) => {
+                    self.note_snapshot_panic(panic);
+                    self.replica.snapshot_failed(io.now, id);
+                }
+                SnapshotEvent::Panicked(ImageUse::Restore(id), mut panic) => {
+                    panic.entry = Some(id.index);
+                    self.lose_machine(io, panic);
+                }
+                SnapshotEvent::Panicked(ImageUse::Hash, panic) => {
+                    warn!("cannot compare the state: {panic}")
+                }
+                SnapshotEvent::Panicked(ImageUse::None, _) => {
+                    io.stop(Err(StopError::Panicked { thread: "snapshot" }))
+                }
                 SnapshotEvent::Done(done) => {
+                    if matches!(done, SnapshotDone::Taken(..)) {
+                        self.snapshot_panic = None;
+                    }
                     self.reporter.note_snapshot(&done);
                     self.backoff.report(&mut self.replica, io.now, done);
                 }

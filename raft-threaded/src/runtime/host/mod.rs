@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::thread;
 
 use mio::{Events, Token};
+use raft_core::replica::MachineFailure;
 use raft_core::{Input, Member, Time};
 use tracing::warn;
 
@@ -38,6 +39,12 @@ const SETTLE_ROUNDS: usize = 8;
 const LOOKUPS_WAITING: usize = 64;
 
 const PANICKED: StopError = StopError::Panicked { thread: "replica" };
+
+/// Drops a server, and with it the state machine. Returns its result, which is a panic of the drop if it had no error.
+fn dispose<T>(server: T, result: Result<(), StopError>) -> Result<(), StopError> {
+    let dropped = MachineFailure::catch("StateMachine::drop", || drop(server));
+    result.and(dropped.map_err(StopError::Machine))
+}
 
 /// How far a turn has come.
 enum Turn {

@@ -21,7 +21,8 @@ use tracing::error;
 
 use crate::base::clock::until;
 use crate::base::inbox::Wakeup;
-use crate::runtime::host::{Host, Next, PANICKED, Turn};
+use crate::base::serving::Service;
+use crate::runtime::host::{Host, Next, PANICKED, Turn, dispose};
 use crate::types::error::StopError;
 
 /// Maximum number of rounds that a client drives before the thread takes over. One request needs fewer.
@@ -66,12 +67,12 @@ pub(crate) struct SharedThread {
     servers: Mutex<Servers>,
     /// Whether a client holds the lock. Only a hint for the thread to stay out of the way.
     driven: AtomicBool,
+    /// Whether no more servers can be added. It is outside the lock, because a callback may drop the network.
+    closed: AtomicBool,
 }
 
 struct Servers {
     entries: Vec<Entry>,
-    /// Whether no more servers can be added.
-    closed: bool,
     /// Set while the thread waits in its poller, to its deadline if it has one.
     asleep: Option<Option<Time>>,
     /// An empty set of events: these servers have no sockets.
@@ -82,7 +83,6 @@ impl SharedThread {
     pub(crate) fn new(wakeup: Arc<Wakeup>) -> Self {
         let servers = Servers {
             entries: Vec::new(),
-            closed: false,
             asleep: None,
             none: Events::with_capacity(1),
         };
@@ -90,6 +90,7 @@ impl SharedThread {
             wakeup,
             servers: Mutex::new(servers),
             driven: AtomicBool::new(false),
+            closed: AtomicBool::new(false),
         }
     }
 
@@ -110,20 +111,21 @@ impl SharedThread {
 
     /// Lets the thread end after its last server has stopped.
     pub(crate) fn close(&self) {
-        self.lock().closed = true;
-        self.wakeup.notify();
+        self.closed.store(true, Ordering::SeqCst);
+        self.wakeup.wake();
     }
 
     /// The main loop of the thread: runs until all servers have stopped and no more can be added.
     pub(crate) fn run(&self, mut poll: Poll) {
         let mut events = Events::with_capacity(1);
+        let _serving = Service::of(&self.wakeup).serve();
         let mut lingered = false;
         loop {
             let mut servers = self.lock();
             servers.asleep = None;
             self.wakeup.clear();
             let next = servers.round();
-            if servers.closed && servers.entries.is_empty() {
+            if self.closed.load(Ordering::SeqCst) && servers.entries.is_empty() {
                 return;
             }
             let timeout = match next {
@@ -173,6 +175,7 @@ impl SharedThread {
                 return;
             }
         };
+        let _serving = Service::of(&self.wakeup).serve();
         let _driving = Driving::begin(&self.driven);
         for _ in 0..ROUNDS {
             self.wakeup.clear();
@@ -217,7 +220,7 @@ impl Servers {
     fn round(&mut self) -> Next {
         let (mut now, mut earliest, mut at) = (false, None::<Time>, 0);
         while let Some(entry) = self.entries.get_mut(at) {
-            // A state machine that panics stops only its own server.
+            // A panic stops only its own server.
             let turn = catch_unwind(AssertUnwindSafe(|| entry.host.turn(&self.none)));
             match turn.unwrap_or(Next::End(Err(PANICKED))) {
                 Next::Now => now = true,
@@ -242,8 +245,7 @@ impl Entry {
     /// Drops the server before sending its result, because the receiver may start another one on the same disk.
     fn end(self, result: Result<(), StopError>) {
         let Self { host, ended } = self;
-        let gone = catch_unwind(AssertUnwindSafe(|| drop(host)));
-        let _ = ended.send(gone.map_or(Err(PANICKED), |()| result));
+        let _ = ended.send(dispose(host, result));
     }
 }
 

@@ -17,9 +17,10 @@ use tracing::error;
 
 use crate::base::clock::until;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
+use crate::base::serving::Service;
 use crate::runtime::host::io::JobDone;
 use crate::runtime::host::standby::Standby;
-use crate::runtime::host::{Host, Next, PANICKED, Turn};
+use crate::runtime::host::{Host, Next, PANICKED, Turn, dispose};
 use crate::storage::disk::file::KeptLocked;
 use crate::types::error::StopError;
 
@@ -90,6 +91,7 @@ pub(crate) fn start(
     locked: KeptLocked,
 ) -> io::Result<(Receiver<Result<(), StopError>>, Threads)> {
     let (returns, returned) = inbox(1, &wakeup);
+    let service = Service::of(&wakeup);
     let (ends, ended) = bounded(1);
     let (alive, all_gone) = bounded(0);
     let is_calling = Arc::new(AtomicBool::new(false));
@@ -115,6 +117,7 @@ pub(crate) fn start(
         let thread = thread::Builder::new().name(name.to_string());
         thread.spawn(move || {
             let _presence = presence;
+            let _serving = service.serve();
             drivers.work(driver);
         })
     };
@@ -175,8 +178,7 @@ impl Drivers {
                     driver.host.resume()
                 }
                 Turn::Over(Next::End(result)) => {
-                    drop(driver);
-                    self.end(result);
+                    self.end(dispose(driver, result));
                     return;
                 }
                 Turn::Over(Next::Now) => driver.turn(Some(Duration::ZERO)),

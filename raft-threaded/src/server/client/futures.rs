@@ -46,7 +46,9 @@ use crate::types::status::ServerStatus;
 /// thread that waits. If calls of your state machine take long there, use [`Client::submit`](crate::Client::submit). The
 /// servers start with a request when it is awaited or dropped, or at the latest with their next heartbeat.
 pub struct AsyncClient<S: StateMachine> {
-    handle: ServerHandle<S>,
+    pub(super) handle: ServerHandle<S>,
+    /// Whether the caller waits for each request at once. A request that it cannot wait for is then not sent.
+    pub(super) blocks: bool,
 }
 
 impl<S: StateMachine> Clone for AsyncClient<S> {
@@ -63,7 +65,10 @@ impl<S: StateMachine> fmt::Debug for AsyncClient<S> {
 
 impl<S: StateMachine> AsyncClient<S> {
     pub(crate) const fn new(handle: ServerHandle<S>) -> Self {
-        Self { handle }
+        Self {
+            handle,
+            blocks: false,
+        }
     }
 
     /// Replicates a command, as [`Client::propose`](crate::Client::propose).
@@ -295,7 +300,14 @@ impl<S: StateMachine> AsyncClient<S> {
     pub(crate) fn send<T>(&self, call: impl FnOnce(Completion<T>) -> Call<S>) -> Pending<T> {
         let outcome = Arc::new(Slot::new(None));
         let answer = Completion::pending(Arc::clone(&outcome));
-        let shared = match self.put(call(answer)) {
+        let service = self.handle.calls.service();
+        let put = if self.blocks && service.would_deadlock() {
+            drop(answer);
+            Err(ClientError::WouldDeadlock { sent: false })
+        } else {
+            self.put(call(answer))
+        };
+        let shared = match put {
             Ok(()) if self.handle.shared.is_none() => {
                 self.notify();
                 None
@@ -307,6 +319,7 @@ impl<S: StateMachine> AsyncClient<S> {
             }
         };
         Pending::new(outcome, shared)
+            .served_by(service, || ClientError::WouldDeadlock { sent: true })
     }
 
     /// Queues a command without waking the server.

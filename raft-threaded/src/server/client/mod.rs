@@ -31,9 +31,7 @@ pub struct Client<S: StateMachine> {
 
 impl<S: StateMachine> Clone for Client<S> {
     fn clone(&self) -> Self {
-        Self {
-            requests: self.requests.clone(),
-        }
+        Self::new(self.requests.handle.clone())
     }
 }
 
@@ -45,9 +43,9 @@ impl<S: StateMachine> fmt::Debug for Client<S> {
 
 impl<S: StateMachine> Client<S> {
     pub(crate) const fn new(handle: ServerHandle<S>) -> Self {
-        Self {
-            requests: AsyncClient::new(handle),
-        }
+        let mut requests = AsyncClient::new(handle);
+        requests.blocks = true;
+        Self { requests }
     }
 
     /// Returns a client whose requests can be awaited on any executor.

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use crate::base::serving::Service;
 use crate::base::slot::Outcome;
 use crate::runtime::host::shared::SharedThread;
 use crate::types::error::ClientError;
@@ -21,7 +22,11 @@ pub struct Pending<T, E = ClientError> {
     /// The thread that was not notified of this request yet, if the servers share one.
     shared: Option<Arc<SharedThread>>,
     has_yielded: bool,
+    /// The service that answers, and the error for a wait on one of its threads.
+    service: Option<(Service, Refuse<E>)>,
 }
+
+type Refuse<E> = fn() -> E;
 
 impl<T, E> fmt::Debug for Pending<T, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -39,7 +44,13 @@ impl<T, E> Pending<T, E> {
             outcome,
             shared,
             has_yielded: false,
+            service: None,
         }
+    }
+
+    pub(crate) fn served_by(mut self, service: Service, refuse: Refuse<E>) -> Self {
+        self.service = Some((service, refuse));
+        self
     }
 
     /// Blocks the thread until the answer arrives or the server has stopped.
@@ -52,6 +63,14 @@ impl<T, E> Pending<T, E> {
     /// As documented for the call with the same name of [`Client`](crate::Client) or
     /// [`RemoteClient`](crate::RemoteClient).
     pub fn wait(mut self) -> Result<T, E> {
+        if let Some((service, refuse)) = self.service
+            && service.would_deadlock()
+        {
+            return self
+                .outcome
+                .look(Option::take)
+                .unwrap_or_else(|| Err(refuse()));
+        }
         if let Some(shared) = self.shared.take() {
             shared.drive();
         }

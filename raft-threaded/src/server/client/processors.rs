@@ -1,6 +1,6 @@
 //! Calls of named processors through any server, like `enqueue` in the Python library *consensual*.
 
-use raft_core::replica::{Call, EnqueueError, Processors, ReplyError};
+use raft_core::replica::{Call, EnqueueError, MachineFailure, Processors, ReplyError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -142,7 +142,8 @@ where
     ) -> Pending<Result<Call, EnqueueError>> {
         self.send(|answer| {
             calls::Call::Inspect(Box::new(move |processors| {
-                answer.end(Ok(make(processors)));
+                let call = MachineFailure::catch("Serialize::serialize", || make(processors));
+                answer.end(call.map_err(ClientError::Panicked));
             }))
         })
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crossbeam_channel::{Receiver, unbounded};
 use raft_core::replica::StateMachine;
 
+use crate::base::serving::WOULD_DEADLOCK;
 use crate::runtime::group::replies::{Completion, Replies};
 use crate::server::client::Client;
 use crate::types::error::ClientError;
@@ -101,11 +102,20 @@ impl<S: StateMachine> Queue<S> {
     /// Returns `None` if no command is in flight.
     ///
     /// Must not be called from a callback of [`Client::submit`] or from a state machine: it would deadlock.
+    ///
+    /// # Panics
+    ///
+    /// In a callback or in the state machine of this server, if it would wait forever.
     pub fn wait(&mut self) -> Option<(u64, Result<S::Reply, ClientError>)> {
         if self.under_way == 0 {
             return None;
         }
         let mut reply = self.replied.try_recv().ok();
+        let service = self.client.requests.handle.calls.service();
+        assert!(
+            reply.is_some() || !service.would_deadlock(),
+            "{WOULD_DEADLOCK}"
+        );
         if reply.is_none() && core::mem::take(&mut self.untold) > 0 {
             self.client.requests.drive();
         }
