@@ -6,8 +6,7 @@
 use std::io;
 use std::time::Duration;
 
-use crate::base::serving::Service;
-use crate::base::sync::{
+use super::sync::{
     Arc, AtomicU8, AtomicUsize, Backoff, Ordering, Receiver, Registry, SendTimeoutError, Sender,
     Token, TrySendError, Waker, bounded,
 };
@@ -21,7 +20,7 @@ pub(crate) struct Outlet<T> {
     sender: Sender<T>,
     gate: Arc<Gate>,
     /// `None` if the receiver polls the inbox anyway.
-    wakeup: Option<Arc<Wakeup>>,
+    pub(super) wakeup: Option<Arc<Wakeup>>,
 }
 
 impl<T> Clone for Outlet<T> {
@@ -162,11 +161,6 @@ fn with_wakeup<T>(capacity: usize, wakeup: Option<Arc<Wakeup>>) -> (Outlet<T>, I
 }
 
 impl<T> Outlet<T> {
-    /// Returns the service that receives the items.
-    pub(crate) fn service(&self) -> Service {
-        self.wakeup.as_ref().map(Service::of).unwrap_or_default()
-    }
-
     /// Sends an item; blocks while the channel is full. Returns false if the inbox is closed.
     pub(crate) fn send(&self, thing: T) -> bool {
         let Some(sending) = self.gate.enter() else {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tracing::error;
 
-use crate::base::inbox::Wakeup;
+use crate::base::inbox::{Outlet, Wakeup};
 
 /// The cause that such a call fails with.
 pub(crate) const WOULD_DEADLOCK: &str = "a blocking call was made in a callback or in the state machine, on a thread \
@@ -38,6 +38,13 @@ impl Service {
             error!("{WOULD_DEADLOCK}");
         }
         is_served
+    }
+}
+
+impl<T> Outlet<T> {
+    /// Returns the service that receives the items.
+    pub(crate) fn service(&self) -> Service {
+        self.wakeup.as_ref().map(Service::of).unwrap_or_default()
     }
 }
 

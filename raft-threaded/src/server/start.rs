@@ -80,7 +80,15 @@ pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Se
     // Servers that share a thread could not go on during a call.
     let has_threads = shared.is_none();
     let group = || Group::new((options, restored), served, snapshots, wakeup, has_threads);
-    let group = MachineFailure::catch("StateMachine", group)??;
+    let group = MachineFailure::catch("StateMachine", group).map_err(StartError::from);
+    let group = match group.and_then(|group| Ok(group?)) {
+        Ok(group) => group,
+        Err(error) => {
+            // The threads keep the data folder locked, which would fail the next start.
+            threads.threads.into_iter().for_each(|it| drop(it.join()));
+            return Err(error);
+        }
+    };
     let handle = ServerHandle {
         calls: group.outlet.clone(),
         shared,

@@ -46,7 +46,7 @@ pub(crate) enum SnapshotEvent<I> {
     Panicked(ImageUse, Box<MachineFailure>),
 }
 
-/// What a job does with an image, whose code is the program's.
+/// A job's use of an image, which runs the program's code.
 #[derive(Debug)]
 pub(crate) enum ImageUse {
     Take(EntryId),

@@ -242,7 +242,7 @@ impl StateMachine for Machine {
     }
 }
 
-/// What makes the node call the method.
+/// The request that makes the node call the method.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cause {
     Command,
