@@ -20,7 +20,7 @@ pub(crate) struct Outlet<T> {
     sender: Sender<T>,
     gate: Arc<Gate>,
     /// `None` if the receiver polls the inbox anyway.
-    wakeup: Option<Arc<Wakeup>>,
+    pub(super) wakeup: Option<Arc<Wakeup>>,
 }
 
 impl<T> Clone for Outlet<T> {
