@@ -5,9 +5,9 @@ use alloc::string::ToString;
 use alloc::sync::Arc;
 
 use crate::membership::configuration::Configuration;
-use crate::replica::copy_without_sessions;
+use crate::replica::{ImageError, copy_without_sessions};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, Identity};
+use crate::types::{EntryId, Identity, Term};
 
 use super::disk::Disk;
 use super::options::WalOptions;
@@ -15,6 +15,13 @@ use super::salvage::{SalvageError, Store};
 use super::snapshot_error::SnapshotError;
 use super::snapshot_file::SnapshotFile;
 use super::snapshot_image::SnapshotReader;
+
+/// The number of terms that a restore skips, because the old cluster may have gone on after the backup. It takes years of
+/// uninterrupted elections to use so many.
+pub const RESTORE_TERM_STEP: u64 = 1_000_000_000;
+
+/// The highest term of a backup that can be restored. New members refuse terms above twice as much.
+const TERM_MAX: u64 = 1 << 61;
 
 /// Verifies every byte of a backup: a copy of a snapshot file, under any name.
 ///
@@ -33,6 +40,10 @@ pub fn verify_backup<D: Disk>(disk: &mut D, name: &str) -> Result<SnapshotMeta, 
 /// the replicated clock goes on, but all client sessions have ended: in both clusters, later sessions may get the same
 /// ids.
 ///
+/// Its term is [`RESTORE_TERM_STEP`] above that of the backup, so its [tokens](crate::Leadership::token) are greater than
+/// those of the old cluster. They are not greater than those of another cluster that was restored from the same backup, or
+/// from an earlier one: after a restore, take a new backup.
+///
 /// # Errors
 ///
 /// The damage in the backup, or the error of a disk. The files of the new store are useless then.
@@ -45,6 +56,12 @@ pub fn restore_backup<D: Disk, E: Disk + Clone>(
 ) -> Result<EntryId, SalvageError> {
     let mut file = SnapshotFile::open(from, name.to_string())?;
     let SnapshotMeta { id, term, .. } = file.head()?.meta;
+    if term.0 > TERM_MAX {
+        let why = alloc::format!("its term is {term}, expected at most {TERM_MAX}");
+        return Err(SnapshotError::from(ImageError::Malformed(why)).into());
+    }
+    // Also in the snapshot, which may be the next backup.
+    let term = Term(term.0 + RESTORE_TERM_STEP);
     let configuration = Configuration {
         addresses: BTreeMap::from([(identity.member, address.to_string())]),
         ..Configuration::of_voters([identity.member])

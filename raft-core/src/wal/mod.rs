@@ -45,7 +45,7 @@ use crate::entry::Entry;
 use crate::membership::configuration::Configuration;
 use crate::types::{ClusterId, HardState, Identity, Index};
 
-pub use self::backup::{restore_backup, verify_backup};
+pub use self::backup::{RESTORE_TERM_STEP, restore_backup, verify_backup};
 use self::chain::Segment;
 pub use self::disk::{Disk, DiskError};
 pub use self::error::RecoveryError;

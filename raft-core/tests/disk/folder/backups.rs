@@ -5,7 +5,9 @@
 use std::sync::Arc;
 
 use raft_core::replica::{Image, ReplicaImage, Serde, Sessions};
-use raft_core::wal::{Disk, SnapshotStore, Wal, WalOptions, restore_backup, verify_backup};
+use raft_core::wal::{
+    Disk, RESTORE_TERM_STEP, SnapshotStore, Wal, WalOptions, restore_backup, verify_backup,
+};
 use raft_core::{
     ClusterId, Configuration, EntryId, GroupId, Identity, Index, Member, Node, NodeId, Options,
     SnapshotMeta, StorageId, Term, Time,
@@ -28,11 +30,15 @@ fn member(node: u64, store: u128) -> Member {
 
 /// Returns a disk with a backup of a cluster of three.
 fn backup() -> MemoryDisk {
+    backup_in(Term(6))
+}
+
+fn backup_in(term: Term) -> MemoryDisk {
     let mut disk = MemoryDisk::new();
     let voters = [member(1, 0xa1), member(2, 0xa2), member(3, 0xa3)];
     let meta = SnapshotMeta {
         id: LAST,
-        term: Term(6),
+        term,
         configured: LAST,
         configuration: Arc::new(Configuration::of_voters(voters)),
     };
@@ -107,4 +113,24 @@ fn a_backup_with_any_damaged_byte_is_refused() {
     }
     assert!(verify_backup(&mut sound, NAME).is_ok());
     assert!(verify_backup(&mut sound, "tuesday").is_err());
+}
+
+/// Fencing tokens went back after a restore, so receivers accepted the old leader and rejected the new one.
+#[test]
+fn each_restore_skips_the_terms_that_the_old_cluster_may_have_used() {
+    let (mut from, mut name) = (backup(), NAME.to_string());
+    for restores in 1..=3 {
+        let disk = MemoryDisk::new();
+        restore_backup((&mut from, &name), disk.clone(), NEW, "db7:7101", options()).unwrap();
+        let (_, restored) = Wal::recover(disk.clone(), options()).unwrap();
+        assert_eq!(restored.hard_state.term.0, 6 + restores * RESTORE_TERM_STEP);
+        // The snapshot of the new cluster is the next backup.
+        let mut names = disk.names().into_iter();
+        name = names.find(|name| name.starts_with("snapshot")).unwrap();
+        from = disk;
+    }
+    let from = (&mut backup_in(Term(u64::MAX - 1)), NAME);
+    let refused = restore_backup(from, MemoryDisk::new(), NEW, "db7:7101", options());
+    let said = refused.unwrap_err().to_string();
+    assert!(said.contains("its term is"), "{said}");
 }

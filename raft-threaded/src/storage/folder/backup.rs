@@ -91,7 +91,8 @@ fn opened(backup: &Path) -> Result<(FileDisk, String), BackupError> {
 /// Creates the data folder of a new cluster from a backup: with one node, which its peers will reach at `address`.
 /// Returns the new cluster and the last entry of the backup. Start the node, then attach others.
 ///
-/// The replicated clock goes on, and all client sessions have ended.
+/// The replicated clock goes on, and all client sessions have ended. The term is [`wal::RESTORE_TERM_STEP`] above that of
+/// the backup, so fencing tokens go on growing. Take a new backup afterwards: restoring the same one again repeats them.
 ///
 /// # Errors
 ///

@@ -88,7 +88,8 @@ pub fn solo_stopped_at(
         })
     });
     let address = address.transpose()?;
-    let mut stopped = Stopped::open(data)?;
+    // The other nodes may have had later leaders, whose fencing tokens this node does not know.
+    let mut stopped = Stopped::open(data, raft_core::wal::RESTORE_TERM_STEP)?;
     force.check(Admin::check_solo(&stopped.node.status()))?;
     // All durable entries of an only voter are committed.
     let only_voter = Admin::check_solo(&stopped.node.status()).is_ok();
@@ -130,9 +131,11 @@ struct Stopped {
 }
 
 impl Stopped {
-    fn open(data: &Path) -> Result<Self, StoppedError> {
+    fn open(data: &Path, skipped_terms: u64) -> Result<Self, StoppedError> {
         let disk = open(data)?;
-        let (wal, restored) = recover(data, disk.clone())?;
+        let (wal, mut restored) = recover(data, disk.clone())?;
+        let term = &mut restored.hard_state.term;
+        term.0 = term.0.saturating_add(skipped_terms);
         Ok(Self {
             wal,
             snapshots: SnapshotStore::open(disk)?,
