@@ -555,7 +555,8 @@ pub enum HaltReason {
     /// A committed command does not decode. If this replica skipped it, its state would differ from the others'.
     #[error(
         "entry {index} is a command that this program does not know; start the version that the other nodes run: the \
-         log is whole"
+         log is whole; if this happens during an upgrade, `version_of` of the new program probably does not declare \
+         the command"
     )]
     CommandUnknown {
         /// The index of the entry.

@@ -14,9 +14,13 @@ use serde::{Deserialize, Serialize};
 /// | --- | --- |
 /// | 0 | commands, sessions, time |
 /// | 1 | agreements |
+/// | 2 | ends of sessions |
 ///
 /// A new kind takes the next version. Replicas write it only once the agreed [`Versions::records`] has reached that.
-const RECORDS: u32 = 1;
+const RECORDS: u32 = 2;
+
+/// The version of records from which clients can end their sessions.
+pub(crate) const SESSION_ENDS: u32 = 2;
 
 /// The first byte of an agreement in the log. The module `replica::request` has the other kinds.
 const AGREEMENT: u8 = 4;

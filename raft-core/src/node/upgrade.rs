@@ -52,8 +52,11 @@ pub(super) struct Survey {
 
 impl Node {
     fn upgrade_mut(&mut self) -> &mut Upgrade {
+        let known = self.known_versions();
         let rare = self.rare.get_or_insert_default();
-        rare.upgrade.get_or_insert_default()
+        let upgrade = rare.upgrade.get_or_insert_default();
+        upgrade.known = known;
+        upgrade
     }
 
     /// Sets the versions that the program of this node knows.
@@ -136,7 +139,7 @@ impl Node {
         newcomers: &[(Member, Versions)],
     ) -> Result<(), ChangeRefusal> {
         if self.rare().upgrade.is_none() {
-            // A program without versions cannot apply an agreement, so there is none.
+            // The commands have no versions, and this node knows of no agreement.
             return Ok(());
         }
         let mut added = new.members();
@@ -182,8 +185,7 @@ impl Node {
             commands,
             ..self.known_versions()
         };
-        // Version 0 needs no agreement.
-        if commands == 0 || self.agreed_versions().cover(wanted) {
+        if self.agreed_versions().cover(wanted) {
             let outcome = self.agreed_before();
             self.finish_control(asker, outcome);
             return;

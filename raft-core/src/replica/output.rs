@@ -37,7 +37,8 @@ pub enum Output<S: StateMachine> {
         /// The outcome: `Changed`, `Transferred`, `Alone` or `Emptied`.
         outcome: Outcome,
     },
-    /// A session that was requested with [`Replica::register`] has begun.
+    /// A session that was requested with [`Replica::register`] has begun, or one has ended after
+    /// [`Replica::end_session`].
     Registered {
         /// The request.
         request: RequestId,
@@ -146,7 +147,11 @@ pub enum RequestError {
     /// that it belonged to the request, or this node's state machine did not reach it within
     /// `Options::request_timeout`, or, in a session, an earlier attempt took effect and its reply was too large to be
     /// kept.
-    #[error("it took effect as entry {}, but its reply is lost", .0.index)]
+    #[error(
+        "it took effect as entry {}, but its reply is lost (in a session: it exceeds `session_reply_bytes_max`, or \
+         `encode_reply` is missing)",
+        .0.index
+    )]
     ReplyLost(EntryId),
     /// The command cannot be decoded from its own bytes ([`Command::is_readable`](super::Command::is_readable)), or
     /// the state machine does not know it. It was not replicated, because every replica would stop at it.

@@ -208,3 +208,10 @@ fn an_agreement_can_be_requested_again_even_if_a_member_is_down() {
     assert!(subject.agree(1, 2).is_ok() && subject.agree(2, 1).is_ok());
     assert_eq!(subject.last(), before);
 }
+
+#[test]
+fn a_halt_before_an_unknown_command_names_the_likely_cause() {
+    let index = raft_core::Index(7);
+    let said = HaltReason::CommandUnknown { index }.to_string();
+    assert!(said.contains("`version_of`"), "{said}");
+}

@@ -21,6 +21,7 @@ pub(super) enum Asked {
     Register {
         sessions_max: u32,
     },
+    End(SessionId),
     Elapsed {
         span: Span,
         session_timeout: Option<Span>,
@@ -30,7 +31,7 @@ pub(super) enum Asked {
 impl Asked {
     pub(super) fn of(command: &Bytes) -> Self {
         let Ok(request) = ReplicatedRequest::decode(command) else {
-            return Self::Nothing;
+            return SessionId::of_ending(command).map_or(Self::Nothing, Self::End);
         };
         match request {
             ReplicatedRequest::Plain(command) => {
@@ -92,6 +93,10 @@ impl GhostSessions {
             Asked::InSession(serial, op) => self.in_session(id.index, serial, op),
             Asked::Register { sessions_max } => {
                 self.register(id, sessions_max);
+                Deed::Nothing
+            }
+            Asked::End(ended) => {
+                self.sessions.retain(|session| session.id != ended);
                 Deed::Nothing
             }
             Asked::Elapsed {

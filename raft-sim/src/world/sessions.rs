@@ -109,6 +109,17 @@ impl<S: Machine> Cluster<S> {
         self.settle(node);
     }
 
+    /// Asks a node to end a session. Returns `false` if the node does not run, or the members have not agreed on that kind
+    /// of entry. Schedules do not record this.
+    pub fn end_session(&mut self, node: NodeId, session: SessionId) -> bool {
+        self.last_op += 1;
+        let (request, at) = (RequestId(self.last_op), self.local(node));
+        let replica = self.world.given(node);
+        let is_sent = replica.is_some_and(|replica| replica.end_session(at, request, session));
+        self.settle(node);
+        is_sent
+    }
+
     /// Proposes a command of a session at a node. [`Cluster::reply`] returns the outcome.
     ///
     /// A command can be sent again with the same serial, in another request and to any node. The invariant checker

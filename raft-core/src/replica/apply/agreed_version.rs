@@ -24,7 +24,7 @@ use crate::replica::{Command, CommandError, Output, Replica, RequestError, State
 /// The agreement in force as far as the node knows, and the requests for later ones.
 #[derive(Debug)]
 pub(crate) struct Agreed {
-    versions: Versions,
+    pub(crate) versions: Versions,
     /// The latest versions that this program knows.
     known: Versions,
     /// Requests without a reply. For those with an outcome, the entry that the state machine has to reach first, and the
@@ -48,8 +48,10 @@ impl Agreed {
         if known.commands > 0 {
             node.set_known_versions(known);
         }
-        if versions.commands > 0 {
+        if versions != Versions::default() {
             node.note_agreement(versions);
+        }
+        if versions.commands > 0 {
             machine.version_agreed(at, versions.commands);
         }
         Ok(Self {
@@ -69,7 +71,8 @@ impl<S: StateMachine> Replica<S> {
     /// answer, nothing is logged, and the error is
     /// [`ChangeRefusal::MembersOutdated`](crate::ChangeRefusal::MembersOutdated).
     ///
-    /// Repeat the call after an upgrade of this crate on all nodes: it also makes new kinds of log records available.
+    /// Repeat the call after an upgrade of this crate on all nodes: it also makes new kinds of log records available,
+    /// such as those of [`Replica::end_session`]. For a state machine without versions, agree on version 0.
     pub fn agree_version(&mut self, at: Time, request: RequestId, version: u32) {
         self.now = self.now.max(at);
         self.agreed.requests.insert(request, None);

@@ -21,6 +21,8 @@ pub(crate) const PLAIN: u8 = 0;
 const IN_SESSION: u8 = 1;
 const REGISTER: u8 = 2;
 const ELAPSED: u8 = 3;
+/// Kind 4 is an agreement, see `versions`.
+const END: u8 = 5;
 
 /// Size of the header of a command outside of a session.
 pub(crate) const PLAIN_BYTES: usize = 1;
@@ -179,6 +181,22 @@ impl ReplicatedRequest {
             Self::Plain(command) | Self::InSession { command, .. } => Some(command),
             Self::Register { .. } | Self::Elapsed { .. } => None,
         }
+    }
+}
+
+impl SessionId {
+    /// Returns the contents of the entry that ends this session.
+    pub(crate) fn to_ending(self) -> Bytes {
+        let EntryId { term, index } = self.0;
+        Bytes::from([&[END][..], &term.0.to_le_bytes(), &index.0.to_le_bytes()].concat())
+    }
+
+    /// Returns the session that a command entry ends; `None` if it contains something else.
+    #[must_use]
+    pub fn of_ending(command: &[u8]) -> Option<Self> {
+        let mut id = command.strip_prefix(&[END]).filter(|id| id.len() == 16)?;
+        let (term, index) = (Term(id.get_u64_le()), Index(id.get_u64_le()));
+        Some(Self(EntryId { term, index }))
     }
 }
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::event::{Event, Input};
 use crate::types::{EntryId, RequestId, Span, Term, Time};
+use crate::versions::SESSION_ENDS;
 
 use self::client::{SESSION_WINDOW, Serial, SessionId};
 use self::table::{Answer, Sessions, Turn};
@@ -26,6 +27,7 @@ use super::{Applied, Command, CommandError, Output, Replica, RequestError, State
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SessionRequest {
     Register,
+    End(SessionId),
     Command(Serial),
 }
 
@@ -87,6 +89,22 @@ impl<S: StateMachine> Replica<S> {
         let command = register.encode();
         let input = Input::Propose { request, command };
         self.handle(Event { at, input });
+    }
+
+    /// Ends a session that its client no longer needs, and frees its replies. A later [`Replica::drain`] returns
+    /// [`Output::Registered`] or an error. The request can be repeated.
+    ///
+    /// Earlier releases of this crate do not know this kind of entry. So until the members have
+    /// [agreed](Replica::agree_version) with this release, the call returns `false` and has no output, and the session
+    /// ends after `Options::session_timeout`.
+    pub fn end_session(&mut self, at: Time, request: RequestId, session: SessionId) -> bool {
+        let is_agreed = self.agreed.versions.records >= SESSION_ENDS;
+        if is_agreed {
+            self.session_requests
+                .insert(request, SessionRequest::End(session));
+            self.propose_encoded(at, request, session.to_ending(), Bound::Nowhere);
+        }
+        is_agreed
     }
 
     /// Replicates a command in a session. A later [`Replica::drain`] returns its reply.
@@ -225,7 +243,7 @@ impl<S: StateMachine> Executor<S> {
         ReplicatedRequest::decode(request).is_ok_and(|request| {
             let command = request.command();
             command.is_none_or(|command| self.decode(command).is_ok())
-        })
+        }) || SessionId::of_ending(request).is_some()
     }
 
     fn decode(&self, command: &Bytes) -> Result<S::Command, CommandError> {
@@ -256,7 +274,13 @@ impl<S: StateMachine> Executor<S> {
         }
         let request = match ReplicatedRequest::decode(command) {
             Ok(request) => request,
-            Err(unknown) => return self.execute_agreement(id, command, unknown),
+            Err(unknown) => {
+                let Some(session) = SessionId::of_ending(command) else {
+                    return self.execute_agreement(id, command, unknown);
+                };
+                self.sessions.end(session);
+                return Ok(Ok(Effect::Registered(session)));
+            }
         };
         Ok(match request {
             ReplicatedRequest::Plain(command) => {
@@ -318,6 +342,7 @@ impl<S: StateMachine> Executor<S> {
     ) -> Executed<S::Reply> {
         match request {
             Some(SessionRequest::Register) => Ok(Effect::Registered(SessionId(id))),
+            Some(SessionRequest::End(session)) => Ok(Effect::Registered(session)),
             Some(SessionRequest::Command(serial)) => match self.sessions.answer(serial) {
                 Some(answer) => Self::repeat(answer).map(Effect::Reply),
                 // The command was refused, or its result has been discarded. Sending it again gives the answer.

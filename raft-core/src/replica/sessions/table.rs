@@ -132,6 +132,14 @@ impl Sessions {
         self.sessions.insert(SessionId(id), Arc::new(session));
     }
 
+    /// Ends a session, unless it has ended already.
+    pub(super) fn end(&mut self, id: SessionId) {
+        if let Some(session) = self.sessions.remove(&id) {
+            self.by_last.remove(&session.last);
+            self.drop_marks();
+        }
+    }
+
     /// Decides how to handle a client's command, which is the entry at `index`.
     pub(super) fn turn(&mut self, index: Index, serial: Serial) -> Result<Turn, RequestError> {
         let Some(session) = self.sessions.get_mut(&serial.session) else {

@@ -2,7 +2,7 @@
 
 use raft_core::replica::{ClientSession, RequestError, Serde, Serial, SessionId};
 use raft_core::{NodeId, Options, RequestId, Span};
-use raft_sim::{Cluster, Machine, Network};
+use raft_sim::{Cluster, Machine, Network, Order};
 
 use super::alone::{Journal, serial};
 
@@ -264,4 +264,42 @@ fn send_until_answered(cluster: &mut Cluster<Journal>, serial: Serial, value: u6
         }
     }
     panic!("no answer");
+}
+
+/// Sessions of clients that had ended stayed for an hour, in every write of a durable store.
+#[test]
+fn a_client_ends_its_session_once_the_members_have_agreed() {
+    let mut cluster = Cluster::<Journal>::new(3, 1, Network::default());
+    let leader = cluster.elect();
+    let follower = others(&cluster, leader)[0];
+    let [ended, kept] = [(); 2].map(|()| register(&mut cluster, leader));
+    send(&mut cluster, leader, serial(ended, 1, 1), 7);
+    assert!(!cluster.end_session(follower, ended), "nothing is agreed");
+
+    let agreement = cluster.order(follower, Order::Agree { version: 0 });
+    cluster.run_until(|cluster| cluster.ordered(agreement).is_some());
+    for _ in 0..2 {
+        assert!(cluster.end_session(follower, ended));
+        cluster.run_for(SECOND);
+    }
+    let late = cluster.propose_in(leader, serial(ended, 2, 2), Serde(8));
+    cluster.run_for(SECOND);
+    assert_eq!(
+        cluster.reply(late),
+        Some(&Err(RequestError::SessionExpired))
+    );
+    send(&mut cluster, leader, serial(kept, 1, 1), 9);
+
+    // The agreement survives in a snapshot.
+    cluster.snapshot(follower);
+    cluster.run_for(SECOND);
+    cluster.kill(follower);
+    cluster.start(follower).unwrap();
+    cluster.run_for(SECOND);
+    assert!(cluster.end_session(follower, kept));
+    cluster.run_for(SECOND);
+    for node in cluster.nodes() {
+        assert!(cluster.sessions(node).is_empty(), "node {node}");
+        assert_eq!(cluster.machine(node).0, [7, 9]);
+    }
 }

@@ -44,7 +44,12 @@ fn explain(error: &RequestError) -> String {
         },
         // The entry was replaced by another leader's, so it has certainly had no effect.
         RequestError::Superseded(_) => "CLUSTERDOWN",
-        RequestError::Unknown | RequestError::ReplyLost(_) => "UNKNOWN",
+        RequestError::Unknown => "UNKNOWN",
+        // Without the causes, which only the author of a state machine can remove.
+        RequestError::ReplyLost(id) => {
+            let index = id.index;
+            return format!("UNKNOWN it took effect as entry {index}, but its reply is lost");
+        }
         RequestError::Unreadable
         | RequestError::VersionNotAgreed { .. }
         | RequestError::SessionExpired
@@ -130,8 +135,10 @@ pub(super) fn explain_in_session(error: &RequestError, serial: Serial) -> Option
         RequestError::Unknown => Some(format!(
             "UNKNOWN {error}; send it again with sequence {sequence} of session {session}, to any node"
         )),
-        RequestError::ReplyLost(_) => Some(format!(
-            "REPLYLOST {error}: it was too large to be kept; look at the store, and go on with the next sequence"
+        RequestError::ReplyLost(id) => Some(format!(
+            "REPLYLOST it took effect as entry {}, but its reply is lost: it was too large to be kept; look at the \
+             store, and go on with the next sequence",
+            id.index
         )),
         RequestError::Rejected(_)
         | RequestError::Superseded(_)
