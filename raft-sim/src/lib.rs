@@ -120,7 +120,7 @@ mod world;
 
 pub use self::answers::Answers;
 pub use self::judge::{Invariant, Violation};
-pub use self::machine::Machine;
+pub use self::machine::{Machine, Methods};
 pub use self::order::{Order, OrderError};
 pub use self::registers::{
     RegisterCommand, RegisterQuery, RegisterReply, RegisterWorkload, Registers,

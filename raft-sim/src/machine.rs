@@ -125,6 +125,37 @@ pub(crate) struct Execution<R> {
     pub(crate) reply: R,
 }
 
+/// A combination of the optional methods of [`StateMachine`], see [`Plan::methods`](crate::Plan::methods).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Methods(pub(crate) u8);
+
+impl Methods {
+    pub(crate) const DURABLE: u8 = 1;
+    pub(crate) const COMPARISONS: u8 = 2;
+    pub(crate) const SLOW_CALLS: u8 = 4;
+    pub(crate) const VERSIONS: u8 = 8;
+    pub(crate) const ENCODE_REPLY: u8 = 16;
+    const DEADLINES: u8 = 32;
+    const APPLY_ENCODED: u8 = 64;
+    const PREPARE: u8 = 128;
+}
+
+/// Returns whether a combination has a method, or `None` if the run has no combination.
+pub(crate) fn uses(methods: Option<Methods>, method: u8) -> Option<bool> {
+    methods.map(|methods| methods.0 & method > 0)
+}
+
+/// The calls that a replica owes its state machine.
+#[derive(Debug, Default)]
+struct Owed {
+    /// The state has changed since `settle`.
+    settle: bool,
+    /// A state with an agreed version was restored.
+    version_agreed: bool,
+    /// The number of commands that `prepare` has announced, less those that were applied.
+    prepared: Cell<usize>,
+}
+
 /// The user's machine as hosted by a simulated replica.
 pub(crate) struct Watched<S: StateMachine> {
     pub(crate) machine: S,
@@ -141,10 +172,17 @@ pub(crate) struct Watched<S: StateMachine> {
     pub(crate) has_versions: bool,
     /// Whether the state is wrong. Only its image shows that.
     pub(crate) is_damaged: Cell<bool>,
+    /// The optional methods that are simulated or hidden, whatever the machine implements.
+    pub(crate) methods: Option<Methods>,
+    /// Whether a replica calls the machine, in the documented order. The checker calls its own copies in any order.
+    pub(crate) is_hosted: bool,
+    owed: Owed,
+    /// Whether a simulated deadline waits for the time.
+    needs_time: bool,
 }
 
 impl<S: StateMachine> Watched<S> {
-    pub(crate) const fn new(machine: S) -> Self {
+    pub(crate) fn new(machine: S) -> Self {
         Self {
             machine,
             at: Index(0),
@@ -154,13 +192,35 @@ impl<S: StateMachine> Watched<S> {
             program: None,
             has_versions: false,
             is_damaged: Cell::new(false),
+            methods: None,
+            is_hosted: false,
+            owed: Owed::default(),
+            needs_time: false,
         }
     }
 }
 
 impl<S: Machine> Watched<S> {
+    /// Checks a rule about the order of calls.
+    fn require(&self, holds: bool, rule: &str) {
+        assert!(holds || !self.is_hosted, "the replica calls {rule}");
+    }
+
+    /// Notes an entry that changed the state.
+    fn advance(&mut self, id: EntryId) {
+        self.require(id.index > self.at, "`apply` or `elapsed` out of order");
+        let rule = "no `version_agreed` after a start or `restore`";
+        self.require(!self.owed.version_agreed, rule);
+        (self.at, self.owed.settle) = (id.index, true);
+    }
+
     fn executed(&mut self, id: EntryId, op: OpId, reply: S::Reply) -> Witnessed<S::Reply> {
-        self.at = id.index;
+        let prepared = self.owed.prepared.get();
+        self.require(prepared > 0, "`apply` before `prepare`");
+        self.owed.prepared.set(prepared.saturating_sub(1));
+        self.advance(id);
+        self.needs_time |=
+            op.is_multiple_of(5) && uses(self.methods, Methods::DEADLINES) == Some(true);
         self.executions.get_mut().push(Execution {
             at: id.index,
             op,
@@ -180,7 +240,7 @@ impl<S: Machine> Watched<S> {
         if let Some(image) = image {
             watched.restore(Image::read(&mut &*image)?);
         }
-        watched.store = Some(store);
+        (watched.store, watched.owed.settle) = (Some(store), false);
         Ok(watched)
     }
 }
@@ -203,15 +263,26 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<Self::Reply> {
-        let (tag, command) = command.split_first_chunk()?;
-        let name = || call_name::<S>("apply_encoded", id, command);
-        let reply = naming(name, || self.machine.apply_encoded(id, command))?;
+        let simulated = uses(self.methods, Methods::APPLY_ENCODED);
+        let (tag, own) = command
+            .split_first_chunk()
+            .filter(|_| simulated != Some(false))?;
+        let name = || call_name::<S>("apply_encoded", id, own);
+        let Some(reply) = naming(name, || self.machine.apply_encoded(id, own)) else {
+            let command = simulated.and_then(|_| Tagged::decode(&command.to_vec().into()).ok());
+            let command = command.filter(|command| self.knows(command))?;
+            return Some(self.apply(Applied { id, command }));
+        };
         Some(self.executed(id, u64::from_le_bytes(*tag), reply))
     }
 
     fn prepare<'a>(&self, commands: impl Iterator<Item = &'a [u8]>) {
         let untagged = commands.filter_map(|command| command.get(TAG_BYTES..));
-        self.machine.prepare(untagged);
+        let untagged: Vec<_> = untagged.collect();
+        self.owed.prepared.set(untagged.len());
+        if uses(self.methods, Methods::PREPARE) != Some(false) {
+            self.machine.prepare(untagged.into_iter());
+        }
     }
 
     fn knows(&self, command: &Self::Command) -> bool {
@@ -230,7 +301,7 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn version_agreed(&mut self, id: EntryId, version: u32) {
-        self.agreed = version;
+        (self.agreed, self.owed.version_agreed) = (version, false);
         self.machine.version_agreed(id, version);
     }
 
@@ -247,13 +318,15 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn next_deadline(&self) -> Option<Span> {
-        self.machine.next_deadline()
+        let simulated = self.needs_time.then_some(Span(0));
+        simulated.or(self.machine.next_deadline())
     }
 
     fn elapsed(&mut self, id: EntryId, clock: Span) {
         let name = || format!("`elapsed` of entry {}", id.index);
         naming(name, || self.machine.elapsed(id, clock));
-        self.at = id.index;
+        self.advance(id);
+        self.needs_time = false;
     }
 
     fn encode_reply(reply: &Self::Reply) -> Option<Bytes> {
@@ -273,6 +346,8 @@ impl<S: Machine> StateMachine for Watched<S> {
     type Image = WatchedImage<S::Image>;
 
     fn image(&self) -> Self::Image {
+        let is_settled = self.store.is_none() || !self.owed.settle;
+        self.require(is_settled, "`image` before `settle`");
         WatchedImage {
             at: self.at,
             agreed: self.agreed,
@@ -288,6 +363,7 @@ impl<S: Machine> StateMachine for Watched<S> {
     fn restore(&mut self, image: Self::Image) {
         self.at = image.at;
         self.agreed = image.agreed;
+        (self.owed.settle, self.owed.version_agreed) = (true, image.agreed > 0);
         self.is_damaged.set(image.is_damaged);
         self.machine.restore(image.image);
     }
@@ -297,6 +373,9 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn settle(&mut self, durable: &Durable) {
+        let is_due = self.store.is_some() && durable.applied.index >= self.at;
+        self.require(is_due, "`settle` without a store, or for an earlier entry");
+        self.owed.settle = false;
         let Some(mut store) = self.store.take() else {
             return;
         };

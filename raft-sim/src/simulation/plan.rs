@@ -5,6 +5,7 @@ use std::fmt;
 use raft_core::wal::WalOptions;
 use raft_core::{NodeId, Options, Span, Time};
 
+use crate::machine::{Methods, uses};
 use crate::workload::Draw;
 use crate::world::{DiskTraits, Network, WAL_OPTIONS};
 
@@ -165,6 +166,11 @@ impl Plan {
                 draw_long_transfers(&mut plan.options);
                 draw_rest(&mut plan.options, &mut plan.wal_options);
                 plan.clients = draw_sessions(&mut plan.options);
+                match uses(plan.methods(), Methods::ENCODE_REPLY) {
+                    Some(true) => plan.clients = plan.clients.max(1),
+                    Some(false) => plan.options.session_reply_bytes_max = 0,
+                    None => {}
+                }
                 plan.network = draw_network(&mut draw);
                 draw_told(&mut plan.network, seed);
                 let segments = [4 << 10, 8 << 10, 16 << 10, 64 << 10];
@@ -207,16 +213,39 @@ impl Plan {
         matches!(self.options.snapshot_bytes_per_timeout, 1..=40)
     }
 
+    /// Returns the optional methods of the state machine that this run combines: a durable store, comparisons of canonical
+    /// images, slow calls, versions, replies in sessions, deadlines, `apply_encoded` and `prepare`.
+    ///
+    /// Every seventh seed with tolerated faults has such a combination, and any 1,792 consecutive seeds have all 256.
+    #[must_use]
+    pub fn methods(&self) -> Option<Methods> {
+        let seed = self.options.seed;
+        // An odd factor reaches every value, and changes most bits from one run to the next.
+        let bits = !(seed / 7).to_le_bytes()[0].wrapping_mul(157);
+        (self.profile == Profile::Tolerated && seed % 7 == 6).then_some(Methods(bits))
+    }
+
+    /// Returns the interval at which replicas compare their states, given the one that the user has set.
+    pub(super) fn compare_interval(&self, set: Span) -> Span {
+        if set == Span(0) && uses(self.methods(), Methods::COMPARISONS) == Some(true) {
+            return self.options.election_timeout;
+        }
+        set
+    }
+
     /// Whether state machines have their own durable stores. Only with tolerated faults: such a store may contain
     /// entries that a damaged log has lost, and the node then cannot continue.
     pub(crate) fn keeps_state(&self) -> bool {
-        self.profile == Profile::Tolerated && Draw::new(self.options.seed, STORES).percent(15)
+        let drawn = Draw::new(self.options.seed, STORES).percent(15);
+        self.profile == Profile::Tolerated
+            && uses(self.methods(), Methods::DURABLE).unwrap_or(drawn)
     }
 
     /// Returns the longest duration of a call of a state machine while its node goes on, or zero if calls take no time.
     pub(crate) fn slow_calls(&self) -> Span {
         let mut draw = Draw::new(self.options.seed, CALLS);
-        if !self.profile.is_swarm() || draw.percent(75) {
+        let drawn = self.profile.is_swarm() && !draw.percent(75);
+        if !uses(self.methods(), Methods::SLOW_CALLS).unwrap_or(drawn) {
             return Span(0);
         }
         // Up to twice as long as requests wait.

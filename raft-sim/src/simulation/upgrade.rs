@@ -12,14 +12,15 @@ use super::agenda::Act;
 use super::fault::{Fault, FaultKind};
 use super::plan::{MILLI, Plan, SECOND, Target, UPGRADE};
 use super::run::{OPERATOR_DELAY, Run};
-use crate::machine::Machine;
+use crate::machine::{Machine, Methods, uses};
 use crate::order::Order;
 use crate::workload::Draw;
 
 impl Plan {
     /// Whether the programs of the nodes change during the run: in every eleventh one.
-    pub(crate) const fn has_upgrades(&self) -> bool {
-        self.profile.is_swarm() && self.options.seed % 11 == 7
+    pub(crate) fn has_upgrades(&self) -> bool {
+        let drawn = self.profile.is_swarm() && self.options.seed % 11 == 7;
+        uses(self.methods(), Methods::VERSIONS).unwrap_or(drawn)
     }
 
     /// Draws new programs for the nodes, and attempts to agree on the new commands. Version 1 stands for the latest one of

@@ -2,10 +2,11 @@
 //!
 //! Invariant: state, applied index and sessions become durable atomically, as in a database.
 
-use raft_core::replica::Durable;
-use raft_core::{EntryId, Index, Term};
+use raft_core::replica::{Durable, Replica, StateMachine};
+use raft_core::{EntryId, Index, Options, RestoreError, Restored, Term, Time};
 
 use super::disk::MemoryDisk;
+use crate::machine::{Machine, Watched};
 
 const NAME: &str = "machine";
 /// Size of the header: term, index and length of the sessions. The sessions and the state follow.
@@ -46,8 +47,17 @@ impl MachineStore {
         (store, image)
     }
 
-    /// Empties the store, as the log next to it was emptied.
-    pub(super) fn empty(disk: &MemoryDisk) {
+    /// Empties the store, as the log next to it was emptied. Checks first that no replica starts with both as they are.
+    pub(super) fn empty(disk: &MemoryDisk, log: &Restored, machine: impl Machine) {
+        if let Ok(machine) = Watched::stored(machine, disk.clone())
+            && machine.durable() != Some(Durable::default())
+        {
+            let started = Replica::new(Time(0), Options::default(), log.clone(), machine);
+            assert!(
+                matches!(started, Err(RestoreError::StateMachine { .. })),
+                "a replica refuses a state machine whose entries are not in its log"
+            );
+        }
         disk.set_file(NAME, Vec::new());
     }
 

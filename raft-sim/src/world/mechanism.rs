@@ -26,7 +26,7 @@ use super::server::{Death, Process, Server};
 use super::snapshot_lane::SnapshotLane;
 use crate::answers::Answers;
 use crate::judge::{Invariant, Judge, Reference, Violation};
-use crate::machine::{Machine, OpId, Tagged, Watched, place};
+use crate::machine::{Machine, Methods, OpId, Tagged, Watched, place};
 use crate::order::{Order, member};
 use crate::schedule_line::Trouble;
 use crate::trace::{Happening, Trace};
@@ -105,6 +105,7 @@ pub(crate) struct World<S: Machine> {
     pub(super) keeps_state: bool,
     /// Whether some commands need a version that the state machine does not declare.
     has_versions: bool,
+    methods: Option<Methods>,
     pub(super) agreements: Agreements,
     pub(crate) slow_calls: Span,
     /// The interval at which replicas compare their states; 0 if they do not.
@@ -145,6 +146,7 @@ pub(crate) struct Setup<S: Machine> {
     pub(crate) hooks: Hooks<S>,
     /// Whether state machines keep their state on their nodes' disks.
     pub(crate) keeps_state: bool,
+    pub(crate) methods: Option<Methods>,
     /// The longest duration of a call of a state machine while its node goes on. If it is zero, replicas call their state
     /// machines themselves, which takes no time.
     pub(crate) slow_calls: Span,
@@ -171,6 +173,7 @@ impl<S: Machine> Setup<S> {
             options,
             priorities: Vec::new(),
             keeps_state: false,
+            methods: None,
             slow_calls: Span(0),
             compare_interval: Span(0),
             program: None,
@@ -266,6 +269,7 @@ impl<S: Machine> World<S> {
             wal_options: setup.wal_options,
             hooks: setup.hooks,
             keeps_state: setup.keeps_state,
+            methods: setup.methods,
             slow_calls: setup.slow_calls,
             compare_interval: setup.compare_interval,
             has_versions,
@@ -375,6 +379,7 @@ impl<S: Machine> World<S> {
         let mut machine = self.machine(&restored, disk);
         machine.program = self.server(node).program.version;
         machine.has_versions = self.has_versions;
+        (machine.methods, machine.is_hosted) = (self.methods, true);
         let priority = self.priorities.get(place(node)).copied();
         let options = Options {
             priority: priority.unwrap_or(self.options.priority),
@@ -417,7 +422,7 @@ impl<S: Machine> World<S> {
         }
         // An operator who empties a node's store also empties that of its state machine.
         if restored.identity.cluster == ClusterId::NONE {
-            MachineStore::empty(&disk);
+            MachineStore::empty(&disk, restored, self.hooks.fresh());
         }
         let machine = Watched::stored(self.hooks.fresh(), disk);
         machine.unwrap_or_else(|error| unreachable!("a machine cannot read what it wrote: {error}"))

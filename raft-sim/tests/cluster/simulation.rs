@@ -440,3 +440,24 @@ fn a_trace_contains_leaders_and_requests() {
     );
     assert_eq!(led.count() as u64, report.elections);
 }
+
+#[test]
+fn all_combinations_of_optional_methods_occur() {
+    let simulation = registers(Profile::Tolerated).time(Span(0));
+    let combinations = (0..1_792).filter_map(|seed| simulation.plan(seed).methods());
+    assert_eq!(combinations.collect::<BTreeSet<_>>().len(), 256);
+}
+
+/// With a durable store and comparisons, `image` was called before `settle`, and all nodes panicked.
+#[test]
+fn combinations_of_optional_methods_break_no_invariant() {
+    let simulation = registers(Profile::Tolerated).time(Span(2 * SECOND));
+    let runs = if cfg!(debug_assertions) { 12 } else { 256 };
+    let mut hits = BTreeSet::new();
+    for seed in (6..).step_by(7).take(runs) {
+        let report = simulation.run(seed);
+        report.assert_clean();
+        hits.extend(report.hits.into_keys());
+    }
+    assert!(hits.contains("hashed-state") && hits.contains("slow-call"));
+}
