@@ -105,7 +105,8 @@ pub struct RemoteOptions {
     ///
     /// Default: 30 s.
     pub timeout: Duration,
-    /// The maximum time to wait for one server before a request is sent to the next.
+    /// The maximum time to wait for one server before a request is sent to the next. The first reply counts, also if
+    /// it is that of an earlier attempt.
     ///
     /// Default: 2 s, longer than an election usually takes.
     #[doc(alias("timeout"))]
@@ -128,5 +129,23 @@ impl RemoteOptions {
             patience: Duration::from_secs(2),
             requests_max: 65_536,
         }
+    }
+
+    /// Returns why no request can succeed with these options, if so. Limits the patience to what timers accept.
+    pub(super) fn check(&mut self) -> Result<(), String> {
+        self.patience = self.patience.min(Duration::from_secs(365 * 86_400));
+        if self.nodes.is_empty() {
+            return Err("there is no server to ask".to_string());
+        }
+        if self.patience.is_zero() || self.requests_max == 0 {
+            return Err("`patience` and `requests_max` must be above zero".to_string());
+        }
+        #[cfg(feature = "tls")]
+        if let Some(file) = &self.tls_ca
+            && let Err(error) = std::fs::File::open(file)
+        {
+            return Err(format!("cannot read `tls_ca`, {}: {error}", file.display()));
+        }
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! The messages between a [`RemoteClient`](super::RemoteClient) and the client port of a server: format "client 1.0".
+//! The messages between a [`RemoteClient`](super::RemoteClient) and the client port of a server: format "client 1.1".
 //!
 //! Both directions are streams of frames: the length of the body and its CRC-32 (`u32` each), then the body. All
 //! numbers are little-endian.
@@ -16,6 +16,7 @@
 //! | begin a session | 0 | |
 //! | command | 1 | session as term and index, sequence, lowest sequence without a reply (`u64` each), encoded command |
 //! | query | 2 | consistency (`u8`): 0 linearizable, 1 with a lease; encoded query |
+//! | end a session, since 1.1 | 3 | term and index (`u64` each); the answer is an empty reply |
 //!
 //! | answer | kind | fields |
 //! | --- | --- | --- |
@@ -24,8 +25,8 @@
 //! | failure | 2 to 7, see [`failure`] | text in UTF-8 |
 //!
 //! Another major version is refused. In a later minor version, a hello or welcome may be longer, and there may be more
-//! kinds of requests and answers. Both ends use those of the lower minor version only, which they know after the first
-//! frames. An older server ignores the rest of a longer hello, and refuses a request of an unknown kind without ending the
+//! kinds of requests and answers. A server uses only the answers of the client's minor version.
+//! An older server ignores the rest of a longer hello, and refuses a request of an unknown kind without ending the
 //! connection.
 //!
 //! Invariant: before a client has sent the password, it learns nothing but the version, and can make the server store
@@ -42,7 +43,7 @@ use crate::types::retry::Failure;
 
 const MAGIC: [u8; 8] = *b"raft-cli";
 /// The major and the minor version of the format.
-pub(super) const VERSION: (u16, u16) = (1, 0);
+pub(super) const VERSION: (u16, u16) = (1, 1);
 
 /// The longest hello or welcome: a hello with the longest password.
 pub(super) const HELLO_BYTES_MAX: u64 = 14 + u16::MAX as u64;
@@ -80,6 +81,7 @@ pub(super) enum Request {
     Register,
     Command(Serial, Bytes),
     Query(Consistency, Bytes),
+    End(SessionId),
     /// A request of a later minor version.
     Other(u8),
 }
@@ -322,6 +324,11 @@ impl Request {
                 });
                 out.put_slice(query);
             }
+            Self::End(SessionId(session)) => {
+                out.put_u8(3);
+                out.put_u64_le(session.term.0);
+                out.put_u64_le(session.index.0);
+            }
             Self::Other(kind) => out.put_u8(*kind),
         }
     }
@@ -347,6 +354,7 @@ impl Request {
                 };
                 Self::Query(consistency, body)
             }
+            3 => Self::End(SessionId(take_entry_id(&mut body)?)),
             kind => Self::Other(kind),
         };
         Ok((id, request))

@@ -149,11 +149,11 @@ fn the_encoding_of_version_1_0_is_stable() {
     for (found, expected) in [
         (
             frame(|out| hello().put(out)),
-            &b"\x14\0\0\0\xda\x05~vraft-cli\x01\0\0\0\x06\0sesame"[..],
+            &b"\x14\0\0\0\xe4\x6e\xbc\x99raft-cli\x01\0\x01\0\x06\0sesame"[..],
         ),
         (
             frame(|out| Welcome::Accepted(terms).put(out)),
-            b"\x19\0\0\0\x80\x8f\x1d\x92raft-cli\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\x04\0\0",
+            b"\x19\0\0\0\x68\x54\xe6\x2braft-cli\x01\0\x01\0\0\0\0\0\x01\0\0\0\0\0\x04\0\0",
         ),
         (
             frame(|out| command.put(7, out)),

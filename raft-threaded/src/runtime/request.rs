@@ -19,6 +19,8 @@ pub(crate) enum Request<S: StateMachine> {
     ProposeInTerm(Term, S::Command),
     /// Open a session.
     Register,
+    /// End a session.
+    EndSession(SessionId),
     /// Replicate a command of a session.
     ProposeIn(Serial, S::Command),
     /// Answer a query with the given consistency.

@@ -24,7 +24,7 @@ pub enum RemoteError {
     NotDone {
         /// The time limit that was exceeded.
         timeout: Duration,
-        /// The error of the last attempt.
+        /// The most useful error of the last attempts: for example a wrong password, before a server that is down.
         last: String,
     },
     /// The outcome is unknown: the command may have taken effect, and may still do so until a later command in the same
@@ -33,7 +33,7 @@ pub enum RemoteError {
     Unknown {
         /// The time limit that was exceeded.
         timeout: Duration,
-        /// The error of the last attempt.
+        /// The most useful error of the last attempts.
         last: String,
     },
     /// The command took effect, but its reply is not available.

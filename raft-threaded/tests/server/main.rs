@@ -7,6 +7,8 @@ mod futures;
 mod leadership;
 mod network;
 mod remote;
+mod remote_limits;
+mod restores;
 mod sessions;
 mod slow_machine;
 mod submitted;

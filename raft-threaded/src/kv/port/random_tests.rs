@@ -355,7 +355,9 @@ impl World {
                 let reply = reply();
                 Ok(Answer::Stale(Stale { reply, age: None }))
             }
-            (Request::Register, None) => Ok(Answer::Session(SessionId(EntryId::default()))),
+            (Request::Register | Request::EndSession(_), None) => {
+                Ok(Answer::Session(SessionId(EntryId::default())))
+            }
             (
                 Request::Propose(_)
                 | Request::ProposeInTerm(..)

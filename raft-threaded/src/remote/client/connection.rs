@@ -30,6 +30,10 @@ pub(super) struct Node {
     pub(super) link: Link,
     /// Requests that wait for the connection, or for the answers to others.
     pub(super) queue: VecDeque<u64>,
+    /// Connections that were silent for too long. They get no more requests, but may still deliver replies.
+    pub(super) silent: Vec<Open>,
+    /// The latest failure of the server, unless it has replied since.
+    pub(super) failed: Option<Failed>,
 }
 
 #[derive(Debug)]
@@ -85,9 +89,16 @@ pub(crate) struct Accepted {
     terms: Terms,
 }
 
-/// A failed attempt, and the text of its error.
+/// A failed attempt, the text of its error, and whether that is more than the lack of an answer.
 #[derive(Clone, Debug)]
-pub(crate) struct Failed(pub(super) Failure, pub(super) String);
+pub(crate) struct Failed(pub(super) Failure, pub(super) String, pub(super) bool);
+
+impl Failed {
+    /// Returns how much the error helps the user: wrong settings most, then other answers of servers.
+    pub(super) fn weight(&self) -> (bool, bool) {
+        (self.0 == Failure::NotHere, self.2)
+    }
+}
 
 /// Unsent output from which no more requests are added to it.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
@@ -99,7 +110,7 @@ impl From<io::Error> for Failed {
     fn from(error: io::Error) -> Self {
         use ErrorKind::{InvalidData, InvalidInput, TimedOut, Unsupported, WouldBlock};
         if matches!(error.kind(), WouldBlock | TimedOut) {
-            return Self(Failure::NotDone, SILENT.to_string());
+            return Self(Failure::NotDone, SILENT.to_string(), false);
         }
         // Certificates, and other settings of the client or the server.
         let is_lasting = matches!(error.kind(), InvalidData | InvalidInput | Unsupported);
@@ -108,7 +119,7 @@ impl From<io::Error> for Failed {
         } else {
             Failure::NotDone
         };
-        Self(failure, error.to_string())
+        Self(failure, error.to_string(), is_lasting)
     }
 }
 
@@ -150,8 +161,8 @@ fn welcome(stream: &mut Stream<TcpStream>) -> Result<Terms, Failed> {
         };
         return match Welcome::decode(body) {
             Ok(Welcome::Accepted(terms)) => Ok(terms),
-            Ok(Welcome::Refused(failure, why)) => Err(Failed(failure, why)),
-            Err(error) => Err(Failed(Failure::NotHere, error.to_string())),
+            Ok(Welcome::Refused(failure, why)) => Err(Failed(failure, why, true)),
+            Err(error) => Err(Failed(Failure::NotHere, error.to_string(), true)),
         };
     }
 }
@@ -163,12 +174,13 @@ fn foreign(answer: &[u8]) -> Failed {
     if line.is_empty() {
         // It may be starting or stopping.
         let why = "the connection was closed without an answer".to_string();
-        return Failed(Failure::NotDone, why);
+        return Failed(Failure::NotDone, why, false);
     }
     let line: String = line.chars().take(200).collect();
     Failed(
         Failure::NotHere,
         format!("this is not a port for `RemoteClient`: it answered '{line}'"),
+        true,
     )
 }
 
@@ -185,6 +197,8 @@ impl Open {
             socket.set_nonblocking(true)?;
             let socket = mio::net::TcpStream::from_std(socket);
             // A machine that disappeared must not look like one that has nothing to say.
+            // The system counts in seconds, and only up to some hours.
+            let patience = patience.clamp(Duration::from_secs(1), Duration::from_secs(3_600));
             keep_alive(&socket, patience, patience)?;
             give_up(&socket, patience * 3)?;
             io::Result::Ok(socket)

@@ -30,6 +30,10 @@ use crate::types::retry::{Attempts, Failure};
 pub(crate) const WAKER: Token = Token(0);
 const FIRST_NODE: usize = 1;
 const SCRATCH_BYTES: usize = 64 << 10;
+/// The number of silent connections to one server that are kept for late replies.
+const SILENT_MAX: usize = 4;
+/// The time for ending a session. If that fails, the session expires.
+const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of connecting to the server with an index.
 type Connected = (usize, Result<Accepted, Failed>);
@@ -41,6 +45,10 @@ struct Ask {
     done: Option<Done>,
     serial: Option<Serial>,
     attempts: Attempts,
+    /// The number of attempts whose answer may still arrive.
+    unanswered: u32,
+    /// The report that the reply was not kept. It is the result unless an earlier attempt has the reply.
+    lost: Option<String>,
     stage: Stage,
     /// The index of the server to ask.
     server: usize,
@@ -58,6 +66,8 @@ enum Stage {
     Queued,
     /// Was sent as the attempt with this number.
     Sent(u64, Time),
+    /// Took effect, and waits for the answers to earlier attempts.
+    Executed,
 }
 
 pub(super) struct Driver {
@@ -80,8 +90,6 @@ pub(super) struct Driver {
     has_room: bool,
     next_id: u64,
     next_attempt: u64,
-    /// The latest error of any request: others probably wait for the same reason.
-    last_error: Option<String>,
     is_closing: bool,
     scratch: Vec<u8>,
     now: Time,
@@ -99,6 +107,8 @@ impl Driver {
             address: address.clone(),
             link: Link::Idle,
             queue: VecDeque::new(),
+            silent: Vec::new(),
+            failed: None,
         };
         Self {
             nodes: options.nodes.iter().map(node).collect(),
@@ -116,7 +126,6 @@ impl Driver {
             has_room: false,
             next_id: 0,
             next_attempt: 0,
-            last_error: None,
             is_closing: false,
             scratch: vec![0; SCRATCH_BYTES],
             now: clock::now(),
@@ -131,8 +140,14 @@ impl Driver {
             self.now = clock::now();
             for event in &events {
                 let server = event.token().0.checked_sub(FIRST_NODE);
-                let node = server.and_then(|server| self.nodes.get_mut(server));
-                if let Some(Link::Open(open)) = node.map(|node| &mut node.link) {
+                let Some(node) = server.and_then(|server| self.nodes.get_mut(server)) else {
+                    continue;
+                };
+                // All connections to a server have the same token.
+                if let Link::Open(open) = &mut node.link {
+                    open.stream.on_ready(event);
+                }
+                for open in &mut node.silent {
                     open.stream.on_ready(event);
                 }
             }
@@ -153,7 +168,14 @@ impl Driver {
             // Another attempt to open a session, which nobody waits for any more.
             let own = usize::from(self.sessions.is_opening);
             if self.is_closing && self.asks.len() == own {
-                return;
+                let sessions = self.sessions.take();
+                if sessions.is_empty() {
+                    return;
+                }
+                for session in sessions {
+                    self.begin(Task::End(session), END_TIMEOUT, None);
+                }
+                continue;
             }
             match poll.poll(&mut events, self.time_to_wait()) {
                 Err(error) if error.kind() != ErrorKind::Interrupted => {
@@ -199,7 +221,7 @@ impl Driver {
         let (nodes, until) = (self.nodes.len(), after(timeout));
         let attempts = match task {
             Task::Command(_) => Attempts::at_command(nodes, until),
-            Task::Register | Task::Query(..) => Attempts::at_query(nodes, until),
+            Task::Register | Task::End(_) | Task::Query(..) => Attempts::at_query(nodes, until),
         };
         self.next_id += 1;
         let ask = Ask {
@@ -208,6 +230,8 @@ impl Driver {
             done,
             serial: None,
             attempts,
+            unanswered: 0,
+            lost: None,
             stage: Stage::Paused,
             server: self.server,
             due: until,
@@ -280,6 +304,7 @@ impl Driver {
             };
             let (request, bytes) = match &ask.task {
                 Task::Register => (Request::Register, 0),
+                Task::End(session) => (Request::End(*session), 0),
                 Task::Query(consistency, query) => {
                     (Request::Query(*consistency, query.clone()), query.len())
                 }
@@ -295,13 +320,14 @@ impl Driver {
             if bytes as u64 > limit {
                 let why =
                     format!("a request of {bytes} bytes exceeds the server's limit of {limit}");
-                refused.push((id, Failed(Failure::Refused, why)));
+                refused.push((id, Failed(Failure::Refused, why, true)));
                 continue;
             }
             self.next_attempt += 1;
             let attempt = self.next_attempt;
             put_frame(&mut open.stream.output, |out| request.put(attempt, out));
             open.sent.insert(attempt, id);
+            ask.unanswered += 1;
             ask.stage = Stage::Sent(attempt, self.now);
             let due = self.now + span(self.options.patience);
             sent.push((id, due.min(ask.attempts.until())));
@@ -357,26 +383,44 @@ impl Driver {
         }
     }
 
-    /// Handles the answers of a server.
+    /// Handles the answers of a server, and closes the silent connections for which no request waits.
     fn receive(&mut self, server: usize) {
-        while let Link::Open(open) = &mut self.nodes[server].link {
+        let mut link = core::mem::replace(&mut self.nodes[server].link, Link::Idle);
+        let received = match &mut link {
+            Link::Open(open) => self.take_answers(server, open),
+            Link::Idle | Link::Connecting => Ok(()),
+        };
+        self.nodes[server].link = link;
+        if let Err(why) = received {
+            self.disconnect(server, &why);
+        }
+        for mut open in core::mem::take(&mut self.nodes[server].silent) {
+            let is_intact = self.take_answers(server, &mut open).is_ok();
+            self.retire(server, open, is_intact);
+        }
+    }
+
+    /// Handles the answers on a connection. Returns why it has ended, if so.
+    fn take_answers(&mut self, server: usize, open: &mut Open) -> Result<(), String> {
+        loop {
             match open.receive(&mut self.scratch, self.now) {
                 Ok(Some((attempt, answer))) => {
                     // The request may have reached its deadline, or been sent to another server.
                     if let Some(id) = open.sent.remove(&attempt) {
-                        self.answered(id, attempt, answer);
+                        self.answered(server, id, attempt, answer);
                     }
                 }
-                Ok(None) if open.stream.has_ended => {
-                    self.disconnect(server, "the connection was closed");
-                }
-                Ok(None) => break,
-                Err(error) => self.disconnect(server, &error.to_string()),
+                Ok(None) if open.stream.has_ended => return Err("the connection was closed".into()),
+                Ok(None) => return Ok(()),
+                Err(error) => return Err(error.to_string()),
             }
         }
     }
 
-    fn answered(&mut self, id: u64, attempt: u64, answer: Answer) {
+    fn answered(&mut self, server: usize, id: u64, attempt: u64, answer: Answer) {
+        if !matches!(answer, Answer::Failed(..)) {
+            self.nodes[server].failed = None;
+        }
         match answer {
             // This is the result even if the request was sent to another server since.
             Answer::Reply(reply) => self.end(id, Ok(reply)),
@@ -386,9 +430,21 @@ impl Driver {
             }
             Answer::Failed(failure, why) => {
                 if self.is_latest(id, attempt) {
-                    self.failed(id, Failed(failure, why));
+                    self.failed(id, Failed(failure, why, true));
                 }
+                self.attempt_over(id);
             }
+        }
+    }
+
+    /// Notes that an attempt will bring no reply. The reply is lost if that was the last hope for it.
+    fn attempt_over(&mut self, id: u64) {
+        let Some(ask) = self.asks.get_mut(&id) else {
+            return;
+        };
+        ask.unanswered -= 1;
+        if let Some(why) = ask.lost.take_if(|_| ask.unanswered == 0) {
+            self.end(id, Err(RemoteError::ReplyLost(why)));
         }
     }
 
@@ -398,19 +454,29 @@ impl Driver {
         matches!(stage, Some(Stage::Sent(sent, _)) if sent == attempt)
     }
 
-    /// Closes a connection. The outcome of the requests on it is unknown.
+    /// Closes a connection, unless it may still deliver a reply: the server may only be slow, and sends a large reply once.
+    fn retire(&mut self, server: usize, mut open: Open, is_intact: bool) {
+        let is_awaited = open.sent.values().any(|id| self.asks.contains_key(id));
+        if is_intact && is_awaited && self.nodes[server].silent.len() < SILENT_MAX {
+            return self.nodes[server].silent.push(open);
+        }
+        open.stream.close(&self.registry);
+        open.sent.into_values().for_each(|id| self.attempt_over(id));
+    }
+
+    /// Stops using a connection. The outcome of the requests on it is unknown.
     fn disconnect(&mut self, server: usize, why: &str) {
         let node = &mut self.nodes[server];
-        let Link::Open(mut open) = core::mem::replace(&mut node.link, Link::Idle) else {
+        let Link::Open(open) = core::mem::replace(&mut node.link, Link::Idle) else {
             return;
         };
-        open.stream.close(&self.registry);
-        for (attempt, id) in open.sent {
+        for (&attempt, &id) in &open.sent {
             if self.is_latest(id, attempt) {
-                self.failed(id, Failed(Failure::Unknown, why.to_string()));
+                self.failed(id, Failed(Failure::Unknown, why.to_string(), false));
             }
         }
-        self.fail_queued(server, &Failed(Failure::NotDone, why.to_string()));
+        self.fail_queued(server, &Failed(Failure::NotDone, why.to_string(), false));
+        self.retire(server, open, why == SILENT);
     }
 
     fn flush(&mut self, server: usize) {
@@ -439,52 +505,74 @@ impl Driver {
                         self.set_due(id, later.min(until));
                         continue;
                     }
-                    self.failed(id, Failed(Failure::Unknown, SILENT.to_string()));
+                    self.failed(id, Failed(Failure::Unknown, SILENT.to_string(), false));
                     if let Link::Open(open) = &self.nodes[server].link
                         && open.heard <= at
                     {
                         self.disconnect(server, SILENT);
                     }
                 }
+                Stage::Executed => {
+                    let why = ask.lost.clone().unwrap_or_default();
+                    self.end(id, Err(RemoteError::ReplyLost(why)));
+                }
                 Stage::Paused | Stage::Queued | Stage::NoSession => {
-                    let last = self.last_error.clone();
-                    let why = last.unwrap_or_else(|| SILENT.to_string());
-                    self.end_unless_again(id, Failure::NotDone, why);
+                    self.end_unless_again(id, Failure::NotDone, &self.cause(server));
                 }
             }
         }
     }
 
+    /// Returns the most useful of the servers' latest errors. Among equal ones, it prefers that of `server`.
+    fn cause(&self, server: usize) -> String {
+        let nodes = self.nodes.iter().chain([&self.nodes[server]]);
+        let failures = nodes.filter_map(|node| Some((&node.address, node.failed.as_ref()?)));
+        match failures.max_by_key(|(_, failed)| failed.weight()) {
+            Some((address, Failed(_, why, _))) => format!("{address}: {why}"),
+            None => SILENT.to_string(),
+        }
+    }
+
     /// Handles a failed attempt.
-    fn failed(&mut self, id: u64, Failed(failure, why): Failed) {
+    fn failed(&mut self, id: u64, failed: Failed) {
         let Some(ask) = self.asks.get_mut(&id) else {
             return;
         };
-        let why = format!("{}: {why}", self.nodes[ask.server].address);
-        if failure == Failure::SessionEnded
-            && let Some(serial) = ask.serial.take()
-        {
-            self.sessions.ended(serial.session);
-        } else {
-            // Another server may be better, also for new requests.
-            let next = (ask.server + 1) % self.nodes.len();
-            if self.server == ask.server {
-                self.server = next;
+        let (failure, server) = (failed.0, ask.server);
+        let mut why = format!("{}: {}", self.nodes[server].address, failed.1);
+        match failure {
+            Failure::ReplyLost => {
+                (ask.stage, ask.lost) = (Stage::Executed, Some(why));
+                let until = ask.attempts.until();
+                return self.set_due(id, until);
             }
-            ask.server = next;
+            Failure::SessionEnded => {
+                if let Some(serial) = ask.serial.take() {
+                    self.sessions.ended(serial.session);
+                }
+            }
+            Failure::Refused => {}
+            Failure::NotDone | Failure::NotHere | Failure::Unknown | Failure::Stopped => {
+                // Another server may be better, also for new requests.
+                ask.server = (server + 1) % self.nodes.len();
+                if self.server == server {
+                    self.server = ask.server;
+                }
+                self.nodes[server].failed = Some(failed);
+                why = self.cause(server);
+            }
         }
-        self.end_unless_again(id, failure, why);
+        self.end_unless_again(id, failure, &why);
     }
 
-    fn end_unless_again(&mut self, id: u64, failure: Failure, why: String) {
+    fn end_unless_again(&mut self, id: u64, failure: Failure, why: &str) {
         let Some(ask) = self.asks.get_mut(&id) else {
             return;
         };
         let next = ask.attempts.failed(failure, self.now);
-        match RemoteError::unless_again(next, failure, ask.timeout, &why) {
+        match RemoteError::unless_again(next, failure, ask.timeout, why) {
             Ok(pause) => {
                 self.counts.retried();
-                self.last_error = Some(why);
                 ask.stage = Stage::Paused;
                 let due = self.now + span(pause);
                 self.set_due(id, due);
@@ -508,6 +596,7 @@ impl Driver {
                     error!("a callback of `RemoteClient::submit` panicked");
                 }
             }
+            None if matches!(ask.task, Task::End(_)) => {}
             None => self.session_opened(result.err()),
         }
         self.has_room = !self.without_session.is_empty();

@@ -3,12 +3,12 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::thread;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use crossbeam_channel::{Sender, unbounded};
+use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use mio::Poll;
-use raft_core::replica::{Command, encode_reply};
+use raft_core::replica::{Command, SessionId, encode_reply};
 use raft_core::{Bytes, Consistency};
 use serde::Serialize;
 
@@ -17,6 +17,9 @@ use crate::base::inbox::Wakeup;
 use crate::base::slot::Outcome;
 use crate::remote::options::RemoteOptions;
 use crate::types::remote_error::RemoteError;
+
+/// The maximum time for which dropping the last client waits for the end of its sessions.
+const DROP_WAIT: Duration = Duration::from_millis(200);
 
 /// Receives the encoded reply, or an error.
 pub(crate) type Done = Box<dyn FnOnce(Result<Bytes, RemoteError>) + Send>;
@@ -59,6 +62,8 @@ impl<T> Drop for Answered<T> {
 pub(crate) enum Task {
     /// Begin a session, for the driver itself.
     Register,
+    /// End a session, after the last client was dropped.
+    End(SessionId),
     Command(Bytes),
     Query(Consistency, Bytes),
 }
@@ -87,6 +92,8 @@ pub(super) struct Handle {
     wakeup: Arc<Wakeup>,
     counts: Arc<Counts>,
     requests_max: usize,
+    /// The thread of the driver, and a channel that closes when it ends.
+    driver: (ThreadId, Receiver<()>),
 }
 
 #[derive(Debug, Default)]
@@ -113,17 +120,22 @@ impl Handle {
         let wakeup = Wakeup::new(&registry, WAKER)?;
         let (sender, orders) = unbounded();
         let counts = Arc::new(Counts::default());
-        let handle = Self {
-            orders: Some(sender),
-            wakeup: Arc::clone(&wakeup),
-            counts: Arc::clone(&counts),
-            requests_max: options.requests_max,
-        };
-        let driver = Driver::new(options, registry, wakeup, orders, counts);
-        thread::Builder::new()
+        let requests_max = options.requests_max;
+        let driver = Driver::new(options, registry, wakeup.clone(), orders, counts.clone());
+        let (runs, ended) = bounded(0);
+        let thread = thread::Builder::new()
             .name("raft-remote".to_string())
-            .spawn(move || driver.run(poll))?;
-        Ok(handle)
+            .spawn(move || {
+                driver.run(poll);
+                drop(runs);
+            })?;
+        Ok(Self {
+            orders: Some(sender),
+            wakeup,
+            counts,
+            requests_max,
+            driver: (thread.thread().id(), ended),
+        })
     }
 
     /// Starts a request. `done` is called once, on the thread of the driver.
@@ -159,5 +171,10 @@ impl Drop for Handle {
     fn drop(&mut self) {
         self.orders = None;
         self.wakeup.notify();
+        // The process may exit next. With requests in flight it does not, and the driver ends the sessions after them.
+        let (driver, ended) = &self.driver;
+        if self.counts.waiting.load(Ordering::Relaxed) == 0 && thread::current().id() != *driver {
+            let _ = ended.recv_timeout(DROP_WAIT);
+        }
     }
 }

@@ -30,6 +30,8 @@ use crate::types::remote_error::RemoteError;
 /// Clones share connections and sessions, and can be used from any thread. They can have many requests in flight, which
 /// take effect in any order: wait for the reply to a command before you send one that depends on it.
 ///
+/// Dropping the last clone [ends the sessions](crate::Client::end_session), and waits up to 200 ms for that.
+///
 /// ```no_run
 /// # use raft_core::replica::{Serde, StateMachine};
 /// use raft_threaded::{Password, RemoteClient, RemoteError, RemoteOptions};
@@ -72,13 +74,9 @@ impl<S> RemoteClient<S> {
     ///
     /// # Errors
     ///
-    /// If an address is invalid, there is none, or the operating system provides no thread.
-    pub fn new(options: RemoteOptions) -> Result<Self, RemoteError> {
-        if options.nodes.is_empty() {
-            return Err(RemoteError::Refused(
-                "there is no server to ask".to_string(),
-            ));
-        }
+    /// If an address is invalid, an option allows no request, or the operating system provides no thread.
+    pub fn new(mut options: RemoteOptions) -> Result<Self, RemoteError> {
+        options.check().map_err(RemoteError::Refused)?;
         for address in &options.nodes {
             parse_address(address).map_err(|error| RemoteError::Address {
                 address: address.clone(),
@@ -226,10 +224,10 @@ impl<S: StateMachine> RemoteClient<S> {
 
 /// Returns a function that decodes the reply to a request.
 fn reader<S: StateMachine>(task: &Task) -> fn(Bytes) -> Result<S::Reply, RemoteError> {
-    const OTHER: &str =
-        "this program cannot read the reply: run the same version on clients and servers";
+    const OTHER: &str = "this program cannot read the reply: implement `StateMachine::decode_reply`, and run the \
+                         same version on clients and servers";
     match task {
-        Task::Command(_) | Task::Register => {
+        Task::Command(_) | Task::Register | Task::End(_) => {
             |reply| S::decode_reply(&reply).ok_or_else(|| RemoteError::ReplyLost(OTHER.to_string()))
         }
         Task::Query(..) => {

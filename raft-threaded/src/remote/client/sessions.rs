@@ -47,6 +47,11 @@ impl Sessions {
         }
     }
 
+    /// Removes all sessions, and returns them.
+    pub(super) fn take(&mut self) -> Vec<SessionId> {
+        core::mem::take(&mut self.open).into_keys().collect()
+    }
+
     /// Removes a session that has ended.
     pub(super) fn ended(&mut self, session: SessionId) {
         self.open.remove(&session);

@@ -251,6 +251,7 @@ pub(crate) enum Outcome<R> {
     Executed(R),
     Answered(R),
     Registered(SessionId),
+    Ended,
 }
 
 /// The reason if [`guarded`] returns nothing.
@@ -261,25 +262,33 @@ pub(super) fn guarded<T>(call: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(call)).ok()
 }
 
-/// Returns the answer to a request.
-pub(crate) fn answer<S: StateMachine>(result: Result<Outcome<S::Reply>, ClientError>) -> Answer {
+/// The reason if the state machine encodes no reply.
+pub(super) const NO_ENCODING: &str =
+    "the state machine does not implement `StateMachine::encode_reply`, which remote clients need";
+
+/// Returns the answer to a request. `encodes` records whether any reply so far could be encoded.
+pub(crate) fn answer<S: StateMachine>(
+    result: Result<Outcome<S::Reply>, ClientError>,
+    encodes: &mut Option<bool>,
+) -> Answer {
     let (reply, failure) = match result {
         Ok(Outcome::Registered(session)) => return Answer::Registered(session),
+        Ok(Outcome::Ended) => return Answer::Reply(Bytes::new()),
         Ok(Outcome::Executed(reply)) => (reply, Failure::ReplyLost),
         // A query has no effect.
         Ok(Outcome::Answered(reply)) => (reply, Failure::Refused),
         Err(error) => return Answer::Failed(error.failure(), error.to_string()),
     };
-    let encoded: Option<Bytes> = guarded(|| S::encode_reply(&reply)).flatten();
+    let Some(encoded) = guarded(|| S::encode_reply(&reply)) else {
+        return Answer::Failed(failure, "`StateMachine::encode_reply` panicked".to_string());
+    };
+    *encodes = Some(encoded.is_some()).max(*encodes);
     match encoded {
         Some(reply) if reply.len() as u64 <= ANSWER_BYTES_MAX / 2 => Answer::Reply(reply),
         Some(reply) => {
             let why = format!("a reply of {} bytes is too long to be sent", reply.len());
             Answer::Failed(failure, why)
         }
-        None => {
-            let why = "the state machine does not implement `StateMachine::encode_reply`";
-            Answer::Failed(failure, why.to_string())
-        }
+        None => Answer::Failed(failure, NO_ENCODING.to_string()),
     }
 }

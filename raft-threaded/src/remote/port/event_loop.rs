@@ -18,7 +18,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::{error, warn};
 
-use super::connection::{Connection, Outcome, PANICKED, Stage, Taken, answer, guarded};
+use super::connection::{
+    Connection, NO_ENCODING, Outcome, PANICKED, Stage, Taken, answer, guarded,
+};
 use crate::base::clock;
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
@@ -92,6 +94,8 @@ pub(super) struct Port<S: StateMachine> {
     has_passed_on: bool,
     /// No connection ends on its own before this time.
     look_at: Time,
+    /// Whether the state machine has encoded any reply; `None` before the first one.
+    encodes: Option<bool>,
     refusals: LogLimit,
     counts: Arc<Counts>,
     scratch: Vec<u8>,
@@ -110,6 +114,12 @@ where
         security: Security,
         counts: Arc<Counts>,
     ) -> Result<Self, StartError> {
+        let times = [options.handshake_timeout, options.idle_timeout];
+        if options.clients_max == 0 || times.contains(&Duration::ZERO) {
+            let why = "`clients_max`, `handshake_timeout` and `idle_timeout` must be above zero";
+            let error = io::Error::new(ErrorKind::InvalidInput, why);
+            return Err(StartError::system("cannot open the client port")(error));
+        }
         let mut listener = listen(options.listen, "clients")?;
         let system = StartError::system("cannot poll the client port");
         let poll = Poll::new().map_err(system)?;
@@ -145,6 +155,7 @@ where
             published: [0; 2],
             has_passed_on: false,
             look_at: Time(u64::MAX),
+            encodes: None,
             refusals: LogLimit::default(),
             counts,
             scratch: vec![0; SCRATCH_BYTES],
@@ -379,6 +390,14 @@ where
                     0,
                 )
             }
+            Request::End(session) => {
+                let done = self.completion(token, id, 0, |_| Outcome::Ended);
+                let request = request::Request::EndSession(session);
+                (Call::Request(request, Waiter::Session(done)), 0)
+            }
+            Request::Command(..) if self.encodes == Some(false) => {
+                return connection.answer(id, &refused(NO_ENCODING.to_string()));
+            }
             Request::Command(serial, command) => {
                 let bytes = command.len();
                 match guarded(|| S::Command::decode(&command)) {
@@ -456,7 +475,7 @@ where
             if let Some(connection) = self.connections.get_mut(&done.token) {
                 connection.answered(done.bytes);
                 if connection.stage == Stage::Client {
-                    connection.answer(done.id, &answer::<S>(done.result));
+                    connection.answer(done.id, &answer::<S>(done.result, &mut self.encodes));
                 }
                 self.ready.insert(done.token);
             }

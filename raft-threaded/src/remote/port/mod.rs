@@ -32,6 +32,7 @@ where
     /// certificate, which must be valid for the host name that they use.
     ///
     /// Clients get replies in the form of [`StateMachine::encode_reply`], which the state machine has to implement.
+    /// If it does not, the first reply shows that, and the port refuses all commands from then on.
     /// Queries can have any type that implements the traits of `serde`.
     ///
     /// ```
@@ -58,7 +59,7 @@ where
     ///
     /// # Errors
     ///
-    /// If the address is in use.
+    /// If the address is in use, or an option allows no client.
     pub fn serve_clients(&self, port: ClientPort) -> Result<SocketAddr, StartError>
     where
         S::Query: Serialize + DeserializeOwned,

@@ -5,7 +5,7 @@ use raft_core::{Quota, Rejection, RequestId};
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
 use crate::runtime::host::io::Io;
-use crate::runtime::request::{AdminOp, Request};
+use crate::runtime::request::{AdminOp, Answer, Request};
 use crate::types::error::ClientError;
 use crate::types::standing;
 
@@ -22,6 +22,11 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 self.replica.propose_in_term(now, id, term, &command)
             }
             Request::Register => self.replica.register(now, id),
+            Request::EndSession(session) => {
+                if !self.replica.end_session(now, id, session) {
+                    self.answer(id, Answer::Session(session));
+                }
+            }
             Request::ProposeIn(serial, command) => {
                 self.replica.propose_in(now, id, serial, &command);
             }
@@ -51,6 +56,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             Request::Propose(..)
             | Request::ProposeInTerm(..)
             | Request::Register
+            | Request::EndSession(_)
             | Request::ProposeIn(..) => {
                 let refusal = outside.or_else(|| Some(self.out_of_reach(io)?.into()));
                 self.takes_writes = refusal.is_none();

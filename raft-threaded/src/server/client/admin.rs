@@ -85,7 +85,9 @@ impl<S: StateMachine> Client<S> {
     /// ([`StateMachine::commands_version`]), by hand or from the program.
     ///
     /// Until then nothing in the log is new, and each node can return to the earlier program. Afterwards an earlier program
-    /// refuses to run, and loses nothing. If the members have agreed on this version before, the call changes nothing.
+    /// refuses to run, and loses nothing. If the members have agreed on this version before, the call changes nothing,
+    /// unless all of them run a later release of this library by now: its new kinds of entries are then agreed, such as
+    /// [the end of a session](Client::end_session). For a state machine without versions, agree on version 0.
     ///
     /// # Errors
     ///

@@ -81,6 +81,11 @@ impl<S: StateMachine> AsyncClient<S> {
         self.request(Request::Register, Waiter::Session)
     }
 
+    /// Ends a session, as [`Client::end_session`](crate::Client::end_session).
+    pub fn end_session(&self, session: SessionId) -> Pending<SessionId> {
+        self.request(Request::EndSession(session), Waiter::Session)
+    }
+
     /// Replicates a command of a session, as [`Client::propose_in`](crate::Client::propose_in).
     pub fn propose_in(&self, serial: Serial, command: S::Command) -> Pending<S::Reply> {
         self.request(Request::ProposeIn(serial, command), Waiter::Reply)

@@ -146,6 +146,16 @@ impl<S: StateMachine> Client<S> {
         self.requests.register().wait()
     }
 
+    /// Ends a session of [`Client::register`]. Until the members have [agreed](Client::agree_version) with this release
+    /// of the library, it has no effect, and the session expires.
+    ///
+    /// # Errors
+    ///
+    /// The call can be repeated after any error.
+    pub fn end_session(&self, session: SessionId) -> Result<(), ClientError> {
+        self.requests.end_session(session).wait().map(drop)
+    }
+
     /// Replicates a command of a session; [`raft_core::replica::ClientSession`] assigns the serial numbers.
     ///
     /// # Errors

@@ -15,7 +15,8 @@ use crate::types::retry::{Attempts, Failure, Next};
 /// A client whose commands take effect at most once despite lost messages and changes of leader. Each command is
 /// retried until it is answered or the timeout has passed.
 ///
-/// Created by [`Client::session`]. It has one command in flight at a time.
+/// Created by [`Client::session`]. It has one command in flight at a time. Dropping it
+/// [ends its session](Client::end_session), without waiting.
 ///
 /// ```
 /// # use raft_core::replica::{Serde, StateMachine};
@@ -142,6 +143,15 @@ impl<S: StateMachine> Session<S> {
         };
         let serial = account.begin();
         Ok(serial.unwrap_or_else(|| unreachable!("a window of one command cannot be full")))
+    }
+}
+
+impl<S: StateMachine> Drop for Session<S> {
+    fn drop(&mut self) {
+        if let Some(account) = &self.account {
+            // If this fails, the session expires.
+            drop(self.client.requests.end_session(account.id()));
+        }
     }
 }
 

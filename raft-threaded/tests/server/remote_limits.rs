@@ -1,0 +1,243 @@
+//! Limits and preconditions of remote clients, and the end of their sessions.
+
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use raft_core::replica::{Applied, Durable, Serde, StateMachine, decode_reply, encode_reply};
+use raft_core::{Bytes, NodeId};
+use raft_threaded::{
+    ClientPort, Password, RemoteClient, RemoteError, RemoteOptions, Seat, Server, ServerOptions,
+    init,
+};
+use tempfile::TempDir;
+
+use crate::support::{eventually, free_port};
+
+/// Counts commands, and replies with as many bytes as they say.
+#[derive(Default)]
+struct Padding<const ENCODES: bool> {
+    commands: usize,
+    /// `apply` waits until this is closed.
+    gate: Option<mpsc::Receiver<()>>,
+    session_bytes: Arc<AtomicUsize>,
+}
+
+impl<const ENCODES: bool> StateMachine for Padding<ENCODES> {
+    type Command = Serde<usize>;
+    type Query = ();
+    type Reply = Vec<u8>;
+    type Image = Serde<usize>;
+
+    fn apply(&mut self, entry: Applied<Serde<usize>>) -> Vec<u8> {
+        self.gate.iter().flatten().for_each(drop);
+        self.commands += 1;
+        vec![0; entry.command.0]
+    }
+
+    fn query(&self, (): &()) -> Vec<u8> {
+        vec![0; self.commands]
+    }
+
+    fn encode_reply(reply: &Vec<u8>) -> Option<Bytes> {
+        ENCODES.then(|| encode_reply(reply))
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<Vec<u8>> {
+        decode_reply(bytes)
+    }
+
+    fn image(&self) -> Serde<usize> {
+        Serde(self.commands)
+    }
+
+    fn restore(&mut self, image: Serde<usize>) {
+        self.commands = image.0;
+    }
+
+    fn durable(&self) -> Option<Durable> {
+        Some(Durable::default())
+    }
+
+    fn settle(&mut self, durable: &Durable) {
+        let bytes = durable.sessions.len();
+        self.session_bytes.store(bytes, Ordering::SeqCst);
+    }
+}
+
+const LONG: Duration = Duration::from_secs(60);
+
+fn port() -> ClientPort {
+    ClientPort::new(SocketAddr::from(([127, 0, 0, 1], 0)))
+}
+
+/// Starts a cluster of one with two client ports. Returns the options of its clients, too.
+fn serve<const ENCODES: bool>(
+    machine: Padding<ENCODES>,
+) -> (TempDir, Server<Padding<ENCODES>>, RemoteOptions) {
+    let folder = tempfile::tempdir().unwrap();
+    let (node, data) = (NodeId(1), folder.path().join("1"));
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut options = ServerOptions::new(&data, address.parse().unwrap());
+    options.node.request_timeout = raft_core::Span::from_millis(60_000);
+    init(&[Seat {
+        node,
+        data,
+        address,
+    }])
+    .unwrap();
+    let server = Server::start(options, machine).unwrap();
+    let ports = [(); 2].map(|()| server.serve_clients(port()).unwrap().to_string());
+    let mut options = RemoteOptions::new(ports);
+    options.timeout = LONG;
+    (folder, server, options)
+}
+
+fn client(options: &RemoteOptions) -> RemoteClient<Padding<true>> {
+    RemoteClient::new(options.clone()).unwrap()
+}
+
+/// A slow command with a reply of 5 kB ended as "reply is lost" on a healthy cluster.
+#[test]
+fn a_late_reply_to_an_earlier_attempt_is_used() {
+    let (open, gate) = mpsc::channel();
+    let gate = Some(gate);
+    let (_folder, server, mut options) = serve(Padding::<true> {
+        gate,
+        ..Padding::default()
+    });
+    options.patience = Duration::from_millis(100);
+    let client = client(&options);
+    let reply = client.to_async().propose(&Serde(5_000));
+    let clients = || server.status().unwrap().clients;
+    eventually("attempts on three connections", || {
+        (clients() >= 3).then_some(())
+    });
+    drop(open);
+    assert_eq!(reply.wait().map(|reply| reply.len()), Ok(5_000));
+    assert_eq!(client.query(&()).unwrap().len(), 1);
+    eventually("silent connections to close", || {
+        (clients() <= 2).then_some(())
+    });
+}
+
+#[test]
+fn a_reply_that_is_not_kept_names_the_limit() {
+    let (_folder, server, _) = serve(Padding::<true>::default());
+    let client = server.client();
+    let session = eventually("a session", || client.register().ok());
+    let serial = raft_core::replica::ClientSession::new(session)
+        .begin()
+        .unwrap();
+    client.propose_in(serial, Serde(5_000)).unwrap();
+    let lost = client
+        .propose_in(serial, Serde(5_000))
+        .unwrap_err()
+        .to_string();
+    assert!(lost.contains("session_reply_bytes_max"), "{lost}");
+}
+
+/// Every remote command took effect, and then failed.
+#[test]
+fn without_encode_reply_only_the_first_command_takes_effect() {
+    let (_folder, server, mut options) = serve(Padding::<false>::default());
+    options.patience = LONG;
+    server.client().session(LONG).query(&()).unwrap();
+    let (first, second) = (client(&options), client(&options));
+    let errors = [&first, &first, &second].map(|client| client.propose(&Serde(1)).unwrap_err());
+    for error in &errors {
+        assert!(error.to_string().contains("encode_reply"), "{error}");
+    }
+    use RemoteError::{Refused, ReplyLost};
+    assert!(matches!(errors, [ReplyLost(_), Refused(_), Refused(_)]));
+    assert_eq!(server.client().query(()).unwrap().len(), 1);
+}
+
+/// A patience below one second failed with "Invalid argument".
+#[test]
+fn options_work_or_are_refused_at_once() {
+    let (_folder, server, options) = serve(Padding::<true>::default());
+    let with = |change: &dyn Fn(&mut RemoteOptions)| {
+        let mut options = options.clone();
+        change(&mut options);
+        RemoteClient::<Padding<true>>::new(options)
+    };
+    for patience in [Duration::from_millis(500), Duration::MAX] {
+        let client = with(&|options| options.patience = patience).unwrap();
+        client.propose(&Serde(1)).unwrap();
+    }
+    for (refused, name) in [
+        (
+            with(&|options| options.patience = Duration::ZERO),
+            "patience",
+        ),
+        (with(&|options| options.requests_max = 0), "requests_max"),
+        #[cfg(feature = "tls")]
+        (
+            with(&|options| options.tls_ca = Some("missing.pem".into())),
+            "tls_ca",
+        ),
+    ] {
+        let said = refused.unwrap_err().to_string();
+        assert!(said.contains(name), "{said}");
+    }
+    let mut port = port();
+    port.clients_max = 0;
+    let said = server.serve_clients(port).unwrap_err().to_string();
+    assert!(said.contains("clients_max"), "{said}");
+}
+
+#[test]
+fn a_wrong_password_is_reported_before_a_server_that_is_down() {
+    let (_folder, server, _) = serve(Padding::<true>::default());
+    let mut port = port();
+    port.password = Password::new("sesame");
+    let up = server.serve_clients(port).unwrap().to_string();
+    let down = format!("127.0.0.1:{}", free_port());
+    let client = client(&RemoteOptions::new([up, down]));
+    let hasty = client.with_timeout(Duration::from_millis(50));
+    let names_it = |error: RemoteError| error.to_string().contains("a password is required");
+    eventually("a refusal", || {
+        names_it(hasty.query(&()).unwrap_err()).then_some(())
+    });
+    for _ in 0..3 {
+        assert!(names_it(hasty.propose(&Serde(1)).unwrap_err()));
+    }
+}
+
+/// The sessions of dropped clients stayed for an hour, in every write of a durable store.
+#[test]
+fn dropped_clients_end_their_sessions_once_the_members_have_agreed() {
+    let machine = Padding::<true>::default();
+    let bytes = Arc::clone(&machine.session_bytes);
+    let (_folder, server, mut options) = serve(machine);
+    options.patience = LONG;
+    let local = server.client();
+    let settled = || {
+        // The second command is applied after the first is settled.
+        local.propose(Serde(0)).unwrap();
+        local.propose(Serde(0)).unwrap();
+        bytes.load(Ordering::SeqCst)
+    };
+    client(&options).propose(&Serde(1_000)).unwrap();
+    assert!(settled() > 1_000, "an earlier release may still return");
+
+    local.agree_version(0).unwrap();
+    let before = settled();
+    for _ in 0..3 {
+        client(&options).propose(&Serde(1)).unwrap();
+        local.session(LONG).propose(&Serde(1)).unwrap();
+    }
+    // This one is dropped before its reply.
+    let pending = client(&options).to_async().propose(&Serde(1));
+    pending.wait().unwrap();
+    eventually("the sessions to end", || {
+        (settled() == before).then_some(())
+    });
+
+    let orphan = client(&options);
+    orphan.propose(&Serde(1)).unwrap();
+    drop(server);
+    drop(orphan);
+}

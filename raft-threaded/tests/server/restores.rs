@@ -1,0 +1,59 @@
+//! Fencing tokens in clusters that continue an earlier one.
+
+use raft_core::NodeId;
+use raft_threaded::{
+    Force, Joiner, Part, Seat, Server, ServerOptions, init, init_joiner, restore_backup,
+    solo_stopped,
+};
+
+use crate::support::{Counter, add, eventually, free_port, sum};
+
+fn start(seat: &Seat) -> Server<Counter> {
+    let options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+    Server::start(options, Counter::default()).unwrap()
+}
+
+fn token(server: &Server<Counter>) -> u64 {
+    let mut events = server.leadership();
+    eventually("a token", || events.token()).0
+}
+
+/// Tokens went back after a restore, so receivers accepted the old leader and rejected the new one.
+#[test]
+fn tokens_grow_across_a_restore_and_solo() {
+    let folder = tempfile::tempdir().unwrap();
+    let [old, new, joiner] = [1, 2, 3].map(|node| Seat {
+        node: NodeId(node),
+        data: folder.path().join(node.to_string()),
+        address: format!("127.0.0.1:{}", free_port()),
+    });
+    init(std::slice::from_ref(&old)).unwrap();
+    let (server, backup) = (start(&old), folder.path().join("backup"));
+    add(&server.client(), 1);
+    server.client().backup(&backup).unwrap();
+    drop(server);
+    let highest = (0..3).map(|_| token(&start(&old))).max().unwrap();
+
+    restore_backup(&backup, (new.node, &new.address), &new.data).unwrap();
+    let server = start(&new);
+    let restored = token(&server);
+    assert!(restored > highest, "{restored} after {highest}");
+
+    // A new node accepts the large term, and is accepted after an agreement without versions of commands.
+    server.client().agree_version(0).unwrap();
+    init_joiner(joiner.node, &joiner.data).unwrap();
+    let joined = start(&joiner);
+    let (node, address, part) = (joiner.node, joiner.address.clone(), Part::Voter);
+    let added = Joiner {
+        node,
+        address,
+        part,
+    };
+    server.client().attach(vec![added]).unwrap();
+    assert_eq!(sum(&joined.client()), (1, 1));
+    drop((server, joined));
+
+    solo_stopped(&joiner.data, None, Force::Yes).unwrap();
+    let alone = token(&start(&joiner));
+    assert!(alone > restored + 1_000_000, "{alone} after {restored}");
+}
