@@ -28,7 +28,7 @@ use super::server::{Process, Server};
 use super::snapshot_lane::SnapshotLane;
 use crate::answers::Answers;
 use crate::judge::{Invariant, Judge, Violation};
-use crate::machine::{Machine, OpId, Tagged, Watched, place};
+use crate::machine::{Machine, Methods, OpId, Tagged, Watched, place};
 use crate::order::{Order, member};
 use crate::schedule_line::Trouble;
 use crate::trace::{Happening, Trace};
@@ -140,6 +140,7 @@ pub(crate) struct Setup<S: Machine> {
     pub(crate) hooks: Hooks<S>,
     /// Whether state machines keep their state on their nodes' disks.
     pub(crate) keeps_state: bool,
+    pub(crate) methods: Option<Methods>,
     /// The longest duration of a call of a state machine while its node goes on. If it is zero, replicas call their state
     /// machines themselves, which takes no time.
     pub(crate) slow_calls: Span,
@@ -165,6 +166,7 @@ impl<S: Machine> Setup<S> {
             options,
             priorities: Vec::new(),
             keeps_state: false,
+            methods: None,
             slow_calls: Span(0),
             compare_interval: Span(0),
             program: None,
@@ -363,6 +365,7 @@ impl<S: Machine> World<S> {
         let mut machine = self.machine(&restored, disk);
         machine.program = self.server(node).program.version;
         machine.has_versions = self.has_versions;
+        (machine.methods, machine.is_hosted) = (self.setup.methods, true);
         let priority = self.setup.priorities.get(place(node)).copied();
         let options = Options {
             priority: priority.unwrap_or(self.setup.options.priority),
@@ -404,7 +407,7 @@ impl<S: Machine> World<S> {
         }
         // An operator who empties a node's store also empties that of its state machine.
         if restored.identity.cluster == ClusterId::NONE {
-            MachineStore::empty(&disk);
+            MachineStore::empty(&disk, restored, self.setup.hooks.fresh());
         }
         let machine = Watched::stored(self.setup.hooks.fresh(), disk);
         machine.unwrap_or_else(|error| unreachable!("a machine cannot read what it wrote: {error}"))

@@ -7,7 +7,7 @@ use tracing::error;
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
 use crate::runtime::host::io::Io;
-use crate::runtime::request::{AdminOp, Request};
+use crate::runtime::request::{AdminOp, Answer, Request};
 use crate::types::error::ClientError;
 use crate::types::standing;
 
@@ -35,6 +35,11 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 discard(command);
             }
             Request::Register => self.replica.register(now, id),
+            Request::EndSession(session) => {
+                if !self.replica.end_session(now, id, session) {
+                    self.answer(id, Answer::Session(session));
+                }
+            }
             Request::ProposeIn(serial, command) => {
                 self.replica.propose_in(now, id, serial, &command);
                 discard(command);
@@ -65,6 +70,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             Request::Propose(..)
             | Request::ProposeInTerm(..)
             | Request::Register
+            | Request::EndSession(_)
             | Request::ProposeIn(..) => {
                 let refusal = outside.or_else(|| Some(self.out_of_reach(io)?.into()));
                 self.takes_writes = refusal.is_none();
