@@ -578,4 +578,14 @@ pub enum HaltReason {
     /// The last possible term is used up. Terms are never reused (S24).
     #[error("the last possible term is used up")]
     TermExhausted,
+    /// The snapshot that the state machine starts from is intact, but its image is not of this program's types.
+    #[error(
+        "the snapshot up to entry {} is intact, but this program cannot decode its image; keep all files, and start the \
+         program that wrote it, or one whose types can read it",
+        id.index
+    )]
+    SnapshotUnknown {
+        /// The last entry in the snapshot.
+        id: EntryId,
+    },
 }

@@ -9,7 +9,7 @@
 //!
 //! | task | items to start with |
 //! | --- | --- |
-//! | write a state machine | [`replica::StateMachine`], [`replica::Serde`] |
+//! | write a state machine | [`replica::SimpleMachine`], [`replica::StateMachine`], [`replica::Described`] |
 //! | create a node | [`Options`], [`Configuration`], [`Restored`] |
 //! | drive it | [`Node`], [`Input`], [`Action`], [`Outcome`] |
 //! | drive it with a state machine and files | [`replica::Replica`], [`replica::Output`], [`wal::Wal`] |

@@ -10,7 +10,7 @@ use std::io;
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core::replica::{Applied, Serde, StateMachine};
+use raft_core::replica::{Applied, Described, StateMachine};
 use raft_threaded::{AsyncClient, Seat, Server, ServerOptions, init};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -23,11 +23,11 @@ const PATIENCE: Duration = Duration::from_secs(5);
 struct Counter(u64);
 
 impl StateMachine for Counter {
-    type Command = Serde<u64>;
+    type Command = Described<u64>;
     type Query = ();
     type Reply = u64;
 
-    fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+    fn apply(&mut self, entry: Applied<Described<u64>>) -> u64 {
         self.0 = self.0.wrapping_add(entry.command.0);
         self.0
     }
@@ -36,13 +36,13 @@ impl StateMachine for Counter {
         self.0
     }
 
-    type Image = Serde<u64>;
+    type Image = Described<u64>;
 
-    fn image(&self) -> Serde<u64> {
-        Serde(self.0)
+    fn image(&self) -> Described<u64> {
+        Described(self.0)
     }
 
-    fn restore(&mut self, image: Serde<u64>) {
+    fn restore(&mut self, image: Described<u64>) {
         self.0 = image.0;
     }
 }
@@ -59,7 +59,7 @@ async fn answer(mut connection: TcpStream, counter: AsyncClient<Counter>) -> io:
     let mut lines = BufReader::new(reader).lines();
     while let Some(line) = lines.next_line().await? {
         let answer = match line.trim().parse() {
-            Ok(number) => match timeout(PATIENCE, counter.propose(Serde(number))).await {
+            Ok(number) => match timeout(PATIENCE, counter.propose(Described(number))).await {
                 Ok(Ok(sum)) => sum.to_string(),
                 Ok(Err(error)) => error.to_string(),
                 // The future is dropped, but not the request.

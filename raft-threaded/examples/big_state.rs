@@ -75,6 +75,7 @@ fn value(pairs: &impl ReadableTable<&'static str, &'static str>, key: &str) -> O
 }
 
 impl StateMachine for Store {
+    // The compact encoding, because these commands never change.
     type Command = Serde<(String, String)>;
     type Query = String;
     type Reply = Option<String>;

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core::replica::{Applied, Serde, StateMachine, decode_reply, encode_reply};
+use raft_core::replica::{Applied, Described, StateMachine};
 use raft_threaded::{Seat, Server, ServerOptions, Session, init};
 
 /// The replicated state.
@@ -22,11 +22,11 @@ use raft_threaded::{Seat, Server, ServerOptions, Session, init};
 struct Counter(u64);
 
 impl StateMachine for Counter {
-    type Command = Serde<u64>;
+    type Command = Described<u64>;
     type Query = ();
     type Reply = u64;
 
-    fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+    fn apply(&mut self, entry: Applied<Described<u64>>) -> u64 {
         self.0 = self.0.wrapping_add(entry.command.0);
         self.0
     }
@@ -37,20 +37,20 @@ impl StateMachine for Counter {
 
     // Encoded replies are kept for a while, so that a retry gets the same reply if the first one was lost.
     fn encode_reply(reply: &u64) -> Option<raft_core::Bytes> {
-        Some(encode_reply(reply))
+        Described::encode_reply(reply)
     }
 
     fn decode_reply(bytes: &raft_core::Bytes) -> Option<u64> {
-        decode_reply(bytes)
+        Described::decode_reply(bytes)
     }
 
-    type Image = Serde<u64>;
+    type Image = Described<u64>;
 
-    fn image(&self) -> Serde<u64> {
-        Serde(self.0)
+    fn image(&self) -> Described<u64> {
+        Described(self.0)
     }
 
-    fn restore(&mut self, image: Serde<u64>) {
+    fn restore(&mut self, image: Described<u64>) {
         self.0 = image.0;
     }
 }
@@ -100,7 +100,7 @@ fn by_hand(number: &str) -> Result<(), Box<dyn Error>> {
         let answer = match line.trim() {
             "" => session.query(&()),
             text => match text.parse() {
-                Ok(number) => session.propose(&Serde(number)),
+                Ok(number) => session.propose(&Described(number)),
                 Err(_) => {
                     println!("expected a number, found {text:?}");
                     continue;
@@ -124,7 +124,7 @@ fn by_itself() -> Result<(), Box<dyn Error>> {
     for server in &servers {
         let (node, sum) = (
             server.identity().member.node,
-            session(server).propose(&Serde(1))?,
+            session(server).propose(&Described(1))?,
         );
         println!("added 1 on node {node}: {sum}");
     }
@@ -132,7 +132,7 @@ fn by_itself() -> Result<(), Box<dyn Error>> {
     let leader = servers.iter().position(leads).unwrap_or(0);
     println!("stopping node {}", servers[leader].identity().member.node);
     servers.remove(leader).shutdown()?;
-    println!("added 1: {}", session(&servers[0]).propose(&Serde(1))?);
+    println!("added 1: {}", session(&servers[0]).propose(&Described(1))?);
     println!("restarting it");
     servers.push(start(&seats[leader])?);
     let sum = session(&servers[2]).query(&())?;

@@ -15,7 +15,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use raft_core::replica::{Applied, Deadlines, Serde, StateMachine, decode_reply, encode_reply};
+use raft_core::replica::{Applied, Deadlines, Described, StateMachine};
 use raft_core::{Bytes, EntryId, NodeId, Span};
 use raft_threaded::{Network, NetworkOptions, Server, Session};
 use serde::{Deserialize, Serialize};
@@ -51,7 +51,7 @@ enum Command {
 type Reply = Result<u64, String>;
 
 impl StateMachine for Locks {
-    type Command = Serde<Command>;
+    type Command = Described<Command>;
     type Query = String;
     type Reply = Reply;
 
@@ -96,17 +96,17 @@ impl StateMachine for Locks {
     }
 
     fn encode_reply(reply: &Reply) -> Option<Bytes> {
-        Some(encode_reply(reply))
+        Described::encode_reply(reply)
     }
 
     fn decode_reply(bytes: &Bytes) -> Option<Reply> {
-        decode_reply(bytes)
+        Described::decode_reply(bytes)
     }
 
-    type Image = Serde<Self>;
+    type Image = Described<Self>;
 
     fn image(&self) -> Self::Image {
-        Serde(self.clone())
+        Described(self.clone())
     }
 
     fn restore(&mut self, image: Self::Image) {
@@ -136,7 +136,7 @@ impl Printer {
 
 /// Retries until the lock is free.
 fn acquire(session: &mut Session<Locks>, by: &str) -> Result<u64, Box<dyn Error>> {
-    let command = Serde(Command::Acquire {
+    let command = Described(Command::Acquire {
         lock: "printer".to_string(),
         by: by.to_string(),
         lasts: Span::from_millis(300),
@@ -179,7 +179,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     printer.print(old, "ann's second page");
 
     let lock = "printer".to_string();
-    let release = Serde(Command::Release { lock, token });
+    let release = Described(Command::Release { lock, token });
     match bob.propose(&release)? {
         Ok(_) => println!("bob releases the lock"),
         Err(other) => println!("bob's lock had expired, and {other} holds it"),

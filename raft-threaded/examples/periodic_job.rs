@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-use raft_core::replica::{Applied, Serde, StateMachine};
+use raft_core::replica::{Applied, Described, StateMachine};
 use raft_core::{NodeId, Options, Term};
 use raft_threaded::{Network, NetworkOptions, Server};
 
@@ -25,11 +25,11 @@ const PERIOD: Duration = Duration::from_millis(50);
 struct Reports(u64);
 
 impl StateMachine for Reports {
-    type Command = Serde<()>;
+    type Command = Described<()>;
     type Query = ();
     type Reply = u64;
 
-    fn apply(&mut self, _: Applied<Serde<()>>) -> u64 {
+    fn apply(&mut self, _: Applied<Described<()>>) -> u64 {
         self.0 += 1;
         self.0
     }
@@ -38,13 +38,13 @@ impl StateMachine for Reports {
         self.0
     }
 
-    type Image = Serde<u64>;
+    type Image = Described<u64>;
 
-    fn image(&self) -> Serde<u64> {
-        Serde(self.0)
+    fn image(&self) -> Described<u64> {
+        Described(self.0)
     }
 
-    fn restore(&mut self, image: Serde<u64>) {
+    fn restore(&mut self, image: Described<u64>) {
         self.0 = image.0;
     }
 }
@@ -89,7 +89,7 @@ fn start_job(server: &Server<Reports>, service: Arc<Service>) -> thread::JoinHan
             };
             while events.token() == Some(token) {
                 service.send(token, node);
-                if let Err(error) = client.propose(Serde(())) {
+                if let Err(error) = client.propose(Described(())) {
                     println!("node {node} cannot count its report: {error}");
                 }
                 thread::park_timeout(PERIOD);

@@ -5,20 +5,20 @@
 //!
 //! ```
 //! use raft_core::NodeId;
-//! use raft_core::replica::{Applied, Serde, StateMachine};
+//! use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
 //! use raft_threaded::{Seat, Server, ServerOptions, init};
 //! use std::time::Duration;
 //!
-//! #[derive(Default)]
 //! struct Counter(u64);
 //!
-//! impl StateMachine for Counter {
-//!     type Command = Serde<u64>;
+//! impl SimpleMachine for Counter {
+//!     type Command = u64;
 //!     type Query = ();
 //!     type Reply = u64;
+//!     type Image = u64;
 //!
-//!     fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
-//!         self.0 += entry.command.0;
+//!     fn apply(&mut self, entry: Applied<u64>) -> u64 {
+//!         self.0 += entry.command;
 //!         self.0
 //!     }
 //!
@@ -26,14 +26,12 @@
 //!         self.0
 //!     }
 //!
-//!     type Image = Serde<u64>;
-//!
-//!     fn image(&self) -> Serde<u64> {
-//!         Serde(self.0)
+//!     fn image(&self) -> u64 {
+//!         self.0
 //!     }
 //!
-//!     fn restore(&mut self, image: Serde<u64>) {
-//!         self.0 = image.0;
+//!     fn restore(&mut self, image: u64) {
+//!         self.0 = image;
 //!     }
 //! }
 //!
@@ -41,12 +39,12 @@
 //! # let folder = tempfile::tempdir()?;
 //! let data = folder.path().join("node-1");
 //! init(&[Seat { node: NodeId(1), data: data.clone(), address: "127.0.0.1:0".into() }])?;
-//! let server = Server::start(ServerOptions::new(data, "127.0.0.1:0".parse()?), Counter::default())?;
+//! let server = Server::start(ServerOptions::new(data, "127.0.0.1:0".parse()?), Simple(Counter(0)))?;
 //! let client = server.client();
 //! // There may be no leader yet: a session retries until its timeout.
-//! assert_eq!(client.session(Duration::from_secs(10)).propose(&Serde(2))?, 2);
-//! assert_eq!(client.propose(Serde(3))?, 5);
-//! assert_eq!(client.query(())?, 5);
+//! assert_eq!(client.session(Duration::from_secs(10)).propose(&Described(2))?, 2);
+//! assert_eq!(client.propose(Described(3))?, 5);
+//! assert_eq!(client.query(Described(()))?, 5);
 //! server.shutdown()?;
 //! # Ok(())
 //! # }

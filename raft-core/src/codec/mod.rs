@@ -7,8 +7,11 @@
 //! Invariant: a length or count in the data is compared with the size of the data before memory is allocated for it.
 
 mod bulk;
+#[cfg(feature = "described")]
+pub(crate) mod described;
 mod envelope;
 pub(crate) mod outline;
+pub(crate) mod typed;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -190,6 +193,9 @@ pub(crate) fn decode_value<T: Serialize + DeserializeOwned>(
 pub(crate) fn decode_command<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
 ) -> Result<T, DecodeError> {
+    if bytes.starts_with(typed::MARKER) {
+        return decode_image(bytes);
+    }
     const SMALL: usize = CONTROL_BYTES_MAX;
     const LARGE: usize = 16 * SMALL;
     const HUGE: usize = 16 * LARGE;
@@ -203,6 +209,22 @@ pub(crate) fn decode_command<T: Serialize + DeserializeOwned>(
         decode_whole(bytes, standard.with_limit::<HUGE>(), what)
     };
     check_shortest(bytes, value?)
+}
+
+/// Decodes an image. The bytes of another type can pass for any length, so the limit depends on the size here, too.
+pub(crate) fn decode_image<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    const HUGE: usize = 1 << 30;
+    const VAST: usize = HUGE.saturating_mul(16);
+    let (standard, what) = (bincode::config::standard(), "an image");
+    if bytes.starts_with(typed::MARKER) {
+        let read = T::deserialize(typed::Marked(bytes));
+        return read.map_err(|error| DecodeError::Control(alloc::format!("{error}")));
+    }
+    match bytes.len().saturating_mul(16) {
+        room if room < HUGE => decode_whole(bytes, standard.with_limit::<HUGE>(), what),
+        room if room < VAST => decode_whole(bytes, standard.with_limit::<VAST>(), what),
+        _ => decode_whole(bytes, standard, what),
+    }
 }
 
 fn check_shortest<T: Serialize>(bytes: &[u8], value: T) -> Result<T, DecodeError> {

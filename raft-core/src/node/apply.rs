@@ -56,6 +56,11 @@ impl Node {
         }
     }
 
+    /// Halts because the snapshot to restore holds an image of other types.
+    pub(crate) fn halt_at_snapshot(&mut self, id: EntryId) {
+        self.halt(HaltReason::SnapshotUnknown { id });
+    }
+
     /// Returns the snapshot that the state machine still has to restore; the latest if there are two.
     pub(super) fn restoring(&self) -> Option<EntryId> {
         let rare = self.rare.as_deref()?;

@@ -16,7 +16,9 @@ use crate::action::Refusal;
 use crate::codec::{DecodeError, encode_number, encode_value, outline, take_value};
 use crate::event::{Event, Input};
 use crate::message::{Body, Envelope, Session};
-use crate::types::{Boot, Identity, Index, Member, PersistId, RequestId, StorageId, Term, Time};
+use crate::types::{
+    Boot, EntryId, Identity, Index, Member, PersistId, RequestId, StorageId, Term, Time,
+};
 use crate::versions::Versions;
 
 use super::commands::{COMMANDS, take_commands};
@@ -76,6 +78,8 @@ pub enum Call {
         /// The version.
         commands: u32,
     },
+    /// The program could not decode the image in an intact snapshot.
+    SnapshotUnknown(EntryId),
 }
 
 /// The form of all calls that are not written in a special way.
@@ -90,6 +94,7 @@ enum Other {
     Outdated(Versions),
     Introduce(Member, Versions),
     Agree(RequestId, u32),
+    SnapshotUnknown(EntryId),
 }
 
 const DRAIN: u8 = 0;
@@ -367,6 +372,7 @@ impl Context {
             Other::MakeRoom => Call::MakeRoom,
             Other::Agreed(versions) => Call::Agreed(versions),
             Other::Outdated(versions) => Call::Outdated(versions),
+            Other::SnapshotUnknown(id) => Call::SnapshotUnknown(id),
             Other::Introduce(member, versions) => Call::Introduce(member, versions),
             Other::Agree(request, commands) => Call::Agree {
                 at,
@@ -416,6 +422,10 @@ pub(super) fn put_agreed(versions: Versions, out: &mut Vec<u8>) {
 
 pub(super) fn put_outdated(versions: Versions, out: &mut Vec<u8>) {
     put_other(&Other::Outdated(versions), out);
+}
+
+pub(super) fn put_snapshot_unknown(id: EntryId, out: &mut Vec<u8>) {
+    put_other(&Other::SnapshotUnknown(id), out);
 }
 
 pub(super) fn put_introduce(member: Member, versions: Versions, out: &mut Vec<u8>) {

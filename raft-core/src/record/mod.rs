@@ -214,6 +214,13 @@ impl RecordedNode {
         self.node.halt_as_outdated(agreed);
     }
 
+    pub(crate) fn halt_at_snapshot(&mut self, id: EntryId) {
+        if let Some(ring) = &mut self.ring {
+            ring.put(|_, out| call::put_snapshot_unknown(id, out));
+        }
+        self.node.halt_at_snapshot(id);
+    }
+
     pub(crate) fn introduce(&mut self, member: Member, versions: Versions) {
         if let Some(ring) = &mut self.ring {
             ring.put(|_, out| call::put_introduce(member, versions, out));

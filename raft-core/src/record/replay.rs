@@ -88,6 +88,7 @@ impl<'a> Replay<'a> {
             Call::MakeRoom => self.node.make_room(),
             Call::Agreed(versions) => self.node.note_agreement(versions),
             Call::Outdated(versions) => self.node.halt_as_outdated(versions),
+            Call::SnapshotUnknown(id) => self.node.halt_at_snapshot(id),
             Call::Introduce(member, versions) => self.node.introduce(member, versions),
             Call::Agree {
                 at,

@@ -34,15 +34,19 @@ pub use self::comparison::Divergence;
 pub use self::comparison::frozen::{FrozenState, StateHash};
 pub use self::machine::command::{Command, CommandError, Serde, decode_reply, encode_reply};
 pub use self::machine::deadlines::{Deadline, DeadlineQueue, Deadlines};
+#[cfg(feature = "described")]
+pub use self::machine::described::{Described, Migrating};
 pub use self::machine::durable::Durable;
 use self::machine::durable::{self, Store};
 pub use self::machine::image::{
-    Image, ImageError, Sink, Source, read_exact, read_part, write_part,
+    Image, ImageError, Sink, Source, Verified, read_exact, read_part, write_part,
 };
 #[cfg(feature = "processors")]
 pub use self::machine::processors::{
     Call, EnqueueError, Failure, ProcessorReply, Processors, ReplyError,
 };
+#[cfg(feature = "described")]
+pub use self::machine::simple::{Simple, SimpleMachine};
 pub use self::machine::{Applied, StateMachine};
 pub use self::output::{Output, RequestError};
 use self::requests::arena::Arena;

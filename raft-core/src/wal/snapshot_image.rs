@@ -125,9 +125,9 @@ impl<'a, D: Disk> SnapshotReader<'a, D> {
         &self.meta
     }
 
-    /// Returns the damage in the file, if it is the reason why the image could not be read.
-    pub(super) fn into_failure(self) -> Option<SnapshotError> {
-        self.failure
+    /// Returns the damage in any part of a file whose image could not be read.
+    pub(super) fn into_failure(mut self) -> Option<SnapshotError> {
+        self.failure.take().or_else(|| self.finish().err())
     }
 
     /// Verifies the rest of the file.

@@ -152,7 +152,8 @@ impl<D: Disk> SnapshotStore<D> {
     ///
     /// # Errors
     ///
-    /// [`SnapshotError::Missing`] if it does not exist, or the damage in any part of it.
+    /// [`SnapshotError::Missing`] if it does not exist, or the damage in any part of it. [`SnapshotError::Image`] only if
+    /// the file is intact.
     pub fn image<I: Image>(&mut self, id: EntryId) -> Result<I, SnapshotError> {
         let mut reader = self.read(id)?;
         match I::read(&mut reader) {

@@ -11,6 +11,7 @@ mod catching_up;
 mod comparisons;
 mod containment;
 mod durable_machine;
+mod encodings;
 mod fetching;
 mod journal;
 mod machines;

@@ -302,6 +302,7 @@ impl<S: Machine + 'static> Run<S> {
                 HaltReason::StorageFailed
                 | HaltReason::LogDamaged { .. }
                 | HaltReason::SnapshotDamaged { .. }
+                | HaltReason::SnapshotUnknown { .. }
                 | HaltReason::CommittedConflict { .. }
                 | HaltReason::CommandUnknown { .. }
                 | HaltReason::ProgramOutdated { .. }

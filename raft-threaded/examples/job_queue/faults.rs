@@ -13,7 +13,7 @@ use std::thread;
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core::replica::Serde;
+use raft_core::replica::Described;
 use raft_threaded::{RemoteClient, Server, ServerOptions, init, restore_backup};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
@@ -172,7 +172,7 @@ impl Story {
             // This process is the other one.
             let asked = millis();
             let take = Request::Take { lasts: JOB_LASTS };
-            for job in story.client.propose(&Serde(take))? {
+            for job in story.client.propose(&Described(take))? {
                 let begun = story.begun.entry(job.number).or_default();
                 begun.push([asked, millis()]);
             }
@@ -223,7 +223,7 @@ impl Story {
         let (replies, replied) = mpsc::channel();
         for page in 1..=JOBS {
             let replies = replies.clone();
-            let add = Serde(Request::Add(format!("print page {page}")));
+            let add = Described(Request::Add(format!("print page {page}")));
             // The receiver is gone if the story has failed.
             self.client
                 .submit(&add, move |reply| drop(replies.send(reply)))?;
@@ -310,7 +310,7 @@ fn check_backup(backup: &Path, mut expected: BTreeSet<u64>) -> Result<()> {
         );
         // Jobs of the old cluster's workers are open again after their time.
         let take = Request::Take { lasts: JOB_LASTS };
-        for job in client.propose(&Serde(take))? {
+        for job in client.propose(&Described(take))? {
             expected.remove(&job.number);
         }
     }

@@ -21,7 +21,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use raft_core::replica::{Applied, Deadlines, Serde, StateMachine, decode_reply, encode_reply};
+use raft_core::replica::{Applied, Deadlines, Described, StateMachine};
 use raft_core::{Bytes, EntryId, NodeId, Span};
 use raft_threaded::{ClientPort, RemoteClient, RemoteOptions, Seat, Server, ServerOptions, init};
 use serde::{Deserialize, Serialize};
@@ -51,7 +51,7 @@ enum Request {
 }
 
 impl StateMachine for Jobs {
-    type Command = Serde<Request>;
+    type Command = Described<Request>;
     /// The number of finished jobs to skip.
     type Query = usize;
     /// The job that was added, taken or finished, if any. A query returns the finished jobs.
@@ -110,20 +110,20 @@ impl StateMachine for Jobs {
     }
 
     fn encode_reply(reply: &Vec<Job>) -> Option<Bytes> {
-        Some(encode_reply(reply))
+        Described::encode_reply(reply)
     }
 
     fn decode_reply(bytes: &Bytes) -> Option<Vec<Job>> {
-        decode_reply(bytes)
+        Described::decode_reply(bytes)
     }
 
-    type Image = Serde<Self>;
+    type Image = Described<Self>;
 
-    fn image(&self) -> Serde<Self> {
-        Serde(self.clone())
+    fn image(&self) -> Described<Self> {
+        Described(self.clone())
     }
 
-    fn restore(&mut self, image: Serde<Self>) {
+    fn restore(&mut self, image: Described<Self>) {
         *self = image.0;
     }
 }
@@ -190,7 +190,7 @@ fn work(name: &str, port: u16) -> Result<(), Box<dyn Error>> {
     loop {
         let asked = faults::millis();
         let take = Request::Take { lasts: JOB_LASTS };
-        let Some(job) = client.propose(&Serde(take))?.pop() else {
+        let Some(job) = client.propose(&Described(take))?.pop() else {
             thread::park_timeout(Duration::from_millis(20));
             continue;
         };
@@ -199,7 +199,7 @@ fn work(name: &str, port: u16) -> Result<(), Box<dyn Error>> {
         thread::park_timeout(Duration::from_millis(5));
         let token = job.token.ok_or("expected a taken job")?;
         let finish = Request::Finish { number, token };
-        if client.propose(&Serde(finish))?.is_empty() {
+        if client.propose(&Described(finish))?.is_empty() {
             eprintln!("{name} was too late with job {number}, so another worker does it again");
         }
     }
@@ -216,7 +216,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         ["work", name] => work(name, PORT),
         ["work", name, port] => work(name, port.parse()?),
         ["add", text] => {
-            let added = client(PORT)?.propose(&Serde(Request::Add(text.to_string())))?;
+            let added = client(PORT)?.propose(&Described(Request::Add(text.to_string())))?;
             println!("added {added:?}");
             Ok(())
         }

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use raft_core::replica::{RequestError, SnapshotRefusal};
+use raft_core::replica::{ImageError, RequestError, SnapshotRefusal};
 use raft_core::wal::{DiskError, RecoveryError, SnapshotError};
 use raft_core::{ClusterId, HaltReason, Index, NodeId, Rejection, RestoreError};
 
@@ -361,6 +361,9 @@ pub enum ClientError {
     /// No snapshot was taken.
     #[error(transparent)]
     Snapshot(#[from] SnapshotRefusal),
+    /// No snapshot was taken, because of the image of the state machine. The node goes on, and keeps its log.
+    #[error("no snapshot was taken: {0}")]
+    Image(ImageError),
     /// The new address of a node is invalid; nothing was changed.
     #[error("'{address}' is no address: {error}")]
     Address {
@@ -483,6 +486,7 @@ impl ClientError {
                 Failure::NotHere
             }
             Self::Snapshot(_)
+            | Self::Image(_)
             | Self::Address { .. }
             | Self::Joiner(_)
             | Self::NoAddress { .. }
@@ -520,6 +524,7 @@ impl ClientError {
             | Self::Occupied { .. }
             | Self::Wanted { .. }
             | Self::Snapshot(_)
+            | Self::Image(_)
             | Self::Address { .. }
             | Self::NoAddress { .. }
             | Self::NoMajorityLeft { .. }

@@ -13,3 +13,4 @@ mod submitted;
 #[path = "../support/mod.rs"]
 mod support;
 mod transports;
+mod types;

@@ -80,6 +80,10 @@ impl Sink for Hashing<'_> {
         self.hasher.write(bytes);
         Ok(())
     }
+
+    fn is_stored(&self) -> bool {
+        false
+    }
 }
 
 /// The state that the next comparison needs.

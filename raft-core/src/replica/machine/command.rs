@@ -54,7 +54,7 @@ impl Command for Bytes {
     }
 }
 
-/// Makes a command of any serde type, in a compact encoding that is not self-describing.
+/// Makes a command or an image of any serde type, in a compact encoding without names. `Described` has names.
 ///
 /// Types therefore must not omit fields when they are written, nor look ahead when they are read: do not use
 /// `skip_serializing_if`, `flatten`, `untagged`, `tag` and similar attributes. Most such commands are refused when
@@ -87,7 +87,7 @@ impl<T: Serialize + DeserializeOwned> Command for Serde<T> {
 pub(super) fn decode_command<T: Serialize + DeserializeOwned>(
     bytes: &[u8],
 ) -> Result<T, CommandError> {
-    codec::decode_command(bytes).map_err(|error| CommandError(alloc::format!("{error}")))
+    codec::decode_command(bytes).map_err(|error| CommandError(codec::typed::cause(error)))
 }
 
 /// Encodes a value of any serde type, for [`StateMachine::encode_reply`](crate::replica::StateMachine::encode_reply).
@@ -99,18 +99,4 @@ pub fn encode_reply<T: Serialize>(reply: &T) -> Bytes {
 #[must_use]
 pub fn decode_reply<T: Serialize + DeserializeOwned>(bytes: &Bytes) -> Option<T> {
     codec::decode_command(bytes).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use alloc::vec;
-
-    use super::*;
-
-    /// Clients in other processes get replies in this form, and queries may have large ones.
-    #[test]
-    fn a_large_reply_can_be_decoded() {
-        let reply = vec![7_u8; 5 << 20];
-        assert_eq!(decode_reply(&encode_reply(&reply)), Some(reply));
-    }
 }

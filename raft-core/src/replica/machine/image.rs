@@ -2,12 +2,13 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::any::type_name;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec;
-
+use crate::codec::typed::{cause, fingerprint};
 use crate::replica::Serde;
 
 /// The complete contents of a state machine at one moment.
@@ -38,6 +39,11 @@ pub trait Sink {
     ///
     /// If they cannot be stored. The image is then incomplete and is discarded.
     fn write(&mut self, bytes: &[u8]) -> Result<(), ImageError>;
+
+    /// Returns false if the bytes are only hashed or compared, so that an image need not check them.
+    fn is_stored(&self) -> bool {
+        true
+    }
 }
 
 /// The source of an image.
@@ -68,6 +74,12 @@ pub enum ImageError {
     /// The disk failed, or its contents are damaged.
     #[error("{0}")]
     Disk(String),
+    /// The image was not written, because this program could not restore it. The log stays complete.
+    #[error(
+        "the image of the state machine cannot be read back: {0}; correct its type or its encoding \
+         (`Serde` supports no `skip_serializing_if`, `flatten`, tagged enums or JSON values)"
+    )]
+    Unreadable(String),
 }
 
 impl Sink for Vec<u8> {
@@ -139,16 +151,60 @@ pub fn write_part(sink: &mut dyn Sink, part: &[u8]) -> Result<(), ImageError> {
     sink.write(part)
 }
 
-/// An image of any serde type, for small state machines: it is encoded in memory as a whole.
+/// An image of any serde type, for small state machines: it is encoded in memory as a whole, and decoded as a check.
 impl<T: Serialize + DeserializeOwned + Send + 'static> Image for Serde<T> {
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
-        write_part(sink, &codec::value_bytes(&self.0))
+        let encode = |value: &T, out: &mut Vec<u8>| {
+            codec::try_encode_value(value, out).map_err(|error| alloc::format!("{error:?}"))
+        };
+        let decode = |bytes: &[u8]| codec::decode_image(bytes).map_err(cause);
+        write_checked(&self.0, encode, decode, sink)
     }
 
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
-        let part = read_part(source)?;
-        codec::decode_unbounded(&part)
+        codec::decode_image(&read_part(source)?)
             .map(Serde)
-            .map_err(|error| ImageError::Malformed(alloc::format!("{error}")))
+            .map_err(|error| ImageError::Malformed(cause(error)))
+    }
+}
+
+/// Writes a value as a part, if it decodes as the same value.
+pub(super) fn write_checked<T: Serialize>(
+    value: &T,
+    encode: fn(&T, &mut Vec<u8>) -> Result<(), String>,
+    decode: fn(&[u8]) -> Result<T, String>,
+    sink: &mut dyn Sink,
+) -> Result<(), ImageError> {
+    let failed = |cause| ImageError::Unreadable(alloc::format!("`{}`: {cause}", type_name::<T>()));
+    let mut bytes = Vec::new();
+    encode(value, &mut bytes).map_err(failed)?;
+    if sink.is_stored() {
+        let read = decode(&bytes).map_err(failed)?;
+        if fingerprint(&read) != fingerprint(value) {
+            return Err(failed("it decodes as another value".into()));
+        }
+    }
+    write_part(sink, &bytes)
+}
+
+/// An image that is written into memory and read back before it is stored. It has the bytes of `I`.
+#[derive(Clone, Debug)]
+pub struct Verified<I>(pub I);
+
+impl<I: Image> Image for Verified<I> {
+    fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
+        let mut bytes = Vec::new();
+        self.0.write(&mut bytes)?;
+        let mut rest = bytes.as_slice();
+        let cause = match I::read(&mut rest) {
+            Ok(_) if rest.is_empty() => return sink.write(&bytes),
+            Ok(_) => alloc::format!("`read` leaves {} bytes", rest.len()),
+            Err(error) => alloc::format!("{error}"),
+        };
+        Err(ImageError::Unreadable(cause))
+    }
+
+    fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
+        I::read(source).map(Self)
     }
 }

@@ -2,10 +2,14 @@
 
 pub(crate) mod command;
 pub(crate) mod deadlines;
+#[cfg(feature = "described")]
+pub(crate) mod described;
 pub(crate) mod durable;
 pub(crate) mod image;
 #[cfg(feature = "processors")]
 pub(crate) mod processors;
+#[cfg(feature = "described")]
+pub(crate) mod simple;
 
 use bytes::Bytes;
 

@@ -130,6 +130,11 @@ impl<S: StateMachine> Replica<S> {
             }
             SnapshotDone::Taken(snapshot, Err(_)) => self.snapshot_failed(at, snapshot.id),
             SnapshotDone::Restored(id, Ok(image)) => self.restored(at, id, image),
+            SnapshotDone::Restored(id, Err(SnapshotError::Image(_)))
+                if self.snapshots.restoring == Some(id) =>
+            {
+                self.node.halt_at_snapshot(id);
+            }
             SnapshotDone::Restored(id, Err(_)) => self.restore_failed(at, id),
             SnapshotDone::Read(read, chunk) => self.chunk_read(at, &read, chunk.ok()),
             SnapshotDone::ReceiveBegun(id, _, Ok(offset)) => self.receive_begun(at, id, offset),

@@ -7,6 +7,7 @@ mod false_alarms;
 mod fuzzing;
 mod machines;
 mod shop;
+mod simple_machine;
 mod snapshots;
 mod unusual_machines;
 

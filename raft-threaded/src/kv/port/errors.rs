@@ -93,6 +93,7 @@ fn refusal(error: &ClientError) -> String {
         | ClientError::Joiner(_)
         | ClientError::Move(_)
         | ClientError::Snapshot(_)
+        | ClientError::Image(_)
         | ClientError::NoRandomness => format!("ERR {error}{hint}"),
     }
 }

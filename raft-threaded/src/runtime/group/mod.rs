@@ -36,7 +36,7 @@ use crate::runtime::report::incidents::{self, MEMORY_BYTES};
 use crate::runtime::request::{AdminOutcome, Answer, Request, RequestIds};
 use crate::storage::log::writer::{LogEvent, LogJob, WriteId};
 use crate::storage::snapshots::{SnapshotWorkers, Work};
-use crate::types::error::{ClientError, StopError};
+use crate::types::error::StopError;
 
 /// Maximum number of calls from in-process clients per round.
 const CALLS: usize = 4_096;
@@ -152,7 +152,8 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             }
             Output::Snapshot { request, result } => {
                 let result = result.map(AdminOutcome::Snapshot);
-                self.answer_admin(io, request, result.map_err(ClientError::from));
+                let result = result.map_err(|refusal| self.reporter.snapshot_error(refusal));
+                self.answer_admin(io, request, result);
             }
             Output::TakeSnapshot { .. }
             | Output::RestoreSnapshot { .. }

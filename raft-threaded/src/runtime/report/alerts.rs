@@ -216,6 +216,7 @@ pub(crate) fn report_halt(reason: HaltReason) {
             error!("the node halted: {reason} with {}", Advised::Salvage)
         }
         HaltReason::StorageFailed
+        | HaltReason::SnapshotUnknown { .. }
         | HaltReason::CommandUnknown { .. }
         | HaltReason::ProgramOutdated { .. }
         | HaltReason::TermExhausted => error!("the node halted: {reason}"),

@@ -47,7 +47,7 @@ pub(crate) struct Reporter {
     /// How often the disk had lost acknowledged entries.
     disk_losses: u64,
     /// Why the latest attempt to take a snapshot failed, if it did.
-    snapshot_failure: Option<String>,
+    snapshot_failure: Option<raft_core::wal::SnapshotError>,
     /// When an alert last caused a recording.
     recorded: Option<Time>,
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use raft_core::codec::{FORMAT_MINOR, FORMAT_VERSION};
 use raft_core::replica::{
-    Divergence, MachineCalls, Receiving, Replica, SnapshotDone, StateMachine,
+    Divergence, MachineCalls, Receiving, Replica, SnapshotDone, SnapshotRefusal, StateMachine,
 };
-use raft_core::wal::{LOG_VERSION, SNAPSHOT_VERSION};
+use raft_core::wal::{LOG_VERSION, SNAPSHOT_VERSION, SnapshotError};
 use raft_core::{Index, Member, Members, ProgressState, Status};
 
 use super::Reporter;
@@ -15,6 +15,7 @@ use super::leader_changes::LeaderChanges;
 use crate::base::clock;
 use crate::runtime::front::Served;
 use crate::runtime::host::io::Io;
+use crate::types::error::ClientError;
 use crate::types::standing;
 use crate::types::status::{
     DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus, MemberStatus,
@@ -60,9 +61,19 @@ impl Reporter {
     /// Notes whether the latest snapshot could be taken. One that was received replaces the log, so no other attempt is due.
     pub(crate) fn note_snapshot<I>(&mut self, done: &SnapshotDone<I>) {
         if let SnapshotDone::Taken(_, result) = done {
-            self.snapshot_failure = result.as_ref().err().map(ToString::to_string);
+            self.snapshot_failure = result.as_ref().err().cloned();
         } else if let SnapshotDone::ReceivedAll(_, Ok(_)) = done {
             self.snapshot_failure = None;
+        }
+    }
+
+    /// Returns the error for a request that got no snapshot.
+    pub(crate) fn snapshot_error(&self, refusal: SnapshotRefusal) -> ClientError {
+        match (refusal, &self.snapshot_failure) {
+            (SnapshotRefusal::Failed, Some(SnapshotError::Image(error))) => {
+                ClientError::Image(error.clone())
+            }
+            _ => refusal.into(),
         }
     }
 
@@ -94,7 +105,7 @@ impl Reporter {
             first_index: status.first.0,
             last_index: status.last.index.0,
             snapshot_id: status.snapshot.map(|id| id.to_string()),
-            snapshot_failure: self.snapshot_failure.clone(),
+            snapshot_failure: self.snapshot_failure.as_ref().map(ToString::to_string),
             receiving: replica.receiving.map(ReceivingStatus::from),
             durable_index: status.durable.0,
             recovering: status.recovering.map(|index| index.0),
