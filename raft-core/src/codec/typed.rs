@@ -1,4 +1,4 @@
-//! What the encodings of users' types share: the marker that tells them apart, and the comparison of values.
+//! Shared parts of the encodings of users' types: the marker that tells them apart, and the comparison of values.
 
 use alloc::string::{String, ToString};
 
