@@ -10,6 +10,7 @@ mod admin;
 mod catching_up;
 mod comparisons;
 mod containment;
+mod deadlines;
 mod durable_machine;
 mod encodings;
 mod fetching;
