@@ -309,6 +309,7 @@ impl<S: Machine + 'static> Run<S> {
                 HaltReason::StorageFailed
                 | HaltReason::LogDamaged { .. }
                 | HaltReason::SnapshotDamaged { .. }
+                | HaltReason::SnapshotUnknown { .. }
                 | HaltReason::CommittedConflict { .. }
                 | HaltReason::CommandUnknown { .. }
                 | HaltReason::ProgramOutdated { .. }

@@ -16,3 +16,4 @@ mod submitted;
 #[path = "../support/mod.rs"]
 mod support;
 mod transports;
+mod types;

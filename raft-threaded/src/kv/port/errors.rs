@@ -101,6 +101,7 @@ fn refusal(error: &ClientError) -> String {
         | ClientError::Snapshot(_)
         | ClientError::Panicked(_)
         | ClientError::WouldDeadlock { .. }
+        | ClientError::Image(_)
         | ClientError::NoRandomness => format!("ERR {error}{hint}"),
     }
 }

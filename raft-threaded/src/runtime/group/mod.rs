@@ -15,7 +15,7 @@ use std::sync::Arc;
 use mio::Registry;
 use raft_core::replica::{
     Admin, MachineFailure, Output, Replica, RequestError, SnapshotBackoff, SnapshotJob,
-    SnapshotRefusal, StateMachine,
+    StateMachine,
 };
 use raft_core::wal::{DiskError, LogTask};
 use raft_core::{
@@ -66,8 +66,6 @@ pub(crate) struct Group<S: StateMachine, F> {
     front: F,
     snapshots: SnapshotWorkers<S::Image>,
     backoff: SnapshotBackoff,
-    /// The panic for which the latest snapshot has failed.
-    snapshot_panic: Option<Box<MachineFailure>>,
     admin: Admin,
     reporter: Reporter,
     leadership: Subscribers,
@@ -113,7 +111,6 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             front,
             snapshots,
             backoff: SnapshotBackoff::new(&options),
-            snapshot_panic: None,
             admin: Admin::new(&options, LEADER_TIMEOUT),
             leadership: Subscribers::default(),
             calls,
@@ -176,10 +173,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             }
             Output::Snapshot { request, result } => {
                 let result = result.map(AdminOutcome::Snapshot);
-                let result = result.map_err(|refusal| match (refusal, &self.snapshot_panic) {
-                    (SnapshotRefusal::Failed, Some(panic)) => ClientError::Panicked(panic.clone()),
-                    _ => refusal.into(),
-                });
+                let result = result.map_err(|refusal| self.reporter.snapshot_error(refusal));
                 self.answer_admin(io, request, result);
             }
             Output::TakeSnapshot { .. }
@@ -326,7 +320,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
             self.lose_machine(io, Box::new(failure.clone()));
             outputs.clear();
         } else if let Some(panic) = self.replica.take_image_panic() {
-            self.note_snapshot_panic(panic);
+            self.reporter.note_snapshot_panic(panic);
         }
         self.follow_identity(io);
         self.leadership.report(io.now, &self.replica);

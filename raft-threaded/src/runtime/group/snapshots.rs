@@ -1,6 +1,6 @@
 //! Work on snapshot files, and its results.
 
-use raft_core::replica::{MachineFailure, SnapshotDone};
+use raft_core::replica::SnapshotDone;
 use raft_core::wal::SnapshotError;
 use tracing::warn;
 
@@ -18,19 +18,6 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         }
     }
 
-    /// Reports the panic for which a snapshot has failed. The replica tries again after a delay.
-    pub(super) fn note_snapshot_panic(&mut self, panic: Box<MachineFailure>) {
-        if self
-            .snapshot_panic
-            .as_ref()
-            .is_none_or(|last| last.message != panic.message)
-        {
-            warn!("cannot take a snapshot, so the log grows: {panic}");
-        }
-        self.reporter.snapshot_failure = Some(panic.to_string());
-        self.snapshot_panic = Some(panic);
-    }
-
     /// Passes events of the snapshot threads to the replica.
     pub(super) fn take_snapshot_events(&mut self, io: &mut Io) {
         while let Some(event) = self.snapshots.events.take() {
@@ -40,7 +27,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                     self.lose_disk(io, error)
                 }
                 SnapshotEvent::Panicked(ImageUse::Take(id), panic) => {
-                    self.note_snapshot_panic(panic);
+                    self.reporter.note_snapshot_panic(panic);
                     self.replica.snapshot_failed(io.now, id);
                 }
                 SnapshotEvent::Panicked(ImageUse::Restore(id), mut panic) => {
@@ -54,9 +41,6 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                     io.stop(Err(StopError::Panicked { thread: "snapshot" }))
                 }
                 SnapshotEvent::Done(done) => {
-                    if matches!(done, SnapshotDone::Taken(..)) {
-                        self.snapshot_panic = None;
-                    }
                     self.reporter.note_snapshot(&done);
                     self.backoff.report(&mut self.replica, io.now, done);
                 }

@@ -17,6 +17,7 @@ use self::alerts::Stall;
 use self::audit::Audit;
 use self::leader_changes::{Flapping, LeaderChanges, Outage};
 use self::slow_calls::Busy;
+use self::status::SnapshotFailure;
 use crate::base::advice::Advised;
 use crate::transport::Transport;
 
@@ -47,7 +48,7 @@ pub(crate) struct Reporter {
     /// How often the disk had lost acknowledged entries.
     disk_losses: u64,
     /// Why the latest attempt to take a snapshot failed, if it did.
-    pub(crate) snapshot_failure: Option<String>,
+    snapshot_failure: Option<SnapshotFailure>,
     /// When an alert last caused a recording.
     recorded: Option<Time>,
 }

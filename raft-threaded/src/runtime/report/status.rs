@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use raft_core::codec::{FORMAT_MINOR, FORMAT_VERSION};
 use raft_core::replica::{
-    Divergence, MachineCalls, Receiving, Replica, SnapshotDone, StateMachine,
+    Divergence, MachineCalls, MachineFailure, Receiving, Replica, SnapshotDone, SnapshotRefusal,
+    StateMachine,
 };
-use raft_core::wal::{LOG_VERSION, SNAPSHOT_VERSION};
+use raft_core::wal::{LOG_VERSION, SNAPSHOT_VERSION, SnapshotError};
 use raft_core::{Index, Member, Members, ProgressState, Status};
+use tracing::warn;
 
 use super::Reporter;
 use super::diagnosis::{membership_change, troubles, why_no_leader};
@@ -15,6 +17,7 @@ use super::leader_changes::LeaderChanges;
 use crate::base::clock;
 use crate::runtime::front::Served;
 use crate::runtime::host::io::Io;
+use crate::types::error::ClientError;
 use crate::types::standing;
 use crate::types::status::{
     DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus, MemberStatus,
@@ -56,14 +59,42 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
     }
 }
 
+/// The reason why a snapshot could not be taken.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum SnapshotFailure {
+    #[error(transparent)]
+    Error(SnapshotError),
+    #[error(transparent)]
+    Panic(Box<MachineFailure>),
+}
+
 impl Reporter {
     /// Notes whether the latest snapshot could be taken. One that was received replaces the log, so no other attempt is due.
     pub(crate) fn note_snapshot<I>(&mut self, done: &SnapshotDone<I>) {
         if let SnapshotDone::Taken(_, result) = done {
-            self.snapshot_failure = result.as_ref().err().map(ToString::to_string);
+            self.snapshot_failure = result.as_ref().err().cloned().map(SnapshotFailure::Error);
         } else if let SnapshotDone::ReceivedAll(_, Ok(_)) = done {
             self.snapshot_failure = None;
         }
+    }
+
+    /// Returns the error for a request that got no snapshot.
+    pub(crate) fn snapshot_error(&self, refusal: SnapshotRefusal) -> ClientError {
+        let failure = self.snapshot_failure.clone();
+        match failure.filter(|_| refusal == SnapshotRefusal::Failed) {
+            Some(SnapshotFailure::Panic(panic)) => ClientError::Panicked(panic),
+            Some(SnapshotFailure::Error(SnapshotError::Image(error))) => ClientError::Image(error),
+            Some(SnapshotFailure::Error(_)) | None => refusal.into(),
+        }
+    }
+
+    /// Reports the panic for which a snapshot has failed. The replica tries again after a delay.
+    pub(crate) fn note_snapshot_panic(&mut self, panic: Box<MachineFailure>) {
+        if !matches!(&self.snapshot_failure, Some(SnapshotFailure::Panic(last)) if last.message == panic.message)
+        {
+            warn!("cannot take a snapshot, so the log grows: {panic}");
+        }
+        self.snapshot_failure = Some(SnapshotFailure::Panic(panic));
     }
 
     /// Returns the status. `needed_bytes` must be free before a full disk accepts writes.
@@ -94,7 +125,7 @@ impl Reporter {
             first_index: status.first.0,
             last_index: status.last.index.0,
             snapshot_id: status.snapshot.map(|id| id.to_string()),
-            snapshot_failure: self.snapshot_failure.clone(),
+            snapshot_failure: self.snapshot_failure.as_ref().map(ToString::to_string),
             receiving: replica.receiving.map(ReceivingStatus::from),
             durable_index: status.durable.0,
             recovering: status.recovering.map(|index| index.0),
