@@ -154,7 +154,8 @@ impl Links {
         let place = self.place(flight.envelope.from.member.node, flight.to);
         let takes = bytes_of(&flight.envelope).saturating_mul(cost);
         let departure = Time(self.busy[place].max(now).0.saturating_add(takes));
-        if departure - now > QUEUE_MAX {
+        // An idle link takes a message of any size.
+        if self.busy[place] > now && departure - now > QUEUE_MAX {
             return None;
         }
         self.busy[place] = departure;

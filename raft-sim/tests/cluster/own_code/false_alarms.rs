@@ -78,6 +78,18 @@ fn a_workload_with_only_large_commands_passes() {
     check(0, Some(2_000));
 }
 
+/// Regression: a slow link lost every large batch of entries and no heartbeat, so the leader stayed and never committed.
+#[test]
+fn a_slow_link_carries_large_messages() {
+    let shape = Shape {
+        state_bytes: 0,
+        command_bytes: Some(2_000),
+    };
+    Simulation::new(shape)
+        .time(Span::from_millis(3_000))
+        .check(418..419);
+}
+
 /// Some runs transfer ten bytes of a snapshot in an election timeout.
 #[test]
 fn a_large_state_passes() {
