@@ -114,7 +114,7 @@ fn a_panic_leaves_a_recording_that_the_next_start_reports() {
     let files = server.status().unwrap().recordings;
     assert_eq!(files.len(), 1, "{files:?}");
     let (reason, _) = replayed(Path::new(&files[0]));
-    assert_eq!(reason, "the server panicked");
+    assert_eq!(reason, "the state machine failed");
     let recording = read(Path::new(&files[0]));
     let actions = recording.replay().flat_map(|step| step.actions);
     let applied = actions.flat_map(|action| {
