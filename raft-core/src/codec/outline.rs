@@ -120,9 +120,7 @@ impl Outline {
 
 /// One command: `#[serde(with = "outline::command")]`.
 pub(crate) mod command {
-    use super::{
-        Bytes, Deserialize, Deserializer, Error, Outline, REFUSED_BYTES, Serialize, Serializer,
-    };
+    use super::*;
 
     pub(crate) fn serialize<S: Serializer>(command: &Bytes, to: S) -> Result<S::Ok, S::Error> {
         Outline::of(command).serialize(to)
@@ -294,7 +292,7 @@ fn unpack<'de, D: Deserializer<'de>, T>(
 
 /// A list of commands: `#[serde(with = "outline::commands")]`.
 pub(crate) mod commands {
-    use super::{Bytes, Deserializer, Serializer, Vec, pack, put_commands, take_commands, unpack};
+    use super::*;
 
     pub(crate) fn serialize<S: Serializer>(commands: &[Bytes], to: S) -> Result<S::Ok, S::Error> {
         pack(to, |out| put_commands(commands, out))
@@ -307,9 +305,7 @@ pub(crate) mod commands {
 
 /// Entries: `#[serde(with = "outline::entries")]`.
 pub(crate) mod entries {
-    use super::{
-        Deserializer, Entry, EntryId, Serializer, Vec, pack, put_entries, take_entries, unpack,
-    };
+    use super::*;
 
     pub(crate) fn serialize<S: Serializer>(
         entries: &impl AsRef<[Entry]>,

@@ -84,7 +84,7 @@ pub enum Call {
 
 /// The form of all calls that are not written in a special way.
 #[derive(Serialize, Deserialize)]
-enum Other {
+pub(super) enum Other {
     Append(outline::Command),
     Refuse(Option<Member>, Refusal),
     Fetching(Member),
@@ -197,20 +197,10 @@ impl Context {
         }
     }
 
-    pub(super) fn put_append(&mut self, at: Time, command: &Bytes, out: &mut Vec<u8>) {
+    /// Appends a call that has a time.
+    pub(super) fn put_at(&mut self, at: Time, call: &Other, out: &mut Vec<u8>) {
         self.put_time(at, out);
-        put_other(&Other::Append(outline::Command(command.clone())), out);
-    }
-
-    pub(super) fn put_agree(
-        &mut self,
-        at: Time,
-        request: RequestId,
-        commands: u32,
-        out: &mut Vec<u8>,
-    ) {
-        self.put_time(at, out);
-        put_other(&Other::Agree(request, commands), out);
+        call.put(out);
     }
 
     pub(super) fn put_say(&mut self, to: Member, session: Session, body: &Body, out: &mut Vec<u8>) {
@@ -396,38 +386,8 @@ pub(super) fn put_digest(digest: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(&[ACTIONS, a, b, c, d]);
 }
 
-fn put_other(other: &Other, out: &mut Vec<u8>) {
-    encode_value(&(OTHER, other), out);
-}
-
-pub(super) fn put_refuse(from: Option<Member>, refusal: Refusal, out: &mut Vec<u8>) {
-    put_other(&Other::Refuse(from, refusal), out);
-}
-
-pub(super) fn put_fetching(member: Member, out: &mut Vec<u8>) {
-    put_other(&Other::Fetching(member), out);
-}
-
-pub(super) fn put_snapshot_bytes(bytes: u64, out: &mut Vec<u8>) {
-    put_other(&Other::SnapshotBytes(bytes), out);
-}
-
-pub(super) fn put_make_room(out: &mut Vec<u8>) {
-    put_other(&Other::MakeRoom, out);
-}
-
-pub(super) fn put_agreed(versions: Versions, out: &mut Vec<u8>) {
-    put_other(&Other::Agreed(versions), out);
-}
-
-pub(super) fn put_outdated(versions: Versions, out: &mut Vec<u8>) {
-    put_other(&Other::Outdated(versions), out);
-}
-
-pub(super) fn put_snapshot_unknown(id: EntryId, out: &mut Vec<u8>) {
-    put_other(&Other::SnapshotUnknown(id), out);
-}
-
-pub(super) fn put_introduce(member: Member, versions: Versions, out: &mut Vec<u8>) {
-    put_other(&Other::Introduce(member, versions), out);
+impl Other {
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        encode_value(&(OTHER, self), out);
+    }
 }

@@ -8,7 +8,7 @@
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{DecodeError, decode_large, take_value, value_bytes};
@@ -186,8 +186,7 @@ fn check_version(rest: &mut Bytes) -> Result<(), RecordingError> {
         return Err(RecordingError::Foreign);
     }
     need("the version", 2, rest)?;
-    let format = rest.split_to(2);
-    let format = u16::from_le_bytes([format[0], format[1]]);
+    let format = rest.get_u16_le();
     let mut after = &rest[..];
     let version: String = take_value(&mut after).map_err(|cause| content("the version", cause))?;
     if format != FORMAT || version != VERSION {
@@ -213,14 +212,10 @@ fn need(what: &str, needed: usize, rest: &Bytes) -> Result<(), RecordingError> {
 
 fn section(rest: &mut Bytes, what: &str) -> Result<Bytes, RecordingError> {
     need(what, SECTION_HEADER_BYTES, rest)?;
-    let header = rest.split_to(SECTION_HEADER_BYTES);
-    let number = |at: usize| {
-        let bytes = [header[at], header[at + 1], header[at + 2], header[at + 3]];
-        u32::from_le_bytes(bytes)
-    };
-    need(what, number(0) as usize, rest)?;
-    let section = rest.split_to(number(0) as usize);
-    if crc32fast::hash(&section) != number(4) {
+    let (length, crc) = (rest.get_u32_le() as usize, rest.get_u32_le());
+    need(what, length, rest)?;
+    let section = rest.split_to(length);
+    if crc32fast::hash(&section) != crc {
         let what = what.to_string();
         return Err(RecordingError::Damaged { what });
     }

@@ -48,11 +48,13 @@ use core::ops::Deref;
 use bytes::Bytes;
 
 pub use self::call::Call;
+use self::call::{Context, Other};
 pub use self::file::{Occasion, Recording, RecordingError};
 pub use self::replay::{Replay, Step};
 use self::ring::Ring;
 
 use crate::action::{Action, Refusal};
+use crate::codec::outline;
 use crate::event::Event;
 use crate::message::{Body, Envelope, Session};
 use crate::node::Node;
@@ -128,9 +130,7 @@ impl RecordedNode {
     /// As [`Node::drain`].
     pub fn drain(&mut self, actions: &mut Vec<Action>) {
         let before = actions.len();
-        if let Some(ring) = &mut self.ring {
-            ring.put(|_, out| call::put_drain(out));
-        }
+        self.put(|_, out| call::put_drain(out));
         self.node.drain(actions);
         if let Some(ring) = &mut self.ring {
             ring.drained(&self.node, &actions[before..]);
@@ -145,93 +145,78 @@ impl RecordedNode {
 
     pub(crate) fn append_unasked(&mut self, at: Time, command: Bytes) -> Option<EntryId> {
         if let Some(ring) = &mut self.ring {
-            ring.put(|context, out| context.put_append(at, &command, out));
+            let call = || Other::Append(outline::Command(command.clone()));
+            ring.put(|context, out| context.put_at(at, &call(), out));
             ring.put_commands(|| Vec::from([command.clone()]));
         }
         self.node.append_unasked(at, command)
     }
 
     pub(crate) fn admits(&mut self, envelope: &Envelope) -> bool {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|context, out| context.put_admit(envelope, out));
-        }
+        self.put(|context, out| context.put_admit(envelope, out));
         self.node.admits(envelope)
     }
 
     pub(crate) fn refuse_malformed(&mut self, from: Member) {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|_, out| call::put_refuse(Some(from), Refusal::Malformed, out));
-        }
+        self.put(|_, out| Other::Refuse(Some(from), Refusal::Malformed).put(out));
         self.node.refuse_malformed(from);
     }
 
     pub(crate) fn count_refused(&mut self, refusal: Refusal) {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|_, out| call::put_refuse(None, refusal, out));
-        }
+        self.put(|_, out| Other::Refuse(None, refusal).put(out));
         self.node.count_refused(refusal);
     }
 
     pub(crate) fn say(&mut self, to: Member, session: Session, body: Body) {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|context, out| context.put_say(to, session, &body, out));
-        }
+        self.put(|context, out| context.put_say(to, session, &body, out));
         self.node.say(to, session, body);
     }
 
     pub(crate) fn note_fetching(&mut self, member: Member) {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|_, out| call::put_fetching(member, out));
-        }
+        self.put(|_, out| Other::Fetching(member).put(out));
         self.node.note_fetching(member);
     }
 
     pub(crate) fn note_snapshot_bytes(&mut self, bytes: u64) {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|_, out| call::put_snapshot_bytes(bytes, out));
-        }
+        self.put(|_, out| Other::SnapshotBytes(bytes).put(out));
         self.node.note_snapshot_bytes(bytes);
     }
 
     pub(crate) fn make_room(&mut self) {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|_, out| call::put_make_room(out));
-        }
+        self.put(|_, out| Other::MakeRoom.put(out));
         self.node.make_room();
     }
 
     pub(crate) fn note_agreement(&mut self, agreed: Versions) {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|_, out| call::put_agreed(agreed, out));
-        }
+        self.put(|_, out| Other::Agreed(agreed).put(out));
         self.node.note_agreement(agreed);
     }
 
     pub(crate) fn halt_as_outdated(&mut self, agreed: Versions) {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|_, out| call::put_outdated(agreed, out));
-        }
+        self.put(|_, out| Other::Outdated(agreed).put(out));
         self.node.halt_as_outdated(agreed);
     }
 
     pub(crate) fn halt_at_snapshot(&mut self, id: EntryId) {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|_, out| call::put_snapshot_unknown(id, out));
-        }
+        self.put(|_, out| Other::SnapshotUnknown(id).put(out));
         self.node.halt_at_snapshot(id);
     }
 
     pub(crate) fn introduce(&mut self, member: Member, versions: Versions) {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|_, out| call::put_introduce(member, versions, out));
-        }
+        self.put(|_, out| Other::Introduce(member, versions).put(out));
         self.node.introduce(member, versions);
     }
 
     pub(crate) fn agree(&mut self, at: Time, request: RequestId, commands: u32) {
-        if let Some(ring) = &mut self.ring {
-            ring.put(|context, out| context.put_agree(at, request, commands, out));
-        }
+        self.put(|context, out| context.put_at(at, &Other::Agree(request, commands), out));
         self.node.agree(at, request, commands);
+    }
+
+    /// Adds a call, if the node is recorded.
+    #[inline]
+    fn put(&mut self, put: impl FnOnce(&mut Context, &mut Vec<u8>)) {
+        if let Some(ring) = &mut self.ring {
+            ring.put(put);
+        }
     }
 }

@@ -75,13 +75,10 @@ impl<'a> Replay<'a> {
             Call::Admit(envelope) => {
                 self.node.admits(&envelope);
             }
-            Call::Refuse {
-                from: Some(from), ..
-            } => self.node.refuse_malformed(from),
-            Call::Refuse {
-                from: None,
-                refusal,
-            } => self.node.count_refused(refusal),
+            Call::Refuse { from, refusal } => match from {
+                Some(from) => self.node.refuse_malformed(from),
+                None => self.node.count_refused(refusal),
+            },
             Call::Say { to, session, body } => self.node.say(to, session, body),
             Call::Fetching(member) => self.node.note_fetching(member),
             Call::SnapshotBytes(bytes) => self.node.note_snapshot_bytes(bytes),

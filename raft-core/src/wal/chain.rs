@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use super::disk::{Disk, DiskError};
 use super::record::Seed;
-use super::segment::{HEADER_BYTES, Header, segment_name, segment_number};
+use super::segment::{HEADER_BYTES, Header, HeaderBytes, segment_name, segment_number};
 use super::{RecoveryError, damaged};
 use crate::types::StorageId;
 
@@ -26,6 +26,7 @@ impl Segment {
 }
 
 /// The segments of a log, oldest first.
+#[derive(Default)]
 pub(super) struct Chain {
     pub(super) headers: Vec<Segment>,
     /// Number of the segment before the oldest one, if that file does not exist: the log must not need it.
@@ -38,11 +39,7 @@ pub(super) struct Chain {
 pub(super) fn open_chain<D: Disk>(disk: &mut D, names: &[String]) -> Result<Chain, RecoveryError> {
     let mut numbers: Vec<u64> = names.iter().filter_map(|n| segment_number(n)).collect();
     numbers.sort_unstable_by(|one, other| other.cmp(one));
-    let mut chain = Chain {
-        headers: Vec::new(),
-        missing: None,
-        stale: Vec::new(),
-    };
+    let mut chain = Chain::default();
     let mut wanted = numbers.first().copied();
     for number in numbers {
         let segment = read_header(disk, number)?;
@@ -121,11 +118,8 @@ pub(super) fn check_length(header: &Header, length: u64) -> Result<(), RecoveryE
 }
 
 /// Reads the first bytes of segment `number`.
-pub(super) fn segment_of(
-    number: u64,
-    bytes: &[u8; HEADER_BYTES],
-) -> Result<Segment, RecoveryError> {
-    let (header, crc) = Header::decode(&segment_name(number), bytes)?;
+pub(super) fn segment_of(number: u64, bytes: &HeaderBytes) -> Result<Segment, RecoveryError> {
+    let (header, crc) = Header::decode(number, bytes)?;
     if header.number != number || header.link.previous >= number {
         let expected = format!("segment {number}");
         let found = format!("{} after {}", header.number, header.link.previous);

@@ -4,16 +4,13 @@
 //! with little space, the records are read to find their size.
 
 use alloc::collections::BTreeMap;
-use alloc::vec;
 use alloc::vec::Vec;
-
-use bytes::Bytes;
 
 use super::chain::Segment;
 use super::disk::{Disk, DiskError};
 use super::record::{Kind, Seed};
 use super::segment::segment_name;
-use super::walk::walk;
+use super::walk::{read_range, walk};
 
 /// The bytes of records since the latest snapshot.
 #[derive(Debug, Default)]
@@ -75,10 +72,7 @@ impl Growth {
 /// Returns the size of the records in a part of the log, or `None` if they are damaged.
 fn count<D: Disk>(disk: &mut D, seed: Seed, part: &Part) -> Result<Option<u64>, DiskError> {
     let file = disk.open(&segment_name(part.segment))?;
-    let mut bytes = vec![0; usize::try_from(part.to).unwrap_or(usize::MAX)];
-    let read = disk.read_at(&file, 0, &mut bytes)?;
-    bytes.truncate(read);
-    let walk = walk(seed, &Bytes::from(bytes), part.to);
+    let walk = walk(seed, &read_range(disk, &file, 0, part.to)?, part.to);
     let records = walk.records.iter().filter(|(offset, record)| {
         *offset >= part.from && matches!(record.kind, Kind::Persist | Kind::Change)
     });

@@ -197,12 +197,8 @@ impl<D: Disk> Wal<D> {
 
     fn append_with(&mut self, persist: &Persist, room: Room) -> Result<(), DiskError> {
         let change = Change::of(persist);
-        self.record(
-            persist.hard_state.as_deref().copied(),
-            change.as_ref(),
-            &persist.entries,
-            room,
-        )?;
+        let hard_state = persist.hard_state.as_deref().copied();
+        self.record(hard_state, change.as_ref(), &persist.entries, room)?;
         self.stats.persists += 1;
         Ok(())
     }
@@ -391,13 +387,8 @@ impl<D: Disk> Wal<D> {
     /// depends on the record.
     pub fn rest(&mut self) -> Result<(), DiskError> {
         self.check_failed()?;
-        let Current {
-            seed,
-            chain,
-            end,
-            synced,
-            ..
-        } = self.current;
+        let Current { seed, chain, .. } = self.current;
+        let (end, synced) = (self.current.end, self.current.synced);
         let control = Control {
             watermark: synced,
             hard_state: None,

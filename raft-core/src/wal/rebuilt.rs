@@ -30,7 +30,7 @@ pub(super) struct Recovered {
     pub(super) identity: Identity,
     pub(super) state: State,
     pub(super) terms: TermRuns,
-    configurations: Vec<(Index, Arc<Configuration>)>,
+    pub(super) configurations: Vec<(Index, Arc<Configuration>)>,
     points: Vec<Point>,
 }
 
@@ -81,10 +81,6 @@ impl Recovered {
         let mut parts: Vec<Part> = links.map(|link| part(link.previous, link.end)).collect();
         parts.push(part(newest.header.number, newest.header.begun));
         parts
-    }
-
-    pub(super) fn configurations(&self) -> &[(Index, Arc<Configuration>)] {
-        &self.configurations
     }
 
     pub(super) fn into_restored(self, tail: Vec<Entry>) -> Restored {
@@ -172,11 +168,7 @@ impl Recovered {
         let start = self.state.record();
         let mut offset = HEADER_BYTES as u64 + record_size(start.1.len());
         let mut records = vec![start];
-        let mut summary = Summary::new();
-        let control = Control {
-            watermark: 0,
-            hard_state: None,
-        };
+        let mut summary = Summary::default();
         for (at, record) in copied {
             let Some(content) = content_of(newest.number, *at, record)? else {
                 continue;
@@ -191,7 +183,7 @@ impl Recovered {
                 "copied entries fit together like the original ones"
             );
             let mut payload = Vec::new();
-            encode_content(&control, None, &entries, &mut payload);
+            encode_content(&Control::default(), None, &entries, &mut payload);
             offset += record_size(payload.len());
             records.push((Kind::Persist, payload));
         }

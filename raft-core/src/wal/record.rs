@@ -75,7 +75,7 @@ impl Kind {
 }
 
 /// The control part of a `Persist` or `Change` record, and all of a `Close` record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Control {
     /// Everything in the segment before this offset was synced when the record was written.
     pub(super) watermark: u64,
@@ -249,25 +249,17 @@ pub(super) fn read_record(
     offset: u64,
 ) -> Result<Record, BadRecord> {
     let place = usize::try_from(offset - origin).unwrap_or(usize::MAX);
-    let Some(header) = bytes
-        .get(place..)
-        .and_then(|rest| rest.first_chunk::<RECORD_HEADER_BYTES>())
-    else {
-        return Err(BadRecord::Missing(0));
-    };
-    let found = (&header[..4]).get_u32_le();
+    let header = bytes.get(place..).and_then(<[u8]>::first_chunk);
+    let header = header.ok_or(BadRecord::Missing(0))?;
     let size = record_bytes(header).filter(|size| *size <= bytes.len() - place);
-    let Some(size) = size else {
-        return Err(BadRecord::Missing(found));
-    };
+    let found = (&header[..4]).get_u32_le();
+    let size = size.ok_or(BadRecord::Missing(found))?;
     let expected = checksum(seed, &bytes[place + 4..place + size]);
     if found != expected {
         return Err(BadRecord::Checksum { expected, found });
     }
     let length = (&header[4..]).get_u32_le() as usize;
-    let Some(kind) = Kind::from_byte(header[12]) else {
-        return Err(BadRecord::Unknown(header[12]));
-    };
+    let kind = Kind::from_byte(header[12]).ok_or(BadRecord::Unknown(header[12]))?;
     let start = place + RECORD_HEADER_BYTES;
     Ok(Record {
         kind,

@@ -98,7 +98,7 @@ impl<D: Disk> Wal<D> {
         self.remember_failure(named)?;
         self.file = spare.file;
         self.segments.insert(number + 1, beginning.segment());
-        self.current = Current::new(&beginning, Summary::new());
+        self.current = Current::new(&beginning, Summary::default());
         self.stats.segments += 1;
         Ok(())
     }

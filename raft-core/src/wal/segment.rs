@@ -1,7 +1,7 @@
 //! Segments: the header, and the summary of the entries in a segment.
 
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -13,11 +13,12 @@ use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
 use crate::types::{ClusterId, EntryId, GroupId, Identity, Index, Member, NodeId, StorageId, Term};
 
-use super::RecoveryError;
 use super::chain::Segment;
 use super::record::{Footer, Kind, Seed, append_pad, append_record, padded, record_size};
+use super::{RecoveryError, damaged};
 
 pub(super) const HEADER_BYTES: usize = 128;
+pub(super) type HeaderBytes = [u8; HEADER_BYTES];
 const MAGIC: [u8; 8] = *b"raft-wal";
 /// Version of the segment format. A new kind of record increments it.
 pub(super) const VERSION: u16 = 1;
@@ -71,7 +72,7 @@ impl Header {
     }
 
     /// Returns the header's bytes and its checksum, which the first record refers to as its predecessor.
-    pub(super) fn encode(&self) -> ([u8; HEADER_BYTES], u32) {
+    pub(super) fn encode(&self) -> (HeaderBytes, u32) {
         let mut fields = Vec::with_capacity(HEADER_BYTES);
         fields.extend_from_slice(&MAGIC);
         fields.extend_from_slice(&VERSION.to_le_bytes());
@@ -100,31 +101,23 @@ impl Header {
     ///
     /// The checksum is verified before any other field: a flipped bit could make the file look like one of another
     /// program or of a later version. Its position and the bytes that it covers are the same in every version.
-    pub(super) fn decode(
-        file: &str,
-        bytes: &[u8; HEADER_BYTES],
-    ) -> Result<(Self, u32), RecoveryError> {
+    pub(super) fn decode(number: u64, bytes: &HeaderBytes) -> Result<(Self, u32), RecoveryError> {
         let expected = crc32fast::hash(&bytes[..CHECKSUM_AT]);
         let found = (&bytes[CHECKSUM_AT..]).get_u32_le();
         if expected != found {
-            return Err(RecoveryError::Damaged {
-                file: file.to_string(),
-                offset: 0,
-                expected: format!("header crc {expected:#010x}"),
-                found: format!("{found:#010x}"),
-            });
+            let expected = format!("header crc {expected:#010x}");
+            return Err(damaged(number, 0, expected, format!("{found:#010x}")));
         }
         if bytes[..8] != MAGIC {
-            return Err(RecoveryError::NotALog {
-                file: file.to_string(),
-            });
+            let file = segment_name(number);
+            return Err(RecoveryError::NotALog { file });
         }
         let mut fields = &bytes[8..];
         let version = fields.get_u16_le();
         let codec = fields.get_u8();
         if version != VERSION || codec != CODEC_ID {
             return Err(RecoveryError::Version {
-                file: file.to_string(),
+                file: segment_name(number),
                 version,
                 codec,
             });
@@ -243,7 +236,7 @@ pub(super) fn parse_number(digits: &str) -> Option<u64> {
 const POINT_BYTES: u64 = 64 << 10;
 
 /// Summary of the entries in a segment, without those that later records of the segment replaced.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Summary {
     /// Terms of the entries; the base is the position before the first one.
     terms: Option<TermRuns>,
@@ -253,15 +246,6 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    pub(super) const fn new() -> Self {
-        Self {
-            terms: None,
-            configurations: Vec::new(),
-            points: Vec::new(),
-            since_point: 0,
-        }
-    }
-
     /// Returns the index of the first entry in the segment.
     pub(super) fn first(&self) -> Option<Index> {
         self.terms.as_ref().map(|terms| terms.base().index.next())
@@ -274,7 +258,7 @@ impl Summary {
 
     /// Forgets everything, because an installed snapshot voided the log.
     pub(super) fn restart(&mut self) {
-        *self = Self::new();
+        *self = Self::default();
     }
 
     /// Adds the entries of the record at `offset`. Returns false if they do not fit the entries before them.
@@ -325,17 +309,11 @@ impl Summary {
     }
 
     pub(super) fn footer(&self) -> Footer {
-        let configurations = self.configurations.iter();
+        let (terms, configurations) = (self.terms(), self.configurations.iter());
         Footer {
             first: self.first(),
-            runs: self
-                .terms
-                .as_ref()
-                .map_or_else(Vec::new, |terms| terms.runs().to_vec()),
-            last: self
-                .terms
-                .as_ref()
-                .map_or(Index(0), |terms| terms.last().index),
+            runs: terms.map_or_else(Vec::new, |terms| terms.runs().to_vec()),
+            last: terms.map_or(Index(0), |terms| terms.last().index),
             configurations: configurations
                 .map(|(at, configuration)| (*at, (**configuration).clone()))
                 .collect(),
@@ -345,7 +323,7 @@ impl Summary {
 
     /// Returns the summary in a footer, or `None` if the footer is inconsistent.
     pub(super) fn from_footer(footer: &Footer) -> Option<Self> {
-        let mut summary = Self::new();
+        let mut summary = Self::default();
         if let Some(first) = footer.first {
             let mut terms = TermRuns::new(EntryId {
                 term: Term(0),
@@ -393,7 +371,7 @@ mod tests {
                 id: EntryId::of(term, index),
                 payload: Payload::Noop,
             });
-            assert!(!Summary::new().add(0, &entries), "{run:?}");
+            assert!(!Summary::default().add(0, &entries), "{run:?}");
         }
     }
 }

@@ -10,7 +10,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 use core::fmt;
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use crc32fast::Hasher;
 
 use crate::codec::{self, CODEC_ID};
@@ -20,6 +20,7 @@ use crate::types::EntryId;
 use super::disk::Disk;
 use super::snapshot_error::SnapshotError;
 use super::snapshot_store::Chunk;
+use super::walk::read_range;
 
 const MAGIC: [u8; 8] = *b"raft-snp";
 /// Version of the format of snapshot files.
@@ -51,12 +52,6 @@ pub(super) struct Scan {
     number: u64,
     seed: u32,
     whole: Hasher,
-}
-
-/// The next part of the file.
-pub(super) enum Piece {
-    Block(Vec<u8>),
-    Trailer,
 }
 
 impl Scan {
@@ -125,17 +120,17 @@ impl Scan {
         self.number += blocks;
     }
 
-    /// Reads and verifies the next block or the trailer, and moves past it.
+    /// Reads and verifies the next block or the trailer, and moves past it. Returns the block, or `None` for the trailer.
     pub(super) fn next<D: Disk>(
         &mut self,
         file: &mut SnapshotFile<'_, D>,
-    ) -> Result<Piece, SnapshotError> {
+    ) -> Result<Option<Vec<u8>>, SnapshotError> {
         let piece = self.piece(file)?;
         if is_trailer(&piece) {
-            return self.end(file);
+            return self.end(file).map(|()| None);
         }
         self.pass(&piece);
-        Ok(Piece::Block(piece))
+        Ok(Some(piece))
     }
 
     /// Reads the next block or the trailer, and verifies its own checksum.
@@ -162,7 +157,7 @@ impl Scan {
     }
 
     /// Verifies the trailer, which must end the file.
-    fn end<D: Disk>(&self, file: &mut SnapshotFile<'_, D>) -> Result<Piece, SnapshotError> {
+    fn end<D: Disk>(&self, file: &mut SnapshotFile<'_, D>) -> Result<(), SnapshotError> {
         let expected = self.trailer();
         let mut found = vec![0; TRAILER_BYTES];
         file.read_exact(self.offset, &mut found, "a trailer")?;
@@ -178,7 +173,7 @@ impl Scan {
         if length != total {
             return Err(file.damaged(total, "the end of the file", format!("{length} bytes")));
         }
-        Ok(Piece::Trailer)
+        Ok(())
     }
 }
 
@@ -211,13 +206,8 @@ impl<'a, D: Disk> SnapshotFile<'a, D> {
     pub(super) fn chunk(&mut self, offset: u64, bytes_max: u64) -> Result<Chunk, SnapshotError> {
         let total = self.length()?;
         let wanted = bytes_max.min(total.saturating_sub(offset));
-        let mut bytes = vec![0; usize::try_from(wanted).unwrap_or(usize::MAX)];
-        let read = self.disk.read_at(&self.file, offset, &mut bytes)?;
-        bytes.truncate(read);
-        Ok(Chunk {
-            total,
-            bytes: Bytes::from(bytes),
-        })
+        let bytes = read_range(self.disk, &self.file, offset, wanted)?;
+        Ok(Chunk { total, bytes })
     }
 
     /// Reads a part of the snapshot `id`, and verifies the blocks that contain it.
@@ -331,7 +321,7 @@ impl<'a, D: Disk> SnapshotFile<'a, D> {
     /// Verifies the whole file.
     pub(super) fn verify(&mut self, id: EntryId) -> Result<SnapshotMeta, SnapshotError> {
         let Head { meta, mut scan } = self.head_of(id)?;
-        while matches!(scan.next(self)?, Piece::Block(_)) {}
+        while scan.next(self)?.is_some() {}
         Ok(meta)
     }
 
@@ -351,9 +341,9 @@ impl<'a, D: Disk> SnapshotFile<'a, D> {
         loop {
             let offset = scan.offset;
             match scan.next(self) {
-                Ok(Piece::Block(block)) => self.disk.write_at(&self.file, offset, &block)?,
+                Ok(Some(block)) => self.disk.write_at(&self.file, offset, &block)?,
                 // The trailer is received again, because it is short.
-                Ok(Piece::Trailer) | Err(SnapshotError::Damaged { .. }) => return Ok(Some(scan)),
+                Ok(None) | Err(SnapshotError::Damaged { .. }) => return Ok(Some(scan)),
                 Err(error) => return Err(error),
             }
         }

@@ -11,7 +11,7 @@ use crate::types::EntryId;
 use super::disk::{Disk, DiskError};
 use super::snapshot_error::SnapshotError;
 use super::snapshot_file::{
-    BLOCK_BYTES, BLOCK_HEADER_BYTES, Head, Piece, Scan, SnapshotFile, encode_header,
+    BLOCK_BYTES, BLOCK_HEADER_BYTES, Head, Scan, SnapshotFile, encode_header,
 };
 
 /// Writes an image, block by block.
@@ -22,7 +22,7 @@ pub(super) struct Writer<'a, D: Disk> {
     /// The current block: space for its header, then the bytes that are not written yet.
     block: Vec<u8>,
     /// Error of the disk, in case the image's `write` hides it.
-    failure: Option<DiskError>,
+    pub(super) failure: Option<DiskError>,
 }
 
 impl<'a, D: Disk> Writer<'a, D> {
@@ -64,11 +64,6 @@ impl<'a, D: Disk> Writer<'a, D> {
         let trailer = self.scan.trailer();
         self.disk.write_at(self.file, self.scan.offset, &trailer)?;
         Ok(self.scan.offset + trailer.len() as u64)
-    }
-
-    /// Returns the error of the disk, if it is the reason why the image could not be written.
-    pub(super) fn into_failure(self) -> Option<DiskError> {
-        self.failure
     }
 }
 
@@ -144,11 +139,8 @@ impl<'a, D: Disk> SnapshotReader<'a, D> {
 
     fn advance(&mut self) -> Result<(), SnapshotError> {
         match self.scan.next(&mut self.file)? {
-            Piece::Block(block) => {
-                self.block = block;
-                self.taken = BLOCK_HEADER_BYTES;
-            }
-            Piece::Trailer => self.ended = true,
+            Some(block) => (self.block, self.taken) = (block, BLOCK_HEADER_BYTES),
+            None => self.ended = true,
         }
         Ok(())
     }

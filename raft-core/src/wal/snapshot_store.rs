@@ -104,10 +104,7 @@ impl<D: Disk> SnapshotStore<D> {
     ) -> Result<u64, SnapshotError> {
         let name = file_name(meta.id, Stage::Taking);
         let taken = self.write(&name, meta, write);
-        if taken.is_err() {
-            self.abandon(meta.id);
-        }
-        taken
+        taken.inspect_err(|_| self.abandon(meta.id))
     }
 
     /// Removes the file of a [`SnapshotStore::take`] that has panicked. If this fails, the next start removes it.
@@ -125,10 +122,7 @@ impl<D: Disk> SnapshotStore<D> {
         let file = self.disk.create(name)?;
         let mut writer = Writer::begin(&mut self.disk, &file, meta)?;
         if let Err(error) = write(&mut writer) {
-            return Err(match writer.into_failure() {
-                Some(failure) => failure.into(),
-                None => error.into(),
-            });
+            return Err(writer.failure.map_or_else(|| error.into(), Into::into));
         }
         let total = writer.finish()?;
         self.name(&file, name, meta.id)?;
@@ -278,14 +272,8 @@ impl<D: Disk> SnapshotStore<D> {
             let head = (here == 0).then(|| open.head_of(id).ok()).flatten();
             Ok(head.map(|head| head.scan))
         });
-        let scan = match written {
-            Ok(scan) => scan,
-            Err(error) => {
-                // The log needs the space more than a snapshot that can be received again.
-                self.give_up(&name);
-                return Err(error);
-            }
-        };
+        // The log needs the space more than a snapshot that can be received again.
+        let scan = written.inspect_err(|_| self.give_up(&name))?;
         let receiving = self.receiving_of(id)?;
         receiving.here = end;
         if let Some(scan) = scan {
@@ -329,11 +317,8 @@ impl<D: Disk> SnapshotStore<D> {
             self.name(&file, &name, id)?;
             Ok(meta)
         });
-        if named.is_err() {
-            self.give_up(&name);
-        }
         self.receiving = None;
-        named
+        named.inspect_err(|_| self.give_up(&name))
     }
 
     fn receiving_of(&mut self, id: EntryId) -> Result<&mut Receiving, SnapshotError> {
@@ -368,10 +353,7 @@ impl<D: Disk> SnapshotStore<D> {
     ///
     /// The damage in its header, or the error of the disk.
     pub fn latest(&mut self) -> Result<Option<SnapshotMeta>, SnapshotError> {
-        match self.ids()?.pop() {
-            Some(id) => self.meta(id).map(Some),
-            None => Ok(None),
-        }
+        self.ids()?.pop().map(|id| self.meta(id)).transpose()
     }
 
     fn meta(&mut self, id: EntryId) -> Result<SnapshotMeta, SnapshotError> {

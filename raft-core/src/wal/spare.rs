@@ -42,23 +42,14 @@ impl<D: Disk> Wal<D> {
             return Ok(false);
         };
         let (disk, file) = (&mut self.disk, &spare.file);
-        let filled = fill_step(disk, file, spare.filled, size).and_then(|filled| {
-            let done = filled >= size;
-            if done {
+        let more = fill_step(disk, file, spare.filled, size).and_then(|filled| {
+            if filled >= size {
                 disk.sync(file)?;
             }
-            Ok(filled)
+            spare.filled = filled;
+            Ok(filled < size)
         });
-        match filled {
-            Ok(filled) => {
-                spare.filled = filled;
-                Ok(filled < size)
-            }
-            Err(error) => {
-                self.drop_spare();
-                Err(error)
-            }
-        }
+        more.inspect_err(|_| self.drop_spare())
     }
 
     /// Opens the file of the spare: a kept one, or an empty one.

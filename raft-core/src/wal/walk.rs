@@ -63,8 +63,18 @@ impl Walk {
 
 pub(super) fn read_all<D: Disk>(disk: &mut D, file: &D::File) -> Result<Bytes, DiskError> {
     let length = disk.length(file)?;
+    read_range(disk, file, 0, length)
+}
+
+/// Reads `length` bytes at an offset, or fewer if the file ends before.
+pub(super) fn read_range<D: Disk>(
+    disk: &mut D,
+    file: &D::File,
+    offset: u64,
+    length: u64,
+) -> Result<Bytes, DiskError> {
     let mut bytes = vec![0; usize::try_from(length).unwrap_or(usize::MAX)];
-    let read = disk.read_at(file, 0, &mut bytes)?;
+    let read = disk.read_at(file, offset, &mut bytes)?;
     bytes.truncate(read);
     Ok(Bytes::from(bytes))
 }
@@ -86,10 +96,8 @@ pub(super) fn read_one<D: Disk>(
     if offset.saturating_add(size as u64) > length {
         return Ok(None);
     }
-    let mut bytes = vec![0; size];
-    let read = disk.read_at(file, offset, &mut bytes)?;
-    bytes.truncate(read);
-    Ok(read_record(seed, &Bytes::from(bytes), offset, offset).ok())
+    let bytes = read_range(disk, file, offset, size as u64)?;
+    Ok(read_record(seed, &bytes, offset, offset).ok())
 }
 
 pub(super) fn read_footer<D: Disk>(
@@ -98,16 +106,10 @@ pub(super) fn read_footer<D: Disk>(
     seed: Seed,
     link: Link,
 ) -> Result<Option<Summary>, DiskError> {
-    let Some(record) = read_one(disk, file, seed, link.end)? else {
-        return Ok(None);
-    };
-    if record.kind != Kind::Footer || record.previous != link.chain {
-        return Ok(None);
-    }
-    let Ok(footer) = codec::decode_value::<Footer>(&record.payload) else {
-        return Ok(None);
-    };
-    Ok(Summary::from_footer(&footer))
+    let record = read_one(disk, file, seed, link.end)?;
+    let record = record.filter(|it| it.kind == Kind::Footer && it.previous == link.chain);
+    let footer = record.and_then(|it| codec::decode_value::<Footer>(&it.payload).ok());
+    Ok(footer.as_ref().and_then(Summary::from_footer))
 }
 
 /// Reads records from the header on, up to the first invalid one, a footer, or `limit`.
@@ -209,7 +211,7 @@ pub(super) fn first_state(number: u64, records: &[(u64, Record)]) -> Result<Stat
 }
 
 pub(super) fn summarize(number: u64, records: &[(u64, Record)]) -> Result<Summary, RecoveryError> {
-    let mut summary = Summary::new();
+    let mut summary = Summary::default();
     for (offset, record) in records {
         let Some(content) = content_of(number, *offset, record)? else {
             continue;
@@ -220,12 +222,8 @@ pub(super) fn summarize(number: u64, records: &[(u64, Record)]) -> Result<Summar
         let entries = &content.entries;
         if !summary.add(*offset, entries) {
             let found = entries.first().map_or(Index(0), |entry| entry.id.index);
-            return Err(damaged(
-                number,
-                *offset,
-                "entries that follow the log",
-                found,
-            ));
+            let expected = "entries that follow the log";
+            return Err(damaged(number, *offset, expected, found));
         }
     }
     Ok(summary)

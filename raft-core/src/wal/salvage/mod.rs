@@ -155,18 +155,13 @@ pub fn salvage<D: Disk, E: Disk + Clone>(
         configuration = piece.configuration(range).unwrap_or(configuration);
     }
     let last = store.finish()?;
-    let contradictions = base.map_or_else(Vec::new, |base| {
-        let (pieces, route) = (&terms, &route);
-        contradictions(
-            &sources,
-            &Made {
-                pieces,
-                route,
-                base,
-                last,
-            },
-        )
+    let made = base.map(|base| Made {
+        pieces: &terms,
+        route: &route,
+        base,
+        last,
     });
+    let contradictions = made.map_or_else(Vec::new, |made| contradictions(&sources, &made));
     let unread = unread(&sources, configuration);
     Ok(Salvaged {
         identity,

@@ -15,7 +15,6 @@ use crate::membership::configuration::Configuration;
 use crate::types::{EntryId, Identity, Index, Term};
 use crate::wal::chain::{Segment, check_length, segment_of};
 use crate::wal::disk::{Disk, DiskError};
-use crate::wal::reading::Point;
 use crate::wal::rebuilt::Recovered;
 use crate::wal::record::{Record, read_record};
 use crate::wal::segment::{HEADER_BYTES, Header, Link, segment_name, segment_number};
@@ -65,7 +64,7 @@ impl Fragment {
 
     /// Returns the last configuration in a range of entries.
     pub(super) fn configuration(&self, (from, to): (Index, Index)) -> Option<&Arc<Configuration>> {
-        let mut there = self.log.configurations().iter().rev();
+        let mut there = self.log.configurations.iter().rev();
         let found = there.find(|(at, _)| (from..=to).contains(at));
         found.map(|(_, configuration)| configuration)
     }
@@ -244,19 +243,16 @@ impl Source {
         let (mut wanted, mut open) = (from, None);
         while wanted <= to {
             let point = place.checked_sub(1).and_then(|place| points.get(place));
-            let Some(Point {
-                segment, offset, ..
-            }) = point.copied()
-            else {
+            let Some(point) = point else {
                 return Err(damaged(0, 0, alloc::format!("entry {wanted}"), "none"));
             };
+            let (segment, mut at) = (point.segment, point.offset);
             let next = points.get(place).map(|next| next.first.previous());
             let limit = next.map_or(to, |next| next.min(to));
             let bytes = match open.take() {
                 Some((number, bytes)) if number == segment => bytes,
                 Some(_) | None => read_what_is_there(disk, segment)?,
             };
-            let mut at = offset;
             while wanted <= limit {
                 let record = self.record(segment, &bytes, at)?;
                 let content = content_of(segment, at, &record)?;
@@ -336,14 +332,11 @@ impl Found {
         let mut bytes = [0; HEADER_BYTES];
         let file = disk.open(&segment_name(number));
         let read = file.and_then(|file| disk.read_at(&file, 0, &mut bytes));
-        let error = match read.map_err(RecoveryError::from) {
-            Ok(_) => match segment_of(number, &bytes) {
-                Ok(segment) => return Some(segment),
-                Err(error) => error,
-            },
-            Err(error) => error,
-        };
-        self.damage.push(error);
+        let read = read.map_err(RecoveryError::from);
+        match read.and_then(|_| segment_of(number, &bytes)) {
+            Ok(segment) => return Some(segment),
+            Err(error) => self.damage.push(error),
+        }
         // CRC-32 detects all errors of two bits in a header. So only flipping the wrong bit back makes the checksum
         // match.
         (0..HEADER_BYTES * 8).find_map(|bit| {
