@@ -45,7 +45,7 @@ use crate::server::start::{LOG_EVENTS_WAITING, ServerHandle, poller, start_group
 use crate::storage::folder::identity_of;
 use crate::storage::folder::recordings::{RecordError, save_recording};
 use crate::storage::folder::{open, recovery};
-use crate::storage::log::writer;
+use crate::storage::log::writer::{self, LogWork};
 use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
 use crate::transport::custom::CustomTransport;
 use crate::transport::tcp::Tcp;
@@ -247,7 +247,7 @@ where
         let host = Host::new(io, (Box::new(jobs), log_events), group, &wakeup);
         let log = thread::Builder::new()
             .name("raft-log".to_string())
-            .spawn(move || writer::run(wal, &jobs_taken, log_outlet, ended))
+            .spawn(move || writer::run(LogWork::new(wal, log_outlet, ended), &jobs_taken))
             .map_err(StartError::system("cannot start the log thread"))?;
         let (ended, driving) = threads::start(host, poll, wakeup, &options.node, locked)
             .map_err(StartError::system("cannot start the replica thread"))?;

@@ -23,6 +23,7 @@ use crate::server::start::{LOG_EVENTS_WAITING, poller, start_group, versions};
 use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::identity::new_member;
 use crate::storage::log::InlineLog;
+use crate::storage::log::writer::LogWork;
 use crate::storage::snapshots::{AbortableStore, SnapshotThreads};
 use crate::transport::Introduction;
 use crate::transport::in_process::{Exchange, address_of};
@@ -235,7 +236,7 @@ impl Network {
             shared,
         )?;
         let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);
-        let log = Box::new(InlineLog::new(wal, log_outlet, ended));
+        let log = Box::new(InlineLog::new(LogWork::new(wal, log_outlet, ended)));
         let io = Io::new(registry, Box::new(port), Resources::default());
         let host = Host::new(io, (log, log_events), group, wakeup);
         let (ends, ended) = crossbeam_channel::bounded(1);

@@ -65,9 +65,8 @@ pub(crate) struct AbortableStore<D: Disk> {
 impl<D: Disk> AbortableStore<D> {
     /// Opens the store. Must be called only once for each start of a server.
     pub(crate) fn open(disk: D) -> Result<Self, DiskError> {
-        let disk = AbortableDisk::new(disk);
-        let ending = Arc::clone(disk.flag());
-        let store = SnapshotStore::open(disk)?;
+        let ending = Arc::default();
+        let store = SnapshotStore::open(AbortableDisk::new(disk, Arc::clone(&ending)))?;
         Ok(Self { store, ending })
     }
 }

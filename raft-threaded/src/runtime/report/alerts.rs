@@ -225,16 +225,10 @@ pub(crate) fn report_halt(reason: HaltReason) {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{EntryId, Index, NodeId, StorageId, Term};
+    use raft_core::Index;
 
     use super::*;
-
-    fn member(node: u64) -> Member {
-        Member {
-            node: NodeId(node),
-            store: StorageId(node.into()),
-        }
-    }
+    use crate::base::fixtures::{entry_id, member};
 
     /// Returns the log line of node 1 about an alert.
     fn said(alert: &Alert, disk: DiskHealth) -> String {
@@ -276,11 +270,7 @@ mod tests {
             let from = member(2);
             assert_eq!(urgency(&Alert::Refused { from, refusal }), expected);
         }
-        let configured = EntryId {
-            term: Term(2),
-            index: Index(7),
-        };
-        let by = member(2);
+        let (by, configured) = (member(2), entry_id(2, 7));
         let removed = said(&Alert::Removed { by, configured }, DiskHealth::Healthy);
         assert!(
             removed.contains("`Client::attach`") && removed.contains("2.7"),

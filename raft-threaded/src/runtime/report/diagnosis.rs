@@ -108,17 +108,9 @@ pub(crate) fn why_no_leader(
         .full_disks()
         .map(|member| (member, "has a full disk"));
     let mut found: BTreeMap<Member, &str> = full.collect();
-    found.extend(
-        troubles
-            .iter()
-            .map(|(member, trouble)| (*member, &**trouble)),
-    );
+    found.extend(troubles.iter().map(|(member, why)| (*member, &**why)));
     found.retain(|member, _| status.configuration.is_voter(*member));
-    let listed = list(
-        found
-            .iter()
-            .map(|(member, trouble)| (member.node, *trouble)),
-    );
+    let listed = list(found.iter().map(|(member, why)| (member.node, *why)));
     // A vote needs little space, but waits for earlier entries that need more.
     let own = match status.disk {
         DiskHealth::Full => Some("the disk of this node is full"),

@@ -32,12 +32,8 @@ impl Incident {
     }
 
     pub(crate) fn save(&self) {
-        match save_in(
-            &self.data,
-            self.node,
-            unix_nanos() / 1_000_000,
-            &self.pieces,
-        ) {
+        let unix_millis = unix_nanos() / 1_000_000;
+        match save_in(&self.data, self.node, unix_millis, &self.pieces) {
             Ok(file) => {
                 error!(file = %file.display(), "recorded what led to this: see `raft-sim incident`")
             }

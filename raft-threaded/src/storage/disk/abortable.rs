@@ -13,16 +13,8 @@ pub(crate) struct AbortableDisk<D> {
 }
 
 impl<D: Disk> AbortableDisk<D> {
-    pub(crate) fn new(disk: D) -> Self {
-        Self {
-            disk,
-            ending: Arc::default(),
-        }
-    }
-
-    /// Returns the flag that aborts the work.
-    pub(crate) const fn flag(&self) -> &Arc<AtomicBool> {
-        &self.ending
+    pub(crate) const fn new(disk: D, ending: Arc<AtomicBool>) -> Self {
+        Self { disk, ending }
     }
 
     fn go_on(&mut self, name: &str) -> Result<&mut D, DiskError> {

@@ -112,10 +112,8 @@ impl FileDisk {
         only_reads: bool,
         lock: Option<Arc<Lock>>,
     ) -> Result<Self, StartError> {
-        let metadata = handle.metadata();
-        let device = metadata
-            .map_err(|error| StartError::data(directory, error))?
-            .dev();
+        let data = |error| StartError::data(directory, error);
+        let device = handle.metadata().map_err(data)?.dev();
         Ok(Self {
             directory: directory.to_path_buf(),
             handle: Arc::new(handle),
@@ -325,10 +323,8 @@ impl Disk for FileDisk {
     }
 
     fn length(&mut self, file: &NamedFile) -> Result<u64, DiskError> {
-        match file.file.metadata() {
-            Ok(metadata) => Ok(metadata.len()),
-            Err(error) => Err(failed("reading the length of", &file.name(), &error)),
-        }
+        let length = file.file.metadata().map(|metadata| metadata.len());
+        length.map_err(|error| failed("reading the length of", &file.name(), &error))
     }
 
     fn read_at(
@@ -339,10 +335,8 @@ impl Disk for FileDisk {
     ) -> Result<usize, DiskError> {
         let mut filled = 0;
         while filled < buffer.len() {
-            match file
-                .file
-                .read_at(&mut buffer[filled..], offset + filled as u64)
-            {
+            let at = offset + filled as u64;
+            match file.file.read_at(&mut buffer[filled..], at) {
                 Ok(0) => break,
                 Ok(count) => filled += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}

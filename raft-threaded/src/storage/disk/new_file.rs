@@ -111,13 +111,8 @@ const fn nameless(_folder: &Path) -> Option<(File, PathBuf)> {
 fn link(file: &Path, to: &Path) -> io::Result<()> {
     use rustix::fs::{AtFlags, CWD};
 
-    Ok(rustix::fs::linkat(
-        CWD,
-        file,
-        CWD,
-        to,
-        AtFlags::SYMLINK_FOLLOW,
-    )?)
+    rustix::fs::linkat(CWD, file, CWD, to, AtFlags::SYMLINK_FOLLOW)?;
+    Ok(())
 }
 
 #[cfg(test)]

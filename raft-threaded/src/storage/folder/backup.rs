@@ -111,7 +111,7 @@ pub fn restore_backup(
     let cluster = ClusterId(random().map_err(StartError::from)?);
     let identity = identity_in(cluster, new_member(node)?);
     let target = Target::claim(data)?;
-    let new = FileDisk::open(target.begun())?;
+    let new = FileDisk::open(&target.begun)?;
     let from = (&mut disk, name.as_str());
     let last = wal::restore_backup(from, new.clone(), identity, &address, WalOptions::default());
     let last = last.map_err(|error| match error {

@@ -51,7 +51,7 @@ pub fn init(seats: &[Seat]) -> Result<ClusterId, StartError> {
         None => plan(seats)?,
     };
     // Check all folders before creating the first one.
-    let missing = seats.iter().filter(|seat| !begun.is_made(seat));
+    let missing = seats.iter().filter(|seat| !begun.made.contains(&seat.node));
     let missing: Vec<&Seat> = missing.collect();
     for seat in &missing {
         if seat.data.is_dir() {
@@ -85,12 +85,6 @@ struct Begun {
     configuration: Configuration,
     /// The nodes whose folders exist.
     made: Vec<NodeId>,
-}
-
-impl Begun {
-    fn is_made(&self, seat: &Seat) -> bool {
-        self.made.contains(&seat.node)
-    }
 }
 
 /// Creates the configuration of a cluster, with new ids.
@@ -326,11 +320,7 @@ mod tests {
         let (_, configuration) = Wal::peek_unused(&mut disk)
             .expect("a log")
             .expect("one that never ran");
-        let addresses: Vec<&str> = configuration
-            .addresses
-            .values()
-            .map(String::as_str)
-            .collect();
+        let addresses: Vec<&String> = configuration.addresses.values().collect();
         assert_eq!(addresses, ["db1:7101", "queue/1"]);
     }
 }

@@ -30,7 +30,7 @@ pub fn salvage(folders: &[PathBuf], node: NodeId, to: &Path) -> Result<Salvaged,
     let mut disks = disks.collect::<Result<Vec<FileDisk>, StartError>>()?;
     let member = new_member(node)?;
     let target = Target::claim(to)?;
-    let new = FileDisk::open(target.begun())?;
+    let new = FileDisk::open(&target.begun)?;
     let salvaged = wal::salvage(&mut disks, new.clone(), member, WalOptions::default());
     let salvaged = salvaged.map_err(|error| match error {
         wal::SalvageError::Strange {
@@ -88,7 +88,8 @@ fn nothing(folders: &[PathBuf], salvaged: &Salvaged) -> StartError {
 /// The target folder. Dropping it removes the temporary folder.
 pub(crate) struct Target<'a> {
     folder: &'a Path,
-    begun: PathBuf,
+    /// The temporary folder.
+    pub(crate) begun: PathBuf,
     /// Whether the target folder was created here. It is removed again unless it is filled.
     is_made: bool,
 }
@@ -115,11 +116,6 @@ impl<'a> Target<'a> {
         let made = FileDisk::create_directory(&target.begun);
         made.map_err(|error| StartError::data(folder, error))?;
         Ok(target)
-    }
-
-    /// Returns the temporary folder.
-    pub(crate) fn begun(&self) -> &Path {
-        &self.begun
     }
 
     /// Moves the complete new log into the target folder. The newest segment is moved before the older ones: if this

@@ -3,15 +3,12 @@
 mod read_ahead;
 pub(crate) mod writer;
 
-use std::convert::Infallible;
+use crossbeam_channel::Sender;
+use raft_core::wal::Disk;
 
-use crossbeam_channel::{Receiver, Sender};
-use raft_core::wal::{Disk, Wal};
+use crate::storage::log::writer::{LogJob, LogWork};
 
-use crate::base::inbox::Outlet;
-use crate::storage::log::writer::{LogEvent, LogJob, LogWork};
-
-/// Processes log jobs in order. Results arrive as [`LogEvent`]s.
+/// Processes log jobs in order. Results arrive as [`LogEvent`](writer::LogEvent)s.
 pub(crate) trait LogWriter: Send {
     /// Queues a job. Returns false if the log has failed or was closed.
     fn ask(&mut self, job: LogJob) -> bool;
@@ -44,15 +41,9 @@ pub(crate) struct InlineLog<D: Disk> {
 }
 
 impl<D: Disk> InlineLog<D> {
-    /// Takes ownership of a log. `events` must have capacity for the results of one round of jobs.
-    pub(crate) fn new(
-        wal: Wal<D>,
-        events: Outlet<LogEvent>,
-        snapshots: Receiver<Infallible>,
-    ) -> Self {
-        Self {
-            log: Some(LogWork::new(wal, events, snapshots)),
-        }
+    /// Takes ownership of a log, whose outlet must have capacity for the results of one round of jobs.
+    pub(crate) const fn new(log: LogWork<D>) -> Self {
+        Self { log: Some(log) }
     }
 }
 

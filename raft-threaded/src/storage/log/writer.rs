@@ -71,13 +71,7 @@ const PREPARE_AFTER_BYTES: u64 = 256 << 10;
 const QUIET: Duration = Duration::from_millis(10);
 
 /// Runs until the log is closed, all senders are gone, or the disk fails.
-pub(crate) fn run<D: Disk>(
-    wal: Wal<D>,
-    jobs: &Receiver<LogJob>,
-    events: Outlet<LogEvent>,
-    snapshots: Receiver<Infallible>,
-) {
-    let mut thread = LogWork::new(wal, events, snapshots);
+pub(crate) fn run<D: Disk>(mut thread: LogWork<D>, jobs: &Receiver<LogJob>) {
     loop {
         let (closing, quiet) = match thread.collect(jobs) {
             Ok(closing) => (closing, false),
@@ -91,7 +85,8 @@ pub(crate) fn run<D: Disk>(
         if quiet {
             thread.rest();
         } else {
-            thread.look_ahead();
+            // Read ahead for a sequential reader.
+            thread.ahead.look(&mut thread.wal);
         }
         if closing {
             thread.close();
@@ -101,7 +96,7 @@ pub(crate) fn run<D: Disk>(
 }
 
 /// The log and its queued jobs.
-pub(super) struct LogWork<D: Disk> {
+pub(crate) struct LogWork<D: Disk> {
     wal: Wal<D>,
     events: Outlet<LogEvent>,
     /// Disconnected when all snapshot threads have ended.
@@ -373,11 +368,6 @@ impl<D: Disk> LogWork<D> {
             self.reads.pop_front();
         }
         Ok(())
-    }
-
-    /// Reads ahead for a sequential reader.
-    fn look_ahead(&mut self) {
-        self.ahead.look(&mut self.wal);
     }
 }
 
