@@ -44,7 +44,7 @@ pub(crate) struct Tagged<C> {
     pub(crate) op: OpId,
     pub(crate) command: C,
     /// The encoded command, to show it after the machine has consumed it.
-    encoded: Bytes,
+    pub(crate) encoded: Bytes,
 }
 
 impl<C: Command> Tagged<C> {
@@ -55,10 +55,6 @@ impl<C: Command> Tagged<C> {
             command,
             encoded,
         }
-    }
-
-    pub(crate) const fn encoded(&self) -> &Bytes {
-        &self.encoded
     }
 }
 
@@ -194,7 +190,7 @@ pub(crate) struct Watched<S: StateMachine> {
     needs_time: bool,
 }
 
-impl<S: StateMachine> Watched<S> {
+impl<S: Machine> Watched<S> {
     pub(crate) fn new(machine: S) -> Self {
         Self {
             machine,
@@ -211,9 +207,7 @@ impl<S: StateMachine> Watched<S> {
             needs_time: false,
         }
     }
-}
 
-impl<S: Machine> Watched<S> {
     /// Checks a rule about the order of calls.
     fn require(&self, holds: bool, rule: &str) {
         assert!(holds || !self.is_hosted, "the replica calls {rule}");
@@ -264,12 +258,8 @@ impl<S: Machine> StateMachine for Watched<S> {
     type Reply = Witnessed<S::Reply>;
 
     fn apply(&mut self, entry: Applied<Self::Command>) -> Self::Reply {
-        let Applied { id, command } = entry;
-        let Tagged {
-            op,
-            command,
-            encoded,
-        } = command;
+        let (id, tagged) = (entry.id, entry.command);
+        let (op, command, encoded) = (tagged.op, tagged.command, tagged.encoded);
         let name = || call_name::<S>("apply", id, &encoded);
         let reply = naming(name, || self.machine.apply(Applied { id, command }));
         self.executed(id, op, reply)
@@ -386,7 +376,7 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn durable(&self) -> Option<Durable> {
-        self.store.as_ref().map(|store| store.durable().clone())
+        self.store.as_ref().map(|store| store.durable.clone())
     }
 
     fn settle(&mut self, durable: &Durable) {

@@ -174,7 +174,7 @@ impl<S: Machine> MachineCheck<S> {
         let Ok(tagged) = Tagged::<S::Command>::decode(tagged) else {
             return Ok(None);
         };
-        let (op, encoded) = (tagged.op, tagged.encoded());
+        let (op, encoded) = (tagged.op, &tagged.encoded);
         let name = || shortened(&command_text::<S>(encoded));
         let mut is_encoded = false;
         let replies = self.each(name, |kind, machine| {

@@ -36,7 +36,7 @@ impl<S: Machine + 'static> Run<S> {
                 Request::Command(command) => {
                     world.note(|| Happening::ask(node, op, format!("{command:?}")));
                     let tagged = Tagged::new(op, command);
-                    world.answers.proposed(op, tagged.encoded());
+                    world.answers.proposed(op, &tagged.encoded);
                     if let Some(reply) = world.judge.pretend(node, tagged) {
                         world.answers.answered(op, &reply);
                     }

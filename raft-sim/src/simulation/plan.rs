@@ -127,15 +127,7 @@ impl Plan {
     #[must_use]
     pub fn draw(seed: u64, scope: &Scope) -> Self {
         let mut draw = Draw::new(seed, 0);
-        let nodes = match draw.below(16) {
-            0 => 1,
-            1 => 2,
-            2..=8 => 3,
-            9 => 4,
-            10..=13 => 5,
-            14 => 6,
-            _ => 7,
-        };
+        let nodes = draw.pick(&[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 5, 6, 7]);
         let nodes = scope.nodes.unwrap_or_else(|| draw_many(seed, nodes));
         let mut plan = Self {
             seed,
@@ -160,7 +152,7 @@ impl Plan {
             Profile::Quiet => {}
             Profile::Reference => plan.network = reference_network(),
             Profile::Tolerated | Profile::Detected | Profile::Outside => {
-                plan.options = draw_options(&mut draw, seed);
+                draw_options(&mut draw, &mut plan.options);
                 draw_leases(&mut plan.options);
                 draw_snapshots(&mut plan.options);
                 draw_long_transfers(&mut plan.options);
@@ -393,6 +385,11 @@ impl Plan {
     }
 }
 
+/// Picks one of the values in a percentage of all cases.
+fn sometimes<T: Copy>(draw: &mut Draw, percent: u64, values: &[T]) -> Option<T> {
+    draw.percent(percent).then(|| draw.pick(values))
+}
+
 fn reference_network() -> Network {
     Network {
         delay_min: 200_000,
@@ -412,13 +409,7 @@ fn draw_network(draw: &mut Draw) -> Network {
     };
     let spread = draw.pick(&[0, 500_000, 5 * MILLI, 60 * MILLI, 400 * MILLI]);
     network.delay_max = network.delay_min + spread;
-    let mut maybe = |values: &[u64]| {
-        if draw.percent(40) {
-            draw.pick(values)
-        } else {
-            0
-        }
-    };
+    let mut maybe = |values: &[u64]| sometimes(draw, 40, values).unwrap_or(0);
     network.lost_per_mille = maybe(&[1, 20, 100, 250]);
     network.repeated_per_mille = maybe(&[1, 20, 200]);
     network.old_per_mille = maybe(&[1, 10, 50]);
@@ -449,12 +440,7 @@ fn draw_leases(options: &mut Options) {
 
 /// In a few runs, uses more nodes than the data structures of the core hold without allocation.
 fn draw_many(seed: u64, nodes: u64) -> u64 {
-    let mut draw = Draw::new(seed, MANY);
-    if draw.percent(2) {
-        draw.pick(&[8, 9, 12])
-    } else {
-        nodes
-    }
+    sometimes(&mut Draw::new(seed, MANY), 2, &[8, 9, 12]).unwrap_or(nodes)
 }
 
 /// Draws the remaining options.
@@ -467,35 +453,23 @@ fn draw_rest(options: &mut Options, wal_options: &mut WalOptions) {
     }
 }
 
-fn draw_options(draw: &mut Draw, seed: u64) -> Options {
-    let mut options = Options {
-        seed,
-        ..Options::default()
-    };
+fn draw_options(draw: &mut Draw, options: &mut Options) {
+    fn maybe<T: Copy>(draw: &mut Draw, value: &mut T, values: &[T]) {
+        *value = sometimes(draw, 25, values).unwrap_or(*value);
+    }
     let election = draw.pick(&[150 * MILLI, 250 * MILLI, SECOND]);
     options.election_timeout = Span(election);
     options.heartbeat_interval = Span(election / draw.between(3, 8));
     options.request_timeout = Span(election * draw.between(2, 20));
-    let mut maybe = |value: &mut u64, values: &[u64]| {
-        if draw.percent(25) {
-            *value = draw.pick(values);
-        }
-    };
-    maybe(&mut options.append_bytes_max, &[1, 200, 4_096]);
-    maybe(&mut options.inflight_bytes_max, &[1, 1_000]);
-    maybe(&mut options.uncommitted_bytes_max, &[1, 2_000]);
-    maybe(&mut options.undurable_bytes_max, &[1, 2_000]);
-    maybe(&mut options.tail_bytes_max, &[0, 500, 5_000]);
-    maybe(&mut options.apply_bytes_max, &[1, 300]);
-    let mut narrow = |value: &mut u32, values: &[u32]| {
-        if draw.percent(25) {
-            *value = draw.pick(values);
-        }
-    };
-    narrow(&mut options.inflight_appends_max, &[1, 2, 8]);
-    narrow(&mut options.inflight_persists_max, &[1, 2]);
-    narrow(&mut options.requests_max, &[1, 8, 100]);
-    options
+    maybe(draw, &mut options.append_bytes_max, &[1, 200, 4_096]);
+    maybe(draw, &mut options.inflight_bytes_max, &[1, 1_000]);
+    maybe(draw, &mut options.uncommitted_bytes_max, &[1, 2_000]);
+    maybe(draw, &mut options.undurable_bytes_max, &[1, 2_000]);
+    maybe(draw, &mut options.tail_bytes_max, &[0, 500, 5_000]);
+    maybe(draw, &mut options.apply_bytes_max, &[1, 300]);
+    maybe(draw, &mut options.inflight_appends_max, &[1, 2, 8]);
+    maybe(draw, &mut options.inflight_persists_max, &[1, 2]);
+    maybe(draw, &mut options.requests_max, &[1, 8, 100]);
 }
 
 /// In some runs, snapshots are taken constantly, and each transfer takes longer than any timeout.

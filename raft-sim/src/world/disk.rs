@@ -73,15 +73,11 @@ impl Contents {
     /// Counts an operation that changes the disk. Fails if the machine is off or the disk is read-only.
     fn operate(&mut self, operation: &'static str, on: On<'_>) -> Result<(), DiskError> {
         let is_off = |max| self.operations >= max;
-        let refusal = if self.operations_max.is_some_and(is_off) {
-            Some("the machine is off")
-        } else if self.read_only {
-            Some("the simulated file system is read-only")
-        } else {
-            None
-        };
-        if let Some(message) = refusal {
-            return Err(on.failed(operation, message));
+        if self.operations_max.is_some_and(is_off) {
+            return Err(on.failed(operation, "the machine is off"));
+        }
+        if self.read_only {
+            return Err(on.failed(operation, "the simulated file system is read-only"));
         }
         self.operations += 1;
         Ok(())
@@ -350,11 +346,8 @@ impl MemoryDisk {
     #[must_use]
     pub fn is_durable(&self, ending: &str) -> bool {
         let contents = self.contents();
-        let newest = contents
-            .names
-            .iter()
-            .rev()
-            .find(|(name, _)| name.ends_with(ending));
+        let mut names = contents.names.iter();
+        let newest = names.rfind(|(name, _)| name.ends_with(ending));
         newest.is_some_and(|(name, id)| {
             contents.durable_names.get(name) == Some(id) && contents.files[id].unsynced.is_empty()
         })
@@ -367,21 +360,13 @@ impl MemoryDisk {
 
     /// Replaces the contents with those of an image, as when a backup or a virtual machine's snapshot is restored.
     pub fn become_image(&self, image: &Self) {
-        let Contents {
-            names,
-            durable_names,
-            changed_names,
-            unlinked,
-            files,
-            next_file,
-            ..
-        } = image.contents().clone();
+        let image = image.contents().clone();
         let mut contents = self.contents();
-        contents.names = names;
-        contents.durable_names = durable_names;
-        (contents.changed_names, contents.unlinked) = (changed_names, unlinked);
-        contents.files = files;
-        contents.next_file = next_file.max(contents.next_file);
+        contents.names = image.names;
+        contents.durable_names = image.durable_names;
+        (contents.changed_names, contents.unlinked) = (image.changed_names, image.unlinked);
+        contents.files = image.files;
+        contents.next_file = image.next_file.max(contents.next_file);
     }
 
     /// Returns the total size of all files in bytes.
@@ -417,11 +402,8 @@ impl MemoryDisk {
     /// Replaces the contents of a file durably, to simulate corruption or a change by an operator.
     pub fn set_file(&self, name: &str, bytes: Vec<u8>) {
         let mut contents = self.contents();
-        let id = contents
-            .names
-            .get(name)
-            .copied()
-            .unwrap_or(contents.next_file);
+        let known = contents.names.get(name).copied();
+        let id = known.unwrap_or(contents.next_file);
         contents.next_file = contents.next_file.max(id + 1);
         contents.names.insert(name.to_string(), id);
         contents.durable_names.insert(name.to_string(), id);
@@ -498,18 +480,14 @@ impl Disk for MemoryDisk {
         };
         if !has_room {
             // The part that overwrites existing bytes needs no space, and is written.
-            let part = open
-                .bytes
-                .len()
-                .saturating_sub(index(offset))
-                .min(bytes.len());
+            let existing = open.bytes.len().saturating_sub(index(offset));
+            let part = existing.min(bytes.len());
             if part > 0 {
                 open.bytes[index(offset)..][..part].copy_from_slice(&bytes[..part]);
                 open.unsynced.push((offset, part as u64));
             }
-            return Err(DiskError::Full {
-                name: format!("file {}", file.0),
-            });
+            let name = On::File(file.0).to_string();
+            return Err(DiskError::Full { name });
         }
         open.bytes.resize(open.bytes.len().max(index(offset)), 0);
         let (inside, beyond) = bytes.split_at(end.min(open.bytes.len()) - index(offset));
@@ -532,9 +510,8 @@ impl Disk for MemoryDisk {
         let grew = open.bytes.len() > open.synced.len();
         if contents.late && grew && !contents.has_room(1) {
             contents.drop_unsynced(file.0);
-            return Err(DiskError::Full {
-                name: format!("file {}", file.0),
-            });
+            let name = On::File(file.0).to_string();
+            return Err(DiskError::Full { name });
         }
         contents.syncs += 1;
         if contents.lying {

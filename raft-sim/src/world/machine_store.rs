@@ -17,7 +17,7 @@ const EVERY: u32 = 3;
 /// A state machine's own store.
 pub(crate) struct MachineStore {
     disk: MemoryDisk,
-    durable: Durable,
+    pub(crate) durable: Durable,
     /// Opportunities to write since the last write.
     settled: u32,
 }
@@ -27,16 +27,12 @@ impl MachineStore {
     pub(crate) fn open(disk: MemoryDisk) -> (Self, Option<Vec<u8>>) {
         let bytes = disk.file(NAME).unwrap_or_default();
         let (mut durable, mut image) = (Durable::default(), None);
-        if let [Some(term), Some(index), Some(length)] = [0, 1, 2].map(|at| word(&bytes, at)) {
-            let length = usize::try_from(length).unwrap_or(usize::MAX);
-            let (sessions, state) = bytes[HEAD_BYTES..].split_at(length);
-            durable = Durable {
-                applied: EntryId {
-                    term: Term(term),
-                    index: Index(index),
-                },
-                sessions: sessions.to_vec(),
-            };
+        if let Some((head, rest)) = bytes.split_first_chunk::<HEAD_BYTES>() {
+            let (words, _) = head.as_chunks();
+            let [term, index, length] = [0, 1, 2].map(|at| u64::from_le_bytes(words[at]));
+            let (sessions, state) = rest.split_at(usize::try_from(length).unwrap_or(usize::MAX));
+            (durable.applied.term, durable.applied.index) = (Term(term), Index(index));
+            durable.sessions = sessions.to_vec();
             image = Some(state.to_vec());
         }
         let store = Self {
@@ -61,10 +57,6 @@ impl MachineStore {
         disk.set_file(NAME, Vec::new());
     }
 
-    pub(crate) const fn durable(&self) -> &Durable {
-        &self.durable
-    }
-
     /// Offers a consistent state to write.
     pub(crate) fn settle(&mut self, durable: &Durable, image: impl FnOnce() -> Vec<u8>) {
         self.settled += 1;
@@ -80,9 +72,4 @@ impl MachineStore {
         self.durable = durable.clone();
         self.settled = 0;
     }
-}
-
-fn word(bytes: &[u8], place: usize) -> Option<u64> {
-    let word = bytes.get(8 * place..)?.first_chunk()?;
-    Some(u64::from_le_bytes(*word))
 }

@@ -502,7 +502,7 @@ impl<S: Machine> World<S> {
         };
         self.note(|| Happening::ask(node, op, text()));
         let tagged = Tagged::new(op, command);
-        self.answers.proposed(op, tagged.encoded());
+        self.answers.proposed(op, &tagged.encoded);
         if let Some(replica) = self.given(node) {
             match serial {
                 Some(serial) => replica.propose_in(at, RequestId(op), serial, &tagged),
