@@ -62,3 +62,17 @@ pub(crate) fn empty_write(id: u64, restored: &Restored) -> Persist {
         entries: Vec::new().into(),
     }
 }
+
+#[track_caller]
+pub(crate) fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "{text}, expected {part}");
+}
+
+/// Asserts that a value matches a pattern, and shows the value otherwise.
+macro_rules! assert_matches {
+    ($found:expr, $pattern:pat $(if $guard:expr)?) => {{
+        let found = &$found;
+        assert!(matches!(found, $pattern $(if $guard)?), "{found:?}");
+    }};
+}
+pub(crate) use assert_matches;

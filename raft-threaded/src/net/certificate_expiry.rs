@@ -31,29 +31,25 @@ impl Expiry {
     pub(crate) fn check(&mut self, certificates: &CertificateStatus, now: u64) {
         let lifetime = certificates.expires.zip(certificates.valid_from);
         let lifetime = lifetime.map_or(u64::MAX, |(end, start)| end.saturating_sub(start));
-        if let Some(when) = news(&mut self.own, certificates.expires, lifetime, now) {
-            match when {
-                When::Past => error!(
-                    "the certificate of this node has expired: nodes and clients refuse new connections with it; renew it, or \
-                     correct the clock of this machine"
-                ),
-                When::Within(time) => {
-                    warn!("the certificate of this node expires within {time}: renew it");
-                }
+        match news(&mut self.own, certificates.expires, lifetime, now) {
+            None => {}
+            Some(When::Past) => error!(
+                "the certificate of this node has expired: nodes and clients refuse new connections with it; renew it, or \
+                 correct the clock of this machine"
+            ),
+            Some(When::Within(time)) => {
+                warn!("the certificate of this node expires within {time}: renew it");
             }
         }
         let end = certificates.authority_expires;
-        if let Some(when) = news(&mut self.authority, end, u64::MAX, now) {
-            match when {
-                When::Past => error!(
-                    "a certificate in the file of the authority has expired: the certificates that it signed are refused"
-                ),
-                When::Within(time) => {
-                    warn!(
-                        "a certificate in the file of the authority expires within {time}: replace the authority"
-                    );
-                }
-            }
+        match news(&mut self.authority, end, u64::MAX, now) {
+            None => {}
+            Some(When::Past) => error!(
+                "a certificate in the file of the authority has expired: the certificates that it signed are refused"
+            ),
+            Some(When::Within(time)) => warn!(
+                "a certificate in the file of the authority expires within {time}: replace the authority"
+            ),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
+use crate::base::fixtures::assert_contains;
 
 /// Longer than any test takes.
 const LONG: Duration = Duration::from_secs(60);
@@ -63,12 +64,8 @@ fn an_unknown_name_fails_within_the_callers_time_limit() {
     let error = connect(&names, Duration::from_millis(5)).unwrap_err();
     assert_eq!(error.to_string(), "the name server does not answer");
     drop(silence);
-    assert!(
-        connect(&names, LONG)
-            .unwrap_err()
-            .to_string()
-            .contains("cannot resolve")
-    );
+    let error = connect(&names, LONG).unwrap_err();
+    assert_contains(&error.to_string(), "cannot resolve");
 }
 
 #[test]

@@ -187,7 +187,7 @@ impl Encoder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::fixtures::{entry_id, envelope, identity, member};
+    use crate::base::fixtures::{assert_matches, entry_id, envelope, identity, member};
 
     #[test]
     fn frames_decode_to_their_content() {
@@ -261,10 +261,8 @@ mod tests {
         for bit in FRAME_HEADER_BYTES * 8..whole.len() * 8 {
             let mut buffer = BytesMut::from(&whole[..]);
             buffer[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(
-                take_frame(&mut buffer, 100),
-                Err(FrameError::Checksum { .. })
-            ));
+            let taken = take_frame(&mut buffer, 100);
+            assert_matches!(taken, Err(FrameError::Checksum { .. }));
         }
     }
 }

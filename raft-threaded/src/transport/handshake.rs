@@ -256,6 +256,7 @@ mod tests {
     use raft_core::{NodeId, StorageId};
 
     use super::*;
+    use crate::base::fixtures::assert_matches;
     use crate::transport::fixtures::{self, identity_with};
 
     const NODE: Member = Member {
@@ -280,13 +281,8 @@ mod tests {
     #[test]
     fn a_member_without_its_data_is_described() {
         let store = StorageId(0xb4);
-        let described = |found| {
-            HelloError::Misaddressed {
-                wanted: NODE,
-                found,
-            }
-            .to_string()
-        };
+        let wanted = NODE;
+        let described = |found| HelloError::Misaddressed { wanted, found }.to_string();
         let emptied = described(Member { store, ..NODE });
         assert!(emptied.starts_with("node 4 has other data"), "{emptied}");
         let node = NodeId(5);
@@ -341,10 +337,7 @@ mod tests {
             assert!(Opening::decode(&bytes[..end]).is_err(), "of {end} bytes");
         }
         bytes.push(0);
-        assert!(matches!(
-            Opening::decode(&bytes),
-            Err(HelloError::Malformed(_))
-        ));
+        assert_matches!(Opening::decode(&bytes), Err(HelloError::Malformed(_)));
     }
 
     #[test]
@@ -399,10 +392,8 @@ mod tests {
         assert_eq!(hello(7, NODE).check(blank), Ok(()));
         assert_eq!(hello(8, NODE).check(blank), Ok(()));
         assert_eq!(hello(7, NODE).check(member), Ok(()));
-        assert!(matches!(
-            hello(8, NODE).check(member),
-            Err(HelloError::Cluster { .. })
-        ));
+        let foreign = hello(8, NODE).check(member);
+        assert_matches!(foreign, Err(HelloError::Cluster { .. }));
         assert_eq!(hello(0, NODE).check(member), Err(HelloError::NoCluster));
         assert_eq!(hello(0, NODE).check(blank), Err(HelloError::NoCluster));
     }
@@ -414,9 +405,7 @@ mod tests {
             store: StorageId(0xa3),
             ..NODE
         };
-        assert!(matches!(
-            hello(7, earlier).check(identity_with(4, 0xa4, 7)),
-            Err(HelloError::Misaddressed { .. })
-        ));
+        let checked = hello(7, earlier).check(identity_with(4, 0xa4, 7));
+        assert_matches!(checked, Err(HelloError::Misaddressed { .. }));
     }
 }

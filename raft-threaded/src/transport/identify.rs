@@ -150,6 +150,7 @@ impl Joiner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::fixtures::assert_contains;
     use crate::transport::fixtures::{identity_with, introduction};
 
     /// A node that answers at every address.
@@ -180,10 +181,8 @@ mod tests {
             identity_with(3, 0xb3, 7),
         ] {
             let other = says(found);
-            assert!(
-                other.contains("b3 of cluster") && other.contains("a3 of cluster"),
-                "{other}"
-            );
+            assert_contains(&other, "b3 of cluster");
+            assert_contains(&other, "a3 of cluster");
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use mio::Registry;
@@ -16,6 +16,7 @@ use super::handshake::Introduction;
 use super::tcp::who_is::AskError;
 use super::{Inquiry, Transport, TransportEvent};
 use crate::base::inbox::Wakeup;
+use crate::base::mutex::lock;
 
 /// Capacity of a node's mailbox, in messages. Most messages share the entries of the sender's log, so their number
 /// determines the memory use. Forwarded commands and snapshot chunks have their own bytes, but the node's options
@@ -72,9 +73,7 @@ pub(crate) fn address_of(node: NodeId) -> String {
 impl Exchange {
     fn mailboxes(&self) -> MutexGuard<'_, Mailboxes> {
         // No operation panics halfway, so the state is consistent even after poisoning.
-        self.mailboxes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.mailboxes)
     }
 
     /// Registers a mailbox, or returns `None` if the node already has one.
@@ -153,12 +152,8 @@ pub(crate) struct Port {
 impl Port {
     /// Updates the identity after the node has recovered its log, which starts a new boot.
     pub(crate) fn introduce(&mut self, own: Introduction) {
-        if let Some(mailbox) = self
-            .exchange
-            .mailboxes()
-            .mailboxes
-            .get_mut(&own.identity.member)
-        {
+        let mut mailboxes = self.exchange.mailboxes();
+        if let Some(mailbox) = mailboxes.mailboxes.get_mut(&own.identity.member) {
             mailbox.owner = own;
         }
         self.own = own;
@@ -251,6 +246,7 @@ mod tests {
     use raft_core::Body;
 
     use super::*;
+    use crate::base::fixtures::assert_matches;
     use crate::transport::fixtures::{envelope, identity, identity_with, introduction};
 
     /// Creates a network of nodes with the given ids, which are also their store ids.
@@ -326,14 +322,10 @@ mod tests {
             "the message was for the earlier member"
         );
         assert_eq!(lost(&send(&mut one, &poll, to, 1)), 1);
-        let found = exchange.who_is(&address_of(NodeId(2)), Duration::ZERO);
-        assert_eq!(found.unwrap().identity, identity_with(2, 99, 7));
+        let who_is_two = || exchange.who_is(&address_of(NodeId(2)), Duration::ZERO);
+        assert_eq!(who_is_two().unwrap().identity, identity_with(2, 99, 7));
         drop(two);
-        assert!(
-            exchange
-                .who_is(&address_of(NodeId(2)), Duration::ZERO)
-                .is_err()
-        );
+        assert!(who_is_two().is_err());
     }
 
     /// Regression: messages that were already in a mailbox were still delivered.
@@ -363,10 +355,7 @@ mod tests {
         drop(three);
         let mut events = Vec::new();
         two.receive(Time(0), poll.registry(), &mut events);
-        assert!(
-            matches!(events[..], [TransportEvent::Down(left)] if left == member),
-            "{events:?}"
-        );
+        assert_matches!(events[..], [TransportEvent::Down(left)] if *left == member);
     }
 
     #[test]

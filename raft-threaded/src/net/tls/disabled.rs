@@ -12,25 +12,22 @@ pub(crate) enum Keys {}
 #[derive(Debug)]
 pub(crate) enum Session {}
 
+/// Defines methods with these types of arguments for a type that has no values.
+macro_rules! never_called {
+    ($($name:ident($($argument:ty),*) $(-> $result:ty)?;)*) => {$(
+        pub(crate) fn $name(&self, $(_: $argument),*) $(-> $result)? {
+            match *self {}
+        }
+    )*};
+}
+
 impl Keys {
-    pub(crate) fn status(&self) -> CertificateStatus {
-        match *self {}
-    }
-
-    pub(crate) fn dial(&self, _node: NodeId) -> io::Result<Session> {
-        match *self {}
-    }
-
-    pub(crate) fn inquire(&self) -> io::Result<Session> {
-        match *self {}
-    }
-
-    pub(crate) fn accept_peer(&self) -> io::Result<Session> {
-        match *self {}
-    }
-
-    pub(crate) fn accept_client(&self) -> io::Result<Session> {
-        match *self {}
+    never_called! {
+        status() -> CertificateStatus;
+        dial(NodeId) -> io::Result<Session>;
+        inquire() -> io::Result<Session>;
+        accept_peer() -> io::Result<Session>;
+        accept_client() -> io::Result<Session>;
     }
 }
 
@@ -40,47 +37,16 @@ pub(crate) fn client_session(_ca: &Path, _host: &str) -> io::Result<Session> {
 }
 
 impl Session {
-    pub(crate) fn read(&self, _socket: &mut impl Read, _buffer: &mut [u8]) -> io::Result<usize> {
-        match *self {}
-    }
-
-    pub(crate) fn write(
-        &self,
-        _socket: &mut impl Write,
-        _parts: &[IoSlice<'_>],
-    ) -> io::Result<usize> {
-        match *self {}
-    }
-
-    pub(crate) fn send(&self, _socket: &mut impl Write) -> io::Result<()> {
-        match *self {}
-    }
-
-    pub(crate) fn found_plain_data(&self) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn was_refused(&self) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn is_shaking_hands(&self) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn shake_hands(&self, _socket: &mut (impl Read + Write)) -> io::Result<()> {
-        match *self {}
-    }
-
-    pub(crate) fn has_unsent(&self) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn say_goodbye(&self) {
-        match *self {}
-    }
-
-    pub(crate) fn check_node(&self, _node: NodeId) -> io::Result<()> {
-        match *self {}
+    never_called! {
+        read(&mut impl Read, &mut [u8]) -> io::Result<usize>;
+        write(&mut impl Write, &[IoSlice<'_>]) -> io::Result<usize>;
+        send(&mut impl Write) -> io::Result<()>;
+        found_plain_data() -> bool;
+        was_refused() -> bool;
+        is_shaking_hands() -> bool;
+        shake_hands(&mut (impl Read + Write)) -> io::Result<()>;
+        has_unsent() -> bool;
+        say_goodbye();
+        check_node(NodeId) -> io::Result<()>;
     }
 }

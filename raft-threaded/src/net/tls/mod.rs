@@ -170,9 +170,13 @@ impl TlsOptions {
             .with_no_client_auth()
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(unfit)?;
+        let nameless = Nameless {
+            verifier: any_node,
+            accepts: is_any,
+        };
         Ok(Configs {
             dials: client(None)?,
-            inquires: client(Some(Arc::new(Nameless::new(any_node, is_any))))?,
+            inquires: client(Some(Arc::new(nameless)))?,
             accepts_peers: Arc::new(accepts_peers),
             accepts_clients: Arc::new(accepts_clients),
             refusal: Arc::new(refusal),
@@ -229,12 +233,8 @@ impl Source for KeyFiles {
     const NAME: &'static str = "TLS keys";
 
     fn files(&self) -> Vec<&Path> {
-        let TlsOptions {
-            ca,
-            certificate,
-            key,
-        } = &self.options;
-        vec![ca, certificate, key]
+        let options = &self.options;
+        vec![&options.ca, &options.certificate, &options.key]
     }
 
     fn read(&self) -> Result<Configs, StartError> {
@@ -325,7 +325,8 @@ pub(crate) fn client_session(ca: &Path, host: &str) -> io::Result<Session> {
         .build()
         .map_err(|error| invalid(error.to_string()))?;
     let verifier: Arc<dyn ServerCertVerifier> = if is_here(host) {
-        Arc::new(Nameless::new(verifier, is_node))
+        let accepts = is_node;
+        Arc::new(Nameless { verifier, accepts })
     } else {
         verifier
     };
@@ -363,12 +364,6 @@ const fn is_any(_names: &[String]) -> bool {
 fn is_node(names: &[String]) -> bool {
     let mut names = names.iter().map(|name| plain_name(name));
     names.any(|name| name.starts_with(NODE_NAME))
-}
-
-impl Nameless {
-    const fn new(verifier: Arc<WebPkiServerVerifier>, accepts: fn(&[String]) -> bool) -> Self {
-        Self { verifier, accepts }
-    }
 }
 
 impl ServerCertVerifier for Nameless {

@@ -324,6 +324,7 @@ mod tests {
     use raft_core::Body;
 
     use super::*;
+    use crate::base::fixtures::assert_matches;
     use crate::net::frame::Encoder;
     use crate::net::stream::Security;
     use crate::transport::fixtures::{envelope, hello, identity, introduction, member};
@@ -367,14 +368,10 @@ mod tests {
             b"*1\r\n$4\r\nPING\r\n",
         ] {
             let heard = hear(&[Bytes::copy_from_slice(said)]);
-            let is_foreign = matches!(heard, (0, IncomingError::Hello(HelloError::NotAPeer)));
-            assert!(is_foreign, "{heard:?}");
+            assert_matches!(heard, (0, IncomingError::Hello(HelloError::NotAPeer)));
         }
         let heard = hear(&[Bytes::from_static(&[22, 3, 1, 2, 0, 1])]);
-        assert!(matches!(
-            heard,
-            (0, IncomingError::Hello(HelloError::Encrypted))
-        ));
+        assert_matches!(heard, (0, IncomingError::Hello(HelloError::Encrypted)));
     }
 
     #[test]

@@ -104,20 +104,23 @@ enum State {
     /// Waiting, until this time, for the first address of a name.
     Resolving(Time),
     /// Connecting or connected; the next write shows which.
-    Open {
-        stream: Stream<TcpStream>,
-        /// The time at which connecting started, and its time limit.
-        since: Time,
-        until: Time,
-        established: bool,
-        /// Whether the connection is stable, so that its next error is logged again.
-        settled: bool,
-        /// Whether the peer has answered a message since then.
-        answered: bool,
-        /// Whether [`Need::Identify`] was returned.
-        asked: bool,
-        refusal: BytesMut,
-    },
+    Open(Open),
+}
+
+#[derive(Debug)]
+struct Open {
+    stream: Stream<TcpStream>,
+    /// The time at which connecting started, and its time limit.
+    since: Time,
+    until: Time,
+    established: bool,
+    /// Whether the connection is stable, so that its next error is logged again.
+    settled: bool,
+    /// Whether the peer has answered a message since then.
+    answered: bool,
+    /// Whether [`Need::Identify`] was returned.
+    asked: bool,
+    refusal: BytesMut,
 }
 
 /// An action that the connection needs from its owner.
@@ -224,13 +227,10 @@ impl Outgoing {
     pub(super) fn answered(&mut self, now: Time) {
         self.unanswered = Unanswered::default();
         self.settle(now);
-        if let State::Open {
-            settled: true,
-            answered,
-            ..
-        } = &mut self.state
+        if let State::Open(open) = &mut self.state
+            && open.settled
         {
-            *answered = true;
+            open.answered = true;
             self.endpoints.answered();
         }
     }
@@ -259,20 +259,11 @@ impl Outgoing {
 
     /// Returns the time of the next attempt or timeout, if any.
     pub(super) fn retry_at(&self) -> Option<Time> {
-        match self.state {
-            State::Idle(at)
-            | State::Resolving(at)
-            | State::Open {
-                until: at,
-                established: false,
-                ..
-            } => Some(at),
-            State::Open {
-                since,
-                asked: false,
-                ..
-            } if self.endpoints.is_unproved() => Some(since + SETTLED_AFTER),
-            State::Open { .. } => None,
+        match &self.state {
+            State::Idle(at) | State::Resolving(at) => Some(*at),
+            State::Open(open) if !open.established => Some(open.until),
+            State::Open(open) if open.asked || !self.endpoints.is_unproved() => None,
+            State::Open(open) => Some(open.since + SETTLED_AFTER),
         }
     }
 
@@ -282,28 +273,18 @@ impl Outgoing {
     }
 
     pub(super) const fn is_open(&self) -> bool {
-        matches!(self.state, State::Open { .. })
+        matches!(self.state, State::Open(_))
     }
 
     /// Returns whether queued messages are likely to arrive.
     pub(super) const fn is_established(&self) -> bool {
-        matches!(
-            self.state,
-            State::Open {
-                established: true,
-                ..
-            }
-        )
+        self.open_since().is_some()
     }
 
-    fn open_since(&self) -> Option<Time> {
+    const fn open_since(&self) -> Option<Time> {
         match &self.state {
-            State::Open {
-                since,
-                established: true,
-                ..
-            } => Some(*since),
-            State::Open { .. } | State::Idle(_) | State::Resolving(_) => None,
+            State::Open(open) if open.established => Some(open.since),
+            State::Open(_) | State::Idle(_) | State::Resolving(_) => None,
         }
     }
 
@@ -344,13 +325,10 @@ impl Outgoing {
         if self.retry_at().is_none_or(|at| now < at) {
             return Need::Nothing;
         }
-        if let State::Open {
-            established: true,
-            asked,
-            ..
-        } = &mut self.state
+        if let State::Open(open) = &mut self.state
+            && open.established
         {
-            *asked = true;
+            open.asked = true;
             return Need::Identify(self.endpoints.now().to_string());
         }
         match self.state {
@@ -360,7 +338,7 @@ impl Outgoing {
                 self.fail(&io::Error::new(ErrorKind::TimedOut, silent), now, registry);
                 return Need::Nothing;
             }
-            State::Open { .. } => {
+            State::Open(_) => {
                 self.fail(&ErrorKind::TimedOut.into(), now, registry);
                 return Need::Nothing;
             }
@@ -411,18 +389,15 @@ impl Outgoing {
             give_up(&stream, UNACKNOWLEDGED_MAX)?;
             // Detect a peer that disappeared while the connection was idle.
             keep_alive(&stream, PEER_SILENCE, PEER_INTERVAL)?;
-            registry.register(
-                &mut stream,
-                self.token,
-                Interest::READABLE | Interest::WRITABLE,
-            )?;
+            let interest = Interest::READABLE | Interest::WRITABLE;
+            registry.register(&mut stream, self.token, interest)?;
             let (node, security) = &self.guard;
             security.dial(stream, *node, address)
         });
         match opened {
             Ok(stream) => {
                 self.queue.push_frame(self.hello.clone());
-                self.state = State::Open {
+                self.state = State::Open(Open {
                     stream,
                     since: now,
                     until,
@@ -431,7 +406,7 @@ impl Outgoing {
                     answered: false,
                     asked: false,
                     refusal: BytesMut::new(),
-                };
+                });
             }
             Err(error) => self.fail(&error, now, registry),
         }
@@ -453,16 +428,12 @@ impl Outgoing {
 
     /// Marks the connection as stable after some time. Rejected connections end earlier.
     fn settle(&mut self, now: Time) {
-        if let State::Open {
-            since,
-            established: true,
-            settled,
-            ..
-        } = &mut self.state
-            && !*settled
-            && now >= *since + self.lossy.proof(SETTLED_AFTER)
+        if let State::Open(open) = &mut self.state
+            && open.established
+            && !open.settled
+            && now >= open.since + self.lossy.proof(SETTLED_AFTER)
         {
-            *settled = true;
+            open.settled = true;
             self.failure = None;
             self.endpoints.lasted();
             self.backoff = Backoff::INITIAL;
@@ -473,15 +444,11 @@ impl Outgoing {
     }
 
     fn write(&mut self) -> io::Result<()> {
-        let State::Open {
-            stream,
-            established,
-            ..
-        } = &mut self.state
-        else {
+        let State::Open(open) = &mut self.state else {
             return Ok(());
         };
-        if !*established {
+        let stream = &mut open.stream;
+        if !open.established {
             // While the socket is connecting it has neither an address nor an error.
             if let Some(error) = stream.socket().take_error()? {
                 return Err(error);
@@ -495,7 +462,7 @@ impl Outgoing {
             if stream.is_shaking_hands() {
                 return stream.flush();
             }
-            *established = true;
+            open.established = true;
             self.failure.take_if(|failure| !failure.is_rejection);
             self.down_said = false;
             if let Some(address) = self.address {
@@ -508,20 +475,17 @@ impl Outgoing {
 
     /// Reads after the connection became readable: the peer has rejected or closed it. Returns false if it ended.
     pub(super) fn read(&mut self, now: Time, registry: &Registry) -> bool {
-        let State::Open {
-            stream, refusal, ..
-        } = &mut self.state
-        else {
+        let State::Open(open) = &mut self.state else {
             return true;
         };
         let mut chunk = [0; 512];
         let error = loop {
-            match stream.try_read(&mut chunk) {
+            match open.stream.try_read(&mut chunk) {
                 Ok(None) => return true,
                 Ok(Some(0)) => break ErrorKind::ConnectionReset.into(),
                 Ok(Some(count)) => {
-                    refusal.extend_from_slice(&chunk[..count]);
-                    match take_frame(refusal, REFUSAL_BYTES_MAX) {
+                    open.refusal.extend_from_slice(&chunk[..count]);
+                    match take_frame(&mut open.refusal, REFUSAL_BYTES_MAX) {
                         Ok(None) => {}
                         Ok(Some(sentence)) => {
                             let sentence = String::from_utf8_lossy(&sentence).into_owned();
@@ -574,7 +538,7 @@ impl Outgoing {
             self.failure = Some(Failure::from(error));
         }
         // Where the peer has answered, it is probably still found.
-        let has_answered = matches!(self.state, State::Open { answered: true, .. });
+        let has_answered = matches!(&self.state, State::Open(open) if open.answered);
         self.close(registry);
         if !has_answered {
             if self.addresses.next(self.endpoints.now()) {
@@ -588,7 +552,7 @@ impl Outgoing {
 
     /// Closes the connection, if there is one, and drops the queue.
     fn close(&mut self, registry: &Registry) {
-        if let State::Open { stream, .. } = &mut self.state {
+        if let State::Open(Open { stream, .. }) = &mut self.state {
             let _ = registry.deregister(stream.socket_mut());
         }
         self.unanswered = Unanswered::default();

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use mio::Poll;
 
 use super::*;
+use crate::base::fixtures::assert_matches;
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -192,10 +193,7 @@ fn keep_dialing(peer: &mut Outgoing, now: Time, poll: &mut Poll) -> bool {
 /// Returns a peer with a name that was looked up.
 fn peer_with_name(addresses: &[SocketAddr], poll: &Poll) -> Outgoing {
     let mut peer = peer_at("db1:7101");
-    assert!(matches!(
-        peer.dial(Time(0), poll.registry()),
-        Need::Resolve(_)
-    ));
+    assert_matches!(peer.dial(Time(0), poll.registry()), Need::Resolve(_));
     let found = Ok(addresses.to_vec());
     peer.resolved("db1:7101", &found, Time(0), poll.registry());
     peer

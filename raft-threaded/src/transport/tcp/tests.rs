@@ -90,6 +90,10 @@ impl Subject {
         }
         self.tcp.receive(now, registry, &mut found);
     }
+
+    fn contact(&self) -> Contact {
+        self.tcp.contact(identity(2).member, self.now)
+    }
 }
 
 const HOME: [u8; 4] = [127, 0, 0, 1];
@@ -141,15 +145,10 @@ fn a_peer_that_accepts_data_but_never_answers_is_detected() {
     let [one, two] = [1, 2].map(identity);
     let mut found = Vec::new();
     for _ in 0..5 {
-        found.push(subject.tcp.contact(two.member, subject.now) == Contact::Unanswered);
+        found.push(subject.contact() == Contact::Unanswered);
         subject.now = subject.now + Span::from_millis(1_000);
-        let request = envelope(
-            one,
-            two.member,
-            Body::ForwardProposals {
-                commands: Vec::new(),
-            },
-        );
+        let commands = Vec::new();
+        let request = envelope(one, two.member, Body::ForwardProposals { commands });
         subject.tcp.send(Box::new(request), &mut Vec::new());
         let (registry, now) = (subject.poll.registry(), subject.now);
         subject.tcp.flush(now, registry, &mut Vec::new());
@@ -162,7 +161,7 @@ fn a_peer_that_accepts_data_but_never_answers_is_detected() {
     peer.write_all(&answer).unwrap();
     let is_heard = (0..1_000).any(|_| {
         subject.turn();
-        subject.tcp.contact(two.member, subject.now) == Contact::Heard(subject.now)
+        subject.contact() == Contact::Heard(subject.now)
     });
     assert!(is_heard);
 }
@@ -171,23 +170,19 @@ fn a_peer_that_accepts_data_but_never_answers_is_detected() {
 #[test]
 fn a_member_that_this_node_rejects_is_reported_with_the_reason() {
     let mut subject = Subject::new();
-    let member = identity(2).member;
     let _accepted = subject.home.accept().unwrap();
     for _ in 0..100 {
         subject.turn();
     }
     subject.now = Time(10_000_000_000);
-    assert_eq!(subject.tcp.contact(member, subject.now), Contact::Unheard);
+    assert_eq!(subject.contact(), Contact::Unheard);
     let mut stranger = std::net::TcpStream::connect(subject.address).unwrap();
     stranger.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
     let is_rejected = (0..1_000).any(|_| {
         subject.turn();
-        matches!(
-            subject.tcp.contact(member, subject.now),
-            Contact::Rejected(_)
-        )
+        matches!(subject.contact(), Contact::Rejected(_))
     });
     assert!(is_rejected);
     subject.now = subject.now + Span::from_millis(5_000);
-    assert_eq!(subject.tcp.contact(member, subject.now), Contact::Unheard);
+    assert_eq!(subject.contact(), Contact::Unheard);
 }
