@@ -191,9 +191,9 @@ pub(crate) fn outcome(outcome: AdminOutcome) -> Reply {
         AdminOutcome::Node(Outcome::Transferred(_) | Outcome::Emptied) | AdminOutcome::Set => {
             Reply::OK
         }
-        AdminOutcome::Node(Outcome::Alone { committed, last }) => Reply::Map(vec![
-            (Reply::text("committed"), Reply::number(committed.0)),
-            (Reply::text("last"), Reply::number(last.0)),
+        AdminOutcome::Node(Outcome::Alone { committed, last }) => Reply::fields([
+            ("committed", Reply::number(committed.0)),
+            ("last", Reply::number(last.0)),
         ]),
         AdminOutcome::Part(Ok(Chunk { total, bytes })) => {
             Reply::Array(vec![Reply::number(total), Reply::Bulk(bytes)])
@@ -237,22 +237,14 @@ pub(crate) fn explain(error: &RequestError, expected: EntryId) -> Option<String>
 pub(crate) fn members(status: &ServerStatus) -> Reply {
     let members = status.members.iter().map(|member| {
         let address = member.address.clone();
-        Reply::Map(vec![
-            (Reply::text("id"), Reply::number(member.id)),
-            (Reply::text("role"), Reply::text(member.role)),
-            (Reply::text("store"), Reply::text(member.store.clone())),
-            (
-                Reply::text("address"),
-                address.map_or(Reply::Null, Reply::text),
-            ),
-            (
-                Reply::text("match_index"),
-                member.match_index.map_or(Reply::Null, Reply::number),
-            ),
-            (
-                Reply::text("leader"),
-                Reply::Integer(i64::from(member.leader)),
-            ),
+        let matched = member.match_index;
+        Reply::fields([
+            ("id", Reply::number(member.id)),
+            ("role", Reply::text(member.role)),
+            ("store", Reply::text(member.store.clone())),
+            ("address", address.map_or(Reply::Null, Reply::text)),
+            ("match_index", matched.map_or(Reply::Null, Reply::number)),
+            ("leader", Reply::Integer(i64::from(member.leader))),
         ])
     });
     Reply::Array(members.collect())
@@ -260,6 +252,7 @@ pub(crate) fn members(status: &ServerStatus) -> Reply {
 
 #[cfg(test)]
 mod tests {
+    use crate::base::fixtures::assert_contains;
     use crate::kv::parse::table::{redis_arity_error, says};
 
     #[test]
@@ -269,15 +262,11 @@ mod tests {
             attach,
             says("RAFT.ATTACH 4 db4:7104 5 db5:7105 EXPECT 3.17 LEARNER")
         );
-        assert!(
-            attach.contains("Learner") && attach.contains("Index(17)"),
-            "{attach}"
-        );
+        assert_contains(&attach, "Learner");
+        assert_contains(&attach, "Index(17)");
         let moved = says("RAFT.MOVE 3 db7:7103 EXPECT 3.17 FORCE");
-        assert!(
-            moved.contains("Yes") && moved.contains("Index(17)"),
-            "{moved}"
-        );
+        assert_contains(&moved, "Yes");
+        assert_contains(&moved, "Index(17)");
         let solo = says("RAFT.SOLO FORCE EXPECT 000000000000000000000000000000c1");
         assert!(solo.contains("Yes") && solo.contains("c1)"), "{solo}");
         assert_eq!(

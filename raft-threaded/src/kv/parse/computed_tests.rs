@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raft_core::Span;
 use raft_core::replica::StateMachine;
 
-use super::table::parse_text;
+use super::table::{check_transcript, parse_text};
 use super::{Parsed, Program};
 use crate::kv::compute::overlay::{Overlay, Rights};
 use crate::kv::resp::Reply;
@@ -140,25 +140,21 @@ fn expiries_are_set_only_under_their_conditions() {
             "set a 1 EXAT 4102444800; expiretime a",
             Reply::Integer(4_102_444_800),
         ),
-        (
-            "expire a 1 NX GT",
-            error("ERR NX and XX, GT or LT options at the same time are not compatible"),
-        ),
-        (
-            "expire a 1 GT LT",
-            error("ERR GT and LT options at the same time are not compatible"),
-        ),
-        ("expire a 1 AB", error("ERR Unsupported option AB")),
-        (
-            "expire a 9223372036854775807",
-            error("ERR invalid expire time in 'expire' command"),
-        ),
-        (
-            "set a 1 EXAT 0",
-            error("ERR invalid expire time in 'set' command"),
-        ),
-        ("getex a EX 1 PERSIST", error("ERR syntax error")),
     ]);
+    check_transcript(
+        "> expire a 1 NX GT
+         ERR NX and XX, GT or LT options at the same time are not compatible
+         > expire a 1 GT LT
+         ERR GT and LT options at the same time are not compatible
+         > expire a 1 AB
+         ERR Unsupported option AB
+         > expire a 9223372036854775807
+         ERR invalid expire time in 'expire' command
+         > set a 1 EXAT 0
+         ERR invalid expire time in 'set' command
+         > getex a EX 1 PERSIST
+         ERR syntax error",
+    );
 }
 
 /// The reply was later than the time that the client had set, by the duration of the command.

@@ -87,7 +87,7 @@ pub(crate) fn stale(arguments: &[Bytes]) -> Result<Parsed, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::parse::table::{parse_text, redis_arity_error, says};
+    use crate::kv::parse::table::{check_transcript, parse_text, says};
 
     #[test]
     fn parsed_consistency_levels_print_the_same_text() {
@@ -105,32 +105,22 @@ mod tests {
 
     #[test]
     fn invalid_consistency_levels_and_stale_writes_are_refused() {
-        for (request, expected) in [
-            (
-                "RAFT.READS dirty",
-                "ERR unknown consistency 'dirty': RAFT.READS [LINEARIZABLE | LEASE | STALE [milliseconds]]",
-            ),
-            (
-                "RAFT.READS LEASE 5",
-                "ERR unknown consistency 'LEASE': RAFT.READS [LINEARIZABLE | LEASE | STALE [milliseconds]]",
-            ),
-            (
-                "RAFT.READS STALE -1",
-                "ERR '-1' is not an age, expected a number of milliseconds",
-            ),
-            (
-                "RAFT.STALE SET a 1",
-                "ERR 'SET' reads nothing from the store: send it without RAFT.STALE",
-            ),
-            (
-                "RAFT.STALE PING",
-                "ERR 'PING' reads nothing from the store: send it without RAFT.STALE",
-            ),
-            ("RAFT.STALE GET", &redis_arity_error("get")),
-            ("RAFT.STALE", &redis_arity_error("raft.stale")),
-        ] {
-            assert_eq!(says(request), expected, "{request}");
-        }
+        check_transcript(
+            "> RAFT.READS dirty
+             ERR unknown consistency 'dirty': RAFT.READS [LINEARIZABLE | LEASE | STALE [milliseconds]]
+             > RAFT.READS LEASE 5
+             ERR unknown consistency 'LEASE': RAFT.READS [LINEARIZABLE | LEASE | STALE [milliseconds]]
+             > RAFT.READS STALE -1
+             ERR '-1' is not an age, expected a number of milliseconds
+             > RAFT.STALE SET a 1
+             ERR 'SET' reads nothing from the store: send it without RAFT.STALE
+             > RAFT.STALE PING
+             ERR 'PING' reads nothing from the store: send it without RAFT.STALE
+             > RAFT.STALE GET
+             ERR wrong number of arguments for 'get' command
+             > RAFT.STALE
+             ERR wrong number of arguments for 'raft.stale' command",
+        );
     }
 
     #[test]

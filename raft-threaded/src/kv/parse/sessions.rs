@@ -109,7 +109,7 @@ fn write(words: &[Bytes]) -> Result<KvCommand, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::kv::parse::table::{redis_arity_error, says};
+    use crate::kv::parse::table::{check_transcript, says};
 
     #[test]
     fn lowest_defaults_to_the_sequence_of_the_command() {
@@ -123,56 +123,37 @@ mod tests {
 
     #[test]
     fn invalid_session_commands_are_refused_with_advice() {
-        for (request, expected) in [
-            (
-                "RAFT.ONCE x 1 INCR n",
-                "ERR 'x' is not a session, expected TERM.INDEX as returned by RAFT.SESSION",
-            ),
-            (
-                "RAFT.ONCE 3.17 -1 INCR n",
-                "ERR '-1' is not a sequence, expected a number that is higher for each new command",
-            ),
-            (
-                "RAFT.ONCE 3.17 18446744073709551615 INCR n",
-                "ERR sequence 18446744073709551615 is the highest possible number, so no new command could follow: \
-                 use a lower one",
-            ),
-            (
-                "RAFT.ONCE 3.17 5 LOWEST x INCR n",
-                "ERR 'x' is not a sequence, expected a number that is higher for each new command",
-            ),
-            (
-                "RAFT.ONCE 3.17 5 LOWEST 6 INCR n",
-                "ERR LOWEST is 6, above sequence 5; it is the lowest sequence without a reply, including this one",
-            ),
-            (
-                "RAFT.ONCE 3.17 17 LOWEST 1 INCR n",
-                "ERR LOWEST is 1, 16 below sequence 17, expected less than 16; send sequence 1 again and wait for its \
-                 reply first",
-            ),
-            ("RAFT.ONCE 3.17 5 LOWEST 5", &redis_arity_error("raft.once")),
-            ("RAFT.ONCE 3.17 5", &redis_arity_error("raft.once")),
-            ("RAFT.ONCE 3.17 5 INCR", &redis_arity_error("incr")),
-            (
-                "RAFT.ONCE 3.17 5 get n",
-                "ERR 'get' only reads and can be repeated: send it without RAFT.ONCE",
-            ),
-            (
-                "RAFT.ONCE 3.17 5 expireat n 7",
-                "ERR 'expireat' is computed by the node that receives it, and cannot be repeated: send it without \
-                 RAFT.ONCE",
-            ),
-            (
-                "RAFT.ONCE 3.17 5 RAFT.SNAPSHOT",
-                "ERR 'RAFT.SNAPSHOT' does not write to the store: send it without RAFT.ONCE",
-            ),
-            (
-                "RAFT.ONCE 3.17 5 PING",
-                "ERR 'PING' does not write to the store: send it without RAFT.ONCE",
-            ),
-        ] {
-            assert_eq!(says(request), expected, "{request}");
-        }
+        check_transcript(
+            "> RAFT.ONCE x 1 INCR n
+             ERR 'x' is not a session, expected TERM.INDEX as returned by RAFT.SESSION
+             > RAFT.ONCE 3.17 -1 INCR n
+             ERR '-1' is not a sequence, expected a number that is higher for each new command
+             > RAFT.ONCE 3.17 18446744073709551615 INCR n
+             ERR sequence 18446744073709551615 is the highest possible number, so no new command could follow: \
+               use a lower one
+             > RAFT.ONCE 3.17 5 LOWEST x INCR n
+             ERR 'x' is not a sequence, expected a number that is higher for each new command
+             > RAFT.ONCE 3.17 5 LOWEST 6 INCR n
+             ERR LOWEST is 6, above sequence 5; it is the lowest sequence without a reply, including this one
+             > RAFT.ONCE 3.17 17 LOWEST 1 INCR n
+             ERR LOWEST is 1, 16 below sequence 17, expected less than 16; send sequence 1 again and wait for its \
+               reply first
+             > RAFT.ONCE 3.17 5 LOWEST 5
+             ERR wrong number of arguments for 'raft.once' command
+             > RAFT.ONCE 3.17 5
+             ERR wrong number of arguments for 'raft.once' command
+             > RAFT.ONCE 3.17 5 INCR
+             ERR wrong number of arguments for 'incr' command
+             > RAFT.ONCE 3.17 5 get n
+             ERR 'get' only reads and can be repeated: send it without RAFT.ONCE
+             > RAFT.ONCE 3.17 5 expireat n 7
+             ERR 'expireat' is computed by the node that receives it, and cannot be repeated: send it without \
+               RAFT.ONCE
+             > RAFT.ONCE 3.17 5 RAFT.SNAPSHOT
+             ERR 'RAFT.SNAPSHOT' does not write to the store: send it without RAFT.ONCE
+             > RAFT.ONCE 3.17 5 PING
+             ERR 'PING' does not write to the store: send it without RAFT.ONCE",
+        );
     }
 
     /// Each nested command would use stack space, and a request can hold a million of them.

@@ -45,8 +45,8 @@ impl Spec {
 /// The parser of a command.
 #[derive(Clone, Copy, Debug)]
 enum Parse {
-    Replicated(fn(&[Bytes]) -> Result<Parsed, String>),
-    /// The same for the most frequent commands: moves the arguments out instead of cloning them.
+    Replicated(Parser),
+    /// The same, but may move the arguments out instead of cloning them, as the most frequent commands do.
     Taking(fn(&mut [Bytes]) -> Result<Parsed, String>),
     Local(fn(&[Bytes]) -> Local),
 }
@@ -135,9 +135,7 @@ const TABLE: &[Spec] = &[
         })
     }),
     spec("SETEX", 4, WRITE, (1, 1, 1), |a| set_ending(a, SECOND)),
-    spec("PSETEX", 4, WRITE, (1, 1, 1), |a| {
-        set_ending(a, MILLISECOND)
-    }),
+    taking("PSETEX", 4, WRITE, |a| set_ending(a, MILLISECOND)),
     spec("GETEX", -2, WRITE, (1, 1, 1), keys::get_ex),
     spec("EXPIRE", -3, WRITE, (1, 1, 1), keys::expire),
     spec("PEXPIRE", -3, WRITE, (1, 1, 1), keys::expire),
@@ -148,12 +146,8 @@ const TABLE: &[Spec] = &[
     spec("PERSIST", 2, WRITE, (1, 1, 1), |a| {
         write(KvCommand::Persist(a[1].clone()))
     }),
-    spec("TTL", 2, READ, (1, 1, 1), |a| {
-        read(KvQuery::Ttl(a[1].clone()))
-    }),
-    spec("PTTL", 2, READ, (1, 1, 1), |a| {
-        read(KvQuery::PTtl(a[1].clone()))
-    }),
+    taking("TTL", 2, READ, |a| read(KvQuery::Ttl(a[1].clone()))),
+    taking("PTTL", 2, READ, |a| read(KvQuery::PTtl(a[1].clone()))),
     spec("GETDEL", 2, WRITE, (1, 1, 1), |a| {
         write(KvCommand::GetDel(a[1].clone()))
     }),
@@ -171,9 +165,7 @@ const TABLE: &[Spec] = &[
     spec("COPY", -3, WRITE, (1, 2, 1), keys::copy_key),
     spec("INCR", 2, WRITE, (1, 1, 1), |a| add(&a[1], Some(1))),
     spec("DECR", 2, WRITE, (1, 1, 1), |a| add(&a[1], Some(-1))),
-    spec("INCRBY", 3, WRITE, (1, 1, 1), |a| {
-        add(&a[1], parse_number(&a[2]))
-    }),
+    taking("INCRBY", 3, WRITE, |a| add(&a[1], parse_number(&a[2]))),
     spec("DECRBY", 3, WRITE, (1, 1, 1), |a| {
         add(&a[1], parse_number(&a[2]).and_then(i64::checked_neg))
     }),
@@ -188,9 +180,7 @@ const TABLE: &[Spec] = &[
     spec("GETRANGE", 4, READ, (1, 1, 1), keys::get_range),
     spec("SUBSTR", 4, READ, (1, 1, 1), keys::get_range),
     spec("SETRANGE", 4, WRITE, (1, 1, 1), keys::set_range_of),
-    spec("TYPE", 2, READ, (1, 1, 1), |a| {
-        read(KvQuery::Type(a[1].clone()))
-    }),
+    taking("TYPE", 2, READ, |a| read(KvQuery::Type(a[1].clone()))),
     spec("SCAN", -2, READ, (0, 0, 0), scan),
     spec("KEYS", 2, READ, (0, 0, 0), keys::keys),
     spec("RANDOMKEY", 1, READ, (0, 0, 0), keys::random_key),
@@ -205,12 +195,14 @@ const TABLE: &[Spec] = &[
     spec("SCRIPT", -2, SCRIPT_READ, (0, 0, 0), scripts::manage),
 ];
 
+type Parser = fn(&[Bytes]) -> Result<Parsed, String>;
+
 const fn spec(
     name: &'static str,
     arity: i64,
     flags: &'static [&'static str],
     keys: (i64, i64, i64),
-    parse: fn(&[Bytes]) -> Result<Parsed, String>,
+    parse: Parser,
 ) -> Spec {
     Spec {
         name,
@@ -221,7 +213,7 @@ const fn spec(
     }
 }
 
-/// Describes a command with one key whose parser moves the arguments out.
+/// Describes a command with one key whose parser may move the arguments out.
 const fn taking(
     name: &'static str,
     arity: i64,
@@ -249,11 +241,7 @@ const fn local(name: &'static str, arity: i64, what: fn(&[Bytes]) -> Local) -> S
 }
 
 /// Describes an administrative command.
-const fn admin_op(
-    name: &'static str,
-    arity: i64,
-    parse: fn(&[Bytes]) -> Result<Parsed, String>,
-) -> Spec {
+const fn admin_op(name: &'static str, arity: i64, parse: Parser) -> Spec {
     spec(name, arity, ADMIN, (0, 0, 0), parse)
 }
 
@@ -460,6 +448,15 @@ pub(crate) fn says(request: &str) -> String {
     match parse_text(request) {
         Ok(parsed) => format!("{parsed:?}"),
         Err(error) => error,
+    }
+}
+
+/// Checks the requests of a transcript. Each follows a `>`, and the next line has what [`says`] returns for it.
+#[cfg(test)]
+pub(super) fn check_transcript(transcript: &str) {
+    for case in transcript.split("> ").skip(1) {
+        let (request, expected) = case.split_once('\n').unwrap();
+        assert_eq!(says(request), expected.trim(), "{request}");
     }
 }
 

@@ -111,9 +111,7 @@ pub(super) fn session_reply(found: KvReply, serial: Serial, digest: u32) -> Repl
     if found.of.is_none_or(|of| of == digest) {
         return found.reply;
     }
-    let Serial {
-        session, sequence, ..
-    } = serial;
+    let (session, sequence) = (serial.session, serial.sequence);
     Reply::Error(format!(
         "REUSED sequence {sequence} of session {session} was used for another command, which was executed; this one \
          was not: use a higher sequence than any before"
@@ -123,9 +121,7 @@ pub(super) fn session_reply(found: KvReply, serial: Serial, digest: u32) -> Repl
 /// Returns the error for a command in a session, if it says more than the general one. Its first word tells the client
 /// whether to send the command again.
 pub(super) fn explain_in_session(error: &RequestError, serial: Serial) -> Option<String> {
-    let Serial {
-        session, sequence, ..
-    } = serial;
+    let (session, sequence) = (serial.session, serial.sequence);
     match error {
         RequestError::SessionExpired => Some(format!(
             "NOSESSION session {session} has expired or never existed; commands without a reply may have taken \
@@ -186,27 +182,20 @@ mod tests {
         let full = RequestError::Rejected(Rejection::OwnStorageFull);
         let slow = RequestError::Rejected(Rejection::Busy(Quota::StateMachine));
         let late = RequestError::Rejected(Rejection::Transfer(TransferRefusal::TimedOut(node)));
-        for (error, expected) in [
-            (
-                full.into(),
-                "MISCONF the disk of the node that received the request is full",
-            ),
-            (slow.into(), "BUSY the state machine is too slow"),
-            (late.into(), "UNKNOWN node 3 did not take over in time"),
-            (
-                ClientError::NoCluster { node },
-                "NOTMEMBER node 3 is in no cluster",
-            ),
-            (
-                ClientError::NotAMember { node },
-                "NOTMEMBER node 3 was removed",
-            ),
-            (ClientError::Overloaded, "BUSY "),
-            (ClientError::Stopped, "UNKNOWN "),
-        ] {
+        let check = |error: ClientError, expected: &str| {
             let said = refusal(&error);
             assert!(said.starts_with(expected), "{said}");
-        }
+        };
+        let expected = "MISCONF the disk of the node that received the request is full";
+        check(full.into(), expected);
+        check(slow.into(), "BUSY the state machine is too slow");
+        check(late.into(), "UNKNOWN node 3 did not take over in time");
+        let waiting = ClientError::NoCluster { node };
+        check(waiting, "NOTMEMBER node 3 is in no cluster");
+        let removed = ClientError::NotAMember { node };
+        check(removed, "NOTMEMBER node 3 was removed");
+        check(ClientError::Overloaded, "BUSY ");
+        check(ClientError::Stopped, "UNKNOWN ");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use mio::event::Event;
-use mio::net::TcpListener;
+use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
 use raft_core::replica::Replica;
 use raft_core::{Consistency, Index, RequestId, Span, Time};
@@ -44,6 +44,10 @@ use crate::runtime::front::{FRONT_TOKENS, Front, Served};
 use crate::runtime::request::{Answer, Request, RequestIds};
 use crate::types::error::ClientError;
 use crate::types::status::ServerStatus;
+
+type Connections = BTreeMap<Token, Connection>;
+type Requests = Vec<(RequestId, Request<KvStore>)>;
+type GetStatus<'a> = &'a dyn Fn() -> ServerStatus;
 
 const LISTENER: Token = Token(FRONT_TOKENS);
 /// The size of the read buffer.
@@ -113,7 +117,7 @@ pub(super) struct RespFront {
     refusals: LogLimit,
     /// The end of the initial wait for a leader.
     leader_wait_until: Option<Time>,
-    connections: BTreeMap<Token, Connection>,
+    connections: Connections,
     last_token: usize,
     asked: RequestMap<Asked>,
     waits: Waits,
@@ -187,12 +191,7 @@ impl RespFront {
         }
     }
 
-    fn add_connection(
-        &mut self,
-        mut stream: mio::net::TcpStream,
-        from: SocketAddr,
-        registry: &Registry,
-    ) {
+    fn add_connection(&mut self, mut stream: TcpStream, from: SocketAddr, registry: &Registry) {
         if self.connections.len() >= self.clients_max && !self.evict_unauthenticated(registry) {
             // A TLS client could not read this.
             if !self.security.encrypts() {
@@ -332,8 +331,8 @@ impl RespFront {
         &mut self,
         token: Token,
         ids: &mut RequestIds,
-        status: &dyn Fn() -> ServerStatus,
-        requests: &mut Vec<(RequestId, Request<KvStore>)>,
+        status: GetStatus<'_>,
+        requests: &mut Requests,
     ) {
         let Some(mut connection) = self.connections.get_mut(&token) else {
             return;
@@ -416,12 +415,7 @@ impl RespFront {
     }
 
     /// Executes a command that this node answers alone.
-    fn answer_here(
-        &mut self,
-        token: Token,
-        local: &Local,
-        status: &dyn Fn() -> ServerStatus,
-    ) -> Reply {
+    fn answer_here(&mut self, token: Token, local: &Local, status: GetStatus<'_>) -> Reply {
         if let Some(reply) = self.answer_about_others(token, local) {
             return reply;
         }
@@ -441,7 +435,7 @@ impl RespFront {
     }
 
     /// Executes a command that is no request to the replica.
-    fn work_here(&mut self, token: Token, parsed: Parsed, status: &dyn Fn() -> ServerStatus) {
+    fn work_here(&mut self, token: Token, parsed: Parsed, status: GetStatus<'_>) {
         if let Parsed::Local(local) = &parsed {
             let reply = self.answer_here(token, local, status);
             if let Some(connection) = self.connections.get_mut(&token) {
@@ -458,12 +452,7 @@ impl RespFront {
         }
     }
 
-    fn begin_program(
-        &mut self,
-        token: Token,
-        mut program: Program,
-        status: &dyn Fn() -> ServerStatus,
-    ) {
+    fn begin_program(&mut self, token: Token, mut program: Program, status: GetStatus<'_>) {
         if let Program::Batch(batch) = &mut program {
             let Some(connection) = self.connections.get_mut(&token) else {
                 return;
@@ -512,8 +501,8 @@ impl Front<KvStore> for RespFront {
     fn take_requests(
         &mut self,
         ids: &mut RequestIds,
-        status: &dyn Fn() -> ServerStatus,
-        requests: &mut Vec<(RequestId, Request<KvStore>)>,
+        status: GetStatus<'_>,
+        requests: &mut Requests,
     ) {
         self.due.now = clock::now();
         self.slow.now = self.due.now;

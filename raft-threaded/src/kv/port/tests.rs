@@ -9,6 +9,7 @@ use raft_core::replica::{RequestError, Stale};
 use raft_core::{Consistency, Rejection};
 
 use super::*;
+use crate::base::fixtures::{assert_contains, assert_matches};
 use crate::kv::store::{KvCommand, KvQuery, Step};
 use crate::net::password::Password;
 
@@ -59,10 +60,8 @@ impl TestPort {
 
     /// Sends commands, one per line, and runs the server until it has issued this many requests.
     fn requests_for(&mut self, commands: &str, count: usize) -> Vec<(RequestId, Request<KvStore>)> {
-        self.client
-            .get_mut()
-            .write_all(commands.as_bytes())
-            .unwrap();
+        let client = self.client.get_mut();
+        client.write_all(commands.as_bytes()).unwrap();
         let (mut requests, mut events) = (Vec::new(), Events::with_capacity(8));
         while requests.len() < count {
             let patience = if self.front.has_work() {
@@ -78,8 +77,7 @@ impl TestPort {
             for event in &events {
                 self.front.on_ready(event, self.poll.registry());
             }
-            self.front
-                .take_requests(&mut self.ids, &no_status, &mut requests);
+            requests.extend(self.take_requests());
         }
         requests
     }
@@ -194,17 +192,10 @@ fn each_read_uses_the_consistency_selected_before_it() {
                     RAFT.READS\r\nGET a\r\nREADWRITE\r\nRAFT.STALE GET a\r\nGET a\r\n";
     let asked = port.requests_for(commands, 6);
     let (ids, asked): (Vec<RequestId>, Vec<String>) = asked.iter().map(shown).unzip();
-    assert_eq!(
-        asked,
-        [
-            format!("{:?}", Consistency::Linearizable),
-            format!("{:?}", Consistency::Lease),
-            "Stale".to_string(),
-            "Stale".to_string(),
-            "Stale".to_string(),
-            format!("{:?}", Consistency::Linearizable),
-        ]
-    );
+    let fresh = [Consistency::Linearizable, Consistency::Lease];
+    let [default, lease] = &fresh.map(|it| format!("{it:?}"));
+    let expected: [&str; 6] = [default, lease, "Stale", "Stale", "Stale", default];
+    assert_eq!(asked, expected);
     // A reply that is ready waits for the replies to earlier commands.
     let stale = |id, port: &mut TestPort| {
         let age = Some(Span::from_millis(10));
@@ -232,10 +223,7 @@ fn a_stale_read_waits_for_earlier_writes() {
         panic!("expected only the write, found {first:?}");
     };
     port.front.answer(*id, Ok(kept(Reply::OK)));
-    assert!(matches!(
-        port.take_requests()[..],
-        [(_, Request::QueryStale(..))]
-    ));
+    assert_matches!(port.take_requests()[..], [(_, Request::QueryStale(..))]);
 }
 
 /// Returns a reply that fills the output buffer until part of it is written.
@@ -304,19 +292,9 @@ fn commands_before_authentication_are_refused() {
         1,
     );
     assert!(matches!(asked[..], [(_, Request::Query(..))]), "{asked:?}");
-    port.expect_starts([
-        "-NOAUTH ",
-        "-NOAUTH ",
-        "-NOAUTH ",
-        "-NOAUTH ",
-        "-WRONGPASS ",
-        "-WRONGPASS ",
-        "-ERR a value of ",
-        "+OK",
-        "+RESET",
-        "-NOAUTH ",
-        "+OK",
-    ]);
+    port.expect_starts(["-NOAUTH "; 4]);
+    port.expect_starts(["-WRONGPASS "; 2]);
+    port.expect_starts(["-ERR a value of ", "+OK", "+RESET", "-NOAUTH ", "+OK"]);
 }
 
 /// Idle connections without a password used up the limit, so even the operator's requests were refused.
@@ -355,10 +333,7 @@ fn commands_are_refused_while_another_database_is_selected() {
         "select 1\r\n{refused}multi\r\nset a 1\r\nexec\r\nping\r\nselect 0\r\nmulti\r\nselect 1\r\nset a 1\r\nexec\r\nget b\r\n"
     );
     let asked = port.requests_for(&commands, 1);
-    assert!(
-        matches!(&asked[..], [(_, Request::Query(_, KvQuery::Get(key)))] if key == "b"),
-        "{asked:?}"
-    );
+    assert_matches!(asked[..], [(_, Request::Query(_, KvQuery::Get(key)))] if key == "b");
     assert!(port.line().starts_with("-ERR DB index is out of range"));
     port.expect_starts(
         refused
@@ -366,17 +341,8 @@ fn commands_are_refused_while_another_database_is_selected() {
             .map(|_| "-ERR this connection selected database 1"),
     );
     let (aborted, refused) = ("-EXECABORT ", "-ERR DB index");
-    port.expect_starts([
-        "+OK",
-        "-ERR this ",
-        aborted,
-        "+PONG",
-        "+OK",
-        "+OK",
-        refused,
-        "+QUEUED",
-        aborted,
-    ]);
+    port.expect_starts(["+OK", "-ERR this ", aborted, "+PONG"]);
+    port.expect_starts(["+OK", "+OK", refused, "+QUEUED", aborted]);
 }
 
 /// The replies of such clients stayed in memory for as long as their connections existed.
@@ -412,10 +378,7 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
         reader.join().unwrap().unwrap()
     });
     let end = String::from_utf8_lossy(&read[32 << 20..]);
-    assert!(
-        end.contains("\r\n-UNKNOWN the replies were not read for too long"),
-        "{end}"
-    );
+    assert_contains(&end, "\r\n-UNKNOWN the replies were not read for too long");
     assert_eq!(port.front.due.budget.share(), MEMORY);
 }
 
@@ -473,11 +436,7 @@ fn reads_between_writes_go_through_the_log_in_order() {
 /// With a full disk or without a leader, a read must not fail only because a write was refused before it.
 #[test]
 fn reads_that_fail_in_the_log_are_retried_without_it() {
-    let refused = || {
-        Err(ClientError::Request(RequestError::Rejected(
-            Rejection::StorageFull,
-        )))
-    };
+    let refused = || Err(RequestError::Rejected(Rejection::StorageFull).into());
     let mut port = TestPort::open();
     let first = port.requests_for("set a 1\r\nget b\r\nset c 1\r\nget d\r\n", 4);
     assert_eq!(asked(&first), "Wa Lb Wc Ld");
@@ -529,10 +488,7 @@ fn clients_are_listed_and_killed_as_in_redis() {
         .map(|_| port.line())
         .take_while(|line| line != ":1")
         .collect();
-    assert!(
-        rest.join("|").contains(":0|:0|-ERR No such client|$"),
-        "{rest:?}"
-    );
+    assert_contains(&rest.join("|"), ":0|:0|-ERR No such client|$");
     assert_eq!(
         other.read_to_end(&mut Vec::new()).unwrap_or(0),
         0,
@@ -565,15 +521,8 @@ fn slow_commands_are_listed_with_client_and_shortened_values() {
     let from = port.client.get_ref().local_addr().unwrap();
     assert!(all.starts_with("*1 *6 :1 :"), "{all}");
     assert!(all.ends_with("+OK :0 $3"), "{all}");
-    assert!(
-        all.contains(&format!(
-            "*3 $3 set $1 k $1 2 ${} {from} $3 app",
-            from.to_string().len()
-        )),
-        "{all}"
-    );
-    assert!(
-        all.contains(&format!("{}... (72 more bytes)", &long[..128])),
-        "{all}"
-    );
+    let length = from.to_string().len();
+    let newest = format!("*3 $3 set $1 k $1 2 ${length} {from} $3 app");
+    assert_contains(&all, &newest);
+    assert_contains(&all, &format!("{}... (72 more bytes)", &long[..128]));
 }

@@ -1,6 +1,7 @@
 //! Tests of complete, partial, oversized and invalid requests.
 
 use super::*;
+use crate::base::fixtures::assert_matches;
 
 use quickcheck::quickcheck;
 
@@ -51,17 +52,11 @@ fn requests_that_are_too_long_are_skipped() {
         request_bytes_max: 6,
         ..Limits::default()
     };
-    let mut parser = Parser::new(limits);
-    let mut buffer = BytesMut::new();
     let input = b"*3\r\n$3\r\nSET\r\n$9\r\nxxxxxxxxx\r\n$1\r\ny\r\n*1\r\n$4\r\nPING\r\n*2\r\n$4\r\nabcd\r\n$4\r\nefgh\r\n";
-    let mut requests = Vec::new();
-    for byte in input {
-        buffer.extend_from_slice(&[*byte]);
-        requests.extend(parser.next(&mut buffer).unwrap());
-    }
+    let requests = in_pieces(limits, input.chunks(1));
     let too_long = |bytes, limit| Request::TooLong { bytes, limit };
-    let expected = vec![too_long(9, 4), command(&["PING"]), too_long(8, 6)];
-    assert_eq!(requests, expected);
+    let expected = [too_long(9, 4), command(&["PING"]), too_long(8, 6)];
+    assert_eq!(requests, expected.map(Ok));
 }
 
 #[test]
@@ -114,10 +109,7 @@ fn memory_for_many_arguments_is_released_after_the_command() {
         "a command without its end"
     );
     buffer.extend_from_slice(b"\n");
-    assert!(matches!(
-        parser.next(&mut buffer),
-        Ok(Some(Request::Command(_)))
-    ));
+    assert_matches!(parser.next(&mut buffer), Ok(Some(Request::Command(_))));
     assert!(
         parser.arguments.capacity() <= ARGUMENTS_KEPT,
         "a command received in pieces"

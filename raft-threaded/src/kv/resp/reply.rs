@@ -55,6 +55,12 @@ impl Reply {
         value.map_or(Self::Null, Self::Bulk)
     }
 
+    /// Returns a map whose keys are names.
+    pub(crate) fn fields<'a>(fields: impl IntoIterator<Item = (&'a str, Self)>) -> Self {
+        let fields = fields.into_iter();
+        Self::Map(fields.map(|(name, it)| (Self::text(name), it)).collect())
+    }
+
     /// Returns the approximate size in memory.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -86,14 +92,9 @@ impl Reply {
                 out.extend_from_slice(bytes);
                 out.extend_from_slice(b"\r\n");
             }
-            Self::Null => out.extend_from_slice(match protocol {
-                Protocol::Resp2 => b"$-1\r\n",
-                Protocol::Resp3 => b"_\r\n",
-            }),
-            Self::NullArray => out.extend_from_slice(match protocol {
-                Protocol::Resp2 => b"*-1\r\n",
-                Protocol::Resp3 => b"_\r\n",
-            }),
+            Self::Null | Self::NullArray if protocol == Protocol::Resp3 => line(out, b'_', b""),
+            Self::Null => line(out, b'$', b"-1"),
+            Self::NullArray => line(out, b'*', b"-1"),
             Self::Array(replies) => {
                 line(out, b'*', replies.len().to_string().as_bytes());
                 for reply in replies {

@@ -539,18 +539,8 @@ mod tests {
             let bytes = command.encode();
             assert_eq!(command.digest(), crc32fast::hash(&bytes));
             assert_eq!(KvCommand::decode(&bytes).as_ref(), Ok(&command));
-            let plain = if let KvCommand::Set {
-                key,
-                value,
-                condition: Condition::Always,
-                get: false,
-                expiry: Expiry::Never,
-            } = &command
-            {
-                Some((&key[..], &value[..]))
-            } else {
-                None
-            };
+            let is_plain = command == set("v", Condition::Always, false, Expiry::Never);
+            let plain = is_plain.then_some((&b"k"[..], &b"v"[..]));
             assert_eq!(KvCommand::plain_set(&bytes), plain);
         }
     }

@@ -441,13 +441,10 @@ impl KvStore {
                 pattern,
                 count,
                 kind,
-            } => scan::page(
-                &self.values,
-                *cursor,
-                pattern.as_ref(),
-                *count,
-                kind.as_ref(),
-            ),
+            } => {
+                let filter = (pattern.as_ref(), kind.as_ref());
+                scan::page(&self.values, *cursor, *count, filter)
+            }
             KvQuery::DbSize => Reply::number(self.values.len()),
             KvQuery::Ttl(key) => self.left(key, clock, Span::from_millis(1_000)),
             KvQuery::PTtl(key) => self.left(key, clock, Span::from_millis(1)),

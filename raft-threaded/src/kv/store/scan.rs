@@ -20,6 +20,9 @@ const KEYS_MAX: usize = 100_000;
 /// The number of hash bits that a cursor of `SCAN` omits. The rest has 53 bits, which JavaScript's numbers can hold.
 const CURSOR_SHIFT: u32 = 10;
 
+/// The pattern and the type that the keys of a page must have.
+type Filter<'a> = (Option<&'a Bytes>, Option<&'a Bytes>);
+
 /// Returns all keys that match a pattern, if they can be found in one step.
 pub(crate) fn keys(values: &Shards, pattern: &[u8]) -> Reply {
     if values.len() > KEYS_MAX {
@@ -41,13 +44,8 @@ pub(crate) fn keys(values: &Shards, pattern: &[u8]) -> Reply {
 }
 
 /// Answers `SCAN`: the next cursor, and some keys from `cursor` on that match the pattern and the kind.
-pub(crate) fn page(
-    values: &Shards,
-    cursor: u64,
-    pattern: Option<&Bytes>,
-    count: u64,
-    kind: Option<&Bytes>,
-) -> Reply {
+pub(crate) fn page(values: &Shards, cursor: u64, count: u64, filter: Filter<'_>) -> Reply {
+    let (pattern, kind) = filter;
     // One call must not block the node: the count is a hint, the number of steps a limit.
     let (count, mut budget) = (count.clamp(1, SCAN_KEYS_MAX), SCAN_STEPS_MAX);
     let strings = kind.is_none_or(|kind| kind.eq_ignore_ascii_case(b"string"));
@@ -94,7 +92,7 @@ mod tests {
 
     /// Returns the next cursor and the keys of one page.
     fn next_page(values: &Shards, cursor: u64, count: u64) -> (u64, Vec<Reply>) {
-        let Reply::Array(parts) = page(values, cursor, None, count, None) else {
+        let Reply::Array(parts) = page(values, cursor, count, (None, None)) else {
             panic!("a scan answers an array");
         };
         let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else {

@@ -1,6 +1,5 @@
 //! `CLIENT LIST`, `INFO`, `KILL`, `SETINFO`, `NO-EVICT` and `NO-TOUCH`, in the format of Redis 7.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use raft_core::Time;
 
 use crate::kv::parse::admin_words::number;
 use crate::kv::parse::table::{is, shown, syntax, wrong_arity};
+use crate::kv::port::Connections;
 use crate::kv::port::connection::Connection;
 use crate::kv::port::connection::access::Permission;
 use crate::kv::resp::{Protocol, Reply};
@@ -34,7 +34,7 @@ pub(crate) fn has_subcommands(name: &Bytes) -> bool {
 pub(crate) fn answer(
     words: &[Bytes],
     own: Token,
-    connections: &mut BTreeMap<Token, Connection>,
+    connections: &mut Connections,
     now: Time,
 ) -> Option<(Reply, Vec<Token>)> {
     let (sub, rest) = words.split_first()?;
@@ -90,11 +90,7 @@ fn set_info(words: &[Bytes], library: &mut Library) -> Result<Reply, String> {
 /// The maximum length of a library's name or version.
 const LIBRARY_BYTES_MAX: usize = 256;
 
-fn list(
-    words: &[Bytes],
-    connections: &BTreeMap<Token, Connection>,
-    now: Time,
-) -> Result<Reply, String> {
+fn list(words: &[Bytes], connections: &Connections, now: Time) -> Result<Reply, String> {
     let is_listed: Box<dyn Fn(&Connection) -> bool> = match words {
         [] => Box::new(|_| true),
         [option, kind] if is(option, "TYPE") => {
@@ -232,17 +228,15 @@ impl<'a> Filter<'a> {
 fn kill(
     words: &[Bytes],
     own: Token,
-    connections: &mut BTreeMap<Token, Connection>,
+    connections: &mut Connections,
     now: Time,
 ) -> Result<(Reply, Vec<Token>), String> {
     // The old form with an address alone also ends the own connection, and returns no number.
     let (filter, is_old) = match words {
         [address] => {
-            let from = Some(address);
-            let includes_own = true;
             let filter = Filter {
-                from,
-                includes_own,
+                from: Some(address),
+                includes_own: true,
                 ..Filter::default()
             };
             (filter, true)

@@ -130,11 +130,7 @@ pub(super) fn config(arguments: &[Bytes]) -> Reply {
                 let mut patterns = patterns.iter();
                 patterns.any(|pattern| glob::matches(pattern, name.as_bytes(), &mut budget))
             });
-            Reply::Map(
-                wanted
-                    .map(|(name, value)| (Reply::text(name), Reply::text(value)))
-                    .collect(),
-            )
+            Reply::fields(wanted.map(|(name, value)| (name, Reply::text(value))))
         }
         [sub] if is(sub, "GET") => Reply::Error(wrong_arity("config|get")),
         [sub, ..] => unknown_sub("CONFIG", sub),

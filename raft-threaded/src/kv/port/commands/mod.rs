@@ -143,8 +143,7 @@ fn hello(arguments: &[Bytes], connection: &mut Connection, access: &Access) -> R
         ("modules", Reply::Array(Vec::new())),
         ("raft_kv_version", Reply::text(RAFT_KV_VERSION)),
     ];
-    let fields = fields.map(|(name, value)| (Reply::text(name), value));
-    Reply::Map(fields.into())
+    Reply::fields(fields)
 }
 
 fn client(arguments: &[Bytes], connection: &mut Connection) -> Reply {

@@ -184,14 +184,9 @@ impl Transaction {
 
     /// Executes `EXEC`: returns the whole transaction as one command. After [`Self::compile`], it has no steps.
     pub(crate) fn exec(&mut self) -> Result<(Watched, Vec<Step>), String> {
-        let Self {
-            queued,
-            watched,
-            blind,
-            ..
-        } = core::mem::take(self);
-        match queued {
-            Some(_) if blind => {
+        let ended = core::mem::take(self);
+        match ended.queued {
+            Some(_) if ended.blind => {
                 Err("EXECABORT Transaction discarded because WATCH had failed.".to_string())
             }
             None => Err("ERR EXEC without MULTI".to_string()),
@@ -206,7 +201,7 @@ impl Transaction {
                         None
                     }
                 });
-                Ok((watched, steps.collect()))
+                Ok((ended.watched, steps.collect()))
             }
         }
     }

@@ -108,7 +108,7 @@ impl Notes {
 }
 
 /// The slow commands since the start or the last `SLOWLOG RESET`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct SlowLog {
     /// The duration from which a command is slow.
     slow: Span,
@@ -148,17 +148,11 @@ impl Entry {
 }
 
 impl SlowLog {
-    pub(crate) const fn new(slow: Span, now: Time) -> Self {
+    pub(crate) fn new(slow: Span, now: Time) -> Self {
         Self {
             slow,
             now,
-            entries: VecDeque::new(),
-            next_id: 0,
-            unreported: 0,
-            reported_until: Time(0),
-            explained: None,
-            term: Term(0),
-            elected: Time(0),
+            ..Self::default()
         }
     }
 

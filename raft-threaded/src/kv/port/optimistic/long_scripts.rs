@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
 use std::thread;
 
 use super::{
-    Asked, BTreeSet, Bytes, Group, KvStore, Logged, OptimisticRuns, Overlay, Program, Reading,
+    Age, Asked, BTreeSet, Bytes, Group, KvStore, Logged, OptimisticRuns, Overlay, Program, Reading,
     Reply, Rights, Run, RunQueue, Span, Step, Stop, Task, Time, Token, VecDeque, Watched, clock,
     execute,
 };
@@ -141,12 +141,7 @@ impl OptimisticRuns {
     }
 
     /// Begins the next program, if there is one and no other runs.
-    pub(super) fn begin_long(
-        &mut self,
-        store: &KvStore,
-        clock: Span,
-        age: impl FnOnce() -> Option<Span>,
-    ) {
+    pub(super) fn begin_long(&mut self, store: &KvStore, clock: Span, age: Age<'_>) {
         if self.long.running.is_some() {
             return;
         }
@@ -180,7 +175,7 @@ impl OptimisticRuns {
             Long::MayWrite(token, task) => (token, task),
             Long::Reads(reading, age) => {
                 let reply = ran.reply.unwrap_or_else(Stop::into_reply);
-                return self.answer_reading(&reading, reply, || age);
+                return self.answer_reading(&reading, reply, &|| age);
             }
         };
         let reply = match ran.reply {

@@ -26,6 +26,7 @@ use raft_core::{Consistency, Rejection, RequestId, Span, Time};
 
 use self::execute::execute;
 use self::long_scripts::{Long, LongRuns};
+use super::Requests;
 use super::commands::consistency;
 use super::connection::Slot;
 use super::errors::refuse;
@@ -37,6 +38,9 @@ use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvQuery, KvReply, KvStore, Step, Watched};
 use crate::runtime::request::{Answer, Request, RequestIds};
 use crate::types::error::ClientError;
+
+/// Returns the age of this node's state, if it is known.
+type Age<'a> = &'a dyn Fn() -> Option<Span>;
 
 /// The maximum number of times that a program runs.
 const RUNS_MAX: u32 = 100;
@@ -191,11 +195,7 @@ impl OptimisticRuns {
     }
 
     /// Adds the requests that programs need next.
-    pub(super) fn take_requests(
-        &mut self,
-        ids: &mut RequestIds,
-        requests: &mut Vec<(RequestId, Request<KvStore>)>,
-    ) {
+    pub(super) fn take_requests(&mut self, ids: &mut RequestIds, requests: &mut Requests) {
         // Any query confirms the state.
         let query = || KvQuery::Exists(Vec::new());
         for (asked, steps) in self.requests.drain(..) {
@@ -240,11 +240,8 @@ impl OptimisticRuns {
 
     /// Whether programs of this queue can run now.
     fn can_run(&self, queue: RunQueue) -> bool {
-        let has_ready = self
-            .ready
-            .get(&queue)
-            .is_some_and(|ready| !ready.is_empty());
-        has_ready && !self.under_way.contains(&queue)
+        let ready = self.ready.get(&queue);
+        ready.is_some_and(|ready| !ready.is_empty()) && !self.under_way.contains(&queue)
     }
 
     /// Takes the result of a request, or returns it if it belongs to no program.
@@ -334,7 +331,7 @@ impl OptimisticRuns {
     pub(super) fn settled(&mut self, replica: &Replica<KvStore>) -> Vec<(Token, Slot, Reply)> {
         let from_replica = self.replies.len();
         self.end_long();
-        let age = || replica.query_stale(clock::now(), &KvQuery::DbSize).age;
+        let age = &|| replica.query_stale(clock::now(), &KvQuery::DbSize).age;
         let is_paused = |now: Time| self.pause.is_some_and(|until| now < until);
         if self.can_run_any() && !is_paused(clock::now()) {
             let now = clock::now();
@@ -355,13 +352,7 @@ impl OptimisticRuns {
     }
 
     /// Runs the programs that only read.
-    fn run_readings(
-        &mut self,
-        store: &KvStore,
-        clock: Span,
-        now: Time,
-        age: impl Fn() -> Option<Span>,
-    ) {
+    fn run_readings(&mut self, store: &KvStore, clock: Span, now: Time, age: Age<'_>) {
         while clock::now() - now < TURN_TIME
             && let Some(reading) = self.readings.pop_front()
         {
@@ -372,17 +363,12 @@ impl OptimisticRuns {
                 }
                 reply => reply.unwrap_or_else(Stop::into_reply),
             };
-            self.answer_reading(&reading, reply, &age);
+            self.answer_reading(&reading, reply, age);
         }
     }
 
     /// Passes on the reply of a program that only reads, if the state was recent enough.
-    fn answer_reading(
-        &mut self,
-        reading: &Reading,
-        reply: Reply,
-        age: impl FnOnce() -> Option<Span>,
-    ) {
+    fn answer_reading(&mut self, reading: &Reading, reply: Reply, age: Age<'_>) {
         let reply = match (reading.reads, &reading.program) {
             (Reads::Fresh(_), _) => reply,
             (Reads::Stale(_), Program::Stale(_)) => consistency::told(Stale { reply, age: age() }),

@@ -3,6 +3,7 @@
 use raft_core::replica::StateMachine;
 
 use super::*;
+use crate::base::fixtures::assert_matches;
 use crate::kv::parse::Parsed;
 use crate::kv::parse::table::parse_text;
 
@@ -42,7 +43,7 @@ impl Node {
     fn requests(&mut self) -> Vec<(RequestId, Request<KvStore>)> {
         self.programs.end_long();
         self.programs.run(&self.store, Span(0), clock::now());
-        self.programs.begin_long(&self.store, Span(0), || None);
+        self.programs.begin_long(&self.store, Span(0), &|| None);
         let mut requests = Vec::new();
         self.programs.take_requests(&mut self.ids, &mut requests);
         requests
@@ -106,10 +107,7 @@ fn a_program_is_retried_after_conflicts_without_delaying_others() {
     }
     assert!(node.requests().is_empty());
     let replies = node.replies();
-    assert!(
-        matches!(&replies[..], [(1, Reply::Error(error))] if error.starts_with("BUSY ")),
-        "{replies:?}"
-    );
+    assert_matches!(replies[..], [(1, Reply::Error(error))] if error.starts_with("BUSY "));
     assert_eq!(node.store.get(b"contended"), Some(&b"99"[..]));
     node.receive(1, "incrbyfloat contended 1");
     let requests = node.requests();
@@ -168,10 +166,7 @@ fn a_result_without_writes_is_confirmed_by_a_read() {
     node.set("a", "1".to_string());
     node.receive(1, "msetnx a 2 b 2");
     let requests = node.requests();
-    assert!(
-        matches!(requests[..], [(_, Request::Query(..))]),
-        "{requests:?}"
-    );
+    assert_matches!(requests[..], [(_, Request::Query(..))]);
     assert_eq!(node.replies(), []);
     // The entry that removes the key was committed before, and arrives only now.
     node.apply(KvCommand::FlushAll);
@@ -190,17 +185,11 @@ fn an_error_of_the_cluster_reaches_all_clients_of_a_transaction() {
     let [(id, Request::Propose(_))] = &requests[..] else {
         panic!("expected one transaction, found {requests:?}");
     };
-    assert!(
-        node.programs
-            .reply(*id, Err(ClientError::Stopped))
-            .is_none()
-    );
+    let passed_on = node.programs.reply(*id, Err(ClientError::Stopped));
+    assert!(passed_on.is_none());
     let replies = node.replies();
     assert_eq!(replies.len(), 2);
     for (_, reply) in replies {
-        assert!(
-            matches!(&reply, Reply::Error(error) if error.starts_with("UNKNOWN ")),
-            "{reply:?}"
-        );
+        assert_matches!(reply, Reply::Error(error) if error.starts_with("UNKNOWN "));
     }
 }
