@@ -13,7 +13,7 @@ use tokio::task::LocalSet;
 use tokio::time::{sleep, sleep_until, timeout};
 
 use super::super::failure::Failure;
-use super::load::Plan;
+use super::load::{Measured, Plan};
 use super::progress::Progress;
 use super::replies::Outcome;
 use super::requests::{Kind, Requests};
@@ -29,22 +29,14 @@ const CLIENTS_PER_CONNECTION: usize = 4;
 const BACK_OFF: Duration = Duration::from_millis(50);
 
 /// Runs the load; returns the results, and the duration of the measured part.
-pub(super) fn run(
-    plan: &Plan<'_>,
-    requests: Requests,
-    progress: Progress,
-) -> Result<(Tally, u64), Failure> {
+pub(super) fn run(plan: &Plan<'_>, requests: Requests, progress: Progress) -> Measured {
     let runtime = runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     LocalSet::new().block_on(&runtime, load(plan, requests, progress))
 }
 
-async fn load(
-    plan: &Plan<'_>,
-    requests: Requests,
-    mut progress: Progress,
-) -> Result<(Tally, u64), Failure> {
+async fn load(plan: &Plan<'_>, requests: Requests, mut progress: Progress) -> Measured {
     let connections = connect(plan).await?;
     let tasks = plan.clients * plan.pipeline;
     let ended = Notify::new();

@@ -27,6 +27,9 @@ const READ_BYTES: usize = 64 << 10;
 const EVENTS_MAX: usize = 1_024;
 const TIMER: Token = Token(usize::MAX);
 
+/// The tally of a load, and its duration in nanoseconds.
+pub(super) type Measured = Result<(Tally, u64), Failure>;
+
 /// The parameters of a load.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan<'a> {
@@ -108,13 +111,13 @@ impl Load {
     }
 
     /// Runs the load; returns the results, and the duration of the measured part.
-    pub(super) fn run(mut self) -> Result<(Tally, u64), Failure> {
+    pub(super) fn run(mut self) -> Measured {
         self.began = now();
         self.go_on()
     }
 
     /// Runs a load that has started already until its end.
-    pub(super) fn go_on(mut self) -> Result<(Tally, u64), Failure> {
+    pub(super) fn go_on(mut self) -> Measured {
         let mut events = Events::with_capacity(EVENTS_MAX);
         for client in 0..self.connections.len() {
             self.queue(client);

@@ -199,7 +199,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// Reports that this build cannot load etcd.
 #[cfg(not(feature = "etcd"))]
-fn load_etcd(_: &Plan<'_>, _: Requests, _: Progress) -> Result<(tally::Tally, u64), Failure> {
+fn load_etcd(_: &Plan<'_>, _: Requests, _: Progress) -> load::Measured {
     Err(not_understood(
         "--etcd: this raft-kv was built without etcd support; build one with `cargo build --release -p raft-threaded \
          --features etcd`, which needs protoc (Debian: protobuf-compiler)",

@@ -75,19 +75,7 @@ impl Report<'_> {
 
     /// Returns all results as JSON.
     pub(super) fn json(&self) -> Value {
-        let Arguments {
-            to,
-            clients,
-            pipeline,
-            rate,
-            warmup,
-            keys,
-            value_bytes,
-            reads,
-            seed,
-            ..
-        } = self.arguments;
-        let tally = self.tally;
+        let (load, tally) = (self.arguments, self.tally);
         let errors = tally.errors.iter().map(|(kind, errors)| {
             let errors = json!({ "count": errors.count, "example": errors.example });
             (kind.clone(), errors)
@@ -97,15 +85,15 @@ impl Report<'_> {
             ((*name).to_string(), json!(latency / 1_000))
         });
         json!({
-            "to": to,
-            "clients": clients,
-            "pipeline": pipeline,
-            "rate": rate,
-            "warmup_s": warmup,
-            "keys": keys,
-            "value_bytes": value_bytes,
-            "reads_percent": reads,
-            "seed": seed,
+            "to": load.to,
+            "clients": load.clients,
+            "pipeline": load.pipeline,
+            "rate": load.rate,
+            "warmup_s": load.warmup,
+            "keys": load.keys,
+            "value_bytes": load.value_bytes,
+            "reads_percent": load.reads,
+            "seed": load.seed,
             "answered": tally.answered(),
             "reads": tally.reads,
             "not_found": tally.not_found,

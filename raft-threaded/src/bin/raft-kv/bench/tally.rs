@@ -79,14 +79,7 @@ impl Tally {
             }
         }
         self.latencies.saturating_record(latency);
-        self.timeline.add(
-            at,
-            Slot {
-                answered: 1,
-                errors,
-                slowest: latency,
-            },
-        );
+        self.timeline.add(at, Slot::one(errors, latency));
     }
 
     /// Records a request that is given up, with its latency so far.

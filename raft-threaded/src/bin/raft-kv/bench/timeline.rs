@@ -16,6 +16,15 @@ pub(super) struct Slot {
 }
 
 impl Slot {
+    /// Describes one reply.
+    pub(super) const fn one(errors: u64, slowest: u64) -> Self {
+        Self {
+            answered: 1,
+            errors,
+            slowest,
+        }
+    }
+
     fn merge(&mut self, other: Self) {
         self.answered += other.answered;
         self.errors += other.errors;
@@ -78,26 +87,18 @@ impl Timeline {
 mod tests {
     use super::*;
 
-    fn answered(errors: u64, slowest: u64) -> Slot {
-        Slot {
-            answered: 1,
-            errors,
-            slowest,
-        }
-    }
-
     #[test]
     fn replies_are_counted_in_the_slot_of_their_arrival() {
         let mut timeline = Timeline::new();
-        timeline.add(0, answered(0, 5));
-        timeline.add(FIRST_WIDTH - 1, answered(1, 9));
-        timeline.add(2 * FIRST_WIDTH, answered(0, 7));
+        timeline.add(0, Slot::one(0, 5));
+        timeline.add(FIRST_WIDTH - 1, Slot::one(1, 9));
+        timeline.add(2 * FIRST_WIDTH, Slot::one(0, 7));
         let first = Slot {
             answered: 2,
             errors: 1,
             slowest: 9,
         };
-        assert_eq!(timeline.slots(), [first, Slot::default(), answered(0, 7)]);
+        assert_eq!(timeline.slots(), [first, Slot::default(), Slot::one(0, 7)]);
     }
 
     #[test]
@@ -105,7 +106,7 @@ mod tests {
         let mut timeline = Timeline::new();
         let seconds = 86_400;
         for second in 0..seconds {
-            timeline.add(second * 1_000_000_000, answered(second % 2, second));
+            timeline.add(second * 1_000_000_000, Slot::one(second % 2, second));
         }
         assert!(timeline.slots().len() <= SLOTS_MAX);
         assert!(

@@ -42,10 +42,7 @@ impl Timer {
         // A duration of zero would disarm the timer.
         let after = Duration::from_nanos(at.saturating_sub(now).max(1));
         let setting = Itimerspec {
-            it_interval: Timespec {
-                tv_sec: 0,
-                tv_nsec: 0,
-            },
+            it_interval: Timespec::default(),
             it_value: Timespec {
                 tv_sec: after.as_secs().try_into().unwrap_or(i64::MAX),
                 tv_nsec: after.subsec_nanos().into(),

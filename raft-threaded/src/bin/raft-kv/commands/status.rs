@@ -398,34 +398,21 @@ mod tests {
             said(&json!({"members": [{"id": 3, "replication": replication}, {"id": 1}]}))
         };
         assert!(member(0, "replicate", 40, "healthy").is_empty());
-        for (found, expected) in [
-            (
-                member(1, "replicate", 40, "healthy"),
-                "is 1 entry behind: it is catching up",
-            ),
-            (
-                member(7, "replicate", 40, "healthy"),
-                "is 7 entries behind: it is catching up",
-            ),
-            (
-                member(7, "replicate", 40, "full"),
-                "is 7 entries behind: its disk is full",
-            ),
-            (
-                member(7, "snapshot", 40, "healthy"),
-                "is 7 entries behind: it needs a snapshot, which the leader offers",
-            ),
-            (
-                member(0, "replicate", 40, "full"),
-                "may be behind: its disk is full",
-            ),
-            (
-                member(0, "probe", 61_000, "full"),
-                "may be behind: no message from it for 61 s",
-            ),
-        ] {
+        let check = |found: Vec<String>, expected: &str| {
             assert_eq!(found, [format!("member: node 3 {expected}")]);
-        }
+        };
+        let expected = "is 1 entry behind: it is catching up";
+        check(member(1, "replicate", 40, "healthy"), expected);
+        let expected = "is 7 entries behind: it is catching up";
+        check(member(7, "replicate", 40, "healthy"), expected);
+        let expected = "is 7 entries behind: its disk is full";
+        check(member(7, "replicate", 40, "full"), expected);
+        let expected = "is 7 entries behind: it needs a snapshot, which the leader offers";
+        check(member(7, "snapshot", 40, "healthy"), expected);
+        let expected = "may be behind: its disk is full";
+        check(member(0, "replicate", 40, "full"), expected);
+        let expected = "may be behind: no message from it for 61 s";
+        check(member(0, "probe", 61_000, "full"), expected);
     }
 
     /// Regression: on a leader under load, members that keep up were always listed as one entry behind.

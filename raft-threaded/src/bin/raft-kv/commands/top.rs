@@ -252,18 +252,11 @@ mod tests {
             Err("Connection refused".to_string()),
         ];
         let table = table(&nodes, &now, Some((Duration::from_secs(2), &then)));
-        let lines: Vec<Vec<&str>> = table
-            .lines()
-            .map(|line| line.split_whitespace().collect())
-            .collect();
-        let first = [
-            "db1:6379", "1", "leader", "3", "1100", "0", "500", "1.2", "2", "healthy",
-        ];
-        assert_eq!(lines[1], first);
-        let restarted = [
-            "db2:6379", "1", "leader", "3", "900", "200", "-", "-", "2", "healthy",
-        ];
+        let cells = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+        let lines: Vec<String> = table.lines().map(cells).collect();
+        assert_eq!(lines[1], "db1:6379 1 leader 3 1100 0 500 1.2 2 healthy");
+        let restarted = "db2:6379 1 leader 3 900 200 - - 2 healthy";
         assert_eq!(lines[2], restarted);
-        assert_eq!(lines[3], ["db3:6379", "Connection", "refused"]);
+        assert_eq!(lines[3], "db3:6379 Connection refused");
     }
 }

@@ -1,6 +1,6 @@
 //! `raft-kv wal`: inspects, verifies and salvages the log of a stopped node.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
@@ -87,15 +87,16 @@ pub(crate) fn run(verb: &Verb) -> Result<(), Failure> {
     let (mut damaged, mut written) = (0, Ok(()));
     raft_threaded::inspect(data, |file| {
         let (about, is_needed, damage, said) = match &file {
-            InspectedFile::Segment(segment) => (
-                format!("{}  {}", segment.file, span(segment)),
-                segment.is_needed,
-                segment
-                    .damage
-                    .as_ref()
-                    .map(|damage| format!("damaged: {}", finding(damage))),
-                dump.map_or_else(String::new, |entries| records(segment, entries)),
-            ),
+            InspectedFile::Segment(segment) => {
+                let span = span(segment.records.iter().flat_map(|record| &record.entries));
+                let (span, damage) = (span.as_deref(), segment.damage.as_ref());
+                (
+                    format!("{}  {}", segment.file, span.unwrap_or("no entries")),
+                    segment.is_needed,
+                    damage.map(|damage| format!("damaged: {}", finding(damage))),
+                    dump.map_or_else(String::new, |entries| records(segment, entries)),
+                )
+            }
             InspectedFile::Snapshot(snapshot) => (
                 format!("snapshot up to entry {}", snapshot.id),
                 snapshot.is_needed,
@@ -199,33 +200,23 @@ fn verdict(is_needed: bool, damage: Option<String>) -> String {
 }
 
 /// Describes which entries a segment holds.
-fn span(segment: &InspectedSegment) -> String {
-    let mut entries = segment.records.iter().flat_map(|record| &record.entries);
+fn span<'a>(mut entries: impl DoubleEndedIterator<Item = &'a Entry>) -> Option<String> {
     match (entries.next(), entries.next_back()) {
-        (Some(first), Some(last)) => format!("entries {} to {}", first.id, last.id),
-        (Some(only), None) => format!("entry {}", only.id),
-        (None, _) => "no entries".to_string(),
+        (Some(first), Some(last)) => Some(format!("entries {} to {}", first.id, last.id)),
+        (Some(only), None) => Some(format!("entry {}", only.id)),
+        (None, _) => None,
     }
 }
 
 fn records(segment: &InspectedSegment, entries: bool) -> String {
     let mut text = String::new();
+    let mut row = |offset: &dyn Display, kind: &dyn Display, content: String| {
+        let _ = writeln!(text, "{offset:>10}  {kind:<7}  {content}");
+    };
     for record in &segment.records {
-        let _ = writeln!(
-            text,
-            "{:>10}  {:<7}  {}",
-            record.offset,
-            record.kind,
-            said(record)
-        );
+        row(&record.offset, &record.kind, said(record));
         for entry in record.entries.iter().filter(|_| entries) {
-            let _ = writeln!(
-                text,
-                "{:>10}  {:<7}  {}",
-                "",
-                entry.id.to_string(),
-                content(entry)
-            );
+            row(&"", &entry.id.to_string(), content(entry));
         }
     }
     text
@@ -233,32 +224,17 @@ fn records(segment: &InspectedSegment, entries: bool) -> String {
 
 /// Describes a record, and the range of its entries.
 fn said(record: &InspectedRecord) -> String {
-    let mut said = Vec::new();
+    let (mut said, base, identity) = (Vec::new(), record.base, record.identity);
     said.extend(record.boot.map(|boot| format!("boot {}", boot.0)));
     if let Some(state) = record.hard_state {
         said.push(format!("term {}", state.term));
-        said.extend(
-            state
-                .voted_for
-                .map(|voted| format!("vote for node {}", voted.node)),
-        );
+        let voted = state.voted_for;
+        said.extend(voted.map(|voted| format!("vote for node {}", voted.node)));
     }
-    said.extend(
-        record
-            .base
-            .map(|base| format!("the log begins after {base}")),
-    );
+    said.extend(base.map(|base| format!("the log begins after {base}")));
     said.extend(record.snapshot.map(|id| format!("snapshot up to {id}")));
-    said.extend(
-        record
-            .identity
-            .map(|identity| format!("cluster {}", identity.cluster)),
-    );
-    match record.entries.as_slice() {
-        [] => {}
-        [only] => said.push(format!("entry {}", only.id)),
-        [first, .., last] => said.push(format!("entries {} to {}", first.id, last.id)),
-    }
+    said.extend(identity.map(|identity| format!("cluster {}", identity.cluster)));
+    said.extend(span(record.entries.iter()));
     said.join(", ")
 }
 

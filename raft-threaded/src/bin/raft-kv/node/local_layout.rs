@@ -53,51 +53,34 @@ impl Layout {
 
 pub(super) fn read_layout(dir: &Path) -> Result<Option<Layout>, Failure> {
     let file = dir.join(LAYOUT_NAME);
-    match read_text(&file) {
-        Ok(text) => match toml::from_str::<Layout>(&text) {
-            Ok(layout) if layout.is_right() => Ok(Some(layout)),
-            Ok(layout) => {
-                let file = file.display();
-                Err(
-                    format!("{file} is not right: {layout:?}, expected 1 to {NODES_MAX} nodes")
-                        .into(),
-                )
-            }
-            Err(error) => Err(format!("{} is not right: {error}", file.display()).into()),
-        },
+    let wrong = |what: String| Err(format!("{} {what}", file.display()).into());
+    let expected = format!("expected 1 to {NODES_MAX} nodes");
+    match read_text(&file).map(|text| toml::from_str::<Layout>(&text)) {
+        Ok(Ok(layout)) if layout.is_right() => Ok(Some(layout)),
+        Ok(Ok(layout)) => wrong(format!("is not right: {layout:?}, {expected}")),
+        Ok(Err(error)) => wrong(format!("is not right: {error}")),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(format!("{} cannot be read: {error}", file.display()).into()),
+        Err(error) => wrong(format!("cannot be read: {error}")),
     }
 }
 
 /// Checks that the arguments do not contradict the layout of an existing folder.
 pub(super) fn agree(arguments: &Arguments, layout: Layout) -> Result<Layout, Failure> {
     let dir = arguments.dir.display();
-    if arguments.nodes.is_some_and(|nodes| nodes != layout.nodes) {
-        return Err(format!(
-            "{dir} holds a cluster of {}; leave out --nodes, or give another --dir",
-            counted(layout.nodes.into(), "node")
-        )
-        .into());
-    }
-    if arguments.spare.is_some_and(|spare| spare != layout.spares) {
-        return Err(format!(
-            "{dir} holds a cluster with {}; leave out --spare, or give another --dir",
-            counted(layout.spares.into(), "spare node")
-        )
-        .into());
-    }
-    if arguments
-        .base_port
-        .is_some_and(|port| port != layout.base_port)
-    {
-        return Err(format!(
-            "{dir} holds a cluster with base port {}; leave out --base-port, or give another --dir",
-            layout.base_port
-        )
-        .into());
-    }
-    Ok(layout)
+    let differs = |asked: Option<u16>, found| asked.is_some_and(|asked| asked != found);
+    let (flag, found) = if differs(arguments.nodes, layout.nodes) {
+        let nodes = counted(layout.nodes.into(), "node");
+        ("--nodes", format!("of {nodes}"))
+    } else if differs(arguments.spare, layout.spares) {
+        let spares = counted(layout.spares.into(), "spare node");
+        ("--spare", format!("with {spares}"))
+    } else if differs(arguments.base_port, layout.base_port) {
+        let port = layout.base_port;
+        ("--base-port", format!("with base port {port}"))
+    } else {
+        return Ok(layout);
+    };
+    Err(format!("{dir} holds a cluster {found}; leave out {flag}, or give another --dir").into())
 }
 
 /// Returns the layout of a new folder, from the arguments.

@@ -1,10 +1,11 @@
 //! The server's log on standard error. A separate thread writes it, so that the node never waits for its reader.
 
 use std::io::{self, IsTerminal};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 
+use super::serve::locked;
 use super::settings::LogFormat;
 use crate::failure::{Failure, not_understood};
 use crate::text::trimmed;
@@ -36,7 +37,7 @@ pub(crate) fn start(filter: Option<&str>, format: Option<LogFormat>) -> Result<L
         .buffered_lines_limit(WAITING_MAX)
         .thread_name("raft-log-lines")
         .finish(io::stderr());
-    *WRITING.lock().unwrap_or_else(PoisonError::into_inner) = Some(writing);
+    *locked(&WRITING) = Some(writing);
     let log = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(lines)
@@ -84,12 +85,7 @@ fn level_of(word: &str) -> &str {
 }
 
 fn finish() {
-    drop(
-        WRITING
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take(),
-    );
+    drop(locked(&WRITING).take());
 }
 
 /// Threads whose panic ends the server, after it has saved a recording.

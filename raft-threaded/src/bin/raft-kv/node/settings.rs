@@ -168,10 +168,7 @@ mod written {
     /// Defines the function that reads a setting with the parser of its flag.
     macro_rules! read {
         ($($name:ident: $kind:ty = $parse:expr;)*) => {$(
-            pub(super) fn $name<'de, D>(from: D) -> Result<Option<$kind>, D::Error>
-            where
-                D: Deserializer<'de>,
-            {
+            pub(super) fn $name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<$kind>, D::Error> {
                 parsed(from, $parse)
             }
         )*};
@@ -187,13 +184,10 @@ mod written {
         log_format: LogFormat = |text| LogFormat::from_str(text, true).map_err(|_| "expected text or json".to_string());
     }
 
-    fn parsed<'de, D, T>(
+    fn parsed<'de, D: Deserializer<'de>, T>(
         from: D,
         parse: impl Fn(&str) -> Result<T, String>,
-    ) -> Result<Option<T>, D::Error>
-    where
-        D: Deserializer<'de>,
-    {
+    ) -> Result<Option<T>, D::Error> {
         let text = match Written::deserialize(from)? {
             Written::Number(number) => number.to_string(),
             Written::Text(text) => text,
@@ -216,10 +210,8 @@ impl Settings {
     pub(super) fn read(file: &Path) -> Result<Self, Failure> {
         let name = file.display();
         let text = read_text(file).map_err(|error| {
-            unreadable(
-                &error,
-                format!("cannot read the settings in {name}: {error}"),
-            )
+            let what = format!("cannot read the settings in {name}: {error}");
+            unreadable(&error, what)
         })?;
         toml::from_str(&text).map_err(|error| {
             not_understood(format!("the settings in {name} are not right: {error}"))
