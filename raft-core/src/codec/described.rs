@@ -16,6 +16,8 @@ use super::typed::{MARKER, fingerprint};
 const DEPTH_MAX: usize = 128;
 /// The most names that [`unknown_field`] tests, because each test decodes the value again.
 const PROBES_MAX: usize = 32;
+/// The encoding of `None`, but also of `Some(None)` and `Some(())`.
+const NIL: u8 = 0xc0;
 /// An extension value, which no field accepts.
 const POISON: &[u8] = &[0xd4, 0, 0];
 
@@ -24,6 +26,16 @@ pub(crate) fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), S
     out.extend_from_slice(MARKER);
     let mut to = Serializer::new(out).with_struct_map().with_human_readable();
     value.serialize(&mut to).map_err(|error| error.to_string())
+}
+
+/// Encodes a value. Returns only the marker, which no decoder accepts, if that fails or turns a `Some` into `None`.
+pub(crate) fn encode_or_marker<T: Serialize + DeserializeOwned>(value: &T) -> Vec<u8> {
+    let mut out = Vec::new();
+    let differs = |read: T| fingerprint(&read) != fingerprint(value);
+    if encode(value, &mut out).is_err() || out.contains(&NIL) && parse(&out).is_ok_and(differs) {
+        out.truncate(MARKER.len());
+    }
+    out
 }
 
 /// Decodes a value and ignores unknown fields.
@@ -99,6 +111,7 @@ fn fields<'a>(bytes: &'a [u8], visit: Visit<'a, '_>) -> Result<(), String> {
     }
     match skip(bytes, MARKER.len(), DEPTH_MAX, visit) {
         Some(end) if end == bytes.len() => Ok(()),
+        _ if bytes == MARKER => Err("the value has no encoding, as with `Some(None)`".into()),
         _ => Err(format!("expected one value of at most {DEPTH_MAX} levels")),
     }
 }

@@ -50,8 +50,8 @@ pub(crate) fn cause(error: DecodeError) -> String {
     }
 }
 
-/// Returns a hash of the numbers, strings and variants in a value, whatever their order: hash maps have none. Values
-/// with `flatten` have no hash.
+/// Returns a hash of the numbers, strings and variants in a value, whatever their order and that of their bytes: hash
+/// maps have none, even as text. Values with `flatten` have no hash.
 pub(crate) fn fingerprint<T: Serialize>(value: &T) -> Option<u64> {
     let mut sum = Sum(0);
     bincode::serde::encode_into_writer(value, &mut sum, super::config()).ok()?;
@@ -62,11 +62,8 @@ struct Sum(u64);
 
 impl bincode::enc::write::Writer for Sum {
     fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
-        let hash = match bytes {
-            [byte] => u64::from(*byte),
-            _ => u64::from(crc32fast::hash(bytes)),
-        };
-        let hash = (hash + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let sum: u64 = bytes.iter().map(|byte| u64::from(*byte).pow(2)).sum();
+        let hash = (sum ^ (bytes.len() as u64) << 40).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = self.0.wrapping_add(hash.wrapping_mul(hash >> 29));
         Ok(())
     }

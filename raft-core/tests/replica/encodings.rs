@@ -248,3 +248,55 @@ fn a_large_reply_can_be_decoded() {
     let reply = vec![7_u8; 5 << 20];
     assert_eq!(decode_reply(&encode_reply(&reply)), Some(reply));
 }
+
+/// Regression: `Some(())` in a reply, a query, a remote command or inside `Migrating` silently arrived as `None`.
+#[test]
+fn a_value_that_would_arrive_as_another_one_does_not_decode() {
+    let reply = |reply| Described::<Option<()>>::decode_reply(&Described::encode_reply(&reply)?);
+    assert_eq!([reply(Some(())), reply(None)], [None, Some(None)]);
+    let value = Described(Some(None::<u8>));
+    let query = decode_reply::<Described<Option<Option<u8>>>>(&encode_reply(&value));
+    assert_eq!(query, None);
+    assert!(Described::<Option<Option<u8>>>::decode(&value.encode()).is_err());
+    let migrating = Serde(Migrating::<(), _>::New(value));
+    assert!(!migrating.is_readable(&migrating.encode()));
+    let error = written(&migrating).unwrap_err().to_string();
+    assert!(error.contains("`Some(None)`"), "{error}");
+}
+
+/// Regression: JSON text is the usual way to put JSON into `Serde`. With a hash map in it, every snapshot failed.
+#[test]
+fn the_order_of_a_hash_map_within_a_string_is_no_difference() {
+    data! {
+        #[serde(into = "String", from = "String")] struct Text(HashMap<String, u64>);
+    }
+    impl From<Text> for String {
+        fn from(text: Text) -> Self {
+            serde_json::to_string(&text.0).unwrap()
+        }
+    }
+    impl From<String> for Text {
+        fn from(text: String) -> Self {
+            Self(serde_json::from_str(&text).unwrap())
+        }
+    }
+    let text = Text((0..300).map(|it| (it.to_string(), it)).collect());
+    assert_eq!(written(&Serde(text.clone())).map(drop), Ok(()));
+    survives(text);
+}
+
+#[test]
+fn an_image_whose_bytes_shift_into_other_fields_is_not_written() {
+    // Without the note, the port passes for it, and the length of the string for the port.
+    let note = None;
+    let error = written(&Serde((Noted { note, port: 0 }, "\x02ab".to_string()))).unwrap_err();
+    assert!(error.to_string().contains("another value"), "{error}");
+}
+
+/// The check of the depth reads an array as values, so the decoder must not read it as bytes.
+#[test]
+fn an_array_is_no_wide_number() {
+    let array = Bytes::from([MARKER, &[0xdc, 0, 16], &[0; 16]].concat());
+    assert!(Described::<[u8; 16]>::decode(&array).is_ok());
+    assert!(Described::<u128>::decode(&array).is_err());
+}

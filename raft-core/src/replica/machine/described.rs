@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::de::{self, DeserializeOwned};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeTuple};
 
-use crate::codec::described::{decode, decode_leniently, encode};
-use crate::codec::typed::{MARKED, MARKER, fingerprint};
+use crate::codec::described::{decode, decode_leniently, encode, encode_or_marker};
+use crate::codec::typed::{MARKED, fingerprint};
 
 use super::command::{Command, CommandError};
 use super::image::{Image, ImageError, Sink, Source, read_part, write_checked};
@@ -22,8 +22,7 @@ pub struct Described<T>(pub T);
 impl<T: Serialize + DeserializeOwned> Described<T> {
     /// Encodes a reply, for [`StateMachine::encode_reply`](super::StateMachine::encode_reply).
     pub fn encode_reply(reply: &T) -> Option<Bytes> {
-        let mut out = Vec::new();
-        encode(reply, &mut out).ok().map(|()| out.into())
+        Some(encode_or_marker(reply).into())
     }
 
     /// Decodes a reply. It may have unknown fields, so that old clients understand new servers.
@@ -34,8 +33,7 @@ impl<T: Serialize + DeserializeOwned> Described<T> {
 
 impl<T: Serialize + DeserializeOwned> Command for Described<T> {
     fn encode(&self) -> Bytes {
-        // The marker alone is refused as unreadable.
-        Self::encode_reply(&self.0).unwrap_or(Bytes::from_static(MARKER))
+        encode_or_marker(&self.0).into()
     }
 
     fn is_readable(&self, encoded: &Bytes) -> bool {
