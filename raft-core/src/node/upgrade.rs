@@ -20,7 +20,7 @@ use crate::membership::change::{ChangeRefusal, Laggards, MEMBERS_MAX, Membership
 use crate::membership::configuration::Configuration;
 use crate::message::{Body, Control, ControlOutcome, Envelope};
 use crate::types::{Boot, EntryId, Member, RequestId, Time};
-use crate::versions::Versions;
+use crate::versions::{SESSION_ENDS, Versions};
 
 use super::membership::Stage;
 use super::requests::Ticket;
@@ -286,7 +286,8 @@ impl Node {
             return false;
         }
         let versions = Versions { records, ..wanted };
-        if versions == agreed {
+        // Earlier releases make no agreement on version 0, and it would allow nothing new.
+        if versions == agreed || versions.commands == 0 && records < SESSION_ENDS {
             let outcome = self.agreed_before();
             self.finish_asked(asker, outcome);
             return true;

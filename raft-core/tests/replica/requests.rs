@@ -3,6 +3,7 @@
 use raft_core::replica::{Output, RequestError, SnapshotRefusal};
 use raft_core::{
     Body, Bytes, EntryId, ForwardOutcome, Index, Input, Options, Rejection, RequestId, Session,
+    Versions,
 };
 
 use super::journal::Journal;
@@ -161,4 +162,26 @@ fn a_leader_refuses_forwarded_commands_that_it_does_not_know() {
     let (exchange, known) = forward(2, &[0, 7]);
     subject.receive(2, exchange, known);
     assert_eq!(subject.replica.machine().0, [7]);
+}
+
+/// Regression: `agree_version(0)` during an upgrade logged an agreement that allowed nothing new. Members of the earlier
+/// release forget an agreement on version 0 when they restart from a durable store, and can then attach no node.
+#[test]
+fn version_0_is_agreed_only_if_all_members_can_end_sessions() {
+    for (records, last) in [(1, 1), (2, 2)] {
+        let mut subject = Subject::leader(Options::default(), Journal::default());
+        let outputs = subject.act(|replica, at| replica.agree_version(at, RequestId(1), 0));
+        let versions = Versions {
+            commands: 0,
+            records,
+        };
+        let mut answered = Vec::new();
+        for (node, session, body) in sent(&outputs) {
+            if matches!(body, Body::AskVersions) {
+                answered = subject.receive(node, session, Body::KnownVersions { versions });
+            }
+        }
+        assert!(answered.iter().any(|it| matches!(it, Output::Done { .. })));
+        assert_eq!(subject.replica.status().last.index, Index(last));
+    }
 }
