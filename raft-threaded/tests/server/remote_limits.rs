@@ -241,3 +241,22 @@ fn dropped_clients_end_their_sessions_once_the_members_have_agreed() {
     drop(server);
     drop(orphan);
 }
+
+/// Dropping a session does not block, but in a callback it was reported as a blocking call, and the session stayed.
+#[test]
+fn a_session_that_is_dropped_in_a_callback_ends() {
+    let machine = Padding::<true>::default();
+    let bytes = Arc::clone(&machine.session_bytes);
+    let (_folder, server, _) = serve(machine);
+    let local = server.client();
+    eventually("an agreement", || local.agree_version(0).ok());
+    let mut session = local.session(LONG);
+    session.propose(&Serde(1_000)).unwrap();
+    local.propose(Serde(0)).unwrap();
+    local.submit(Serde(0), move |_| drop(session)).unwrap();
+    // The end of the session is queued before the second command, and settled before the third.
+    for _ in 0..3 {
+        local.propose(Serde(0)).unwrap();
+    }
+    assert!(bytes.load(Ordering::SeqCst) < 1_000);
+}

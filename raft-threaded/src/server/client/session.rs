@@ -150,7 +150,7 @@ impl<S: StateMachine> Drop for Session<S> {
     fn drop(&mut self) {
         if let Some(account) = &self.account {
             // If this fails, the session expires.
-            drop(self.client.requests.end_session(account.id()));
+            drop(self.client.to_async().end_session(account.id()));
         }
     }
 }
