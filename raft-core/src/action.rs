@@ -556,7 +556,7 @@ pub enum HaltReason {
     #[error(
         "entry {index} is a command that this program does not know; start the version that the other nodes run: the \
          log is whole; if this happens during an upgrade, `version_of` of the new program probably does not declare \
-         the command"
+         the command, or a new field of it lacks `#[serde(default)]`"
     )]
     CommandUnknown {
         /// The index of the entry.

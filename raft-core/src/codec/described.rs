@@ -10,14 +10,14 @@ use alloc::vec::Vec;
 use rmp_serde::{Deserializer, Serializer};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::typed::{MARKER, fingerprint};
+use super::typed::{CHANGED, MARKER, fingerprint};
 
 /// The deepest nesting of lists, structs, maps and variants.
 const DEPTH_MAX: usize = 128;
 /// The most names that [`unknown_field`] tests, because each test decodes the value again.
 const PROBES_MAX: usize = 32;
-/// The encoding of `None`, but also of `Some(None)` and `Some(())`.
-const NIL: u8 = 0xc0;
+/// Follows the marker if a value has no encoding, before the cause. MessagePack never uses this byte.
+const REFUSED: u8 = 0xc1;
 /// An extension value, which no field accepts.
 const POISON: &[u8] = &[0xd4, 0, 0];
 
@@ -28,14 +28,15 @@ pub(crate) fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), S
     value.serialize(&mut to).map_err(|error| error.to_string())
 }
 
-/// Encodes a value. Returns only the marker, which no decoder accepts, if that fails or turns a `Some` into `None`.
-pub(crate) fn encode_or_marker<T: Serialize + DeserializeOwned>(value: &T) -> Vec<u8> {
+/// Encodes a value. If that fails or changes the value, returns bytes that every decoder refuses with the cause.
+pub(crate) fn encode_or_refusal<T: Serialize + DeserializeOwned>(value: &T) -> Vec<u8> {
     let mut out = Vec::new();
-    let differs = |read: T| fingerprint(&read) != fingerprint(value);
-    if encode(value, &mut out).is_err() || out.contains(&NIL) && parse(&out).is_ok_and(differs) {
-        out.truncate(MARKER.len());
-    }
-    out
+    let cause = match encode(value, &mut out).and_then(|()| decode_leniently::<T>(&out)) {
+        Ok(read) if fingerprint(&read) == fingerprint(value) => return out,
+        Ok(_) => CHANGED.to_string(),
+        Err(cause) => cause,
+    };
+    [MARKER, &[REFUSED], cause.as_bytes()].concat()
 }
 
 /// Decodes a value and ignores unknown fields.
@@ -109,9 +110,12 @@ fn fields<'a>(bytes: &'a [u8], visit: Visit<'a, '_>) -> Result<(), String> {
     if !bytes.starts_with(MARKER) {
         return Err("expected `Described`, found another encoding, such as `Serde`".into());
     }
+    if let [REFUSED, cause @ ..] = &bytes[MARKER.len()..] {
+        let cause = String::from_utf8_lossy(cause);
+        return Err(format!("its sender could not encode it: {cause:.200}"));
+    }
     match skip(bytes, MARKER.len(), DEPTH_MAX, visit) {
         Some(end) if end == bytes.len() => Ok(()),
-        _ if bytes == MARKER => Err("the value has no encoding, as with `Some(None)`".into()),
         _ => Err(format!("expected one value of at most {DEPTH_MAX} levels")),
     }
 }

@@ -50,6 +50,10 @@ pub(crate) fn cause(error: DecodeError) -> String {
     }
 }
 
+/// The cause if a decoded value has another fingerprint than the original.
+pub(crate) const CHANGED: &str = "it decodes as another value, as with `Some(None)`, an untagged enum whose variants are \
+                                  alike, or a skipped field whose default differs";
+
 /// Returns a hash of the numbers, strings and variants in a value, whatever their order and that of their bytes: hash
 /// maps have none, even as text. Values with `flatten` have no hash.
 pub(crate) fn fingerprint<T: Serialize>(value: &T) -> Option<u64> {

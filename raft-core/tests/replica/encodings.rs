@@ -300,3 +300,20 @@ fn an_array_is_no_wide_number() {
     assert!(Described::<[u8; 16]>::decode(&array).is_ok());
     assert!(Described::<u128>::decode(&array).is_err());
 }
+
+/// Regression: a remote client sent `on: false`, and the cluster applied `on: true`.
+#[test]
+fn a_command_that_decodes_as_another_one_has_no_encoding() {
+    #[derive(Debug, Serialize, Deserialize)]
+    struct Switch {
+        #[serde(default = "yes", skip_serializing_if = "core::ops::Not::not")]
+        on: bool,
+    }
+    const fn yes() -> bool {
+        true
+    }
+    let sent = |on| Described::<Switch>::decode(&Described(Switch { on }).encode());
+    assert!(sent(true).unwrap().0.on);
+    let error = sent(false).unwrap_err().to_string();
+    assert!(error.contains("decodes as another value"), "{error}");
+}

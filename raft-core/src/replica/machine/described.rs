@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::de::{self, DeserializeOwned};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeTuple};
 
-use crate::codec::described::{decode, decode_leniently, encode, encode_or_marker};
-use crate::codec::typed::{MARKED, fingerprint};
+use crate::codec::described::{decode, decode_leniently, encode, encode_or_refusal};
+use crate::codec::typed::MARKED;
 
 use super::command::{Command, CommandError};
 use super::image::{Image, ImageError, Sink, Source, read_part, write_checked};
@@ -22,7 +22,7 @@ pub struct Described<T>(pub T);
 impl<T: Serialize + DeserializeOwned> Described<T> {
     /// Encodes a reply, for [`StateMachine::encode_reply`](super::StateMachine::encode_reply).
     pub fn encode_reply(reply: &T) -> Option<Bytes> {
-        Some(encode_or_marker(reply).into())
+        Some(encode_or_refusal(reply).into())
     }
 
     /// Decodes a reply. It may have unknown fields, so that old clients understand new servers.
@@ -33,11 +33,7 @@ impl<T: Serialize + DeserializeOwned> Described<T> {
 
 impl<T: Serialize + DeserializeOwned> Command for Described<T> {
     fn encode(&self) -> Bytes {
-        encode_or_marker(&self.0).into()
-    }
-
-    fn is_readable(&self, encoded: &Bytes) -> bool {
-        decode::<T>(encoded).is_ok_and(|read| fingerprint(&read) == fingerprint(&self.0))
+        encode_or_refusal(&self.0).into()
     }
 
     fn decode(bytes: &Bytes) -> Result<Self, CommandError> {

@@ -76,8 +76,8 @@ pub enum ImageError {
     Disk(String),
     /// The image was not written, because this program could not restore it. The log stays complete.
     #[error(
-        "the image of the state machine cannot be read back: {0}; correct its type or its encoding \
-         (`Serde` supports no `skip_serializing_if`, `flatten`, tagged enums or JSON values)"
+        "the image of the state machine cannot be read back: {0}; correct its type. If the image is a `Serde`, it must \
+         have no `skip_serializing_if`, `flatten`, tagged enums or JSON values"
     )]
     Unreadable(String),
 }
@@ -181,7 +181,7 @@ pub(super) fn write_checked<T: Serialize>(
     if sink.is_stored() {
         let read = decode(&bytes).map_err(failed)?;
         if fingerprint(&read) != fingerprint(value) {
-            return Err(failed("it decodes as another value".into()));
+            return Err(failed(codec::typed::CHANGED.into()));
         }
     }
     write_part(sink, &bytes)

@@ -231,8 +231,8 @@ impl<S: StateMachine> RemoteClient<S> {
 
 /// Returns a function that decodes the reply to a request.
 fn reader<S: StateMachine>(task: &Task) -> fn(Bytes) -> Result<S::Reply, RemoteError> {
-    const OTHER: &str = "this program cannot read the reply: implement `StateMachine::decode_reply`, run the same \
-                         version on clients and servers, and avoid `Some(None)` and `Some(())` with `Described`";
+    const OTHER: &str = "this program cannot read the reply: run the same version on clients and servers, and check that \
+                         `StateMachine::decode_reply` reads what `encode_reply` writes for it";
     fn decode<S: StateMachine>(reply: &Bytes) -> Result<S::Reply, String> {
         let reply = MachineFailure::catch("StateMachine::decode_reply", || S::decode_reply(reply));
         reply

@@ -423,7 +423,7 @@ where
                         (Call::Request(request, Waiter::Reply(done)), bytes)
                     }
                     Ok(None) => {
-                        let other = "it is of another type";
+                        let other = "it is of another type, or does not survive its encoding";
                         return connection.answer(id, &unreadable("query", &other));
                     }
                     Err(panic) => return connection.answer(id, &refused(panic.to_string())),
