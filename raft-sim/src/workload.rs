@@ -34,10 +34,13 @@ impl<C, Q> Request<C, Q> {
 
 /// A deterministic random number generator. Under a fuzzer, the bytes of its input determine the numbers.
 #[derive(Debug)]
-pub struct Draw {
+pub struct Draw(Numbers);
+
+#[derive(Debug)]
+struct Numbers {
     random: ChaCha8Rng,
     /// Bytes that come before the random numbers.
-    pub(crate) input: Bytes,
+    input: Bytes,
 }
 
 impl Draw {
@@ -46,19 +49,22 @@ impl Draw {
         let mut key = [0; 32];
         key[..8].copy_from_slice(&seed.to_le_bytes());
         key[8..16].copy_from_slice(&stream.to_le_bytes());
-        Self {
-            random: ChaCha8Rng::from_seed(key),
-            input: Bytes::new(),
-        }
+        let (random, input) = (ChaCha8Rng::from_seed(key), Bytes::new());
+        Self(Numbers { random, input })
+    }
+
+    /// Returns the rest of the fuzzer's input.
+    pub(crate) const fn input(&mut self) -> &mut Bytes {
+        &mut self.0.input
     }
 
     /// Returns a number that may exceed `max`. It uses as few bytes of the input as can express `max`.
     fn covering(&mut self, max: u64) -> u64 {
-        if self.input.is_empty() {
-            return self.random.next_u64();
+        if self.0.input.is_empty() {
+            return self.0.random.next_u64();
         }
         let count = (u64::BITS - max.leading_zeros()).div_ceil(8) as usize;
-        let bytes = self.input.split_to(count.min(self.input.len()));
+        let bytes = self.0.input.split_to(count.min(self.0.input.len()));
         let digits = bytes.iter().rev();
         digits.fold(0, |number, byte| number << 8 | u64::from(*byte))
     }
@@ -220,7 +226,7 @@ impl<S: Machine + 'static> RequestSource<S> {
     /// Returns the request for a number, given the replies to earlier ones.
     pub(crate) fn request(&self, op: OpId, answers: &Answers<S>) -> RequestOf<S> {
         let mut draw = Draw::new(self.seed, op);
-        draw.input = self.inputs.get(&op).cloned().unwrap_or_default();
+        *draw.input() = self.inputs.get(&op).cloned().unwrap_or_default();
         self.workload.request_after(&mut draw, answers)
     }
 }

@@ -25,11 +25,11 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     #[must_use]
     pub fn with_input(&self, input: &[u8]) -> Self {
         let mut draw = Draw::new(0, 0);
-        draw.input = Bytes::copy_from_slice(input);
+        *draw.input() = Bytes::copy_from_slice(input);
         let mut plan = self.first_plan(draw.below(256));
         let mut inputs = BTreeMap::new();
         let mut at = READY;
-        while !draw.input.is_empty() && at - READY < self.scope.time {
+        while !draw.input().is_empty() && at - READY < self.scope.time {
             let byte = draw.below(256);
             let target = match byte / 16 % (plan.nodes + 1) {
                 0 => Target::Leader,
@@ -38,7 +38,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             match byte % 16 {
                 0..=11 => {
                     let op = plan.requests.len() as u64 + 1;
-                    inputs.insert(op, draw.input.clone());
+                    inputs.insert(op, draw.input().clone());
                     // This skips the bytes of the request. The run draws it again, when the earlier replies are known.
                     self.workload.request(&mut draw);
                     plan.requests.push(Asked { at, target, op });
