@@ -85,7 +85,7 @@ impl de::Visitor<'_> for Encoded {
     }
 }
 
-/// Reads both encodings, in a program that moves from [`Serde`](super::Serde) to [`Described`].
+/// Reads both encodings, in a program that moves from [`Serde`](crate::replica::Serde) to [`Described`].
 ///
 /// Commands and images are `Serde<Migrating<O, N>>`. Queries and replies need no wrapper. Do not nest it in other types.
 /// Write `New` only after the members have [agreed](crate::guide::state_machine#upgrades) on a version that knows it.
