@@ -1,6 +1,6 @@
 //! Measures what it costs that `Serde` and `Described` read an image back before it is stored.
 //!
-//! `cargo run -p raft-core --example image_cost`
+//! `cargo run --release -p raft-core --example image_cost`
 
 use std::collections::BTreeMap;
 use std::time::Instant;
