@@ -7,8 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 use raft_core::replica::{
-    Applied, Command, CommandError, Durable, Image, ImageError, Serde, Sink, Source, StateMachine,
-    decode_reply, encode_reply,
+    Applied, ClientSession, Command, CommandError, Durable, Image, ImageError, Serde, Sink, Source,
+    StateMachine, decode_reply, encode_reply,
 };
 use raft_core::{Bytes, EntryId, NodeId, Span};
 use raft_threaded::{
@@ -477,14 +477,19 @@ fn a_corrected_program_recovers_from_a_command_that_stopped_every_node() {
     servers
         .iter()
         .for_each(|server| assert_eq!(count(server), 1));
+    let id = eventually("a session opens", || servers[0].client().register().ok());
+    let serial = ClientSession::new(id).begin().unwrap();
     trap(number).set(Some(("StateMachine::apply", Fault::Panic)));
-    assert_eq!(
-        session.propose(&Value(number, 10)).unwrap_err(),
-        ClientError::Stopped
-    );
-    // The last node may not learn that the entry is committed.
-    let stopped = || servers.iter().filter(|server| server.is_stopped()).count();
-    eventually("a majority stops", || (stopped() >= 2).then_some(()));
+    // The last node may never learn that the entry is committed, so no client may wait for it to stop.
+    eventually("a majority stops", || {
+        let mut running = servers.iter().filter(|server| !server.is_stopped());
+        let (Some(server), Some(_)) = (running.next(), running.next()) else {
+            return Some(());
+        };
+        let result = server.client().propose_in(serial, Value(number, 10));
+        assert!(result.is_err(), "{result:?}");
+        None
+    });
     for error in servers
         .into_iter()
         .filter_map(|server| server.shutdown().err())
