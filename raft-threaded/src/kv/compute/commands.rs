@@ -179,7 +179,7 @@ impl Computed {
                 let Reply::Integer(left @ 0..) = left else {
                     return Ok(left);
                 };
-                let end = match state.time_of_day(key) {
+                let end = match state.time_of_day(key)? {
                     Some(named) => i64::try_from(named).unwrap_or(i64::MAX),
                     None => left.saturating_add(unix_millis()),
                 };
@@ -396,7 +396,7 @@ fn copy(
     }
     let left = left(state, from)?;
     let expiry = left.map_or(Expiry::Never, |left| Expiry::After(Span::from_millis(left)));
-    let time_of_day = state.time_of_day(from);
+    let time_of_day = state.time_of_day(from)?;
     let set = state.execute(put(to, value, expiry))?;
     note(state, to, time_of_day)?;
     written(Reply::Integer(1), set).map(Some)

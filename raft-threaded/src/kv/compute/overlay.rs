@@ -13,6 +13,7 @@ use bytes::Bytes;
 use raft_core::{Index, Span};
 
 use crate::kv::resp::Reply;
+use crate::kv::store::excerpt::{Base, KeyState};
 use crate::kv::store::{KvCommand, KvQuery, KvStore, MOVED_BYTES_MAX, Step, Watched};
 
 /// The maximum size of the transaction of one program, as of a queued one.
@@ -23,7 +24,7 @@ const VERSION_BYTES: usize = 16;
 /// The state that programs see.
 #[derive(Debug)]
 pub(crate) struct Overlay<'a> {
-    base: &'a KvStore,
+    base: &'a dyn Base,
     /// The time by which lifetimes are measured.
     clock: Span,
     scratch: &'a mut KvStore,
@@ -84,6 +85,8 @@ pub(crate) struct Logged {
 pub(crate) enum Stop {
     /// It needs a fresh state, and a transaction of its own or in which it comes first.
     Fresh,
+    /// It needs a key that the base lacks.
+    Missing,
     /// It exceeds a limit.
     Refused(String),
     /// It would block the node for too long.
@@ -96,7 +99,7 @@ impl Stop {
     pub(crate) fn into_reply(self) -> Reply {
         match self {
             Self::Refused(error) => Reply::Error(error),
-            Self::Fresh => unreachable!("the state is fresh"),
+            Self::Fresh | Self::Missing => unreachable!("the state is fresh"),
             Self::Long => {
                 Reply::Error("BUSY the script takes too long; it had no effect".to_string())
             }
@@ -130,7 +133,7 @@ impl Rights {
 
 impl<'a> Overlay<'a> {
     /// Creates the state on an empty scratch store.
-    pub(crate) fn new(base: &'a KvStore, clock: Span, scratch: &'a mut KvStore) -> Self {
+    pub(crate) fn new(base: &'a dyn Base, clock: Span, scratch: &'a mut KvStore) -> Self {
         scratch.accept(base.agreed());
         Self {
             base,
@@ -144,6 +147,9 @@ impl<'a> Overlay<'a> {
             running: Running::default(),
         }
     }
+
+    /// Notes that the clock is a leader's and is running, so that it is not behind the one by which keys will expire.
+    pub(crate) const fn trust_clock(&mut self) {}
 
     /// Notes that the next program begins.
     pub(crate) fn begin(&mut self, rights: Rights) {
@@ -203,11 +209,20 @@ impl<'a> Overlay<'a> {
     }
 
     /// Whether nothing has changed a key since it had this version.
-    pub(crate) fn is_unchanged(&mut self, key: &Bytes, version: Index) -> bool {
-        self.touch(key, false);
+    pub(crate) fn is_unchanged(&mut self, key: &Bytes, version: Index) -> Result<bool, Stop> {
+        self.touch(key, false)?;
         let known = self.known.get(key);
         let is_written = self.flushed || known.is_some_and(|known| known.is_written);
-        !is_written && self.base.is_unchanged(key, version)
+        let found = self.base.key(key, self.clock).ok_or(Stop::Missing)?;
+        Ok(!is_written && found.changed <= version)
+    }
+
+    /// Returns a key as the program would see it, without making it a part of the transaction.
+    pub(crate) fn peek(&self, key: &Bytes) -> Option<KeyState> {
+        if self.flushed || self.known.contains_key(key) {
+            return self.scratch.key(key, self.clock);
+        }
+        self.base.key(key, self.clock)
     }
 
     /// Executes a command and notes it for the transaction.
@@ -222,7 +237,7 @@ impl<'a> Overlay<'a> {
         }
         let is_blind = command.is_blind();
         for key in command.keys() {
-            self.touch(key, is_blind);
+            self.touch(key, is_blind)?;
         }
         let moves = self.scratch.moves(&command);
         let (reply, changed) = self.scratch.try_out(command.clone());
@@ -276,7 +291,7 @@ impl<'a> Overlay<'a> {
             | KvQuery::PTtl(_)
             | KvQuery::Versions(_) => {
                 for key in query.keys() {
-                    self.touch(key, false);
+                    self.touch(key, false)?;
                 }
                 self.check_size()?;
                 Ok(self.scratch.answer(query, self.clock))
@@ -285,14 +300,14 @@ impl<'a> Overlay<'a> {
     }
 
     /// Returns the version of the commands on which the members have agreed.
-    pub(crate) const fn agreed(&self) -> u32 {
+    pub(crate) fn agreed(&self) -> u32 {
         self.base.agreed()
     }
 
     /// Returns the time of day at which a key expires, in milliseconds since 1970, if a client has named it.
-    pub(crate) fn time_of_day(&mut self, key: &Bytes) -> Option<u64> {
-        self.touch(key, false);
-        self.scratch.time_of_day(key)
+    pub(crate) fn time_of_day(&mut self, key: &Bytes) -> Result<Option<u64>, Stop> {
+        self.touch(key, false)?;
+        Ok(self.scratch.time_of_day(key))
     }
 
     /// Returns a reply that depends on all keys, or an error if the program has written.
@@ -307,9 +322,10 @@ impl<'a> Overlay<'a> {
     /// Returns the whole store, without what this program has written.
     pub(crate) fn whole(&self) -> Result<&'a KvStore, Stop> {
         let is_first = self.running.steps == 0;
-        (is_first && self.running.is_fresh)
-            .then_some(self.base)
-            .ok_or(Stop::Fresh)
+        if !is_first || !self.running.is_fresh {
+            return Err(Stop::Fresh);
+        }
+        self.base.whole().ok_or(Stop::Missing)
     }
 
     /// Executes `SCAN`. It promises to return keys that exist throughout the scan, which is true for any fresh state, so
@@ -329,19 +345,20 @@ impl<'a> Overlay<'a> {
     }
 
     /// Copies a key to the scratch store unless its previous value does not matter.
-    fn touch(&mut self, key: &Bytes, is_blind: bool) {
+    fn touch(&mut self, key: &Bytes, is_blind: bool) -> Result<(), Stop> {
         if !self.running.keys.contains(key) {
             self.running.keys.insert(key.clone());
         }
         if self.flushed || self.known.contains_key(key) {
-            return;
+            return Ok(());
         }
         let version = if is_blind {
             None
         } else {
+            let found = self.base.key(key, self.clock).ok_or(Stop::Missing)?;
             self.bytes += key.len() + VERSION_BYTES;
-            self.base.lend(key, self.clock, self.scratch);
-            Some(self.base.version(key))
+            self.scratch.insert(key, &found);
+            Some(found.version)
         };
         let is_written = false;
         let known = Known {
@@ -349,6 +366,7 @@ impl<'a> Overlay<'a> {
             is_written,
         };
         self.known.insert(key.clone(), known);
+        Ok(())
     }
 
     /// Returns the transaction of all programs, and empties the scratch store.

@@ -6,6 +6,7 @@
 //! texts of errors are part of the replies.
 
 mod command;
+pub(crate) mod excerpt;
 pub(crate) mod expiry;
 pub(crate) mod glob;
 mod image;
@@ -126,39 +127,9 @@ impl KvStore {
         self.versions.removed_all()
     }
 
-    /// Copies a key to another store, with the lifetime that it has left at a time of the clock.
-    pub(super) fn lend(&self, key: &[u8], clock: Span, to: &mut Self) {
-        let Some(pair) = self.pair(key) else {
-            return;
-        };
-        to.put(key, pair.value());
-        if let Some(left) = self.expiries.left(key, clock) {
-            to.expiries.set(key, left);
-        }
-        if let Some(millis) = self.expiries.time_of_day(key) {
-            to.expiries.set_time_of_day(key, millis);
-        }
-    }
-
     /// Returns the time of day at which a key expires, in milliseconds since 1970, if a client has named it.
     pub(super) fn time_of_day(&self, key: &[u8]) -> Option<u64> {
         self.expiries.time_of_day(key)
-    }
-
-    /// Returns a copy for programs that another thread runs. It shares the data, and no key expires in it.
-    pub(super) fn frozen(&self) -> Self {
-        Self {
-            values: self.values.clone(),
-            expiries: self.expiries.frozen(),
-            versions: self.versions.clone(),
-            at: self.at,
-            agreed: self.agreed,
-        }
-    }
-
-    /// Returns the version of the commands on which the members have agreed.
-    pub(super) const fn agreed(&self) -> u32 {
-        self.agreed
     }
 
     /// Accepts commands up to a version. For stores that only serve computations.

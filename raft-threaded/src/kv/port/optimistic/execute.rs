@@ -25,7 +25,7 @@ fn execute_batch(
     state: &mut Overlay<'_>,
 ) -> Result<Reply, Stop> {
     for (key, version) in &batch.watched.0 {
-        if !state.is_unchanged(key, *version) {
+        if !state.is_unchanged(key, *version)? {
             return Ok(Reply::NullArray);
         }
     }

@@ -140,7 +140,7 @@ impl OptimisticRuns {
                     state.discard();
                     (Reply::Error(error), BTreeSet::new(), Next::Apply)
                 }
-                Err(Stop::Fresh) => {
+                Err(Stop::Fresh | Stop::Missing) => {
                     state.discard();
                     self.defer(token, task, has_run);
                     return Next::Apply;
