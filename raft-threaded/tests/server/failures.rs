@@ -323,7 +323,7 @@ fn remote<S>(server: &Server<S>) -> RemoteClient<S>
 where
     S: StateMachine<Command: Send, Query = (), Reply: Send> + Send + 'static,
 {
-    let port = ClientPort::new(([127, 0, 0, 1], free_port()).into());
+    let port = ClientPort::new(([127, 0, 0, 1], 0).into());
     let port = server.serve_clients(port).unwrap().to_string();
     let client = RemoteClient::new(RemoteOptions::new([port])).unwrap();
     client.with_timeout(PATIENCE)
@@ -369,7 +369,10 @@ fn check(method: &'static str, cause: Cause, fault: Fault, effect: Option<Effect
     let mut others = servers[0].client().session(PATIENCE);
     let one = Value(new_trap(), 1);
     others.propose(&one).unwrap();
-    assert_eq!(count(&server), 1);
+    // A node that lags could fetch an image with the trap.
+    for server in servers.iter().chain([&server]) {
+        assert_eq!(count(server), 1);
+    }
     let running = if cause == Cause::Start {
         server.client().snapshot().unwrap();
         server.shutdown().unwrap();
@@ -552,7 +555,8 @@ fn in_callback<T: Send + 'static>(
 fn blocking_calls_in_callbacks_fail_at_once() {
     let folder = tempfile::tempdir().unwrap();
     let seat = seats(folder.path(), 1).remove(0);
-    let options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+    let mut options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+    options.node.request_timeout = Span::from_millis(60_000);
     let disk = Network::init(&[NodeId(1)]).unwrap().remove(0);
     let network = Network::new().unwrap();
     let servers = [

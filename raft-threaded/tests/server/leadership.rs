@@ -72,13 +72,30 @@ fn a_leader_has_no_token_after_a_transfer() {
     let mut cluster = Cluster::start(false);
     let (old, first) = cluster.leader_after(Term(0));
     let client = cluster.servers[old].client();
-    eventually("a transfer", || client.transfer_leadership(None).ok());
+    // A repetition after an unknown outcome must not move the leadership back.
+    let target = &cluster.servers[(old + 1) % 3];
+    eventually("a transfer", || {
+        let moved = client.transfer_leadership(Some(target.identity().member.node));
+        (moved.is_ok() || target.status()?.is_leader()).then_some(())
+    });
     let (new, second) = cluster.leader_after(first);
     assert_ne!(old, new);
     assert_eq!(cluster.events[old].token(), None);
     let status = cluster.servers[new].status().unwrap().node;
     assert_eq!(status.leadership.token, Some(second));
     assert!(status.address_of(NodeId(1)).is_some());
+}
+
+#[test]
+fn a_new_receiver_of_a_leader_has_the_token_from_its_first_state_on() {
+    let network = Network::new().unwrap();
+    let disk = Network::init(&[NodeId(1)]).unwrap().remove(0);
+    let server = network.start(NetworkOptions::default(), disk, Counter::default());
+    let server = server.unwrap();
+    let token = eventually("a token", || server.status()?.node.leadership.token);
+    let mut events = server.leadership();
+    assert_eq!(events.wait().unwrap().token, Some(token));
+    assert_eq!(events.token(), Some(token));
 }
 
 #[test]

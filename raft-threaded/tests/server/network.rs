@@ -71,9 +71,10 @@ fn an_attachment_waits_for_the_next_leader() {
     let fourth = start(&network, &Network::init_joiner(NodeId(4)).unwrap());
     add(&servers[0].client(), 5);
     // Without a majority, no election can end before the request arrives.
-    drop(servers.remove(leader(&servers)));
+    let old = servers.remove(leader(&servers));
     let away = servers[1].identity().member.node;
     network.cut_off(away);
+    drop(old);
     let client = servers[0].client();
     eventually("the loss of the leader", || {
         client.status()?.leader.is_none().then_some(())

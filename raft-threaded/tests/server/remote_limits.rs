@@ -11,6 +11,7 @@ use raft_threaded::{
     ClientPort, Password, RemoteClient, RemoteError, RemoteOptions, Seat, Server, ServerOptions,
     init,
 };
+use socket2::{Domain, Socket, Type};
 use tempfile::TempDir;
 
 use crate::support::{eventually, free_port};
@@ -194,8 +195,16 @@ fn a_wrong_password_is_reported_before_a_server_that_is_down() {
     let mut port = port();
     port.password = Password::new("sesame");
     let up = server.serve_clients(port).unwrap().to_string();
-    let down = format!("127.0.0.1:{}", free_port());
-    let client = client(&RemoteOptions::new([up, down]));
+    // It does not listen, and keeps other tests from taking its port.
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket
+        .bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into())
+        .unwrap();
+    let down = socket.local_addr().unwrap().as_socket().unwrap();
+    let mut options = RemoteOptions::new([up, down.to_string()]);
+    // Otherwise a slow refusal counts as silence, which replaces it as the server's latest error.
+    options.patience = LONG;
+    let client = client(&options);
     let hasty = client.with_timeout(Duration::from_millis(50));
     let names_it = |error: RemoteError| error.to_string().contains("a password is required");
     eventually("a refusal", || {
@@ -221,6 +230,10 @@ fn dropped_clients_end_their_sessions_once_the_members_have_agreed() {
         bytes.load(Ordering::SeqCst)
     };
     client(&options).propose(&Serde(1_000)).unwrap();
+    // Dropping waits only briefly. A request to end this session must not arrive after the agreement.
+    eventually("the client to leave", || {
+        (server.status().unwrap().clients == 0).then_some(())
+    });
     assert!(settled() > 1_000, "an earlier release may still return");
 
     local.agree_version(0).unwrap();
@@ -253,10 +266,10 @@ fn a_session_that_is_dropped_in_a_callback_ends() {
     let mut session = local.session(LONG);
     session.propose(&Serde(1_000)).unwrap();
     local.propose(Serde(0)).unwrap();
+    assert!(bytes.load(Ordering::SeqCst) > 1_000);
     local.submit(Serde(0), move |_| drop(session)).unwrap();
-    // The end of the session is queued before the second command, and settled before the third.
-    for _ in 0..3 {
+    eventually("the session to end", || {
         local.propose(Serde(0)).unwrap();
-    }
-    assert!(bytes.load(Ordering::SeqCst) < 1_000);
+        (bytes.load(Ordering::SeqCst) < 1_000).then_some(())
+    });
 }

@@ -1,15 +1,17 @@
 //! Fencing tokens in clusters that continue an earlier one.
 
-use raft_core::NodeId;
+use raft_core::{NodeId, Span};
 use raft_threaded::{
-    Force, Joiner, Part, Seat, Server, ServerOptions, init, init_joiner, restore_backup,
-    solo_stopped,
+    ClientError, Force, Joiner, Part, Retry, Seat, Server, ServerOptions, init, init_joiner,
+    restore_backup, solo_stopped,
 };
 
 use crate::support::{Counter, add, eventually, free_port, sum};
 
 fn start(seat: &Seat) -> Server<Counter> {
-    let options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+    let mut options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+    // A slow disk causes no unknown outcomes.
+    options.node.request_timeout = Span::from_millis(60_000);
     Server::start(options, Counter::default()).unwrap()
 }
 
@@ -49,7 +51,12 @@ fn tokens_grow_across_a_restore_and_solo() {
         address,
         part,
     };
-    server.client().attach(vec![added]).unwrap();
+    // With two voters, a pause of either ends the leadership, and the outcome may be unknown.
+    eventually("the attachment", || {
+        let result = server.client().attach(vec![added.clone()]);
+        let may_repeat = |error: &ClientError| assert_ne!(error.retry(), Retry::Never, "{error}");
+        result.inspect_err(may_repeat).ok()
+    });
     assert_eq!(sum(&joined.client()), (1, 1));
     drop((server, joined));
 

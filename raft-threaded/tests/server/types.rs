@@ -9,8 +9,8 @@ use raft_core::replica::{
 };
 use raft_core::{EntryId, HaltReason, NodeId};
 use raft_threaded::{
-    ClientError, ClientPort, MemoryDisk, Network, NetworkOptions, RemoteClient, RemoteOptions,
-    Seat, Server, ServerOptions, StopError, init, restore_backup,
+    ClientError, ClientPort, MemoryDisk, Network, NetworkOptions, RemoteClient, RemoteError,
+    RemoteOptions, Seat, Server, ServerOptions, StopError, init, restore_backup,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -320,10 +320,15 @@ fn a_simple_machine_serves_remote_clients_and_never_misreads_a_variant() {
     let folder = tempfile::tempdir().unwrap();
     let seat = alone(folder.path());
     let server = start(&seat, sum::<Old>());
-    let port = ClientPort::new(([127, 0, 0, 1], free_port()).into());
+    let port = ClientPort::new(([127, 0, 0, 1], 0).into());
     let options = RemoteOptions::new([server.serve_clients(port).unwrap().to_string()]);
-    let client = RemoteClient::<Simple<Sum<New>>>::new(options).unwrap();
-    assert!(client.propose(&Described(New::Mul(3))).is_err());
+    let client = RemoteClient::<Simple<Sum<New>>>::new(options);
+    let client = client.unwrap().with_timeout(WAIT);
+    let unknown = client.propose(&Described(New::Mul(3)));
+    assert!(
+        matches!(unknown, Err(RemoteError::Refused(_))),
+        "{unknown:?}"
+    );
     assert_eq!(client.propose(&Described(New::Sub(3))).unwrap(), 7);
     assert_eq!(client.query(&Described(100)).unwrap(), 107);
     drop(client);
