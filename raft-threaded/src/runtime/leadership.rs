@@ -96,7 +96,8 @@ impl LeadershipEvents {
     /// Returns the fencing token if the server's node leads at this moment, see [`Leadership::token`]. Call this before
     /// each step of a job: with leases, it checks the clock, so it notices that the process was paused.
     ///
-    /// After it has returned `None`, the return of a token is a change, even if the token is the same.
+    /// After it has returned `None`, the return of a token is a change, even if the token is the same. It never waits, so
+    /// a new receiver has no token until the server has sent its first state: call [`wait`](Self::wait) or `next` first.
     pub fn token(&mut self) -> Option<Term> {
         let state = self.report.look(|report| report.at(clock::now()));
         let token = state.and_then(|state| state.token);
