@@ -89,37 +89,47 @@ pub(crate) struct Accepted {
     terms: Terms,
 }
 
-/// A failed attempt, the text of its error, and whether that is more than the lack of an answer.
+/// A failed attempt.
 #[derive(Clone, Debug)]
-pub(crate) struct Failed(pub(super) Failure, pub(super) String, pub(super) bool);
+pub(crate) struct Failed(pub(super) Failure, pub(super) Cause);
+
+/// Why an attempt failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Cause {
+    #[error("no answer came in time")]
+    Silence,
+    /// The connection failed, or could not be opened.
+    #[error("{0}")]
+    Broken(String),
+    /// The answer of a server, or a setting, rules the request out.
+    #[error("{0}")]
+    Refusal(String),
+}
 
 impl Failed {
     /// Returns how much the error helps the user: wrong settings most, then other answers of servers.
     pub(super) fn weight(&self) -> (bool, bool) {
-        (self.0 == Failure::NotHere, self.2)
+        (
+            self.0 == Failure::NotHere,
+            matches!(self.1, Cause::Refusal(_)),
+        )
     }
 }
 
 /// Unsent output from which no more requests are added to it.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
 
-/// The error if a server does not answer.
-pub(super) const SILENT: &str = "no answer came in time";
-
 impl From<io::Error> for Failed {
     fn from(error: io::Error) -> Self {
         use ErrorKind::{InvalidData, InvalidInput, TimedOut, Unsupported, WouldBlock};
         if matches!(error.kind(), WouldBlock | TimedOut) {
-            return Self(Failure::NotDone, SILENT.to_string(), false);
-        }
-        // Certificates, and other settings of the client or the server.
-        let is_lasting = matches!(error.kind(), InvalidData | InvalidInput | Unsupported);
-        let failure = if is_lasting {
-            Failure::NotHere
+            Self(Failure::NotDone, Cause::Silence)
+        } else if matches!(error.kind(), InvalidData | InvalidInput | Unsupported) {
+            // Certificates, and other settings of the client or the server.
+            Self(Failure::NotHere, Cause::Refusal(error.to_string()))
         } else {
-            Failure::NotDone
-        };
-        Self(failure, error.to_string(), is_lasting)
+            Self(Failure::NotDone, Cause::Broken(error.to_string()))
+        }
     }
 }
 
@@ -161,8 +171,8 @@ fn welcome(stream: &mut Stream<TcpStream>) -> Result<Terms, Failed> {
         };
         return match Welcome::decode(body) {
             Ok(Welcome::Accepted(terms)) => Ok(terms),
-            Ok(Welcome::Refused(failure, why)) => Err(Failed(failure, why, true)),
-            Err(error) => Err(Failed(Failure::NotHere, error.to_string(), true)),
+            Ok(Welcome::Refused(failure, why)) => Err(Failed(failure, Cause::Refusal(why))),
+            Err(error) => Err(Failed(Failure::NotHere, Cause::Refusal(error.to_string()))),
         };
     }
 }
@@ -174,14 +184,11 @@ fn foreign(answer: &[u8]) -> Failed {
     if line.is_empty() {
         // It may be starting or stopping.
         let why = "the connection was closed without an answer".to_string();
-        return Failed(Failure::NotDone, why, false);
+        return Failed(Failure::NotDone, Cause::Broken(why));
     }
     let line: String = line.chars().take(200).collect();
-    Failed(
-        Failure::NotHere,
-        format!("this is not a port for `RemoteClient`: it answered '{line}'"),
-        true,
-    )
+    let why = format!("this is not a port for `RemoteClient`: it answered '{line}'");
+    Failed(Failure::NotHere, Cause::Refusal(why))
 }
 
 impl Open {

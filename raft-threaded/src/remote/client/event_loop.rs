@@ -17,7 +17,7 @@ use raft_core::replica::Serial;
 use raft_core::{Bytes, Span, Time};
 use tracing::error;
 
-use super::connection::{Accepted, Failed, Link, Node, Open, SILENT, connect};
+use super::connection::{Accepted, Cause, Failed, Link, Node, Open, connect};
 use super::handle::{Counts, Done, Submission, Task};
 use super::sessions::Sessions;
 use crate::base::clock::{self, after, span};
@@ -320,7 +320,7 @@ impl Driver {
             if bytes as u64 > limit {
                 let why =
                     format!("a request of {bytes} bytes exceeds the server's limit of {limit}");
-                refused.push((id, Failed(Failure::Refused, why, true)));
+                refused.push((id, Failed(Failure::Refused, Cause::Refusal(why))));
                 continue;
             }
             self.next_attempt += 1;
@@ -392,11 +392,11 @@ impl Driver {
         };
         self.nodes[server].link = link;
         if let Err(why) = received {
-            self.disconnect(server, &why);
+            self.disconnect(server, &Cause::Broken(why));
         }
         for mut open in core::mem::take(&mut self.nodes[server].silent) {
-            let is_intact = self.take_answers(server, &mut open).is_ok();
-            self.retire(server, open, is_intact);
+            let ended = self.take_answers(server, &mut open).err();
+            self.retire(server, open, &ended.map_or(Cause::Silence, Cause::Broken));
         }
     }
 
@@ -430,7 +430,7 @@ impl Driver {
             }
             Answer::Failed(failure, why) => {
                 if self.is_latest(id, attempt) {
-                    self.failed(id, Failed(failure, why, true));
+                    self.failed(id, Failed(failure, Cause::Refusal(why)));
                 }
                 self.attempt_over(id);
             }
@@ -455,9 +455,9 @@ impl Driver {
     }
 
     /// Closes a connection, unless it may still deliver a reply: the server may only be slow, and sends a large reply once.
-    fn retire(&mut self, server: usize, mut open: Open, is_intact: bool) {
+    fn retire(&mut self, server: usize, mut open: Open, cause: &Cause) {
         let is_awaited = open.sent.values().any(|id| self.asks.contains_key(id));
-        if is_intact && is_awaited && self.nodes[server].silent.len() < SILENT_MAX {
+        if *cause == Cause::Silence && is_awaited && self.nodes[server].silent.len() < SILENT_MAX {
             return self.nodes[server].silent.push(open);
         }
         open.stream.close(&self.registry);
@@ -465,25 +465,25 @@ impl Driver {
     }
 
     /// Stops using a connection. The outcome of the requests on it is unknown.
-    fn disconnect(&mut self, server: usize, why: &str) {
+    fn disconnect(&mut self, server: usize, cause: &Cause) {
         let node = &mut self.nodes[server];
         let Link::Open(open) = core::mem::replace(&mut node.link, Link::Idle) else {
             return;
         };
         for (&attempt, &id) in &open.sent {
             if self.is_latest(id, attempt) {
-                self.failed(id, Failed(Failure::Unknown, why.to_string(), false));
+                self.failed(id, Failed(Failure::Unknown, cause.clone()));
             }
         }
-        self.fail_queued(server, &Failed(Failure::NotDone, why.to_string(), false));
-        self.retire(server, open, why == SILENT);
+        self.fail_queued(server, &Failed(Failure::NotDone, cause.clone()));
+        self.retire(server, open, cause);
     }
 
     fn flush(&mut self, server: usize) {
         if let Link::Open(open) = &mut self.nodes[server].link
             && let Err(error) = open.flush(self.now)
         {
-            self.disconnect(server, &error.to_string());
+            self.disconnect(server, &Cause::Broken(error.to_string()));
         }
     }
 
@@ -505,11 +505,11 @@ impl Driver {
                         self.set_due(id, later.min(until));
                         continue;
                     }
-                    self.failed(id, Failed(Failure::Unknown, SILENT.to_string(), false));
+                    self.failed(id, Failed(Failure::Unknown, Cause::Silence));
                     if let Link::Open(open) = &self.nodes[server].link
                         && open.heard <= at
                     {
-                        self.disconnect(server, SILENT);
+                        self.disconnect(server, &Cause::Silence);
                     }
                 }
                 Stage::Executed => {
@@ -528,8 +528,8 @@ impl Driver {
         let nodes = self.nodes.iter().chain([&self.nodes[server]]);
         let failures = nodes.filter_map(|node| Some((&node.address, node.failed.as_ref()?)));
         match failures.max_by_key(|(_, failed)| failed.weight()) {
-            Some((address, Failed(_, why, _))) => format!("{address}: {why}"),
-            None => SILENT.to_string(),
+            Some((address, Failed(_, cause))) => format!("{address}: {cause}"),
+            None => Cause::Silence.to_string(),
         }
     }
 
