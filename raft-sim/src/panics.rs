@@ -35,6 +35,11 @@ fn message(panic: &(dyn Any + Send)) -> String {
     }
 }
 
+/// Returns the place in the source code that the message of a quiet panic names.
+pub(crate) fn place(text: &str) -> Option<&str> {
+    text.rsplit_once(" (at ")?.1.split(')').next()
+}
+
 /// Makes a call of the user's code. If it panics, the panic goes on with a message that names the call.
 pub(crate) fn naming<T>(name: impl FnOnce() -> String, call: impl FnOnce() -> T) -> T {
     panic::catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|panic| {

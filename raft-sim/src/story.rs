@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 
 use raft_core::{NodeId, RoleKind, Time};
 
-use crate::judge::{OUTSIDE_THE_LOG, Violation};
+use crate::judge::{OUTSIDE_THE_LOG, PART, Violation};
 use crate::panics::quietly;
 use crate::schedule::Play;
 use crate::shrink::Shrunk;
@@ -130,7 +130,7 @@ impl Shrunk {
 
 /// Returns the first lines of a story: the violation, and each state that it describes.
 pub(crate) fn title(violation: &Violation) -> String {
-    format!("# {violation}\n").replace(" | ", "\n#   ")
+    format!("# {violation}\n").replace(PART, "\n#   ")
 }
 
 /// Returns the events of a trace that the author of a state machine or a client cares about. `shows` selects the requests.

@@ -199,6 +199,10 @@ impl Environment {
         }
     }
 
+    pub(super) fn sent(&self) -> usize {
+        self.0.borrow().sent
+    }
+
     pub(super) fn violation(&self) -> Option<Violation> {
         self.0.borrow().violation.clone()
     }

@@ -39,6 +39,7 @@ mod environment;
 mod mishap;
 mod site;
 
+use std::cell::Cell;
 use std::fmt;
 use std::ops::Range;
 
@@ -120,7 +121,8 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     /// need, and moves the remaining mishaps to the earliest requests.
     #[must_use]
     pub fn shrink(&self, seed: u64) -> Option<ClientFailure> {
-        let (violation, first) = self.attempt(seed, None, Keep::default())?;
+        // Only a quiet panic has its place in its message.
+        let (violation, first) = quietly(|| self.attempt(seed, None, Keep::default()))?;
         // Each run of a client that does not return is long.
         let mut tries = 0..if violation.invariant.is_liveness() {
             TRIES_MAX / 20
@@ -146,16 +148,20 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     ///
     /// # Panics
     ///
-    /// If a run fails, with the seed and the story of the shrunk run.
+    /// If a run fails, with the seed and the story of the shrunk run; or if the client sends no request in any run.
     #[track_caller]
-    pub fn check(&self, mut seeds: Range<u64>) {
-        assert!(
-            !seeds.is_empty(),
-            "expected at least one seed, found {seeds:?}"
-        );
-        if let Some(failure) = seeds.find_map(|seed| self.shrink(seed)) {
+    pub fn check(&self, seeds: Range<u64>) {
+        let sent = Cell::new(0);
+        let client =
+            |at: &Environment| (self.client)(at).map(|()| sent.set(sent.get() + at.sent()));
+        let counting = ClientSimulation::new(client).time(self.time);
+        if let Some(failure) = seeds.clone().find_map(|seed| counting.shrink(seed)) {
             panic!("{failure}");
         }
+        assert!(
+            sent.get() > 0,
+            "seeds {seeds:?} prove nothing: the client sent no request"
+        );
     }
 
     /// Runs the client with the mishaps of the seed, or with the given causes only. Returns the failure, if there is one.
@@ -195,11 +201,12 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
 /// The violation of a run, and its surroundings at the end.
 type Failed = (Violation, Environment);
 
-/// Returns what stays the same while a failure is shrunk: the client's own words, without the numbers.
-fn kind_of(violation: &Violation) -> (Invariant, String) {
+/// Returns what stays the same while a failure is shrunk: the client's own words without the numbers, and a panic's place.
+fn kind_of(violation: &Violation) -> (Invariant, String, Option<&str>) {
     let words = violation.text.chars().filter(|it| it.is_alphabetic());
     let invariant = violation.invariant;
     let is_own = matches!(invariant, Invariant::Own | Invariant::NothingPanics);
     let chars = if is_own { KIND_CHARS } else { 0 };
-    (invariant, words.take(chars).collect())
+    let place = panics::place(&violation.text).filter(|_| invariant == Invariant::NothingPanics);
+    (invariant, words.take(chars).collect(), place)
 }

@@ -4,8 +4,8 @@
 
 use raft_core::replica::{Command as _, command_of};
 use raft_core::{
-    Configuration, EntryId, Index, Member, Members, NodeId, Payload, RoleKind, Status, Term, Time,
-    Versions,
+    Bytes, Configuration, EntryId, Index, Member, Members, NodeId, Payload, RoleKind, Status, Term,
+    Time, Versions,
 };
 
 use super::chain::Link;
@@ -183,11 +183,26 @@ impl<S: Machine> Judge<S> {
     fn change(&mut self, node: NodeId, id: EntryId, change: Change) -> Option<S::Reply> {
         let result = self.machines.change(node, id, &change);
         self.state.happens(id, change);
-        let result = result.map_err(|(invariant, text)| self.report(None, invariant, text));
-        let (op, reply) = result.ok()??;
+        let (op, reply) = self.reported(result)??;
         let result = self.requests.executed(id.index, op, &reply);
         self.check(node, result);
         Some(reply)
+    }
+
+    /// Checks that a command can ever be applied. Nodes would only refuse it, and the run would not test it.
+    pub(crate) fn check_acceptable(&mut self, command: &S::Command, encoded: &Bytes) {
+        let machine = self.machines.original();
+        let (needed, known) = (machine.version_of(command), machine.commands_version());
+        let text = match S::Command::decode(encoded) {
+            Err(error) => {
+                format!("`decode` cannot read what `encode` writes for {command:?}: {error}")
+            }
+            Ok(_) if needed > known => format!(
+                "`version_of` {command:?} is {needed}, above the `commands_version` {known}"
+            ),
+            Ok(_) => return,
+        };
+        self.report(None, Invariant::Own, text);
     }
 
     /// Applies a command as if it were the next committed entry, unless a leader would refuse it. No node may run any more.

@@ -147,6 +147,9 @@ impl fmt::Display for Invariant {
 /// The advice for a state machine that is not deterministic.
 pub(crate) const OUTSIDE_THE_LOG: &str = "depends on something outside the log, such as a clock, random numbers or the order of a hash map";
 
+/// Separates the parts of a violation's text. It is not the ASCII bar, which is common in users' values.
+pub(crate) const PART: &str = " \u{2502} ";
+
 /// A broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
@@ -182,7 +185,7 @@ impl Violation {
         if !self.is_unrepeatable() {
             let cause =
                 "the run has another result when repeated, so the state machine or the workload";
-            self.text = format!("{cause} {OUTSIDE_THE_LOG} | {}", self.text);
+            self.text = format!("{cause} {OUTSIDE_THE_LOG}{PART}{}", self.text);
         }
         self
     }

@@ -10,10 +10,10 @@ use raft_core::replica::{Applied, Command, Image, StateMachine};
 use raft_core::{Bytes, EntryId, Index, NodeId, Span};
 
 use super::chain::mix;
-use super::invariant::{Invariant, OUTSIDE_THE_LOG};
+use super::invariant::{Invariant, OUTSIDE_THE_LOG, PART};
 use super::requests::{Broken, Checked};
 use super::state::Change;
-use crate::machine::{Machine, OpId, Tagged, command_text, image_bytes};
+use crate::machine::{Machine, OpId, Tagged, Witnessed, command_text, image_bytes};
 use crate::panics::naming;
 use crate::text::{contrasted, one_line, shortened};
 use crate::trace::{CLOCK_READS, Happening};
@@ -159,14 +159,16 @@ impl<S: Machine> MachineCheck<S> {
         self.original().version_of(command) <= self.agreed.map_or(0, |(_, version)| version)
     }
 
-    /// Compares the answers to a query.
-    pub(super) fn query(&mut self, query: &S::Query) -> Checked {
+    /// Compares the answers to a query, and returns the original's.
+    pub(super) fn query(&mut self, query: &S::Query) -> Checked<Option<Witnessed<S::Reply>>> {
         if self.is_stopped {
-            return Ok(());
+            return Ok(None);
         }
         let (name, clock) = (|| format!("the query {query:?}"), self.clock);
         let replies = self.each(name, |_, machine| machine.query_at(query, clock));
-        self.compare(&replies, name)
+        self.compare(&replies, name)?;
+        let ([reply, ..], at) = (replies, self.last.index);
+        Ok(Some(Witnessed { at, clock, reply }))
     }
 
     fn apply(&mut self, node: NodeId, id: EntryId, tagged: &Bytes) -> Replied<S> {
@@ -366,10 +368,11 @@ impl<S: Machine> MachineCheck<S> {
             return String::new();
         };
         if other == Kind::Original {
-            return format!(" | the state: {}", shortened(&one_line(&state)));
+            return format!("{PART}the state: {}", shortened(&one_line(&state)));
         }
+        let name = other.name();
         let [original, state] = contrasted([original, state].map(|it| one_line(&it)));
-        format!(" | the original: {original} | {}: {state}", other.name())
+        format!("{PART}the original: {original}{PART}{name}: {state}")
     }
 }
 

@@ -28,8 +28,8 @@ use raft_core::{
 pub(crate) use self::chain::mix;
 use self::chain::{Chain, Link};
 use self::ghost::Ghost;
-pub(crate) use self::invariant::OUTSIDE_THE_LOG;
 pub use self::invariant::{Invariant, Violation};
+pub(crate) use self::invariant::{OUTSIDE_THE_LOG, PART};
 use self::machines::MachineCheck;
 pub(crate) use self::requests::{Answer, Reference};
 use self::requests::{Checked, Requests};
@@ -236,6 +236,12 @@ impl<S: Machine> Judge<S> {
         }
     }
 
+    /// Reports a violation that is not one node's.
+    fn reported<T>(&mut self, result: Checked<T>) -> Option<T> {
+        let report = |(invariant, text)| self.report(None, invariant, text);
+        result.map_err(report).ok()
+    }
+
     fn ghost(&self, node: NodeId) -> &Ghost {
         &self.ghosts[place(node)]
     }
@@ -415,18 +421,20 @@ impl<S: Machine> Judge<S> {
         if self.is_stranger(node) {
             return;
         }
-        self.probe(&query);
+        let result = self.machines.query(&query);
+        self.reported(result);
         self.requests.queried(op, node, at, query);
         if consistency == Consistency::Lease {
             self.requests.rests_on_a_lease(op);
         }
     }
 
-    /// Compares the answers of the checker's own machines to a query.
-    pub(crate) fn probe(&mut self, query: &S::Query) {
-        if let Err((invariant, text)) = self.machines.query(query) {
-            self.report(None, invariant, text);
-        }
+    /// Answers a query after all committed entries, and compares the answer with the model's. No node may run any more.
+    pub(crate) fn pretend_read(&mut self, op: OpId, query: &S::Query) -> Option<S::Reply> {
+        let result = self.requests.advance().and(self.machines.query(query));
+        let answer = self.reported(result)??;
+        self.reported(self.requests.compare(op, query, &answer))?;
+        Some(answer.reply)
     }
 
     /// Records a reply to a client.

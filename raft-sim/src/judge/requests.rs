@@ -438,23 +438,30 @@ impl<S: Machine> Requests<S> {
         while let Some(entry) = self.answers.first_entry()
             && *entry.key() <= self.executed
         {
-            let at = *entry.key();
-            for (op, Witnessed { clock, reply, .. }) in entry.remove() {
-                let Some(request) = self.requests.remove(&op) else {
-                    continue;
-                };
-                let Call::Read(query) = request.call else {
-                    continue;
-                };
-                let expected = self.reference.query_at(&query, clock);
-                if at == self.commanded && expected != reply {
-                    let text = format!(
-                        "read {op} ({query:?}) is answered from entry {at} with {reply:?}; after \
-                         that entry the model answers {expected:?}"
-                    );
-                    return Err((Invariant::Linearizability, text));
+            for (op, answer) in entry.remove() {
+                if let Some(Call::Read(query)) = self.requests.remove(&op).map(|it| it.call) {
+                    self.compare(op, &query, &answer)?;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Compares the answer to a read with that of the reference machine, if both are as of the same entry.
+    pub(super) fn compare(
+        &self,
+        op: OpId,
+        query: &S::Query,
+        answer: &Witnessed<S::Reply>,
+    ) -> Checked {
+        let Witnessed { at, clock, reply } = answer;
+        let expected = self.reference.query_at(query, *clock);
+        if *at == self.commanded && expected != *reply {
+            let text = format!(
+                "read {op} ({query:?}) is answered from entry {at} with {reply:?}; after \
+                 that entry the model answers {expected:?}"
+            );
+            return Err((Invariant::Linearizability, text));
         }
         Ok(())
     }

@@ -28,21 +28,26 @@ impl<S: Machine + 'static> Run<S> {
                 return;
             }
             let (request, world) = (self.request(op), &mut self.cluster.world);
-            match request {
+            let reply = match request {
                 Request::Query(query) => {
                     world.note(|| Happening::ask(node, op, format!("{query:?}?")));
-                    world.judge.probe(&query);
+                    world.answers.queried(op, &query);
+                    world.judge.pretend_read(op, &query)
                 }
                 Request::Command(command) => {
                     world.note(|| Happening::ask(node, op, format!("{command:?}")));
                     let tagged = Tagged::new(op, command);
                     world.answers.proposed(op, &tagged.encoded);
-                    if let Some(reply) = world.judge.pretend(node, tagged) {
-                        world.answers.answered(op, &reply);
-                    }
-                    world.note_applied();
+                    world
+                        .judge
+                        .check_acceptable(&tagged.command, &tagged.encoded);
+                    world.judge.pretend(node, tagged)
                 }
+            };
+            if let Some(reply) = reply {
+                world.answers.answered(op, &reply);
             }
+            world.note_applied();
         }
     }
 }

@@ -372,28 +372,12 @@ impl<S: Machine + 'static> Run<S> {
         }
         match self.request(op) {
             Request::Command(command) => {
-                self.check_acceptable(&command);
+                let judge = &mut self.cluster.world.judge;
+                judge.check_acceptable(&command, &command.encode());
                 self.propose(node, op, command);
             }
             Request::Query(query) => self.cluster.query_as(op, node, query),
         }
-    }
-
-    /// Checks that a command can ever be applied. Nodes would only refuse it, and the run would not test it.
-    fn check_acceptable(&mut self, command: &S::Command) {
-        let judge = &mut self.cluster.world.judge;
-        let machine = judge.machines.original();
-        let (needed, known) = (machine.version_of(command), machine.commands_version());
-        let text = match S::Command::decode(&command.encode()) {
-            Err(error) => {
-                format!("`decode` cannot read what `encode` writes for {command:?}: {error}")
-            }
-            Ok(_) if needed > known => format!(
-                "`version_of` {command:?} is {needed}, above the `commands_version` {known}"
-            ),
-            Ok(_) => return,
-        };
-        judge.report(None, Invariant::Own, text);
     }
 
     /// Returns the request for a number, given the replies so far.

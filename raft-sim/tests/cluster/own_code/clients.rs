@@ -452,3 +452,41 @@ fn a_client_run_that_depends_on_a_hash_map_says_so() {
     let wrong: Vec<_> = texts.filter(|it| !it.contains("hash map")).collect();
     assert!(wrong.is_empty(), "{} of 20: {}", wrong.len(), wrong[0]);
 }
+
+/// Regression: failures were told apart by the first letters of their messages, which all `assert!` share.
+#[test]
+fn a_shrunk_panic_is_at_the_place_that_was_found() {
+    let client = |environment: &Environment| {
+        let cluster = environment.cluster(Registers::default);
+        let lost = (0..20).filter(|_| {
+            cluster
+                .propose(NodeId(1), "a+=1".parse().unwrap(), TIMEOUT)
+                .is_err()
+        });
+        let lost = lost.count();
+        assert!(lost < 2);
+        assert!(lost > 9);
+        Ok(())
+    };
+    let simulation = ClientSimulation::new(client);
+    let is_first = |failure: ClientFailure| failure.violation.text.contains("lost < 2");
+    let seed = (0..SEEDS_TO_FIND).find(|seed| simulation.run(*seed).is_err_and(is_first));
+    assert!(simulation.shrink(seed.unwrap()).is_some_and(is_first));
+}
+
+#[test]
+fn a_client_that_sends_nothing_proves_nothing() {
+    let idle = ClientSimulation::new(|environment: &Environment| {
+        environment.cluster(Account::default);
+        Ok(())
+    });
+    for seeds in [0..0, 0..2] {
+        assert!(panic_of(|| idle.check(seeds)).contains("prove nothing"));
+    }
+}
+
+#[test]
+fn a_bar_in_an_error_does_not_split_the_title() {
+    let failure = find(|_| Err("READ | WRITE".into()));
+    assert!(failure.to_string().contains("READ | WRITE"), "{failure}");
+}

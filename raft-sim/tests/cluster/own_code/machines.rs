@@ -2,7 +2,7 @@
 
 use raft_core::Span;
 use raft_core::replica::{Applied, Serde, StateMachine};
-use raft_sim::{Draw, Request, Simulation, Workload};
+use raft_sim::{Answers, Draw, Request, Simulation, Workload};
 
 use super::shop::{Bug, simulation};
 use super::{SEEDS_TO_FIND, panic_of, seeds_to_pass};
@@ -267,5 +267,91 @@ fn a_story_has_every_command_that_was_applied() {
     assert_eq!(shrunk.len(), 5);
     for shrunk in shrunk {
         assert_eq!(simulation.story(&shrunk), expected);
+    }
+}
+
+/// A count that a run without requests reaches only in its extension.
+const LATE: u64 = 60;
+
+/// Adds its commands, and stops showing that in queries at a limit. A command of 0 needs an unknown version.
+struct Capped {
+    sum: u64,
+    limit: u64,
+}
+
+impl StateMachine for Capped {
+    type Command = Serde<u64>;
+    type Query = ();
+    type Reply = u64;
+    type Image = Serde<u64>;
+
+    fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+        self.sum += entry.command.0;
+        0
+    }
+
+    fn version_of(&self, command: &Serde<u64>) -> u32 {
+        (command.0 == 0).into()
+    }
+
+    fn query(&self, (): &()) -> u64 {
+        self.sum.min(self.limit)
+    }
+
+    fn image(&self) -> Serde<u64> {
+        Serde(self.sum)
+    }
+
+    fn restore(&mut self, image: Serde<u64>) {
+        self.sum = image.0;
+    }
+}
+
+/// Sends commands and queries, and a command of 0 once a query has shown more than `LATE`.
+struct Late {
+    limit: u64,
+}
+
+impl Workload for Late {
+    type Machine = Capped;
+
+    fn machine(&self) -> Capped {
+        let limit = self.limit;
+        Capped { sum: 0, limit }
+    }
+
+    fn model(&self) -> Box<dyn StateMachine<Command = Serde<u64>, Query = (), Reply = u64>> {
+        Box::new(Self { limit: u64::MAX }.machine())
+    }
+
+    fn request(&self, draw: &mut Draw) -> Request<Serde<u64>, ()> {
+        match draw.below(2) {
+            0 => Request::Query(()),
+            _ => Request::Command(Serde(1)),
+        }
+    }
+
+    fn request_after(&self, draw: &mut Draw, answers: &Answers<Capped>) -> Request<Serde<u64>, ()> {
+        if answers.latest().any(|(_, sum)| *sum > LATE) {
+            return Request::Command(Serde(0));
+        }
+        self.request(draw)
+    }
+}
+
+/// Regression: the extension of a run skipped unacceptable commands, and compared no query with the model.
+#[test]
+fn the_extension_of_a_run_checks_its_commands_and_queries() {
+    for (limit, expected) in [
+        (LATE, "the model answers"),
+        (u64::MAX, "above the `commands_version`"),
+    ] {
+        let simulation = Simulation::new(Late { limit });
+        let mut plan = simulation.plan(0);
+        plan.keep(&[], &[]);
+        let report = simulation.run_plan(&plan);
+        assert!(report.acknowledged < LATE, "{report}");
+        let text = report.violation.unwrap().text;
+        assert!(text.contains(expected), "{text}");
     }
 }
