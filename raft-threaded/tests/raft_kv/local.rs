@@ -7,6 +7,7 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU16, Ordering};
 
@@ -77,6 +78,56 @@ fn a_local_cluster_keeps_data_and_members_across_restarts() {
     let file = std::fs::File::open(dir.join("node-1.log")).unwrap();
     BufReader::new(file).read_to_string(&mut log).unwrap();
     assert!(log.contains("stopped"), "{log}");
+}
+
+/// Runs a cluster of one node; returns whether it keeps the exact time of an expiry, which needs an agreement.
+fn has_agreed(dir: &Path, base: u16) -> bool {
+    // So late that the lifetime is shortened: a time that is computed from it is another one.
+    const TIME: &str = "4503599627370123";
+    let mut child = raft_kv()
+        .args([
+            "local",
+            "--nodes=1",
+            &format!("--base-port={base}"),
+            "--dir",
+        ])
+        .arg(dir)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    lines.find(|line| line.as_ref().unwrap().contains("leads, term"));
+    let mut client = Client::connect(base + 1).unwrap();
+    eventually("a read", || {
+        (!client.call(&["GET", "a"]).unwrap().says_again()).then_some(())
+    });
+    client.call(&["SET", "a", "1", "PXAT", TIME]).unwrap();
+    let time = client.call(&["PEXPIRETIME", "a"]).unwrap();
+    let process = rustix::process::Pid::from_child(&child);
+    rustix::process::kill_process(process, rustix::process::Signal::TERM).unwrap();
+    assert!(child.wait().unwrap().success());
+    time == Value::Integer(TIME.parse().unwrap())
+}
+
+/// After an agreement, the program that created a folder could not open it any more.
+#[test]
+fn only_a_new_local_cluster_enables_new_features() {
+    let folder = tempfile::tempdir().unwrap();
+    assert!(has_agreed(&folder.path().join("new"), free_base_port()));
+
+    let (old, base) = (folder.path().join("old"), free_base_port());
+    let seat = raft_threaded::Seat {
+        node: raft_core::NodeId(1),
+        data: old.join("node-1"),
+        address: format!("127.0.0.1:{}", base + 101),
+    };
+    raft_threaded::init(&[seat]).unwrap();
+    std::fs::write(
+        old.join("local.toml"),
+        format!("nodes = 1\nbase_port = {base}\n"),
+    )
+    .unwrap();
+    assert!(!has_agreed(&old, base));
 }
 
 /// A data folder keeps its ports, so it must not be created with ports that are in use.

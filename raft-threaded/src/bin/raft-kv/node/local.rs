@@ -14,15 +14,17 @@ use signal_hook::iterator::Signals;
 
 use super::local_layout::{Layout, NODES_MAX, PORT_MAX, agree, make, read_layout, wanted};
 use crate::args::{self, counted};
-use crate::clock::sleep;
+use crate::clock::{now, sleep};
 use crate::failure::Failure;
-use crate::request::ask_status;
+use crate::request::{STATUS_TIMEOUT, ask_status, call};
 
 /// Arguments of `local`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Each node is a process of its own that logs to DIR/node-N.log. The command prints changes of leadership and nodes that
 exit. Ctrl-C stops all nodes. The same command starts them again with all their data.
+
+A new cluster has all features of this version enabled. An existing one keeps its features until you run `agree`.
 
 Examples:
   raft-kv local
@@ -53,6 +55,8 @@ const CHECKS_BETWEEN_STARTS: u32 = 10;
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of checks during which a node may stop before it is killed.
 const STOP_CHECKS: u32 = 50;
+/// The time in which a new cluster has to enable the features of this version.
+const AGREE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let dir = &arguments.dir;
@@ -82,6 +86,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             child: Some(child),
             looks: 0,
         });
+    }
+    if found.is_none() {
+        cluster.enable_features(&signals);
     }
     cluster.introduce();
     let ended = cluster.watch(&signals);
@@ -135,6 +142,13 @@ struct Node {
     looks: u32,
 }
 
+impl Node {
+    fn is_running(&mut self) -> bool {
+        let child = self.child.as_mut();
+        child.is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+    }
+}
+
 impl Cluster {
     /// Returns the arguments that start a node, which people can type, too.
     fn words(&self, node: u16) -> Vec<OsString> {
@@ -171,6 +185,23 @@ impl Cluster {
             .process_group(0)
             .spawn()?;
         Ok(child)
+    }
+
+    /// Lets a new cluster agree on the latest version of the commands. Existing data may have to open with an earlier
+    /// program again, so there the decision is the user's.
+    fn enable_features(&mut self, signals: &Receiver<i32>) {
+        let address = format!("127.0.0.1:{}", self.layout.client_port(1));
+        let until = now() + AGREE_TIMEOUT;
+        while let Err(error) = call(&address, &["RAFT.AGREE".to_string()], STATUS_TIMEOUT) {
+            let members = &mut self.nodes[..self.layout.nodes.into()];
+            if now() > until || !signals.is_empty() || !members.iter_mut().all(Node::is_running) {
+                println!(
+                    "New features are not enabled: {error}\n  to enable them: raft-kv agree --to {address}"
+                );
+                return;
+            }
+            sleep(CHECK_INTERVAL / 10);
+        }
     }
 
     fn introduce(&self) {
@@ -285,11 +316,7 @@ impl Cluster {
             }
         }
         for _ in 0..STOP_CHECKS {
-            let running = |node: &mut Node| {
-                let child = node.child.as_mut();
-                child.is_some_and(|child| matches!(child.try_wait(), Ok(None)))
-            };
-            if !self.nodes.iter_mut().any(running) {
+            if !self.nodes.iter_mut().any(Node::is_running) {
                 return;
             }
             sleep(CHECK_INTERVAL / 4);
