@@ -11,6 +11,7 @@ mod commands;
 mod comparisons;
 mod deploy;
 mod detached;
+mod expiry;
 mod folders;
 mod init;
 mod local;

@@ -36,7 +36,8 @@ pub(crate) enum Computed {
     /// Returns a value and changes its expiry.
     GetEx {
         key: Bytes,
-        expiry: Expiry,
+        /// An invalid time is an error only if the key exists, as in Redis.
+        expiry: Result<Expiry, String>,
         time_of_day: Option<u64>,
     },
     /// Sets several values if none of the keys has one.
@@ -139,6 +140,12 @@ impl Computed {
 
     /// Executes the command.
     pub(crate) fn run(&self, state: &mut Overlay<'_>) -> Result<Reply, Stop> {
+        // A write command is refused even if it would change nothing.
+        if !self.only_reads()
+            && let Some(refusal) = state.write_refusal()
+        {
+            return Ok(refusal);
+        }
         match self {
             Self::Set {
                 command,
@@ -154,7 +161,7 @@ impl Computed {
                 key,
                 expiry,
                 time_of_day,
-            } => get_ex(state, key, *expiry, *time_of_day),
+            } => get_ex(state, key, expiry.clone(), *time_of_day),
             Self::MSetNx(pairs) => {
                 let keys = pairs.iter().map(|(key, _)| key.clone()).collect();
                 if state.answer(&KvQuery::Exists(keys))? != Reply::Integer(0) {
@@ -189,8 +196,7 @@ impl Computed {
             Self::Keys(pattern) => state.count(|store| store.keys(pattern)),
             Self::RandomKey => {
                 let point = random().map_or(0, |draw| u64::try_from(draw >> 65).unwrap_or(0));
-                let key = state.whole()?.key_near(point);
-                Ok(Reply::optional(key.map(Bytes::copy_from_slice)))
+                state.key_near(point).map(Reply::optional)
             }
         }
     }
@@ -246,7 +252,7 @@ fn set(state: &mut Overlay<'_>, command: &KvCommand, time_of_day: u64) -> Result
         Condition::Present => get(state, key)?.is_some(),
     };
     let reply = state.execute(command.clone())?;
-    if !takes_effect {
+    if !takes_effect || matches!(reply, Reply::Error(_)) {
         return Ok(reply);
     }
     if left(state, key)? == Some(0) {
@@ -260,16 +266,17 @@ fn set(state: &mut Overlay<'_>, command: &KvCommand, time_of_day: u64) -> Result
 fn get_ex(
     state: &mut Overlay<'_>,
     key: &Bytes,
-    expiry: Expiry,
+    expiry: Result<Expiry, String>,
     time_of_day: Option<u64>,
 ) -> Result<Reply, Stop> {
     let value = state.answer(&KvQuery::Get(key.clone()))?;
     let named = key.clone();
     let change = match expiry {
-        Expiry::Never => KvCommand::Persist(named),
-        Expiry::After(Span(0)) => KvCommand::Del(vec![named]),
-        Expiry::After(after) => KvCommand::Expire { key: named, after },
-        Expiry::Kept => return Ok(value),
+        Ok(Expiry::Never) => KvCommand::Persist(named),
+        Ok(Expiry::After(Span(0))) => KvCommand::Del(vec![named]),
+        Ok(Expiry::After(after)) => KvCommand::Expire { key: named, after },
+        Err(error) if value != Reply::Null => return Ok(Reply::Error(error)),
+        Ok(Expiry::Kept) | Err(_) => return Ok(value),
     };
     let change = state.execute(change)?;
     note(state, key, time_of_day)?;
@@ -283,8 +290,15 @@ fn expire_if(
     only: Only,
 ) -> Result<Reply, Stop> {
     let millis = after.map_or(0, |after| after.0 / MILLISECOND.0);
-    if only != Only::default() && !only.allows(left(state, key)?, millis) {
-        return Ok(Reply::Integer(0));
+    if only != Only::default() {
+        // Equal times of day give different lifetimes, because they were converted at different moments.
+        let is_allowed = match state.time_of_day(key)?.zip(time_of_day) {
+            Some((old, new)) => only.allows(Some(old), new),
+            None => only.allows(left(state, key)?, millis),
+        };
+        if !is_allowed {
+            return Ok(Reply::Integer(0));
+        }
     }
     let named = key.clone();
     let reply = state.execute(match after {
@@ -398,8 +412,11 @@ fn copy(
     let expiry = left.map_or(Expiry::Never, |left| Expiry::After(Span::from_millis(left)));
     let time_of_day = state.time_of_day(from)?;
     let set = state.execute(put(to, value, expiry))?;
+    if set != Reply::OK {
+        return Ok(Some(set));
+    }
     note(state, to, time_of_day)?;
-    written(Reply::Integer(1), set).map(Some)
+    Ok(Some(Reply::Integer(1)))
 }
 
 /// Returns part of a value by its first and last position, which count from the end if they are negative.

@@ -12,9 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use raft_core::{Index, Span};
 
+use super::commands::MILLISECOND;
 use crate::kv::resp::Reply;
 use crate::kv::store::excerpt::{Base, KeyState};
-use crate::kv::store::{KvCommand, KvQuery, KvStore, MOVED_BYTES_MAX, Step, Watched};
+use crate::kv::store::expiry::{SPAN_MAX, from_deadline};
+use crate::kv::store::{
+    Expiry, KvCommand, KvQuery, KvStore, MOVED_BYTES_MAX, Step, VALUE_BYTES_MAX, Watched,
+    key_versions, scan, value_too_large,
+};
 
 /// The maximum size of the transaction of one program, as of a queued one.
 const BYTES_MAX: usize = 16 << 20;
@@ -27,6 +32,8 @@ pub(crate) struct Overlay<'a> {
     base: &'a dyn Base,
     /// The time by which lifetimes are measured.
     clock: Span,
+    /// Whether `clock` is not behind the replicated clock, so that deadlines can be computed from it.
+    is_clock_trusted: bool,
     scratch: &'a mut KvStore,
     /// The keys that are not looked up in `base` any more.
     known: BTreeMap<Bytes, Known>,
@@ -63,6 +70,8 @@ struct Running {
     keys: BTreeSet<Bytes>,
     /// Whether it has written anything.
     has_written: bool,
+    /// Whether it has read a remaining lifetime, from which it may compute others.
+    has_read_lifetime: bool,
     /// Whether the result of its current command depends on all keys, which no transaction can check.
     counted: bool,
     logged: Vec<Logged>,
@@ -138,6 +147,7 @@ impl<'a> Overlay<'a> {
         Self {
             base,
             clock,
+            is_clock_trusted: false,
             scratch,
             known: BTreeMap::new(),
             flushed: false,
@@ -149,7 +159,9 @@ impl<'a> Overlay<'a> {
     }
 
     /// Notes that the clock is a leader's and is running, so that it is not behind the one by which keys will expire.
-    pub(crate) const fn trust_clock(&mut self) {}
+    pub(crate) const fn trust_clock(&mut self) {
+        self.is_clock_trusted = true;
+    }
 
     /// Notes that the next program begins.
     pub(crate) fn begin(&mut self, rights: Rights) {
@@ -214,7 +226,7 @@ impl<'a> Overlay<'a> {
         let known = self.known.get(key);
         let is_written = self.flushed || known.is_some_and(|known| known.is_written);
         let found = self.base.key(key, self.clock).ok_or(Stop::Missing)?;
-        Ok(!is_written && found.changed <= version)
+        Ok(!is_written && key_versions::is_unchanged(found.changed, version))
     }
 
     /// Returns a key as the program would see it, without making it a part of the transaction.
@@ -225,12 +237,20 @@ impl<'a> Overlay<'a> {
         self.base.key(key, self.clock)
     }
 
+    /// Returns the reply to every write command if the program may not write.
+    pub(crate) fn write_refusal(&self) -> Option<Reply> {
+        let error = "ERR Write commands are not allowed from read-only scripts.";
+        (!self.running.may_write).then(|| Reply::Error(error.to_string()))
+    }
+
     /// Executes a command and notes it for the transaction.
     pub(crate) fn execute(&mut self, command: KvCommand) -> Result<Reply, Stop> {
-        if !self.running.may_write {
-            return Ok(Reply::Error(
-                "ERR Write commands are not allowed from read-only scripts.".to_string(),
-            ));
+        if let Some(refusal) = self.write_refusal() {
+            return Ok(refusal);
+        }
+        let longest = command.longest_argument();
+        if longest > VALUE_BYTES_MAX {
+            return Ok(value_too_large(longest));
         }
         if self.running.counted {
             return Ok(not_counted());
@@ -251,11 +271,38 @@ impl<'a> Overlay<'a> {
                 known.is_written = true;
             }
         }
-        self.bytes += size_of::<KvCommand>() + command.bytes();
         self.moved += moves;
-        self.steps.push(Step::Write(command));
+        let deadline = self.deadline_of(&command);
+        for command in core::iter::once(command).chain(deadline) {
+            self.bytes += size_of::<KvCommand>() + command.bytes();
+            self.steps.push(Step::Write(command));
+        }
         self.check_size()?;
         Ok(reply)
+    }
+
+    /// Returns the step that ties the lifetime of a command to the clock, if it may be computed from a remaining one.
+    /// Otherwise it would start when the entry is applied, and grow by the time of each commit.
+    fn deadline_of(&self, command: &KvCommand) -> Option<KvCommand> {
+        let (KvCommand::Expire { key, after }
+        | KvCommand::Set {
+            key,
+            expiry: Expiry::After(after),
+            ..
+        }) = command
+        else {
+            return None;
+        };
+        let is_copy = self.running.has_read_lifetime && *after <= SPAN_MAX;
+        if !is_copy || !self.is_clock_trusted || self.agreed() < 2 {
+            return None;
+        }
+        // `PTTL` rounds half a millisecond up, and this rounds it down. So the errors cancel for a deadline that is a
+        // whole millisecond, as each is after its first copy.
+        let millis = self.clock.0.saturating_add(MILLISECOND.0 / 2 - 1) / MILLISECOND.0;
+        let end = Span(after.0.saturating_add(millis * MILLISECOND.0));
+        let (key, after) = (key.clone(), from_deadline(end)?);
+        Some(KvCommand::Expire { key, after })
     }
 
     /// Checks the size of the transaction.
@@ -281,7 +328,22 @@ impl<'a> Overlay<'a> {
                 let clock = self.clock;
                 self.count(|store| store.answer(query, clock))
             }
-            KvQuery::Scan { .. } => self.scan(query),
+            // It promises to return keys that exist throughout the scan, which is true for any fresh state, so the result
+            // needs no check.
+            KvQuery::Scan {
+                cursor,
+                pattern,
+                count,
+                kind,
+            } => {
+                let (store, filter) = (self.whole()?, (pattern.as_ref(), kind.as_ref()));
+                Ok(scan::page(
+                    |hash| self.keys_from(store, hash),
+                    *cursor,
+                    *count,
+                    filter,
+                ))
+            }
             KvQuery::Get(_)
             | KvQuery::MGet(_)
             | KvQuery::Exists(_)
@@ -294,7 +356,12 @@ impl<'a> Overlay<'a> {
                     self.touch(key, false)?;
                 }
                 self.check_size()?;
-                Ok(self.scratch.answer(query, self.clock))
+                let reply = self.scratch.answer(query, self.clock);
+                self.running.has_read_lifetime |= matches!(
+                    (query, &reply),
+                    (KvQuery::Ttl(_) | KvQuery::PTtl(_), Reply::Integer(0..))
+                );
+                Ok(reply)
             }
         }
     }
@@ -328,20 +395,23 @@ impl<'a> Overlay<'a> {
         self.base.whole().ok_or(Stop::Missing)
     }
 
-    /// Executes `SCAN`. It promises to return keys that exist throughout the scan, which is true for any fresh state, so
-    /// the result needs no check. Keys that the program has removed are left out.
-    fn scan(&self, query: &KvQuery) -> Result<Reply, Stop> {
-        let mut reply = self.whole()?.answer(query, self.clock);
-        if let Reply::Array(page) = &mut reply
-            && let [_, Reply::Array(keys)] = &mut page[..]
-        {
-            keys.retain(|key| {
-                let Reply::Bulk(key) = key else { return true };
-                let is_known = self.flushed || self.known.contains_key(key);
-                !is_known || self.scratch.get(key).is_some()
-            });
-        }
-        Ok(reply)
+    /// Returns the first key from a point in the order of keys, which is the order of their hashes.
+    pub(crate) fn key_near(&self, point: u64) -> Result<Option<Bytes>, Stop> {
+        let store = self.whole()?;
+        let mut keys = self.keys_from(store, point).chain(self.keys_from(store, 0));
+        Ok(keys.find_map(|(_, key)| key).map(Bytes::copy_from_slice))
+    }
+
+    /// Returns the keys that the program sees in the whole store, from a hash on.
+    fn keys_from<'b>(
+        &'b self,
+        store: &'b KvStore,
+        hash: u64,
+    ) -> impl Iterator<Item = scan::Place<'b>> {
+        let stored = store.keys_from(hash).take_while(|_| !self.flushed);
+        let stored =
+            stored.map(|(hash, key)| (hash, key.filter(|key| !self.known.contains_key(*key))));
+        scan::merge(stored, self.scratch.keys_from(hash))
     }
 
     /// Copies a key to the scratch store unless its previous value does not matter.

@@ -6,11 +6,12 @@
 )]
 
 use bytes::Bytes;
-use raft_core::Span;
 use raft_core::replica::StateMachine;
+use raft_core::{Index, Span};
 
 use super::table::{check_transcript, parse_text};
 use super::{Parsed, Program};
+use crate::base::fixtures::entry_id;
 use crate::kv::compute::overlay::{Overlay, Rights};
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvQuery, KvStore};
@@ -89,13 +90,18 @@ fn says_at(agreed: u32, commands: &str) -> Reply {
     let (mut store, mut scratch) = (KvStore::default(), KvStore::default());
     store.accept(agreed);
     let mut state = Overlay::new(&store, Span(0), &mut scratch);
+    state.begin(Rights::ALL);
+    run(&mut state, commands)
+}
+
+/// Executes commands as a part of the running program; returns the last reply, or the error.
+fn run(state: &mut Overlay<'_>, commands: &str) -> Reply {
     let mut last = Reply::Null;
     for command in commands.split("; ") {
-        state.begin(Rights::ALL);
         last = match parse_text(command) {
             Ok(Parsed::Write(command)) => state.execute(command).unwrap(),
             Ok(Parsed::Read(query)) => state.answer(&query).unwrap(),
-            Ok(Parsed::Program(Program::Computed(computed))) => computed.run(&mut state).unwrap(),
+            Ok(Parsed::Program(Program::Computed(computed))) => computed.run(state).unwrap(),
             Ok(other) => panic!("{other:?} is not expected"),
             Err(error) => Reply::Error(error),
         };
@@ -194,11 +200,69 @@ fn the_time_of_an_expiry_is_returned_exactly_after_the_agreement() {
     exact("set a 1 PXAT TIME XX; pexpiretime a", -2);
     exact("set a 1 PXAT TIME; set a 2; pexpiretime a", -1);
     exact("set a 1 PXAT TIME; set a 2 PXAT 1; pexpiretime a", -2);
+    for (condition, expected) in [("123 LT", 0), ("123 GT", 0), ("122 LT", 1), ("124 GT", 1)] {
+        let commands = format!(
+            "set a 1 PXAT {TIME}; pexpireat a {}{condition}",
+            TIME / 1_000
+        );
+        assert_eq!(says_at(1, &commands), Reply::Integer(expected));
+    }
     let later = says_at(
         1,
         &format!("set a 1 PXAT {TIME}; expire a 10; pexpiretime a"),
     );
     assert!(matches!(later, Reply::Integer(1..TIME)), "{later:?}");
+}
+
+/// Each copy added the time of its commit, so the window of a busy rate limiter never ended.
+#[test]
+fn copied_lifetimes_do_not_grow_after_the_agreement() {
+    /// Runs a program at a leader and applies it; returns the version that it needs.
+    fn commit(store: &mut KvStore, clock: Span, commands: &str) -> u32 {
+        let mut scratch = KvStore::default();
+        let mut state = Overlay::new(store, clock, &mut scratch);
+        state.trust_clock();
+        state.begin(Rights::ALL);
+        run(&mut state, commands);
+        let (watched, steps) = state.finish();
+        let command = KvCommand::All { watched, steps };
+        let version = store.version_of(&command);
+        store.apply_at(1, command);
+        version
+    }
+    let (mut store, id) = (KvStore::default(), entry_id(1, 1));
+    store.accept(1);
+    assert_eq!(commit(&mut store, Span(0), "set b 1 px 500; rename b a"), 0);
+    store.elapsed(id, Span(0));
+    store.accept(2);
+    for clock in (0..400).map(|turn| Span(turn * 125_000)) {
+        assert_eq!(commit(&mut store, clock, "rename a b; rename b a"), 2);
+        store.elapsed(id, clock);
+        assert_eq!(store.next_deadline(), Some(Span::from_millis(500)));
+    }
+    commit(&mut store, Span(0), "set t 1 pxat 4102444800000; copy t u");
+    assert_eq!(store.time_of_day(b"u"), Some(4_102_444_800_000));
+    // This deadline passes before the commit. The step after it must not create a key without an expiry.
+    commit(&mut store, Span(0), "pttl a; set c 1 px 5; incr c");
+    assert_eq!(store.get(b"c"), Some(&b"2"[..]));
+    store.elapsed(id, Span::from_millis(50));
+    assert_eq!(store.get(b"c"), None);
+}
+
+#[test]
+fn programs_do_not_find_overdue_keys() {
+    let (mut store, mut scratch) = (KvStore::default(), KvStore::default());
+    store.accept(2);
+    store.apply_at(1, KvCommand::MSet(vec![("a".into(), "1".into())]));
+    let (key, after) = ("a".into(), Span(0));
+    store.apply_at(2, KvCommand::Expire { key, after });
+    store.elapsed(entry_id(1, 3), Span(5));
+    let frozen = store.frozen();
+    let mut state = Overlay::new(&frozen, Span(5), &mut scratch);
+    state.begin(Rights::ALL);
+    assert_eq!((frozen.len(), run(&mut state, "get a")), (1, Reply::Null));
+    assert_eq!(run(&mut state, "keys *"), Reply::Array(Vec::new()));
+    assert_eq!(state.is_unchanged(&"a".into(), Index(2)), Ok(false));
 }
 
 #[test]

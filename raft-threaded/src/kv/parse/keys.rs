@@ -53,15 +53,24 @@ pub(crate) fn time_of_day(number: &Bytes, (unit, is_absolute): (Span, bool)) -> 
     number.checked_mul(unit.0 / MILLISECOND.0)
 }
 
-/// The options of `SET` and `GETEX` that name a time: their unit, and whether it is absolute.
-pub(super) fn time_option(option: &[u8]) -> Option<(Span, bool)> {
-    match option {
-        b"EX" => Some((SECOND, false)),
-        b"PX" => Some((MILLISECOND, false)),
-        b"EXAT" => Some((SECOND, true)),
-        b"PXAT" => Some((MILLISECOND, true)),
-        _ => None,
-    }
+/// A time of `SET` or `GETEX`: the number, its unit, and whether it is absolute.
+type Timed<'a> = (&'a Bytes, (Span, bool));
+
+/// Parses an option that names a time. It replaces an earlier one of the same kind, as in Redis.
+pub(super) fn timed<'a>(
+    option: &[u8],
+    number: Option<&'a Bytes>,
+    earlier: Option<Timed<'_>>,
+) -> Result<Timed<'a>, String> {
+    let unit = match option.to_ascii_uppercase().as_slice() {
+        b"EX" => (SECOND, false),
+        b"PX" => (MILLISECOND, false),
+        b"EXAT" => (SECOND, true),
+        b"PXAT" => (MILLISECOND, true),
+        _ => return Err(syntax()),
+    };
+    let number = number.filter(|_| earlier.is_none_or(|(_, kind)| kind == unit));
+    Ok((number.ok_or_else(syntax)?, unit))
 }
 
 /// Parses the time of `SET` and `GETEX`, which must be positive. An absolute time that is over gives a lifetime of 0.
@@ -127,21 +136,25 @@ pub(crate) fn expire(arguments: &[Bytes]) -> Result<Parsed, String> {
 
 pub(crate) fn get_ex(arguments: &[Bytes]) -> Result<Parsed, String> {
     let key = arguments[1].clone();
-    let mut named = None;
-    let expiry = match &arguments[2..] {
-        [] => return Ok(Parsed::Read(KvQuery::Get(key))),
-        [option] if is(option, "PERSIST") => Expiry::Never,
-        [option, number] => {
-            let unit = time_option(&option.to_ascii_uppercase()).ok_or_else(syntax)?;
-            named = time_of_day(number, unit);
-            expiry(number, unit, "getex")?
+    let (mut persists, mut time) = (false, None);
+    let mut options = arguments[2..].iter();
+    while let Some(option) = options.next() {
+        if is(option, "PERSIST") {
+            persists = true;
+        } else {
+            time = Some(timed(option, options.next(), time)?);
         }
-        _ => return Err(syntax()),
+    }
+    let expiry = match (persists, time) {
+        (false, None) => return Ok(Parsed::Read(KvQuery::Get(key))),
+        (true, None) => Ok(Expiry::Never),
+        (false, Some((number, unit))) => expiry(number, unit, "getex"),
+        (true, Some(_)) => return Err(syntax()),
     };
     computed(Computed::GetEx {
         key,
         expiry,
-        time_of_day: named,
+        time_of_day: time.and_then(|(number, unit)| time_of_day(number, unit)),
     })
 }
 

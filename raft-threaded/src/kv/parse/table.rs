@@ -332,22 +332,22 @@ fn add(key: &Bytes, by: Option<i64>) -> Result<Parsed, String> {
 
 fn set(arguments: &mut [Bytes]) -> Result<Parsed, String> {
     let (mut condition, mut get, mut expiry) = (Condition::Always, false, Expiry::Never);
-    let mut time_of_day = None;
+    let mut time = None;
     let mut options = arguments[3..].iter();
     while let Some(option) = options.next() {
         match option.to_ascii_uppercase().as_slice() {
-            b"NX" if condition == Condition::Always => condition = Condition::Absent,
-            b"XX" if condition == Condition::Always => condition = Condition::Present,
+            b"NX" if condition != Condition::Present => condition = Condition::Absent,
+            b"XX" if condition != Condition::Absent => condition = Condition::Present,
             b"GET" => get = true,
-            b"KEEPTTL" if expiry == Expiry::Never => expiry = Expiry::Kept,
-            option if expiry == Expiry::Never => {
-                let unit = keys::time_option(option).ok_or_else(syntax)?;
-                let number = options.next().ok_or_else(syntax)?;
-                expiry = keys::expiry(number, unit, "set")?;
-                time_of_day = keys::time_of_day(number, unit);
-            }
+            b"KEEPTTL" if time.is_none() => expiry = Expiry::Kept,
+            _ if expiry == Expiry::Never => time = Some(keys::timed(option, options.next(), time)?),
             _ => return Err(syntax()),
         }
+    }
+    let mut time_of_day = None;
+    if let Some((number, unit)) = time {
+        expiry = keys::expiry(number, unit, "set")?;
+        time_of_day = keys::time_of_day(number, unit);
     }
     let command = KvCommand::Set {
         key: take(&mut arguments[1]),

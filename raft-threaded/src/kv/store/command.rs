@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft_core::Span;
 use raft_core::replica::{Command, CommandError};
 
-use super::expiry::to_time_of_day;
+use super::expiry::{to_deadline, to_time_of_day};
 use super::{Step, Watched};
 
 /// The condition under which a `Set` takes effect.
@@ -80,7 +80,8 @@ pub enum KvCommand {
         key: Bytes,
         /// The lifetime. If it is 2^63 plus a number of milliseconds below 2^53, the command keeps the lifetime of the key,
         /// and notes this time of day since 1970 for `EXPIRETIME`. The members have to agree on version 1 of the commands
-        /// first.
+        /// first. If it is 2^63 + 2^62 plus a time of the replicated clock below 2^61, a key that has a lifetime expires at
+        /// that time instead. This needs version 2.
         after: Span,
     },
     /// Removes the expiry of a key; returns 1, or 0 if it had none.
@@ -189,6 +190,11 @@ impl KvCommand {
         self.in_parts(|_, _, arguments| arguments.iter().map(|a| a.len() + LENGTH_BYTES).sum())
     }
 
+    /// Returns the size of the longest key or value.
+    pub(crate) fn longest_argument(&self) -> usize {
+        self.in_parts(|_, _, arguments| arguments.iter().map(|a| a.len()).max().unwrap_or(0))
+    }
+
     /// Returns the keys that the command names.
     pub(crate) fn keys(&self) -> Vec<&Bytes> {
         match self {
@@ -227,16 +233,16 @@ impl KvCommand {
         }
     }
 
-    /// Whether the command notes the time of day at which a key expires.
-    pub(super) fn has_time_of_day(&self) -> bool {
+    /// Returns the version of the commands that this one needs.
+    pub(super) fn version(&self) -> u32 {
         match self {
-            Self::Expire { after, .. } => to_time_of_day(*after).is_some(),
-            Self::All { steps, .. } => steps.iter().any(|step| {
+            Self::Expire { after, .. } => version_of_lifetime(*after),
+            Self::All { steps, .. } => steps.iter().fold(0, |version, step| {
                 // Not by recursion: a transaction contains no other.
                 let Step::Write(Self::Expire { after, .. }) = step else {
-                    return false;
+                    return version;
                 };
-                to_time_of_day(*after).is_some()
+                version.max(version_of_lifetime(*after))
             }),
             Self::Set { .. }
             | Self::SetNx { .. }
@@ -246,7 +252,7 @@ impl KvCommand {
             | Self::IncrBy { .. }
             | Self::Append { .. }
             | Self::FlushAll
-            | Self::Persist(_) => false,
+            | Self::Persist(_) => 0,
         }
     }
 
@@ -415,6 +421,14 @@ impl Command for KvCommand {
             return Err(wrong(op));
         }
         Ok(command)
+    }
+}
+
+fn version_of_lifetime(after: Span) -> u32 {
+    if to_deadline(after).is_some() {
+        2
+    } else {
+        u32::from(to_time_of_day(after).is_some())
     }
 }
 

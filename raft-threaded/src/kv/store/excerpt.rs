@@ -6,8 +6,8 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use raft_core::{Index, Span};
 
+use super::KvStore;
 use super::map::pair::Pair;
-use super::{KvStore, hash};
 
 /// A state that does not change, and that may lack keys.
 pub(crate) trait Base: Debug {
@@ -73,12 +73,13 @@ impl Base for KvStore {
 impl KvStore {
     /// Returns a key as it is at a time of the clock.
     pub(crate) fn key_state(&self, key: &[u8], clock: Span) -> KeyState {
+        let pair = self.pair(key);
         KeyState {
-            value: self.pair(key).map(Pair::to_bytes),
-            left: self.expiries.left(key, clock),
-            time_of_day: self.expiries.time_of_day(key),
+            value: pair.map(Pair::to_bytes),
+            left: pair.and_then(|_| self.expiries.left(key, clock)),
+            time_of_day: pair.and_then(|_| self.expiries.time_of_day(key)),
             version: self.version(key),
-            changed: self.versions.changed(hash(key)),
+            changed: self.changed(key),
         }
     }
 

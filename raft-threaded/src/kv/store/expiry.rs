@@ -5,6 +5,8 @@
 //! The cluster agrees on elapsed time, not on the time of day. If a client names a time of day, the lifetime is computed
 //! from it, and the time itself is only kept for `EXPIRETIME`.
 //!
+//! One entry removes a limited number of keys. Those that still wait although their time has come are *overdue*.
+//!
 //! Invariant: every key with an expiry has a value, and is in `queue` with the expiry that is in `by_key`.
 
 use raft_core::Span;
@@ -22,6 +24,10 @@ pub(crate) const SPAN_MAX: Span = Span(NEW / 2);
 const TIME_OF_DAY: u64 = 1 << 63;
 /// The first time of day that is not kept, which is beyond the longest lifetime.
 const TIME_OF_DAY_END: u64 = 1 << 53;
+/// The flag of a time of the clock in place of a lifetime.
+const DEADLINE: u64 = 3 << 62;
+/// The first time of the clock that a command cannot name: 73 years. So `u64::MAX` remains a lifetime.
+const DEADLINE_END: u64 = 1 << 61;
 
 /// Returns the lifetime that stands for a time of day in a command, if it can be kept.
 pub(crate) fn from_time_of_day(millis: u64) -> Option<Span> {
@@ -34,6 +40,17 @@ pub(super) fn to_time_of_day(after: Span) -> Option<u64> {
     (millis < TIME_OF_DAY_END).then_some(millis)
 }
 
+/// Returns the lifetime that stands for a time of the clock in a command, if there is one.
+pub(crate) fn from_deadline(clock: Span) -> Option<Span> {
+    (clock.0 < DEADLINE_END).then_some(Span(clock.0 | DEADLINE))
+}
+
+/// Returns the time of the clock for which a lifetime stands.
+pub(super) fn to_deadline(after: Span) -> Option<Span> {
+    let clock = after.0.checked_sub(DEADLINE)?;
+    (clock < DEADLINE_END).then_some(Span(clock))
+}
+
 /// The expiry of all keys that have one.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
@@ -42,6 +59,11 @@ pub(super) struct Expiries {
     queue: DeadlineQueue<Box<[u8]>>,
     /// The latest time of the clock.
     clock: Span,
+    /// False if no key is overdue, which saves the lookup.
+    has_backlog: bool,
+    /// Whether a deadline was set since the last time of the clock, from which transactions would measure too long a
+    /// lifetime. It only makes the leader append an entry, so images omit it.
+    needs_clock: bool,
 }
 
 /// Decodes the expiry of a key.
@@ -83,8 +105,10 @@ impl Expiries {
         }
         Self {
             by_key,
+            has_backlog: queue.next_deadline().is_some_and(|next| next <= clock),
             queue,
             clock,
+            needs_clock: false,
         }
     }
 
@@ -98,7 +122,7 @@ impl Expiries {
         Self {
             by_key: self.by_key.clone(),
             queue: DeadlineQueue::default(),
-            clock: self.clock,
+            ..*self
         }
     }
 
@@ -113,6 +137,31 @@ impl Expiries {
         let deadline = Deadline::After(after.min(SPAN_MAX));
         put(&mut self.by_key, key, deadline, None);
         self.queue.insert(Box::from(key), deadline);
+    }
+
+    /// Moves the expiry of a key to a time of the clock, and keeps its time of day; returns whether the key expires.
+    pub(super) fn set_deadline(&mut self, key: &[u8], end: Span) -> bool {
+        let time_of_day = self.time_of_day(key).map(u64::to_le_bytes);
+        if !self.forget(key) {
+            return false;
+        }
+        // If the time has passed, the key lasts until the clock advances, because later steps of the transaction rely on it.
+        let deadline = Deadline::At(end.max(Span(self.clock.0.saturating_add(1))));
+        put(&mut self.by_key, key, deadline, time_of_day);
+        self.queue.insert(Box::from(key), deadline);
+        self.needs_clock = true;
+        true
+    }
+
+    /// Whether any key may be overdue.
+    pub(super) const fn has_backlog(&self) -> bool {
+        self.has_backlog
+    }
+
+    /// Whether the time of a key has come, although it is not removed yet.
+    pub(super) fn is_overdue(&self, key: &[u8]) -> bool {
+        let deadline = self.by_key.get(hash(key), key).map(deadline_of);
+        matches!(deadline, Some(Deadline::At(end)) if end <= self.clock)
     }
 
     /// Keeps the time of day at which a key expires, in milliseconds since 1970; returns whether the key expires.
@@ -151,7 +200,8 @@ impl Expiries {
 
     /// Returns the time of the clock at which the next key expires, or 0 if a lifetime has to start.
     pub(crate) fn next_deadline(&self) -> Option<Span> {
-        self.queue.next_deadline()
+        let next = self.queue.next_deadline()?;
+        Some(if self.needs_clock { Span(0) } else { next })
     }
 
     /// Advances the clock: starts new lifetimes, and returns the keys that have expired.
@@ -165,6 +215,8 @@ impl Expiries {
         for key in &over {
             self.by_key.remove(hash(key), key);
         }
+        self.has_backlog = self.queue.next_deadline().is_some_and(|next| next <= clock);
+        self.needs_clock = false;
         over
     }
 }
@@ -226,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn no_lifetime_that_clients_send_stands_for_a_time_of_day() {
+    fn no_lifetime_that_clients_send_stands_for_a_time() {
         let times = [0, 1_700_000_000_000, TIME_OF_DAY_END - 1];
         for time in times {
             assert_eq!(from_time_of_day(time).and_then(to_time_of_day), Some(time));
@@ -234,6 +286,7 @@ mod tests {
         assert_eq!(from_time_of_day(TIME_OF_DAY_END), None);
         for lifetime in [Span(0), SPAN_MAX, Span(u64::MAX)] {
             assert_eq!(to_time_of_day(lifetime), None);
+            assert_eq!(to_deadline(lifetime), None);
         }
     }
 

@@ -19,6 +19,14 @@ const PAGE: usize = 1 << 8;
 /// The size of an encoded version with its position.
 const WRITTEN_BYTES: usize = 12;
 
+/// The flag in the version of an overdue key, whose expiry is a change that no entry has recorded yet.
+pub(super) const OVERDUE: u64 = 1 << 62;
+
+/// Whether a key whose last change is `changed` is as it was at `since`.
+pub(crate) fn is_unchanged(changed: Index, since: Index) -> bool {
+    changed <= since && changed.0 & OVERDUE == since.0 & OVERDUE
+}
+
 /// The index of the last entry that wrote each key, or a key with the same version.
 #[derive(Clone, Debug)]
 pub(crate) struct Versions {

@@ -10,10 +10,10 @@ pub(crate) mod excerpt;
 pub(crate) mod expiry;
 pub(crate) mod glob;
 mod image;
-mod key_versions;
+pub(crate) mod key_versions;
 mod map;
 mod reply_codec;
-mod scan;
+pub(crate) mod scan;
 mod transaction;
 
 use bytes::Bytes;
@@ -52,10 +52,11 @@ const FLUSH_BYTES: usize = 1 << 20;
 const FLUSHED_KEYS_MAX: usize = 100_000;
 /// The latest version of the commands.
 ///
-/// | version | new commands |
+/// | version | changes |
 /// | --- | --- |
 /// | 1 | [`KvCommand::Expire`] with a time of day |
-pub(super) const COMMANDS_VERSION: u32 = 1;
+/// | 2 | [`KvCommand::Expire`] with a time of the clock; overdue keys are absent |
+pub(super) const COMMANDS_VERSION: u32 = 2;
 
 /// The keys and values.
 ///
@@ -83,7 +84,7 @@ pub(super) fn hash(key: &[u8]) -> u64 {
 }
 
 impl KvStore {
-    /// Returns the number of keys.
+    /// Returns the number of keys, including expired ones that wait for their removal.
     #[must_use]
     pub fn len(&self) -> usize {
         self.values.len()
@@ -107,19 +108,44 @@ impl KvStore {
     }
 
     fn pair(&self, key: &[u8]) -> Option<&Pair> {
-        self.values.get(hash(key), key)
+        let pair = self.values.get(hash(key), key);
+        pair.filter(|_| !self.is_overdue(key))
+    }
+
+    /// Whether some keys may be absent although they are stored.
+    const fn hides_keys(&self) -> bool {
+        self.expiries.has_backlog() && self.agreed >= 2
+    }
+
+    /// Whether a key is absent because it has expired, although it still waits for its removal.
+    fn is_overdue(&self, key: &[u8]) -> bool {
+        self.hides_keys() && self.expiries.is_overdue(key)
+    }
+
+    /// Marks the version of a key if it is overdue, so that it differs from all that the key had while it was alive.
+    fn marked(&self, key: &[u8], version: Index) -> Index {
+        if self.is_overdue(key) {
+            Index(version.0 | key_versions::OVERDUE)
+        } else {
+            version
+        }
     }
 
     /// Returns the entry that wrote a key last, or another key that shares its version.
     pub(super) fn version(&self, key: &[u8]) -> Index {
-        self.versions.get(hash(key))
+        self.marked(key, self.versions.get(hash(key)))
+    }
+
+    /// Returns the last entry that may have changed a key, as far as this replica knows.
+    fn changed(&self, key: &[u8]) -> Index {
+        self.marked(key, self.versions.changed(hash(key)))
     }
 
     /// Whether this replica knows that nothing has changed a key since an entry, or since the version that it had then.
     ///
     /// The version may be later if all keys were removed while this one did not exist.
     pub(super) fn is_unchanged(&self, key: &[u8], since: Index) -> bool {
-        self.versions.changed(hash(key)) <= since
+        key_versions::is_unchanged(self.changed(key), since)
     }
 
     /// Returns the last entry that removed all keys.
@@ -158,13 +184,13 @@ impl KvStore {
 
     /// Returns all keys that match a pattern, if they can be found in one step.
     pub(super) fn keys(&self, pattern: &[u8]) -> Reply {
-        scan::keys(&self.values, pattern)
+        scan::keys(self, pattern)
     }
 
-    /// Returns the first key from a point in the order of keys, which is the order of their hashes.
-    pub(super) fn key_near(&self, point: u64) -> Option<&[u8]> {
-        let mut keys = self.values.keys_from(point).chain(self.values.keys_from(0));
-        keys.next().map(|(_, key)| key)
+    /// Returns the keys with this hash or a higher one, in order.
+    pub(super) fn keys_from(&self, hash: u64) -> impl Iterator<Item = scan::Place<'_>> {
+        let keys = self.values.keys_from(hash);
+        keys.map(|(hash, key)| (hash, Some(key).filter(|key| !self.is_overdue(key))))
     }
 
     /// Sets a value, and keeps the expiry of the key.
@@ -255,9 +281,7 @@ impl KvStore {
         let before = before.as_ref().map(Pair::value).unwrap_or_default();
         let length = before.len() + value.len();
         if length > VALUE_BYTES_MAX {
-            return Reply::Error(format!(
-                "ERR a value of {length} bytes exceeds the limit of {VALUE_BYTES_MAX} bytes"
-            ));
+            return value_too_large(length);
         }
         let hash = hash(key);
         self.versions.set(hash, self.at);
@@ -276,6 +300,8 @@ impl KvStore {
         let time_of_day = expiry::to_time_of_day(after).filter(|_| self.agreed > 0);
         let changes = if let Some(millis) = time_of_day {
             self.expiries.set_time_of_day(key, millis)
+        } else if let Some(end) = expiry::to_deadline(after).filter(|_| self.agreed >= 2) {
+            self.expiries.set_deadline(key, end)
         } else {
             let present = self.get(key).is_some();
             if present {
@@ -299,7 +325,7 @@ impl KvStore {
     }
 
     fn do_all(&mut self, watched: &Watched, steps: Vec<Step>) -> Reply {
-        let unchanged = |(key, version): &(Bytes, Index)| self.versions.get(hash(key)) == *version;
+        let unchanged = |(key, version): &(Bytes, Index)| self.version(key) == *version;
         if !watched.0.iter().all(unchanged) {
             return Reply::NullArray;
         }
@@ -343,6 +369,14 @@ impl KvStore {
     }
 
     fn execute(&mut self, command: KvCommand) -> Reply {
+        // Writes must not find an overdue key. A transaction compares its versions first, and its steps come here.
+        if self.hides_keys() && !matches!(command, KvCommand::All { .. }) {
+            for key in command.keys() {
+                if self.is_overdue(key) {
+                    self.take(key);
+                }
+            }
+        }
         match command {
             KvCommand::Set {
                 key,
@@ -414,13 +448,13 @@ impl KvStore {
                 kind,
             } => {
                 let filter = (pattern.as_ref(), kind.as_ref());
-                scan::page(&self.values, *cursor, *count, filter)
+                scan::page(|hash| self.keys_from(hash), *cursor, *count, filter)
             }
             KvQuery::DbSize => Reply::number(self.values.len()),
             KvQuery::Ttl(key) => self.left(key, clock, Span::from_millis(1_000)),
             KvQuery::PTtl(key) => self.left(key, clock, Span::from_millis(1)),
             KvQuery::Versions(keys) => {
-                let versions = keys.iter().map(|key| self.versions.get(hash(key)));
+                let versions = keys.iter().map(|key| self.version(key));
                 Reply::Array(versions.map(|version| Reply::number(version.0)).collect())
             }
         }
@@ -434,6 +468,13 @@ const NUMBER_BYTES_MAX: usize = 20;
 pub(super) fn replies_too_large() -> Reply {
     Reply::Error(format!(
         "ERR the replies of a transaction exceed the limit of {REPLY_BYTES_MAX} bytes"
+    ))
+}
+
+/// Returns the reply to a write of a value that exceeds the limit.
+pub(super) fn value_too_large(length: usize) -> Reply {
+    Reply::Error(format!(
+        "ERR a value of {length} bytes exceeds the limit of {VALUE_BYTES_MAX} bytes"
     ))
 }
 
@@ -456,7 +497,7 @@ impl StateMachine for KvStore {
     }
 
     fn version_of(&self, command: &KvCommand) -> u32 {
-        u32::from(command.has_time_of_day())
+        command.version()
     }
 
     fn version_agreed(&mut self, _id: EntryId, version: u32) {

@@ -5,8 +5,7 @@
 
 use bytes::Bytes;
 
-use super::glob;
-use super::map::Shards;
+use super::{KvStore, glob};
 use crate::kv::resp::Reply;
 
 /// The maximum number of keys that a `SCAN` examines.
@@ -23,16 +22,31 @@ const CURSOR_SHIFT: u32 = 10;
 /// The pattern and the type that the keys of a page must have.
 type Filter<'a> = (Option<&'a Bytes>, Option<&'a Bytes>);
 
+/// The hash of a stored key, and the key unless it counts as absent. A scan pays for absent keys, too, so its work is limited.
+pub(crate) type Place<'a> = (u64, Option<&'a [u8]>);
+
+/// Merges two sequences that are in the order of their hashes.
+pub(crate) fn merge<'a>(
+    one: impl Iterator<Item = Place<'a>>,
+    other: impl Iterator<Item = Place<'a>>,
+) -> impl Iterator<Item = Place<'a>> {
+    let (mut one, mut other) = (one.peekable(), other.peekable());
+    core::iter::from_fn(move || {
+        let first = one.next_if(|place| other.peek().is_none_or(|next| place.0 <= next.0));
+        first.or_else(|| other.next())
+    })
+}
+
 /// Returns all keys that match a pattern, if they can be found in one step.
-pub(crate) fn keys(values: &Shards, pattern: &[u8]) -> Reply {
-    if values.len() > KEYS_MAX {
+pub(crate) fn keys(store: &KvStore, pattern: &[u8]) -> Reply {
+    if store.len() > KEYS_MAX {
         return Reply::Error(format!(
             "ERR KEYS looks at {KEYS_MAX} keys at most, and there are {}: use SCAN",
-            values.len()
+            store.len()
         ));
     }
     let (mut found, mut budget) = (Vec::new(), SCAN_STEPS_MAX);
-    for (_, key) in values.keys_from(0) {
+    for key in store.keys_from(0).filter_map(|(_, key)| key) {
         if glob::matches(pattern, key, &mut budget) {
             found.push(Reply::Bulk(Bytes::copy_from_slice(key)));
         }
@@ -44,20 +58,28 @@ pub(crate) fn keys(values: &Shards, pattern: &[u8]) -> Reply {
 }
 
 /// Answers `SCAN`: the next cursor, and some keys from `cursor` on that match the pattern and the kind.
-pub(crate) fn page(values: &Shards, cursor: u64, count: u64, filter: Filter<'_>) -> Reply {
+pub(crate) fn page<'a, Keys: Iterator<Item = Place<'a>>>(
+    keys_from: impl FnOnce(u64) -> Keys,
+    cursor: u64,
+    count: u64,
+    filter: Filter<'_>,
+) -> Reply {
     let (pattern, kind) = filter;
     // One call must not block the node: the count is a hint, the number of steps a limit.
     let (count, mut budget) = (count.clamp(1, SCAN_KEYS_MAX), SCAN_STEPS_MAX);
     let strings = kind.is_none_or(|kind| kind.eq_ignore_ascii_case(b"string"));
     let (mut found, mut looked_at, mut last) = (Vec::new(), 0, 0);
-    for (hash, key) in values.keys_from(first_hash(cursor)) {
+    for (hash, key) in keys_from(first_hash(cursor)) {
         // Return keys with the same cursor together. So a later page never has the cursor 0, which ends the scan.
         let next = hash >> CURSOR_SHIFT;
         if looked_at >= count && next != last {
             return reply(next, found);
         }
         (last, looked_at) = (next, looked_at + 1);
-        if strings && pattern.is_none_or(|pattern| glob::matches(pattern, key, &mut budget)) {
+        if let Some(key) = key
+            && strings
+            && pattern.is_none_or(|pattern| glob::matches(pattern, key, &mut budget))
+        {
             found.push(Reply::Bulk(Bytes::copy_from_slice(key)));
         }
         if budget == 0 {
@@ -84,15 +106,13 @@ fn reply(cursor: u64, found: Vec<Reply>) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::store::{hash, tests};
-
-    fn with(keys: core::ops::Range<u32>) -> Shards {
-        tests::with(keys).values
-    }
+    use crate::kv::store::hash;
+    use crate::kv::store::tests::with;
 
     /// Returns the next cursor and the keys of one page.
-    fn next_page(values: &Shards, cursor: u64, count: u64) -> (u64, Vec<Reply>) {
-        let Reply::Array(parts) = page(values, cursor, count, (None, None)) else {
+    fn next_page(values: &KvStore, cursor: u64, count: u64) -> (u64, Vec<Reply>) {
+        let Reply::Array(parts) = page(|hash| values.keys_from(hash), cursor, count, (None, None))
+        else {
             panic!("a scan answers an array");
         };
         let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else {
@@ -103,7 +123,7 @@ mod tests {
     }
 
     /// Returns every key that a scan with this count finds, in order.
-    fn scanned(values: &Shards, count: u64) -> Vec<Reply> {
+    fn scanned(values: &KvStore, count: u64) -> Vec<Reply> {
         let (mut cursor, mut found) = (0, Vec::new());
         loop {
             let (next, keys) = next_page(values, cursor, count);

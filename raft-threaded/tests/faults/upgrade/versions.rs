@@ -1,12 +1,13 @@
 //! Agreements on a version of the commands, in clusters with released nodes. The oldest ones do not know agreements.
 
 use std::path::Path;
+use std::process::Command;
 
 use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
 use raft_core::{Bytes, ChangeRefusal, NodeId, Rejection};
 use raft_threaded::{ClientError, Server, ServerOptions};
 
-use super::{ask, has_command, let_lead, programs, replace, write};
+use super::{ask, let_lead, programs, replace, write};
 use crate::support::{Client, Cluster, RAFT_KV, Value, eventually, run};
 
 /// Accepts every command, and has a version that no `raft-kv` knows.
@@ -63,13 +64,21 @@ fn released_nodes_ignore_a_version_agreement_and_continue() {
     assert!(server.status().is_some_and(|status| status.is_leader()));
 }
 
+/// Returns the number of lines in the list of features that `agree` enables, which grows with each version of the commands.
+fn features(program: &Path) -> usize {
+    let help = Command::new(program).args(["agree", "--help"]).output();
+    let help = String::from_utf8(help.unwrap().stdout).unwrap();
+    let list = help.lines().skip_while(|line| *line != "It enables:");
+    list.skip(1).take_while(|line| !line.is_empty()).count()
+}
+
 /// The operator's command changes nothing as long as one node does not know the new features.
 #[test]
 fn released_nodes_take_part_until_the_operator_enables_new_features() {
     const TIME: &str = "4102444800123";
     let mut cluster = Cluster::new(3);
     let released = &programs()[0];
-    let is_outdated = !has_command(released, "agree");
+    let is_outdated = features(released) < features(Path::new(RAFT_KV));
     for (place, node) in cluster.nodes.iter_mut().enumerate() {
         if place > 0 {
             node.program.clone_from(released);

@@ -134,3 +134,60 @@ fn lifetimes_are_changed_under_conditions_as_in_redis() {
         "#,
     );
 }
+
+/// `SCAN` and `RANDOMKEY` ignored the writes before them, so a script that removed keys by a pattern missed its own.
+#[test]
+fn scans_see_the_writes_of_their_transaction() {
+    let (_cluster, mut client) = one_node();
+    check(
+        &mut client,
+        r#"
+        MSET a 1 b 1 -> OK
+        MULTI -> OK
+        DEL a -> QUEUED
+        SET b 2 -> QUEUED
+        SCAN 0 -> QUEUED
+        SET c 1 -> QUEUED
+        SCAN 0 MATCH c -> QUEUED
+        EXEC -> [(integer) 1 OK ["0" ["b"]] OK ["0" ["c"]]]
+        MULTI -> OK
+        FLUSHALL -> QUEUED
+        RANDOMKEY -> QUEUED
+        SET d 1 -> QUEUED
+        RANDOMKEY -> QUEUED
+        EXEC -> [OK (nil) OK "d"]
+        "#,
+    );
+}
+
+#[test]
+#[cfg(feature = "scripts")]
+fn writes_of_scripts_beyond_the_limits_or_their_rights_are_refused() {
+    let (_cluster, mut client) = one_node();
+    let large =
+        "local half = string.rep('x', 2^22) return redis.pcall('set', 'a', half .. half .. 'x')";
+    let copy = "return redis.pcall('copy', 'missing', 'a')";
+    for (command, script, expected) in [
+        ("EVAL", large, "a value of 8388609 bytes exceeds the limit"),
+        ("EVAL_RO", copy, "Write commands are not allowed"),
+    ] {
+        let reply = crate::support::shown(&client.call(&[command, script, "0"]).unwrap());
+        assert!(reply.contains(expected), "{reply}");
+    }
+}
+
+#[test]
+fn repeated_options_and_invalid_times_are_handled_as_in_redis() {
+    let (_cluster, mut client) = one_node();
+    check(
+        &mut client,
+        "
+        GETEX a EX 0 -> (nil)
+        SET a 1 NX NX EX 0 EX 900 -> OK
+        GETEX a EX 0 -> (error) ERR invalid expire time in 'getex' command
+        PERSIST a -> (integer) 1
+        SET a 1 EX 9 PX 9 -> (error) ERR syntax error
+        SET a 1 KEEPTTL KEEPTTL -> OK
+        ",
+    );
+}

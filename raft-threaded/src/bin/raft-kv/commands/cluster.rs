@@ -128,6 +128,8 @@ cluster, so wait until you are sure that you will not go back.
 
 It enables:
   EXPIRETIME and PEXPIRETIME return exactly the time that EXPIREAT or SET EXAT has set.
+  A key is absent as soon as it expires, even if many others wait for their removal before it.
+  Lifetimes that RENAME, COPY or a script copies do not grow by the time of the commit.
 
 Example:
   raft-kv agree --to db1:6379")]
