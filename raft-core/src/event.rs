@@ -207,6 +207,13 @@ pub enum Input {
         /// Whether the state is wrong.
         is_wrong: bool,
     },
+    /// A peer waits to apply the entries that are committed now, for example because the driver proposed one on its
+    /// behalf. A leader then sends it the commit index without waiting for the next heartbeat. No driver has to report
+    /// this.
+    CommitAwaited {
+        /// The peer.
+        peer: Member,
+    },
 }
 
 impl Input {

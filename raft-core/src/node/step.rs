@@ -103,6 +103,7 @@ impl Node {
                 self.on_peer_unreachable(peer);
                 self.on_leader_down(peer);
             }
+            Input::CommitAwaited { peer } => self.tell_commit(peer, self.commit_index),
             Input::StorageFailed => self.halt(HaltReason::StorageFailed),
             Input::StorageFull => self.on_storage_full(),
             Input::StorageAvailable => self.on_storage_available(),

@@ -229,6 +229,9 @@ enum InputForm {
     StateJudged {
         is_wrong: bool,
     },
+    CommitAwaited {
+        peer: Member,
+    },
 }
 
 /// The form of [`LogReadOutcome`].

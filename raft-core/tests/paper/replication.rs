@@ -5,6 +5,7 @@ use raft_core::{
     LogReadOutcome, Options, Payload, RequestId, Round, Span, Term,
 };
 
+use super::group::Group;
 use super::subject::{
     Subject, append, bodies, command, halted, heartbeat, id, log, member, read_of, sent, session,
 };
@@ -559,4 +560,16 @@ fn next_index_stays_above_match_index_for_any_order_of_replies() {
         assert_eq!(matched, expected);
         assert!(next > matched, "{next} is sent next, {matched} is matched");
     }
+}
+
+/// A driver that proposes on behalf of a follower lets it wait for the entry.
+#[test]
+fn a_follower_that_awaits_the_commit_index_gets_it_before_the_next_heartbeat() {
+    let mut group = Group::led_with(3, Options::default());
+    group.propose(1);
+    let committed = |group: &Group, node| group.nodes[&node].status().commit_index;
+    assert!(committed(&group, 2) < committed(&group, 1));
+    group.input(1, Input::CommitAwaited { peer: member(2) });
+    assert_eq!(committed(&group, 2), committed(&group, 1));
+    assert!(committed(&group, 3) < committed(&group, 1));
 }
