@@ -9,6 +9,7 @@
 //! | How do I restart, upgrade, repair, back up or change a cluster, step by step? | [`procedures`] |
 //! | Which commands does `raft-kv` support, and what do its errors mean? | [`raft_kv`] |
 //! | Which settings do Redis clients need, and how do locks work? | [`clients`] |
+//! | Who can run Lua scripts, and within which limits? | [`scripts`] |
 //!
 //! `raft_core` has a guide to state machines, membership, reads and snapshots.
 
@@ -66,6 +67,8 @@ pub mod monitoring {}
 pub mod procedures {}
 
 /// [clients]: clients
+/// [scripts]: scripts
+/// [script-limits]: scripts#limits
 /// [operations]: operations
 /// [procedures]: procedures
 /// [password]: procedures#change-the-password
@@ -91,3 +94,8 @@ pub mod raft_kv {}
 #[doc = ""]
 #[doc = include_str!("../docs/clients.md")]
 pub mod clients {}
+
+/// [computed]: raft_kv#computed-commands
+#[doc = ""]
+#[doc = include_str!("../docs/scripts.md")]
+pub mod scripts {}

@@ -4,16 +4,18 @@
 //
 // client    `KvClient`, which retries commands at all nodes
 // server    `KvServer` and its options
-// port/     the listener and its connections; `optimistic/propose_writes.rs` turns `EVAL` into a log entry
+// port/     the listener and its connections; `programs/` turns `EVAL` into a log entry
+// execute/  the threads that run programs, and the workers that run scripts
 // lua/      the interpreter of scripts
 // parse/    from words to a typed request, with the table of commands
-// compute/  commands that the receiving node computes, on an overlay of the store
+// compute/  commands that one node computes, on an overlay of the store
 // store/    the state machine and its formats: all code whose change can make replicas differ
 // resp/     the protocol
 
 mod client;
 mod compute;
-#[cfg_attr(not(feature = "scripts"), path = "lua/disabled.rs")]
+mod execute;
+#[cfg(feature = "scripts")]
 mod lua;
 mod parse;
 mod port;
@@ -22,6 +24,9 @@ mod server;
 mod store;
 
 pub use self::client::{KvClient, KvClientError, KvClientOptions};
+pub use self::execute::Scripts;
+#[cfg(feature = "scripts")]
+pub use self::execute::scripts::run_script_worker;
 pub use self::port::ClientLimits;
 pub use self::port::connection::access::Access;
 pub use self::server::{KvOptions, KvServer};

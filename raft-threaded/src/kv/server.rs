@@ -58,6 +58,7 @@ impl KvServer {
             options.access,
             options.clients_max,
             limits,
+            options.server.node.request_timeout,
         );
         let server = Server::start_with_front(options.server, KvStore::default(), front)?;
         Ok(Self { server })

@@ -4,12 +4,15 @@
 //! Start a server with one by `Server::start_with_front`. No method may block.
 
 use std::io;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use mio::Registry;
 use mio::event::Event;
 use raft_core::replica::{Replica, StateMachine};
-use raft_core::{RequestId, Time};
+use raft_core::{Member, RequestId, Time};
 
+use crate::base::inbox::Wakeup;
 use crate::net::stream::Security;
 use crate::runtime::request::{Answer, Request, RequestIds};
 use crate::types::error::ClientError;
@@ -32,10 +35,23 @@ pub(crate) struct Served {
     pub(crate) is_full: bool,
 }
 
+/// The fronts of the other nodes.
+pub(crate) trait Peers {
+    /// Sends an opaque message once. It may be lost. Returns false if it was certainly not sent, for example because the
+    /// peer has not announced that it takes such messages.
+    fn send(&mut self, to: Member, message: &[u8]) -> bool;
+
+    /// Tells a peer the commit index now, if this node leads.
+    fn share_commit(&mut self, peer: Member);
+}
+
 /// A source of requests with sockets in the replica thread's poller.
 ///
 /// It owns all poller tokens from [`FRONT_TOKENS`] on.
 pub(crate) trait Front<S: StateMachine>: Send {
+    /// Whether it takes the opaque messages of [`Peers::send`].
+    const TAKES_OPAQUE: bool = false;
+
     /// Sets the TLS keys for its connections.
     fn secure(&mut self, security: Security);
 
@@ -44,8 +60,8 @@ pub(crate) trait Front<S: StateMachine>: Send {
         Box::new(|| None)
     }
 
-    /// Registers its listeners.
-    fn register(&mut self, registry: &Registry) -> io::Result<()>;
+    /// Registers its listeners. Threads of its own can ask for a turn with `wakeup`.
+    fn register(&mut self, registry: &Registry, wakeup: &Arc<Wakeup>) -> io::Result<()>;
 
     /// Handles an event of one of its sockets.
     fn on_ready(&mut self, event: &Event, registry: &Registry);
@@ -57,6 +73,14 @@ pub(crate) trait Front<S: StateMachine>: Send {
         status: &dyn Fn() -> ServerStatus,
         requests: &mut Vec<(RequestId, Request<S>)>,
     );
+
+    /// Handles an opaque message of a peer.
+    fn receive(&mut self, _from: Member, _message: Bytes) {}
+
+    /// Returns whether the proposals that peers forward have to wait. It may say so only for a short time.
+    fn holds_writes(&self) -> bool {
+        false
+    }
 
     /// Returns the address and the name of the client that sent one of its requests.
     fn client_of(&self, _request: RequestId) -> Option<String> {
@@ -80,7 +104,7 @@ pub(crate) trait Front<S: StateMachine>: Send {
     }
 
     /// Called after all pending input was processed, to answer clients that wait for progress of the node.
-    fn settled(&mut self, _replica: &Replica<S>) {}
+    fn settled(&mut self, _replica: &Replica<S>, _peers: &mut dyn Peers) {}
 
     /// Returns the time at which it needs another turn even without input.
     fn next_deadline(&self) -> Option<Time> {
@@ -101,7 +125,7 @@ pub(crate) struct NoFront;
 impl<S: StateMachine> Front<S> for NoFront {
     fn secure(&mut self, _security: Security) {}
 
-    fn register(&mut self, _registry: &Registry) -> io::Result<()> {
+    fn register(&mut self, _registry: &Registry, _wakeup: &Arc<Wakeup>) -> io::Result<()> {
         Ok(())
     }
 

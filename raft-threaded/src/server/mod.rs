@@ -183,7 +183,10 @@ where
         Self::start_over(options, machine, front, security, |own, registry, _| {
             let listener = (listener, keys);
             let tcp = Tcp::new(own, listener, TCP_TOKENS, frame_bytes_max, registry);
-            let tcp = tcp.map_err(StartError::system("cannot poll the peer port"))?;
+            let mut tcp = tcp.map_err(StartError::system("cannot poll the peer port"))?;
+            if F::TAKES_OPAQUE {
+                tcp.take_opaque();
+            }
             Ok(Box::new(tcp))
         })
     }
@@ -221,7 +224,7 @@ where
         warn_of_addresses(&members, &*transport);
         transport.set_members(&members, clock::now());
         front
-            .register(&registry)
+            .register(&registry, &wakeup)
             .map_err(StartError::system("cannot poll the client port"))?;
 
         let store = AbortableStore::open(snapshots)

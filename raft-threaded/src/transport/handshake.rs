@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::base::advice::Advised;
 
 const MAGIC: [u8; 8] = *b"raft-tcp";
+/// The start of the body of a frame with an opaque message. Like [`MAGIC`], it is too high for the length of an envelope.
+pub(super) const OPAQUE: [u8; 8] = *b"raft-opq";
 
 /// The first frame from a dialer. A peer sends it again when its own address changes, or when it is stopping.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +42,9 @@ pub(crate) struct Situation {
     pub(crate) port: u16,
     /// Whether it is stopping.
     pub(crate) is_stopping: bool,
+    /// Whether its front takes opaque messages. Since minor version 3.
+    #[serde(skip)]
+    pub(crate) takes_opaque: bool,
 }
 
 /// The identity of a node: the answer to [`Opening::WhoAreYou`].
@@ -137,12 +142,17 @@ impl Opening {
 
     /// Encodes the opening of a dialer in this situation.
     pub(crate) fn encode_with(&self, situation: Situation) -> Vec<u8> {
-        encode(&(self, situation))
+        encode(&(self, situation, situation.takes_opaque))
     }
 
     /// Decodes an opening and the situation of the dialer.
     pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, Situation), HelloError> {
-        decode_with_more(bytes)
+        if open(bytes)?.0 < 3 {
+            return decode_with_more(bytes);
+        }
+        let (opening, mut situation, takes_opaque): (Self, Situation, bool) = decode(bytes)?;
+        situation.takes_opaque = takes_opaque;
+        Ok((opening, situation))
     }
 
     /// Returns whether a frame's body is an opening. Messages never start with the magic number: as a length it would
@@ -302,6 +312,7 @@ mod tests {
         let situation = Situation {
             port: 7_101,
             is_stopping: true,
+            takes_opaque: true,
         };
         let bytes = opening.encode_with(situation);
         assert_eq!(Opening::decode(&bytes), Ok((opening, situation)));
@@ -327,6 +338,14 @@ mod tests {
         let opening = Opening::Peer(hello(7, NODE));
         let mut bytes = encode(&opening);
         bytes[10] = 0;
+        assert_eq!(Opening::decode(&bytes), Ok((opening, Situation::default())));
+    }
+
+    #[test]
+    fn a_node_of_minor_version_2_takes_no_opaque_messages() {
+        let opening = Opening::Peer(hello(7, NODE));
+        let mut bytes = encode(&(&opening, Situation::default()));
+        bytes[10] = 2;
         assert_eq!(Opening::decode(&bytes), Ok((opening, Situation::default())));
     }
 

@@ -280,6 +280,7 @@ mod tests {
             TransportEvent::Unreachable(_)
             | TransportEvent::Down(_)
             | TransportEvent::Refused(_)
+            | TransportEvent::Opaque(..)
             | TransportEvent::Resolve(..)
             | TransportEvent::Identify(..) => panic!("{event:?}"),
         });

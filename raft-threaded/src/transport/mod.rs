@@ -5,6 +5,8 @@
 //! dialer's own address, or a request for the identity of the node. A dialer whose address changes, or that is stopping,
 //! sends another [`Hello`] between two messages. A node that rejects a connection sends the reason as text.
 //!
+//! Fronts can exchange *opaque* messages on the same connections, if the receiver's [`Hello`] has announced that.
+//!
 //! [`in_process`] passes messages between servers of one process without sockets. [`custom`] sends them over a
 //! transport that the program provides. [`identify`] checks which node answers at an address.
 
@@ -18,6 +20,7 @@ pub(crate) mod tcp;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use mio::event::Event;
 use mio::{Registry, Token};
 use raft_core::{Configuration, Envelope, Identity, Member, NodeId, Refusal, Time};
@@ -34,6 +37,8 @@ use crate::types::address::InvalidAddress;
 pub(crate) enum TransportEvent {
     /// A message arrived.
     Received(Box<Envelope>),
+    /// A message for the front arrived.
+    Opaque(Member, Bytes),
     /// Messages in flight to this peer may be lost.
     Unreachable(Member),
     /// All connections to the peer were refused: its process has ended.
@@ -103,6 +108,11 @@ pub(crate) trait Transport: Send {
 
     /// Queues a message, or drops it.
     fn send(&mut self, envelope: Box<Envelope>, events: &mut Vec<TransportEvent>);
+
+    /// Queues a message for the front of a peer. Returns false if it was certainly not sent.
+    fn send_opaque(&mut self, _to: Member, _message: &[u8]) -> bool {
+        false
+    }
 
     /// Sends all queued messages.
     fn flush(&mut self, now: Time, registry: &Registry, events: &mut Vec<TransportEvent>);

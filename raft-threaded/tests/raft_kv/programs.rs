@@ -1,4 +1,4 @@
-//! Commands that the receiving node computes: scripts, transactions that contain them, and locks, against real nodes.
+//! Commands that one node computes: scripts, transactions that contain them, and locks, against real nodes.
 
 #![cfg(feature = "scripts")]
 
@@ -35,6 +35,73 @@ fn words(line: &str) -> Vec<&str> {
     words.collect()
 }
 
+#[test]
+fn shebang_lines_and_limits_are_obeyed_and_only_limits_undo_writes() {
+    let cluster = Cluster::started(1);
+    let mut client = Client::connect(cluster.nodes[0].client).unwrap();
+    let memory =
+        "redis.call('set', 'b', 1) local t = {} for i = 1, 200 do t[i] = ('x'):rep(1e6) .. i end";
+    let writes =
+        "redis.call('set', 'b', 1) for i = 1, 3 do redis.call('setrange', i, 7e6, 'x') end";
+    let value = "redis.call('set', 'b', ('x'):rep(9e6))";
+    for (script, expected) in [
+        ("return (", "ERR Error compiling script"),
+        (
+            "#!python\n",
+            "ERR Unexpected engine in script shebang: python",
+        ),
+        ("#!lua a=b\n", "ERR Unknown lua shebang option: a=b"),
+        (
+            "#!lua flags=a\n",
+            "ERR Unexpected flag in script shebang: a",
+        ),
+        (
+            "#!lua flags=no-writes\nredis.call('set', 'b', 1)",
+            "ERR Write commands are not allowed",
+        ),
+        (
+            "#!lua flags=no-writes\nredis.call('getex', 'b')",
+            "ERR Write commands are not allowed",
+        ),
+        (
+            "redis.call('get')",
+            "ERR Wrong number of args calling Redis command from script",
+        ),
+        (
+            "redis.call('multi')",
+            "ERR This Redis command is not allowed from script",
+        ),
+        ("redis.call('set', 'a', 1) error('late')", "late"),
+        (memory, "it had no effect"),
+        (writes, "it had no effect"),
+        (value, "exceeds the limit"),
+    ] {
+        let reply = shown(&client.call(&["EVAL", script, "1", "b"]).unwrap());
+        assert!(
+            reply.starts_with("(error) ") && reply.contains(expected),
+            "{script}: {reply}"
+        );
+    }
+    check(&mut client, r#"KEYS * -> ["a"]"#);
+}
+
+/// The worker predicts replies only for declared keys, and only for some time.
+#[test]
+fn a_script_sees_its_writes_with_and_without_declared_keys() {
+    const SCRIPT: &str = "for i = 1, 5000 do redis.call('incr', 'a') if i == tonumber(ARGV[1]) then \
+        redis.call('incrbyfloat', 'a', 1) end end return redis.call('getdel', 'a')";
+    let cluster = Cluster::started(1);
+    let mut client = Client::connect(cluster.nodes[0].client).unwrap();
+    let script = format!(
+        r#"
+        EVAL "{SCRIPT}" 1 a 0 -> "5000"
+        EVAL "{SCRIPT}" 1 a 7 -> "5001"
+        EVAL "{SCRIPT}" 0 7 -> "5001"
+        "#
+    );
+    check(&mut client, &script);
+}
+
 /// They were refused above 100 ms.
 #[test]
 fn long_scripts_work_like_short_ones() {
@@ -48,7 +115,7 @@ fn long_scripts_work_like_short_ones() {
         RAFT.READS STALE -> OK
         EVAL_RO "{LONG}" 1 n get -> "1"
         READWRITE -> OK
-        EVAL "{LONG}" 1 n lpush -> (error) ERR Unknown Redis command called from script
+        EVAL "{LONG}" 1 n lpush -> (error) ERR Unknown Redis command called from script script: 62a6b88deef57862afa02eec3e44b8da16c0cf2c, on @user_script:1.
         WATCH n -> OK
         MULTI -> OK
         INCR n -> QUEUED
@@ -173,7 +240,7 @@ fn keys_are_counted_by_the_entry_of_a_transaction_and_listed_only_without_writes
             EVAL "return redis.call('dbsize')" 0 -> QUEUED
             SET c 1 -> QUEUED
             DBSIZE -> QUEUED
-            EXEC -> [(integer) 1 {refused} "1" (integer) 2 {refused} {refused} OK (integer) 3]
+            EXEC -> [(integer) 1 {refused} "1" (integer) 2 {refused} {refused} script: 792625e5a1f62c6807a5a467c4e32acd3f5714ef, on @user_script:1. OK (integer) 3]
             "#
         ),
     );

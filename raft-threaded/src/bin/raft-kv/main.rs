@@ -188,6 +188,13 @@ fn of_waiting_node(to: clap::Arg) -> clap::Arg {
 }
 
 fn main() -> ExitCode {
+    #[cfg(feature = "scripts")]
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|word| word == "script-worker")
+    {
+        return raft_threaded::kv::run_script_worker();
+    }
     raft_threaded::kv::name_commands();
     let result = match Arguments::parse().verb {
         Verb::Local(arguments) => local::run(&arguments),

@@ -1,4 +1,4 @@
-//! Commands that the receiving node computes from its own state, because the log has no entry of their kind.
+//! Commands that one node computes from its own state, because the log has no entry of their kind.
 //!
 //! Each reads and writes through an [`Overlay`], by commands that replicas know. Absolute times are converted with the
 //! wall clock of this node: the cluster agrees on elapsed time, not on the time of day.
@@ -115,6 +115,15 @@ impl Computed {
             | Self::SetRange { .. }
             | Self::Rename { .. }
             | Self::Copy { .. } => false,
+        }
+    }
+
+    /// Returns the key of a command that only reads one.
+    pub(crate) const fn key_read(&self) -> Option<&Bytes> {
+        if let Self::GetRange { key, .. } | Self::ExpireTime { key, .. } = self {
+            Some(key)
+        } else {
+            None
         }
     }
 

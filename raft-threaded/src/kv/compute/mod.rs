@@ -1,4 +1,4 @@
-//! Commands that the receiving node computes, on an overlay of the store.
+//! Commands that one node computes, on an overlay of the store.
 
 pub(crate) mod commands;
 pub(crate) mod decimal;

@@ -75,9 +75,6 @@ struct Running {
     /// Whether the result of its current command depends on all keys, which no transaction can check.
     counted: bool,
     logged: Vec<Logged>,
-    /// The part of their common limit that the scripts of the program have used, in instructions.
-    #[cfg(feature = "scripts")]
-    script_work: u64,
 }
 
 /// A reply that the entry of the transaction gives.
@@ -98,22 +95,13 @@ pub(crate) enum Stop {
     Missing,
     /// It exceeds a limit.
     Refused(String),
-    /// It would block the node for too long.
+    /// Its time is over.
+    Slow,
+    /// The worker that ran its script failed, for this reason.
     #[cfg_attr(not(feature = "scripts"), expect(dead_code, reason = "only scripts"))]
-    Long,
-}
-
-impl Stop {
-    /// Returns the reply to a program that cannot run elsewhere.
-    pub(crate) fn into_reply(self) -> Reply {
-        match self {
-            Self::Refused(error) => Reply::Error(error),
-            Self::Fresh | Self::Missing => unreachable!("the state is fresh"),
-            Self::Long => {
-                Reply::Error("BUSY the script takes too long; it had no effect".to_string())
-            }
-        }
-    }
+    Crashed(String),
+    /// Its reply is too large for the way to the client.
+    Oversized,
 }
 
 /// Returns the error for `KEYS` and `DBSIZE` together with writes.
@@ -230,6 +218,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Returns a key as the program would see it, without making it a part of the transaction.
+    #[cfg(feature = "scripts")]
     pub(crate) fn peek(&self, key: &Bytes) -> Option<KeyState> {
         if self.flushed || self.known.contains_key(key) {
             return self.scratch.key(key, self.clock);
@@ -458,15 +447,6 @@ impl Overlay<'_> {
         let result = run(self);
         self.running.may_write = before;
         result
-    }
-
-    /// Returns what the scripts of the program have used of their common limit, in instructions.
-    pub(crate) const fn script_work(&self) -> u64 {
-        self.running.script_work
-    }
-
-    pub(crate) const fn set_script_work(&mut self, work: u64) {
-        self.running.script_work = work;
     }
 }
 

@@ -1,209 +1,187 @@
-//! Conversions between Lua's values and replies, as in Redis.
+//! Conversions between Lua's values and commands or replies, as in Redis.
+//!
+//! Invariant: a string is counted before it is copied, because a table can contain it any number of times.
 
 use bytes::Bytes;
-use mlua::{Lua, Table, Value};
+use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
+use super::{Run, exceed, spend};
 use crate::kv::resp::Reply;
 use crate::kv::store::REPLY_BYTES_MAX;
 
+/// The maximum size of the words of a command. Lua itself limits their number to 8,000.
+const COMMAND_BYTES_MAX: usize = 16 << 20;
+/// The maximum number of values in a reply.
+const VALUES_MAX: usize = 1_000_000;
 /// The maximum depth of nested tables in a reply.
 const DEPTH_MAX: usize = 100;
 /// The statuses that replies can contain. Others become strings, which clients treat alike.
 const STATUSES: [&str; 6] = ["OK", "PONG", "QUEUED", "string", "none", "FULL"];
+/// The number of instructions that take as long as the conversion of a value.
+pub(super) const VALUE_INSTRUCTIONS: u32 = 50;
 
-/// Converts an argument of a command; numbers are written in full.
-pub(super) fn word(value: &Value) -> Option<Bytes> {
-    match value {
+/// Converts the arguments of a command; returns none unless all are strings or numbers.
+pub(super) fn words(lua: &Lua, values: impl Iterator<Item = Value>) -> Result<Option<Vec<Bytes>>> {
+    let word = |value: &Value| match value {
         Value::String(text) => Some(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Some(number.to_string().into()),
-        Value::Number(number) => Some(decimal(*number).into()),
-        Value::Nil
-        | Value::Boolean(_)
-        | Value::LightUserData(_)
-        | Value::Table(_)
-        | Value::Function(_)
-        | Value::Thread(_)
-        | Value::UserData(_)
-        | Value::Error(_)
-        | Value::Other(_) => None,
-    }
+        // Zero may have a sign.
+        Value::Number(0.0) => Some("0".into()),
+        _ => value.as_number().map(|number| decimal(number, 17).into()),
+    };
+    let mut bytes = 0;
+    let words = values.map(|value| {
+        bytes += value.as_string().map_or(0, |text| text.as_bytes().len());
+        if bytes > COMMAND_BYTES_MAX {
+            let subject = "a command of the script";
+            return Err(exceed(lua, subject, COMMAND_BYTES_MAX, "bytes"));
+        }
+        Ok(word(&value))
+    });
+    words.collect()
 }
 
-/// Formats a number with the digits that identify it.
-fn decimal(number: f64) -> String {
-    if number.abs() < 1e17 && (number == 0.0 || number.abs() >= 1e-5) {
-        // Zero may have a sign.
-        return if number == 0.0 {
-            "0".to_string()
-        } else {
-            number.to_string()
-        };
+/// Formats a number like `%g` in C, but with no more digits than identify it.
+pub(super) fn decimal(number: f64, digits: usize) -> String {
+    let rounded = format!("{number:.*e}", digits - 1);
+    let rounded: f64 = rounded.parse().unwrap_or(number);
+    let text = format!("{rounded:e}").to_ascii_lowercase();
+    let Some((mantissa, exponent)) = text.split_once('e') else {
+        return text;
+    };
+    let exponent: isize = exponent.parse().unwrap_or(0);
+    if (-4..digits.cast_signed()).contains(&exponent) {
+        return rounded.to_string();
     }
-    let text = format!("{number:e}").to_ascii_lowercase();
-    match text.split_once('e') {
-        Some((digits, exponent)) if !exponent.starts_with('-') => format!("{digits}e+{exponent}"),
-        _ => text,
+    format!("{mantissa}e{exponent:+03}")
+}
+
+/// Converts items to an array.
+pub(super) fn list<T, V: IntoLua>(
+    lua: &Lua,
+    items: &[T],
+    convert: impl Fn(&T) -> Result<V>,
+) -> Result<Table> {
+    let table = lua.create_table_with_capacity(items.len(), 0)?;
+    for (place, item) in items.iter().enumerate() {
+        table.raw_seti(place + 1, convert(item)?)?;
     }
+    Ok(table)
 }
 
 /// Converts a reply to a value. In version 3 of the protocol, null is nil instead of false.
-pub(super) fn value(lua: &Lua, reply: &Reply, is_third: bool) -> mlua::Result<Value> {
-    let field = |name: &str, text: &[u8]| -> mlua::Result<Value> {
-        let table = lua.create_table()?;
-        table.raw_set(name, lua.create_string(text)?)?;
-        Ok(Value::Table(table))
-    };
+pub(super) fn value(lua: &Lua, reply: &Reply, is_resp3: bool) -> Result<Value> {
+    let inner = |reply: &Reply| value(lua, reply, is_resp3);
     match reply {
-        Reply::Simple(status) => field("ok", status.as_bytes()),
-        Reply::Error(error) => field("err", error.as_bytes()),
-        #[expect(clippy::cast_precision_loss, reason = "Lua 5.1 has no other numbers")]
-        Reply::Integer(number) => Ok(Value::Number(*number as f64)),
+        Reply::Simple(status) => lua.create_table_from([("ok", *status)])?.into_lua(lua),
+        Reply::Error(error) => lua.create_table_from([("err", &**error)])?.into_lua(lua),
+        Reply::Integer(number) => Ok(Value::Integer(*number)),
         Reply::Bulk(text) => lua.create_string(text).map(Value::String),
-        Reply::Null | Reply::NullArray if is_third => Ok(Value::Nil),
+        Reply::Null | Reply::NullArray if is_resp3 => Ok(Value::Nil),
         Reply::Null | Reply::NullArray => Ok(Value::Boolean(false)),
-        Reply::Array(replies) => {
-            let table = lua.create_table_with_capacity(replies.len(), 0)?;
-            for (place, reply) in replies.iter().enumerate() {
-                table.raw_set(place + 1, value(lua, reply, is_third)?)?;
-            }
-            Ok(Value::Table(table))
-        }
+        Reply::Array(replies) => list(lua, replies, inner).map(Value::Table),
         Reply::Map(pairs) => {
-            let pairs = pairs
-                .iter()
-                .flat_map(|(key, value)| [key.clone(), value.clone()]);
-            value(lua, &Reply::Array(pairs.collect()), is_third)
+            let replies: Vec<_> = pairs.iter().flat_map(|(key, value)| [key, value]).collect();
+            list(lua, &replies, |reply| inner(reply)).map(Value::Table)
         }
     }
 }
 
 /// Converts the result of a script to its reply.
-pub(super) fn reply(value: &Value) -> Result<Reply, String> {
-    let mut left = REPLY_BYTES_MAX;
-    convert(value, DEPTH_MAX, &mut left)
+pub(super) fn reply(lua: &Lua, value: &Value) -> Result<Reply> {
+    let (bytes, values) = (0, 0);
+    Conversion { lua, bytes, values }.value(value, 0)
 }
 
-fn convert(value: &Value, depth: usize, left: &mut usize) -> Result<Reply, String> {
-    let reply = match value {
-        Value::String(text) => Reply::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
-        Value::Integer(number) => Reply::Integer(*number),
-        Value::Number(number) => Reply::Integer(truncated(*number)),
-        Value::Boolean(true) => Reply::Integer(1),
-        Value::Table(table) => return convert_table(table, depth, left),
-        Value::Nil
-        | Value::Boolean(false)
-        | Value::LightUserData(_)
-        | Value::Function(_)
-        | Value::Thread(_)
-        | Value::UserData(_)
-        | Value::Error(_)
-        | Value::Other(_) => Reply::Null,
-    };
-    spend(left, reply.bytes())?;
-    Ok(reply)
+/// The size of a reply so far.
+struct Conversion<'a> {
+    lua: &'a Lua,
+    bytes: usize,
+    values: usize,
 }
 
-fn spend(left: &mut usize, bytes: usize) -> Result<(), String> {
-    *left = left.checked_sub(bytes).ok_or_else(|| {
-        format!(
-            "ERR the reply of the script exceeds the limit of {REPLY_BYTES_MAX} bytes; it had no effect"
-        )
-    })?;
-    Ok(())
-}
-
-#[expect(
-    clippy::cast_possible_truncation,
-    reason = "numbers lose their decimals, as in Redis"
-)]
-const fn truncated(number: f64) -> i64 {
-    number as i64
-}
-
-fn convert_table(table: &Table, depth: usize, left: &mut usize) -> Result<Reply, String> {
-    let Some(depth) = depth.checked_sub(1) else {
-        return Ok(Reply::Error("ERR reached lua stack limit".to_string()));
-    };
-    if let Some(error) = text(table, "err") {
-        return Ok(Reply::Error(error));
+impl Conversion<'_> {
+    fn value(&mut self, value: &Value, depth: usize) -> Result<Reply> {
+        self.count(1, Reply::Null.bytes())?;
+        Ok(match value {
+            Value::String(text) => Reply::Bulk(self.copy(text)?),
+            Value::Integer(number) => Reply::Integer(*number),
+            #[expect(clippy::cast_possible_truncation, reason = "as in Redis")]
+            Value::Number(number) => Reply::Integer(*number as i64),
+            Value::Boolean(true) => Reply::Integer(1),
+            Value::Boolean(false) if Run::of(self.lua).is_resp3 => Reply::Integer(0),
+            Value::Table(table) => self.table(table, depth + 1)?,
+            _ => Reply::Null,
+        })
     }
-    if let Some(status) = text(table, "ok") {
-        let known = STATUSES.iter().find(|known| **known == status);
-        return Ok(known.map_or_else(|| Reply::text(status), |known| Reply::Simple(known)));
+
+    /// Converts a table. Types of version 3 of the protocol that [`Reply`] lacks become what clients of version 2 receive.
+    fn table(&mut self, table: &Table, depth: usize) -> Result<Reply> {
+        if depth > DEPTH_MAX {
+            return Err(self.exceed(DEPTH_MAX, "levels"));
+        }
+        spend(self.lua, VALUE_INSTRUCTIONS)?;
+        if let Value::String(error) = table.raw_get("err")? {
+            let raw = self.copy(&error)?;
+            let error = String::from_utf8_lossy(&raw).into_owned();
+            self.count(0, error.len() - raw.len())?;
+            return Ok(Reply::Error(error));
+        }
+        if let Value::String(status) = table.raw_get("ok")? {
+            let status = self.copy(&status)?;
+            let known = STATUSES.into_iter().find(|known| *known == status);
+            return Ok(known.map_or(Reply::Bulk(status), Reply::Simple));
+        }
+        if let number @ (Value::Integer(_) | Value::Number(_)) = table.raw_get("double")? {
+            let text = decimal(self.lua.unpack(number)?, 17);
+            self.count(0, text.len())?;
+            return Ok(Reply::text(text));
+        }
+        if let Value::String(digits) = table.raw_get("big_number")? {
+            return self.copy(&digits).map(Reply::Bulk);
+        }
+        if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
+            && let Value::String(text) = verbatim.raw_get("string")?
+        {
+            return self.copy(&text).map(Reply::Bulk);
+        }
+        if let Value::Table(map) = table.raw_get("map")? {
+            let pairs = map.pairs().map(|pair| {
+                let (key, value) = pair?;
+                Ok((self.value(&key, depth)?, self.value(&value, depth)?))
+            });
+            return pairs.collect::<Result<_>>().map(Reply::Map);
+        }
+        if let Value::Table(set) = table.raw_get("set")? {
+            let pairs = set.pairs::<Value, Value>();
+            let members = pairs.map(|pair| self.value(&pair?.0, depth));
+            return members.collect::<Result<_>>().map(Reply::Array);
+        }
+        // The first nil ends the array.
+        let values = table.sequence_values();
+        let replies = values.map(|value| self.value(&value?, depth));
+        replies.collect::<Result<_>>().map(Reply::Array)
     }
-    // Tables that contain others several times could become very large.
-    spend(left, size_of::<Reply>())?;
-    if let Some(reply) = convert_typed(table, depth, left)? {
-        return Ok(reply);
+
+    fn copy(&mut self, text: &LuaString) -> Result<Bytes> {
+        let text = text.as_bytes();
+        self.count(0, text.len())?;
+        Ok(Bytes::copy_from_slice(&text))
     }
-    let mut replies = Vec::new();
-    // The first nil ends the array.
-    for place in 1.. {
-        match table.raw_get(place) {
-            Ok(Value::Nil) | Err(_) => break,
-            Ok(value) => replies.push(convert(&value, depth, left)?),
+
+    fn count(&mut self, values: usize, bytes: usize) -> Result<()> {
+        self.values += values;
+        self.bytes += bytes;
+        if self.values > VALUES_MAX {
+            Err(self.exceed(VALUES_MAX, "values"))
+        } else if self.bytes > REPLY_BYTES_MAX {
+            Err(self.exceed(REPLY_BYTES_MAX, "bytes"))
+        } else {
+            Ok(())
         }
     }
-    Ok(Reply::Array(replies))
-}
 
-/// Converts a table that stands for a type of version 3 of the protocol. Those that [`Reply`] lacks become what clients of
-/// version 2 receive.
-fn convert_typed(table: &Table, depth: usize, left: &mut usize) -> Result<Option<Reply>, String> {
-    let field = |name: &str| table.raw_get(name).unwrap_or(Value::Nil);
-    let number = field("double");
-    if number.is_integer() || number.is_number() {
-        return Ok(word(&number).map(Reply::Bulk));
+    fn exceed(&self, limit: usize, unit: &str) -> mlua::Error {
+        exceed(self.lua, "the reply of the script", limit, unit)
     }
-    if let Value::Table(map) = field("map") {
-        let mut pairs = Vec::new();
-        for pair in map.pairs() {
-            let (key, value): (Value, Value) = pair.map_err(|error| error.to_string())?;
-            pairs.push((convert(&key, depth, left)?, convert(&value, depth, left)?));
-        }
-        return Ok(Some(Reply::Map(pairs)));
-    }
-    if let Value::Table(set) = field("set") {
-        let mut members = Vec::new();
-        for pair in set.pairs() {
-            let (member, _): (Value, Value) = pair.map_err(|error| error.to_string())?;
-            members.push(convert(&member, depth, left)?);
-        }
-        return Ok(Some(Reply::Array(members)));
-    }
-    if let Value::Table(verbatim) = field("verbatim_string")
-        && let Some(text) = bytes(&verbatim, "string")
-    {
-        return Ok(Some(Reply::Bulk(text)));
-    }
-    Ok(bytes(table, "big_number").map(Reply::Bulk))
-}
-
-/// Returns a field of a table if it is a string.
-fn bytes(table: &Table, field: &str) -> Option<Bytes> {
-    match table.raw_get(field) {
-        Ok(Value::String(text)) => Some(Bytes::copy_from_slice(&text.as_bytes())),
-        _ => None,
-    }
-}
-
-/// Returns a field of a table as text if it is a string.
-fn text(table: &Table, field: &str) -> Option<String> {
-    match table.raw_get(field) {
-        Ok(Value::String(text)) => Some(text.to_string_lossy()),
-        _ => None,
-    }
-}
-
-/// Returns the reply for an error that a script did not catch.
-pub(super) fn failure(error: &Table, digest: &Bytes) -> Reply {
-    let message = text(error, "err").unwrap_or_else(|| "ERR unknown error".to_string());
-    let digest = String::from_utf8_lossy(digest);
-    Reply::Error(match error.raw_get("line") {
-        Ok(Some(line)) => {
-            let line: i64 = line;
-            format!("{message} script: {digest}, on @user_script:{line}.")
-        }
-        _ => message,
-    })
 }

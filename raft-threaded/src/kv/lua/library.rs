@@ -1,268 +1,198 @@
-//! The functions of the server that scripts use: digests, patterns, JSON, MessagePack, bits and logs.
+//! The functions that the prelude receives, and their errors.
+//!
+//! An error that begins in Rust is a userdata in Lua. The prelude converts it with `describe` before a script sees it.
 
-use std::fmt::Write;
-use std::sync::Arc;
+use mlua::{
+    Error, FromLuaMulti, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value, Variadic,
+};
 
-use bytes::Bytes;
-use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value, Variadic};
-use serde_json::Value as Json;
+use super::{Aborted, Host, INSTRUCTIONS_PER_CHECK, MEMORY_BYTES_MAX, Run};
+use super::{abort, convert, exceed, json, msgpack, sha1, spend};
+use crate::kv::resp::{REDIS_VERSION, Reply};
 
-use super::interpreter::Limits;
-use super::msgpack;
-use super::pattern::{self, Capture};
-use crate::kv::resp::REDIS_VERSION;
-use crate::kv::store::VALUE_BYTES_MAX;
-
-/// The effort for a byte of JSON or of a digest, compared with that for copying a byte.
-const EFFORT: usize = 16;
-/// The number of instructions that take as long as the conversion of a value.
-pub(super) const VALUE_INSTRUCTIONS: u64 = 50;
-/// The maximum depth of nested values in JSON.
-const DEPTH_MAX: usize = 100;
 /// The maximum number of levels between an error and the line that caused it.
 const LEVELS_MAX: usize = 10;
+/// The maximum size of a text that `cjson` or `cmsgpack` builds. Lua needs as much again for its copy.
+const ENCODED_BYTES_MAX: usize = MEMORY_BYTES_MAX / 2;
 
-/// Returns the digest by which clients name a script.
-pub(super) fn sha1(text: &[u8]) -> Bytes {
-    let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, text);
-    let mut hex = String::new();
-    for byte in digest.as_ref() {
-        let _ = write!(hex, "{byte:02x}");
-    }
-    hex.into()
+/// The error of a command, which scripts see as `{err = text}`.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Refusal(String);
+
+/// Returns the functions for the prelude.
+pub(super) fn native(lua: &Lua) -> Result<Table> {
+    let native = lua.create_table()?;
+    native.raw_set("version", REDIS_VERSION)?;
+    native.raw_set("bit", bit(lua)?)?;
+    let options = lua.create_table()?;
+    native.raw_set("cjson", json::library(lua, &options)?)?;
+    native.raw_set("json_options", options)?;
+    native.raw_set("cmsgpack", msgpack::library(lua)?)?;
+    add(lua, &native, "line", |lua, ()| {
+        Ok((1..LEVELS_MAX).find_map(|level| line(lua, level)))
+    })?;
+    add(lua, &native, "describe", describe)?;
+    add(lua, &native, "charge", |lua, ()| {
+        spend(lua, INSTRUCTIONS_PER_CHECK)
+    })?;
+    add(lua, &native, "setresp", |lua, version: u8| {
+        Run::of(lua).is_resp3 = version == 3;
+        Ok(())
+    })?;
+    add(lua, &native, "sha1hex", |lua, text: LuaString| {
+        lua.create_string(sha1(&text.as_bytes()))
+    })?;
+    // The generator of Redis is `lrand48`.
+    add(lua, &native, "randomseed", |lua, seed: f64| {
+        Run::of(lua).random = Some(u64::from(bits(seed).cast_unsigned()) << 16 | 0x330e);
+        Ok(())
+    })?;
+    add(lua, &native, "random", |lua, ()| {
+        let mut run = Run::of(lua);
+        let seed = || getrandom::u64().unwrap_or(run.until.0);
+        let state = run.random.unwrap_or_else(seed);
+        let state = state.wrapping_mul(0x5_deec_e66d).wrapping_add(11) % (1 << 48);
+        run.random = Some(state);
+        Ok(state >> 17)
+    })?;
+    Ok(native)
 }
 
-/// Returns the first line of an error.
-pub(super) fn message(error: &mlua::Error) -> String {
-    let text = error.to_string();
-    let first = text.lines().next().unwrap_or_default();
-    first.trim_start_matches("syntax error: ").to_string()
-}
-
-/// Adds a function that returns true and its result, or false and an error, which the prelude raises. An error that
-/// began here would be no string.
-fn add<A, R>(
+/// Adds a function whose errors name the line of its caller, like those of Lua's own functions.
+pub(super) fn add<A: FromLuaMulti, R: IntoLuaMulti>(
     lua: &Lua,
     table: &Table,
-    name: &str,
-    function: impl Fn(&Lua, A) -> Result<R, String> + Send + 'static,
-) -> mlua::Result<()>
-where
-    A: mlua::FromLuaMulti,
-    R: IntoLuaMulti,
-{
+    name: &'static str,
+    function: impl Fn(&Lua, A) -> Result<R> + Send + 'static,
+) -> Result<()> {
     let function = lua.create_function(move |lua, arguments: MultiValue| {
-        let arguments = A::from_lua_multi(arguments, lua);
-        let result = arguments.map_err(|_| "wrong number or type of arguments".to_string());
-        match result.and_then(|arguments| function(lua, arguments)) {
-            Ok(result) => {
-                (true, Variadic::from_iter(result.into_lua_multi(lua)?)).into_lua_multi(lua)
-            }
-            Err(error) => (false, error).into_lua_multi(lua),
-        }
+        let arguments = A::from_lua_multi(arguments, lua).map_err(|_| wrong_arguments(name));
+        let result = arguments.and_then(|arguments| function(lua, arguments));
+        result.map_err(|error| match line(lua, 1) {
+            Some(line) => Error::runtime(format!("user_script:{line}: {}", message(lua, &error))),
+            None => error,
+        })
     })?;
     table.raw_set(name, function)
 }
 
-/// Returns the functions for the prelude.
-pub(super) fn native(lua: &Lua, limits: &Arc<Limits>) -> mlua::Result<Table> {
-    let native = lua.create_table()?;
-    native.raw_set("line", lua.create_function(|lua, ()| Ok(line(lua)))?)?;
-    native.raw_set("expand", lua.create_function(expand)?)?;
-    native.raw_set("null", Value::NULL)?;
-    native.raw_set("version", REDIS_VERSION)?;
-    // One byte for each part, as in Redis.
-    let parts = REDIS_VERSION
-        .split('.')
-        .map(|part| part.parse().unwrap_or(0));
-    let number = parts.fold(0, |number: u32, part: u32| number << 8 | part);
-    native.raw_set("version_number", number)?;
-    let own = Arc::clone(limits);
-    let is_over = lua.create_function(move |_, ()| Ok(own.is_over()))?;
-    native.raw_set("is_over", is_over)?;
-    let own = Arc::clone(limits);
-    add(lua, &native, "take", move |_, instructions: f64| {
-        Ok(own.take(whole(instructions) as u64)?)
-    })?;
-    let own = Arc::clone(limits);
-    add(lua, &native, "search", move |lua, wanted| {
-        search(lua, wanted, &own)
-    })?;
-    let own = Arc::clone(limits);
-    add(lua, &native, "sha1hex", move |lua, text: LuaString| {
-        let text = text.as_bytes();
-        own.spend_on(text.len() * EFFORT);
-        lua.create_string(sha1(&text))
-            .map_err(|error| message(&error))
-    })?;
-    add(lua, &native, "log", |_, (level, text): (i64, LuaString)| {
-        let text = text.to_string_lossy();
-        match level {
-            0 | 1 => tracing::debug!("script: {text}"),
-            2 => tracing::info!("script: {text}"),
-            3 => tracing::warn!("script: {text}"),
-            _ => return Err("Invalid debug level.".to_string()),
-        }
-        Ok(())
-    })?;
-    let own = Arc::clone(limits);
-    add(
-        lua,
-        &native,
-        "json_encode",
-        move |lua, (value, depth, is_any_number)| {
-            let value: Value = value;
-            let within = Within {
-                depth: whole(depth).min(DEPTH_MAX),
-                is_any_number,
-                limits: &own,
-            };
-            let mut out = Vec::new();
-            encode(lua, &value, within, &mut out)?;
-            own.spend_on(out.len() * EFFORT);
-            lua.create_string(out).map_err(|error| message(&error))
-        },
-    )?;
-    let own = Arc::clone(limits);
-    add(lua, &native, "json_decode", move |lua, (text, depth)| {
-        let (text, depth): (LuaString, f64) = (text, depth);
-        own.spend_on(text.as_bytes().len() * EFFORT);
-        let json = serde_json::from_slice(&text.as_bytes());
-        let json: Json = json.map_err(|error| format!("invalid JSON: {error}"))?;
-        decode(lua, &json, whole(depth), &own).map_err(|error| message(&error))
-    })?;
-    let own = Arc::clone(limits);
-    add(lua, &native, "pack", move |lua, values| {
-        msgpack::pack(lua, &values, &own)
-    })?;
-    let own = Arc::clone(limits);
-    add(lua, &native, "unpack", move |lua, packed| {
-        msgpack::unpack(lua, packed, &own)
-    })?;
-    add_bits(lua, &native)?;
-    Ok(native)
-}
-
-/// Returns the line of the script that is being executed.
-fn line(lua: &Lua) -> Option<usize> {
-    (1..LEVELS_MAX).find_map(|level| {
-        let found = lua.inspect_stack(level, |debug| {
-            let source = debug.source();
-            let is_script = source.short_src.as_deref() == Some("user_script");
-            is_script.then(|| debug.current_line()).flatten()
-        });
-        found.flatten()
-    })
-}
-
-/// Searches a text from a position for a pattern, or for a plain text; returns the first and the last position, and the
-/// captures. `is_plain` is missing for functions that always take a pattern.
-fn search(
-    lua: &Lua,
-    (text, pattern, init, is_plain): (LuaString, LuaString, i64, Option<bool>),
-    limits: &Limits,
-) -> Result<MultiValue, String> {
-    let (text, pattern) = (&text.as_bytes()[..], &pattern.as_bytes()[..]);
-    let length = i64::try_from(text.len()).unwrap_or(i64::MAX);
-    let init = if init < 0 {
-        (init + length).max(0)
-    } else {
-        (init - 1).max(0)
-    };
-    let init = usize::try_from(init.min(length)).unwrap_or(0);
-    let is_plain = is_plain.is_some_and(|is_plain| is_plain || pattern::is_plain(pattern));
-    let found = if is_plain {
-        limits.spend_on(text.len() - init);
-        let place = memchr::memmem::find(&text[init..], pattern);
-        place.map(|place| pattern::Match {
-            start: init + place,
-            end: init + place + pattern.len(),
-            captures: Vec::new(),
-        })
-    } else {
-        let before = limits.left();
-        let mut left = before;
-        let found = pattern::find(text, pattern, init, &mut left);
-        limits.spend(before - left);
-        found?
-    };
-    let Some(found) = found else {
-        return Ok(MultiValue::from_iter([Value::Nil]));
-    };
-    let number = |place: usize| Value::Integer(i64::try_from(place).unwrap_or(i64::MAX));
-    let mut results = vec![number(found.start + 1), number(found.end)];
-    for capture in found.captures {
-        results.push(match capture {
-            Capture::Part(from, to) => {
-                let part = lua.create_string(&text[from..to]);
-                Value::String(part.map_err(|error| message(&error))?)
-            }
-            Capture::Position(place) => number(place + 1),
-        });
+/// Implements `redis.call`. The prelude also passes messages of `redis.log` and tables of words, after a null, so that a run needs only one
+/// function that borrows the host.
+pub(super) fn call(lua: &Lua, values: &MultiValue, host: &mut dyn Host) -> Result<Value> {
+    spend(lua, convert::VALUE_INSTRUCTIONS)?;
+    if let (Some(Value::LightUserData(_)), Some(Value::Integer(level @ 0..=3)), 3) =
+        (values.front(), values.get(1), values.len())
+        && let Value::String(text) = &values[2]
+    {
+        host.log(u8::try_from(*level).unwrap_or(0), &text.as_bytes());
+        return Ok(Value::Nil);
     }
-    Ok(MultiValue::from_vec(results))
-}
-
-/// Replaces `%0` to `%9` in the replacement of `gsub`; returns none if there is no such capture.
-fn expand(
-    lua: &Lua,
-    (replacement, whole, captures): (LuaString, LuaString, Variadic<Value>),
-) -> mlua::Result<Option<LuaString>> {
-    let mut out = Vec::new();
-    let replacement = replacement.as_bytes();
-    let mut bytes = replacement.iter();
-    while let Some(byte) = bytes.next() {
-        if *byte != b'%' {
-            out.push(*byte);
-            continue;
+    let refuse = |error: &str| Err(Error::external(Refusal(error.to_string())));
+    let words = match (values.front(), values.get(1), values.get(2)) {
+        (Some(Value::LightUserData(_)), Some(Value::Table(words)), Some(Value::Integer(count))) => {
+            convert::words(
+                lua,
+                (1..=*count).map(|place| words.raw_get(place).unwrap_or(Value::Nil)),
+            )
         }
-        match bytes.next() {
-            Some(b'0') => out.extend_from_slice(&whole.as_bytes()),
-            Some(b'1') if captures.is_empty() => out.extend_from_slice(&whole.as_bytes()),
-            Some(digit @ b'1'..=b'9') => {
-                let Some(capture) = captures.get(usize::from(digit - b'1')) else {
-                    return Ok(None);
-                };
-                if let Some(text) = lua.coerce_string(capture.clone())? {
-                    out.extend_from_slice(&text.as_bytes());
-                }
-            }
-            Some(literal) => out.push(*literal),
-            None => {}
-        }
+        _ => convert::words(lua, values.iter().cloned()),
+    };
+    let Some(words) = words? else {
+        return refuse("ERR Lua redis lib command arguments must be strings or integers");
+    };
+    if words.is_empty() {
+        return refuse("ERR Please specify at least one argument for this redis lib call");
     }
-    lua.create_string(out).map(Some)
+    let reply = host.call(words).ok_or_else(|| abort(lua, Aborted::Time))?;
+    if let Reply::Error(error) = &reply {
+        return refuse(error);
+    }
+    let is_resp3 = Run::of(lua).is_resp3;
+    convert::value(lua, &reply, is_resp3)
 }
 
-/// Returns the number without its decimals, or the closest one that is possible.
-#[expect(
-    clippy::cast_possible_truncation,
-    clippy::cast_sign_loss,
-    reason = "the closest number is wanted"
-)]
-const fn whole(number: f64) -> usize {
-    number as usize
+/// Returns the text of an error, without a traceback. A lack of memory ends the script.
+pub(super) fn message(lua: &Lua, error: &Error) -> String {
+    match error {
+        Error::CallbackError { cause, .. } => message(lua, cause),
+        Error::RuntimeError(text) | Error::SyntaxError { message: text, .. } => {
+            text.lines().next().unwrap_or_default().to_string()
+        }
+        Error::MemoryError(text) => {
+            out_of_memory(lua);
+            text.clone()
+        }
+        _ => error.to_string(),
+    }
 }
 
-fn add_bits(lua: &Lua, native: &Table) -> mlua::Result<()> {
+/// Converts an error to what Redis raises, and says whether the script is over.
+fn describe(lua: &Lua, mut raised: Value) -> Result<(Value, bool)> {
+    if let Value::Error(error) = &raised {
+        let text = Value::String(lua.create_string(message(lua, error))?);
+        raised = match error.downcast_ref() {
+            Some(Refusal(_)) => Value::Table(lua.create_table_from([("err", text)])?),
+            None => text,
+        };
+    } else if matches!(&raised, Value::String(text) if *text == "not enough memory") {
+        out_of_memory(lua);
+    }
+    Ok((raised, Run::of(lua).aborted.is_some()))
+}
+
+fn wrong_arguments(function: &str) -> Error {
+    Error::runtime(format!("bad argument to '{function}'"))
+}
+
+fn out_of_memory(lua: &Lua) -> Error {
+    exceed(lua, "the script", MEMORY_BYTES_MAX, "bytes of memory")
+}
+
+/// Returns the line that is being executed at a level of the stack, if it belongs to the script.
+fn line(lua: &Lua, level: usize) -> Option<usize> {
+    lua.inspect_stack(level, |debug| {
+        let is_script = debug.source().short_src.as_deref() == Some("user_script");
+        debug.current_line().filter(|_| is_script)
+    })?
+}
+
+/// Appends to an encoded text. It needs a limit, because a table can contain a value any number of times.
+pub(super) fn append(lua: &Lua, out: &mut Vec<u8>, bytes: &[u8]) -> Result<()> {
+    if out.len() + bytes.len() > ENCODED_BYTES_MAX {
+        return Err(out_of_memory(lua));
+    }
+    out.extend_from_slice(bytes);
+    Ok(())
+}
+
+/// Returns the highest key and the number of keys of a table, if all keys are positive whole numbers.
+pub(super) fn array_length(table: &Table) -> Result<Option<(usize, usize)>> {
+    let (mut length, mut count) = (0, 0);
+    for pair in table.pairs::<Value, Value>() {
+        let Some(place @ 1..) = pair?.0.as_usize() else {
+            return Ok(None);
+        };
+        (length, count) = (length.max(place), count + 1);
+    }
+    Ok(Some((length, count)))
+}
+
+/// Returns the library `bit`. The prelude adds `tohex`.
+fn bit(lua: &Lua) -> Result<Table> {
+    let bit = lua.create_table()?;
     let fold = |name, fold: fn(i32, i32) -> i32| {
-        add(
-            lua,
-            native,
-            name,
-            move |_, (first, rest): (f64, Variadic<f64>)| {
-                Ok(rest
-                    .iter()
-                    .fold(bits(first), |one, other| fold(one, bits(*other))))
-            },
-        )
+        add(lua, &bit, name, move |_, numbers: Variadic<f64>| {
+            let folded = numbers.iter().copied().map(bits).reduce(fold);
+            folded.ok_or_else(|| wrong_arguments(name))
+        })
     };
     fold("tobit", |one, _| one)?;
     fold("band", |one, other| one & other)?;
     fold("bor", |one, other| one | other)?;
     fold("bxor", |one, other| one ^ other)?;
     let shift = |name, shift: fn(i32, u32) -> i32| {
-        add(lua, native, name, move |_, (number, by): (f64, f64)| {
+        add(lua, &bit, name, move |_, (number, by)| {
             Ok(shift(bits(number), bits(by).cast_unsigned() & 31))
         })
     };
@@ -273,188 +203,13 @@ fn add_bits(lua: &Lua, native: &Table) -> mlua::Result<()> {
     shift("arshift", |number, by| number >> by)?;
     shift("rol", i32::rotate_left)?;
     shift("ror", i32::rotate_right)?;
-    add(lua, native, "bnot", |_, number: f64| Ok(!bits(number)))?;
-    add(lua, native, "bswap", |_, number: f64| {
-        Ok(bits(number).swap_bytes())
-    })?;
-    add(
-        lua,
-        native,
-        "tohex",
-        |_, (number, digits): (f64, Option<i32>)| {
-            let digits = digits.unwrap_or(8);
-            let count = digits.unsigned_abs().min(8) as usize;
-            let hex = format!("{:08x}", bits(number));
-            let hex = &hex[8 - count..];
-            Ok(if digits < 0 {
-                hex.to_ascii_uppercase()
-            } else {
-                hex.to_string()
-            })
-        },
-    )
+    add(lua, &bit, "bnot", |_, number| Ok(!bits(number)))?;
+    add(lua, &bit, "bswap", |_, word| Ok(bits(word).swap_bytes()))?;
+    Ok(bit)
 }
 
 /// Returns the lowest 32 bits of a number, as the BitOp library does.
-#[expect(
-    clippy::cast_possible_truncation,
-    reason = "only the lowest bits count"
-)]
+#[expect(clippy::cast_possible_truncation, reason = "only these bits count")]
 fn bits(number: f64) -> i32 {
     number.round_ties_even() as i64 as i32
-}
-
-/// The options and limits of JSON.
-#[derive(Clone, Copy, Debug)]
-struct Within<'a> {
-    /// The number of levels that may follow.
-    depth: usize,
-    /// Whether infinite numbers and those that are none are written.
-    is_any_number: bool,
-    limits: &'a Limits,
-}
-
-/// Appends a value as JSON, as lua-cjson writes it.
-fn encode(lua: &Lua, value: &Value, within: Within<'_>, out: &mut Vec<u8>) -> Result<(), String> {
-    within.limits.take(VALUE_INSTRUCTIONS)?;
-    // Tables that contain others several times could become very long.
-    if out.len() > VALUE_BYTES_MAX {
-        return Err("Cannot serialise, the text is too long".to_string());
-    }
-    match value {
-        Value::Nil | Value::LightUserData(_) => out.extend_from_slice(b"null"),
-        Value::Boolean(is_true) => out.extend_from_slice(if *is_true { b"true" } else { b"false" }),
-        Value::Integer(_) | Value::Number(_) => {
-            if let Value::Number(number) = value
-                && !number.is_finite()
-                && !within.is_any_number
-            {
-                return Err("Cannot serialise number: must not be NaN or Inf".to_string());
-            }
-            let text = lua
-                .coerce_string(value.clone())
-                .map_err(|error| message(&error))?;
-            out.extend_from_slice(&text.map_or_else(Vec::new, |text| text.as_bytes().to_vec()));
-        }
-        Value::String(text) => encode_text(&text.as_bytes(), out),
-        Value::Table(table) => {
-            let depth = within.depth.checked_sub(1);
-            let depth = depth.ok_or("Cannot serialise, excessive depth")?;
-            return encode_table(lua, table, Within { depth, ..within }, out);
-        }
-        Value::Function(_)
-        | Value::Thread(_)
-        | Value::UserData(_)
-        | Value::Error(_)
-        | Value::Other(_) => {
-            let kind = value.type_name();
-            return Err(format!("Cannot serialise {kind}: type not supported"));
-        }
-    }
-    Ok(())
-}
-
-fn encode_text(text: &[u8], out: &mut Vec<u8>) {
-    out.push(b'"');
-    for byte in text {
-        match byte {
-            b'"' | b'\\' | b'/' => out.extend_from_slice(&[b'\\', *byte]),
-            0x08 => out.extend_from_slice(b"\\b"),
-            b'\t' => out.extend_from_slice(b"\\t"),
-            b'\n' => out.extend_from_slice(b"\\n"),
-            0x0c => out.extend_from_slice(b"\\f"),
-            b'\r' => out.extend_from_slice(b"\\r"),
-            0..0x20 | 0x7f => out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
-            _ => out.push(*byte),
-        }
-    }
-    out.push(b'"');
-}
-
-fn encode_table(
-    lua: &Lua,
-    table: &Table,
-    within: Within<'_>,
-    out: &mut Vec<u8>,
-) -> Result<(), String> {
-    // An empty table is an object.
-    if let Some((length @ 1.., count)) = array_length(table)? {
-        if length > 10 && length > count * 2 {
-            return Err("Cannot serialise table: excessively sparse array".to_string());
-        }
-        out.push(b'[');
-        for place in 1..=length {
-            if place > 1 {
-                out.push(b',');
-            }
-            let value = table.raw_get(place).map_err(|error| message(&error))?;
-            encode(lua, &value, within, out)?;
-        }
-        out.push(b']');
-        return Ok(());
-    }
-    out.push(b'{');
-    for (place, pair) in table.pairs().enumerate() {
-        let (key, value): (Value, Value) = pair.map_err(|error| message(&error))?;
-        if place > 0 {
-            out.push(b',');
-        }
-        let is_name = key.is_string() || key.is_number() || key.is_integer();
-        let key = if is_name {
-            lua.coerce_string(key)
-        } else {
-            Ok(None)
-        };
-        let key = key.map_err(|error| message(&error))?;
-        let key = key.ok_or("Cannot serialise table: table key must be a number or string")?;
-        encode_text(&key.as_bytes(), out);
-        out.push(b':');
-        encode(lua, &value, within, out)?;
-    }
-    out.push(b'}');
-    Ok(())
-}
-
-/// Returns the highest key and the number of keys of a table, if all keys are positive whole numbers.
-pub(super) fn array_length(table: &Table) -> Result<Option<(usize, usize)>, String> {
-    let (mut length, mut count) = (0, 0);
-    // Values are not collected, because the interpreter can hand out only a few thousand at a time.
-    for pair in table.pairs() {
-        let (key, _): (Value, Value) = pair.map_err(|error| message(&error))?;
-        let Some(place) = key.as_usize().filter(|place| *place > 0) else {
-            return Ok(None);
-        };
-        (length, count) = (length.max(place), count + 1);
-    }
-    Ok(Some((length, count)))
-}
-
-fn decode(lua: &Lua, json: &Json, depth: usize, limits: &Limits) -> mlua::Result<Value> {
-    let deeper = || {
-        let error = || mlua::Error::runtime("Found too many nested data structures");
-        depth.checked_sub(1).ok_or_else(error)
-    };
-    limits
-        .take(VALUE_INSTRUCTIONS)
-        .map_err(mlua::Error::runtime)?;
-    Ok(match json {
-        Json::Null => Value::NULL,
-        Json::Bool(is_true) => Value::Boolean(*is_true),
-        Json::Number(number) => Value::Number(number.as_f64().unwrap_or(f64::INFINITY)),
-        Json::String(text) => Value::String(lua.create_string(text)?),
-        Json::Array(values) => {
-            let (depth, table) = (deeper()?, lua.create_table_with_capacity(values.len(), 0)?);
-            for (place, value) in values.iter().enumerate() {
-                table.raw_set(place + 1, decode(lua, value, depth, limits)?)?;
-            }
-            Value::Table(table)
-        }
-        Json::Object(pairs) => {
-            let (depth, table) = (deeper()?, lua.create_table()?);
-            for (key, value) in pairs {
-                table.raw_set(key.as_str(), decode(lua, value, depth, limits)?)?;
-            }
-            Value::Table(table)
-        }
-    })
 }

@@ -1,202 +1,264 @@
-//! Scripts in Lua 5.1: `EVAL`, `EVALSHA`, their read-only variants, and `SCRIPT`.
+//! The interpreter of scripts: Lua 5.1 with the libraries of Redis 7. It knows the server only as a [`Host`].
 //!
-//! Read first: `port/optimistic`. Only the node that receives a script runs it. Each node keeps the scripts that it has
-//! seen, up to a limit, so `EVALSHA` may fail with `NOSCRIPT` at another one; clients then send `EVAL`.
+//! Read first: `prelude.lua`, which defines what scripts see.
 //!
-//! Invariant: a script ends soon, because nothing else runs in the meantime. It has a limit of instructions, of time on the
-//! processor, and of memory, and functions that could take long without instructions are replaced. A script that exceeds a
-//! limit runs again on a thread of its own, with higher ones.
+//! Invariants: no script affects a later one, and none continues after it has exceeded a limit. The limits do not interrupt
+//! a function of Lua's own library, such as the search for a pattern; only the end of the process does that.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "the enums of mlua are open")]
 
 mod convert;
-mod interpreter;
+mod json;
 mod library;
 mod msgpack;
-mod pattern;
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 
 use bytes::Bytes;
+use mlua::chunk::ChunkMode;
+use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
+use raft_core::{Span, Time};
+use rustix::time::{ClockId, clock_gettime};
 
-use self::interpreter::{Allowance, Interpreter};
-use crate::kv::compute::overlay::{Overlay, Stop};
-use crate::kv::parse::{Code, Script};
 use crate::kv::resp::Reply;
 
-/// The maximum number of kept scripts.
-const SCRIPTS_MAX: usize = 1_000;
-/// The maximum size of kept scripts.
-const SCRIPTS_BYTES_MAX: usize = 16 << 20;
+/// The beginning of the error for a script that cannot be compiled.
+pub(crate) const NOT_COMPILED: &str = "ERR Error compiling script";
 
-/// The scripts that this node has seen, and the interpreter that runs them.
-#[derive(Debug, Default)]
-pub(crate) struct Scripts {
-    /// The scripts by their digest.
-    known: BTreeMap<Bytes, Known>,
+/// The maximum number of instructions of a script.
+const INSTRUCTIONS_MAX: u64 = 500_000_000;
+/// The number of instructions between two checks of the limits.
+const INSTRUCTIONS_PER_CHECK: u32 = 10_000;
+/// The maximum memory of Lua.
+const MEMORY_BYTES_MAX: usize = 128 << 20;
+/// The memory above which garbage is collected after a script. Lua is replaced if half as much remains in use.
+const KEPT_BYTES_MAX: usize = 16 << 20;
+/// The maximum number of compiled scripts.
+const COMPILED_MAX: usize = 1_000;
+/// The maximum size of the texts of compiled scripts, apart from the latest.
+const COMPILED_BYTES_MAX: usize = 4 << 20;
+
+/// The server, as a script sees it.
+pub(crate) trait Host {
+    /// Executes a command, which has at least one word. Returns none if the run has to end; the script cannot catch that,
+    /// and the host is not called again.
+    fn call(&mut self, words: Vec<Bytes>) -> Option<Reply>;
+
+    /// Receives a message of `redis.log`, with a level from 0 to 3. The host escapes and limits the text.
+    fn log(&mut self, level: u8, text: &[u8]);
+}
+
+/// Why a script was ended. Its writes are discarded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Aborted {
+    /// Its time has passed, or the host returned none.
+    Time,
+    /// It exceeded a limit of instructions, memory or size. This is the whole text of the error.
+    Limit(String),
+}
+
+/// Runs scripts, one after the other.
+#[derive(Debug)]
+pub(crate) struct Interpreter {
+    lua: Lua,
+    /// The global variables of scripts.
+    environment: Table,
+    /// The function of the prelude that runs a script.
+    runner: Function,
+    /// The compiled scripts by their text.
+    compiled: BTreeMap<Bytes, RegistryKey>,
     /// The total size of their texts.
-    bytes: usize,
-    /// The number of uses, which orders the scripts by their last use.
-    runs: u64,
-    interpreter: Option<Interpreter>,
-    allowance: Allowance,
-    /// Whether `SCRIPT FLUSH` has removed scripts.
-    has_flushed: bool,
+    compiled_bytes: usize,
+    instructions_max: u64,
 }
 
-#[derive(Clone, Debug)]
-struct Known {
-    text: Bytes,
-    used: u64,
-    /// Whether it once exceeded the limits of the replica's thread, so that it should not block that again.
-    is_long: bool,
+/// The state of the running script.
+#[derive(Debug, Default)]
+struct Run {
+    instructions: u64,
+    instructions_max: u64,
+    /// The processor time of the thread at which the script is over.
+    until: Time,
+    aborted: Option<Aborted>,
+    /// Whether the script has chosen version 3 of the protocol.
+    is_resp3: bool,
+    /// The state of `math.random`, once it has a seed.
+    random: Option<u64>,
 }
 
-impl Scripts {
-    /// Returns the number of kept scripts.
-    pub(crate) fn len(&self) -> usize {
-        self.known.len()
+/// Returns the digest by which clients name a script.
+pub(crate) fn sha1(text: &[u8]) -> Bytes {
+    let digest = ring::digest::digest(&ring::digest::SHA1_FOR_LEGACY_USE_ONLY, text);
+    let mut hex = String::new();
+    for byte in digest.as_ref() {
+        let _ = write!(hex, "{byte:02x}");
+    }
+    hex.into()
+}
+
+impl Default for Interpreter {
+    fn default() -> Self {
+        Self::new().unwrap_or_else(|error| unreachable!("the prelude is valid: {error}"))
+    }
+}
+
+impl Interpreter {
+    /// Compiles a script. The error is the whole text, and begins with [`NOT_COMPILED`].
+    pub(crate) fn compile(&mut self, text: &Bytes) -> Result<(), String> {
+        self.free_memory();
+        let script = self.load(text).map(drop);
+        script.map_err(|error| self.not_compiled(&error))
     }
 
-    /// Returns the same scripts for a thread that blocks nothing else.
-    pub(crate) fn for_long_runs(&self) -> Self {
-        Self {
-            known: self.known.clone(),
-            bytes: self.bytes,
-            runs: self.runs,
-            interpreter: None,
-            allowance: Allowance::Long,
-            has_flushed: false,
-        }
+    /// Runs a script for at most this much processor time. Its errors, also those of its compilation, are replies.
+    pub(crate) fn run(
+        &mut self,
+        text: &Bytes,
+        keys: &[Bytes],
+        arguments: &[Bytes],
+        time: Span,
+        host: &mut dyn Host,
+    ) -> Result<Reply, Aborted> {
+        let script = match self.load(text) {
+            Ok(script) => script,
+            Err(error) => return Ok(Reply::Error(self.not_compiled(&error))),
+        };
+        *Run::of(&self.lua) = Run {
+            instructions_max: self.instructions_max,
+            until: processor_time() + time,
+            ..Run::default()
+        };
+        let reply = self.call((text, script), keys, arguments, host);
+        let reply = reply.map_err(|error| library::message(&self.lua, &error));
+        let aborted = Run::of(&self.lua).aborted.take();
+        self.free_memory();
+        let failed = |error| format!("ERR the script failed ({error}); it had no effect");
+        aborted.map_or_else(|| reply.map_err(failed).map_err(Aborted::Limit), Err)
     }
 
-    /// Returns the scripts after a long run, for [`Scripts::take_over`].
-    pub(crate) fn after_long_run(self) -> Self {
-        Self {
-            interpreter: None,
-            ..self
-        }
+    fn new() -> mlua::Result<Self> {
+        let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::OS;
+        let lua = Lua::new_with(libraries, LuaOptions::new())?;
+        lua.set_app_data(Run::default());
+        let prelude = lua.load(include_str!("prelude.lua")).set_name("=prelude");
+        let (environment, runner) = prelude.call(library::native(&lua)?)?;
+        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_PER_CHECK);
+        lua.set_global_hook(triggers, |lua, _| {
+            spend(lua, INSTRUCTIONS_PER_CHECK).map(|()| VmState::Continue)
+        })?;
+        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+        Ok(Self {
+            lua,
+            environment,
+            runner,
+            compiled: BTreeMap::new(),
+            compiled_bytes: 0,
+            instructions_max: INSTRUCTIONS_MAX,
+        })
     }
 
-    /// Takes over what requests of a long run have changed.
-    pub(crate) fn take_over(&mut self, changed: Self) {
-        if changed.has_flushed {
+    /// Collects garbage, which would count against the limit of the next script.
+    fn free_memory(&mut self) {
+        if self.lua.used_memory() > KEPT_BYTES_MAX
+            && (self.lua.gc_collect().is_err() || self.lua.used_memory() > KEPT_BYTES_MAX / 2)
+        {
             *self = Self::default();
         }
-        for (digest, theirs) in changed.known {
-            if let Some(known) = self.known.get_mut(&digest) {
-                known.is_long &= theirs.is_long;
-            } else {
-                self.bytes += theirs.text.len();
-                self.known.insert(digest.clone(), theirs);
-                self.limit(&digest);
-            }
-        }
     }
 
-    /// Executes a request.
-    pub(crate) fn run(&mut self, script: &Script, state: &mut Overlay<'_>) -> Result<Reply, Stop> {
-        match script {
-            Script::Run {
-                code,
-                keys,
-                arguments,
-                may_write,
-            } => {
-                let digest = match code {
-                    Code::Text(text) => self.keep(text),
-                    Code::Digest(digest) => Ok(digest.clone()),
-                };
-                let digest = match digest {
-                    Ok(digest) => digest,
-                    Err(error) => return Ok(Reply::Error(error)),
-                };
-                self.runs += 1;
-                let Some(known) = self.known.get_mut(&digest) else {
-                    let unknown = "NOSCRIPT No matching script. Please use EVAL.";
-                    return Ok(Reply::Error(unknown.to_string()));
-                };
-                known.used = self.runs;
-                if known.is_long && self.allowance == Allowance::Turn {
-                    return Err(Stop::Long);
-                }
-                let is_first = state.script_work() == 0;
-                let new = || Interpreter::new(self.allowance);
-                let interpreter = self.interpreter.get_or_insert_with(new);
-                let script = (&digest, &known.text);
-                let reply = interpreter.run(script, keys, arguments, *may_write, state);
-                known.is_long |= is_first && reply == Err(Stop::Long);
-                if self.allowance == Allowance::Long {
-                    // Other arguments may have caused the earlier long run.
-                    known.is_long = !interpreter.was_short(state.script_work());
-                }
-                if interpreter.is_used_up() {
-                    self.interpreter = None;
-                }
-                reply
-            }
-            Script::Load(text) => Ok(self.keep(text).map_or_else(Reply::Error, Reply::Bulk)),
-            Script::Exists(digests) => {
-                let is_known = |digest: &Bytes| {
-                    let digest = digest.to_ascii_lowercase();
-                    Reply::Integer(i64::from(self.known.contains_key(&digest[..])))
-                };
-                Ok(Reply::Array(digests.iter().map(is_known).collect()))
-            }
-            Script::Flush => {
-                *self = Self {
-                    allowance: self.allowance,
-                    has_flushed: true,
-                    ..Self::default()
-                };
-                Ok(Reply::OK)
-            }
-        }
+    fn not_compiled(&self, error: &mlua::Error) -> String {
+        let error = library::message(&self.lua, error);
+        format!("{NOT_COMPILED} (new function): {error}")
     }
 
-    /// Keeps a script if it can be compiled; returns its digest.
-    fn keep(&mut self, text: &Bytes) -> Result<Bytes, String> {
-        let digest = library::sha1(text);
-        if self.known.contains_key(&digest) {
-            return Ok(digest);
+    /// Returns a script as a function, from the cache if possible.
+    fn load(&mut self, text: &Bytes) -> mlua::Result<Function> {
+        if let Some(script) = self.compiled.get(text) {
+            return self.lua.registry_value(script);
         }
-        let new = || Interpreter::new(self.allowance);
-        let interpreter = self.interpreter.get_or_insert_with(new);
-        interpreter.compile(&digest, text)?;
-        self.bytes += text.len();
-        self.runs += 1;
-        let used = self.runs;
+        if self.compiled.len() >= COMPILED_MAX || self.compiled_bytes > COMPILED_BYTES_MAX {
+            self.compiled.clear();
+            self.compiled_bytes = 0;
+            self.lua.expire_registry_values();
+        }
+        // The end of the line remains, so that the other lines keep their numbers.
+        let first_line = text.iter().take_while(|byte| **byte != b'\n');
+        let skipped = text.starts_with(b"#!").then(|| first_line.count());
+        let chunk = self.lua.load(&text[skipped.unwrap_or(0)..]);
+        let chunk = chunk.set_name("@user_script").set_mode(ChunkMode::Text);
+        let script = chunk.into_function()?;
+        script.set_environment(self.environment.clone())?;
+        let key = self.lua.create_registry_value(&script)?;
         // A copy, because the text may share the memory of a larger request.
-        let text = Bytes::copy_from_slice(text);
-        let known = Known {
-            text,
-            used,
-            is_long: false,
-        };
-        self.known.insert(digest.clone(), known);
-        self.limit(&digest);
-        Ok(digest)
+        self.compiled.insert(Bytes::copy_from_slice(text), key);
+        self.compiled_bytes += text.len();
+        Ok(script)
     }
 
-    /// Removes old scripts while there are too many, but not this one.
-    fn limit(&mut self, except: &Bytes) {
-        while self.known.len() > SCRIPTS_MAX || self.bytes > SCRIPTS_BYTES_MAX {
-            self.drop_oldest(except);
+    fn call(
+        &self,
+        (text, script): (&Bytes, Function),
+        keys: &[Bytes],
+        arguments: &[Bytes],
+        host: &mut dyn Host,
+    ) -> mlua::Result<Reply> {
+        let lua = &self.lua;
+        let list = |words: &[Bytes]| convert::list(lua, words, |word| lua.create_string(word));
+        let (result, line): (Value, Option<usize>) = lua.scope(|scope| {
+            let call = scope.create_function_mut(|lua, words| library::call(lua, &words, host))?;
+            let unpacks = text.windows(6).any(|word| word == b"unpack");
+            let inputs = (script, list(keys)?, list(arguments)?, call, unpacks);
+            self.runner.call(inputs)
+        })?;
+        let mut reply = convert::reply(lua, &result)?;
+        if let (Reply::Error(error), Some(line)) = (&mut reply, line) {
+            let digest = sha1(text);
+            let digest = digest.escape_ascii();
+            let _ = write!(error, " script: {digest}, on @user_script:{line}.");
         }
+        Ok(reply)
     }
+}
 
-    /// Removes the script that was not used for the longest time, but not this one.
-    fn drop_oldest(&mut self, except: &Bytes) {
-        let others = self.known.iter().filter(|(digest, _)| *digest != except);
-        let oldest = others.min_by_key(|(_, known)| known.used);
-        let Some(digest) = oldest.map(|(digest, _)| digest.clone()) else {
-            self.bytes = 0;
-            return;
-        };
-        if let Some(known) = self.known.remove(&digest) {
-            self.bytes -= known.text.len();
-        }
-        if let Some(interpreter) = &mut self.interpreter {
-            interpreter.forget(&digest);
-        }
+impl Run {
+    fn of(lua: &Lua) -> mlua::AppDataRefMut<'_, Self> {
+        let run = lua.app_data_mut();
+        run.unwrap_or_else(|| unreachable!("every state of Lua has a run"))
+    }
+}
+
+/// Returns the time that this thread has used. Time in which it waits does not count.
+fn processor_time() -> Time {
+    let time = clock_gettime(ClockId::ThreadCPUTime);
+    Time((time.tv_sec * 1_000_000_000 + time.tv_nsec).cast_unsigned())
+}
+
+/// Ends the script; returns the error that unwinds it. The first reason counts.
+fn abort(lua: &Lua, reason: Aborted) -> mlua::Error {
+    Run::of(lua).aborted.get_or_insert(reason);
+    mlua::Error::runtime("the script is over")
+}
+
+/// Ends the script, because `subject` exceeds a limit.
+fn exceed(lua: &Lua, subject: &str, limit: impl std::fmt::Display, unit: &str) -> mlua::Error {
+    let error = format!("ERR {subject} exceeds the limit of {limit} {unit}; it had no effect");
+    abort(lua, Aborted::Limit(error))
+}
+
+/// Counts instructions, or work that takes as long; fails if the script is over.
+fn spend(lua: &Lua, instructions: u32) -> mlua::Result<()> {
+    let mut run = Run::of(lua);
+    run.instructions += u64::from(instructions);
+    let (used, limit) = (run.instructions, run.instructions_max);
+    let is_over = run.aborted.is_some() || processor_time() >= run.until;
+    drop(run);
+    if is_over {
+        Err(abort(lua, Aborted::Time))
+    } else if used > limit {
+        Err(exceed(lua, "the script", limit, "instructions"))
+    } else {
+        Ok(())
     }
 }
 

@@ -1,359 +1,250 @@
--- Prepares a new interpreter. It receives functions of the server, and returns the function that runs a script.
+-- Prepares a new state of Lua. It receives the functions of `library.rs`, and returns the global variables of scripts and
+-- the function that runs a script.
 --
--- Scripts see only what is listed at the end. None of it can be changed, so no script affects a later one.
+-- Scripts see only `globals`, through empty tables that cannot be changed, so no script affects a later one.
 
 local native = ...
-local call, protocol, environment
-local string, table = string, table
+local globals, cjson, bit = {}, native.cjson, native.bit
+local insert, abs, modf, resume = table.insert, math.abs, math.modf, coroutine.resume
+
+-- Read-only tables
+
+-- The contents of each read-only table, and what scripts see as its metatable.
+local contents, hidden = {}, false
 
 local function refuse()
-  error('Attempt to modify a readonly table', 2)
+  error('Attempt to modify a readonly table')
 end
 
-local protected = setmetatable({}, { __mode = 'k' })
-
--- What scripts see of the metatables of protected tables.
-local hidden = setmetatable({}, { __newindex = refuse, __metatable = false })
-
--- Returns a table with the same contents that cannot be changed.
 local function readonly(values)
   local proxy = setmetatable({}, { __index = values, __newindex = refuse, __metatable = hidden })
-  protected[proxy] = true
+  contents[proxy] = values
   return proxy
 end
 
--- Calls a function of the server, which returns true and its results, or false and an error. Errors name the line of the
--- caller, or of one that is more levels away.
-local function checked(name, levels)
-  local run = native[name]
-  local function check(is_done, ...)
-    if not is_done then
-      error((...), 3 + (levels or 0))
-    end
-    return ...
-  end
-  return function(...)
-    return check(run(...))
+hidden = readonly({})
+local environment = readonly(globals)
+
+function globals.rawget(values, key) return rawget(contents[values] or values, key) end
+function globals.next(values, key) return next(contents[values] or values, key) end
+
+function globals.pairs(values)
+  if contents[values] then return globals.next, values, nil end
+  return pairs(values)
+end
+
+function globals.rawset(values, ...)
+  if contents[values] then refuse() end
+  return rawset(values, ...)
+end
+
+function globals.setmetatable(values, ...)
+  if contents[values] then refuse() end
+  return setmetatable(values, ...)
+end
+
+function table.insert(values, ...)
+  if contents[values] then refuse() end
+  return insert(values, ...)
+end
+
+-- Errors
+
+-- Returns an error as Redis raises it, and whether the script is over. Errors of this file get the line of the script.
+local function describe(raised)
+  local described, is_over = native.describe(raised)
+  local text = type(described) == 'string' and described:match('^prelude:%d+: (.*)')
+  local line = text and native.line()
+  return line and 'user_script:' .. line .. ': ' .. text or text or described, is_over
+end
+
+-- Passes on the results of a protected call, unless the script is over.
+local function caught(is_done, ...)
+  if is_done then return true, ... end
+  local raised, is_over = describe((...))
+  if is_over then error(raised, 0) end
+  return false, raised
+end
+
+local function with_text(is_done, ...)
+  if is_done or type((...)) ~= 'table' or type((...).err) ~= 'string' then return is_done, ... end
+  return false, (...).err
+end
+
+function globals.pcall(...) return with_text(caught(pcall(...))) end
+
+function globals.xpcall(body, handler)
+  return caught(xpcall(body, function(raised)
+    local described, is_over = describe(raised)
+    -- Limits are not checked while the error of a limit is handled.
+    return is_over and described or handler(described)
+  end))
+end
+
+function coroutine.resume(...) return caught(resume(...)) end
+
+-- Each coroutine counts its own instructions, and may end before its first check.
+for name, create in pairs({ create = coroutine.create, wrap = coroutine.wrap }) do
+  coroutine[name] = function(body)
+    native.charge()
+    return create(body)
   end
 end
 
--- A script that exceeds a limit ends, even if it catches errors.
-local function unless_over(...)
-  if native.is_over() then
-    error('the script is over', 0)
-  end
-  return ...
+-- Lua's library
+
+function globals.unpack(values, first, last)
+  if first == nil and last == nil then return unpack(values) end
+  -- The size of a larger range overflows in Lua's function, which then crashes.
+  if not (abs(tonumber(first) or 1) + abs(tonumber(last) or 0) < 2 ^ 30) then error('too many results to unpack') end
+  return unpack(values, first, last)
 end
 
--- Functions of Lua that could run for long without executing instructions.
-
-local rep, insert, sort = string.rep, table.insert, table.sort
-local take = checked('take')
-
-function string.rep(text, count)
-  if text == '' then
-    return ''
-  end
-  take(#text * count / 64)
-  return rep(text, count)
+function globals.loadstring(text, name)
+  if type(text) == 'string' and text:byte() == 27 then return nil, 'only text can be loaded' end
+  local loaded, message = loadstring(text, name)
+  if not loaded then return nil, message end
+  return setfenv(loaded, environment)
 end
 
-function table.sort(list, ...)
-  take(#list * 8)
-  return sort(list, ...)
+function globals.load(read, name)
+  local pieces = {}
+  for piece in read do
+    if piece == '' then break end
+    pieces[#pieces + 1] = piece
+  end
+  return globals.loadstring(table.concat(pieces), name or '=(load)')
 end
 
-function table.insert(list, place, ...)
-  if select('#', ...) == 0 then
-    return insert(list, place)
-  end
-  if type(place) == 'number' and place < 1 then
-    error("bad argument #2 to 'insert' (position out of bounds)", 2)
-  end
-  return insert(list, place, (...))
+-- The other options would last.
+function globals.collectgarbage(option)
+  return (option == nil or option == 'collect' or option == 'count') and collectgarbage(option) or 0
 end
 
-local search = checked('search')
+math.randomseed = native.randomseed
 
--- Returns the captures of a match, or all of it if there are none.
-local function captures(text, first, last, ...)
-  if first and select('#', ...) == 0 then
-    return string.sub(text, first, last)
-  end
-  return ...
+function math.random(low, high)
+  local fraction = native.random() % 0x7fffffff / 0x7fffffff
+  if not low then return fraction end
+  low, high = modf(high and low or 1), modf(high or low)
+  if low > high then error("bad argument to 'random' (interval is empty)") end
+  return math.floor(fraction * (high - low + 1)) + low
 end
 
-function string.find(text, pattern, init, is_plain)
-  return search(text, pattern, init or 1, is_plain and true or false)
-end
+-- The libraries of Redis
 
-function string.match(text, pattern, init)
-  return captures(text, search(text, pattern, init or 1))
-end
+local function constant(value) return function() return value end end
 
-function string.gmatch(text, pattern)
-  local place = 1
-  local function step(first, last, ...)
-    if not first then
-      place = nil
-      return nil
-    end
-    place = last < first and first + 1 or last + 1
-    return captures(text, first, last, ...)
-  end
-  return function()
-    if place then
-      return step(search(text, pattern, place))
-    end
-  end
-end
-
-function string.gsub(text, pattern, replacement, limit)
-  text = tostring(text)
-  local kind, is_anchored = type(replacement), string.sub(pattern, 1, 1) == '^'
-  if kind == 'number' then
-    replacement, kind = tostring(replacement), 'string'
-  end
-  if kind ~= 'string' and kind ~= 'table' and kind ~= 'function' then
-    error("bad argument #3 to 'gsub' (string/function/table expected)", 2)
-  end
-  local parts, place, copied, count = {}, 1, 1, 0
-  local function replace(first, last, ...)
-    local whole, value = string.sub(text, first, last)
-    if kind == 'function' then
-      value = replacement(captures(text, first, last, ...))
-    elseif kind == 'table' then
-      value = replacement[(captures(text, first, last, ...))]
-    else
-      value = native.expand(replacement, whole, ...)
-      if not value then
-        error('invalid capture index', 3)
-      end
-    end
-    if not value then
-      value = whole
-    elseif type(value) ~= 'string' and type(value) ~= 'number' then
-      error('invalid replacement value (a ' .. type(value) .. ')', 3)
-    end
-    parts[#parts + 1] = string.sub(text, copied, first - 1)
-    parts[#parts + 1] = value
-    copied = last + 1
-    place = last < first and first + 1 or last + 1
-    count = count + 1
-    return true
-  end
-  local function step(first, ...)
-    return first and replace(first, ...)
-  end
-  while place <= #text + 1 and count < (limit or math.huge) do
-    if not step(search(text, pattern, place)) or is_anchored then
-      break
-    end
-  end
-  parts[#parts + 1] = string.sub(text, copied)
-  return table.concat(parts), count
-end
-
--- An old name of the same function.
-string.gfind = string.gmatch
-
--- Strings give access to these functions, too.
-getmetatable('').__metatable = false
-
+local major, minor, patch = native.version:match('(%d+)%.(%d+)%.(%d+)')
 local redis = {
-  REDIS_VERSION = native.version,
-  REDIS_VERSION_NUM = native.version_number,
-  LOG_DEBUG = 0,
-  LOG_VERBOSE = 1,
-  LOG_NOTICE = 2,
-  LOG_WARNING = 3,
-  REPL_NONE = 0,
-  REPL_SLAVE = 1,
-  REPL_REPLICA = 1,
-  REPL_AOF = 2,
-  REPL_ALL = 3,
-  sha1hex = checked('sha1hex'),
-  log = checked('log'),
+  REDIS_VERSION = native.version, REDIS_VERSION_NUM = (major * 256 + minor) * 256 + patch,
+  LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+  sha1hex = native.sha1hex,
+  -- Scripts always replicate their effects, and there are no access lists and no debugger.
+  replicate_commands = constant(true), set_repl = constant(), acl_check_cmd = constant(true),
+  breakpoint = constant(false), debug = constant(),
 }
 
--- The words of a command are passed as a table, because functions of the server take fewer arguments than Lua's.
 function redis.pcall(...)
-  return call({ ... }, select('#', ...), protocol == 3)
+  local is_done, reply = caught(pcall(redis.call, ...))
+  if is_done or type(reply) == 'table' then return reply end
+  return { err = 'ERR ' .. reply }
 end
 
-function redis.call(...)
-  local reply = call({ ... }, select('#', ...), protocol == 3)
-  if type(reply) == 'table' and reply.err then
-    error(reply, 0)
+function redis.log(level, ...)
+  if select('#', ...) == 0 then error({ err = 'ERR redis.log() requires two arguments or more.' }) end
+  level = tonumber(level)
+  if level ~= 0 and level ~= 1 and level ~= 2 and level ~= 3 then error({ err = 'ERR Invalid debug level.' }) end
+  local words = {}
+  for place = 1, select('#', ...) do
+    local word = select(place, ...)
+    if type(word) == 'string' or type(word) == 'number' then insert(words, word) end
   end
-  return reply
+  redis.call(cjson.null, level, table.concat(words, ' '))
 end
 
--- Clients expect an error to begin with its kind.
-local function with_kind(text)
-  text = string.gsub(text, '^%-', '')
-  return string.find(text, ' ', 1, true) and text or 'ERR ' .. text
+function redis.status_reply(text)
+  return type(text) == 'string' and { ok = text } or { err = 'ERR wrong number or type of arguments' }
 end
 
-local function field(name)
-  return function(...)
-    local text = ...
-    if select('#', ...) ~= 1 or type(text) ~= 'string' then
-      return { err = 'ERR wrong number or type of arguments' }
-    end
-    return { [name] = name == 'err' and with_kind(text) or text }
-  end
+function redis.error_reply(text)
+  if type(text) ~= 'string' then return redis.status_reply() end
+  text = text:gsub('^%-', '')
+  -- Clients expect an error to begin with its kind.
+  return { err = text:find(' ', 1, true) and text or 'ERR ' .. text }
 end
-redis.error_reply, redis.status_reply = field('err'), field('ok')
 
 function redis.setresp(version)
-  if version ~= 2 and version ~= 3 then
-    error('RESP version must be 2 or 3.', 2)
-  end
-  protocol = version
+  version = tonumber(version)
+  if version ~= 2 and version ~= 3 then error({ err = 'ERR RESP version must be 2 or 3.' }) end
+  native.setresp(version)
 end
 
--- Scripts always replicate their effects.
-function redis.replicate_commands()
-  return true
-end
-function redis.set_repl() end
-function redis.breakpoint()
-  return false
-end
-function redis.debug() end
+-- The options of JSON that the running script has set. The last two have no effect.
+local json_options = setmetatable(native.json_options, { __index = {
+  encode_max_depth = 1000, decode_max_depth = 1000, encode_number_precision = 14, encode_invalid_numbers = false,
+  sparse_convert = false, sparse_ratio = 2, sparse_safe = 10, encode_keep_buffer = true, decode_invalid_numbers = true,
+} })
 
--- Options of JSON, which last until the script ends.
-local encode_depth, decode_depth, is_any_number
-local json_encode, json_decode = checked('json_encode', 1), checked('json_decode', 1)
-
-local cjson = { null = native.null }
-
-function cjson.encode(value)
-  local text = json_encode(value, encode_depth, is_any_number)
-  return text
+local function option(name, value)
+  if value ~= nil then json_options[name] = value == 'on' or value ~= 'off' and value end
+  return json_options[name]
 end
 
-function cjson.decode(text)
-  local value = json_decode(text, decode_depth)
-  return value
+for name in pairs(getmetatable(json_options).__index) do
+  if name:find('code') then cjson[name] = function(value) return option(name, value) end end
 end
 
-function cjson.encode_max_depth(depth)
-  encode_depth = depth or encode_depth
-  return encode_depth
+function cjson.encode_sparse_array(convert, ratio, safe)
+  return option('sparse_convert', convert), option('sparse_ratio', ratio), option('sparse_safe', safe)
 end
 
-function cjson.decode_max_depth(depth)
-  decode_depth = depth or decode_depth
-  return decode_depth
+function bit.tohex(number, digits)
+  digits = bit.tobit(digits or 8)
+  local hex = (digits < 0 and '%08X' or '%08x'):format(bit.tobit(number) % 2 ^ 32)
+  return hex:sub(9 - math.min(abs(digits), 8))
 end
 
-function cjson.encode_invalid_numbers(is_allowed)
-  is_any_number = is_allowed and true or false
-  return is_any_number
+for name in ('assert error gcinfo getmetatable ipairs rawequal select tonumber tostring type _VERSION'):gmatch('%S+') do
+  globals[name] = _G[name]
 end
-
--- These affect the effort, or texts that few scripts need.
-for _, option in ipairs({ 'encode_sparse_array', 'encode_number_precision', 'encode_keep_buffer',
-  'decode_invalid_numbers' }) do
-  cjson[option] = function() end
+for name, library in pairs({
+  string = string, table = table, math = math, coroutine = coroutine, os = { clock = os.clock },
+  redis = redis, server = redis, cjson = cjson, cmsgpack = native.cmsgpack, bit = bit,
+}) do
+  globals[name] = readonly(library)
 end
-
-local msgpack_unpack = checked('unpack', 1)
-local cmsgpack = { pack = checked('pack') }
-
-function cmsgpack.unpack(text)
-  return select(2, msgpack_unpack(text, 1e9, 0))
-end
-
-function cmsgpack.unpack_one(text, offset)
-  local place, value = msgpack_unpack(text, 1, offset or 0)
-  return place, value
-end
-
-function cmsgpack.unpack_limit(text, limit, offset)
-  return msgpack_unpack(text, limit, offset or 0)
-end
-
-local bit = {}
-for _, name in ipairs({ 'tobit', 'bnot', 'band', 'bor', 'bxor', 'lshift', 'rshift', 'arshift', 'rol', 'ror', 'bswap',
-  'tohex' }) do
-  bit[name] = checked(name)
-end
-
-local globals = {
-  assert = assert,
-  error = error,
-  getmetatable = getmetatable,
-  ipairs = ipairs,
-  next = next,
-  pairs = pairs,
-  rawequal = rawequal,
-  rawget = rawget,
-  select = select,
-  setmetatable = function(values, metatable)
-    if protected[values] then
-      error('Attempt to modify a readonly table', 2)
-    end
-    return setmetatable(values, metatable)
-  end,
-  tonumber = tonumber,
-  tostring = tostring,
-  type = type,
-  unpack = unpack,
-  _VERSION = _VERSION,
-  string = readonly(string),
-  table = readonly(table),
-  math = readonly(math),
-  redis = readonly(redis),
-  server = readonly(redis),
-  cjson = readonly(cjson),
-  cmsgpack = readonly(cmsgpack),
-  bit = readonly(bit),
-  pcall = function(...)
-    return unless_over(pcall(...))
-  end,
-  xpcall = function(...)
-    return unless_over(xpcall(...))
-  end,
-  rawset = function(values, name, value)
-    if protected[values] then
-      error('Attempt to modify a readonly table', 2)
-    end
-    return rawset(values, name, value)
-  end,
-  collectgarbage = function(option)
-    return option == 'count' and collectgarbage('count') or 0
-  end,
-  loadstring = function(text, name)
-    if type(text) ~= 'string' or string.byte(text) == 27 then
-      return nil, 'only text can be loaded'
-    end
-    local loaded, message = loadstring(text, name)
-    return loaded and setfenv(loaded, environment), message
-  end,
-}
+globals._G = environment
+getmetatable('').__metatable = readonly({ __index = globals.string })
 setmetatable(globals, {
   __index = function(_, name)
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   end,
 })
-globals._G = readonly(globals)
 
-local function describe(message)
-  if type(message) ~= 'table' then
-    message = { err = 'ERR ' .. tostring(message) }
-  end
-  return { err = message.err, line = native.line() }
+-- Runs
+
+local line
+
+local function failure(raised)
+  line, raised = native.line(), describe(raised)
+  if type(raised) ~= 'table' then return { err = 'ERR ' .. tostring(raised) } end
+  local text = rawget(raised, 'err')
+  return { err = type(text) == 'string' and text or 'ERR unknown error' }
 end
 
-local of_scripts = { __index = globals, __newindex = refuse, __metatable = hidden }
-
-return function(script, keys, arguments, run_command)
-  call, protocol = run_command, 2
-  encode_depth, decode_depth, is_any_number = 1000, 1000, false
-  environment = setmetatable({ KEYS = keys, ARGV = arguments }, of_scripts)
-  protected[environment] = true
-  return xpcall(setfenv(script, environment), describe)
+-- Returns the result of a script, or its error and the line that caused it.
+return environment, function(script, keys, arguments, call, unpacks)
+  globals.KEYS, globals.ARGV, redis.call = keys, arguments, call
+  -- Functions of the server take fewer strings than `unpack` returns. A function in between hides the line of a tail call.
+  if unpacks then
+    function redis.call(...) return call(cjson.null, { ... }, select('#', ...)) end
+  end
+  for name in next, json_options do json_options[name] = nil end
+  local is_done, result = xpcall(script, failure)
+  globals.KEYS, globals.ARGV = false, false
+  if is_done then return result end
+  -- The handler is not called for a lack of memory or stack.
+  return type(result) == 'table' and result or failure(result), line
 end

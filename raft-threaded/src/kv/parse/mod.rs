@@ -9,7 +9,7 @@ mod computed_tests;
 mod consistency;
 mod keys;
 mod request;
-mod scripts;
+pub(crate) mod scripts;
 mod sessions;
 pub(crate) mod table;
 

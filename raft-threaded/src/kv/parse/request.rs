@@ -31,12 +31,29 @@ pub(crate) enum Parsed {
     StaleRead(KvQuery),
     /// A wait for the progress of nodes.
     Wait(Wait),
-    /// A command whose writes this node computes.
+    /// A command whose writes one node computes.
     Program(Program),
     /// An administrative request.
     Admin(AdminOp),
     /// A command that this node answers alone.
     Local(Local),
+}
+
+impl Parsed {
+    /// Returns the request in a form that can be sent to the leader, if it is a command that the log does not know and that
+    /// may be part of a program that writes.
+    pub(crate) fn with_words(self, words: &[Bytes], is_queued: bool) -> Self {
+        let is_needed = if let Self::Program(Program::Computed(computed)) = &self {
+            is_queued || !computed.only_reads()
+        } else {
+            is_queued && matches!(self, Self::Read(KvQuery::Scan { .. }))
+        };
+        if is_needed {
+            Self::Program(Program::Command(words.to_vec()))
+        } else {
+            self
+        }
+    }
 }
 
 /// A command that a node answers without a message to others.
@@ -145,10 +162,12 @@ pub(crate) enum Until {
     Applied(u64),
 }
 
-/// A command whose reply and writes the receiving node computes.
+/// A command whose reply and writes one node computes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Program {
     Computed(Computed),
+    /// The words of a valid command that is parsed again where it runs, which may be at another node.
+    Command(Vec<Bytes>),
     /// A transaction that contains other programs.
     Batch(Batch),
     /// A program that only reads, from the state of this node. The reply includes the age of that state.
@@ -161,7 +180,7 @@ impl Program {
     pub(crate) const fn only_reads(&self) -> bool {
         match self {
             Self::Computed(computed) => computed.only_reads(),
-            Self::Batch(_) => false,
+            Self::Command(_) | Self::Batch(_) => false,
             Self::Stale(_) => true,
             Self::Script(script) => script.only_reads(),
         }
@@ -171,6 +190,7 @@ impl Program {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Computed(computed) => computed.bytes(),
+            Self::Command(words) => words.iter().map(Bytes::len).sum(),
             Self::Batch(_) | Self::Stale(_) => unreachable!("a transaction contains none"),
             Self::Script(script) => script.bytes(),
         }
@@ -228,7 +248,7 @@ impl Script {
     }
 }
 
-/// A transaction that this node computes.
+/// A transaction that one node computes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Batch {
     pub(crate) watched: Watched,
@@ -251,8 +271,6 @@ impl Batch {
 pub(crate) enum Item {
     /// A command that the log knows.
     Step(Step),
-    /// A `SCAN`, which the log does not know.
-    Scan(KvQuery),
     Program(Program),
     /// A command that this node answers at `EXEC`.
     Local(Local),
@@ -265,7 +283,6 @@ impl Item {
     pub(crate) fn of(parsed: Parsed) -> Result<Self, &'static str> {
         match parsed {
             Parsed::Write(command) => Ok(Self::Step(Step::Write(command))),
-            Parsed::Read(query @ KvQuery::Scan { .. }) => Ok(Self::Scan(query)),
             Parsed::Read(query) => Ok(Self::Step(Step::Read(query))),
             Parsed::Program(program) if !matches!(program, Program::Stale(_)) => {
                 Ok(Self::Program(program))
@@ -304,10 +321,7 @@ impl Item {
                 Self::Step(step) => step.encode().len(),
                 Self::Program(program) => program.bytes(),
                 Self::Local(local) => local.bytes(),
-                Self::Scan(KvQuery::Scan { pattern, kind, .. }) => {
-                    [pattern, kind].into_iter().flatten().map(Bytes::len).sum()
-                }
-                Self::Scan(_) | Self::Known(_) => 0,
+                Self::Known(_) => 0,
             }
     }
 }

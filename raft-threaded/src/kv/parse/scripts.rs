@@ -47,3 +47,33 @@ pub(super) fn manage(arguments: &[Bytes]) -> Result<Parsed, String> {
     };
     Ok(Parsed::Program(Program::Script(script)))
 }
+
+/// Reads the line that may name the language and the options of a script (`#!lua flags=no-writes`); returns whether the
+/// script may write.
+pub(crate) fn may_write(text: &[u8]) -> Result<bool, String> {
+    let Some(text) = text.strip_prefix(b"#!") else {
+        return Ok(true);
+    };
+    let first = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    let first = String::from_utf8_lossy(first);
+    let mut words = first.split_whitespace();
+    let engine = words.next().unwrap_or_default();
+    if engine != "lua" {
+        return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
+    }
+    let mut may_write = true;
+    for option in words {
+        let Some(flags) = option.strip_prefix("flags=") else {
+            return Err(format!("ERR Unknown lua shebang option: {option}"));
+        };
+        for flag in flags.split(',') {
+            match flag {
+                "no-writes" => may_write = false,
+                // About limits and clusters that Redis has.
+                "" | "allow-oom" | "allow-stale" | "no-cluster" | "allow-cross-slot-keys" => {}
+                _ => return Err(format!("ERR Unexpected flag in script shebang: {flag}")),
+            }
+        }
+    }
+    Ok(may_write)
+}

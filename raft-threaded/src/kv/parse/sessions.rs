@@ -90,7 +90,7 @@ fn write(words: &[Bytes]) -> Result<KvCommand, String> {
         Parsed::Write(command) => Ok(command),
         // A repetition would be computed again, with another result.
         Parsed::Program(program) if !program.only_reads() => Err(format!(
-            "ERR '{}' is computed by the node that receives it, and cannot be repeated: send it without RAFT.ONCE",
+            "ERR '{}' is computed from the state of one node, and cannot be repeated: send it without RAFT.ONCE",
             shown(name)
         )),
         Parsed::Read(_) | Parsed::StaleRead(_) | Parsed::Program(_) => Err(format!(
@@ -147,7 +147,7 @@ mod tests {
              > RAFT.ONCE 3.17 5 get n
              ERR 'get' only reads and can be repeated: send it without RAFT.ONCE
              > RAFT.ONCE 3.17 5 expireat n 7
-             ERR 'expireat' is computed by the node that receives it, and cannot be repeated: send it without \
+             ERR 'expireat' is computed from the state of one node, and cannot be repeated: send it without \
                RAFT.ONCE
              > RAFT.ONCE 3.17 5 RAFT.SNAPSHOT
              ERR 'RAFT.SNAPSHOT' does not write to the store: send it without RAFT.ONCE

@@ -32,6 +32,23 @@ impl Spec {
         words == self.arity || (self.arity < 0 && words >= -self.arity)
     }
 
+    /// Returns the keys among the words of a command, unless their positions vary.
+    pub(crate) fn keys_in<'a>(
+        &self,
+        words: &'a [Bytes],
+    ) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+        let (first, last, step) = self.keys;
+        let place = |place: i64| usize::try_from(place).unwrap_or(usize::MAX);
+        // A negative position counts from the end.
+        let end = if last < 0 {
+            words.len()
+        } else {
+            place(last) + 1
+        };
+        let keys = words[..end].iter().skip(place(first).max(1));
+        keys.step_by(place(step).max(1))
+    }
+
     /// Parses the arguments of the command.
     pub(crate) fn parse(&self, arguments: &mut [Bytes]) -> Result<Parsed, String> {
         match self.parse {
@@ -349,9 +366,14 @@ fn set(arguments: &mut [Bytes]) -> Result<Parsed, String> {
         expiry = keys::expiry(number, unit, "set")?;
         time_of_day = keys::time_of_day(number, unit);
     }
+    // A computed command keeps its words.
+    let own = |word: &mut Bytes| match time_of_day {
+        Some(_) => word.clone(),
+        None => take(word),
+    };
     let command = KvCommand::Set {
-        key: take(&mut arguments[1]),
-        value: take(&mut arguments[2]),
+        key: own(&mut arguments[1]),
+        value: own(&mut arguments[2]),
         condition,
         get,
         expiry,

@@ -13,7 +13,7 @@ use super::errors::{explain_in_session, refuse, session_reply, too_long};
 use crate::kv::parse::table;
 use crate::kv::parse::{Local, Parsed, Reads, admin};
 use crate::kv::resp::{Reply, Request as Words};
-use crate::kv::store::{KvCommand, KvReply, KvStore};
+use crate::kv::store::{KvCommand, KvQuery, KvReply, KvStore};
 use crate::runtime::request::{AdminOp, Answer, LocalOp, Request};
 use crate::types::error::ClientError;
 
@@ -95,10 +95,12 @@ pub(crate) fn next(
             *commands += 1;
             connection.begin(&arguments, now);
             let spec = table::find(&arguments);
+            let is_queued = connection.transaction.is_open();
             let parsed = spec.and_then(|spec| match spec.parse(&mut arguments) {
                 // As in Redis, the other commands are executed, and `EXEC` returns the error.
-                Err(error) if connection.transaction.is_open() => {
-                    Ok(Parsed::Local(Local::Invalid(error)))
+                Err(error) if is_queued => Ok(Parsed::Local(Local::Invalid(error))),
+                Ok(parsed @ (Parsed::Program(_) | Parsed::Read(KvQuery::Scan { .. }))) => {
+                    Ok(parsed.with_words(&arguments, is_queued))
                 }
                 parsed => parsed,
             });

@@ -5,18 +5,20 @@ pub(crate) mod connection;
 mod dispatch;
 mod due_connections;
 mod errors;
-pub(crate) mod optimistic;
+mod programs;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
 use raft_core::replica::Replica;
-use raft_core::{Consistency, Index, RequestId, Span, Time};
+use raft_core::{Consistency, Index, Member, RequestId, Span, Time};
 use tracing::warn;
 
 use self::commands::info::Facts;
@@ -29,10 +31,12 @@ use self::connection::{Connection, Slot, Waiting, is_local};
 use self::dispatch::{About, Asked, next, send};
 use self::due_connections::Due;
 use self::errors::refuse_with;
-use self::optimistic::OptimisticRuns;
+use self::programs::{Programs, View};
 use crate::base::clock::{self, span};
+use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
 use crate::base::request_map::RequestMap;
+use crate::kv::execute::Scripts;
 use crate::kv::parse::{Local, Parsed, Program};
 use crate::kv::resp::{Limits, Reply};
 use crate::kv::store::{KvReply, KvStore};
@@ -40,7 +44,7 @@ use crate::net::client_memory::Excess;
 use crate::net::listener::accept;
 use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
-use crate::runtime::front::{FRONT_TOKENS, Front, Served};
+use crate::runtime::front::{FRONT_TOKENS, Front, Peers, Served};
 use crate::runtime::request::{Answer, Request, RequestIds};
 use crate::types::error::ClientError;
 use crate::types::status::ServerStatus;
@@ -86,6 +90,10 @@ pub struct ClientLimits {
     ///
     /// Default: 250 ms.
     pub slow: Duration,
+    /// Where scripts run. Every client that may read and write can send them.
+    ///
+    /// Default: [`Scripts::Thread`], which is for trusted scripts.
+    pub scripts: Scripts,
 }
 
 impl Default for ClientLimits {
@@ -93,6 +101,7 @@ impl Default for ClientLimits {
         Self {
             memory_bytes_max: 256 << 20,
             slow: Duration::from_millis(250),
+            scripts: Scripts::default(),
         }
     }
 }
@@ -121,7 +130,7 @@ pub(super) struct RespFront {
     last_token: usize,
     asked: RequestMap<Asked>,
     waits: Waits,
-    programs: OptimisticRuns,
+    programs: Programs,
     due: Due,
     commands: u64,
     /// The number of keys after the last round.
@@ -141,6 +150,7 @@ impl RespFront {
         access: Access,
         clients_max: usize,
         limits_of_all: &ClientLimits,
+        request_timeout: Span,
     ) -> Self {
         let port = listener.local_addr().map_or(0, |address| address.port());
         let now = clock::now();
@@ -161,7 +171,7 @@ impl RespFront {
             last_token: FRONT_TOKENS,
             asked: RequestMap::default(),
             waits: Waits::default(),
-            programs: OptimisticRuns::default(),
+            programs: Programs::new(limits_of_all.scripts.clone(), request_timeout),
             due: Due::new(now, limits_of_all.memory_bytes_max),
             slow: SlowLog::new(span(limits_of_all.slow), now),
             scratch: vec![0; READ_BYTES],
@@ -274,6 +284,12 @@ impl RespFront {
         if let Some(connection) = self.connections.get_mut(&token) {
             connection.replied(slot, reply, Effect::Done, &mut self.slow);
             self.due.note(token, connection);
+        }
+    }
+
+    fn complete_programs(&mut self) {
+        for (token, slot, reply) in self.programs.take_replies() {
+            self.complete(token, slot, reply);
         }
     }
 
@@ -465,12 +481,15 @@ impl RespFront {
         }
         if let Some(connection) = self.connections.get_mut(&token) {
             let slot = connection.asked(Waiting::of_program(&program));
-            self.programs.begin(token, slot, program, connection.reads);
+            self.programs
+                .begin((token, slot), program, connection.reads, self.due.now);
         }
     }
 }
 
 impl Front<KvStore> for RespFront {
+    const TAKES_OPAQUE: bool = true;
+
     fn secure(&mut self, security: Security) {
         self.security = security;
     }
@@ -480,7 +499,8 @@ impl Front<KvStore> for RespFront {
         Box::new(move || password.as_ref()?.unused())
     }
 
-    fn register(&mut self, registry: &Registry) -> io::Result<()> {
+    fn register(&mut self, registry: &Registry, wakeup: &Arc<Wakeup>) -> io::Result<()> {
+        self.programs.start(wakeup)?;
         registry.register(&mut self.listener, LISTENER, Interest::READABLE)
     }
 
@@ -535,10 +555,21 @@ impl Front<KvStore> for RespFront {
                 self.due.note(token, connection);
             }
         }
-        self.programs.take_requests(ids, requests);
         // Keep the allocation.
         ready.append(&mut self.due.ready);
         self.due.ready = ready;
+        if !self.programs.is_idle() {
+            self.programs.take_requests(ids, requests, self.due.now);
+            self.complete_programs();
+        }
+    }
+
+    fn receive(&mut self, from: Member, message: Bytes) {
+        self.programs.receive(from, message, clock::now());
+    }
+
+    fn holds_writes(&self) -> bool {
+        self.programs.holds_writes()
     }
 
     fn client_of(&self, request: RequestId) -> Option<String> {
@@ -575,7 +606,7 @@ impl Front<KvStore> for RespFront {
         });
     }
 
-    fn settled(&mut self, replica: &Replica<KvStore>) {
+    fn settled(&mut self, replica: &Replica<KvStore>, peers: &mut dyn Peers) {
         self.keys = replica.machine().len() as u64;
         self.slow.report(&replica.status());
         self.facts.look_at(replica.machine());
@@ -585,8 +616,10 @@ impl Front<KvStore> for RespFront {
                 connection.transaction.keys_removed(replica.machine());
             }
         }
-        for (token, slot, reply) in self.programs.settled(replica) {
-            self.complete(token, slot, reply);
+        if !self.programs.is_idle() {
+            self.programs
+                .settled(&View::of(replica, clock::now()), peers);
+            self.complete_programs();
         }
         if self.waits.is_empty() {
             return;

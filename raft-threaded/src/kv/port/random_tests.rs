@@ -58,6 +58,7 @@ struct Client {
 struct World {
     random: Gen,
     poll: Poll,
+    wakeup: Arc<Wakeup>,
     front: RespFront,
     ids: RequestIds,
     replica: Replica<KvStore>,
@@ -236,13 +237,22 @@ impl World {
             memory_bytes_max: 1 << (17 + below(&mut random, 10)),
             // Every command is listed as slow.
             slow: Duration::ZERO,
+            ..ClientLimits::default()
         };
         let listener = TcpListener::from_std(listener);
         let access = Access::default();
-        let mut front = RespFront::new(listener, Limits::default(), access, CLIENTS, &limits);
+        let mut front = RespFront::new(
+            listener,
+            Limits::default(),
+            access,
+            CLIENTS,
+            &limits,
+            span(SILENCE * 100),
+        );
         front.leader_wait_until = None;
         let poll = Poll::new().unwrap();
-        front.register(poll.registry()).unwrap();
+        let wakeup = Wakeup::new(poll.registry(), Token(CLIENTS)).unwrap();
+        front.register(poll.registry(), &wakeup).unwrap();
         let identity = identity_with(1, 1, 1);
         let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
         let replica = Replica::new(Time(1), Options::default(), restored, KvStore::default());
@@ -252,6 +262,7 @@ impl World {
             clients: clients.collect(),
             random,
             poll,
+            wakeup,
             front,
             ids: RequestIds::default(),
             replica: replica.unwrap(),
@@ -383,6 +394,7 @@ impl World {
 
     /// Does what a round of the server does, and answers some requests.
     fn turn(&mut self) {
+        self.wakeup.clear();
         for _ in 0..=self.below(2) {
             let status = || unreachable!("no command here requests the status");
             self.front
@@ -393,7 +405,8 @@ impl World {
                 self.answer(&request);
             }
         }
-        self.front.settled(&self.replica);
+        self.front
+            .settled(&self.replica, &mut programs::tests::Network::default());
         // No check that is due after a while may hide that a connection was forgotten.
         self.front.due.budget.is_due(Time(u64::MAX));
         self.front.flush(self.poll.registry());
@@ -428,7 +441,7 @@ impl World {
             {
                 continue;
             }
-            if !self.poll(SILENCE) {
+            if self.wakeup.sleep() && !self.poll(SILENCE) {
                 let waiting: Vec<_> = self.clients.iter().map(Client::awaits).collect();
                 let connections: Vec<_> = self.front.connections.values().collect();
                 panic!("no turn for {waiting:?}: {connections:#?}");

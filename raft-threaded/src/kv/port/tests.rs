@@ -43,11 +43,20 @@ impl TestPort {
         let limits = ClientLimits {
             memory_bytes_max: MEMORY,
             slow: Duration::from_millis(100),
+            ..ClientLimits::default()
         };
-        let mut front = RespFront::new(listener, Limits::default(), access, 2, &limits);
+        let mut front = RespFront::new(
+            listener,
+            Limits::default(),
+            access,
+            2,
+            &limits,
+            span(TEST_TIMEOUT),
+        );
         front.leader_wait_until = None;
         let poll = Poll::new().unwrap();
-        front.register(poll.registry()).unwrap();
+        let wakeup = Wakeup::new(poll.registry(), Token(1)).unwrap();
+        front.register(poll.registry(), &wakeup).unwrap();
         let client = TcpStream::connect(address).unwrap();
         client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         Self {
@@ -384,7 +393,7 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
 
 /// Returns the request as text: `R` for a read, `W` for a write, `L` for a read in the log, each with its key.
 fn short(request: &(RequestId, Request<KvStore>)) -> String {
-    let key = |key: &bytes::Bytes| String::from_utf8_lossy(key).into_owned();
+    let key = |key: &Bytes| String::from_utf8_lossy(key).into_owned();
     match request {
         (_, Request::Query(_, KvQuery::Get(read))) => format!("R{}", key(read)),
         (_, Request::Propose(KvCommand::Set { key: written, .. })) => format!("W{}", key(written)),

@@ -1,5 +1,6 @@
 //! The Redis serialization protocol. [`crate::resp`] has its public items.
 
+pub(crate) mod binary;
 mod client;
 mod inline;
 mod parse;

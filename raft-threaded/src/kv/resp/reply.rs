@@ -77,6 +77,20 @@ impl Reply {
         }
     }
 
+    /// Returns the number of values, including arrays and maps.
+    pub(crate) fn values(&self) -> usize {
+        if let Self::Array(replies) = self {
+            1 + replies.iter().map(Self::values).sum::<usize>()
+        } else if let Self::Map(pairs) = self {
+            let values = pairs
+                .iter()
+                .map(|(key, value)| key.values() + value.values());
+            1 + values.sum::<usize>()
+        } else {
+            1
+        }
+    }
+
     /// Appends the encoded reply.
     pub fn encode(&self, protocol: Protocol, out: &mut Vec<u8>) {
         match self {

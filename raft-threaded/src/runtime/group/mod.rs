@@ -6,12 +6,14 @@ mod admin;
 pub(crate) mod calls;
 pub(crate) mod machine_calls;
 mod membership;
+mod peers;
 pub(crate) mod replies;
 mod requests;
 mod snapshots;
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use mio::Registry;
 use raft_core::replica::{
     Admin, MachineFailure, Output, Replica, RequestError, SnapshotBackoff, SnapshotJob,
@@ -19,8 +21,8 @@ use raft_core::replica::{
 };
 use raft_core::wal::{DiskError, LogTask};
 use raft_core::{
-    Action, Event, Input, Observation, Options, Refusal, RequestId, RestoreError, Restored, Span,
-    Time,
+    Action, Body, Envelope, Event, Input, Member, Observation, Options, Refusal, RequestId,
+    RestoreError, Restored, Span, Time,
 };
 use tracing::{error, info};
 
@@ -83,6 +85,8 @@ pub(crate) struct Group<S: StateMachine, F> {
     calling_since: Option<Time>,
     /// Whether a write was accepted since the last input of the node, so that further requests need no check.
     takes_writes: bool,
+    /// Forwarded proposals that wait for the front. Each peer limits how many it has in flight.
+    held: Vec<Input>,
     outputs: Vec<Output<S>>,
     requests: Vec<(RequestId, Request<S>)>,
 }
@@ -122,6 +126,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             request_timeout: options.request_timeout,
             calling_since: None,
             takes_writes: false,
+            held: Vec::new(),
             outputs: Vec::new(),
             requests: Vec::new(),
         })
@@ -249,6 +254,20 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
         self.replica.handle(Event { at, input });
     }
 
+    fn receive(&mut self, now: Time, envelope: Box<Envelope>) {
+        let is_write = matches!(envelope.body, Body::ForwardProposals { .. });
+        let input = Input::Receive(envelope);
+        if is_write && (!self.held.is_empty() || self.front.holds_writes()) {
+            self.held.push(input);
+        } else {
+            self.input(now, input);
+        }
+    }
+
+    fn receive_opaque(&mut self, from: Member, message: Bytes) {
+        self.front.receive(from, message);
+    }
+
     fn on_log_event(&mut self, io: &mut Io, event: LogEvent) {
         let input = match event {
             LogEvent::Persisted(WriteId { store, boot, id }, stats) => {
@@ -310,6 +329,11 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
             self.on_request(io, id, request);
         }
         self.requests = requests;
+        if self.may_release_held() {
+            for input in core::mem::take(&mut self.held) {
+                self.input(io.now, input);
+            }
+        }
     }
 
     fn carry_out(&mut self, io: &mut Io) -> bool {
@@ -343,19 +367,17 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
         self.finish_calls(io, done);
     }
 
-    fn end_turn(&mut self, io: &Io, start: Time) -> bool {
+    fn end_turn(&mut self, io: &mut Io, start: Time) -> bool {
         // The front also reads the state machine.
         let at_hand = !self.replica.is_calling() && self.replica.machine_failure().is_none();
-        if at_hand {
-            self.front.settled(&self.replica);
-        }
+        let has_messages = at_hand && self.settle_front(io);
         self.front.flush(&io.registry);
         self.reporter
             .note_turn(start, self.replica.take_longest_call());
         if io.stopping.is_some() {
             self.front.flush(&io.registry);
         }
-        at_hand && self.front.has_work()
+        has_messages || self.may_release_held() || at_hand && self.front.has_work()
     }
 
     fn next_deadline(&self, now: Time) -> Option<Time> {

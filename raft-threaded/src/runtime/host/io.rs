@@ -2,9 +2,10 @@
 
 use std::any::Any;
 
+use bytes::Bytes;
 use mio::Registry;
 use mio::event::Event;
-use raft_core::{Input, Refusal, Status, Time};
+use raft_core::{Envelope, Input, Member, Refusal, Status, Time};
 
 use crate::base::clock;
 use crate::runtime::report::View;
@@ -72,6 +73,10 @@ pub(crate) trait AnyGroup: Send {
     /// Handles an event of a client's socket.
     fn on_ready(&mut self, event: &Event, registry: &Registry);
     fn input(&mut self, now: Time, input: Input);
+    /// Handles a message of a peer.
+    fn receive(&mut self, now: Time, envelope: Box<Envelope>);
+    /// Handles a message for the front.
+    fn receive_opaque(&mut self, from: Member, message: Bytes);
     fn on_log_event(&mut self, io: &mut Io, event: LogEvent);
     /// Counts a message that the transport has refused.
     fn count_refused(&mut self, refusal: Refusal);
@@ -85,7 +90,7 @@ pub(crate) trait AnyGroup: Send {
     fn next_job(&mut self) -> Option<Job>;
     fn take_back(&mut self, io: &mut Io, done: JobDone);
     /// Writes replies at the end of the turn that began at `start`. Returns true if requests are left.
-    fn end_turn(&mut self, io: &Io, start: Time) -> bool;
+    fn end_turn(&mut self, io: &mut Io, start: Time) -> bool;
     fn next_deadline(&self, now: Time) -> Option<Time>;
     /// Saves a recording after a panic.
     fn record_panic(&self, io: &Io);

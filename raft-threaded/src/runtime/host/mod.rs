@@ -163,7 +163,7 @@ impl Host {
 
     /// Ends a turn in which nothing is left to do, or for which there is no more time.
     fn end_turn(&mut self, quiet: bool) -> Next {
-        let has_work = self.group.end_turn(&self.io, self.start);
+        let has_work = self.group.end_turn(&mut self.io, self.start);
         if let Some(result) = self.io.stopping.take() {
             // The log thread ends when `self.log` is dropped. Tell it to close the log first.
             self.log.ask(LogJob::Close);
@@ -212,9 +212,8 @@ impl Host {
         let (now, mut found) = (self.io.now, core::mem::take(&mut self.io.transport_events));
         for event in found.drain(..) {
             match event {
-                TransportEvent::Received(envelope) => {
-                    self.group.input(now, Input::Receive(envelope))
-                }
+                TransportEvent::Received(envelope) => self.group.receive(now, envelope),
+                TransportEvent::Opaque(from, message) => self.group.receive_opaque(from, message),
                 TransportEvent::Unreachable(peer) => {
                     self.group.input(now, Input::PeerUnreachable { peer })
                 }

@@ -5,15 +5,16 @@ use std::net::IpAddr;
 
 use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
-use raft_core::{Envelope, Member, NodeId, Time, codec};
+use raft_core::{Member, NodeId, Time, codec};
 use tracing::warn;
 
 use crate::net::certificate_expiry::NO_CERTIFICATE;
 use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, small_frame, take_frame};
 use crate::net::stream::Stream;
 use crate::net::wrong_protocol::{is_http, is_tls, refuse_http};
+use crate::transport::TransportEvent;
 use crate::transport::handshake::{
-    Hello, HelloError, Introduction, Opening, Situation, is_of_later_version,
+    Hello, HelloError, Introduction, OPAQUE, Opening, Situation, is_of_later_version,
 };
 
 /// Maximum length of a frame before the dialer has sent its hello.
@@ -135,7 +136,7 @@ impl Incoming {
         scratch: &mut [u8],
         own: &Introduction,
         frame_bytes_max: u64,
-        mut receive: impl FnMut(Box<Envelope>),
+        mut receive: impl FnMut(TransportEvent),
     ) -> Result<Turn, IncomingError> {
         let mut taken = 0;
         while taken < TURN_BYTES {
@@ -216,7 +217,7 @@ impl Incoming {
         &mut self,
         own: &Introduction,
         body: &Bytes,
-        receive: &mut impl FnMut(Box<Envelope>),
+        receive: &mut impl FnMut(TransportEvent),
     ) -> Result<(), IncomingError> {
         let from = match self.from {
             Some(from) if !Opening::is_one(body) => from,
@@ -226,6 +227,10 @@ impl Incoming {
                 return self.open(own, opening);
             }
         };
+        if body.starts_with(&OPAQUE) {
+            receive(TransportEvent::Opaque(from, body.slice(OPAQUE.len()..)));
+            return Ok(());
+        }
         let envelope = match (codec::decode_envelope(body), &mut self.unknown) {
             (Err(error), Some(unknown)) => {
                 if *unknown == 0 {
@@ -244,7 +249,7 @@ impl Incoming {
                 found: envelope.from.member,
             });
         }
-        receive(Box::new(envelope));
+        receive(TransportEvent::Received(Box::new(envelope)));
         Ok(())
     }
 

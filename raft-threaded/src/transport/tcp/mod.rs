@@ -30,11 +30,11 @@ use self::outgoing::{Need, Outgoing, PEER_INTERVAL, PEER_SILENCE};
 use self::peers::Peers;
 use self::rejections::{Rejected, advice, refusal};
 use self::who_is::AskOverTcp;
-use super::handshake::{HelloError, Introduction};
+use super::handshake::{HelloError, Introduction, OPAQUE};
 use super::{Contact, Inquiry, Transport, TransportEvent};
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::{Found, Names};
-use crate::net::frame::Encoder;
+use crate::net::frame::{Encoder, small_frame};
 use crate::net::listener::accept;
 use crate::net::socket_options::keep_alive;
 use crate::net::stream::Security;
@@ -132,6 +132,11 @@ impl Tcp {
             accept_again: false,
         })
     }
+
+    /// Announces to peers that they may send opaque messages.
+    pub(crate) fn take_opaque(&mut self) {
+        self.peers.take_opaque();
+    }
 }
 
 impl Transport for Tcp {
@@ -218,6 +223,20 @@ impl Transport for Tcp {
         } else {
             events.push(TransportEvent::Unreachable(envelope.to));
         }
+    }
+
+    fn send_opaque(&mut self, to: Member, message: &[u8]) -> bool {
+        let takes = |from: &Incoming| from.from == Some(to) && from.situation.takes_opaque;
+        let fits = (OPAQUE.len() + message.len()) as u64 <= self.frame_bytes_max;
+        if !fits || !self.incoming.values().any(takes) {
+            return false;
+        }
+        self.unsent.insert(to);
+        let frame = small_frame(&[&OPAQUE, message].concat());
+        // The rest of the queue is reserved for consensus.
+        let bytes_max = self.queue_bytes_max / 2;
+        let peer = self.peers.addressed(to);
+        peer.is_some_and(|peer| peer.push_frame(frame, bytes_max))
     }
 
     fn flush(&mut self, now: Time, registry: &Registry, events: &mut Vec<TransportEvent>) {
@@ -314,11 +333,13 @@ impl Transport for Tcp {
             incoming.heard = now;
             let before = events.len();
             let mut answer = None;
-            let turn = incoming.read(&mut self.scratch, self.peers.own(), limit, |envelope| {
-                if envelope.body.is_answer() {
+            let turn = incoming.read(&mut self.scratch, self.peers.own(), limit, |event| {
+                if let TransportEvent::Received(envelope) = &event
+                    && envelope.body.is_answer()
+                {
                     answer = Some(envelope.from.member);
                 }
-                events.push(TransportEvent::Received(envelope));
+                events.push(event);
             });
             if let Some(peer) = answer.and_then(|member| self.peers.get_mut(member)) {
                 peer.answered(now);

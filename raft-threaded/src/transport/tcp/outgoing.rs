@@ -317,6 +317,15 @@ impl Outgoing {
         true
     }
 
+    /// Queues a frame that is encoded already, like [`Self::push`].
+    pub(super) fn push_frame(&mut self, frame: Bytes, bytes_max: u64) -> bool {
+        let fits = self.is_open() && self.queue.bytes() + frame.len() as u64 <= bytes_max;
+        if fits {
+            self.queue.push_frame(frame);
+        }
+        fits
+    }
+
     /// Connects if the backoff is over, or gives up an attempt that takes too long.
     ///
     /// A name is looked up for each attempt. If it has known addresses, the attempt does not wait for the result: a

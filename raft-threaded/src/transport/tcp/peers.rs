@@ -61,6 +61,7 @@ impl Peers {
             situation: Situation {
                 port,
                 is_stopping: false,
+                takes_opaque: false,
             },
             peers: BTreeMap::new(),
             owners: BTreeMap::new(),
@@ -143,6 +144,12 @@ impl Peers {
     /// Tells all peers that this node is stopping.
     pub(super) fn stop(&mut self) {
         self.situation.is_stopping = true;
+        self.refresh_hellos();
+    }
+
+    /// Tells all peers that this node takes opaque messages.
+    pub(super) fn take_opaque(&mut self) {
+        self.situation.takes_opaque = true;
         self.refresh_hellos();
     }
 

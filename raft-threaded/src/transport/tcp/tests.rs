@@ -58,6 +58,7 @@ impl Subject {
         let situation = Situation {
             port,
             is_stopping: false,
+            ..Situation::default()
         };
         let hello = small_frame(&Opening::Peer(hello).encode_with(situation));
         stream.write_all(&hello).unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raft_core::{Options, OptionsError, Span};
 use raft_threaded::TlsOptions;
-use raft_threaded::kv::{Access, ClientLimits, Password, PasswordError};
+use raft_threaded::kv::{Access, ClientLimits, Password, PasswordError, Scripts};
 use serde::Deserialize;
 
 use crate::args;
@@ -114,6 +114,10 @@ pub(super) struct Settings {
     #[arg(long)]
     #[serde(alias = "open-orders")]
     open_orders: bool,
+    /// Refuse scripts (EVAL and SCRIPT). By default, every client that may read and write can run them.
+    #[arg(long)]
+    #[serde(alias = "no-scripts")]
+    no_scripts: bool,
     /// Record whole commands, with keys and values, for `raft-kv record`. By default, recordings contain sizes only.
     #[arg(long)]
     #[serde(alias = "record-commands")]
@@ -237,6 +241,7 @@ impl Settings {
             metrics_addr: self.metrics_addr.or(other.metrics_addr),
             require_pass_file: self.require_pass_file.or(other.require_pass_file),
             open_orders: self.open_orders || other.open_orders,
+            no_scripts: self.no_scripts || other.no_scripts,
             record_commands: self.record_commands || other.record_commands,
             tls_ca: self.tls_ca.or(other.tls_ca),
             tls_cert: self.tls_cert.or(other.tls_cert),
@@ -273,6 +278,14 @@ impl Settings {
         if let Some(millis) = self.slow_ms {
             limits.slow = Duration::from_millis(millis);
         }
+        limits.scripts = if self.no_scripts {
+            Scripts::Off
+        } else if cfg!(target_os = "linux") {
+            // The running program, even if an upgrade has replaced its file.
+            Scripts::Process("/proc/self/exe".into())
+        } else {
+            Scripts::Process(std::env::current_exe().unwrap_or_default())
+        };
         limits
     }
 

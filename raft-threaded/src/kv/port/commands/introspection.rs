@@ -72,7 +72,6 @@ fn keys(command: &[Bytes]) -> Result<Reply, String> {
     if !spec.takes(command.len()) {
         return Err("ERR Invalid number of arguments specified for command".to_string());
     }
-    let (first, last, step) = spec.keys;
     let keys: Vec<&Bytes> = if spec.flags.contains(&"movablekeys") {
         // `EVAL script numkeys key …`
         let count = parse_number(&command[2]).and_then(|count| usize::try_from(count).ok());
@@ -81,18 +80,10 @@ fn keys(command: &[Bytes]) -> Result<Reply, String> {
         keys.ok_or("ERR Invalid arguments specified for command")?
             .iter()
             .collect()
-    } else if first == 0 {
+    } else if spec.keys.0 == 0 {
         return Err("ERR The command has no key arguments".to_string());
     } else {
-        let place = |place: i64| usize::try_from(place).unwrap_or(usize::MAX);
-        // A negative position counts from the end.
-        let end = if last < 0 {
-            command.len()
-        } else {
-            place(last) + 1
-        };
-        let keys = command[..end].iter().skip(place(first));
-        keys.step_by(place(step)).collect()
+        spec.keys_in(command).collect()
     };
     Ok(Reply::Array(
         keys.into_iter().cloned().map(Reply::Bulk).collect(),

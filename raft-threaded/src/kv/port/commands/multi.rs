@@ -228,6 +228,7 @@ mod tests {
             let Ok(parsed) = parse(&mut words) else {
                 continue; // It is a script, and the server was built without them.
             };
+            let parsed = parsed.with_words(&words, true);
             let mut transaction = Transaction::default();
             transaction.begin();
             let queued = Reply::Simple("QUEUED");

@@ -23,7 +23,7 @@ use self::reply_order::Replies;
 use super::commands::client::{self, Library};
 use super::commands::multi::Transaction;
 use super::commands::slowlog::SlowLog;
-use crate::kv::parse::{Local, Parsed, Program, Reads};
+use crate::kv::parse::{Local, Parsed, Program, Reads, Script};
 use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
 use crate::kv::store::{KvQuery, KvStore};
 use crate::net::client_memory::Use;
@@ -119,7 +119,7 @@ pub(crate) struct Connection {
 pub(super) enum Waiting {
     Reads,
     Writes,
-    /// Commands that this node computes, and that may write.
+    /// Commands that one node computes, and that may write.
     Programs,
     /// A request that must be pending alone.
     Admin,
@@ -130,6 +130,9 @@ impl Waiting {
     pub(crate) const fn of_program(program: &Program) -> Self {
         if program.only_reads() {
             Self::Reads
+        } else if let Program::Script(Script::Exists(_)) = program {
+            // Earlier scripts are forgotten if they do not compile.
+            Self::Admin
         } else {
             Self::Programs
         }

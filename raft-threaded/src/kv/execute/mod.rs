@@ -1,0 +1,236 @@
+//! Runs programs on threads of their own, so that none holds the replica's thread.
+//!
+//! An [`Executor`] takes a [`Job`]: some programs, and the state that they read. It runs them one after the other on an
+//! overlay, and returns their replies with the transaction of their writes. For scripts, it drives a worker.
+//!
+//! Invariant: a job ends soon after its time limit, whatever its programs do.
+
+mod program;
+#[cfg_attr(not(feature = "scripts"), path = "scripts/disabled.rs")]
+pub(crate) mod scripts;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+
+use bytes::Bytes;
+use crossbeam_channel::{Sender, bounded};
+use raft_core::{Span, Time};
+
+pub(crate) use self::program::declare_keys;
+use self::scripts::Supervisor;
+use crate::base::clock;
+use crate::base::inbox::{Inbox, Wakeup, inbox};
+use crate::kv::compute::overlay::{Logged, Overlay, Rights, Stop};
+use crate::kv::parse::Program;
+use crate::kv::resp::Reply;
+use crate::kv::store::excerpt::Base;
+use crate::kv::store::{KvStore, REPLY_BYTES_MAX, Step, Watched};
+
+/// The time after which no further program of a job begins, so that the first ones get their replies.
+const JOB_TIME: Span = Span::from_millis(5);
+
+/// Where the scripts of clients run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Scripts {
+    /// Nowhere: commands with scripts fail.
+    Off,
+    /// On threads of this process, with limits on instructions and on Lua's memory. **For trusted scripts only:** a
+    /// script can occupy a thread for ever, and a bug of the interpreter can end the process.
+    #[default]
+    Thread,
+    /// In worker processes without access to files or the network. The server starts this program with the argument
+    /// `script-worker` and an empty environment, and the program has to call `run_script_worker` then. `raft-kv` does.
+    Process(PathBuf),
+}
+
+/// Programs to run, and their state.
+#[derive(Debug)]
+pub(crate) struct Job {
+    pub(crate) base: Box<dyn Base + Send>,
+    /// The time by which lifetimes are measured.
+    pub(crate) clock: Span,
+    /// Whether that is the running clock of a leader.
+    pub(crate) is_clock_trusted: bool,
+    pub(crate) calls: Vec<Call>,
+    pub(crate) limits: TimeLimits,
+}
+
+/// A program of a job.
+#[derive(Debug)]
+pub(crate) struct Call {
+    pub(crate) program: Arc<Program>,
+    pub(crate) rights: Rights,
+    /// The size of a reply above which the program has no effect.
+    pub(crate) reply_bytes_max: usize,
+}
+
+/// The time that one program may take.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimeLimits {
+    /// The processor time after which a script ends itself.
+    #[cfg_attr(not(feature = "scripts"), expect(dead_code, reason = "only scripts"))]
+    pub(crate) processor: Span,
+    /// The time after which the program ends in any case, if necessary with its worker.
+    pub(crate) elapsed: Span,
+}
+
+/// The result of a job.
+#[derive(Debug, Default)]
+pub(crate) struct Finished {
+    /// The results of the first programs.
+    pub(crate) runs: Vec<Run>,
+    /// Why the next program has none, if it began.
+    pub(crate) stop: Option<Stop>,
+    pub(crate) watched: Watched,
+    pub(crate) steps: Vec<Step>,
+}
+
+/// The result of a program.
+#[derive(Debug)]
+pub(crate) struct Run {
+    pub(crate) reply: Reply,
+    /// The keys that it depends on.
+    pub(crate) keys: BTreeSet<Bytes>,
+    /// The parts of the reply that the transaction gives.
+    logged: Vec<Logged>,
+}
+
+impl Run {
+    /// Returns the reply, completed with those to the steps of the transaction.
+    pub(crate) fn completed(mut self, steps: &Reply) -> Reply {
+        if let (Reply::Array(replies), Reply::Array(steps)) = (&mut self.reply, steps) {
+            for logged in &self.logged {
+                replies[logged.place].clone_from(&steps[logged.step]);
+            }
+        }
+        self.reply
+    }
+}
+
+/// A thread that runs one job at a time. Dropping it ends the job, the thread and the worker.
+#[derive(Debug)]
+pub(crate) struct Executor {
+    thread: Option<(Sender<Job>, JoinHandle<()>)>,
+    results: Inbox<thread::Result<Finished>>,
+    is_ending: Arc<AtomicBool>,
+}
+
+impl Executor {
+    /// Starts the thread. With `is_eager`, it starts a worker process immediately, which reports its isolation.
+    pub(crate) fn start(
+        scripts: Scripts,
+        is_eager: bool,
+        wakeup: &Arc<Wakeup>,
+    ) -> io::Result<Self> {
+        let ((jobs, waiting), (outlet, results)) = (bounded(1), inbox(1, wakeup));
+        let is_ending = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_ending);
+        let thread = thread::Builder::new().name("raft-programs".to_string());
+        let thread = thread.spawn(move || {
+            let mut runner = Runner {
+                scripts: Supervisor::new(scripts, is_eager, Arc::clone(&flag)),
+                is_ending: flag,
+                until: Time(0),
+            };
+            let mut scratch = KvStore::default();
+            for job in waiting {
+                outlet.send(catch_unwind(AssertUnwindSafe(|| {
+                    runner.run(job, &mut scratch)
+                })));
+            }
+        })?;
+        Ok(Self {
+            thread: Some((jobs, thread)),
+            results,
+            is_ending,
+        })
+    }
+
+    /// Begins a job, after the result of the previous one was taken.
+    pub(crate) fn begin(&self, job: Job) {
+        let is_sent =
+            (self.thread.iter().zip([job])).all(|((jobs, _), job)| jobs.try_send(job).is_ok());
+        assert!(is_sent, "an idle executor takes a job");
+    }
+
+    /// Returns the result of the job if it has ended. A panic continues in the caller.
+    pub(crate) fn finished(&self) -> Option<Finished> {
+        let result = self.results.take()?;
+        Some(result.unwrap_or_else(|panic| resume_unwind(panic)))
+    }
+}
+
+impl Drop for Executor {
+    fn drop(&mut self) {
+        self.is_ending.store(true, Ordering::Relaxed);
+        if let Some((jobs, thread)) = self.thread.take() {
+            drop(jobs);
+            let _ = thread.join();
+        }
+    }
+}
+
+/// The state of an executor's thread.
+#[derive(Debug)]
+struct Runner {
+    scripts: Supervisor,
+    is_ending: Arc<AtomicBool>,
+    /// The end of the running program's time.
+    until: Time,
+}
+
+impl Runner {
+    fn run(&mut self, job: Job, scratch: &mut KvStore) -> Finished {
+        let mut state = Overlay::new(&*job.base, job.clock, scratch);
+        if job.is_clock_trusted {
+            state.trust_clock();
+        }
+        let (mut finished, mut bytes, start) = (Finished::default(), 0, clock::now());
+        for call in &job.calls {
+            state.begin(call.rights);
+            self.until = clock::now() + job.limits.elapsed;
+            let result = self.execute(&call.program, job.limits, &mut state);
+            let size = result.as_ref().map_or(0, Reply::bytes);
+            let (reply, is_last) = match result {
+                Ok(reply) if size <= call.reply_bytes_max => (reply, false),
+                // The refusal is a reply like others: it depends on the keys that were read.
+                Err(Stop::Refused(error)) => {
+                    state.unlog().for_each(drop);
+                    (Reply::Error(error), true)
+                }
+                result => {
+                    state.discard();
+                    finished.stop = Some(result.err().unwrap_or(Stop::Oversized));
+                    break;
+                }
+            };
+            let (keys, logged) = (state.keys(), state.logged());
+            finished.runs.push(Run {
+                reply,
+                keys,
+                logged,
+            });
+            bytes += size;
+            let has_room = state.has_room() && bytes < REPLY_BYTES_MAX / 16;
+            if is_last || !has_room || clock::now() - start > JOB_TIME {
+                break;
+            }
+        }
+        (finished.watched, finished.steps) = state.finish();
+        finished
+    }
+
+    /// Fails if the running program has to end.
+    fn check_time(&self) -> Result<(), Stop> {
+        if clock::now() >= self.until || self.is_ending.load(Ordering::Relaxed) {
+            return Err(Stop::Slow);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,154 @@
+//! One run of a program on an overlay.
+
+use bytes::Bytes;
+
+use super::{Runner, TimeLimits};
+use crate::kv::compute::commands;
+use crate::kv::compute::overlay::{Overlay, Stop, not_counted};
+use crate::kv::parse::{Batch, Item, Local, Parsed, Program, Script, table};
+use crate::kv::resp::{REDIS_VERSION, Reply};
+use crate::kv::store::{KvQuery, REPLY_BYTES_MAX, Step, replies_too_large};
+
+/// The maximum number of values in the replies of a transaction, which the replica's thread has to encode.
+const VALUES_MAX: usize = 1_000_000;
+
+/// Adds the keys that a program names. It may use others, too.
+pub(crate) fn declare_keys<'a>(program: &'a Program, keys: &mut Vec<&'a Bytes>) {
+    match program {
+        Program::Computed(computed) => keys.extend(computed.key_read()),
+        Program::Command(words) => {
+            let spec = table::find(words).into_iter();
+            keys.extend(spec.flat_map(|spec| spec.keys_in(words)));
+        }
+        Program::Stale(program) => declare_keys(program, keys),
+        Program::Script(Script::Run { keys: named, .. }) => keys.extend(named),
+        Program::Script(_) => {}
+        Program::Batch(batch) => {
+            keys.extend(batch.watched.0.iter().map(|(key, _)| key));
+            for item in &batch.items {
+                match item {
+                    Item::Step(step) => keys.extend(step.keys()),
+                    Item::Program(program) => declare_keys(program, keys),
+                    Item::Local(_) | Item::Known(_) => {}
+                }
+            }
+        }
+    }
+}
+
+impl Runner {
+    pub(super) fn execute(
+        &mut self,
+        program: &Program,
+        limits: TimeLimits,
+        state: &mut Overlay<'_>,
+    ) -> Result<Reply, Stop> {
+        match program {
+            Program::Computed(computed) => computed.run(state),
+            Program::Command(words) => execute_command(parse(words, state), state),
+            Program::Stale(program) => self.execute(program, limits, state),
+            Program::Batch(batch) => self.execute_batch(batch, limits, state),
+            Program::Script(script) => self.scripts.run(script, limits, &mut self.until, state),
+        }
+    }
+
+    fn execute_batch(
+        &mut self,
+        batch: &Batch,
+        limits: TimeLimits,
+        state: &mut Overlay<'_>,
+    ) -> Result<Reply, Stop> {
+        for (key, version) in &batch.watched.0 {
+            if !state.is_unchanged(key, *version)? {
+                return Ok(Reply::NullArray);
+            }
+        }
+        let (mut replies, mut bytes, mut values) = (Vec::with_capacity(batch.items.len()), 0, 0);
+        // The places of replies that depend on all keys.
+        let mut counts = Vec::new();
+        for item in &batch.items {
+            self.check_time()?;
+            let mut reply = match item {
+                Item::Step(Step::Read(_)) if bytes > REPLY_BYTES_MAX => replies_too_large(),
+                Item::Step(Step::Read(KvQuery::DbSize)) => {
+                    state.log_size(replies.len());
+                    Reply::Null
+                }
+                Item::Step(Step::Write(command)) => state.execute(command.clone())?,
+                Item::Step(Step::Read(query)) => state.answer(query)?,
+                Item::Program(program) => self.execute(program, limits, state)?,
+                Item::Known(reply) => reply.clone(),
+                Item::Local(_) => unreachable!("local commands are answered before"),
+            };
+            (bytes, values) = (bytes + reply.bytes(), values + reply.values());
+            // The command is executed, as in a transaction that is not computed.
+            if bytes > REPLY_BYTES_MAX {
+                reply = replies_too_large();
+            } else if values > VALUES_MAX {
+                reply = Reply::Error(format!(
+                    "ERR the replies of a transaction exceed the limit of {VALUES_MAX} values"
+                ));
+            }
+            if state.take_counted() {
+                counts.push(replies.len());
+            }
+            replies.push(reply);
+        }
+        if state.has_written() {
+            for place in counts {
+                replies[place] = not_counted();
+            }
+        } else {
+            // There will be no entry that gives these replies.
+            for place in state.unlog() {
+                replies[place] = state.answer(&KvQuery::DbSize)?;
+            }
+        }
+        Ok(Reply::Array(replies))
+    }
+}
+
+/// Parses a command of a script, or one that was valid at its node. Errors have the words that Redis has for scripts.
+pub(super) fn parse(words: &[Bytes], state: &Overlay<'_>) -> Result<Parsed, String> {
+    if words.is_empty() {
+        return Err("ERR Please specify at least one argument for this redis lib call".to_string());
+    }
+    let parsed = table::find(words).and_then(|spec| match state.write_refusal() {
+        // Some such commands are reads with certain arguments.
+        Some(Reply::Error(refusal)) if spec.flags.contains(&"write") => Err(refusal),
+        _ => spec.parse(&mut words.to_vec()),
+    });
+    parsed.map_err(|error| {
+        if error.starts_with("ERR unknown command") {
+            "ERR Unknown Redis command called from script".to_string()
+        } else if error.starts_with("ERR wrong number of arguments") {
+            "ERR Wrong number of args calling Redis command from script".to_string()
+        } else {
+            error
+        }
+    })
+}
+
+pub(super) fn execute_command(
+    command: Result<Parsed, String>,
+    state: &mut Overlay<'_>,
+) -> Result<Reply, Stop> {
+    Ok(match command {
+        Err(error) => Reply::Error(error),
+        Ok(Parsed::Write(command)) => state.execute(command)?,
+        Ok(Parsed::Read(query)) => state.answer(&query)?,
+        Ok(Parsed::Program(Program::Computed(computed))) => computed.run(state)?,
+        Ok(Parsed::Local(Local::Ping(None))) => Reply::Simple("PONG"),
+        Ok(Parsed::Local(Local::Ping(Some(text)) | Local::Echo(text))) => Reply::Bulk(text),
+        Ok(Parsed::Local(Local::Time)) => commands::time(),
+        // Scripts of libraries look for the version. The rest depends on the node.
+        Ok(Parsed::Local(Local::Info(_))) => {
+            Reply::text(format!("# Server\r\nredis_version:{REDIS_VERSION}\r\n"))
+        }
+        Ok(Parsed::Local(Local::Select(0))) => Reply::OK,
+        Ok(Parsed::Local(Local::Select(_))) => {
+            Reply::Error("ERR DB index is out of range".to_string())
+        }
+        Ok(_) => Reply::Error("ERR This Redis command is not allowed from script".to_string()),
+    })
+}

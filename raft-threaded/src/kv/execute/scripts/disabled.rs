@@ -1,0 +1,45 @@
+//! Replaces the worker without the feature `scripts`. The table then has no command that uses a script.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use raft_core::Time;
+
+use super::{Scripts, TimeLimits};
+use crate::kv::compute::overlay::{Overlay, Stop};
+use crate::kv::parse::{Program, Script};
+use crate::kv::resp::Reply;
+
+#[derive(Debug)]
+pub(super) struct Supervisor;
+
+impl Supervisor {
+    pub(super) fn new(_: Scripts, _: bool, _: Arc<AtomicBool>) -> Self {
+        Self
+    }
+
+    pub(super) fn run(
+        &mut self,
+        _: &Script,
+        _: TimeLimits,
+        _: &mut Time,
+        _: &mut Overlay<'_>,
+    ) -> Result<Reply, Stop> {
+        unreachable!("no command is parsed as a script")
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ScriptCache {}
+
+impl ScriptCache {
+    pub(crate) const fn len(&self) -> usize {
+        0
+    }
+
+    pub(crate) const fn resolve(&mut self, _: &mut Script) -> Option<Reply> {
+        None
+    }
+
+    pub(crate) const fn note_reply(&mut self, _: &Program, _: &Reply) {}
+}

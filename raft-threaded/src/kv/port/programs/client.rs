@@ -1,0 +1,236 @@
+//! The programs of one client, and their stage.
+//!
+//! ```text
+//!          ┌─> Forwarded ─────────────────────┐
+//! Unrouted ┼─> Confirming ────────────────────┼─> answered, or Unrouted again
+//!          └─> Ready ─> Running ─> Proposed ──┘
+//! ```
+//!
+//! A stage *claims* the first programs of the client. Results name their [`Claim`], and are ignored if it has ended.
+//!
+//! Invariant: a client in the table has a program, except between [`Programs::answer`] and [`Programs::release`].
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use mio::Token;
+use raft_core::{Consistency, Index, Member, Time};
+
+use super::Programs;
+use crate::kv::parse::{Program, Reads};
+use crate::kv::port::connection::Slot;
+use crate::kv::resp::Reply;
+
+/// The source of programs that are executed in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Origin {
+    /// A connection to this node. Its programs are executed even if it is closed, like other writes.
+    Connection(Token),
+    Peer(Forwarded),
+}
+
+/// The programs of one message of a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Forwarded {
+    pub(super) peer: Member,
+    /// Their connection at the node that forwards them.
+    pub(super) token: Token,
+    /// The number of their claim there.
+    pub(super) number: u64,
+}
+
+/// The programs that can run together. Each queue has at most one transaction under way; programs that wait meanwhile
+/// form the next one. So a key that all of them change costs one entry for many programs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Queue {
+    Reads,
+    Usual,
+    /// Others changed a key that the last run had read. These programs delay no others.
+    Contended,
+    /// These run one at a time, on another executor.
+    Long,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Stage {
+    #[default]
+    Unrouted,
+    /// A read confirms that the state is fresh.
+    Confirming,
+    Ready(Queue),
+    Running,
+    Proposed,
+    /// This leader has the programs.
+    Forwarded(Member),
+}
+
+/// One stage of one client.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Claim {
+    pub(super) origin: Origin,
+    pub(super) number: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Client {
+    pub(super) tasks: VecDeque<Task>,
+    pub(super) stage: Stage,
+    /// The number of the stage's claim.
+    claim: u64,
+    /// The number of tasks that it has, and that are not answered.
+    pub(super) claimed: usize,
+    /// The leader's answers to the first of them, each with the entry that this node has to apply first.
+    pub(super) answers: VecDeque<(Index, Reply)>,
+    /// For a connection, the number of the leader's answers to the claim. For a peer, the number of answers to it.
+    pub(super) answered: u64,
+    /// When to stop waiting for a node that no longer leads.
+    pub(super) give_up: Option<Time>,
+}
+
+impl Client {
+    /// Returns the time by which the first task has to be answered.
+    pub(super) fn deadline(&self) -> Time {
+        let deadline = self.tasks[0].deadline;
+        self.give_up.map_or(deadline, |early| early.min(deadline))
+    }
+
+    pub(super) fn claimed_tasks(&mut self) -> impl Iterator<Item = &mut Task> {
+        self.tasks.iter_mut().take(self.claimed)
+    }
+}
+
+/// A program of a client.
+#[derive(Debug)]
+pub(super) struct Task {
+    pub(super) number: u64,
+    slot: Slot,
+    pub(super) program: Arc<Program>,
+    /// The consistency, if it only reads.
+    pub(super) reads: Option<Reads>,
+    pub(super) deadline: Time,
+    /// Whether the state of this node includes all that was acknowledged before the program arrived, or need not.
+    pub(super) is_fresh: bool,
+    /// Whether the next run needs that.
+    pub(super) needs_fresh: bool,
+    pub(super) is_long: bool,
+    pub(super) is_contended: bool,
+    /// Whether its worker has failed once.
+    pub(super) has_crashed: bool,
+    /// The leader that does not take it.
+    pub(super) declined_by: Option<Member>,
+}
+
+impl Task {
+    pub(super) fn new(
+        number: u64,
+        slot: Slot,
+        program: Program,
+        reads: Option<Reads>,
+        deadline: Time,
+    ) -> Self {
+        Self {
+            number,
+            slot,
+            program: Arc::new(program),
+            reads,
+            deadline,
+            is_fresh: matches!(reads, Some(Reads::Stale(_))),
+            needs_fresh: reads.is_some(),
+            is_long: false,
+            is_contended: false,
+            has_crashed: false,
+            declined_by: None,
+        }
+    }
+
+    pub(super) const fn queue(&self) -> Queue {
+        if self.is_long {
+            Queue::Long
+        } else if self.reads.is_some() {
+            Queue::Reads
+        } else if self.is_contended {
+            Queue::Contended
+        } else {
+            Queue::Usual
+        }
+    }
+
+    /// Returns the read that has to precede the next run, if any. There is no time to run a long program twice.
+    pub(super) const fn confirmation(&self) -> Option<Consistency> {
+        if self.is_fresh || !(self.needs_fresh || self.is_long) {
+            None
+        } else if let Some(Reads::Fresh(consistency)) = self.reads {
+            Some(consistency)
+        } else {
+            Some(Consistency::Linearizable)
+        }
+    }
+}
+
+impl Programs {
+    /// Begins a stage for the first tasks of a client, as long as `takes` accepts them.
+    pub(super) fn claim(
+        &mut self,
+        origin: Origin,
+        stage: Stage,
+        mut takes: impl FnMut(&Task) -> bool,
+    ) -> Claim {
+        self.last_number += 1;
+        let number = self.last_number;
+        if let Some(client) = self.clients.get_mut(&origin) {
+            (client.stage, client.claim) = (stage, number);
+            client.claimed = client.tasks.iter().take_while(|task| takes(task)).count();
+        }
+        Claim { origin, number }
+    }
+
+    /// Returns the client of a claim, unless that has ended.
+    pub(super) fn claimed(&mut self, claim: Claim) -> Option<&mut Client> {
+        let client = self.clients.get_mut(&claim.origin)?;
+        (client.claim == claim.number && client.stage != Stage::Unrouted).then_some(client)
+    }
+
+    /// Answers the first task of a client.
+    pub(super) fn answer(&mut self, origin: Origin, reply: Reply) {
+        let Some(client) = self.clients.get_mut(&origin) else {
+            return;
+        };
+        let Some(task) = client.tasks.pop_front() else {
+            return;
+        };
+        client.claimed = client.claimed.saturating_sub(1);
+        match origin {
+            Origin::Connection(token) => {
+                self.cache.note_reply(&task.program, &reply);
+                self.replies.push((token, task.slot, reply));
+            }
+            Origin::Peer(_) => {
+                self.peer_replies
+                    .push((origin, client.answered, Some(reply)));
+                client.answered += 1;
+            }
+        }
+    }
+
+    /// Answers all claimed tasks of a client with an error.
+    pub(super) fn fail_claimed(&mut self, origin: Origin, error: &Reply) {
+        for _ in 0..self.clients.get(&origin).map_or(0, |client| client.claimed) {
+            self.answer(origin, error.clone());
+        }
+    }
+
+    /// Ends the stage of a client.
+    pub(super) fn release(&mut self, origin: Origin) {
+        self.catching_up.remove(&origin);
+        let Some(client) = self.clients.get_mut(&origin) else {
+            return;
+        };
+        if client.tasks.is_empty() {
+            self.clients.remove(&origin);
+            return;
+        }
+        (client.stage, client.claimed, client.give_up) = (Stage::Unrouted, 0, None);
+        client.answers.clear();
+        self.unrouted.push(origin);
+    }
+}

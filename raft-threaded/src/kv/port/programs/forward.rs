@@ -1,0 +1,194 @@
+//! Runs programs at the leader, because a follower learns of writes too late to win against them.
+//!
+//! A follower sends the waiting programs of a connection in one message, once, and no others until all are answered. So
+//! they keep their order, and a lost message or answer means `UNKNOWN`. A program that cannot be sent, or that the leader
+//! declines, runs at the follower.
+//!
+//! Invariant: a follower passes on a reply only after it has applied the entry, so that its stale reads see the writes.
+
+use bytes::Bytes;
+use raft_core::{Member, Span, Time};
+
+use super::client::{Claim, Forwarded, Origin, Stage, Task};
+use super::message::{self, Content, Message};
+use super::{Programs, View};
+use crate::kv::execute::Scripts;
+use crate::kv::parse::{Program, Script};
+use crate::kv::port::connection::Slot;
+use crate::runtime::front::Peers;
+
+/// The maximum size of the programs in a message, and of a reply. Heartbeats wait behind them.
+pub(super) const FORWARDED_BYTES_MAX: usize = 1 << 20;
+/// The maximum number of programs in a message.
+const FORWARDED_MAX: usize = 256;
+/// The time for which a follower still waits for the answers of a node that no longer leads.
+const FORMER_LEADER_TIME: Span = Span::from_millis(500);
+
+impl Programs {
+    /// Sends the first programs of a client to the leader; returns whether it did.
+    pub(super) fn forward(
+        &mut self,
+        origin: Origin,
+        view: &View<'_>,
+        peers: &mut dyn Peers,
+    ) -> bool {
+        // With a full disk, this node could not apply the entries.
+        let (Origin::Connection(token), Some(leader), false) =
+            (origin, view.leader, view.leads() || view.is_disk_full)
+        else {
+            return false;
+        };
+        let deadline = self.clients[&origin].tasks[0].deadline;
+        let (mut programs, mut bytes) = (Vec::new(), 0);
+        let takes = |task: &Task| {
+            let is_own =
+                task.reads.is_some() || matches!(*task.program, Program::Script(Script::Load(_)));
+            if is_own || task.declined_by == Some(leader) || programs.len() == FORWARDED_MAX {
+                return false;
+            }
+            let encoded = message::of_program(&task.program).filter(|encoded| {
+                bytes += encoded.bytes();
+                bytes <= FORWARDED_BYTES_MAX
+            });
+            encoded.map(|encoded| programs.push(encoded)).is_some()
+        };
+        let Claim { number, .. } = self.claim(origin, Stage::Forwarded(leader), takes);
+        if let Some(client) = self.clients.get_mut(&origin) {
+            client.answered = 0;
+        }
+        // The leader's answer needs time for its way.
+        let time = deadline - (view.now + self.part_of_timeout(25));
+        let is_any = !programs.is_empty();
+        let content = Content::Run(time, programs);
+        is_any
+            && peers.send(
+                leader,
+                &Message {
+                    token,
+                    number,
+                    content,
+                }
+                .encode(),
+            )
+    }
+
+    /// Handles a message of a peer. One of a later version is ignored, like a lost one.
+    pub(crate) fn receive(&mut self, peer: Member, bytes: Bytes, now: Time) {
+        let Some(Message {
+            token,
+            number,
+            content,
+        }) = Message::decode(bytes)
+        else {
+            return;
+        };
+        let (place, answer) = match content {
+            Content::Run(time, programs) => {
+                let origin = Origin::Peer(Forwarded {
+                    peer,
+                    token,
+                    number,
+                });
+                let has_scripts = cfg!(feature = "scripts") && self.scripts != Scripts::Off;
+                let programs = programs
+                    .into_iter()
+                    .map(|program| message::to_program(program, has_scripts));
+                let Some(programs) = programs.collect::<Option<Vec<_>>>() else {
+                    return self.peer_replies.push((origin, 0, None));
+                };
+                for program in programs {
+                    self.add(
+                        origin,
+                        (Slot::default(), program, None),
+                        now + time.min(self.timeout),
+                    );
+                }
+                return;
+            }
+            Content::Answer(place, index, reply) => (place, Some((index, reply))),
+            Content::Declined(place) => (place, None),
+        };
+        let origin = Origin::Connection(token);
+        let Some(client) = self.claimed(Claim { origin, number }) else {
+            return;
+        };
+        // After a lost answer, the others are of no use.
+        let is_next = client.stage == Stage::Forwarded(peer) && place == client.answered;
+        if !is_next || client.answers.len() >= client.claimed {
+            return;
+        }
+        if let Some(answer) = answer {
+            client.answers.push_back(answer);
+            client.answered += 1;
+        } else {
+            client.claimed = client.answers.len();
+            client.tasks[client.claimed].declined_by = Some(peer);
+        }
+        self.catching_up.insert(origin);
+    }
+
+    /// Passes on the answers whose entries are applied, and shortens the wait for those of a former leader.
+    pub(super) fn follow_leader(&mut self, view: &View<'_>) {
+        for origin in self.catching_up.clone() {
+            while let Some(client) = self.clients.get_mut(&origin)
+                && client
+                    .answers
+                    .front()
+                    .is_some_and(|(index, _)| *index <= view.applied)
+                && let Some((_, reply)) = client.answers.pop_front()
+            {
+                self.answer(origin, reply);
+            }
+            if self
+                .clients
+                .get(&origin)
+                .is_none_or(|client| client.claimed == 0)
+            {
+                self.release(origin);
+            }
+        }
+        if core::mem::replace(&mut self.leader, view.leader) == view.leader {
+            return;
+        }
+        let due = view.now + FORMER_LEADER_TIME;
+        for client in self.clients.values_mut() {
+            if matches!(client.stage, Stage::Forwarded(leader) if Some(leader) != view.leader) {
+                client.give_up = Some(due);
+            }
+        }
+        self.expire_by(due);
+    }
+
+    /// Gives the remaining programs of a peer back to it. None of them had an effect.
+    pub(super) fn decline(&mut self, origin: Origin) {
+        if let Some(client) = self.clients.remove(&origin) {
+            self.peer_replies.push((origin, client.answered, None));
+        }
+    }
+
+    pub(super) fn answer_peers(&mut self, view: &View<'_>, peers: &mut dyn Peers) {
+        for (origin, place, reply) in self.peer_replies.drain(..) {
+            let Origin::Peer(Forwarded {
+                peer,
+                token,
+                number,
+            }) = origin
+            else {
+                unreachable!("connections get their replies from the port");
+            };
+            let answer = |reply| Content::Answer(place, view.applied, reply);
+            let content = reply.map_or(Content::Declined(place), answer);
+            if peers.send(
+                peer,
+                &Message {
+                    token,
+                    number,
+                    content,
+                }
+                .encode(),
+            ) {
+                peers.share_commit(peer);
+            }
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Holds back other writes at the leader, so that a program on a key that they change all the time gets through.
+//!
+//! A program runs on the applied state, and loses against every write that is already in the log. So after the
+//! transaction of contended programs, writes wait. If it fails, nothing follows it in the log, and the next run succeeds.
+//! The writes go on behind that run's transaction.
+//!
+//! Invariant: writes keep their order, and wait for [`HOLD_MAX`] at most.
+
+use raft_core::{RequestId, Span, Time};
+
+use crate::kv::port::Requests;
+use crate::kv::store::KvStore;
+use crate::runtime::request::Request;
+
+/// The longest wait. It has to cover one commit, and one short program.
+const HOLD_MAX: Span = Span::from_millis(200);
+
+#[derive(Debug, Default)]
+pub(super) struct Hold {
+    until: Option<Time>,
+    held: Requests,
+}
+
+impl Hold {
+    /// Returns the latest end of the hold, if there is one.
+    pub(super) const fn until(&self) -> Option<Time> {
+        self.until
+    }
+
+    /// Whether there are writes to release.
+    pub(super) const fn has_work(&self) -> bool {
+        self.until.is_none() && !self.held.is_empty()
+    }
+
+    pub(super) const fn end(&mut self) {
+        self.until = None;
+    }
+
+    /// Takes writes out of the requests of a turn, or returns them, and adds a transaction of contended programs.
+    pub(super) fn pass(
+        &mut self,
+        requests: &mut Requests,
+        contended: Option<(RequestId, Request<KvStore>)>,
+        now: Time,
+    ) {
+        let was_holding = self.until.is_some() || !self.held.is_empty();
+        if was_holding {
+            let writes = requests.extract_if(.., |(_, request)| {
+                matches!(request, Request::Propose(_) | Request::ProposeIn(..))
+            });
+            self.held.extend(writes);
+            self.until = self.until.filter(|until| now < *until);
+        }
+        if let Some(transaction) = contended {
+            requests.push(transaction);
+            self.until = (!was_holding).then_some(now + HOLD_MAX);
+        }
+        if self.has_work() {
+            requests.append(&mut self.held);
+        }
+    }
+}

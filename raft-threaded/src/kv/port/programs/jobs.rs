@@ -1,0 +1,244 @@
+//! Forms jobs of the programs that are ready, and gives them to the executors.
+//!
+//! Programs first run on the executor for short ones. One that exceeds its limits begins again on the other executor, so
+//! that it delays only its like.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft_core::{Span, Time};
+
+use super::client::{Claim, Origin, Queue, Stage, Task};
+use super::forward::FORWARDED_BYTES_MAX;
+use super::{Programs, View};
+use crate::kv::compute::overlay::Rights;
+use crate::kv::execute::{Call, Executor, Job, TimeLimits, declare_keys};
+use crate::kv::parse::{Code, Program, Script};
+use crate::kv::store::excerpt::{Base, Excerpt};
+
+/// The limits of a short program.
+pub(super) const SHORT: TimeLimits = TimeLimits {
+    processor: Span::from_millis(20),
+    elapsed: Span::from_millis(250),
+};
+/// The time limit of a long program, unless the request timeout leaves less.
+const LONG_TIME_MAX: Span = Span::from_millis(5_000);
+/// The maximum number of programs in a job.
+const CALLS_MAX: usize = 256;
+/// The maximum number of declared keys that are copied for a job, and of their bytes. Beyond that, a frozen copy of the
+/// store is cheaper.
+const EXCERPT_MAX: (usize, usize) = (1_024, 256 << 10);
+/// The number of long scripts that are remembered.
+const SLOW_SCRIPTS_MAX: usize = 8;
+
+/// An executor, and its job.
+#[derive(Debug)]
+pub(super) struct Lane {
+    executor: Executor,
+    is_long: bool,
+    running: Option<Running>,
+}
+
+/// A job that an executor has.
+#[derive(Debug)]
+pub(super) struct Running {
+    pub(super) queue: Queue,
+    /// The clients, in the order of the calls, with their number of calls.
+    pub(super) claims: Vec<(Claim, usize)>,
+    pub(super) began: Time,
+    /// The age of its state.
+    pub(super) age: Option<Span>,
+    pub(super) limits: TimeLimits,
+}
+
+impl Lane {
+    pub(super) const fn new(executor: Executor, is_long: bool) -> Self {
+        Self {
+            executor,
+            is_long,
+            running: None,
+        }
+    }
+
+    /// Returns the queue of the running job.
+    pub(super) fn queue(&self) -> Option<Queue> {
+        self.running.as_ref().map(|running| running.queue)
+    }
+}
+
+/// The scripts that were long in their last run, so that they do not delay short ones again.
+#[derive(Debug, Default)]
+pub(super) struct SlowScripts(VecDeque<Bytes>);
+
+impl SlowScripts {
+    const fn text(program: &Program) -> Option<&Bytes> {
+        let Program::Script(Script::Run {
+            code: Code::Text(text),
+            ..
+        }) = program
+        else {
+            return None;
+        };
+        Some(text)
+    }
+
+    pub(super) fn contains(&self, program: &Program) -> bool {
+        Self::text(program).is_some_and(|text| self.0.contains(text))
+    }
+
+    pub(super) fn note(&mut self, program: &Program, is_long: bool) {
+        let Some(text) = Self::text(program) else {
+            return;
+        };
+        self.0.retain(|known| known != text);
+        if is_long {
+            self.0.push_front(Bytes::copy_from_slice(text));
+            self.0.truncate(SLOW_SCRIPTS_MAX);
+        }
+    }
+}
+
+impl Programs {
+    /// Returns the time limit of a long program. The rest of the timeout is for its first run and its transaction.
+    pub(super) fn long_time(&self) -> Span {
+        LONG_TIME_MAX.min(Span(self.timeout.0 - self.part_of_timeout(5).0))
+    }
+
+    /// Whether programs of a queue wait, run or are proposed.
+    pub(super) fn is_in_use(&self, queue: Queue) -> bool {
+        let is_running = self.lanes.iter().any(|lane| lane.queue() == Some(queue));
+        is_running || self.under_way.contains(&queue) || self.first_of(queue).is_some()
+    }
+
+    /// Returns the oldest task that waits in a queue, and its client.
+    fn first_of(&self, queue: Queue) -> Option<(u64, Origin)> {
+        let mut waiting = self.ready.range((queue, 0)..=(queue, u64::MAX));
+        waiting
+            .next()
+            .map(|((_, number), origin)| (*number, *origin))
+    }
+
+    /// Goes on with the jobs that have ended.
+    pub(super) fn finish_jobs(&mut self, view: &View<'_>) {
+        for place in 0..self.lanes.len() {
+            let lane = &mut self.lanes[place];
+            if lane.running.is_some()
+                && let Some(finished) = lane.executor.finished()
+                && let Some(running) = lane.running.take()
+            {
+                self.finished(running, finished, view);
+            }
+        }
+    }
+
+    /// Gives each idle executor the queue with the oldest task.
+    pub(super) fn begin_jobs(&mut self, view: &View<'_>) {
+        for place in 0..self.lanes.len() {
+            let queues: &[Queue] = match &self.lanes[place] {
+                lane if lane.running.is_some() => continue,
+                lane if lane.is_long => &[Queue::Long],
+                _ => &[Queue::Reads, Queue::Usual, Queue::Contended],
+            };
+            let free = queues
+                .iter()
+                .filter(|queue| !self.under_way.contains(queue));
+            let oldest = free
+                .filter_map(|queue| Some((self.first_of(*queue)?.0, *queue)))
+                .min();
+            if let Some((_, queue)) = oldest {
+                let (job, running) = self.form_job(queue, view);
+                self.lanes[place].executor.begin(job);
+                self.lanes[place].running = Some(running);
+            }
+        }
+    }
+
+    fn form_job(&mut self, queue: Queue, view: &View<'_>) -> (Job, Running) {
+        let calls_max = if queue == Queue::Long { 1 } else { CALLS_MAX };
+        let (mut calls, mut claims, mut deadline) = (Vec::new(), Vec::new(), view.now);
+        while calls.len() < calls_max
+            && let Some((number, origin)) = self.first_of(queue)
+        {
+            self.ready.remove(&(queue, number));
+            let before = calls.len();
+            let claim = self.claim(origin, Stage::Running, |task| {
+                // Later programs of the client follow a contended one, because they have to wait for it anyway.
+                let follows = (queue, task.queue()) == (Queue::Contended, Queue::Usual);
+                let fits = (follows || task.queue() == queue)
+                    && task.confirmation().is_none()
+                    && calls.len() < calls_max;
+                if fits {
+                    calls.push(call(origin, task));
+                    deadline = task.deadline;
+                }
+                fits
+            });
+            claims.push((claim, calls.len() - before));
+        }
+        let limits = if queue == Queue::Long {
+            let left = deadline - (view.now + self.part_of_timeout(50));
+            let time = self.long_time().min(left);
+            TimeLimits {
+                processor: time,
+                elapsed: time,
+            }
+        } else {
+            SHORT
+        };
+        let is_whole = queue == Queue::Long || view.now < self.whole_until;
+        let job = Job {
+            base: base(&calls, is_whole, view),
+            clock: view.clock,
+            // Without a key that expires, nobody may measure the time.
+            is_clock_trusted: view.is_up_to_date && view.store.expiring() > 0,
+            calls,
+            limits,
+        };
+        let (began, age) = (view.now, view.age);
+        (
+            job,
+            Running {
+                queue,
+                claims,
+                began,
+                age,
+                limits,
+            },
+        )
+    }
+}
+
+fn call(origin: Origin, task: &Task) -> Call {
+    Call {
+        program: Arc::clone(&task.program),
+        rights: Rights {
+            is_fresh: task.is_fresh,
+            may_write: task.reads.is_none(),
+        },
+        reply_bytes_max: match origin {
+            Origin::Connection(_) => usize::MAX,
+            Origin::Peer(_) => FORWARDED_BYTES_MAX,
+        },
+    }
+}
+
+/// Returns the state for a job: the declared keys, or a frozen copy of the store.
+fn base(calls: &[Call], is_whole: bool, view: &View<'_>) -> Box<dyn Base + Send> {
+    let mut keys = Vec::new();
+    let are_few = !is_whole
+        && calls.iter().all(|call| {
+            declare_keys(&call.program, &mut keys);
+            keys.len() <= EXCERPT_MAX.0
+        });
+    if !are_few || keys.iter().map(|key| key.len()).sum::<usize>() > EXCERPT_MAX.1 {
+        return Box::new(view.store.frozen());
+    }
+    let keys = keys
+        .into_iter()
+        .map(|key| (key.clone(), view.store.key_state(key, view.clock)));
+    Box::new(Excerpt {
+        keys: keys.collect(),
+        agreed: view.store.agreed(),
+    })
+}

@@ -1,0 +1,151 @@
+//! The messages with which a follower has its programs run at the leader. Since wire format 1.3.
+//!
+//! Each is an array in the encoding of `resp::binary`: the connection's token and the number of the message at the
+//! follower, a kind, and the fields of [`Content`]. Commands travel as their words, so versions need not share types.
+//!
+//! | program | array |
+//! | --- | --- |
+//! | a command | 0, its words |
+//! | a script, always with its text | 1, the words of `EVAL`, `EVAL_RO` or `SCRIPT LOAD` |
+//! | a transaction | 2, an array of the watched keys as in the log and of its items |
+//! | an item that the log knows | 3, the step as in the log |
+//! | an item that is answered | 4, the reply |
+
+use bytes::Bytes;
+use mio::Token;
+use raft_core::{Index, Span};
+
+use crate::kv::parse::{Batch, Code, Item, Parsed, Program, Script, table};
+use crate::kv::resp::{Reply, binary};
+use crate::kv::store::{Step, Watched};
+
+#[derive(Debug)]
+pub(super) struct Message {
+    pub(super) token: Token,
+    pub(super) number: u64,
+    pub(super) content: Content,
+}
+
+#[derive(Debug)]
+pub(super) enum Content {
+    /// Kind 0: run these programs in their order, within this time.
+    Run(Span, Vec<Reply>),
+    /// Kind 1: the reply to the program at this place, and an entry that includes its writes.
+    Answer(u64, Index, Reply),
+    /// Kind 2: the programs from this place on had no effect, and will have none.
+    Declined(u64),
+}
+
+impl Message {
+    pub(super) fn encode(self) -> Vec<u8> {
+        let (numbers, rest) = match self.content {
+            Content::Run(time, programs) => ([0, time.0, 0], Reply::Array(programs)),
+            Content::Answer(place, index, reply) => ([1, place, index.0], reply),
+            Content::Declined(place) => ([2, place, 0], Reply::Null),
+        };
+        let numbers = [self.token.0 as u64, self.number]
+            .into_iter()
+            .chain(numbers);
+        let (fields, mut out) = (numbers.map(Reply::of_unsigned).chain([rest]), Vec::new());
+        binary::encode(&Reply::Array(fields.collect()), &mut out);
+        out
+    }
+
+    pub(super) fn decode(bytes: Bytes) -> Option<Self> {
+        let [token, number, kind, first, second, rest] = binary::decode(bytes)?.into_parts()?;
+        let (first, second) = (first.unsigned()?, second.unsigned()?);
+        Some(Self {
+            token: Token(token.unsigned()?.try_into().ok()?),
+            number: number.unsigned()?,
+            content: match kind.unsigned()? {
+                0 => Content::Run(Span(first), rest.into_array()?),
+                1 => Content::Answer(first, Index(second), rest),
+                2 => Content::Declined(first),
+                _ => return None,
+            },
+        })
+    }
+}
+
+fn tagged(tag: i64, value: Reply) -> Reply {
+    Reply::Array(vec![Reply::Integer(tag), value])
+}
+
+/// Returns the form of a program in a message, if it has one.
+pub(super) fn of_program(program: &Program) -> Option<Reply> {
+    Some(match program {
+        Program::Command(words) => tagged(0, Reply::of_words(words)),
+        Program::Script(Script::Run {
+            code: Code::Text(text),
+            keys,
+            arguments,
+            may_write,
+        }) => {
+            let name = if *may_write { "EVAL" } else { "EVAL_RO" };
+            let start = [name.into(), text.clone(), keys.len().to_string().into()];
+            tagged(1, Reply::of_words(&[&start[..], keys, arguments].concat()))
+        }
+        Program::Script(Script::Load(text)) => tagged(
+            1,
+            Reply::of_words(&["SCRIPT".into(), "LOAD".into(), text.clone()]),
+        ),
+        Program::Batch(batch) => {
+            let items = batch.items.iter().map(|item| match item {
+                Item::Program(program) => of_program(program),
+                Item::Step(step) => Some(tagged(3, Reply::Bulk(step.encode().into()))),
+                Item::Known(reply) => Some(tagged(4, reply.clone())),
+                Item::Local(_) => None,
+            });
+            let watched = Reply::Bulk(batch.watched.encode().into());
+            tagged(
+                2,
+                Reply::Array(vec![watched, Reply::Array(items.collect::<Option<_>>()?)]),
+            )
+        }
+        Program::Script(_) | Program::Computed(_) | Program::Stale(_) => return None,
+    })
+}
+
+/// Returns the program in a message, unless this node does not know or allow a part of it.
+pub(super) fn to_program(value: Reply, has_scripts: bool) -> Option<Program> {
+    let [tag, value] = value.into_parts()?;
+    if tag != Reply::Integer(2) {
+        return to_command(&tag, value, has_scripts);
+    }
+    let [watched, items] = value.into_parts()?;
+    let items = items.into_array()?.into_iter().map(|item| {
+        let [tag, value] = item.into_parts()?;
+        match tag.unsigned()? {
+            3 => Step::decode(&value.into_bytes()?).ok().map(Item::Step),
+            4 => Some(Item::Known(value)),
+            _ => to_command(&tag, value, has_scripts).map(Item::Program),
+        }
+    });
+    Some(Program::Batch(Batch {
+        watched: Watched::decode(&watched.into_bytes()?).ok()?,
+        items: items.collect::<Option<_>>()?,
+    }))
+}
+
+fn to_command(tag: &Reply, words: Reply, has_scripts: bool) -> Option<Program> {
+    let words = words.into_words().filter(|words| !words.is_empty())?;
+    let parsed = table::parse(&mut words.clone()).ok()?;
+    match (tag.unsigned()?, parsed) {
+        (0, Parsed::Read(_) | Parsed::Program(Program::Computed(_))) => {
+            Some(Program::Command(words))
+        }
+        (
+            1,
+            Parsed::Program(
+                program @ Program::Script(
+                    Script::Load(_)
+                    | Script::Run {
+                        code: Code::Text(_),
+                        ..
+                    },
+                ),
+            ),
+        ) => has_scripts.then_some(program),
+        _ => None,
+    }
+}

@@ -1,0 +1,438 @@
+//! Optimistic execution of *programs*: scripts, and other commands for which the log has no entry.
+//!
+//! A program runs on another thread against the state of one node. Its writes are proposed as one transaction, together
+//! with the versions of all keys that it read. If one of them has changed, nothing is executed and the program runs again.
+//! Without writes, a linearizable read confirms the state first. So only confirmed results leave the node, and replicas
+//! need to know nothing about programs.
+//!
+//! Read first: `client`, for the stages of a program. `jobs` runs programs, `results` goes on with what they did,
+//! `forward` sends them to the leader, and `hold` lets them win against plain writes there.
+//!
+//! Invariant: the programs of a connection are executed in their order, and each is answered within the request timeout.
+
+mod client;
+mod forward;
+mod hold;
+mod jobs;
+mod message;
+mod results;
+#[cfg(test)]
+pub(super) mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+
+use mio::Token;
+use raft_core::replica::{Replica, RequestError};
+use raft_core::{
+    Configuration, Consistency, DiskHealth, Index, Member, Rejection, RequestId, Span, Time,
+};
+
+use self::client::{Claim, Client, Origin, Queue, Stage, Task};
+use self::hold::Hold;
+use self::jobs::{Lane, SlowScripts};
+use self::results::Group;
+use super::Requests;
+use super::connection::Slot;
+use super::errors::refuse;
+use crate::base::inbox::Wakeup;
+use crate::base::random::random;
+use crate::kv::execute::scripts::ScriptCache;
+use crate::kv::execute::{Executor, Scripts};
+use crate::kv::parse::{Item, Program, Reads};
+use crate::kv::resp::Reply;
+use crate::kv::store::{KvCommand, KvQuery, KvReply, KvStore};
+use crate::runtime::front::Peers;
+use crate::runtime::request::{Answer, Request, RequestIds};
+use crate::types::error::ClientError;
+
+/// The minimum interval between two searches for programs whose time is over.
+const EXPIRY_INTERVAL: Span = Span::from_millis(10);
+
+const SCRIPTS_OFF: &str = "ERR scripts are turned off at this node (serve --no-scripts)";
+const BUSY_WAITING: &str =
+    "BUSY the command waited too long for other scripts; it had no effect: send it again";
+const BUSY_CONTENDED: &str = "BUSY other clients changed a key of this command each time that it was executed; it had no effect: send it again";
+
+/// What programs need to know about the replica.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct View<'a> {
+    now: Time,
+    store: &'a KvStore,
+    applied: Index,
+    /// The replicated clock.
+    clock: Span,
+    /// The age of the state, if it is known.
+    age: Option<Span>,
+    is_wrong: bool,
+    own: Member,
+    leader: Option<Member>,
+    /// Whether this node leads, and has applied all that earlier leaders committed.
+    is_up_to_date: bool,
+    is_disk_full: bool,
+    configuration: &'a Configuration,
+}
+
+impl<'a> View<'a> {
+    pub(super) fn of(replica: &'a Replica<KvStore>, now: Time) -> Self {
+        let status = replica.status();
+        Self {
+            now,
+            store: replica.machine(),
+            applied: status.last_applied,
+            clock: replica.clock(now),
+            age: replica.staleness(now),
+            is_wrong: replica.is_wrong(),
+            own: status.identity.member,
+            leader: status.leader,
+            is_up_to_date: replica.leadership(now).token.is_some(),
+            is_disk_full: status.disk == DiskHealth::Full,
+            configuration: status.configuration,
+        }
+    }
+
+    fn leads(&self) -> bool {
+        self.leader == Some(self.own)
+    }
+}
+
+/// The purpose of a request to the replica.
+#[derive(Debug)]
+enum Asked {
+    Transaction(Group),
+    /// The confirmation that the state is fresh for programs.
+    Fresh(Claim),
+}
+
+/// The programs in progress.
+#[derive(Debug)]
+pub(super) struct Programs {
+    scripts: Scripts,
+    timeout: Span,
+    cache: ScriptCache,
+    clients: BTreeMap<Origin, Client>,
+    /// The latest number of a task or a claim. It starts at random, because peers echo it, also after a restart.
+    last_number: u64,
+    /// The clients whose next stage is still to be chosen.
+    unrouted: Vec<Origin>,
+    /// The clients that wait to run, by the number of their first task: the oldest runs first.
+    ready: BTreeMap<(Queue, u64), Origin>,
+    /// The executors for short and for long programs.
+    lanes: Vec<Lane>,
+    slow: SlowScripts,
+    /// Until when jobs get a copy of the whole store, because a program has used a key that it did not declare.
+    whole_until: Time,
+    /// The queues with a transaction under way.
+    under_way: BTreeSet<Queue>,
+    /// The transactions to propose next.
+    proposals: Vec<(Group, KvCommand)>,
+    /// The confirmations to ask for next.
+    queries: Vec<(Claim, Consistency)>,
+    asked: BTreeMap<RequestId, Asked>,
+    /// The transactions that were not executed.
+    failed: Vec<Group>,
+    hold: Hold,
+    /// The leader as of the last turn with programs.
+    leader: Option<Member>,
+    /// The clients with answers of the leader that wait until this node has applied their entries.
+    catching_up: BTreeSet<Origin>,
+    /// No program's time is over before this.
+    next_expiry: Option<Time>,
+    replies: Vec<(Token, Slot, Reply)>,
+    /// The answers to peers: the client, the place of the program, and its reply unless this node declines it.
+    peer_replies: Vec<(Origin, u64, Option<Reply>)>,
+}
+
+impl Programs {
+    pub(super) fn new(scripts: Scripts, timeout: Span) -> Self {
+        Self {
+            scripts,
+            timeout,
+            cache: ScriptCache::default(),
+            clients: BTreeMap::new(),
+            last_number: random().map_or(0, |draw| u64::try_from(draw >> 66).unwrap_or(0)),
+            unrouted: Vec::new(),
+            ready: BTreeMap::new(),
+            lanes: Vec::new(),
+            slow: SlowScripts::default(),
+            whole_until: Time(0),
+            under_way: BTreeSet::new(),
+            proposals: Vec::new(),
+            queries: Vec::new(),
+            asked: BTreeMap::new(),
+            failed: Vec::new(),
+            hold: Hold::default(),
+            leader: None,
+            catching_up: BTreeSet::new(),
+            next_expiry: None,
+            replies: Vec::new(),
+            peer_replies: Vec::new(),
+        }
+    }
+
+    /// Starts the threads that run programs.
+    pub(super) fn start(&mut self, wakeup: &Arc<Wakeup>) -> io::Result<()> {
+        for is_long in [false, true] {
+            let executor = Executor::start(self.scripts.clone(), !is_long, wakeup)?;
+            self.lanes.push(Lane::new(executor, is_long));
+        }
+        Ok(())
+    }
+
+    /// Returns the number of scripts that this node keeps.
+    pub(super) fn scripts(&self) -> usize {
+        self.cache.len()
+    }
+
+    /// Starts a program for a client that reads with this consistency.
+    pub(super) fn begin(
+        &mut self,
+        (token, slot): (Token, Slot),
+        mut program: Program,
+        reads: Reads,
+        now: Time,
+    ) {
+        if let Some(reply) = self.resolve(&mut program) {
+            return self.replies.push((token, slot, reply));
+        }
+        let is_stale = matches!(program, Program::Stale(_));
+        let reads = if is_stale { Reads::Stale(None) } else { reads };
+        let reads = program.only_reads().then_some(reads);
+        self.add(
+            Origin::Connection(token),
+            (slot, program, reads),
+            now + self.timeout,
+        );
+    }
+
+    /// Gives the scripts of a program their texts. Returns the reply if there is nothing to run.
+    fn resolve(&mut self, program: &mut Program) -> Option<Reply> {
+        match program {
+            Program::Script(_) if self.scripts == Scripts::Off => {
+                Some(Reply::Error(SCRIPTS_OFF.to_string()))
+            }
+            Program::Script(script) => self.cache.resolve(script),
+            Program::Stale(program) => self.resolve(program),
+            Program::Batch(batch) => {
+                for item in &mut batch.items {
+                    if let Item::Program(program) = item
+                        && let Some(reply) = self.resolve(program)
+                    {
+                        *item = Item::Known(reply);
+                    }
+                }
+                None
+            }
+            Program::Computed(_) | Program::Command(_) => None,
+        }
+    }
+
+    fn add(
+        &mut self,
+        origin: Origin,
+        (slot, program, reads): (Slot, Program, Option<Reads>),
+        deadline: Time,
+    ) {
+        self.last_number += 1;
+        let mut task = Task::new(self.last_number, slot, program, reads, deadline);
+        task.is_long = self.slow.contains(&task.program);
+        let client = self.clients.entry(origin).or_default();
+        if client.tasks.is_empty() {
+            self.unrouted.push(origin);
+        }
+        client.tasks.push_back(task);
+        self.expire_by(deadline);
+    }
+
+    /// Whether there is something to do without further input.
+    pub(super) fn has_work(&self) -> bool {
+        !self.proposals.is_empty()
+            || !self.queries.is_empty()
+            || !self.unrouted.is_empty()
+            || self.hold.has_work()
+    }
+
+    /// Whether no program is in progress, and nothing is left to do for one.
+    pub(super) fn is_idle(&self) -> bool {
+        self.next_expiry.is_none()
+            && self.replies.is_empty()
+            && self.peer_replies.is_empty()
+            && !self.has_work()
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.next_expiry.into_iter().chain(self.hold.until()).min()
+    }
+
+    pub(super) const fn holds_writes(&self) -> bool {
+        self.hold.until().is_some()
+    }
+
+    /// Returns the replies that are complete.
+    pub(super) fn take_replies(&mut self) -> Vec<(Token, Slot, Reply)> {
+        core::mem::take(&mut self.replies)
+    }
+
+    /// Adds the requests that programs need next to those of the connections, and holds writes back for them.
+    pub(super) fn take_requests(
+        &mut self,
+        ids: &mut RequestIds,
+        requests: &mut Requests,
+        now: Time,
+    ) {
+        if self.next_expiry.is_some_and(|due| due <= now) {
+            self.expire(now);
+        }
+        for (claim, consistency) in self.queries.drain(..) {
+            let id = ids.next();
+            // Any query confirms the state.
+            requests.push((id, Request::Query(consistency, KvQuery::Exists(Vec::new()))));
+            self.asked.insert(id, Asked::Fresh(claim));
+        }
+        let mut contended = None;
+        for (group, command) in self.proposals.drain(..) {
+            let id = ids.next();
+            if group.queue == Queue::Contended && group.is_at_leader {
+                contended = Some((id, Request::Propose(command)));
+            } else {
+                requests.push((id, Request::Propose(command)));
+            }
+            self.asked.insert(id, Asked::Transaction(group));
+        }
+        self.hold.pass(requests, contended, now);
+    }
+
+    /// Takes the result of a request, or returns it if it belongs to no program.
+    pub(super) fn reply(
+        &mut self,
+        request: RequestId,
+        result: Result<Answer<KvReply>, ClientError>,
+    ) -> Option<Result<Answer<KvReply>, ClientError>> {
+        match self.asked.remove(&request) {
+            None => return Some(result),
+            Some(Asked::Transaction(group)) => self.applied(group, result),
+            Some(Asked::Fresh(claim)) => {
+                let client = self.claimed(claim)?;
+                match result {
+                    Ok(_) => client.claimed_tasks().for_each(|task| task.is_fresh = true),
+                    Err(error) => self.fail_claimed(claim.origin, &refuse(&error)),
+                }
+                self.release(claim.origin);
+            }
+        }
+        None
+    }
+
+    /// Moves programs on as far as they can go with this state of the replica.
+    pub(super) fn settled(&mut self, view: &View<'_>, peers: &mut dyn Peers) {
+        self.follow_leader(view);
+        for group in core::mem::take(&mut self.failed) {
+            self.give_back(group, view);
+        }
+        self.finish_jobs(view);
+        while let Some(origin) = self.unrouted.pop() {
+            self.route(origin, view, peers);
+        }
+        self.begin_jobs(view);
+        self.answer_peers(view, peers);
+        if !self.is_in_use(Queue::Contended) {
+            self.hold.end();
+        }
+        let is_running = self.lanes.iter().any(|lane| lane.queue().is_some());
+        if self.clients.is_empty() && self.under_way.is_empty() && !is_running {
+            self.next_expiry = None;
+        }
+    }
+
+    /// Chooses the next stage of a client.
+    fn route(&mut self, origin: Origin, view: &View<'_>, peers: &mut dyn Peers) {
+        let Some(client) = self
+            .clients
+            .get(&origin)
+            .filter(|client| client.stage == Stage::Unrouted)
+        else {
+            return;
+        };
+        let task = &client.tasks[0];
+        let (queue, number, confirmation) = (task.queue(), task.number, task.confirmation());
+        // Another run would end with an unknown outcome.
+        let is_too_late = task.is_contended && task.deadline < view.now + self.part_of_timeout(10);
+        if let Origin::Peer(batch) = origin
+            && !(view.leads() && !view.is_wrong && view.configuration.contains(batch.peer))
+        {
+            self.decline(origin);
+        } else if is_too_late {
+            self.answer(origin, Reply::Error(BUSY_CONTENDED.to_string()));
+            self.release(origin);
+        } else if self.forward(origin, view, peers) {
+            // The leader runs it.
+        } else if let Some(consistency) = confirmation {
+            // A linearizable read confirms the state for all programs.
+            let serves = |task: &Task| {
+                consistency == Consistency::Linearizable || task.confirmation() == confirmation
+            };
+            let claim = self.claim(origin, Stage::Confirming, serves);
+            self.queries.push((claim, consistency));
+        } else {
+            self.claim(origin, Stage::Ready(queue), |_| false);
+            self.ready.insert((queue, number), origin);
+        }
+    }
+
+    /// Returns a fraction of the request timeout.
+    const fn part_of_timeout(&self, divisor: u64) -> Span {
+        Span(self.timeout.0 / divisor)
+    }
+
+    fn expire_by(&mut self, due: Time) {
+        self.next_expiry = Some(self.next_expiry.map_or(due, |next| next.min(due)));
+    }
+
+    /// Answers the programs whose time is over.
+    fn expire(&mut self, now: Time) {
+        // The replica answers a transaction at the same time, and may know that it had no effect.
+        let grace = self.part_of_timeout(100);
+        let due = |client: &Client| {
+            client.deadline()
+                + if client.stage == Stage::Proposed {
+                    grace
+                } else {
+                    Span(0)
+                }
+        };
+        let over = self.clients.iter().filter(|(_, client)| due(client) <= now);
+        let over: Vec<_> = over
+            .map(|(origin, client)| (*origin, client.stage, client.tasks[0].number))
+            .collect();
+        let no_quorum = || refuse(&Rejection::NoQuorum.into());
+        for (origin, stage, number) in over {
+            match stage {
+                Stage::Proposed | Stage::Forwarded(_) => {
+                    self.fail_claimed(origin, &refuse(&RequestError::Unknown.into()))
+                }
+                Stage::Confirming => self.fail_claimed(origin, &no_quorum()),
+                Stage::Unrouted | Stage::Ready(_) | Stage::Running => {
+                    if let Stage::Ready(queue) = stage {
+                        self.ready.remove(&(queue, number));
+                    }
+                    let busy = |_| Reply::Error(BUSY_WAITING.to_string());
+                    while self.clients[&origin]
+                        .tasks
+                        .front()
+                        .is_some_and(|task| task.deadline <= now)
+                    {
+                        self.answer(origin, self.leader.map_or_else(no_quorum, busy));
+                    }
+                }
+            }
+            self.release(origin);
+        }
+        // Jobs and transactions may outlast their clients, so only `settled` ends the search.
+        let next = self.clients.values().map(Client::deadline).min();
+        self.next_expiry = Some(
+            next.unwrap_or(now + self.timeout)
+                .max(now + EXPIRY_INTERVAL),
+        );
+    }
+}

@@ -1,0 +1,217 @@
+//! Where `EVAL` and other programs become a log entry: the writes of a job form one transaction.
+//!
+//! Invariant: a reply leaves the node only after a transaction with the keys that it depends on, or from a fresh state.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use raft_core::replica::Stale;
+use raft_core::{Rejection, Span};
+
+use super::client::{Claim, Origin, Queue, Stage};
+use super::jobs::{Running, SHORT};
+use super::{BUSY_WAITING, Programs, View};
+use crate::kv::compute::overlay::Stop;
+use crate::kv::execute::{Finished, Run};
+use crate::kv::parse::{Program, Reads};
+use crate::kv::port::commands::consistency;
+use crate::kv::port::errors::refuse;
+use crate::kv::resp::Reply;
+use crate::kv::store::{KvCommand, KvReply, Watched};
+use crate::runtime::request::Answer;
+use crate::types::error::ClientError;
+
+/// The time after a program has used an undeclared key, in which others probably do so, too.
+const WHOLE_TIME: Span = Span::from_millis(1_000);
+
+/// Programs whose writes are proposed together.
+#[derive(Debug)]
+pub(super) struct Group {
+    pub(super) queue: Queue,
+    pub(super) is_at_leader: bool,
+    runs: Vec<(Claim, Vec<Run>)>,
+    watched: Watched,
+}
+
+impl Programs {
+    /// Goes on with the result of a job.
+    pub(super) fn finished(&mut self, job: Running, finished: Finished, view: &View<'_>) {
+        let Finished {
+            runs,
+            mut stop,
+            watched,
+            steps,
+        } = finished;
+        let (mut runs, mut group, mut is_void) = (runs.into_iter(), Vec::new(), false);
+        for &(claim, calls) in &job.claims {
+            let runs: Vec<Run> = runs.by_ref().take(calls).collect();
+            let stop = stop.take_if(|_| runs.len() < calls);
+            if self.claimed(claim).is_none() {
+                // The client was told that its program had no effect.
+                is_void |= !runs.is_empty();
+                continue;
+            }
+            if view.is_wrong {
+                self.fail_claimed(claim.origin, &refuse(&Rejection::WrongState.into()));
+                self.release(claim.origin);
+                continue;
+            }
+            if let Some(stop) = stop {
+                self.stopped(claim.origin, runs.len(), stop, &job, view);
+            }
+            if runs.is_empty() {
+                self.release(claim.origin);
+                continue;
+            }
+            if job.queue == Queue::Long && view.now - job.began < SHORT.processor {
+                // Other arguments, or a busy machine, caused the earlier long run.
+                self.slow
+                    .note(&self.clients[&claim.origin].tasks[0].program, false);
+            }
+            group.push((claim.origin, runs));
+        }
+        if steps.is_empty() || is_void || group.is_empty() {
+            for (origin, runs) in group {
+                if steps.is_empty() {
+                    self.complete_without_writes(origin, runs, job.age);
+                }
+                self.release(origin);
+            }
+            return;
+        }
+        let runs = group.into_iter().map(|(origin, runs)| {
+            let mut left = 0..runs.len();
+            (
+                self.claim(origin, Stage::Proposed, |_| left.next().is_some()),
+                runs,
+            )
+        });
+        let group = Group {
+            queue: job.queue,
+            is_at_leader: view.leads(),
+            runs: runs.collect(),
+            watched: watched.clone(),
+        };
+        self.under_way.insert(job.queue);
+        self.proposals
+            .push((group, KvCommand::All { watched, steps }));
+    }
+
+    /// Prepares the next run of the client's task at this place, or answers it if there is to be none. A task that is not
+    /// the first just runs again, because it saw writes that may not be executed.
+    fn stopped(
+        &mut self,
+        origin: Origin,
+        place: usize,
+        stop: Stop,
+        job: &Running,
+        view: &View<'_>,
+    ) {
+        let long_time = self.long_time();
+        let Some(client) = self.clients.get_mut(&origin) else {
+            return;
+        };
+        let task = &mut client.tasks[place];
+        let is_final = place == 0 && task.is_fresh;
+        let error = match stop {
+            Stop::Missing => return self.whole_until = view.now + WHOLE_TIME,
+            Stop::Fresh => return task.needs_fresh = true,
+            Stop::Oversized if place == 0 => return self.decline(origin),
+            Stop::Oversized => return,
+            Stop::Slow if job.queue != Queue::Long => {
+                task.is_long = true;
+                return self.slow.note(&task.program, true);
+            }
+            Stop::Slow if job.limits.elapsed < long_time => BUSY_WAITING.to_string(),
+            Stop::Slow => format!(
+                "ERR the script or transaction exceeds the limit of {} ms; it had no effect",
+                long_time.0 / 1_000_000
+            ),
+            // Something else may have ended the worker.
+            Stop::Crashed(_) if !(task.has_crashed && is_final) => {
+                return (task.has_crashed, task.needs_fresh) = (true, true);
+            }
+            Stop::Crashed(cause) => format!(
+                "ERR the worker that ran the script failed: {cause}; the script had no effect"
+            ),
+            Stop::Refused(_) => unreachable!("a refusal is a reply"),
+        };
+        self.answer(origin, Reply::Error(error));
+    }
+
+    /// Answers programs of a job that wrote nothing. One whose state may be old runs again once that is confirmed, and so
+    /// do all that follow it.
+    fn complete_without_writes(&mut self, origin: Origin, runs: Vec<Run>, age: Option<Span>) {
+        for Run { reply, keys, .. } in runs {
+            let Some(task) = self
+                .clients
+                .get_mut(&origin)
+                .and_then(|client| client.tasks.front_mut())
+            else {
+                return;
+            };
+            if !task.is_fresh && !keys.is_empty() {
+                task.needs_fresh = true;
+                return;
+            }
+            let reply = match (task.reads, &*task.program) {
+                (Some(Reads::Stale(_)), Program::Stale(_)) => {
+                    consistency::told(Stale { reply, age })
+                }
+                (Some(Reads::Stale(age_max)), _) => {
+                    consistency::within(age_max, Stale { reply, age })
+                }
+                (Some(Reads::Fresh(_)) | None, _) => reply,
+            };
+            self.answer(origin, reply);
+        }
+    }
+
+    /// Goes on with the result of a transaction.
+    pub(super) fn applied(&mut self, group: Group, result: Result<Answer<KvReply>, ClientError>) {
+        let steps = match result {
+            Ok(Answer::Reply(found)) if found.reply != Reply::NullArray => Ok(found.reply),
+            Ok(_) => return self.failed.push(group),
+            Err(error) => Err(refuse(&error)),
+        };
+        self.under_way.remove(&group.queue);
+        for (claim, runs) in group.runs {
+            if self.claimed(claim).is_none() {
+                continue;
+            }
+            for run in runs {
+                let reply = steps
+                    .as_ref()
+                    .map_or_else(Reply::clone, |steps| run.completed(steps));
+                self.answer(claim.origin, reply);
+            }
+            self.release(claim.origin);
+        }
+    }
+
+    /// Takes back the programs of a transaction that was not executed. Those that have read what others changed run
+    /// separately from the others.
+    pub(super) fn give_back(&mut self, group: Group, view: &View<'_>) {
+        self.under_way.remove(&group.queue);
+        let changed = group
+            .watched
+            .0
+            .iter()
+            .filter(|(key, version)| view.store.version(key) != *version);
+        let changed: BTreeSet<&Bytes> = changed.map(|(key, _)| key).collect();
+        for (claim, runs) in &group.runs {
+            let Some(client) = self.claimed(*claim) else {
+                continue;
+            };
+            let is_contended = runs
+                .iter()
+                .flat_map(|run| &run.keys)
+                .any(|key| changed.contains(key));
+            for task in client.claimed_tasks() {
+                // The entry was applied after the program arrived.
+                (task.is_fresh, task.is_contended) = (true, is_contended);
+            }
+            self.release(claim.origin);
+        }
+    }
+}

@@ -1,0 +1,387 @@
+//! Programs of several clients at nodes whose log and network the test carries out.
+
+use bytes::Bytes;
+use mio::{Events, Poll};
+use raft_core::replica::StateMachine;
+
+use super::*;
+use crate::base::fixtures::{assert_matches, identity_with};
+use crate::kv::parse::{Parsed, table};
+
+const TIMEOUT: Span = Span::from_millis(5_000);
+
+/// The messages that a node has sent.
+#[derive(Default)]
+pub(crate) struct Network {
+    sent: Vec<Bytes>,
+    is_old: bool,
+}
+
+impl Peers for Network {
+    fn send(&mut self, _: Member, message: &[u8]) -> bool {
+        self.sent
+            .extend((!self.is_old).then(|| Bytes::copy_from_slice(message)));
+        !self.is_old
+    }
+
+    fn share_commit(&mut self, _: Member) {}
+}
+
+fn member(node: u64) -> Member {
+    identity_with(node, node.into(), 1).member
+}
+
+struct Node {
+    programs: Programs,
+    ids: RequestIds,
+    store: KvStore,
+    applied: u64,
+    /// The own number and that of the leader.
+    nodes: (u64, u64),
+    now: Time,
+    network: Network,
+    poller: (Poll, Arc<Wakeup>),
+}
+
+impl Node {
+    fn new(own: u64, leader: u64) -> Self {
+        let poll = Poll::new().unwrap();
+        let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
+        let mut programs = Programs::new(Scripts::Thread, TIMEOUT);
+        programs.start(&wakeup).unwrap();
+        Self {
+            programs,
+            ids: RequestIds::default(),
+            store: KvStore::default(),
+            applied: 0,
+            nodes: (own, leader),
+            now: Time(0),
+            network: Network::default(),
+            poller: (poll, wakeup),
+        }
+    }
+
+    /// A follower whose leader takes no programs.
+    fn alone() -> Self {
+        let mut node = Self::new(2, 1);
+        node.network.is_old = true;
+        node
+    }
+
+    /// Receives a command of a client. In its words, `~` stands for a space.
+    fn receive(&mut self, client: usize, text: &str) {
+        let mut words: Vec<Bytes> = text
+            .split(' ')
+            .map(|word| word.replace('~', " ").into())
+            .collect();
+        let Parsed::Program(program) = table::parse(&mut words).unwrap().with_words(&words, false)
+        else {
+            panic!("{text} is no program");
+        };
+        self.programs.begin(
+            (Token(client), Slot::default()),
+            program,
+            Reads::default(),
+            self.now,
+        );
+    }
+
+    fn apply(&mut self, command: KvCommand) -> KvReply {
+        self.applied += 1;
+        self.store.apply_at(self.applied, command)
+    }
+
+    fn settle(&mut self) {
+        let view = View {
+            now: self.now,
+            store: &self.store,
+            applied: Index(self.applied),
+            clock: Span(0),
+            age: None,
+            is_wrong: false,
+            own: member(self.nodes.0),
+            leader: Some(member(self.nodes.1)),
+            is_up_to_date: false,
+            is_disk_full: false,
+            configuration: &Configuration::of_voters([member(1), member(2)]),
+        };
+        self.programs.settled(&view, &mut self.network);
+    }
+
+    /// Runs programs until no executor has a job. Returns what goes to the replica, if connections send `requests`.
+    fn requests_with(&mut self, mut requests: Requests) -> Requests {
+        loop {
+            self.poller.1.clear();
+            self.settle();
+            if self
+                .programs
+                .lanes
+                .iter()
+                .all(|lane| lane.queue().is_none())
+            {
+                self.programs
+                    .take_requests(&mut self.ids, &mut requests, self.now);
+                return requests;
+            }
+            if self.poller.1.sleep() {
+                self.poller
+                    .0
+                    .poll(&mut Events::with_capacity(1), None)
+                    .unwrap();
+            }
+        }
+    }
+
+    fn requests(&mut self) -> Requests {
+        self.requests_with(Vec::new())
+    }
+
+    fn carry_out(&mut self, requests: Requests) {
+        for request in requests {
+            let (id, reply) = match request {
+                (id, Request::Propose(command)) => (id, self.apply(command)),
+                (id, Request::Query(_, query)) => (id, self.store.query(&query)),
+                other => panic!("{other:?} is not expected"),
+            };
+            self.programs.reply(id, Ok(Answer::Reply(reply)));
+        }
+    }
+
+    /// Carries out requests until there are none; returns the replies.
+    fn finish(&mut self) -> Vec<String> {
+        while let requests = self.requests()
+            && !requests.is_empty()
+        {
+            self.carry_out(requests);
+        }
+        self.replies()
+    }
+
+    /// Returns the replies since the last call, each after its client; of errors, only the kind.
+    fn replies(&mut self) -> Vec<String> {
+        let shown = |(token, _, reply): (Token, Slot, Reply)| {
+            let mut text = Vec::new();
+            reply.encode(crate::kv::resp::Protocol::Resp2, &mut text);
+            let text = String::from_utf8(text).unwrap();
+            let word = usize::from(matches!(reply, Reply::Bulk(_)));
+            format!(
+                "{}: {:.20}",
+                token.0,
+                text.split_whitespace().nth(word).unwrap()
+            )
+        };
+        self.programs
+            .take_replies()
+            .into_iter()
+            .map(shown)
+            .collect()
+    }
+
+    fn deliver_to(&mut self, other: &mut Self) {
+        for message in self.network.sent.drain(..) {
+            other
+                .programs
+                .receive(member(self.nodes.0), message, other.now);
+        }
+    }
+}
+
+fn set(key: &'static str, value: impl ToString) -> KvCommand {
+    KvCommand::MSet(vec![(key.into(), value.to_string().into())])
+}
+
+#[test]
+fn waiting_programs_share_transactions_and_keep_their_order() {
+    let mut node = Node::alone();
+    node.receive(1, "incrbyfloat n 1");
+    let first = node.requests();
+    for client in (2..12).flat_map(|client| [client; 2]) {
+        node.receive(client, "incrbyfloat n 1");
+    }
+    assert_eq!((first.len(), node.requests().len()), (1, 0));
+    node.carry_out(first);
+    let expected = (1..=21).map(|sum| format!("{}: {sum}", sum / 2 + 1));
+    assert_eq!(node.finish(), expected.collect::<Vec<_>>());
+    assert!(node.applied < 21 && node.programs.is_idle());
+}
+
+#[test]
+fn a_program_is_retried_after_conflicts_without_delaying_others() {
+    let mut node = Node::alone();
+    node.receive(1, "incrbyfloat contended 1");
+    node.receive(2, "incrbyfloat other 1");
+    for round in 0..3 {
+        let requests = node.requests();
+        node.apply(set("contended", round));
+        node.carry_out(requests);
+    }
+    assert_eq!(node.replies(), ["2: 1"]);
+    node.now = Time(TIMEOUT.0 - 1);
+    assert_eq!(node.finish(), ["1: -BUSY"]);
+    assert_eq!(node.store.get(b"contended"), Some(&b"2"[..]));
+}
+
+/// A limiter never completed while other clients wrote its key with plain commands.
+#[test]
+fn at_the_leader_a_program_wins_against_continuous_writes() {
+    let mut node = Node::new(1, 1);
+    node.receive(1, "incrbyfloat hot 0.5");
+    // A write precedes each transaction, unless it is held.
+    for round in 0..4 {
+        let write = (node.ids.next(), Request::Propose(set("hot", round)));
+        let requests = node.requests_with(vec![write]);
+        assert_eq!(node.programs.holds_writes(), round == 1);
+        node.carry_out(requests);
+    }
+    assert_eq!(node.replies(), ["1: 1.5"]);
+    assert_eq!(node.store.get(b"hot"), Some(&b"3"[..]));
+}
+
+/// The state of this node may be behind others.
+#[test]
+fn a_result_without_writes_is_confirmed_by_a_read() {
+    let mut node = Node::alone();
+    node.apply(set("a", 1));
+    node.receive(1, "msetnx a 2 b 2");
+    let requests = node.requests();
+    assert_matches!(requests[..], [(_, Request::Query(..))]);
+    // The entry that removes the key was committed before, and arrives only now.
+    node.apply(KvCommand::FlushAll);
+    node.carry_out(requests);
+    assert_eq!(node.finish(), ["1: :1"]);
+}
+
+#[test]
+fn every_program_is_answered_within_the_timeout() {
+    let mut node = Node::alone();
+    node.receive(1, "incrbyfloat a 1");
+    node.receive(2, "getrange a 0 1");
+    let lost = node.requests();
+    node.receive(3, "incrbyfloat b 1");
+    node.now = Time(TIMEOUT.0 * 101 / 100);
+    assert_eq!(
+        node.finish(),
+        ["1: -UNKNOWN", "2: -CLUSTERDOWN", "3: -BUSY"]
+    );
+    // Late results do not reach later programs.
+    node.receive(1, "incrbyfloat a 1");
+    node.carry_out(lost);
+    assert_eq!(node.finish(), ["1: 2"]);
+    assert_eq!(node.store.get(b"b"), None);
+}
+
+#[test]
+fn an_error_of_the_cluster_reaches_the_client() {
+    let mut node = Node::alone();
+    node.receive(1, "incrbyfloat a 1");
+    let requests = node.requests();
+    assert!(
+        node.programs
+            .reply(requests[0].0, Err(ClientError::Stopped))
+            .is_none()
+    );
+    assert_eq!(node.replies(), ["1: -UNKNOWN"]);
+}
+
+#[test]
+fn a_follower_answers_with_the_result_of_the_leader_once_it_has_applied_it() {
+    let (mut leader, mut follower) = (Node::new(1, 1), Node::new(2, 1));
+    leader.apply(set("n", 5));
+    follower.receive(1, "incrbyfloat n 1");
+    follower.receive(1, "rename n m");
+    assert!(follower.requests().is_empty());
+    follower.deliver_to(&mut leader);
+    assert!(leader.finish().is_empty());
+    leader.deliver_to(&mut follower);
+    assert!(follower.finish().is_empty());
+    follower.applied = leader.applied;
+    assert_eq!(follower.finish(), ["1: 6", "1: +OK"]);
+    assert!(follower.programs.is_idle() && leader.programs.is_idle());
+}
+
+#[test]
+fn a_forwarded_program_is_never_sent_again() {
+    let mut follower = Node::new(2, 1);
+    follower.receive(1, "incrbyfloat n 1");
+    follower.finish();
+    follower.nodes.1 = 3;
+    follower.finish();
+    follower.now = Time(TIMEOUT.0 / 5);
+    assert_eq!(follower.finish(), ["1: -UNKNOWN"]);
+    assert_eq!((follower.network.sent.len(), follower.applied), (1, 0));
+}
+
+#[test]
+fn a_program_that_the_leader_declines_runs_at_the_follower() {
+    // It no longer leads, or the reply is too large.
+    for leader in [3, 1] {
+        let (mut leader, mut follower) = (Node::new(1, leader), Node::new(2, 1));
+        leader.apply(set("a", "x".repeat(2 << 20)));
+        follower.apply(set("a", "own"));
+        follower.receive(1, "getex a ex 9");
+        follower.finish();
+        follower.deliver_to(&mut leader);
+        leader.finish();
+        leader.deliver_to(&mut follower);
+        assert_eq!(
+            (follower.finish(), leader.applied),
+            (vec!["1: own".to_string()], 1)
+        );
+    }
+}
+
+#[cfg(feature = "scripts")]
+#[test]
+fn a_long_script_delays_no_others_and_is_repeated_after_a_conflict() {
+    let mut node = Node::alone();
+    let script = "for~i=1,3e7~do~end~return~redis.call('incr','n')";
+    node.receive(1, &format!("eval {script} 0"));
+    node.receive(1, "incrbyfloat n 1");
+    let fresh = node.requests();
+    assert_matches!(fresh[..], [(_, Request::Query(..))]);
+    node.receive(2, "incrbyfloat other 1");
+    assert_eq!(node.finish(), ["2: 1"]);
+    node.carry_out(fresh);
+    let first = node.requests();
+    node.apply(set("n", 5));
+    node.carry_out(first);
+    assert_eq!(node.finish(), ["1: :6", "1: 7"]);
+}
+
+/// A node that was cut off refused a script because of data that were out of date.
+#[cfg(feature = "scripts")]
+#[test]
+fn a_refusal_is_confirmed_by_a_read() {
+    let mut node = Node::alone();
+    node.apply(set("k", "old"));
+    let script = "if~redis.call('get',KEYS[1])~then~for~i=1,3~do~redis.call('setrange',i,7e6,'x')~end~end~return~7";
+    node.receive(1, &format!("eval {script} 1 k"));
+    let requests = node.requests();
+    node.apply(KvCommand::FlushAll);
+    node.carry_out(requests);
+    assert_eq!(node.finish(), ["1: :7"]);
+}
+
+/// A script of `SCRIPT LOAD` was forgotten after a thousand others.
+#[cfg(feature = "scripts")]
+#[test]
+fn loaded_scripts_outlast_others_and_invalid_ones_are_not_kept() {
+    let mut node = Node::alone();
+    node.receive(1, "script load return~1");
+    for number in 2..1_100 {
+        node.receive(1, &format!("eval return~{number} 0"));
+    }
+    node.receive(1, "script load invalid");
+    node.finish();
+    node.receive(
+        1,
+        &format!(
+            "evalsha {} 0",
+            crate::kv::lua::sha1(b"return 1").escape_ascii()
+        ),
+    );
+    assert_eq!(
+        (node.finish(), node.programs.scripts()),
+        (vec!["1: :1".to_string()], 1_001)
+    );
+}

@@ -1,0 +1,50 @@
+//! The front's access to its peers.
+
+use raft_core::{Input, Member};
+
+use super::{Group, Hosted};
+use crate::runtime::front::{Front, Peers};
+use crate::runtime::host::io::{AnyGroup, Io};
+use crate::transport::Transport;
+
+struct PeerAccess<'a> {
+    transport: &'a mut dyn Transport,
+    has_sent: bool,
+    awaiting_commit: Vec<Member>,
+}
+
+impl Peers for PeerAccess<'_> {
+    fn send(&mut self, to: Member, message: &[u8]) -> bool {
+        let is_sent = self.transport.send_opaque(to, message);
+        self.has_sent |= is_sent;
+        is_sent
+    }
+
+    fn share_commit(&mut self, peer: Member) {
+        if !self.awaiting_commit.contains(&peer) {
+            self.awaiting_commit.push(peer);
+        }
+    }
+}
+
+impl<S: Hosted, F: Front<S>> Group<S, F> {
+    /// Shows the replica to the front. Returns true if there are messages for another turn to send.
+    pub(super) fn settle_front(&mut self, io: &mut Io) -> bool {
+        let mut peers = PeerAccess {
+            transport: &mut *io.transport,
+            has_sent: false,
+            awaiting_commit: Vec::new(),
+        };
+        self.front.settled(&self.replica, &mut peers);
+        let has_messages = peers.has_sent || !peers.awaiting_commit.is_empty();
+        for peer in peers.awaiting_commit {
+            self.input(io.now, Input::CommitAwaited { peer });
+        }
+        has_messages
+    }
+
+    /// Whether forwarded proposals wait although the front no longer asks for that.
+    pub(super) fn may_release_held(&self) -> bool {
+        !self.held.is_empty() && !self.front.holds_writes()
+    }
+}
