@@ -8,7 +8,7 @@
 // execute/  the threads that run programs, and the workers that run scripts
 // lua/      the interpreter of scripts
 // parse/    from words to a typed request, with the table of commands
-// compute/  commands that one node computes, on an overlay of the store
+// compute/  commands that a single node computes, on an overlay of the store
 // store/    the state machine and its formats: all code whose change can make replicas differ
 // resp/     the protocol
 

@@ -1,4 +1,4 @@
-//! Commands that one node computes: scripts, transactions that contain them, and locks, against real nodes.
+//! Commands that a single node computes: scripts, transactions that contain them, and locks, against real nodes.
 
 #![cfg(feature = "scripts")]
 

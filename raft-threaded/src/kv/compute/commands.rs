@@ -1,4 +1,4 @@
-//! Commands that one node computes from its own state, because the log has no entry of their kind.
+//! Commands that a single node computes from its own state, because the log has no entry of their kind.
 //!
 //! Each reads and writes through an [`Overlay`], by commands that replicas know. Absolute times are converted with the
 //! wall clock of this node: the cluster agrees on elapsed time, not on the time of day.

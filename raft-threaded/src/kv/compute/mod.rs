@@ -1,4 +1,4 @@
-//! Commands that one node computes, on an overlay of the store.
+//! Commands that a single node computes, on an overlay of the store.
 
 pub(crate) mod commands;
 pub(crate) mod decimal;

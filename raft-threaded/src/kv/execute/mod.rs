@@ -70,7 +70,7 @@ pub(crate) struct Call {
     pub(crate) reply_bytes_max: usize,
 }
 
-/// The time that one program may take.
+/// The time limits of a program.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimeLimits {
     /// The processor time after which a script ends itself.

@@ -1,4 +1,4 @@
-//! The arguments of commands that one node computes, and the times in them.
+//! The arguments of commands that a single node computes, and the times in them.
 //!
 //! Read first: [`Computed`].
 

@@ -248,7 +248,7 @@ impl Script {
     }
 }
 
-/// A transaction that one node computes.
+/// A transaction that a single node computes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Batch {
     pub(crate) watched: Watched,

@@ -119,7 +119,7 @@ pub(crate) struct Connection {
 pub(super) enum Waiting {
     Reads,
     Writes,
-    /// Commands that one node computes, and that may write.
+    /// Commands that a single node computes, and that may write.
     Programs,
     /// A request that must be pending alone.
     Admin,

@@ -55,7 +55,7 @@ const BUSY_WAITING: &str =
     "BUSY the command waited too long for other scripts; it had no effect: send it again";
 const BUSY_CONTENDED: &str = "BUSY other clients changed a key of this command each time that it was executed; it had no effect: send it again";
 
-/// What programs need to know about the replica.
+/// The state of the replica, as far as programs need it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct View<'a> {
     now: Time,
