@@ -318,7 +318,9 @@ class Link:
 class Cluster:
     """Nodes made by `init` and `serve`, which have not agreed on new features. `nodes` begins with the leader."""
 
-    def __init__(self, sandbox, program, *, size=3, election_timeout_ms=None, delay_ms=0, flags=()):
+    def __init__(self, sandbox, program, *, size=3, election_timeout_ms=None, delay_ms=0, flags=(), confine=None):
+        """`confine` gets the data folder of each node before its start, and returns the words before its command."""
+        self._confine = confine or (lambda _: [])
         self._sandbox = sandbox
         self._program = program
         self._folder = Path(tempfile.mkdtemp(prefix="cluster-", dir=sandbox.folder))
@@ -358,7 +360,8 @@ class Cluster:
 
     def _serve(self, node_id, peer_port, flags):
         port = self._sandbox.port()
-        command = [self._program, "serve", "--data", self._folder / f"node-{node_id}", *flags]
+        data = self._folder / f"node-{node_id}"
+        command = [*self._confine(data), self._program, "serve", "--data", data, *flags]
         command += ["--peer-addr", f"{HOST}:{peer_port}", "--client-addr", f"{HOST}:{port}"]
         return Server(self._sandbox.start(f"node-{node_id}-{port}", command), port)
 

@@ -32,6 +32,7 @@ pub mod failures {}
 /// [full-disk]: procedures#free-a-full-disk
 /// [lost-disk]: procedures#replace-a-lost-disk
 /// [salvage]: procedures#salvage-damaged-logs
+/// [delete]: procedures#delete-data-when-there-is-no-room
 /// [wrong-data]: procedures#replace-a-node-with-wrong-data
 /// [restore]: procedures#restore-a-backup
 /// [majority]: procedures#continue-after-the-loss-of-a-majority
@@ -61,6 +62,7 @@ pub mod operations {}
 pub mod monitoring {}
 
 /// [requirements]: operations#requirements
+/// [room]: operations#room-for-data
 /// [leader]: operations#choosing-the-leader
 #[doc = ""]
 #[doc = include_str!("../docs/procedures.md")]
@@ -82,6 +84,7 @@ pub mod procedures {}
 /// [majority]: procedures#continue-after-the-loss-of-a-majority
 /// [leader]: operations#choosing-the-leader
 /// [encryption]: operations#encryption
+/// [quota]: operations#room-for-data
 /// [monitoring]: monitoring
 /// [incident]: operations#analyze-an-incident
 /// [`KvClient`]: crate::kv::KvClient

@@ -331,7 +331,7 @@ fn meaning(error: &str) -> Option<Failure> {
         Some("UNKNOWN") => Some(Failure::Unknown),
         Some("NOSESSION") => Some(Failure::SessionEnded),
         Some("REPLYLOST") => Some(Failure::ReplyLost),
-        Some("NOAUTH" | "WRONGPASS" | "DENIED") => Some(Failure::Refused),
+        Some("NOAUTH" | "WRONGPASS" | "DENIED" | "OOM") => Some(Failure::Refused),
         Some("ERR") if is_not_understood(error) => Some(Failure::Refused),
         _ => None,
     }

@@ -58,7 +58,10 @@ impl KvServer {
             options.access,
             options.clients_max,
             limits,
-            options.server.node.request_timeout,
+            (
+                options.server.node.request_timeout,
+                options.server.log.segment_bytes,
+            ),
         );
         let server = Server::start_with_front(options.server, KvStore::default(), front)?;
         Ok(Self { server })

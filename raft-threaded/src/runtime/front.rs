@@ -29,6 +29,10 @@ pub(crate) struct Served {
     pub(crate) memory: Option<[u64; 2]>,
     /// The number of keys in the state, if it has keys.
     pub(crate) keys: Option<u64>,
+    /// The size of the state, and its limit.
+    pub(crate) data: Option<[u64; 2]>,
+    /// The error for writes that add data, while they are refused.
+    pub(crate) no_room: Option<&'static str>,
     /// The number of clients that were refused since the start, if it is counted.
     pub(crate) refused: Option<u64>,
     /// Whether new clients are refused, because all places are taken.

@@ -208,20 +208,46 @@ fn memory_limit_bytes() -> Option<u64> {
         .find_map(|line| line.strip_prefix("MemTotal:"))?;
     let total: u64 = total.trim().strip_suffix(" kB")?.parse().ok()?;
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"));
-    // The limit of an outer group applies, too.
-    let outer = own.map(Path::new).into_iter().flat_map(Path::ancestors);
-    let limits = outer.filter_map(|group| {
-        let file = Path::new("/sys/fs/cgroup").join(group).join("memory.max");
-        fs::read_to_string(file).ok()?.trim().parse().ok()
+    let limits =
+        limit_files(&groups).filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
+    let of_process = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current);
+    Some(
+        limits
+            .chain(of_process.into_iter().flatten())
+            .fold(total << 10, u64::min),
+    )
+}
+
+/// Returns the files with the memory limits of these control groups, in version 1 or 2, and of the groups around them.
+fn limit_files(groups: &str) -> impl Iterator<Item = PathBuf> {
+    let places = groups.lines().filter_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        if controllers.is_empty() {
+            return Some(("/sys/fs/cgroup", group, "memory.max"));
+        }
+        let is_memory = controllers.split(',').any(|name| name == "memory");
+        is_memory.then_some(("/sys/fs/cgroup/memory", group, "memory.limit_in_bytes"))
     });
-    let address_space = getrlimit(Resource::As).current;
-    Some(limits.chain(address_space).fold(total << 10, u64::min))
+    places.flat_map(|(root, group, name)| {
+        let groups = Path::new(group).ancestors();
+        groups.map(move |group| Path::new(root).join(group).join(name))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn limits_of_both_versions_of_control_groups_count() {
+        let expected = [
+            "memory/a/memory.limit_in_bytes",
+            "memory/memory.limit_in_bytes",
+            "memory.max",
+        ];
+        let expected = expected.map(|file| Path::new("/sys/fs/cgroup").join(file));
+        assert!(limit_files("5:cpu:/b\n4:memory:/a\n0::/\n").eq(expected));
+    }
 
     #[test]
     fn a_disk_is_small_without_room_for_four_files_and_two_snapshots() {

@@ -22,6 +22,7 @@ mod moves;
 mod pipelines;
 mod processes;
 mod programs;
+mod quota;
 mod reads;
 mod reasons;
 mod salvaged;

@@ -168,6 +168,13 @@ impl<'a> Overlay<'a> {
         self.running.has_written
     }
 
+    /// Whether the program has stored a value.
+    pub(crate) fn has_stored(&self) -> bool {
+        self.steps[self.running.steps..]
+            .iter()
+            .any(|step| step.growth() > 0)
+    }
+
     /// Returns whether the result of the last command depends on all keys, and forgets it.
     pub(crate) const fn take_counted(&mut self) -> bool {
         core::mem::replace(&mut self.running.counted, false)

@@ -57,6 +57,8 @@ pub(crate) struct Job {
     pub(crate) clock: Span,
     /// Whether that is the running clock of a leader.
     pub(crate) is_clock_trusted: bool,
+    /// The error for programs that store values, if there is no room for them.
+    pub(crate) no_room: Option<&'static str>,
     pub(crate) calls: Vec<Call>,
     pub(crate) limits: TimeLimits,
 }
@@ -195,7 +197,10 @@ impl Runner {
         for call in &job.calls {
             state.begin(call.rights);
             self.until = clock::now() + job.limits.elapsed;
-            let result = self.execute(&call.program, job.limits, &mut state);
+            let mut result = self.execute(&call.program, job.limits, &mut state);
+            if let Some(error) = job.no_room.filter(|_| result.is_ok() && state.has_stored()) {
+                result = Err(Stop::Refused(error.to_string()));
+            }
             let size = result.as_ref().map_or(0, Reply::bytes);
             let (reply, is_last) = match result {
                 Ok(reply) if size <= call.reply_bytes_max => (reply, false),

@@ -6,6 +6,7 @@ mod dispatch;
 mod due_connections;
 mod errors;
 mod programs;
+mod quota;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -32,6 +33,7 @@ use self::dispatch::{About, Asked, next, send};
 use self::due_connections::Due;
 use self::errors::refuse_with;
 use self::programs::{Programs, View};
+use self::quota::Quota;
 use crate::base::clock::{self, span};
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
@@ -94,6 +96,10 @@ pub struct ClientLimits {
     ///
     /// Default: [`Scripts::Thread`], which is for trusted scripts.
     pub scripts: Scripts,
+    /// The size of the data from which writes that add more fail with `OOM`. `u64::MAX` turns the quota off.
+    ///
+    /// Default: `None`, which derives it from the memory that the process may use.
+    pub quota_bytes: Option<u64>,
 }
 
 impl Default for ClientLimits {
@@ -102,6 +108,7 @@ impl Default for ClientLimits {
             memory_bytes_max: 256 << 20,
             slow: Duration::from_millis(250),
             scripts: Scripts::default(),
+            quota_bytes: None,
         }
     }
 }
@@ -131,6 +138,7 @@ pub(super) struct RespFront {
     asked: RequestMap<Asked>,
     waits: Waits,
     programs: Programs,
+    quota: Quota,
     due: Due,
     commands: u64,
     /// The number of keys after the last round.
@@ -150,7 +158,7 @@ impl RespFront {
         access: Access,
         clients_max: usize,
         limits_of_all: &ClientLimits,
-        request_timeout: Span,
+        (request_timeout, segment_bytes): (Span, u64),
     ) -> Self {
         let port = listener.local_addr().map_or(0, |address| address.port());
         let now = clock::now();
@@ -172,6 +180,7 @@ impl RespFront {
             asked: RequestMap::default(),
             waits: Waits::default(),
             programs: Programs::new(limits_of_all.scripts.clone(), request_timeout),
+            quota: Quota::new(limits_of_all.quota_bytes, segment_bytes),
             due: Due::new(now, limits_of_all.memory_bytes_max),
             slow: SlowLog::new(span(limits_of_all.slow), now),
             scratch: vec![0; READ_BYTES],
@@ -441,6 +450,7 @@ impl RespFront {
             commands: self.commands,
             facts: self.facts,
             scripts: self.programs.scripts(),
+            max_memory: self.quota.max_memory(),
             status,
         };
         let connection = self.connections.get_mut(&token);
@@ -558,6 +568,9 @@ impl Front<KvStore> for RespFront {
         // Keep the allocation.
         ready.append(&mut self.due.ready);
         self.due.ready = ready;
+        for (request, error) in self.quota.admit(requests, status, self.due.now) {
+            self.deliver(request, Effect::None, |_| Reply::Error(error.to_string()));
+        }
         if !self.programs.is_idle() {
             self.programs.take_requests(ids, requests, self.due.now);
             self.complete_programs();
@@ -565,7 +578,11 @@ impl Front<KvStore> for RespFront {
     }
 
     fn receive(&mut self, from: Member, message: Bytes) {
-        self.programs.receive(from, message, clock::now());
+        if message.first() == Some(&quota::MESSAGE) {
+            self.quota.receive(from, &message, clock::now());
+        } else {
+            self.programs.receive(from, message, clock::now());
+        }
     }
 
     fn holds_writes(&self) -> bool {
@@ -583,6 +600,8 @@ impl Front<KvStore> for RespFront {
             commands: self.commands,
             memory: Some(self.due.budget.in_use()),
             keys: Some(self.keys),
+            data: Some(self.quota.usage()),
+            no_room: self.quota.shortage(),
             refused: Some(self.refused),
             is_full: self.connections.len() >= self.clients_max && self.unauthenticated().is_none(),
         }
@@ -596,6 +615,7 @@ impl Front<KvStore> for RespFront {
         let Some(result) = self.programs.reply(request, result) else {
             return;
         };
+        self.quota.answered(request);
         let effect = result.as_ref().map_or_else(Effect::of, |_| Effect::Done);
         self.deliver(request, effect, |asked| asked.about.reply(result));
     }
@@ -608,7 +628,10 @@ impl Front<KvStore> for RespFront {
 
     fn settled(&mut self, replica: &Replica<KvStore>, peers: &mut dyn Peers) {
         self.keys = replica.machine().len() as u64;
-        self.slow.report(&replica.status());
+        let status = replica.status();
+        self.slow.report(&status);
+        self.quota
+            .settled(replica.machine().bytes(), &status, peers, self.due.now);
         self.facts.look_at(replica.machine());
         let removed_all = replica.machine().removed_all();
         if core::mem::replace(&mut self.removed_all, removed_all) != removed_all {
@@ -617,8 +640,10 @@ impl Front<KvStore> for RespFront {
             }
         }
         if !self.programs.is_idle() {
-            self.programs
-                .settled(&View::of(replica, clock::now()), peers);
+            self.programs.settled(
+                &View::of(replica, self.quota.shortage(), clock::now()),
+                peers,
+            );
             self.complete_programs();
         }
         if self.waits.is_empty() {
@@ -626,7 +651,7 @@ impl Front<KvStore> for RespFront {
         }
         let connections = &self.connections;
         let is_gone = |token| connections.get(&token).is_none_or(Connection::is_gone);
-        let progress = Progress::of(&replica.status());
+        let progress = Progress::of(&status);
         let over = self.waits.over(clock::now(), &progress, is_gone);
         for (token, slot, found) in over {
             self.complete(token, slot, Reply::number(found));
@@ -638,6 +663,7 @@ impl Front<KvStore> for RespFront {
             self.leader_wait_until,
             self.waits.next_deadline(),
             self.programs.next_deadline(),
+            self.quota.next_deadline(),
             self.due.budget.next_check(),
         ];
         deadlines.into_iter().flatten().min()

@@ -247,9 +247,9 @@ impl World {
             access,
             CLIENTS,
             &limits,
-            span(SILENCE * 100),
+            (span(SILENCE * 100), 0),
         );
-        front.leader_wait_until = None;
+        (front.leader_wait_until, front.quota.measure_at) = (None, Time(u64::MAX));
         let poll = Poll::new().unwrap();
         let wakeup = Wakeup::new(poll.registry(), Token(CLIENTS)).unwrap();
         front.register(poll.registry(), &wakeup).unwrap();

@@ -51,9 +51,9 @@ impl TestPort {
             access,
             2,
             &limits,
-            span(TEST_TIMEOUT),
+            (span(TEST_TIMEOUT), 0),
         );
-        front.leader_wait_until = None;
+        (front.leader_wait_until, front.quota.measure_at) = (None, Time(u64::MAX));
         let poll = Poll::new().unwrap();
         let wakeup = Wakeup::new(poll.registry(), Token(1)).unwrap();
         front.register(poll.registry(), &wakeup).unwrap();

@@ -12,9 +12,9 @@
 use raft_core::Span;
 use raft_core::replica::{Deadline, DeadlineQueue};
 
-use super::hash;
 use super::map::Shards;
 use super::map::pair::Pair;
+use super::{KEY_OVERHEAD_BYTES, hash};
 
 /// The flag of a lifetime that has not started, in its encoded form.
 const NEW: u64 = 1 << 63;
@@ -95,6 +95,11 @@ impl Expiries {
     /// Returns the number of keys that expire.
     pub(crate) fn len(&self) -> usize {
         self.by_key.len()
+    }
+
+    /// Returns the approximate memory. Each key is also in the queue.
+    pub(super) const fn bytes(&self) -> usize {
+        2 * (self.by_key.bytes() + self.by_key.len() * KEY_OVERHEAD_BYTES)
     }
 
     /// Restores the expiry of all keys from a frozen copy.

@@ -45,6 +45,8 @@ pub(crate) const VALUE_BYTES_MAX: usize = 8 << 20;
 pub(super) const REPLY_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of bytes that appends in a transaction may copy, because nothing else runs meanwhile.
 pub(super) const MOVED_BYTES_MAX: usize = 256 << 20;
+/// The approximate memory of a key, besides its name and its value.
+const KEY_OVERHEAD_BYTES: usize = 64;
 /// The cost of `FLUSHALL`, in the same unit.
 const FLUSH_BYTES: usize = 1 << 20;
 /// The number of keys up to which a removal of all keys changes the version of each. Replies depend on it: all members need
@@ -94,6 +96,12 @@ impl KvStore {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.values.is_empty()
+    }
+
+    /// Returns the approximate memory of the data. A snapshot is smaller.
+    pub(super) const fn bytes(&self) -> u64 {
+        (self.values.bytes() + self.values.len() * KEY_OVERHEAD_BYTES + self.expiries.bytes())
+            as u64
     }
 
     /// Returns the number of keys that expire.

@@ -33,6 +33,10 @@ fn mebibytes(text: &str) -> Result<u64, String> {
     args::mebibytes(1..=SNAPSHOT_LOG_MIB_MAX)(text)
 }
 
+fn quota(text: &str) -> Result<u64, String> {
+    args::mebibytes(0..=u64::MAX / MIB)(text)
+}
+
 /// The settings of one node.
 #[derive(Clone, Debug, Default, Deserialize, clap::Args)]
 #[serde(default, deny_unknown_fields)]
@@ -89,6 +93,11 @@ pub(super) struct Settings {
     #[arg(long, value_name = "MIB", value_parser = mebibytes)]
     #[serde(alias = "client-memory-mib", deserialize_with = "written::mebibytes")]
     client_memory_mib: Option<u64>,
+    /// The size of the data, in MiB or such as 4GiB, from which writes that add more fail with OOM; 0 for no quota
+    /// [default: a little less than half of the memory limit].
+    #[arg(long, value_name = "MIB", value_parser = quota)]
+    #[serde(alias = "quota-mib", deserialize_with = "written::quota")]
+    quota_mib: Option<u64>,
     /// The time from the arrival of a command to its reply, in milliseconds, from which the command is in SLOWLOG and
     /// mentioned in the log [default: 250].
     #[arg(long, value_name = "MS", value_parser = args::millis)]
@@ -185,6 +194,7 @@ mod written {
         drift: u32 = super::drift;
         priority: u32 = super::priority;
         mebibytes: u64 = super::mebibytes;
+        quota: u64 = super::quota;
         log_format: LogFormat = |text| LogFormat::from_str(text, true).map_err(|_| "expected text or json".to_string());
     }
 
@@ -236,6 +246,7 @@ impl Settings {
             priority: self.priority.or(other.priority),
             snapshot_log_mib: self.snapshot_log_mib.or(other.snapshot_log_mib),
             client_memory_mib: self.client_memory_mib.or(other.client_memory_mib),
+            quota_mib: self.quota_mib.or(other.quota_mib),
             slow_ms: self.slow_ms.or(other.slow_ms),
             compare_ms: self.compare_ms.or(other.compare_ms),
             metrics_addr: self.metrics_addr.or(other.metrics_addr),
@@ -278,6 +289,9 @@ impl Settings {
         if let Some(millis) = self.slow_ms {
             limits.slow = Duration::from_millis(millis);
         }
+        limits.quota_bytes = self
+            .quota_mib
+            .map(|mib| if mib == 0 { u64::MAX } else { mib * MIB });
         limits.scripts = if self.no_scripts {
             Scripts::Off
         } else if cfg!(target_os = "linux") {

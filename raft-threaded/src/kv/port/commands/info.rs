@@ -142,7 +142,7 @@ fn memory(fields: &mut Fields, node: &NodeView<'_>, _status: &ServerStatus) {
         fields.add("used_memory_rss", bytes);
     }
     fields.add("number_of_cached_scripts", node.scripts);
-    fields.add("maxmemory", 0);
+    fields.add("maxmemory", node.max_memory);
     fields.add("maxmemory_policy", "noeviction");
 }
 

@@ -97,7 +97,6 @@ const SETTINGS: &[(&str, &str)] = &[
     ("appendonly", "yes"),
     ("cluster-enabled", "no"),
     ("databases", "1"),
-    ("maxmemory", "0"),
     ("maxmemory-policy", "noeviction"),
     ("notify-keyspace-events", ""),
     // Any node accepts writes.
@@ -109,13 +108,17 @@ const SETTINGS: &[(&str, &str)] = &[
 ];
 
 /// Returns the reply to `CONFIG` with these arguments.
-pub(super) fn config(arguments: &[Bytes]) -> Reply {
+pub(super) fn config(arguments: &[Bytes], max_memory: u64) -> Reply {
     match arguments {
         [sub, patterns @ ..] if is(sub, "GET") && !patterns.is_empty() => {
             let patterns: Vec<_> = patterns.iter().map(|p| p.to_ascii_lowercase()).collect();
             let bulk = Limits::default().bulk_bytes_max.to_string();
             let settings = SETTINGS.iter().copied();
-            let settings = settings.chain([("proto-max-bulk-len", &bulk[..])]);
+            let memory = max_memory.to_string();
+            let settings = settings.chain([
+                ("maxmemory", &memory[..]),
+                ("proto-max-bulk-len", &bulk[..]),
+            ]);
             let mut budget = 100_000;
             let wanted = settings.filter(|(name, _)| {
                 let mut patterns = patterns.iter();

@@ -28,6 +28,8 @@ pub(crate) struct NodeView<'a> {
     pub(super) facts: Facts,
     /// The number of scripts that this node keeps.
     pub(crate) scripts: usize,
+    /// The quota for the data; 0 if there is none.
+    pub(crate) max_memory: u64,
     pub(crate) status: &'a dyn Fn() -> ServerStatus,
 }
 
@@ -48,7 +50,7 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView
             Reply::Simple("RESET")
         }
         Local::Command(arguments) => describe(arguments),
-        Local::Config(arguments) => config(arguments),
+        Local::Config(arguments) => config(arguments, node.max_memory),
         Local::Client(arguments) => client(arguments, connection),
         Local::SlowLog(_) => unreachable!("the front answers it"),
         Local::Function(arguments) => function(arguments),

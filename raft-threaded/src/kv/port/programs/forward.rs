@@ -32,10 +32,12 @@ impl Programs {
         view: &View<'_>,
         peers: &mut dyn Peers,
     ) -> bool {
-        // With a full disk, this node could not apply the entries.
-        let (Origin::Connection(token), Some(leader), false) =
-            (origin, view.leader, view.leads() || view.is_disk_full)
-        else {
+        // A node without room could not apply the entries, or has to refuse those that add data.
+        let (Origin::Connection(token), Some(leader), false) = (
+            origin,
+            view.leader,
+            view.leads() || view.is_disk_full || view.no_room.is_some(),
+        ) else {
             return false;
         };
         let deadline = self.clients[&origin].tasks[0].deadline;

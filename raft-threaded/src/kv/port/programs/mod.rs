@@ -71,11 +71,17 @@ pub(super) struct View<'a> {
     /// Whether this node leads, and has applied all that earlier leaders committed.
     is_up_to_date: bool,
     is_disk_full: bool,
+    /// The error for writes that add data, if there is no room for them.
+    no_room: Option<&'static str>,
     configuration: &'a Configuration,
 }
 
 impl<'a> View<'a> {
-    pub(super) fn of(replica: &'a Replica<KvStore>, now: Time) -> Self {
+    pub(super) fn of(
+        replica: &'a Replica<KvStore>,
+        no_room: Option<&'static str>,
+        now: Time,
+    ) -> Self {
         let status = replica.status();
         Self {
             now,
@@ -88,6 +94,7 @@ impl<'a> View<'a> {
             leader: status.leader,
             is_up_to_date: replica.leadership(now).token.is_some(),
             is_disk_full: status.disk == DiskHealth::Full,
+            no_room,
             configuration: status.configuration,
         }
     }

@@ -28,6 +28,8 @@ const PREFETCH_KEYS_MAX: usize = 32;
 pub(super) struct Shards {
     shards: Vec<Arc<Shard>>,
     length: usize,
+    /// The total length of keys and values.
+    bytes: usize,
     /// A buffer for building pairs.
     scratch: Vec<u8>,
 }
@@ -38,6 +40,7 @@ impl Default for Shards {
         Self {
             shards: vec![empty; 1 << SHARDS_LOG],
             length: 0,
+            bytes: 0,
             scratch: Vec::new(),
         }
     }
@@ -51,6 +54,10 @@ fn place(hash: u64) -> usize {
 impl Shards {
     pub(super) const fn len(&self) -> usize {
         self.length
+    }
+
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -87,15 +94,17 @@ impl Shards {
     /// Sets a value, given in parts.
     pub(super) fn set(&mut self, hash: u64, key: &[u8], value: &[&[u8]]) {
         let (shard, wanted) = (&mut self.shards[place(hash)], Wanted { hash, key });
-        if Arc::make_mut(shard).set(wanted, value, SHARD_SHIFT, &mut self.scratch) {
-            self.length += 1;
+        self.bytes += value.iter().map(|part| part.len()).sum::<usize>();
+        match Arc::make_mut(shard).set(wanted, value, SHARD_SHIFT, &mut self.scratch) {
+            Some(previous) => self.bytes -= previous,
+            None => (self.length, self.bytes) = (self.length + 1, self.bytes + key.len()),
         }
     }
 
     pub(super) fn remove(&mut self, hash: u64, key: &[u8]) -> Option<Pair> {
         let (shard, wanted) = (&mut self.shards[place(hash)], Wanted { hash, key });
         // Do not copy a shared shard if the key is absent.
-        shard.get(wanted, SHARD_SHIFT)?;
+        self.bytes -= key.len() + shard.get(wanted, SHARD_SHIFT)?.value().len();
         self.length -= 1;
         Arc::make_mut(shard).remove(wanted, SHARD_SHIFT)
     }
@@ -136,6 +145,11 @@ mod tests {
     impl Both {
         fn check(&self) {
             assert_eq!(self.shards.len(), self.plain.len());
+            let sizes = self
+                .plain
+                .iter()
+                .map(|((_, key), value)| key.len() + value.len());
+            assert_eq!(self.shards.bytes(), sizes.sum::<usize>());
             assert_eq!(self.shards.is_empty(), self.plain.is_empty());
             let pairs = self.shards.iter().map(|pair| (pair.key(), pair.value()));
             assert!(

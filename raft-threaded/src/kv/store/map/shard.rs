@@ -56,21 +56,22 @@ impl Shard {
         Some(&self.chunk(found.chunk)[found.place].pair)
     }
 
-    /// Sets a value, given in parts; returns true if there was none. `scratch` is a buffer for building the pair.
+    /// Sets a value, given in parts; returns the length of the previous one. `scratch` is a buffer for building the pair.
     pub(crate) fn set(
         &mut self,
         wanted: Wanted<'_>,
         value: &[&[u8]],
         shift: u32,
         scratch: &mut Vec<u8>,
-    ) -> bool {
+    ) -> Option<usize> {
         match self.find(wanted, shift) {
             Ok(found) => {
                 let pair = &mut self.chunk_mut(found.chunk)[found.place].pair;
+                let length = pair.value().len();
                 if !pair.overwrite(value) {
                     *pair = Pair::new(wanted.key, value, scratch);
                 }
-                false
+                Some(length)
             }
             Err(Position { chunk, place }) => {
                 let (hash, pair) = (wanted.hash, Pair::new(wanted.key, value, scratch));
@@ -80,7 +81,7 @@ impl Shard {
                     let upper = slots.split_off(slots.len() / 2);
                     self.rest.insert(chunk, upper);
                 }
-                true
+                None
             }
         }
     }

@@ -1,0 +1,228 @@
+//! Refuses writes that add data before the memory or the disks are full, so that reads and deletions can go on.
+//!
+//! A full log accepts no deletion either, and needs room for another snapshot to get smaller. So the data has a limit for the
+//! disk, too. Only a node that receives a write checks it: entries are applied, replayed and restored at any size. A node
+//! without room tells its peers, which refuse such writes too if the remaining voters are no majority.
+
+use std::collections::BTreeMap;
+
+use raft_core::quorum::Tally;
+use raft_core::{Member, RequestId, Span, Status, Time};
+use tracing::warn;
+
+use super::{GetStatus, Requests};
+use crate::base::log_limit::LogLimit;
+use crate::runtime::front::Peers;
+use crate::runtime::request::Request;
+
+const MIB: u64 = 1 << 20;
+/// The room above which writes in flight do not matter, because the replica limits them to much less.
+const AMPLE_BYTES: u64 = 512 * MIB;
+/// The interval at which limits are measured, and at which a node without room tells its peers.
+const INTERVAL: Span = Span::from_millis(500);
+
+/// The first byte of a message about room. The second is the place of the sender's [`Shortage`] in [`SHORTAGES`], from 1.
+pub(super) const MESSAGE: u8 = b'q';
+
+/// The error for writes that add data.
+type Shortage = &'static str;
+
+const MEMORY: Shortage = "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise serve --quota-mib";
+const DISK: Shortage =
+    "MISCONF the data has reached what the disks can hold: delete keys, or enlarge the disks";
+const SHORTAGES: [Shortage; 2] = [MEMORY, DISK];
+const BURST: &str =
+    "BUSY too many large writes are in flight for the room that is left: send it again";
+
+#[derive(Debug, Default)]
+pub(super) struct Quota {
+    /// The configured quota.
+    setting: Option<u64>,
+    segment_bytes: u64,
+    /// The size of the data, and its limits by memory and by disk.
+    bytes: u64,
+    limits: [u64; 2],
+    /// The space for log and snapshots at the previous measurement, which may have missed a file that was being replaced.
+    usable_bytes: u64,
+    pub(super) measure_at: Time,
+    /// The growth by the writes that were let through and are not answered, while room is scarce.
+    in_flight: BTreeMap<RequestId, u64>,
+    in_flight_bytes: u64,
+    /// The peers without room, and until when that counts.
+    peers: BTreeMap<Member, (Shortage, Time)>,
+    /// The shortage that leaves no majority of voters with room.
+    of_cluster: Option<Shortage>,
+    /// When to tell the peers again that this node has no room.
+    tell_at: Option<Time>,
+    warnings: LogLimit,
+}
+
+/// Returns the quota for a memory limit. A node holds its data twice while it installs a snapshot, and has buffers.
+fn of_memory(limit: u64) -> u64 {
+    (limit / 2).saturating_sub(128 * MIB).max(limit / 8)
+}
+
+/// Returns the data that a disk can hold: it needs two snapshots, two segments, and a margin for writes in flight. With
+/// less than a quarter of a segment, something else fills the disk, and deletions would not help.
+fn of_disk(usable: u64, segment: u64) -> u64 {
+    let margin = (usable / 8).min(128 * MIB);
+    (usable / 2)
+        .saturating_sub(segment + margin)
+        .max(segment / 4)
+}
+
+impl Quota {
+    pub(super) fn new(setting: Option<u64>, segment_bytes: u64) -> Self {
+        Self {
+            setting,
+            segment_bytes,
+            limits: [u64::MAX; 2],
+            ..Self::default()
+        }
+    }
+
+    /// Returns the size of the data, and the lower of its limits.
+    pub(super) fn usage(&self) -> [u64; 2] {
+        [self.bytes, self.limits[0].min(self.limits[1])]
+    }
+
+    /// Returns the quota for memory, or 0 if there is none, as `maxmemory` in Redis.
+    pub(super) const fn max_memory(&self) -> u64 {
+        if self.limits[0] == u64::MAX {
+            0
+        } else {
+            self.limits[0]
+        }
+    }
+
+    /// Returns the error for writes that add data, if they are refused.
+    pub(super) fn shortage(&self) -> Option<Shortage> {
+        self.own_shortage(self.bytes).or(self.of_cluster)
+    }
+
+    fn own_shortage(&self, bytes: u64) -> Option<Shortage> {
+        self.limits
+            .iter()
+            .position(|limit| bytes >= *limit)
+            .map(|place| SHORTAGES[place])
+    }
+
+    pub(super) const fn next_deadline(&self) -> Option<Time> {
+        self.tell_at
+    }
+
+    /// Takes the writes for which there is no room out of the requests of a turn; returns them with their errors.
+    pub(super) fn admit(
+        &mut self,
+        requests: &mut Requests,
+        status: GetStatus<'_>,
+        now: Time,
+    ) -> Vec<(RequestId, &'static str)> {
+        if now >= self.measure_at {
+            self.measure(status, now);
+        }
+        let (room, mut refused) = (self.usage()[1].saturating_sub(self.bytes), Vec::new());
+        if room >= AMPLE_BYTES && self.of_cluster.is_none() {
+            return refused;
+        }
+        requests.retain(|(id, request)| {
+            let (Request::Propose(command) | Request::ProposeIn(_, command)) = request else {
+                return true;
+            };
+            let growth = command.growth() as u64;
+            // Other nodes let writes through at the same time.
+            let burst = (self.in_flight_bytes > room / 4 + 8 * MIB).then_some(BURST);
+            let error = self
+                .own_shortage(self.bytes + self.in_flight_bytes)
+                .or(self.of_cluster)
+                .or(burst);
+            if let Some(error) = error.filter(|_| growth > 0) {
+                refused.push((*id, error));
+                return false;
+            }
+            self.in_flight.insert(*id, growth);
+            self.in_flight_bytes += growth;
+            true
+        });
+        refused
+    }
+
+    fn measure(&mut self, status: GetStatus<'_>, now: Time) {
+        self.measure_at = now + INTERVAL;
+        let status = status();
+        let usable = status
+            .space
+            .map(|space| space.free_bytes + space.log_bytes + space.snapshot_bytes);
+        let usable =
+            usable.map(|usable| usable.max(core::mem::replace(&mut self.usable_bytes, usable)));
+        let limits = [
+            self.setting.or(status.memory_limit_bytes.map(of_memory)),
+            usable.map(|usable| of_disk(usable, self.segment_bytes)),
+        ];
+        self.limits = limits.map(|limit| limit.unwrap_or(u64::MAX));
+    }
+
+    /// Notes the answer to a request. Its data counts as stored until the size is known again.
+    pub(super) fn answered(&mut self, request: RequestId) {
+        if self.in_flight.is_empty() {
+            return;
+        }
+        let growth = self.in_flight.remove(&request).unwrap_or(0);
+        (self.bytes, self.in_flight_bytes) = (self.bytes + growth, self.in_flight_bytes - growth);
+    }
+
+    pub(super) fn receive(&mut self, from: Member, message: &[u8], now: Time) {
+        let place = message
+            .get(1)
+            .and_then(|place| usize::from(*place).checked_sub(1));
+        match place.and_then(|place| SHORTAGES.get(place)) {
+            Some(shortage) => self
+                .peers
+                .insert(from, (shortage, now + Span(4 * INTERVAL.0))),
+            None => self.peers.remove(&from),
+        };
+    }
+
+    /// Follows the size of the data, and tells the peers whether there is room.
+    pub(super) fn settled(
+        &mut self,
+        bytes: u64,
+        status: &Status<'_>,
+        peers: &mut dyn Peers,
+        now: Time,
+    ) {
+        self.bytes = bytes;
+        let own = self.own_shortage(bytes);
+        if own.is_none() && self.tell_at.is_none() && self.peers.is_empty() {
+            self.of_cluster = None;
+            return;
+        }
+        self.peers.retain(|_, (_, until)| now < *until);
+        let tally = status
+            .configuration
+            .tally(|member| Some(!self.peers.contains_key(&member)));
+        let first = self.peers.values().next().map(|(shortage, _)| *shortage);
+        self.of_cluster = first.filter(|_| tally == Tally::Lost);
+        if self
+            .tell_at
+            .map_or(own.is_some(), |due| own.is_none() || due <= now)
+        {
+            self.tell_at = own.map(|_| now + INTERVAL);
+            let place = (1..)
+                .zip(SHORTAGES)
+                .find(|(_, shortage)| Some(*shortage) == own);
+            for member in status.configuration.members() {
+                peers.send(member, &[MESSAGE, place.map_or(0, |(place, _)| place)]);
+            }
+            if let Some(error) = own
+                && self.warnings.allows(None, error.to_string(), now)
+            {
+                warn!(
+                    bytes,
+                    limit = self.usage()[1],
+                    "refusing writes that add data: {error}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! The quota for the data, against real nodes. `.ci/scripts/full` has real limits of disks and memory.
+
+use crate::support::{Client, Cluster, eventually, shown};
+
+fn says(client: &mut Client, command: &str) -> String {
+    let words: Vec<&str> = command.split(' ').collect();
+    shown(&client.call(&words).unwrap())
+}
+
+/// Nodes aborted when their data filled the memory.
+#[test]
+fn above_the_quota_only_writes_that_store_values_are_refused() {
+    let mut cluster = Cluster::started(1);
+    let mut client = Client::connect(cluster.nodes[0].client).unwrap();
+    let large = "x".repeat(1 << 20);
+    for key in ["a", "b", "c"] {
+        assert_eq!(says(&mut client, &format!("SET {key} {large}")), "OK");
+    }
+    // The log is replayed at any size.
+    cluster.nodes[0].stop();
+    cluster.nodes[0].flags.push("--quota-mib=2".to_string());
+    cluster.nodes[0].start();
+    let mut client = Client::connect(cluster.nodes[0].client).unwrap();
+    eventually("the data is back", || {
+        (says(&mut client, "DBSIZE") == "(integer) 3").then_some(())
+    });
+    let session = says(&mut client, "RAFT.SESSION").replace('"', "");
+    let once = format!("RAFT.ONCE {session} 1 SET d 1");
+    for write in [
+        "SET d 1",
+        "SETNX d 1",
+        "MSET d 1",
+        "INCR d",
+        "APPEND a 1",
+        "SETRANGE d 1 x",
+        "COPY a d",
+        &once,
+    ] {
+        let reply = says(&mut client, write);
+        assert!(reply.starts_with("(error) OOM "), "{write}: {reply}");
+    }
+    for queued in ["MULTI", "DEL a", "SET d 1"] {
+        says(&mut client, queued);
+    }
+    assert!(says(&mut client, "EXEC").starts_with("(error) OOM "));
+    assert_eq!(
+        says(&mut client, "CONFIG GET maxmemory"),
+        r#"["maxmemory" "2097152"]"#
+    );
+    for allowed in [
+        "EXISTS a",
+        "EXPIRE a 999",
+        "EXPIRE a 9999 GT",
+        "PERSIST a",
+        "DEL a",
+        "UNLINK b",
+    ] {
+        assert_eq!(says(&mut client, allowed), "(integer) 1", "{allowed}");
+    }
+    assert_eq!(says(&mut client, &once), "OK");
+}
