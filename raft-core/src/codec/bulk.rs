@@ -24,13 +24,11 @@ const CONFIGURATION: u8 = 2;
 /// If there are 2³² entries or more, or one is 4 GiB or larger. The limits in `Options` prevent both.
 pub fn encode_entries(entries: &[Entry], out: &mut Vec<u8>) {
     let first = entries.first().map_or(Index(0), |entry| entry.id.index);
-    let count = u32::try_from(entries.len());
-    let count = count.unwrap_or_else(|_| unreachable!("a batch has fewer than 2^32 entries"));
     let payloads: u64 = entries.iter().map(Entry::payload_bytes).sum();
     let headers = entries.len() as u64 * ENTRY_HEADER_BYTES;
     out.reserve(usize_of(12 + headers + payloads));
     out.extend_from_slice(&first.0.to_le_bytes());
-    out.extend_from_slice(&count.to_le_bytes());
+    put_length(entries.len(), out);
     let mut configurations = Vec::new();
     for entry in entries {
         let (kind, length) = match &entry.payload {
@@ -42,11 +40,9 @@ pub fn encode_entries(entries: &[Entry], out: &mut Vec<u8>) {
                 (CONFIGURATION, configurations.len() - start)
             }
         };
-        let length = u32::try_from(length);
-        let length = length.unwrap_or_else(|_| unreachable!("a payload is smaller than 4 GiB"));
         out.extend_from_slice(&entry.id.term.0.to_le_bytes());
         out.push(kind);
-        out.extend_from_slice(&length.to_le_bytes());
+        put_length(length, out);
     }
     for entry in entries {
         match &entry.payload {
@@ -63,35 +59,22 @@ pub fn encode_entries(entries: &[Entry], out: &mut Vec<u8>) {
 ///
 /// If a length, a count, a kind or an index is invalid.
 pub fn decode_entries(block: &Bytes) -> Result<Vec<Entry>, DecodeError> {
-    let mut headers = block.clone();
-    need("a run of entries", 12, headers.len())?;
-    let first = headers.get_u64_le();
-    let count = headers.get_u32_le();
+    let mut rest = block.clone();
+    need("a run of entries", 12, rest.len())?;
+    let first = rest.get_u64_le();
+    let count = rest.get_u32_le();
     let headers_bytes = u64::from(count) * ENTRY_HEADER_BYTES;
-    need(
-        "the headers of a run of entries",
-        headers_bytes,
-        headers.len(),
-    )?;
+    let mut headers = take("the headers of a run of entries", headers_bytes, &mut rest)?;
     if first.checked_add(u64::from(count)).is_none() {
         return Err(DecodeError::Index { first, count });
     }
-    let mut payloads = headers.slice(usize_of(headers_bytes)..);
     let mut entries = Vec::with_capacity(count as usize);
     for place in 0..u64::from(count) {
         let term = Term(headers.get_u64_le());
         let kind = headers.get_u8();
-        let length = headers.get_u32_le();
-        need("an entry's payload", length.into(), payloads.len())?;
-        let payload = payloads.split_to(length as usize);
+        let payload = take("an entry's payload", headers.get_u32_le().into(), &mut rest)?;
         let payload = match kind {
-            NOOP if length == 0 => Payload::Noop,
-            NOOP => {
-                return Err(DecodeError::Trailing {
-                    what: "a no-op",
-                    extra: length.into(),
-                });
-            }
+            NOOP => finish("a no-op", &payload).map(|()| Payload::Noop)?,
             COMMAND => Payload::Command(payload),
             CONFIGURATION => Payload::Configuration(Arc::new(decode_value(&payload)?)),
             found => return Err(DecodeError::EntryKind { found }),
@@ -102,19 +85,15 @@ pub fn decode_entries(block: &Bytes) -> Result<Vec<Entry>, DecodeError> {
             payload,
         });
     }
-    finish("a run of entries", &payloads)?;
+    finish("a run of entries", &rest)?;
     Ok(entries)
 }
 
 /// Appends a list of commands to `out`: the count, the lengths, and the data.
 pub(super) fn encode_commands(commands: &[Bytes], out: &mut Vec<u8>) {
-    let count = u32::try_from(commands.len());
-    let count = count.unwrap_or_else(|_| unreachable!("a batch has fewer than 2^32 commands"));
-    out.extend_from_slice(&count.to_le_bytes());
+    put_length(commands.len(), out);
     for command in commands {
-        let length = u32::try_from(command.len());
-        let length = length.unwrap_or_else(|_| unreachable!("a command is smaller than 4 GiB"));
-        out.extend_from_slice(&length.to_le_bytes());
+        put_length(command.len(), out);
     }
     for command in commands {
         out.extend_from_slice(command);
@@ -123,20 +102,31 @@ pub(super) fn encode_commands(commands: &[Bytes], out: &mut Vec<u8>) {
 
 /// Decodes a list of commands that fills `block` exactly. The commands are slices of `block`.
 pub(super) fn decode_commands(block: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
-    let mut lengths = block.clone();
-    need("a list of commands", 4, lengths.len())?;
-    let count = lengths.get_u32_le();
-    let lengths_bytes = u64::from(count) * 4;
-    need("the lengths of commands", lengths_bytes, lengths.len())?;
-    let mut payloads = lengths.slice(usize_of(lengths_bytes)..);
+    let mut rest = block.clone();
+    need("a list of commands", 4, rest.len())?;
+    let count = rest.get_u32_le();
+    let mut lengths = take("the lengths of commands", u64::from(count) * 4, &mut rest)?;
     let mut commands = Vec::with_capacity(count as usize);
     for _ in 0..count {
-        let length = lengths.get_u32_le();
-        need("a command", length.into(), payloads.len())?;
-        commands.push(payloads.split_to(length as usize));
+        commands.push(take("a command", lengths.get_u32_le().into(), &mut rest)?);
     }
-    finish("a list of commands", &payloads)?;
+    finish("a list of commands", &rest)?;
     Ok(commands)
+}
+
+/// Appends a count or a length.
+#[inline]
+pub(crate) fn put_length(length: usize, out: &mut Vec<u8>) {
+    let length = u32::try_from(length);
+    let length = length.unwrap_or_else(|_| unreachable!("counts and lengths are below 2^32"));
+    out.extend_from_slice(&length.to_le_bytes());
+}
+
+/// Takes so many bytes from the beginning of `rest`.
+#[inline]
+pub(super) fn take(what: &'static str, bytes: u64, rest: &mut Bytes) -> Result<Bytes, DecodeError> {
+    need(what, bytes, rest.len())?;
+    Ok(rest.split_to(usize_of(bytes)))
 }
 
 /// Converts a length. Lengths of data in memory always fit a `usize`.
@@ -156,7 +146,8 @@ pub(crate) fn need(what: &'static str, needed: u64, found: usize) -> Result<(), 
     Ok(())
 }
 
-pub(super) fn finish(what: &'static str, rest: &Bytes) -> Result<(), DecodeError> {
+#[inline]
+pub(super) fn finish(what: &'static str, rest: &[u8]) -> Result<(), DecodeError> {
     if rest.is_empty() {
         return Ok(());
     }

@@ -6,7 +6,7 @@ use bytes::{Buf, Bytes};
 
 use crate::message::{Body, Envelope};
 
-use super::bulk::{decode_commands, encode_commands, finish, need};
+use super::bulk::{decode_commands, encode_commands, finish, need, take};
 use super::{DecodeError, decode_entries, decode_value, encode_entries, encode_part};
 
 /// Appends the control part of a message to `out`, preceded by its length.
@@ -59,9 +59,7 @@ pub fn encode_bulk(body: &Body, out: &mut Vec<u8>) {
 pub fn decode_envelope(frame: &Bytes) -> Result<Envelope, DecodeError> {
     let mut rest = frame.clone();
     need("a message", 4, rest.len())?;
-    let length = rest.get_u32_le();
-    need("the control part", length.into(), rest.len())?;
-    let control = rest.split_to(length as usize);
+    let control = take("the control part", rest.get_u32_le().into(), &mut rest)?;
     let mut envelope: Envelope = decode_value(&control)?;
     if let Body::AppendEntries { entries, .. } = &mut envelope.body {
         *entries = decode_entries(&rest)?.into();

@@ -16,11 +16,12 @@ pub(crate) mod typed;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use bincode::config::Config;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(crate) use self::bulk::need;
 pub use self::bulk::{decode_entries, encode_entries};
+pub(crate) use self::bulk::{need, put_length};
 pub use self::envelope::{decode_envelope, encode_bulk, encode_control, has_bulk};
 
 /// The id of this encoding in handshakes and file headers. Another encoding needs another number.
@@ -86,7 +87,7 @@ pub enum DecodeError {
     },
 }
 
-fn config() -> impl bincode::config::Config {
+fn config() -> impl Config {
     bincode::config::standard().with_limit::<CONTROL_BYTES_MAX>()
 }
 
@@ -173,6 +174,13 @@ pub(crate) fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Decod
 /// Decodes a value at the beginning of `bytes`, and moves `bytes` behind it.
 pub(crate) fn take_value<T: DeserializeOwned>(bytes: &mut &[u8]) -> Result<T, DecodeError> {
     let config = bincode::config::standard().with_limit::<LARGE_BYTES_MAX>();
+    take_with(bytes, config)
+}
+
+fn take_with<T: DeserializeOwned>(
+    bytes: &mut &[u8],
+    config: impl Config,
+) -> Result<T, DecodeError> {
     let (value, used) = bincode::serde::decode_from_slice(bytes, config)
         .map_err(|error| DecodeError::Control(alloc::format!("{error:?}")))?;
     *bytes = &bytes[used..];
@@ -240,17 +248,12 @@ fn check_shortest<T: Serialize>(bytes: &[u8], value: T) -> Result<T, DecodeError
 }
 
 fn decode_whole<T: DeserializeOwned>(
-    bytes: &[u8],
-    config: impl bincode::config::Config,
+    mut bytes: &[u8],
+    config: impl Config,
     what: &'static str,
 ) -> Result<T, DecodeError> {
-    let (value, used) = bincode::serde::decode_from_slice(bytes, config)
-        .map_err(|error| DecodeError::Control(alloc::format!("{error:?}")))?;
-    if used != bytes.len() {
-        let extra = (bytes.len() - used) as u64;
-        return Err(DecodeError::Trailing { what, extra });
-    }
-    Ok(value)
+    let value = take_with(&mut bytes, config)?;
+    bulk::finish(what, bytes).map(|()| value)
 }
 
 #[cfg(test)]

@@ -16,7 +16,6 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::entry::{Entry, Payload};
-use crate::membership::configuration::Configuration;
 use crate::types::EntryId;
 
 use super::{DecodeError, encode_number, encode_value, take_value};
@@ -236,9 +235,7 @@ pub(crate) fn take_entries(
             let payload = match content {
                 Content::Noop => Payload::Noop,
                 Content::Command(Command(command)) => Payload::Command(command),
-                Content::Configuration(configuration) => {
-                    Payload::Configuration(Arc::<Configuration>::new(configuration))
-                }
+                Content::Configuration(members) => Payload::Configuration(Arc::new(members)),
             };
             (id, payload)
         };

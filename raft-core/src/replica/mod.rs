@@ -103,8 +103,8 @@ pub struct Replica<S: StateMachine> {
     deadlines: VecDeque<(Time, Index)>,
     /// Number of queries without a reply.
     queries: usize,
-    /// Requests that were refused immediately.
-    refused: Vec<(RequestId, RequestError)>,
+    /// Replies to requests that were refused immediately.
+    refused: Vec<Output<S>>,
     /// Commands that wait for the state machine before they are proposed.
     held: Held,
     /// Requests in sessions that are not committed yet.
@@ -292,7 +292,7 @@ impl<S: StateMachine> Replica<S> {
             comparison.and_then(|comparison| comparison.next_deadline(leads)),
             waiting,
             transfer,
-            self.snapshots.next_deadline(),
+            self.snapshots.retry,
             self.held.next_deadline(),
             time,
         ];
@@ -312,7 +312,7 @@ impl<S: StateMachine> Replica<S> {
             self.snapshot_taken(snapshot);
         } else {
             if matches!(input, Input::StorageFull) {
-                self.snapshots.wanted();
+                self.snapshots.wanted = true;
             } else if let Input::PeerDown { peer } = input {
                 self.lose_source(peer);
             }
@@ -378,7 +378,7 @@ impl<S: StateMachine> Replica<S> {
     /// Refuses a request without passing it to the node.
     fn refuse(&mut self, at: Time, request: RequestId, error: RequestError) {
         self.now = self.now.max(at);
-        self.refused.push((request, error));
+        self.refused.push(Output::failed(request, error));
     }
 
     /// Answers a query linearizably. A later [`Replica::drain`] returns the reply.
@@ -396,20 +396,17 @@ impl<S: StateMachine> Replica<S> {
     ) {
         if self.is_wrong {
             self.refuse(at, request, Rejection::WrongState.into());
-            return;
+        } else if self.queries >= self.options.requests_max as usize {
+            self.refuse(at, request, Rejection::Busy(Quota::Requests).into());
+        } else {
+            self.queries += 1;
+            self.asked.insert(request, query);
+            let input = Input::Read {
+                request,
+                consistency,
+            };
+            self.handle(Event { at, input });
         }
-        if self.queries >= self.options.requests_max as usize {
-            let busy = RequestError::Rejected(Rejection::Busy(Quota::Requests));
-            self.refuse(at, request, busy);
-            return;
-        }
-        self.queries += 1;
-        self.asked.insert(request, query);
-        let input = Input::Read {
-            request,
-            consistency,
-        };
-        self.handle(Event { at, input });
     }
 
     /// Applies committed entries, then appends all pending work for the driver to `outputs`.
@@ -417,7 +414,7 @@ impl<S: StateMachine> Replica<S> {
         let first = outputs.len();
         self.arena.end_batch();
         self.drive_comparison();
-        self.answer_refused(outputs);
+        outputs.append(&mut self.refused);
         outputs.append(&mut self.results);
         outputs.append(&mut self.begun);
         self.answer_applied(outputs);
@@ -440,7 +437,7 @@ impl<S: StateMachine> Replica<S> {
                     | Action::Wipe { .. }
                     | Action::Observed(_)
                     | Action::Alert(_) => outputs.push(Output::Action(action)),
-                    Action::TakeSnapshot => self.snapshots.wanted(),
+                    Action::TakeSnapshot => self.snapshots.wanted = true,
                     Action::RestoreSnapshot { snapshot } => self.begin_restore(snapshot, outputs),
                     Action::ReceiveSnapshot {
                         ticket,
@@ -547,19 +544,15 @@ impl<S: StateMachine> Replica<S> {
             self.queries -= 1;
         }
         self.session_requests.remove(&request);
-        self.forget_agreement(request);
-        let result = Err(error);
-        outputs.push(Output::Reply { request, result });
+        self.agreed.requests.remove(&request);
+        outputs.push(Output::failed(request, error));
     }
 
     /// Fails all waiting requests, because the node has halted.
     fn fail_all(&mut self, outputs: &mut Vec<Output<S>>) {
         self.session_requests.clear();
         self.deadlines.clear();
-        outputs.extend(self.waiting.fail().map(|(request, error)| {
-            let result = Err(error);
-            Output::Reply { request, result }
-        }));
+        self.waiting.fail(outputs);
         self.note_answered();
         self.fail_held(outputs);
     }

@@ -54,6 +54,25 @@ enum Next {
 }
 
 impl Attachment {
+    const fn new(
+        now: Time,
+        cluster: ClusterId,
+        configured: EntryId,
+        change: MembershipChange,
+    ) -> Self {
+        Self {
+            cluster,
+            change,
+            before: configured,
+            noted: configured,
+            check_at: None,
+            requested: now,
+            until: None,
+            error: None,
+            done_by: None,
+        }
+    }
+
     /// Decides how to continue, given a committed configuration.
     fn next(&self, configuration: &Configuration, configured: EntryId) -> Next {
         if self.is_done(configuration) {
@@ -191,17 +210,8 @@ impl Admin {
             if self.attachments.len() >= ATTACHMENTS_MAX {
                 return AdminStep::Answer(Err(Rejection::Busy(Quota::Requests).into()));
             }
-            let attachment = Attachment {
-                cluster: status.identity.cluster,
-                change: change.clone(),
-                before: status.configured,
-                noted: status.configured,
-                check_at: None,
-                requested: now,
-                until: None,
-                error: None,
-                done_by: None,
-            };
+            let cluster = status.identity.cluster;
+            let attachment = Attachment::new(now, cluster, status.configured, change.clone());
             self.attachments.insert(request, attachment);
         }
         AdminStep::Change(change)
@@ -274,10 +284,8 @@ fn is_settled(status: &Status<'_>) -> bool {
 
 /// Returns the added member, and whether it is a voter.
 fn joiner(change: &MemberChange) -> Option<(Member, bool)> {
-    Some((
-        change.added()?,
-        matches!(change, MemberChange::AddVoter { .. }),
-    ))
+    let votes = matches!(change, MemberChange::AddVoter { .. });
+    Some((change.added()?, votes))
 }
 
 /// Returns whether the configuration contains the added member with the requested role.

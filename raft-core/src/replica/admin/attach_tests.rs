@@ -4,28 +4,23 @@ use alloc::string::String;
 use alloc::vec;
 
 use super::*;
-use crate::types::{Index, StorageId, Term};
+use crate::types::StorageId;
 
 const TIMEOUT: Span = Span(1_000);
 
-fn member(node: u64) -> Member {
-    Member {
-        node: NodeId(node),
-        store: StorageId(node.into()),
-    }
+fn id(index: u64) -> EntryId {
+    EntryId::of(1, index)
 }
 
-fn id(index: u64) -> EntryId {
-    EntryId {
-        term: Term(1),
-        index: Index(index),
-    }
+fn add_learner(member: Member) -> MemberChange {
+    let address = String::new();
+    MemberChange::AddLearner { member, address }
 }
 
 fn configuration(voters: &[u64], learners: &[u64]) -> Configuration {
     Configuration {
-        voters: voters.iter().copied().map(member).collect(),
-        learners: learners.iter().copied().map(member).collect(),
+        voters: voters.iter().copied().map(Member::of).collect(),
+        learners: learners.iter().copied().map(Member::of).collect(),
         ..Configuration::default()
     }
 }
@@ -33,20 +28,13 @@ fn configuration(voters: &[u64], learners: &[u64]) -> Configuration {
 /// An interrupted attachment of nodes 2 and 3 as voters, requested on top of entry 5.
 fn attachment() -> Attachment {
     let add = |node| MemberChange::AddVoter {
-        member: member(node),
+        member: Member::of(node),
         address: String::new(),
     };
-    Attachment {
-        cluster: ClusterId(1),
-        change: MembershipChange::new([add(2), add(3)]),
-        before: id(5),
-        noted: id(5),
-        check_at: None,
-        requested: Time(0),
-        until: None,
-        error: Some(RequestError::Unknown),
-        done_by: None,
-    }
+    let change = MembershipChange::new([add(2), add(3)]);
+    let mut attachment = Attachment::new(Time(0), ClusterId(1), id(5), change);
+    attachment.error = Some(RequestError::Unknown);
+    attachment
 }
 
 fn next(voters: &[u64], learners: &[u64], configured: u64) -> Next {
@@ -100,10 +88,7 @@ fn truncated_changes_are_repeated() {
 #[test]
 fn a_mixed_attachment_continues_after_its_first_step() {
     let mut attachment = attachment();
-    attachment.change.changes.push(MemberChange::AddLearner {
-        member: member(4),
-        address: String::new(),
-    });
+    attachment.change.changes.push(add_learner(Member::of(4)));
     let next = |voters, learners| attachment.next(&configuration(voters, learners), id(9));
     assert_eq!(next(&[1], &[2, 3]), Next::Again(id(9)));
     assert_eq!(next(&[1, 2, 3], &[4]), Next::Done(id(9)));
@@ -115,10 +100,7 @@ fn a_mixed_attachment_continues_after_its_first_step() {
 #[test]
 fn an_attachment_of_learners_is_not_repeated_after_any_change() {
     let mut attachment = attachment();
-    attachment.change.changes = vec![MemberChange::AddLearner {
-        member: member(4),
-        address: String::new(),
-    }];
+    attachment.change.changes = vec![add_learner(Member::of(4))];
     let next = |configured| attachment.next(&configuration(&[1], &[]), id(configured));
     assert_eq!(next(5), Next::Again(id(5)));
     assert_eq!(next(7), Next::Leave);
@@ -156,20 +138,12 @@ fn the_wait_for_a_leader_restarts_after_progress() {
 /// Regression: the error claimed that the node had another store, and advised to remove it.
 #[test]
 fn a_voter_is_not_added_as_a_learner() {
-    let add = |node| MemberChange::AddLearner {
-        member: member(node),
-        address: String::new(),
-    };
+    let add = |node| add_learner(Member::of(node));
     let configuration = configuration(&[1, 2], &[3]);
     let found = |changes: &[MemberChange]| voter_for_learner(changes, &configuration);
     assert_eq!(found(&[add(3), add(2)]), Some(NodeId(2)));
     assert_eq!(found(&[add(3), add(4)]), None);
-    let other = MemberChange::AddLearner {
-        member: Member {
-            store: StorageId(9),
-            ..member(2)
-        },
-        address: String::new(),
-    };
+    let (node, store) = (NodeId(2), StorageId(9));
+    let other = add_learner(Member { node, store });
     assert_eq!(found(&[other]), None, "another store");
 }

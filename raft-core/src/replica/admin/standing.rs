@@ -89,54 +89,37 @@ impl Admin {
 mod tests {
     use alloc::boxed::Box;
 
-    use crate::{
-        Body, Boot, Configuration, Envelope, Event, GroupId, Identity, Index, Input, Member, Node,
-        Options, Restored, Round, Session, StorageId, Term,
-    };
-
     use super::*;
-
-    fn identity(node: u64) -> Identity {
-        let (node, store) = (NodeId(node), StorageId(node.into()));
-        Identity {
-            group: GroupId(0),
-            cluster: ClusterId(1),
-            member: Member { node, store },
-        }
-    }
+    use crate::node::tests::{from_node_2, identity};
+    use crate::{
+        Body, Configuration, Event, Index, Input, Node, Options, Restored, Round, Session, Term,
+    };
 
     /// Regression: a new node behind a slow link was called removed whenever a heartbeat was late.
     #[test]
     fn a_new_node_is_still_joining_after_a_short_silence_of_the_leader() {
-        let (leader, own) = (identity(1), identity(2));
+        let (leader, own) = (identity(2), identity(1));
         let restored = Restored::new(own, Configuration::of_voters([leader.member]));
         let mut node = Node::new(Time(0), Options::default(), restored).unwrap();
         let mut after = |seconds: u64, input| {
             let at = Time(0) + Span::from_millis(seconds * 1_000);
             let _ = node.step(Event { at, input });
             let status = node.status();
-            (
-                status.leader.is_some(),
-                Standing::of(&status, at, Span::from_millis(120_000)),
-            )
+            let standing = Standing::of(&status, at, Span::from_millis(120_000));
+            (status.leader.is_some(), standing)
         };
-        let heartbeat = Input::Receive(Box::new(Envelope {
-            from: leader,
-            boot: Boot(1),
-            to: own.member,
+        let session = Session {
             term: Term(1),
-            session: Session {
-                term: Term(1),
-                ..Session::default()
-            },
-            body: Body::Heartbeat {
-                commit: Index(0),
-                read_index: Index(9),
-                round: Round(1),
-                promise: Span(0),
-                priority: 1,
-            },
-        }));
+            ..Session::default()
+        };
+        let body = Body::Heartbeat {
+            commit: Index(0),
+            read_index: Index(9),
+            round: Round(1),
+            promise: Span(0),
+            priority: 1,
+        };
+        let heartbeat = Input::Receive(Box::new(from_node_2(1, session, body)));
         assert_eq!(after(1, heartbeat), (true, Standing::Joining));
         assert_eq!(after(10, Input::Tick), (false, Standing::Joining));
         assert_eq!(after(200, Input::Tick), (false, Standing::Outside));

@@ -20,7 +20,7 @@ use super::executor::Executor;
 use super::failure::named;
 use crate::replica::requests::encoding::ReplicatedRequest;
 use crate::replica::sessions::Executed;
-use crate::replica::{Command, CommandError, Output, Replica, RequestError, StateMachine};
+use crate::replica::{Command, Output, Replica, RequestError, StateMachine};
 
 /// The agreement in force as far as the node knows, and the requests for later ones.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct Agreed {
     known: Versions,
     /// Requests without a reply. For those with an outcome, the entry that the state machine has to reach first, and the
     /// deadline for that. Otherwise the caller's next command could be refused here.
-    requests: BTreeMap<RequestId, Option<(EntryId, Time)>>,
+    pub(crate) requests: BTreeMap<RequestId, Option<(EntryId, Time)>>,
 }
 
 impl Agreed {
@@ -52,9 +52,7 @@ impl Agreed {
         if versions != Versions::default() {
             node.note_agreement(versions);
         }
-        if versions.commands > 0 {
-            tell_agreed(machine, at, versions);
-        }
+        tell_restored(machine, at, versions);
         Ok(Self {
             versions,
             known,
@@ -137,15 +135,6 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Returns whether this program does not know these versions. The node has halted then.
-    pub(crate) fn is_outdated(&mut self, versions: Versions) -> bool {
-        let outdated = !self.agreed.known.cover(versions);
-        if outdated {
-            self.node.halt_as_outdated(versions);
-        }
-        outdated
-    }
-
     /// Returns whether the reply to a request has to wait until the state machine has reached the agreement.
     pub(crate) fn waits_for_agreement(&mut self, request: RequestId, id: EntryId) -> bool {
         if self.agreed.requests.remove(&request).is_none() || id.index <= self.applied {
@@ -154,11 +143,6 @@ impl<S: StateMachine> Replica<S> {
         let deadline = self.wait_for(id.index);
         self.agreed.requests.insert(request, Some((id, deadline)));
         true
-    }
-
-    /// Forgets a request that failed.
-    pub(crate) fn forget_agreement(&mut self, request: RequestId) {
-        self.agreed.requests.remove(&request);
     }
 
     /// Answers requests for an agreement that the state machine has reached, or did not reach in time.
@@ -172,17 +156,15 @@ impl<S: StateMachine> Replica<S> {
             let Some((id, deadline)) = *reached else {
                 return true;
             };
-            if id.index > applied && deadline > now && !over {
+            let request = *request;
+            if id.index <= applied {
+                let outcome = Outcome::Changed(id);
+                outputs.push(Output::Done { request, outcome });
+            } else if deadline <= now || over {
+                outputs.push(Output::failed(request, RequestError::ReplyLost(id)));
+            } else {
                 return true;
             }
-            let request = *request;
-            outputs.push(if id.index <= applied {
-                let outcome = Outcome::Changed(id);
-                Output::Done { request, outcome }
-            } else {
-                let result = Err(RequestError::ReplyLost(id));
-                Output::Reply { request, result }
-            });
             false
         });
     }
@@ -210,29 +192,27 @@ impl<S: StateMachine> Executor<S> {
         &mut self,
         id: EntryId,
         command: &Bytes,
-        unknown: CommandError,
-    ) -> Result<Executed<S::Reply>, CommandError> {
-        let versions = Versions::of_command(command).ok_or(unknown)?;
+    ) -> Option<Executed<S::Reply>> {
+        let versions = Versions::of_command(command)?;
         let known = || self.machine.commands_version();
         let known = named("StateMachine::commands_version", Some(id.index), known);
         if !Versions::of_program(known).cover(versions) {
             self.outdated = Some(versions);
-            return Err(CommandError(alloc::format!("{versions}")));
+            return None;
         }
         let before = core::mem::replace(&mut self.agreed, versions);
         if versions.commands != before.commands {
             tell_agreed(&mut self.machine, id, versions);
         }
         // No client waits for this entry.
-        Ok(Err(RequestError::ReplyLost(id)))
+        Some(Err(RequestError::ReplyLost(id)))
     }
+}
 
-    /// Adopts the agreement in a snapshot, which has replaced the state machine.
-    pub(super) fn adopt(&mut self, id: EntryId, versions: Versions) {
-        self.agreed = versions;
-        if versions.commands > 0 {
-            tell_agreed(&mut self.machine, id, versions);
-        }
+/// Reports the agreement in a snapshot or a store, from which the state machine has its contents.
+pub(super) fn tell_restored(machine: &mut impl StateMachine, id: EntryId, versions: Versions) {
+    if versions.commands > 0 {
+        tell_agreed(machine, id, versions);
     }
 }
 

@@ -11,11 +11,11 @@ use crate::entry::{Entry, Payload};
 use crate::types::{EntryId, Index, RequestId, Span, Time};
 use crate::versions::Versions;
 
+use super::agreed_version::tell_restored;
 use super::failure::{Caught, Failures, contain, named};
 use super::replicated_clock::Elapsed;
 use super::stopwatch::{Method, Stopwatch};
 use crate::replica::comparison::frozen::Freezer;
-use crate::replica::machine::command::CommandError;
 use crate::replica::machine::durable::Store;
 use crate::replica::requests::encoding::commands_of;
 use crate::replica::requests::waiting::Waiting;
@@ -86,7 +86,10 @@ impl<S: StateMachine> Executor<S> {
             durable,
             stopwatch: Stopwatch::default(),
             deadline,
-            freezer: Freezer::default(),
+            freezer: Freezer {
+                after: None,
+                frozen: None,
+            },
             failures: Failures::default(),
         }
     }
@@ -145,7 +148,7 @@ impl<S: StateMachine> Executor<S> {
                     entry.id.index == self.applied.next(),
                     "entries are applied once and in order"
                 );
-                let Ok(result) = self.execute_entry(entry) else {
+                let Some(result) = self.execute_entry(entry) else {
                     progress.unknown = Some(entry.id.index);
                     progress.outdated = self.outdated.take();
                     return;
@@ -158,14 +161,14 @@ impl<S: StateMachine> Executor<S> {
         }
     }
 
-    fn execute_entry(&mut self, entry: &Entry) -> Result<Executed<S::Reply>, CommandError> {
+    fn execute_entry(&mut self, entry: &Entry) -> Option<Executed<S::Reply>> {
         match &entry.payload {
             // A machine with its own store may have the entry, and its part of the sessions, since an earlier boot.
             Payload::Command(command) if entry.id.index > self.durable.holds() => {
                 self.execute(entry.id, command)
             }
             Payload::Command(_) | Payload::Noop | Payload::Configuration(_) => {
-                Ok(Err(RequestError::ReplyLost(entry.id)))
+                Some(Err(RequestError::ReplyLost(entry.id)))
             }
         }
     }
@@ -186,7 +189,8 @@ impl<S: StateMachine> Executor<S> {
         });
         self.stopwatch.ended(Method::Restore, id.index);
         self.sessions = image.sessions;
-        self.adopt(id, image.agreed);
+        self.agreed = image.agreed;
+        tell_restored(&mut self.machine, id, image.agreed);
         self.elapsed.restored(self.now);
         if self.is_sound_after("StateMachine::restore") {
             self.settle(id);
@@ -251,7 +255,7 @@ impl<S: StateMachine> Executor<S> {
                 waiting.answered += 1;
             }
         }
-        self.query_ended();
+        self.stopwatch.ended(Method::Query, self.applied);
     }
 
     /// Answers the query of a request.
@@ -287,9 +291,13 @@ impl<S: StateMachine> Executor<S> {
         self.machine.query_at(query, self.clock(self.now))
     }
 
-    /// Records the end of answers to queries.
-    pub(crate) fn query_ended(&mut self) {
+    /// Measures the answer to a query that follows no other call.
+    #[inline]
+    pub(crate) fn measure_query<T>(&mut self, answer: impl FnOnce(&mut Self) -> T) -> T {
+        self.stopwatch.start();
+        let reply = answer(self);
         self.stopwatch.ended(Method::Query, self.applied);
+        reply
     }
 
     /// Returns the replicated clock, as [`Replica::clock`](crate::replica::Replica::clock).

@@ -203,13 +203,21 @@ impl<S: StateMachine> Replica<S> {
             self.drain(outputs);
         }
         if self.failures.fatal.is_some() {
-            for output in &mut outputs[first..] {
-                if let Output::Reply { result, .. } = output
-                    && result.is_ok()
-                {
-                    *result = Err(RequestError::Unknown);
-                }
-            }
+            withhold(&mut outputs[first..], Result::is_ok);
+        }
+    }
+}
+
+/// Replaces the results that must not leave the replica by an unknown outcome.
+pub(crate) fn withhold<S: StateMachine>(
+    outputs: &mut [Output<S>],
+    is_tainted: fn(&Result<S::Reply, RequestError>) -> bool,
+) {
+    for output in outputs {
+        if let Output::Reply { result, .. } = output
+            && is_tainted(result)
+        {
+            *result = Err(RequestError::Unknown);
         }
     }
 }

@@ -106,10 +106,7 @@ impl<S: StateMachine> fmt::Debug for Done<S> {
 impl<S: StateMachine> Task<S> {
     /// Calls the state machine. This takes as long as the state machine does.
     pub fn run(self) -> Done<S> {
-        let Self {
-            mut executor,
-            mut calls,
-        } = self;
+        let (mut executor, mut calls) = (self.executor, self.calls);
         let mut untaken = None;
         if let Some(snapshot) = calls.snapshot.take() {
             match executor.image() {
@@ -148,10 +145,7 @@ impl<S: StateMachine> Done<S> {
     /// the state before the task.
     #[must_use]
     pub fn answer(&mut self, query: &S::Query) -> S::Reply {
-        self.executor.stopwatch.start();
-        let reply = self.executor.answer(query);
-        self.executor.query_ended();
-        reply
+        self.executor.measure_query(|it| it.answer(query))
     }
 
     /// Answers a query like [`Done::answer`], and checks the state machine.
@@ -160,10 +154,7 @@ impl<S: StateMachine> Done<S> {
     ///
     /// If the state machine has failed, or the query panics after [`Replica::contain_panics`].
     pub fn try_answer(&mut self, query: S::Query) -> Result<S::Reply, Box<MachineFailure>> {
-        self.executor.stopwatch.start();
-        let reply = self.executor.try_answer(query);
-        self.executor.query_ended();
-        reply
+        self.executor.measure_query(|it| it.try_answer(query))
     }
 }
 
@@ -222,13 +213,7 @@ impl<S: StateMachine> Replica<S> {
     /// If the task belongs to another replica, which still has its own state machine.
     pub fn put_back(&mut self, at: Time, done: Done<S>) {
         assert!(self.is_calling(), "a replica gets back its own task");
-        let Done {
-            executor,
-            mut calls,
-            restored,
-            progress,
-            untaken,
-        } = done;
+        let (executor, mut calls) = (done.executor, done.calls);
         self.now = self.now.max(at);
         self.results.append(&mut calls.outputs);
         self.waiting.take_back(&mut calls.waiting);
@@ -239,13 +224,13 @@ impl<S: StateMachine> Replica<S> {
             self.calls = calls;
         }
         self.halt_if_failed();
-        if let Some(id) = untaken {
+        if let Some(id) = done.untaken {
             self.snapshot_failed(at, id);
         }
-        if let Some(id) = restored {
+        if let Some(id) = done.restored {
             self.restored_to(id);
         }
-        if let Some(progress) = progress {
+        if let Some(progress) = done.progress {
             self.progressed(applied, progress);
             match self.unknown.take() {
                 Some(index) => self.tell(Input::CommandUnknown { index }),

@@ -90,7 +90,7 @@ impl Sink for Hashing<'_> {
 /// The state that the next comparison needs.
 pub(crate) struct Freezer<S: StateMachine> {
     /// Freeze the state after this entry.
-    after: Option<Index>,
+    pub(crate) after: Option<Index>,
     /// The frozen state, until the driver takes it.
     pub(crate) frozen: Option<Box<FrozenState<S::Image>>>,
 }
@@ -101,15 +101,6 @@ impl<S: StateMachine> fmt::Debug for Freezer<S> {
             .field("after", &self.after)
             .field("frozen", &self.frozen)
             .finish()
-    }
-}
-
-impl<S: StateMachine> Default for Freezer<S> {
-    fn default() -> Self {
-        Self {
-            after: None,
-            frozen: None,
-        }
     }
 }
 

@@ -12,8 +12,8 @@
 pub(crate) mod frozen;
 mod wrong_state;
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -59,37 +59,26 @@ pub(super) struct Verdict {
     pub(super) again: Time,
 }
 
-/// Formats members as `node 3` or `nodes 1 and 2`.
-struct Nodes<'a>(&'a [Member]);
-
-impl Nodes<'_> {
-    fn laggards(&self) -> Option<Laggards> {
-        let nodes: Vec<NodeId> = self.0.iter().map(|member| member.node).collect();
-        Laggards::new(&nodes)
-    }
+fn nodes_of(members: &[Member]) -> Option<Laggards> {
+    let nodes: Vec<NodeId> = members.iter().map(|member| member.node).collect();
+    Laggards::new(&nodes)
 }
 
-impl fmt::Display for Nodes<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.laggards().map_or(Ok(()), |nodes| nodes.fmt(f))
-    }
+/// Formats members as `node 3` or `nodes 1 and 2`.
+fn names(members: &[Member]) -> String {
+    nodes_of(members).map_or_else(String::new, |nodes| nodes.to_string())
 }
 
 impl fmt::Display for Divergence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (index, equal) = (self.index, self.equal);
-        let (differ, majority) = (Nodes(&self.differ), Nodes(&self.majority));
-        if self.majority.is_empty() {
+        let (index, equal, differ) = (self.index, self.equal, names(&self.differ));
+        if self.majority.is_empty() || self.differ.len() > 1 {
             write!(f, "after entry {index}, the states of {differ} differ")?;
         } else {
-            let noun = if self.differ.len() > 1 {
-                "states"
-            } else {
-                "state"
-            };
-            write!(f, "after entry {index}, the {noun} of {differ} differ")?;
-            let ending = if self.differ.len() > 1 { "" } else { "s" };
-            write!(f, "{ending} from that of {majority}")?;
+            write!(f, "after entry {index}, the state of {differ} differs")?;
+        }
+        if !self.majority.is_empty() {
+            write!(f, " from that of {}", names(&self.majority))?;
         }
         if equal == index {
             f.write_str("; an earlier comparison after the same entry found no difference")
@@ -102,7 +91,7 @@ impl fmt::Display for Divergence {
 }
 
 /// The comparisons in which a replica takes part.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Comparison {
     interval: Span,
     /// The encoding of this replica's images.
@@ -128,20 +117,12 @@ pub(super) struct Comparison {
 }
 
 impl Comparison {
-    const fn new(interval: Span, encoding: u32, due: Time) -> Self {
+    fn new(interval: Span, encoding: u32, due: Time) -> Self {
         Self {
             interval,
             encoding,
             due,
-            rested: Time(0),
-            wanted: None,
-            hashing: None,
-            rounds: BTreeMap::new(),
-            open: None,
-            equal: BTreeMap::new(),
-            divergence: None,
-            verdicts: BTreeMap::new(),
-            replaced: Index(0),
+            ..Self::default()
         }
     }
 
@@ -186,13 +167,9 @@ impl Comparison {
     ) -> Option<Alert> {
         let members = configuration.members();
         self.equal.retain(|member, _| members.contains(member));
-        let hashes = self.rounds.get(&index);
-        let hashes = hashes
-            .into_iter()
-            .flatten()
-            .filter(|(member, _)| members.contains(member));
+        let hashes = self.rounds.get(&index).into_iter().flatten();
         let mut groups: BTreeMap<u64, Vec<Member>> = BTreeMap::new();
-        for (member, hash) in hashes {
+        for (member, hash) in hashes.filter(|(member, _)| members.contains(member)) {
             groups.entry(*hash).or_default().push(*member);
         }
         let groups: Vec<Vec<Member>> = groups.into_values().collect();
@@ -223,12 +200,9 @@ impl Comparison {
             self.divergence.take_if(is_over);
             return None;
         }
-        let is_unjudged = |group: &&Vec<Member>| {
-            group
-                .iter()
-                .any(|member| !self.verdicts.contains_key(member))
-        };
-        if majority.is_empty() && groups.iter().filter(is_unjudged).count() < 2 {
+        let is_judged = |member| self.verdicts.contains_key(member);
+        let unjudged = groups.iter().filter(|group| !group.iter().all(is_judged));
+        if majority.is_empty() && unjudged.count() < 2 {
             // Too few members took part, and earlier verdicts explain the difference.
             return None;
         }
@@ -256,10 +230,8 @@ impl Comparison {
         differ: Vec<Member>,
         majority: Vec<Member>,
     ) -> Option<Alert> {
-        let equal = differ.iter().map(|member| self.equal.get(member));
-        let equal = equal
-            .map(|equal| equal.copied().unwrap_or_default())
-            .min()?;
+        let equal_at = |member| self.equal.get(member).copied().unwrap_or_default();
+        let equal = differ.iter().map(equal_at).min()?;
         let known = self.divergence.as_ref();
         if equal > index || known.is_some_and(|known| known.index > index) {
             // A slow replica answered an earlier comparison.
@@ -267,29 +239,22 @@ impl Comparison {
         }
         // A reminder names only its sender, so the comparison that follows it has news.
         let is_new = known.is_none_or(|known| known.differ != differ || known.majority.len() == 1);
-        let nodes = Nodes(&differ).laggards()?;
+        let nodes = nodes_of(&differ)?;
         let divergence = Divergence {
             index,
             equal,
             differ,
             majority,
         };
-        for member in divergence
-            .differ
-            .iter()
-            .filter(|_| !divergence.majority.is_empty())
-        {
+        let is_decided = !divergence.majority.is_empty();
+        for member in divergence.differ.iter().filter(|_| is_decided) {
             let known = self.verdicts.get(member);
-            let (boot, again) = known.map_or((Boot(0), Time(0)), |known| (known.boot, known.again));
-            let divergence = divergence.clone();
-            self.verdicts.insert(
-                *member,
-                Verdict {
-                    divergence,
-                    boot,
-                    again,
-                },
-            );
+            let verdict = Verdict {
+                divergence: divergence.clone(),
+                boot: known.map_or(Boot(0), |known| known.boot),
+                again: known.map_or(Time(0), |known| known.again),
+            };
+            self.verdicts.insert(*member, verdict);
         }
         self.divergence = Some(divergence);
         is_new.then_some(Alert::StatesDiffer {
@@ -321,15 +286,12 @@ impl<S: StateMachine> Replica<S> {
     /// # }
     /// ```
     pub fn compare_states(&mut self, interval: Span) {
-        let encoding = self.canonical.filter(|_| interval > Span(0));
-        let due = self.now + interval;
-        self.comparison = encoding.map(|encoding| {
-            let known = self.comparison.take();
-            let mut comparison =
-                known.unwrap_or_else(|| Box::new(Comparison::new(interval, encoding, due)));
-            (comparison.interval, comparison.due) = (interval, due);
-            comparison
-        });
+        let known = self.comparison.take();
+        if let Some(encoding) = self.canonical.filter(|_| interval > Span(0)) {
+            let comparison = self.comparison.insert(known.unwrap_or_default());
+            (comparison.interval, comparison.encoding) = (interval, encoding);
+            comparison.due = self.now + interval;
+        }
         self.follow_verdict();
     }
 
@@ -376,12 +338,8 @@ impl<S: StateMachine> Replica<S> {
         }
         let divergence = comparison.divergence.as_ref()?;
         let configuration = self.node.status().configuration;
-        let present = |members: &[Member]| {
-            let present = members
-                .iter()
-                .filter(|member| configuration.contains(**member));
-            present.count()
-        };
+        let is_member = |member: &&Member| configuration.contains(**member);
+        let present = |members: &[Member]| members.iter().filter(is_member).count();
         let (differ, majority) = (present(&divergence.differ), present(&divergence.majority));
         (differ > 0 && differ + majority > 1).then_some(divergence)
     }
@@ -435,10 +393,9 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn add_hash(&mut self, index: Index, member: Member, hash: u64) {
-        if !self.node.status().configuration.contains(member) {
-            return;
-        }
-        if let Some(comparison) = &mut self.comparison {
+        if let Some(comparison) = &mut self.comparison
+            && self.node.status().configuration.contains(member)
+        {
             comparison.add(index, member, hash);
             self.judge_states(index);
         }
@@ -449,10 +406,7 @@ impl<S: StateMachine> Replica<S> {
         let comparison = self.comparison.as_mut();
         let alert = comparison.and_then(|comparison| {
             // The next comparison ends the wait.
-            let patience = self
-                .options
-                .request_timeout
-                .min(Span(comparison.interval.0 / 2));
+            let patience = Span(comparison.interval.0 / 2).min(self.options.request_timeout);
             comparison.judge(index, self.now, configuration, patience)
         });
         self.judged(alert);
@@ -522,8 +476,6 @@ impl<S: StateMachine> Replica<S> {
 
 #[cfg(test)]
 mod tests {
-    use alloc::string::{String, ToString};
-
     use super::*;
 
     /// The comparisons of a cluster, which wait for missing hashes until time 10.

@@ -10,6 +10,7 @@ use crate::event::Input;
 use crate::message::{Body, Envelope, Session};
 use crate::types::{Index, Member};
 
+use crate::replica::apply::failure::withhold;
 use crate::replica::{Output, Replica, RequestError, StateMachine};
 
 impl<S: StateMachine> Replica<S> {
@@ -33,10 +34,8 @@ impl<S: StateMachine> Replica<S> {
         self.tell(Input::StateJudged { is_wrong });
         if is_wrong {
             self.snapshots.discard();
-        } else if let Some(id) = self
-            .node
-            .latest_snapshot()
-            .filter(|_| self.snapshots.restoring.is_none())
+        } else if let Some(id) = self.node.latest_snapshot()
+            && self.snapshots.restoring.is_none()
         {
             // It may have been taken while the state was wrong, before that was known.
             self.snapshot_damaged(self.now, id);
@@ -71,11 +70,8 @@ impl<S: StateMachine> Replica<S> {
     /// Reminds wrong members of their verdict, once in an election timeout. If this replica is wrong, asks the leader for an
     /// early comparison once in a request timeout, because its state may be right again.
     pub(super) fn repeat_verdicts(&mut self) {
-        let Some(comparison) = self
-            .comparison
-            .as_mut()
-            .filter(|it| !it.verdicts.is_empty())
-        else {
+        let comparison = self.comparison.as_mut();
+        let Some(comparison) = comparison.filter(|it| !it.verdicts.is_empty()) else {
             return;
         };
         let (own, now) = (self.node.identity().member, self.now);
@@ -104,14 +100,8 @@ impl<S: StateMachine> Replica<S> {
 
     /// Removes the replies to requests that were accepted before the verdict. Commands among them have taken effect.
     pub(crate) fn withhold_replies(outputs: &mut [Output<S>]) {
-        for output in outputs {
-            if let Output::Reply {
-                result: result @ (Ok(_) | Err(RequestError::SessionExpired)),
-                ..
-            } = output
-            {
-                *result = Err(RequestError::Unknown);
-            }
-        }
+        withhold(outputs, |result| {
+            matches!(result, Ok(_) | Err(RequestError::SessionExpired))
+        });
     }
 }

@@ -30,22 +30,16 @@ pub struct Durable {
     pub sessions: Vec<u8>,
 }
 
-/// Whether the machine has a durable store.
+/// The index up to which the machine's durable store contained everything at this boot; `None` if the machine is in
+/// memory only.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Store {
-    /// The machine is in memory only.
-    None,
-    /// The machine has one. At this boot it contained everything up to this index.
-    Holds(Index),
-}
+pub(crate) struct Store(Option<Index>);
 
 impl Store {
     /// Returns the index up to which entries are not applied again.
-    pub(crate) const fn holds(self) -> Index {
-        match self {
-            Self::None => Index(0),
-            Self::Holds(index) => index,
-        }
+    #[inline]
+    pub(crate) fn holds(self) -> Index {
+        self.0.unwrap_or_default()
     }
 }
 
@@ -56,21 +50,21 @@ pub(crate) fn check(
     durable: Option<&Durable>,
 ) -> Result<Store, RestoreError> {
     let Some(durable) = durable else {
-        return Ok(Store::None);
+        return Ok(Store(None));
     };
     let found = durable.applied;
     let (base, last) = (restored.terms.base(), restored.terms.last());
     let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id.index);
     if found.index < snapshot.unwrap_or_default() {
         // The machine is older than the snapshot, which will replace its contents.
-        return Ok(Store::Holds(Index(0)));
+        return Ok(Store(Some(Index(0))));
     }
     if restored.terms.term(found.index) != Some(found.term) {
         return Err(RestoreError::StateMachine { found, base, last });
     }
     let commit = &mut restored.hard_state.commit;
     *commit = found.index.max(*commit);
-    Ok(Store::Holds(found.index))
+    Ok(Store(Some(found.index)))
 }
 
 /// Decodes the sessions in the machine's own store, and the agreement after them if there is one.
@@ -104,9 +98,7 @@ impl<S: StateMachine> Executor<S> {
 
     /// Notifies a machine with its own store that everything up to `id` is applied and may be made durable.
     pub(crate) fn settle(&mut self, id: EntryId) {
-        if let Store::Holds(_) = self.durable
-            && id.index > self.durable.holds()
-        {
+        if self.durable.0.is_some_and(|holds| id.index > holds) {
             self.stopwatch.count(Method::Settle);
             let durable = Durable {
                 applied: id,

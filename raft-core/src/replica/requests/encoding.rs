@@ -70,20 +70,27 @@ pub(crate) fn put_plain<C: Command>(command: &C, out: &mut Vec<u8>) {
 
 /// Appends a command in a session.
 pub(crate) fn put_in_session<C: Command>(serial: Serial, command: &C, out: &mut Vec<u8>) {
-    put_serial(serial, out);
-    command.encode_into(out);
-}
-
-fn put_serial(serial: Serial, out: &mut Vec<u8>) {
     let behind = serial.sequence.0.checked_sub(serial.lowest.0);
     let behind = behind.filter(|behind| *behind < SESSION_WINDOW);
     let behind = behind.and_then(|behind| u8::try_from(behind).ok());
     let behind = behind.unwrap_or_else(|| unreachable!("a serial is checked before it is sent"));
     out.put_u8(IN_SESSION);
-    out.put_u64_le(serial.session.0.term.0);
-    out.put_u64_le(serial.session.0.index.0);
+    put_entry_id(out, serial.session.0);
     out.put_u64_le(serial.sequence.0);
     out.put_u8(behind);
+    command.encode_into(out);
+}
+
+#[inline]
+pub(crate) fn put_entry_id(out: &mut Vec<u8>, id: EntryId) {
+    out.put_u64_le(id.term.0);
+    out.put_u64_le(id.index.0);
+}
+
+/// Takes an id from bytes that are long enough.
+pub(crate) fn get_entry_id(bytes: &mut impl Buf) -> EntryId {
+    let (term, index) = (Term(bytes.get_u64_le()), Index(bytes.get_u64_le()));
+    EntryId { term, index }
 }
 
 impl ReplicatedRequest {
@@ -120,11 +127,6 @@ impl ReplicatedRequest {
         Bytes::from(out)
     }
 
-    /// Returns the command of a request outside of a session. Nearly all requests are of this kind.
-    pub(crate) fn plain(bytes: &Bytes) -> Option<Bytes> {
-        (bytes.first() == Some(&PLAIN)).then(|| bytes.slice(1..))
-    }
-
     /// Decodes a request. The command remains a slice of `bytes`.
     ///
     /// # Errors
@@ -142,15 +144,13 @@ impl ReplicatedRequest {
                 if rest.len() < IN_SESSION_BYTES {
                     return malformed("a request in a session is longer than its header");
                 }
-                let term = Term(rest.get_u64_le());
-                let index = Index(rest.get_u64_le());
+                let session = SessionId(get_entry_id(&mut rest));
                 let sequence = Sequence(rest.get_u64_le());
                 let behind = u64::from(rest.get_u8());
                 let lowest = sequence.0.checked_sub(behind).map(Sequence);
                 let Some(lowest) = lowest.filter(|_| behind < SESSION_WINDOW) else {
                     return malformed("a sequence is less than a window above the lowest");
                 };
-                let session = SessionId(EntryId { term, index });
                 let serial = Serial {
                     session,
                     sequence,
@@ -187,24 +187,16 @@ impl ReplicatedRequest {
 impl SessionId {
     /// Returns the contents of the entry that ends this session.
     pub(crate) fn to_ending(self) -> Bytes {
-        let EntryId { term, index } = self.0;
-        Bytes::from([&[END][..], &term.0.to_le_bytes(), &index.0.to_le_bytes()].concat())
+        let mut out = Vec::from([END]);
+        put_entry_id(&mut out, self.0);
+        Bytes::from(out)
     }
 
     /// Returns the session that a command entry ends; `None` if it contains something else.
     #[must_use]
     pub fn of_ending(command: &[u8]) -> Option<Self> {
         let mut id = command.strip_prefix(&[END]).filter(|id| id.len() == 16)?;
-        let (term, index) = (Term(id.get_u64_le()), Index(id.get_u64_le()));
-        Some(Self(EntryId { term, index }))
-    }
-}
-
-/// Returns the command of a request outside of a session, without sharing ownership of the bytes.
-pub(crate) fn plain_command(bytes: &[u8]) -> Option<&[u8]> {
-    match bytes.split_first() {
-        Some((&PLAIN, command)) => Some(command),
-        Some(_) | None => None,
+        Some(Self(get_entry_id(&mut id)))
     }
 }
 

@@ -131,9 +131,7 @@ impl<S: StateMachine> Replica<S> {
     /// Refuses all held commands, because the node has halted.
     pub(crate) fn fail_held(&mut self, outputs: &mut Vec<Output<S>>) {
         let held = core::mem::take(&mut self.held);
-        outputs.extend(held.own.into_iter().map(|own| Output::Reply {
-            request: own.request,
-            result: Err(RequestError::Rejected(Rejection::Halted)),
-        }));
+        let halted = |own: Own| Output::failed(own.request, Rejection::Halted);
+        outputs.extend(held.own.into_iter().map(halted));
     }
 }

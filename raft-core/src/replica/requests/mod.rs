@@ -4,4 +4,6 @@ pub(crate) mod arena;
 pub(crate) mod encoding;
 pub(crate) mod held_commands;
 pub(crate) mod stale_reads;
+#[cfg(test)]
+pub(crate) mod tests;
 pub(crate) mod waiting;

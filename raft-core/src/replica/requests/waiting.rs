@@ -57,17 +57,6 @@ impl<S: StateMachine> Waiting<S> {
         self.committed.insert(place, committed);
     }
 
-    pub(super) fn add_query(
-        &mut self,
-        index: Index,
-        request: RequestId,
-        query: S::Query,
-        deadline: Time,
-    ) {
-        let queries = self.queries.entry(index).or_default();
-        queries.push((request, query, deadline));
-    }
-
     /// Returns whether a request waits only for entries up to `applied`.
     pub(crate) fn is_due(&self, applied: Index) -> bool {
         let first = self.committed.front();
@@ -117,19 +106,15 @@ impl<S: StateMachine> Waiting<S> {
         }
     }
 
-    /// Removes all requests, and returns them with the reason why they have no answer.
-    pub(crate) fn fail(&mut self) -> impl Iterator<Item = (RequestId, RequestError)> + use<S> {
-        let committed = core::mem::take(&mut self.committed).into_iter();
-        let queries = core::mem::take(&mut self.queries)
-            .into_values()
-            .flatten()
-            .map(|(request, ..)| request);
-        let queries: Vec<_> = queries.collect();
-        self.answered += queries.len();
-        let halted = RequestError::Rejected(Rejection::Halted);
-        let queries = queries.into_iter().map(move |request| (request, halted));
-        let committed = committed.map(|committed| (committed.request, RequestError::Unknown));
-        committed.chain(queries)
+    /// Removes all requests, and answers them with the reason why they have no reply.
+    pub(crate) fn fail(&mut self, outputs: &mut Vec<Output<S>>) {
+        for committed in core::mem::take(&mut self.committed) {
+            outputs.push(Output::failed(committed.request, RequestError::Unknown));
+        }
+        for (request, ..) in core::mem::take(&mut self.queries).into_values().flatten() {
+            outputs.push(Output::failed(request, Rejection::Halted));
+            self.answered += 1;
+        }
     }
 }
 
@@ -154,14 +139,13 @@ impl<S: StateMachine> Replica<S> {
         if index <= self.applied
             && let Some(executor) = self.at_hand()
         {
-            executor.stopwatch.start();
-            let result = executor.answer_request(request, query);
-            executor.query_ended();
+            let result = executor.measure_query(|it| it.answer_request(request, query));
             self.queries -= 1;
             outputs.push(Output::Reply { request, result });
         } else {
             let deadline = self.wait_for(index);
-            self.waiting.add_query(index, request, query, deadline);
+            let queries = self.waiting.queries.entry(index).or_default();
+            queries.push((request, query, deadline));
         }
     }
 
@@ -213,13 +197,10 @@ impl<S: StateMachine> Replica<S> {
         let Some(queries) = self.waiting.queries.get_mut(&index) else {
             return;
         };
-        let expired = queries.extract_if(.., |(_, _, deadline)| *deadline <= now);
-        let before = outputs.len();
-        outputs.extend(expired.map(|(request, ..)| Output::Reply {
-            request,
-            result: Err(RequestError::Rejected(rejection)),
-        }));
-        self.queries -= outputs.len() - before;
+        for (request, ..) in queries.extract_if(.., |(_, _, deadline)| *deadline <= now) {
+            outputs.push(Output::failed(request, rejection));
+            self.queries -= 1;
+        }
         if queries.is_empty() {
             self.waiting.queries.remove(&index);
         }
@@ -243,115 +224,5 @@ impl<S: StateMachine> Replica<S> {
             };
             outputs.push(Output::of(committed.request, result));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use alloc::boxed::Box;
-    use alloc::vec;
-    use alloc::vec::Vec;
-
-    use crate::action::{Action, Rejection};
-    use crate::entry::{Entry, Payload};
-    use crate::event::{Event, Input};
-    use crate::message::{Body, ForwardOutcome, Session};
-    use crate::node::tests::{first_of, from_node_2};
-    use crate::options::Options;
-    use crate::replica::requests::stale_reads::tests::Counter;
-    use crate::replica::{Output, Replica, RequestError, Serde};
-    use crate::types::{EntryId, Index, RequestId, Span, Term, Time};
-
-    /// A follower of node 2 whose disk never completes a write.
-    struct Waiter {
-        replica: Replica<Counter>,
-        now: Time,
-        sent: Vec<(Session, Body)>,
-        replies: Vec<(RequestId, Result<u64, RequestError>)>,
-    }
-
-    impl Waiter {
-        fn new() -> Self {
-            let now = Time(1);
-            let replica = Replica::new(now, Options::default(), first_of(3), Counter(0));
-            Self {
-                replica: replica.expect("the options are legal"),
-                now,
-                sent: Vec::new(),
-                replies: Vec::new(),
-            }
-        }
-
-        fn receive(&mut self, session: Session, body: Body) {
-            let envelope = from_node_2(1, session, body);
-            self.handle(Input::Receive(Box::new(envelope)));
-        }
-
-        fn handle(&mut self, input: Input) {
-            let at = self.now;
-            self.replica.handle(Event { at, input });
-            self.drain();
-        }
-
-        fn drain(&mut self) {
-            let mut outputs = Vec::new();
-            self.replica.drain(&mut outputs);
-            for output in outputs {
-                if let Output::Action(Action::Send(envelope)) = output {
-                    self.sent.push((envelope.session, envelope.body));
-                } else if let Output::Reply { request, result } = output {
-                    self.replies.push((request, result));
-                }
-            }
-        }
-
-        /// Returns the session of the last message of this kind.
-        fn asked(&self, is: impl Fn(&Body) -> bool) -> Session {
-            let mut asked = self.sent.iter().rev();
-            asked.find(|(_, body)| is(body)).expect("it was sent").0
-        }
-    }
-
-    #[test]
-    fn requests_waiting_for_one_entry_have_separate_deadlines() {
-        let mut waiter = Waiter::new();
-        let leads = Session {
-            term: Term(1),
-            ..Session::default()
-        };
-        let entries = vec![Entry {
-            id: EntryId::of(1, 1),
-            payload: Payload::Noop,
-        }];
-        let append = Body::AppendEntries {
-            previous: EntryId::default(),
-            commit: Index(1),
-            entries: entries.into(),
-        };
-        waiter.receive(leads, append);
-        let timeout = Options::default().request_timeout;
-
-        waiter.replica.query(waiter.now, RequestId(1), ());
-        waiter.drain();
-        let asked = waiter.asked(|body| matches!(body, Body::ForwardRead { .. }));
-        let index = Some(Index(1));
-        waiter.receive(asked, Body::ForwardReadReply { index });
-
-        waiter.now = waiter.now + Span(timeout.0 - 1);
-        waiter.replica.propose(waiter.now, RequestId(2), &Serde(7));
-        waiter.drain();
-        let asked = waiter.asked(|body| matches!(body, Body::ForwardProposals { .. }));
-        let outcomes = vec![ForwardOutcome::Appended(Index(1))];
-        waiter.receive(asked, Body::ForwardProposalsReply { outcomes });
-        assert_eq!(waiter.replies, []);
-
-        waiter.now = waiter.now + Span(1);
-        waiter.handle(Input::Tick);
-        let late = Err(RequestError::Rejected(Rejection::NoQuorum));
-        assert_eq!(waiter.replies, [(RequestId(1), late)]);
-        waiter.now = waiter.now + timeout;
-        waiter.handle(Input::Tick);
-        let lost = Err(RequestError::ReplyLost(EntryId::of(1, 1)));
-        assert_eq!(waiter.replies[1..], [(RequestId(2), lost)]);
     }
 }

@@ -13,11 +13,13 @@ use alloc::vec::Vec;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::types::{EntryId, Index, Span, Term};
+use crate::codec::put_length;
+use crate::types::{Index, Span};
 
 use super::client::{SESSION_WINDOW, Sequence, SessionId};
 use super::table::{Answer, MARKS_MAX, REPLY_BYTES_MAX, Session, Sessions};
 use crate::replica::machine::image::{Image, ImageError, Sink, Source, read_exact};
+use crate::replica::requests::encoding::{get_entry_id, put_entry_id};
 
 const LOST: u8 = 0;
 const KEPT: u8 = 1;
@@ -35,12 +37,12 @@ impl Sessions {
     ) -> Result<(), ImageError> {
         let mut out = Vec::new();
         out.put_u64_le(self.clock.0);
-        put_count(&mut out, self.marks.len());
+        put_length(self.marks.len(), &mut out);
         for (index, clock) in &self.marks {
             out.put_u64_le(index.0);
             out.put_u64_le(clock.0);
         }
-        put_count(&mut out, self.sessions.len());
+        put_length(self.sessions.len(), &mut out);
         for (id, session) in &self.sessions {
             put_entry_id(&mut out, id.0);
             put_session(&mut out, session, reply);
@@ -62,7 +64,7 @@ impl Image for Sessions {
         sessions.marks = read_marks(source, head.get_u32_le(), sessions.clock)?;
         let count = take::<4>(source)?.get_u32_le();
         for _ in 0..count {
-            let id = SessionId(read_entry_id(source)?);
+            let id = SessionId(get_entry_id(&mut take::<16>(source)?));
             let session = read_session(source, id)?;
             let last = sessions.sessions.last_key_value();
             if last.is_some_and(|(last, _)| *last >= id) {
@@ -80,21 +82,11 @@ impl Image for Sessions {
     }
 }
 
-fn put_count(out: &mut Vec<u8>, count: usize) {
-    let count = u32::try_from(count);
-    out.put_u32_le(count.unwrap_or_else(|_| unreachable!("there are fewer than 2^32 sessions")));
-}
-
-fn put_entry_id(out: &mut Vec<u8>, id: EntryId) {
-    out.put_u64_le(id.term.0);
-    out.put_u64_le(id.index.0);
-}
-
 fn put_session(out: &mut Vec<u8>, session: &Session, reply: fn(&Answer) -> Option<&Bytes>) {
     out.put_u64_le(session.last.0);
     out.put_u64_le(session.lowest.0);
     out.put_u32_le(session.reply_bytes_max);
-    put_count(out, session.answers.len());
+    put_length(session.answers.len(), out);
     for (sequence, answer) in &session.answers {
         out.put_u64_le(sequence.0);
         put_entry_id(out, answer.id);
@@ -102,7 +94,7 @@ fn put_session(out: &mut Vec<u8>, session: &Session, reply: fn(&Answer) -> Optio
             None => out.put_u8(LOST),
             Some(reply) => {
                 out.put_u8(KEPT);
-                put_count(out, reply.len());
+                put_length(reply.len(), out);
                 out.put_slice(reply);
             }
         }
@@ -118,12 +110,6 @@ fn take<const BYTES: usize>(source: &mut dyn Source) -> Result<Bytes, ImageError
     let mut buffer = [0; BYTES];
     read_exact(source, &mut buffer)?;
     Ok(Bytes::copy_from_slice(&buffer))
-}
-
-fn read_entry_id(source: &mut dyn Source) -> Result<EntryId, ImageError> {
-    let mut bytes = take::<16>(source)?;
-    let (term, index) = (Term(bytes.get_u64_le()), Index(bytes.get_u64_le()));
-    Ok(EntryId { term, index })
 }
 
 fn read_marks(
@@ -172,7 +158,7 @@ fn read_session(source: &mut dyn Source, id: SessionId) -> Result<Session, Image
         {
             return malformed("answers are in order, and within a window");
         }
-        let id = read_entry_id(source)?;
+        let id = get_entry_id(&mut take::<16>(source)?);
         let reply = match take::<1>(source)?.get_u8() {
             LOST => None,
             KEPT => {
@@ -195,6 +181,7 @@ fn read_session(source: &mut dyn Source, id: SessionId) -> Result<Session, Image
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::EntryId;
 
     /// Returns one session, and the maximum number of marks.
     fn sessions() -> Sessions {

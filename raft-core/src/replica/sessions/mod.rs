@@ -4,9 +4,6 @@ pub(crate) mod client;
 mod image;
 pub(crate) mod table;
 
-use alloc::string::ToString;
-use alloc::vec::Vec;
-
 use bytes::Bytes;
 
 use crate::event::{Event, Input};
@@ -18,8 +15,8 @@ use self::table::{Answer, Sessions, Turn};
 use super::apply::executor::Executor;
 use super::apply::failure::{contain, named};
 use super::apply::stopwatch::Method;
-use super::requests::encoding::{IN_SESSION_BYTES, PLAIN_BYTES, ReplicatedRequest, plain_command};
-use super::{Applied, Command, CommandError, Output, Replica, RequestError, StateMachine};
+use super::requests::encoding::{IN_SESSION_BYTES, PLAIN, PLAIN_BYTES, ReplicatedRequest};
+use super::{Applied, Command, Output, Replica, RequestError, StateMachine};
 
 /// A request of this replica whose result the sessions may contain. It is needed if the entry is applied before this
 /// node knows that it belongs to the request.
@@ -67,6 +64,11 @@ impl<S: StateMachine> Output<S> {
         };
         Self::Reply { request, result }
     }
+
+    /// Returns the reply to a request that has failed.
+    pub(super) fn failed(request: RequestId, error: impl Into<RequestError>) -> Self {
+        Self::of(request, Err(error.into()))
+    }
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -85,9 +87,7 @@ impl<S: StateMachine> Replica<S> {
             sessions_max: self.options.sessions_max,
             reply_bytes_max: self.options.session_reply_bytes_max,
         };
-        let command = register.encode();
-        let input = Input::Propose { request, command };
-        self.handle(Event { at, input });
+        self.propose_encoded(at, request, register.encode(), Bound::Nowhere);
     }
 
     /// Ends a session that its client no longer needs, and frees its replies. A later [`Replica::drain`] returns
@@ -123,19 +123,12 @@ impl<S: StateMachine> Replica<S> {
         serial: Serial,
         command: &S::Command,
     ) {
-        let Serial {
-            sequence, lowest, ..
-        } = serial;
-        let refused = match sequence.0.checked_sub(lowest.0) {
-            None => Some(RequestError::SequencePassed { lowest }),
-            Some(behind) if behind >= SESSION_WINDOW => Some(RequestError::WindowFull { lowest }),
-            Some(_) => None,
-        };
-        if let Some(error) = refused {
-            self.refuse(at, request, error);
-            return;
+        let lowest = serial.lowest;
+        match serial.sequence.0.checked_sub(lowest.0) {
+            None => self.refuse(at, request, RequestError::SequencePassed { lowest }),
+            Some(SESSION_WINDOW..) => self.refuse(at, request, RequestError::WindowFull { lowest }),
+            Some(_) => self.submit(at, request, command, Bound::Session(serial)),
         }
-        self.submit(at, request, command, Bound::Session(serial));
     }
 
     /// Passes a command to the node that replicas can apply.
@@ -225,14 +218,6 @@ impl<S: StateMachine> Replica<S> {
     fn tell_interval(&self) -> Span {
         Span(self.options.session_timeout.0.div_ceil(8))
     }
-
-    /// Returns the errors of requests that were refused immediately.
-    pub(super) fn answer_refused(&mut self, outputs: &mut Vec<Output<S>>) {
-        for (request, error) in self.refused.drain(..) {
-            let result = Err(error);
-            outputs.push(Output::Reply { request, result });
-        }
-    }
 }
 
 impl<S: StateMachine> Executor<S> {
@@ -240,53 +225,39 @@ impl<S: StateMachine> Executor<S> {
     pub(super) fn knows(&self, request: &Bytes) -> bool {
         ReplicatedRequest::decode(request).is_ok_and(|request| {
             let command = request.command();
-            let knows = || command.is_none_or(|command| self.decode(None, command).is_ok());
+            let knows = || command.is_none_or(|command| self.decode(None, command).is_some());
             contain(self.failures.contains, knows).unwrap_or(false)
         }) || SessionId::of_ending(request).is_some()
     }
 
-    fn decode(&self, entry: Option<Index>, command: &Bytes) -> Result<S::Command, CommandError> {
-        let command = named("Command::decode", entry, || S::Command::decode(command))?;
-        if named("StateMachine::knows", entry, || {
-            self.machine.knows(&command)
-        }) {
-            Ok(command)
-        } else {
-            Err(CommandError(
-                "the state machine does not know it".to_string(),
-            ))
-        }
+    /// Decodes a command, unless this program does not know it.
+    fn decode(&self, entry: Option<Index>, command: &Bytes) -> Option<S::Command> {
+        let command = named("Command::decode", entry, || S::Command::decode(command)).ok()?;
+        let knows = || self.machine.knows(&command);
+        named("StateMachine::knows", entry, knows).then_some(command)
     }
 
     /// Executes a committed command, unless this program does not know it.
-    pub(super) fn execute(
-        &mut self,
-        id: EntryId,
-        command: &Bytes,
-    ) -> Result<Executed<S::Reply>, CommandError> {
+    pub(super) fn execute(&mut self, id: EntryId, command: &Bytes) -> Option<Executed<S::Reply>> {
         let entry = Some(id.index);
-        if let Some(plain) = plain_command(command)
-            && let Some(reply) = named("StateMachine::apply_encoded", entry, || {
-                self.machine.apply_encoded(id, plain)
-            })
-        {
-            self.stopwatch.count(Method::Apply);
-            return Ok(Ok(Effect::Reply(reply)));
-        }
-        if let Some(command) = ReplicatedRequest::plain(command) {
-            return Ok(Ok(Effect::Reply(self.execute_command(id, &command)?)));
-        }
-        let request = match ReplicatedRequest::decode(command) {
-            Ok(request) => request,
-            Err(unknown) => {
-                let Some(session) = SessionId::of_ending(command) else {
-                    return self.execute_agreement(id, command, unknown);
-                };
-                self.sessions.end(session);
-                return Ok(Ok(Effect::Registered(session)));
+        // Nearly all requests are commands outside of a session.
+        if let [PLAIN, plain @ ..] = &command[..] {
+            let apply = || self.machine.apply_encoded(id, plain);
+            if let Some(reply) = named("StateMachine::apply_encoded", entry, apply) {
+                self.stopwatch.count(Method::Apply);
+                return Some(Ok(Effect::Reply(reply)));
             }
+            let reply = self.execute_command(id, &command.slice(PLAIN_BYTES..))?;
+            return Some(Ok(Effect::Reply(reply)));
+        }
+        let Ok(request) = ReplicatedRequest::decode(command) else {
+            let Some(session) = SessionId::of_ending(command) else {
+                return self.execute_agreement(id, command);
+            };
+            self.sessions.end(session);
+            return Some(Ok(Effect::Registered(session)));
         };
-        Ok(match request {
+        Some(match request {
             ReplicatedRequest::Plain(command) => {
                 Ok(Effect::Reply(self.execute_command(id, &command)?))
             }
@@ -294,9 +265,8 @@ impl<S: StateMachine> Executor<S> {
                 match self.sessions.turn(id.index, serial) {
                     Ok(Turn::First) => {
                         let reply = self.execute_command(id, &command)?;
-                        let kept = named("StateMachine::encode_reply", entry, || {
-                            S::encode_reply(&reply)
-                        });
+                        let encode = || S::encode_reply(&reply);
+                        let kept = named("StateMachine::encode_reply", entry, encode);
                         self.sessions.keep(serial, id, kept);
                         Ok(Effect::Reply(reply))
                     }
@@ -322,10 +292,8 @@ impl<S: StateMachine> Executor<S> {
                 self.elapsed.applied(id, self.now);
                 self.stopwatch.ended(Method::Apply, id.index);
                 self.stopwatch.count(Method::Elapsed);
-                let clock = self.sessions.clock();
-                named("StateMachine::elapsed", entry, || {
-                    self.machine.elapsed(id, clock)
-                });
+                let tell = || self.machine.elapsed(id, self.sessions.clock());
+                named("StateMachine::elapsed", entry, tell);
                 self.stopwatch.ended(Method::Elapsed, id.index);
                 // No client waits for this entry.
                 Err(RequestError::ReplyLost(id))
@@ -333,11 +301,11 @@ impl<S: StateMachine> Executor<S> {
         })
     }
 
-    fn execute_command(&mut self, id: EntryId, command: &Bytes) -> Result<S::Reply, CommandError> {
+    fn execute_command(&mut self, id: EntryId, command: &Bytes) -> Option<S::Reply> {
         let command = self.decode(Some(id.index), command)?;
         self.stopwatch.count(Method::Apply);
         let apply = || self.machine.apply(Applied { id, command });
-        Ok(named("StateMachine::apply", Some(id.index), apply))
+        Some(named("StateMachine::apply", Some(id.index), apply))
     }
 
     fn repeat(&self, answer: &Answer) -> Result<S::Reply, RequestError> {

@@ -71,13 +71,6 @@ pub(super) enum Turn {
     Again(Answer),
 }
 
-impl Session {
-    fn reply_bytes(&self) -> u64 {
-        let replies = self.answers.values().flat_map(|answer| &answer.reply);
-        replies.map(|reply| reply.len() as u64).sum()
-    }
-}
-
 impl Sessions {
     /// Returns the number of sessions.
     #[must_use]
@@ -113,12 +106,8 @@ impl Sessions {
 
     /// Begins a session. If there are too many, the longest inactive ones end.
     pub(crate) fn register(&mut self, id: EntryId, sessions_max: u32, reply_bytes_max: u32) {
-        assert!(
-            self.by_last
-                .last_key_value()
-                .is_none_or(|(last, _)| *last < id.index),
-            "entries are applied in order"
-        );
+        let last = self.by_last.keys().next_back();
+        assert!(last < Some(&id.index), "entries are applied in order");
         while self.sessions.len() >= sessions_max.max(1) as usize {
             self.end_first();
         }
@@ -167,7 +156,9 @@ impl Sessions {
             return;
         };
         let session = Arc::make_mut(session);
-        let room = u64::from(session.reply_bytes_max).saturating_sub(session.reply_bytes());
+        let kept = session.answers.values().flat_map(|answer| &answer.reply);
+        let kept = kept.map(|reply| reply.len() as u64).sum();
+        let room = u64::from(session.reply_bytes_max).saturating_sub(kept);
         let reply = reply.filter(|reply| reply.len() as u64 <= room);
         session
             .answers
@@ -210,8 +201,7 @@ impl Sessions {
 
     /// Removes marks that no session needs, and those above the limit.
     fn drop_marks(&mut self) {
-        let oldest = self.by_last.first_key_value().map(|(last, _)| *last);
-        let Some(oldest) = oldest else {
+        let Some((&oldest, _)) = self.by_last.first_key_value() else {
             self.marks.clear();
             return;
         };

@@ -10,11 +10,12 @@ use alloc::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::message::Body;
 use crate::options::Options;
-use crate::types::{EntryId, Index, Member, SnapshotTicket, Time};
+use crate::types::{EntryId, Member, SnapshotTicket, Time};
 
-use super::rate::Flow;
-use super::rate::Pace;
+use super::rate::{Flow, Pace};
+use crate::replica::{Output, StateMachine};
 
 /// How often a part is awaited in vain before its source is given up.
 const SILENT_TIMEOUTS: u64 = 4;
@@ -36,9 +37,9 @@ pub struct Receiving {
 #[derive(Clone, Debug)]
 pub(crate) struct Fetch {
     /// The node's request for the snapshot; `None` after a failure, until the node requests it again.
-    ticket: Option<SnapshotTicket>,
+    pub(super) ticket: Option<SnapshotTicket>,
     at_least: EntryId,
-    source: Member,
+    pub(super) source: Member,
     /// When the source last sent a requested part, or when this node began to wait for one.
     heard: Time,
     flow: Flow,
@@ -56,18 +57,11 @@ enum Stage {
         due: Time,
     },
     /// The store finds out which part of the snapshot it already has.
-    Beginning { id: EntryId, first: Part },
+    Beginning(Parts),
     /// Parts are requested and written.
     Receiving(Parts),
     /// The store verifies the snapshot.
     Finishing { id: EntryId },
-}
-
-/// The first part of a snapshot, from offset 0.
-#[derive(Clone, Debug)]
-struct Part {
-    total: u64,
-    bytes: Bytes,
 }
 
 #[derive(Clone, Debug)]
@@ -97,13 +91,6 @@ enum Open {
     Here(Bytes),
 }
 
-/// A request to the source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Question {
-    pub(crate) id: Option<EntryId>,
-    pub(crate) offset: u64,
-}
-
 /// Result of receiving a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Taken {
@@ -117,21 +104,8 @@ pub(crate) enum Taken {
     Malformed,
 }
 
-/// The next task for the store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Write {
-    Part {
-        id: EntryId,
-        offset: u64,
-        bytes: Bytes,
-    },
-    Finish {
-        id: EntryId,
-    },
-}
-
 impl Fetch {
-    pub(crate) const fn new(
+    pub(crate) fn new(
         now: Time,
         ticket: SnapshotTicket,
         at_least: EntryId,
@@ -143,7 +117,7 @@ impl Fetch {
             source,
             heard: now,
             flow: Flow::new(),
-            pace: Pace::new(),
+            pace: Pace::default(),
             told: None,
             stage: Stage::Asking { due: now },
         }
@@ -171,24 +145,12 @@ impl Fetch {
         self.source = source;
     }
 
-    pub(crate) const fn ticket(&self) -> Option<SnapshotTicket> {
-        self.ticket
-    }
-
-    pub(crate) const fn source(&self) -> Member {
-        self.source
-    }
-
-    pub(crate) const fn at_least(&self) -> Index {
-        self.at_least.index
-    }
-
     /// Returns the id of the snapshot, once it is known.
     pub(crate) const fn id(&self) -> Option<EntryId> {
         match &self.stage {
             Stage::Asking { .. } => None,
-            Stage::Beginning { id, .. } | Stage::Finishing { id } => Some(*id),
-            Stage::Receiving(parts) => Some(parts.id),
+            Stage::Beginning(parts) | Stage::Receiving(parts) => Some(parts.id),
+            Stage::Finishing { id } => Some(*id),
         }
     }
 
@@ -199,17 +161,11 @@ impl Fetch {
 
     /// Returns the progress while parts arrive.
     pub(super) fn receiving(&self) -> Option<Receiving> {
-        match &self.stage {
-            Stage::Receiving(parts) if self.ticket.is_some() => Some(Receiving {
-                id: parts.id,
-                written: parts.written,
-                total: parts.total,
-            }),
-            Stage::Receiving(_)
-            | Stage::Asking { .. }
-            | Stage::Beginning { .. }
-            | Stage::Finishing { .. } => None,
-        }
+        let Stage::Receiving(parts) = &self.stage else {
+            return None;
+        };
+        let (id, written, total) = (parts.id, parts.written, parts.total);
+        self.ticket.and(Some(Receiving { id, written, total }))
     }
 
     /// Ends the ticket without a snapshot. The written part is used if the node requests the snapshot again.
@@ -236,39 +192,40 @@ impl Fetch {
     }
 
     /// Returns the next request to send now, if any, and marks it as sent.
-    pub(super) fn question(&mut self, now: Time, options: &Options) -> Option<Question> {
+    pub(super) fn question(&mut self, now: Time, options: &Options) -> Option<Body> {
         self.ticket?;
         let again = now + self.flow.patience(options);
-        let window = (self.flow.parts(), options.snapshot_chunks_max);
-        if !self.pace.allows(now) {
+        let window = (self.flow.parts, options.snapshot_chunks_max);
+        if now < self.pace.next {
             return None;
         }
-        let (question, length) = match &mut self.stage {
+        let (id, offset, length) = match &mut self.stage {
             Stage::Asking { due } if *due <= now => {
                 *due = again;
-                let question = Question {
-                    id: None,
-                    offset: 0,
-                };
-                (question, options.snapshot_chunk_bytes)
+                (None, 0, options.snapshot_chunk_bytes)
             }
             Stage::Receiving(parts) => {
                 if !parts.waits() {
                     self.heard = now;
                 }
                 let (offset, length) = parts.question(now, again, window)?;
-                let question = Question {
-                    id: Some(parts.id),
-                    offset,
-                };
-                (question, length)
+                (Some(parts.id), offset, length)
             }
-            Stage::Asking { .. } | Stage::Beginning { .. } | Stage::Finishing { .. } => {
+            Stage::Asking { .. } | Stage::Beginning(_) | Stage::Finishing { .. } => {
                 return None;
             }
         };
         self.pace.took(now, length, options);
-        Some(question)
+        Some(self.message(id, offset))
+    }
+
+    const fn message(&self, id: Option<EntryId>, offset: u64) -> Body {
+        let at_least = self.at_least.index;
+        Body::FetchSnapshot {
+            id,
+            at_least,
+            offset,
+        }
     }
 
     /// Handles a part from the source in the current exchange.
@@ -292,8 +249,15 @@ impl Fetch {
                 }
                 self.flow.arrived(now - self.heard, options);
                 self.heard = now;
-                let first = Part { total, bytes };
-                self.stage = Stage::Beginning { id, first };
+                self.stage = Stage::Beginning(Parts {
+                    id,
+                    total,
+                    stride: length,
+                    written: 0,
+                    handed: 0,
+                    next: length,
+                    open: BTreeMap::from([(0, Open::Here(bytes))]),
+                });
                 Taken::Begins { id, total }
             }
             Stage::Receiving(parts) if parts.id == id => {
@@ -310,7 +274,7 @@ impl Fetch {
                 Taken::Yes
             }
             Stage::Asking { .. }
-            | Stage::Beginning { .. }
+            | Stage::Beginning(_)
             | Stage::Receiving(_)
             | Stage::Finishing { .. } => Taken::No,
         }
@@ -318,60 +282,47 @@ impl Fetch {
 
     /// Continues after `offset`: the store has everything before it from an earlier attempt.
     pub(crate) fn begun(&mut self, now: Time, id: EntryId, offset: u64) {
-        let Stage::Beginning { id: awaited, first } = &self.stage else {
-            return;
-        };
-        if *awaited != id {
-            return;
+        if let Stage::Beginning(parts) = &mut self.stage
+            && parts.id == id
+        {
+            if offset > 0 {
+                parts.written = offset.min(parts.total);
+                parts.handed = parts.written;
+                parts.forget_open();
+            }
+            self.heard = now;
+            self.stage = Stage::Receiving(parts.clone());
         }
-        let Part { total, bytes } = first.clone();
-        let offset = offset.min(total);
-        let mut parts = Parts {
-            id,
-            total,
-            stride: bytes.len() as u64,
-            written: offset,
-            handed: offset,
-            next: offset,
-            open: BTreeMap::new(),
-        };
-        if offset == 0 {
-            parts.next = parts.stride;
-            parts.open.insert(0, Open::Here(bytes));
-        }
-        self.heard = now;
-        self.stage = Stage::Receiving(parts);
     }
 
     /// Returns the next task for the store, if any, and marks it as passed.
-    pub(crate) fn write(&mut self) -> Option<Write> {
+    pub(crate) fn write<S: StateMachine>(&mut self) -> Option<Output<S>> {
         let Stage::Receiving(parts) = &mut self.stage else {
             return None;
         };
         let id = parts.id;
         if parts.written == parts.total {
             self.stage = Stage::Finishing { id };
-            return Some(Write::Finish { id });
+            return Some(Output::FinishReceive { id });
         }
         let offset = parts.handed;
-        let bytes = match parts.open.get(&offset)? {
-            Open::Here(bytes) => bytes.clone(),
-            Open::Asked { .. } => return None,
+        let Open::Here(bytes) = parts.open.get(&offset)?.clone() else {
+            return None;
         };
         parts.open.remove(&offset);
         parts.handed = offset + bytes.len() as u64;
-        Some(Write::Part { id, offset, bytes })
+        Some(Output::WriteChunk { id, offset, bytes })
     }
 
-    /// Returns the progress, if it has increased since the last call.
-    pub(super) fn news(&mut self) -> Option<(EntryId, u64)> {
+    /// Returns a report of the progress, if it has increased since the last call.
+    pub(super) fn news(&mut self) -> Option<Body> {
         let Stage::Receiving(parts) = &self.stage else {
             return None;
         };
         let news = Some((parts.id, parts.handed));
         let is_further = news > self.told;
         self.told = self.told.max(news);
-        news.filter(|_| is_further)
+        is_further.then(|| self.message(Some(parts.id), parts.handed))
     }
 
     /// Records that the store has written everything before `end`.
@@ -394,13 +345,13 @@ impl Fetch {
             && match &self.stage {
                 Stage::Asking { .. } => true,
                 Stage::Receiving(parts) => parts.waits(),
-                Stage::Beginning { .. } | Stage::Finishing { .. } => false,
+                Stage::Beginning(_) | Stage::Finishing { .. } => false,
             }
     }
 
     fn silence_ends(&self, options: &Options) -> Option<Time> {
         // The rate limit may delay the repetition of a request.
-        let turn = self.flow.patience(options).max(self.pace.apart());
+        let turn = self.flow.patience(options).max(self.pace.apart);
         let patience = turn.times(SILENT_TIMEOUTS);
         self.waits().then(|| self.heard + patience)
     }
@@ -410,10 +361,10 @@ impl Fetch {
         self.ticket?;
         let due = match &self.stage {
             Stage::Asking { due } => Some(*due),
-            Stage::Receiving(parts) => parts.due((self.flow.parts(), options.snapshot_chunks_max)),
-            Stage::Beginning { .. } | Stage::Finishing { .. } => None,
+            Stage::Receiving(parts) => parts.due((self.flow.parts, options.snapshot_chunks_max)),
+            Stage::Beginning(_) | Stage::Finishing { .. } => None,
         };
-        let due = due.map(|due| due.max(self.pace.next()));
+        let due = due.map(|due| due.max(self.pace.next));
         due.into_iter().chain(self.silence_ends(options)).min()
     }
 }

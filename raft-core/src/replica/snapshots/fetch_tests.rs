@@ -11,8 +11,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quickcheck::quickcheck;
 
-use super::{Fetch, Flow, Question, Receiving, Taken, Write};
+use super::{Fetch, Receiving, Taken};
+use crate::message::Body;
 use crate::options::Options;
+use crate::replica::Output;
+use crate::replica::requests::tests::Counter;
 use crate::types::{EntryId, Member, SnapshotTicket, Span, Time};
 
 fn id(index: u64) -> EntryId {
@@ -32,7 +35,7 @@ fn options() -> Options {
 /// Returns a fetch over a fast link.
 fn fetch() -> Fetch {
     let mut fetch = Fetch::new(Time(0), SnapshotTicket(1), id(5), Member::of(2));
-    fetch.flow = Flow::fast(4);
+    fetch.flow.parts = 4;
     fetch
 }
 
@@ -40,15 +43,10 @@ fn file(length: u64) -> Bytes {
     (0..length).map(|place| (place % 251) as u8).collect()
 }
 
-/// Returns the reply of a source that has `file` and sends parts of `stride` bytes.
-fn answer(file: &Bytes, stride: u64, offset: u64) -> Bytes {
-    let end = (offset + stride).min(file.len() as u64);
-    file.slice(offset as usize..end as usize)
-}
-
-/// Handles that reply at the time `now`.
+/// Handles the reply of a source that has `file` and sends parts of `stride` bytes, at the time `now`.
 fn reply(fetch: &mut Fetch, now: u64, file: &Bytes, stride: u64, offset: u64) -> Taken {
-    let (total, part) = (file.len() as u64, answer(file, stride, offset));
+    let total = file.len() as u64;
+    let part = file.slice(offset as usize..(offset + stride).min(total) as usize);
     fetch.take((Time(now), &options()), id(5), offset, total, part)
 }
 
@@ -58,46 +56,65 @@ fn zeros(fetch: &mut Fetch, id: EntryId, offset: u64, total: u64, length: u64) -
     fetch.take((Time(1), &options()), id, offset, total, part)
 }
 
-/// Sends the first request and handles its reply.
-fn begin(fetch: &mut Fetch, file: &Bytes, stride: u64, has: u64) {
-    let first = fetch.question(Time(0), &options()).unwrap();
-    assert_eq!((first.id, first.offset), (None, 0));
-    let total = file.len() as u64;
-    let taken = reply(fetch, 0, file, stride, 0);
-    assert_eq!(taken, Taken::Begins { id: id(5), total });
-    fetch.begun(Time(0), id(5), has);
+/// Returns the snapshot and the offset of the next request.
+fn ask(fetch: &mut Fetch, now: u64, options: &Options) -> Option<(Option<EntryId>, u64)> {
+    let Body::FetchSnapshot { id, offset, .. } = fetch.question(Time(now), options)? else {
+        panic!("a fetch only requests parts");
+    };
+    Some((id, offset))
 }
 
-fn begun(file: &Bytes, stride: u64, has: u64) -> Fetch {
+/// Sends the first request and handles its reply.
+fn begin(options: &Options, file: &Bytes, stride: u64, has: u64) -> Fetch {
     let mut fetch = fetch();
-    begin(&mut fetch, file, stride, has);
+    assert_eq!(ask(&mut fetch, 0, options), Some((None, 0)));
+    let total = file.len() as u64;
+    let taken = reply(&mut fetch, 0, file, stride, 0);
+    assert_eq!(taken, Taken::Begins { id: id(5), total });
+    fetch.begun(Time(0), id(5), has);
     fetch
 }
 
+/// Returns a file, and a fetch of it in parts of 10 bytes that has sent its requests for the next ones.
+fn requested(length: u64, has: u64, expected: &[u64]) -> (Bytes, Fetch) {
+    let file = file(length);
+    let mut fetch = begin(&options(), &file, 10, has);
+    assert_eq!(questions(&mut fetch, 0), expected);
+    (file, fetch)
+}
+
+/// The same if the store has nothing yet.
+fn begun(length: u64) -> (Bytes, Fetch) {
+    requested(length, 0, &[10, 20, 30])
+}
+
+/// Returns a file of 1,000 bytes and its fetch, limited to so many bytes per timeout.
+fn limited(snapshot_bytes_per_timeout: u64) -> (Options, Bytes, Fetch) {
+    let options = Options {
+        snapshot_bytes_per_timeout,
+        ..options()
+    };
+    let fetch = begin(&options, &file(1_000), 10, 0);
+    (options, file(1_000), fetch)
+}
+
 fn questions(fetch: &mut Fetch, now: u64) -> Vec<u64> {
-    core::iter::from_fn(|| fetch.question(Time(now), &options()))
-        .map(|question: Question| question.offset)
-        .collect()
+    let asked = core::iter::from_fn(|| ask(fetch, now, &options()));
+    asked.map(|(_, offset)| offset).collect()
 }
 
 #[test]
 fn receiving_reports_the_bytes_written_until_the_fetch_fails() {
-    let mut fetch = fetch();
-    assert_eq!(fetch.receiving(), None);
-    begin(&mut fetch, &file(25), 10, 0);
-    let arrived = |written| {
-        Some(Receiving {
-            id: id(5),
-            written,
-            total: 25,
-        })
-    };
+    assert_eq!(fetch().receiving(), None);
+    let (id, total) = (id(5), 25);
+    let mut fetch = begin(&options(), &file(total), 10, 0);
+    let arrived = |written| Some(Receiving { id, written, total });
     assert!(
-        fetch.write().is_some(),
+        fetch.write::<Counter>().is_some(),
         "the first part came with the length"
     );
     assert_eq!(fetch.receiving(), arrived(0));
-    fetch.written(id(5), 10);
+    fetch.written(id, 10);
     assert_eq!(fetch.receiving(), arrived(10));
     fetch.fail();
     assert_eq!(fetch.receiving(), None);
@@ -110,23 +127,19 @@ quickcheck! {
         let (length, stride) = (u64::from(length % 2_000) + 1, u64::from(stride) + 1);
         let has = u64::from(has) % (length + 1);
         let file = file(length);
-        let mut fetch = begun(&file, stride, has);
+        let mut fetch = begin(&options(), &file, stride, has);
         let mut stored = file[..has as usize].to_vec();
         let mut luck = luck.into_iter();
         let mut now = 0;
         loop {
-            while let Some(write) = fetch.write() {
-                match write {
-                    Write::Part { offset, bytes, .. } => {
-                        assert_eq!(offset, stored.len() as u64, "parts are written in order");
-                        stored.extend_from_slice(&bytes);
-                        fetch.written(id(5), stored.len() as u64);
-                    }
-                    Write::Finish { id: finished } => {
-                        assert_eq!(finished, id(5));
-                        return stored == file;
-                    }
-                }
+            while let Some(write) = fetch.write::<Counter>() {
+                let Output::WriteChunk { offset, bytes, .. } = write else {
+                    assert!(matches!(write, Output::FinishReceive { id: finished } if finished == id(5)));
+                    return stored == file;
+                };
+                assert_eq!(offset, stored.len() as u64, "parts are written in order");
+                stored.extend_from_slice(&bytes);
+                fetch.written(id(5), stored.len() as u64);
             }
             let asked = questions(&mut fetch, now);
             for offset in asked {
@@ -142,9 +155,7 @@ quickcheck! {
 
     /// A part that was not requested changes nothing and causes no panic.
     fn unrequested_parts_are_refused(parts: Vec<(u8, u64, u64, u8)>) -> bool {
-        let file = file(1_000);
-        let mut fetch = begun(&file, 10, 0);
-        questions(&mut fetch, 0);
+        let (_, mut fetch) = begun(1_000);
         parts.into_iter().all(|(index, offset, total, length)| {
             let bytes = Bytes::from(vec![7; length.into()]);
             let (at, of) = (offset, total);
@@ -173,13 +184,11 @@ fn a_silent_source_is_asked_again_and_then_given_up() {
 
 #[test]
 fn unwritten_parts_hold_back_further_requests() {
-    let file = file(1_000);
-    let mut fetch = begun(&file, 10, 0);
-    assert_eq!(questions(&mut fetch, 0), [10, 20, 30]);
+    let (file, mut fetch) = begun(1_000);
     for offset in [10, 20, 30] {
         reply(&mut fetch, 1, &file, 10, offset);
     }
-    let handed = core::iter::from_fn(|| fetch.write()).count();
+    let handed = core::iter::from_fn(|| fetch.write::<Counter>()).count();
     assert_eq!(handed, 4);
     assert_eq!(questions(&mut fetch, 2), [0; 0]);
     // The source has nothing left to send, so it does not count as silent.
@@ -190,24 +199,19 @@ fn unwritten_parts_hold_back_further_requests() {
 
 #[test]
 fn a_new_ticket_reuses_received_parts_that_are_recent_enough() {
-    let file = file(100);
-    let mut fetch = begun(&file, 10, 40);
-    assert_eq!(questions(&mut fetch, 0), [40, 50, 60, 70]);
+    let (_, mut fetch) = requested(100, 40, &[40, 50, 60, 70]);
     fetch.retarget(Time(1), SnapshotTicket(2), id(5), Member::of(3));
     assert_eq!(questions(&mut fetch, 1), [40, 50, 60, 70]);
-    assert_eq!(fetch.source(), Member::of(3));
+    assert_eq!(fetch.source, Member::of(3));
     fetch.retarget(Time(2), SnapshotTicket(3), id(6), Member::of(3));
     assert_eq!(fetch.id(), None);
-    let question = fetch.question(Time(2), &options()).unwrap();
-    assert_eq!((question.id, question.offset), (None, 0));
+    assert_eq!(ask(&mut fetch, 2, &options()), Some((None, 0)));
 }
 
 #[test]
 fn a_changed_file_length_restarts_the_transfer() {
-    let mut fetch = begun(&file(100), 10, 0);
-    questions(&mut fetch, 0);
-    let taken = zeros(&mut fetch, id(5), 10, 101, 10);
-    assert_eq!(taken, Taken::No);
+    let (_, mut fetch) = begun(100);
+    assert_eq!(zeros(&mut fetch, id(5), 10, 101, 10), Taken::No);
     assert_eq!(fetch.id(), None);
 }
 
@@ -215,39 +219,27 @@ fn a_changed_file_length_restarts_the_transfer() {
 fn a_snapshot_that_is_too_old_is_refused() {
     let mut fetch = fetch();
     questions(&mut fetch, 0);
-    let taken = zeros(&mut fetch, id(4), 0, 100, 10);
-    assert_eq!(taken, Taken::Malformed);
+    assert_eq!(zeros(&mut fetch, id(4), 0, 100, 10), Taken::Malformed);
 }
 
 #[test]
 fn a_fetch_starts_again_if_the_source_lost_its_snapshot() {
-    let mut fetch = begun(&file(100), 10, 0);
-    questions(&mut fetch, 0);
+    let (_, mut fetch) = begun(100);
     assert!(fetch.missing(Time(1)));
-    let question = fetch.question(Time(1), &options()).unwrap();
-    assert_eq!((question.id, question.offset), (None, 0));
+    assert_eq!(ask(&mut fetch, 1, &options()), Some((None, 0)));
     assert!(!fetch.missing(Time(2)), "and it has none at all");
 }
 
 #[test]
 fn requests_per_timeout_exceed_the_rate_by_at_most_one_part() {
-    let options = Options {
-        snapshot_bytes_per_timeout: 50,
-        ..options()
-    };
-    let file = file(1_000);
-    let mut fetch = fetch();
-    fetch.question(Time(0), &options).unwrap();
-    fetch.take((Time(0), &options), id(5), 0, 1_000, answer(&file, 10, 0));
-    fetch.begun(Time(0), id(5), 0);
+    let (options, file, mut fetch) = limited(50);
     let mut asked = Vec::new();
     for now in 0..2_000 {
-        while let Some(question) = fetch.question(Time(now), &options) {
+        while let Some((_, offset)) = ask(&mut fetch, now, &options) {
             asked.push(now);
-            let part = answer(&file, 10, question.offset);
-            fetch.take((Time(now), &options), id(5), question.offset, 1_000, part);
+            reply(&mut fetch, now, &file, 10, offset);
         }
-        while let Some(Write::Part { offset, bytes, .. }) = fetch.write() {
+        while let Some(Output::WriteChunk { offset, bytes, .. }) = fetch.write::<Counter>() {
             fetch.written(id(5), offset + bytes.len() as u64);
         }
     }
@@ -281,24 +273,16 @@ fn first_parts_need_offset_zero_and_a_valid_length() {
 
 #[test]
 fn parts_of_another_snapshot_are_ignored() {
-    let file = file(100);
-    let mut fetch = begun(&file, 10, 0);
-    questions(&mut fetch, 0);
-    let part = answer(&file, 10, 10);
-    let other = fetch.take((Time(1), &options()), id(6), 10, 100, part);
-    assert_eq!(other, Taken::No);
+    let (file, mut fetch) = begun(100);
+    assert_eq!(zeros(&mut fetch, id(6), 10, 100, 10), Taken::No);
     assert_eq!(reply(&mut fetch, 1, &file, 10, 10), Taken::Yes);
 }
 
 #[test]
 fn a_source_that_sends_no_requested_part_is_given_up() {
-    let file = file(100);
-    let mut fetch = begun(&file, 10, 0);
-    questions(&mut fetch, 0);
-    let slow = reply(&mut fetch, 300, &file, 10, 10);
-    assert_eq!(slow, Taken::Yes);
-    let unasked = reply(&mut fetch, 600, &file, 10, 90);
-    assert_eq!(unasked, Taken::No);
+    let (file, mut fetch) = begun(100);
+    assert_eq!(reply(&mut fetch, 300, &file, 10, 10), Taken::Yes);
+    assert_eq!(reply(&mut fetch, 600, &file, 10, 90), Taken::No);
     // Repeating a request does not count as a sign of life from the source.
     assert_eq!(questions(&mut fetch, 699), [20]);
     // The first part took three timeouts, so the next ones may take longer.
@@ -308,13 +292,11 @@ fn a_source_that_sends_no_requested_part_is_given_up() {
 
 #[test]
 fn silence_counts_from_the_first_request_after_a_pause() {
-    let file = file(1_000);
-    let mut fetch = begun(&file, 10, 0);
-    questions(&mut fetch, 0);
+    let (file, mut fetch) = begun(1_000);
     for offset in [10, 20, 30] {
         reply(&mut fetch, 1, &file, 10, offset);
     }
-    while fetch.write().is_some() {}
+    while fetch.write::<Counter>().is_some() {}
     // The store is slow.
     fetch.written(id(5), 40);
     assert_eq!(questions(&mut fetch, 5_000), [40, 50, 60, 70]);
@@ -324,22 +306,16 @@ fn silence_counts_from_the_first_request_after_a_pause() {
 
 #[test]
 fn shorter_parts_than_expected_cause_requests_for_the_gaps() {
-    let file = file(100);
-    let mut fetch = begun(&file, 10, 40);
-    assert_eq!(questions(&mut fetch, 0), [40, 50, 60, 70]);
-    let taken = reply(&mut fetch, 1, &file, 4, 40);
-    assert_eq!(taken, Taken::Yes);
+    let (file, mut fetch) = requested(100, 40, &[40, 50, 60, 70]);
+    assert_eq!(reply(&mut fetch, 1, &file, 4, 40), Taken::Yes);
     assert_eq!(questions(&mut fetch, 1), [44, 48, 52]);
 }
 
 /// The last part is shorter than the others, which must not reduce the length of later requests.
 #[test]
 fn a_short_last_part_does_not_shorten_later_requests() {
-    let file = file(35);
-    let mut fetch = begun(&file, 10, 0);
-    assert_eq!(questions(&mut fetch, 0), [10, 20, 30]);
-    let taken = reply(&mut fetch, 1, &file, 10, 30);
-    assert_eq!(taken, Taken::Yes);
+    let (file, mut fetch) = begun(35);
+    assert_eq!(reply(&mut fetch, 1, &file, 10, 30), Taken::Yes);
     fetch.retarget(Time(2), SnapshotTicket(2), id(5), Member::of(3));
     assert_eq!(questions(&mut fetch, 2), [0, 10, 20, 30]);
 }
@@ -364,8 +340,7 @@ fn following_the_deadlines_repeats_requests_and_gives_up_in_time() {
 
 #[test]
 fn missing_parts_are_requested_again_at_the_next_deadline() {
-    let mut fetch = begun(&file(100), 10, 0);
-    questions(&mut fetch, 0);
+    let (_, mut fetch) = begun(100);
     assert_eq!(fetch.next_deadline(&options()), Some(Time(100)));
     assert_eq!(questions(&mut fetch, 99), [0; 0]);
     assert_eq!(questions(&mut fetch, 100), [10]);
@@ -376,16 +351,8 @@ fn missing_parts_are_requested_again_at_the_next_deadline() {
 
 #[test]
 fn a_low_rate_delays_requests_and_giving_up() {
-    let options = Options {
-        // One part per two timeouts.
-        snapshot_bytes_per_timeout: 5,
-        ..options()
-    };
-    let file = file(100);
-    let mut fetch = fetch();
-    fetch.question(Time(0), &options).unwrap();
-    fetch.take((Time(0), &options), id(5), 0, 100, answer(&file, 10, 0));
-    fetch.begun(Time(0), id(5), 0);
+    // One part per two timeouts.
+    let (options, _, mut fetch) = limited(5);
     assert_eq!(fetch.next_deadline(&options), Some(Time(200)));
     assert!(fetch.question(Time(199), &options).is_none());
     assert!(fetch.question(Time(200), &options).is_some());

@@ -108,23 +108,18 @@ mod tests {
     use crate::versions::Versions;
     use alloc::vec::Vec;
 
-    fn sessions() -> Sessions {
-        let mut sessions = Sessions::default();
-
-        sessions.pass(Span(5));
-        sessions.register(EntryId::of(1, 7), 8, 100);
-        sessions
-    }
-
     const AGREED: Versions = Versions {
         commands: 3,
         records: 1,
     };
 
     fn image() -> ReplicaImage<Serde<u64>> {
+        let mut sessions = Sessions::default();
+        sessions.pass(Span(5));
+        sessions.register(EntryId::of(1, 7), 8, 100);
         ReplicaImage {
             agreed: AGREED,
-            sessions: sessions(),
+            sessions,
             machine: Serde(300),
         }
     }
@@ -135,9 +130,8 @@ mod tests {
         bytes
     }
 
-    fn read(bytes: &[u8]) -> Result<ReplicaImage<Serde<u64>>, ImageError> {
-        let mut source = bytes;
-        Image::read(&mut source)
+    fn read(mut bytes: &[u8]) -> Result<ReplicaImage<Serde<u64>>, ImageError> {
+        Image::read(&mut bytes)
     }
 
     #[test]

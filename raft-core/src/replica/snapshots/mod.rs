@@ -54,11 +54,11 @@ pub(super) struct Snapshots {
     /// The snapshot that is being written.
     taking: Option<Taking>,
     /// Whether the node has requested a snapshot.
-    wanted: bool,
+    pub(super) wanted: bool,
     /// The latest snapshot, if its file is damaged. Another one has to replace it.
     damaged: Option<EntryId>,
     /// After a failure, no snapshot is taken before this time unless a caller asks for one.
-    retry: Option<Time>,
+    pub(super) retry: Option<Time>,
     /// Requests for a snapshot, each with the lowest index that it must contain.
     callers: VecDeque<(Index, RequestId)>,
     refused: Vec<(RequestId, SnapshotRefusal)>,
@@ -92,15 +92,6 @@ impl Snapshots {
         self.bytes = self.bytes.saturating_add(bytes);
     }
 
-    pub(super) const fn wanted(&mut self) {
-        self.wanted = true;
-    }
-
-    /// Returns when to try again after a failure.
-    pub(super) const fn next_deadline(&self) -> Option<Time> {
-        self.retry
-    }
-
     fn is_due(&mut self, now: Time, log_bytes: u64) -> bool {
         // Clear the deadline even if no snapshot can be taken now. Otherwise it would stay in the past, and the driver
         // would never sleep.
@@ -117,11 +108,6 @@ impl Snapshots {
         if !self.retained.contains(&id) {
             self.retained.push(id);
         }
-    }
-
-    /// Records that the mark of this snapshot is durable, and so are all earlier ones.
-    fn marked(&mut self, durable: EntryId) {
-        self.unmarked.retain(|id| id.index > durable.index);
     }
 
     fn failed(&mut self, at: Time) {
@@ -167,27 +153,24 @@ impl<S: StateMachine> Replica<S> {
         self.now = self.now.max(at);
         let snapshots = &mut self.snapshots;
         let refusal = if self.node.is_halted() {
-            Some(SnapshotRefusal::Halted)
+            SnapshotRefusal::Halted
         } else if self.is_wrong {
-            Some(SnapshotRefusal::WrongState)
+            SnapshotRefusal::WrongState
         } else if snapshots.callers.len() >= self.options.requests_max as usize {
-            Some(SnapshotRefusal::Busy)
+            SnapshotRefusal::Busy
         } else if self.applied == Index(0) && self.node.latest_snapshot().is_none() {
-            Some(SnapshotRefusal::Nothing)
+            SnapshotRefusal::Nothing
         } else {
-            None
+            return snapshots.callers.push_back((self.applied, request));
         };
-        match refusal {
-            Some(refusal) => snapshots.refused.push((request, refusal)),
-            None => snapshots.callers.push_back((self.applied, request)),
-        }
+        snapshots.refused.push((request, refusal));
     }
 
     /// Takes a snapshot early, because [`crate::wal::Wal::maintain`] reported that the disk has no space for another
     /// segment. The log is then compacted as far as possible.
     pub fn make_room(&mut self, at: Time) {
         self.now = self.now.max(at);
-        self.snapshots.wanted();
+        self.snapshots.wanted = true;
         self.node.make_room();
     }
 
@@ -195,13 +178,13 @@ impl<S: StateMachine> Replica<S> {
     pub fn snapshot_failed(&mut self, at: Time, id: EntryId) {
         self.now = self.now.max(at);
         if self.snapshots.taking.is_some_and(|taking| taking.id == id) {
-            self.snapshots.failed(self.now + self.retry_delay());
+            self.snapshots.failed(self.retry_time());
         }
     }
 
-    fn retry_delay(&self) -> Span {
-        let timeout = self.options.request_timeout;
-        retry_delay(timeout, self.node.identity().member.node, self.now)
+    fn retry_time(&self) -> Time {
+        let node = self.node.identity().member.node;
+        self.now + retry_delay(self.options.request_timeout, node, self.now)
     }
 
     /// Reports that a snapshot file is damaged, missing or unreadable. If it is the latest one, the replica takes another
@@ -241,7 +224,7 @@ impl<S: StateMachine> Replica<S> {
             self.snapshots.wanted = false;
             if self.snapshots.damaged.take().is_some() {
                 // If the disk damages every file, do not write without a pause.
-                self.snapshots.retry = Some(self.now + self.retry_delay());
+                self.snapshots.retry = Some(self.retry_time());
             }
         }
         self.tell(Input::SnapshotTaken { snapshot });
@@ -282,10 +265,11 @@ impl<S: StateMachine> Replica<S> {
             id.index > self.applied,
             "a restored snapshot is newer than the state machine"
         );
-        if self.is_outdated(image.agreed) {
-            return;
+        if self.known_versions().cover(image.agreed) {
+            self.restore(id, Some(image));
+        } else {
+            self.node.halt_as_outdated(image.agreed);
         }
-        self.restore(id, Some(image));
     }
 
     /// Restores a snapshot, now or with the next task.
@@ -369,7 +353,8 @@ impl<S: StateMachine> Replica<S> {
         }
         let durable = self.node.durable_snapshot();
         if let Some(durable) = durable {
-            snapshots.marked(durable);
+            // The mark of this snapshot is durable, and so are all earlier ones.
+            snapshots.unmarked.retain(|id| id.index > durable.index);
             // Later requests never have a lower index.
             while let Some((least, request)) = snapshots.callers.front().copied()
                 && least <= durable.index
@@ -414,11 +399,8 @@ mod tests {
         let apart = (0..100).filter(|round| {
             let now = Time(round * 7_000_000_000);
             let delays = [1, 2].map(|node| retry_delay(timeout, NodeId(node), now));
-            assert!(
-                delays
-                    .iter()
-                    .all(|delay| (timeout.0..2 * timeout.0).contains(&delay.0))
-            );
+            let allowed = timeout.0..2 * timeout.0;
+            assert!(delays.iter().all(|delay| allowed.contains(&delay.0)));
             delays[0] != delays[1]
         });
         assert!(apart.count() > 80);
@@ -430,10 +412,10 @@ mod tests {
     fn a_retry_deadline_is_cleared_even_during_a_restore() {
         let mut snapshots = Snapshots::new(None);
         snapshots.failed(Time(10));
-        assert_eq!(snapshots.next_deadline(), Some(Time(10)));
+        assert_eq!(snapshots.retry, Some(Time(10)));
         snapshots.restoring = Some(EntryId::ZERO);
         assert!(!snapshots.is_due(Time(10), 0));
-        assert_eq!(snapshots.next_deadline(), None);
+        assert_eq!(snapshots.retry, None);
         snapshots.restoring = None;
         assert!(snapshots.is_due(Time(11), 0));
     }
@@ -441,7 +423,7 @@ mod tests {
     #[test]
     fn a_failure_delays_all_snapshots_but_requested_ones() {
         let mut snapshots = Snapshots::new(None);
-        snapshots.wanted();
+        snapshots.wanted = true;
         assert!(snapshots.is_due(Time(0), u64::MAX));
         snapshots.failed(Time(10));
         assert!(!snapshots.is_due(Time(9), u64::MAX));

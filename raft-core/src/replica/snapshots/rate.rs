@@ -16,7 +16,7 @@ const PATIENCE_MAX: u64 = 16;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flow {
     /// The number of parts that may be on their way.
-    parts: u32,
+    pub(super) parts: u32,
     /// The shortest time in which a part has arrived.
     least: Span,
     /// The time to wait for a part, unless an election timeout is longer.
@@ -30,10 +30,6 @@ impl Flow {
             least: Span(u64::MAX),
             patience: Span(0),
         }
-    }
-
-    pub(super) const fn parts(&self) -> u32 {
-        self.parts
     }
 
     /// Returns the longest time to wait for a part.
@@ -71,34 +67,15 @@ impl Flow {
 }
 
 /// Spaces requests according to the bytes that they ask for.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Pace {
     /// No request is sent before this time.
-    next: Time,
+    pub(super) next: Time,
     /// Delay after the latest request.
-    apart: Span,
+    pub(super) apart: Span,
 }
 
 impl Pace {
-    pub(super) const fn new() -> Self {
-        Self {
-            next: Time(0),
-            apart: Span(0),
-        }
-    }
-
-    pub(super) const fn next(&self) -> Time {
-        self.next
-    }
-
-    pub(super) const fn apart(&self) -> Span {
-        self.apart
-    }
-
-    pub(super) fn allows(&self, now: Time) -> bool {
-        now >= self.next
-    }
-
     /// Records a request for `bytes` bytes.
     pub(super) fn took(&mut self, now: Time, bytes: u64, options: &Options) {
         self.apart = options.time_to_fetch(bytes);
@@ -111,16 +88,6 @@ mod tests {
     use super::*;
     use alloc::vec::Vec;
 
-    impl Flow {
-        /// Returns the state after several parts have arrived quickly.
-        pub(crate) const fn fast(parts: u32) -> Self {
-            Self {
-                parts,
-                ..Self::new()
-            }
-        }
-    }
-
     /// Regression: on a link of 30 Mbit/s, a snapshot of 10 MB never arrived. Parts that were on their way were requested
     /// again and again.
     #[test]
@@ -132,9 +99,9 @@ mod tests {
             let mut most = Vec::new();
             for _ in 0..100 {
                 // All parts that were requested arrive one after the other.
-                let took = Span(per_part * u64::from(flow.parts()));
+                let took = Span(per_part * u64::from(flow.parts));
                 flow.arrived(took, &options);
-                most.push(flow.parts());
+                most.push(flow.parts);
                 assert!(flow.patience(&options) > took);
             }
             assert_eq!(most.iter().max(), Some(&parts), "{per_part}");
@@ -146,12 +113,13 @@ mod tests {
     #[test]
     fn patience_grows_with_each_failure_up_to_a_limit() {
         let options = Options::default();
-        let mut flow = Flow::fast(9);
+        let mut flow = Flow::new();
+        flow.parts = 9;
         let waits = [2, 4, 8, 16, 16].map(|timeouts| {
             flow.failed(&options);
             flow.patience(&options) == options.election_timeout.times(timeouts)
         });
         assert_eq!(waits, [true; 5]);
-        assert_eq!(flow.parts(), 1);
+        assert_eq!(flow.parts, 1);
     }
 }

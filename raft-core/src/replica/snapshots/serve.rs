@@ -158,15 +158,15 @@ mod tests {
         }
     }
 
+    fn request(from: u64, id: Option<EntryId>) -> Asked {
+        let (from, at_least) = (Member::of(from), Index(1));
+        Asked { from, id, at_least }
+    }
+
     impl Serving {
         /// Handles a peer's request for a part of this snapshot, or of the latest one.
         fn asked(&mut self, now: u64, from: u64, id: Option<EntryId>) -> Served {
-            let asked = Asked {
-                from: Member::of(from),
-                id,
-                at_least: Index(1),
-            };
-            self.ask(Time(now), asked, Some(LATEST), &options())
+            self.ask(Time(now), request(from, id), Some(LATEST), &options())
         }
 
         fn used(&self, now: u64) -> Vec<EntryId> {
@@ -193,13 +193,8 @@ mod tests {
             snapshot_bytes_per_timeout: 20,
             ..options()
         };
-        let asked = Asked {
-            from: Member::of(2),
-            id: None,
-            at_least: Index(1),
-        };
         let mut serving = Serving::default();
-        serving.ask(Time(0), asked, Some(LATEST), &options);
+        serving.ask(Time(0), request(2, None), Some(LATEST), &options);
         serving.read(Member::of(2));
         assert_eq!(serving.used(659), [LATEST]);
         assert_eq!(serving.used(660), []);

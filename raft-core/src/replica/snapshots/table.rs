@@ -72,7 +72,10 @@ impl TableSnapshots {
                 }
                 SnapshotDone::Taken(meta, value.map(|value| value.len() as u64))
             }
-            SnapshotJob::Restore(id) => SnapshotDone::Restored(id, image_of(id, table.get(id)?)),
+            SnapshotJob::Restore(id) => {
+                let value = table.get(id)?.ok_or_else(|| missing(id));
+                SnapshotDone::Restored(id, value.and_then(|value| decode(id, &value)))
+            }
             SnapshotJob::Read(read) => SnapshotDone::Read(read, self.chunk(&read, table)?),
             SnapshotJob::BeginReceive(id, total) => {
                 self.receiving = Some((id, Vec::new()));
@@ -154,10 +157,6 @@ fn verified(id: EntryId, value: Option<Bytes>) -> Result<Bytes, SnapshotError> {
     let value = value.ok_or_else(|| missing(id))?;
     verify(id, &value)?;
     Ok(value)
-}
-
-fn image_of<I: Image>(id: EntryId, value: Option<Bytes>) -> Result<ReplicaImage<I>, SnapshotError> {
-    decode(id, &value.ok_or_else(|| missing(id))?)
 }
 
 fn decode<I: Image>(id: EntryId, value: &[u8]) -> Result<ReplicaImage<I>, SnapshotError> {

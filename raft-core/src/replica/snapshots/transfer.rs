@@ -15,7 +15,7 @@ use crate::snapshot::SnapshotMeta;
 use crate::types::{ClusterId, EntryId, Index, Member, SnapshotTicket, StorageId, Term, Time};
 use crate::wal::Chunk;
 
-use super::fetch::{Fetch, Receiving, Taken, Write};
+use super::fetch::{Fetch, Receiving, Taken};
 use super::serve::{Asked, Served, Serving};
 use crate::replica::{Output, Replica, StateMachine};
 
@@ -63,7 +63,7 @@ impl Transfer {
     }
 
     pub(crate) fn ticket(&self) -> Option<SnapshotTicket> {
-        self.fetch.as_ref().and_then(Fetch::ticket)
+        self.fetch.as_ref()?.ticket
     }
 }
 
@@ -139,9 +139,11 @@ impl<S: StateMachine> Replica<S> {
             // A source that has restarted may not know its verdict yet.
             && !self.has_verdict(from)
         {
-            self.take_chunk(from, *id, (*offset, *total), bytes);
-        } else {
-            self.source_lacks_it();
+            self.take_chunk(*id, *offset, *total, bytes);
+        } else if let Some(fetch) = &mut self.transfer.fetch
+            && !fetch.missing(self.now)
+        {
+            self.fail_fetch();
         }
         None
     }
@@ -242,9 +244,7 @@ impl<S: StateMachine> Replica<S> {
         self.end_foreign_transfers();
         match &mut self.transfer.fetch {
             Some(fetch) => fetch.retarget(self.now, ticket, at_least, from),
-            None => {
-                self.transfer.fetch = Some(Fetch::new(self.now, ticket, at_least, from));
-            }
+            none => *none = Some(Fetch::new(self.now, ticket, at_least, from)),
         }
     }
 
@@ -253,7 +253,7 @@ impl<S: StateMachine> Replica<S> {
         self.end_foreign_transfers();
         let fetch = self.transfer.fetch.as_ref();
         fetch.is_some_and(|fetch| {
-            fetch.source() == from && fetch.ticket().map(session) == Some(exchange)
+            fetch.source == from && fetch.ticket.map(session) == Some(exchange)
         })
     }
 
@@ -272,13 +272,7 @@ impl<S: StateMachine> Replica<S> {
         has_unknown.then(|| known.map(refused).collect())
     }
 
-    fn take_chunk(
-        &mut self,
-        from: Member,
-        id: EntryId,
-        (offset, total): (u64, u64),
-        bytes: &Bytes,
-    ) {
+    fn take_chunk(&mut self, id: EntryId, offset: u64, total: u64, bytes: &Bytes) {
         let Some(fetch) = &mut self.transfer.fetch else {
             return;
         };
@@ -288,15 +282,7 @@ impl<S: StateMachine> Replica<S> {
                 self.begun.push(Output::BeginReceive { id, total });
             }
             Taken::Yes | Taken::No => {}
-            Taken::Malformed => self.node.refuse_malformed(from),
-        }
-    }
-
-    fn source_lacks_it(&mut self) {
-        let now = self.now;
-        let fetch = self.transfer.fetch.as_mut();
-        if fetch.is_some_and(|fetch| !fetch.missing(now)) {
-            self.fail_fetch();
+            Taken::Malformed => self.node.refuse_malformed(fetch.source),
         }
     }
 
@@ -306,7 +292,7 @@ impl<S: StateMachine> Replica<S> {
     /// sent from their start.
     pub(crate) fn lose_source(&mut self, peer: Member) {
         let fetch = self.transfer.fetch.as_ref();
-        if fetch.is_some_and(|fetch| fetch.source() == peer && fetch.waits()) {
+        if fetch.is_some_and(|fetch| fetch.source == peer && fetch.waits()) {
             self.fail_fetch();
         }
     }
@@ -375,12 +361,7 @@ impl<S: StateMachine> Replica<S> {
             return;
         };
         let now = self.now;
-        while let Some(write) = fetch.write() {
-            outputs.push(match write {
-                Write::Part { id, offset, bytes } => Output::WriteChunk { id, offset, bytes },
-                Write::Finish { id } => Output::FinishReceive { id },
-            });
-        }
+        outputs.extend(core::iter::from_fn(|| fetch.write()));
         let committed = self.node.commit_index();
         if fetch.id().is_some_and(|id| id.index <= committed) {
             // The node has committed all entries of the snapshot from the log (S58).
@@ -393,28 +374,16 @@ impl<S: StateMachine> Replica<S> {
             self.fail_fetch();
             return;
         }
-        let (source, at_least) = (fetch.source(), fetch.at_least());
         // A leader that sends the parts itself sees the progress.
-        let news = self.node.leader().filter(|leader| *leader != source);
-        if let Some(leader) = news
-            && let Some((id, offset)) = fetch.news()
+        if let Some(leader) = self.node.leader().filter(|leader| *leader != fetch.source)
+            && let Some(news) = fetch.news()
         {
-            let body = Body::FetchSnapshot {
-                id: Some(id),
-                at_least,
-                offset,
-            };
-            self.node.say(leader, NEWS, body);
+            self.node.say(leader, NEWS, news);
         }
-        while let Some(ticket) = fetch.ticket()
+        while let Some(ticket) = fetch.ticket
             && let Some(question) = fetch.question(now, &self.options)
         {
-            let body = Body::FetchSnapshot {
-                id: question.id,
-                at_least,
-                offset: question.offset,
-            };
-            self.node.say(source, session(ticket), body);
+            self.node.say(fetch.source, session(ticket), question);
         }
     }
 }
