@@ -9,13 +9,11 @@ use raft_core::Time;
 
 /// The reason why a command has no reply.
 pub use crate::RemoteError as KvClientError;
-use crate::base::clock::sleep;
-use crate::base::clock::{self, after};
-use crate::kv::parse::table;
-use crate::kv::parse::{Local, Parsed};
+use crate::base::clock::{self, after, sleep};
+use crate::kv::parse::{Local, Parsed, table};
 use crate::kv::port::FULL;
 use crate::kv::port::connection::access::NOT_ASKED;
-use crate::kv::resp::{Link, Reply, write_request};
+use crate::kv::resp::{Link, Reply};
 use crate::net::dns::TimeLimit;
 use crate::net::password::Password;
 use crate::types::address::parse_address;
@@ -198,14 +196,10 @@ impl KvClient {
 
     /// Sends a command without effects, which can be repeated freely.
     fn ask<W: AsRef<[u8]>>(&mut self, words: &[W], until: Time) -> Result<Reply, KvClientError> {
-        let mut request = Vec::new();
-        write_request(words, &mut request);
         let mut attempts = Attempts::at_query(self.options.nodes.len(), until);
         loop {
-            match self.attempt(&request, until) {
-                Ok(Reply::Error(error)) => return Err(KvClientError::Refused(error)),
-                Ok(reply) => return Ok(reply),
-                Err(failed) => self.continue_after(failed, &mut attempts)?,
+            if let Some(reply) = self.try_once(words, &mut attempts)? {
+                return Ok(reply);
             }
         }
     }
@@ -216,17 +210,10 @@ impl KvClient {
         loop {
             let session = self.session(until)?;
             let sequence = self.sequence.to_string();
-            let once = [&b"RAFT.ONCE"[..], session.as_bytes(), sequence.as_bytes()];
-            let words: Vec<&[u8]> = once
-                .into_iter()
-                .chain(words.iter().map(AsRef::as_ref))
-                .collect();
-            let mut request = Vec::new();
-            write_request(&words, &mut request);
-            match self.attempt(&request, until) {
-                Ok(Reply::Error(error)) => return Err(KvClientError::Refused(error)),
-                Ok(reply) => return Ok(reply),
-                Err(failed) => self.continue_after(failed, &mut attempts)?,
+            let mut once = vec![&b"RAFT.ONCE"[..], session.as_bytes(), sequence.as_bytes()];
+            once.extend(words.iter().map(AsRef::as_ref));
+            if let Some(reply) = self.try_once(&once, &mut attempts)? {
+                return Ok(reply);
             }
         }
     }
@@ -246,12 +233,18 @@ impl KvClient {
         Ok(session)
     }
 
-    /// Prepares the next attempt, at the next node if this one may be at fault. Returns an error if there is none.
-    fn continue_after(
+    /// Makes one attempt. Without a reply, prepares the next one, at the next node if this one may be at fault. Returns an
+    /// error if there is none.
+    fn try_once(
         &mut self,
-        Failed(failure, last): Failed,
+        words: &[impl AsRef<[u8]>],
         attempts: &mut Attempts,
-    ) -> Result<(), KvClientError> {
+    ) -> Result<Option<Reply>, KvClientError> {
+        let Failed(failure, last) = match self.attempt(words, attempts.until()) {
+            Ok(Reply::Error(error)) => return Err(KvClientError::Refused(error)),
+            Ok(reply) => return Ok(Some(reply)),
+            Err(failed) => failed,
+        };
         if failure == Failure::SessionEnded {
             self.session = None;
         } else if failure.retry() != Retry::Never {
@@ -262,10 +255,10 @@ impl KvClient {
         let pause = KvClientError::unless_again(next, failure, self.options.timeout, &last)?;
         sleep(pause);
         self.retries += 1;
-        Ok(())
+        Ok(None)
     }
 
-    fn attempt(&mut self, request: &[u8], until: Time) -> Result<Reply, Failed> {
+    fn attempt(&mut self, words: &[impl AsRef<[u8]>], until: Time) -> Result<Reply, Failed> {
         let Some(address) = self.options.nodes.get(self.current).cloned() else {
             let nobody = "ERR there is no node to ask".to_string();
             return Err(Failed(Failure::Refused, nobody));
@@ -282,7 +275,7 @@ impl KvClient {
         let Some(connection) = &mut self.connection else {
             unreachable!("it is connected");
         };
-        let reply = connection.exchange(request, patience);
+        let reply = connection.call(words, patience);
         self.fresh_until = after(self.options.patience);
         match reply {
             Ok(Reply::Error(error)) => match meaning(&error) {

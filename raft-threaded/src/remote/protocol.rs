@@ -210,9 +210,14 @@ fn take_prefix(body: &mut Bytes) -> Result<u16, Refusal> {
     }
 }
 
-fn take_entry_id(body: &mut Bytes) -> Result<EntryId, TryGetError> {
+fn put_session(SessionId(session): SessionId, out: &mut BytesMut) {
+    out.put_u64_le(session.term.0);
+    out.put_u64_le(session.index.0);
+}
+
+fn take_session(body: &mut Bytes) -> Result<SessionId, TryGetError> {
     let (term, index) = (Term(body.try_get_u64_le()?), Index(body.try_get_u64_le()?));
-    Ok(EntryId { term, index })
+    Ok(SessionId(EntryId { term, index }))
 }
 
 fn text(body: &Bytes) -> String {
@@ -309,9 +314,7 @@ impl Request {
             Self::Register => out.put_u8(0),
             Self::Command(serial, command) => {
                 out.put_u8(1);
-                let SessionId(session) = serial.session;
-                out.put_u64_le(session.term.0);
-                out.put_u64_le(session.index.0);
+                put_session(serial.session, out);
                 out.put_u64_le(serial.sequence.0);
                 out.put_u64_le(serial.lowest.0);
                 out.put_slice(command);
@@ -324,10 +327,9 @@ impl Request {
                 });
                 out.put_slice(query);
             }
-            Self::End(SessionId(session)) => {
+            Self::End(session) => {
                 out.put_u8(3);
-                out.put_u64_le(session.term.0);
-                out.put_u64_le(session.index.0);
+                put_session(*session, out);
             }
             Self::Other(kind) => out.put_u8(*kind),
         }
@@ -338,9 +340,8 @@ impl Request {
         let request = match body.try_get_u8()? {
             0 => Self::Register,
             1 => {
-                let session = SessionId(take_entry_id(&mut body)?);
                 let serial = Serial {
-                    session,
+                    session: take_session(&mut body)?,
                     sequence: Sequence(body.try_get_u64_le()?),
                     lowest: Sequence(body.try_get_u64_le()?),
                 };
@@ -354,7 +355,7 @@ impl Request {
                 };
                 Self::Query(consistency, body)
             }
-            3 => Self::End(SessionId(take_entry_id(&mut body)?)),
+            3 => Self::End(take_session(&mut body)?),
             kind => Self::Other(kind),
         };
         Ok((id, request))
@@ -369,10 +370,9 @@ impl Answer {
                 out.put_u8(0);
                 out.put_slice(reply);
             }
-            Self::Registered(SessionId(session)) => {
+            Self::Registered(session) => {
                 out.put_u8(1);
-                out.put_u64_le(session.term.0);
-                out.put_u64_le(session.index.0);
+                put_session(*session, out);
             }
             Self::Failed(failure, why) => {
                 out.put_u8(code(*failure));
@@ -385,7 +385,7 @@ impl Answer {
         let id = body.try_get_u64_le()?;
         let answer = match body.try_get_u8()? {
             0 => Self::Reply(body),
-            1 => Self::Registered(SessionId(take_entry_id(&mut body)?)),
+            1 => Self::Registered(take_session(&mut body)?),
             code => Self::Failed(failure(code)?, text(&body)),
         };
         Ok((id, answer))

@@ -8,7 +8,7 @@ use std::thread;
 use mio::Registry;
 use raft_core::replica::StateMachine;
 use raft_core::wal::{Disk, RecoveryError, Wal, WalOptions};
-use raft_core::{Boot, ClusterId, Configuration, Member, NodeId, Options};
+use raft_core::{Boot, ClusterId, Configuration, NodeId, Options};
 
 use crate::base::inbox;
 use crate::base::random::random;
@@ -146,16 +146,12 @@ impl Network {
             });
         }
         let (cluster, mut configuration) = (ClusterId(random()?), Configuration::default());
-        let members: Vec<Member> = nodes
-            .iter()
-            .copied()
-            .map(new_member)
-            .collect::<Result<_, _>>()?;
-        for member in &members {
-            configuration.voters.insert(*member);
-            configuration
-                .addresses
-                .insert(*member, address_of(member.node));
+        let mut members = Vec::new();
+        for &node in nodes {
+            let member = new_member(node)?;
+            configuration.voters.insert(member);
+            configuration.addresses.insert(member, address_of(node));
+            members.push(member);
         }
         let disks = members.into_iter();
         disks

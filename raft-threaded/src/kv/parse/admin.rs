@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use raft_core::replica::RequestError;
 use raft_core::wal::Chunk;
-use raft_core::{ChangeRefusal, ClusterId, EntryId, MemberChange, NodeId, Outcome, Rejection};
+use raft_core::{
+    ChangeRefusal, ClusterId, EntryId, MemberChange, MembershipChange, NodeId, Outcome, Rejection,
+};
 
 use super::Parsed;
-use super::admin_words::{Words, each_once, entry_id, node_addresses, node_ids, number};
+use super::admin_words::{Words, each_once, entry_id, node_addresses, node_id, node_ids, number};
 use super::table::is;
 use crate::base::text::trimmed;
 use crate::kv::resp::Reply;
-use crate::kv::store::COMMANDS_VERSION;
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
 use crate::types::membership::{Joiner, Move, Part};
 use crate::types::status::ServerStatus;
@@ -20,11 +21,8 @@ use crate::types::status::ServerStatus;
 /// A node that is already a learner becomes a voter, as with `RAFT.PROMOTE`; with `LEARNER` it is refused because it is
 /// a member.
 pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let words = Words::new(
-        arguments,
-        &["EXPECT", "LEARNER"],
-        "RAFT.ATTACH id host:port [id host:port ...] [LEARNER] [EXPECT term.index]",
-    );
+    let usage = "RAFT.ATTACH id host:port [id host:port ...] [LEARNER] [EXPECT term.index]";
+    let words = Words::new(arguments, &["EXPECT", "LEARNER"], usage);
     let nodes = node_addresses(words.rest)?.ok_or_else(|| words.wrong())?;
     let part = if words.learner {
         Part::Learner
@@ -37,10 +35,10 @@ pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
         address,
         part,
     });
-    let joiners = joiners.collect();
+    let (joiners, expect) = (joiners.collect(), words.expected()?);
     Ok(Parsed::Admin(AdminOp::Members(MemberOp::Attach {
         joiners,
-        expect: words.expected()?,
+        expect,
     })))
 }
 
@@ -74,16 +72,15 @@ fn change_each(
         return Err(words.wrong());
     }
     each_once(nodes.iter().copied())?;
-    words.change(nodes.into_iter().map(change))
+    let mut change = MembershipChange::new(nodes.into_iter().map(change));
+    change.expect = words.expected()?;
+    Ok(Parsed::Admin(AdminOp::Members(MemberOp::Change(change))))
 }
 
 /// Parses `RAFT.MOVE id host:port [FORCE] [EXPECT term.index]`.
 pub(super) fn set_address(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let words = Words::new(
-        arguments,
-        &["EXPECT", "FORCE"],
-        "RAFT.MOVE id host:port [FORCE] [EXPECT term.index]",
-    );
+    let usage = "RAFT.MOVE id host:port [FORCE] [EXPECT term.index]";
+    let words = Words::new(arguments, &["EXPECT", "FORCE"], usage);
     let (node, address) = words.one_address()?;
     Ok(Parsed::Admin(AdminOp::Members(MemberOp::Move {
         to: Move { node, address },
@@ -97,21 +94,10 @@ pub(super) fn transfer(arguments: &[Bytes]) -> Result<Parsed, String> {
     let words = Words::new(arguments, &[], "RAFT.TRANSFER [id]");
     let to = match words.rest {
         [] => None,
-        [_, ..] => Some(words.one_node()?),
+        [node] => Some(node_id(node)?),
+        [_, _, ..] => return Err(words.wrong()),
     };
     Ok(Parsed::Admin(AdminOp::Leader(LeaderOp::Transfer(to))))
-}
-
-/// Parses `RAFT.STEPDOWN`.
-pub(super) fn step_down(arguments: &[Bytes]) -> Result<Parsed, String> {
-    Words::new(arguments, &[], "RAFT.STEPDOWN").nothing_more()?;
-    Ok(Parsed::Admin(AdminOp::Leader(LeaderOp::StepDown)))
-}
-
-/// Parses `RAFT.CAMPAIGN`.
-pub(super) fn campaign(arguments: &[Bytes]) -> Result<Parsed, String> {
-    Words::new(arguments, &[], "RAFT.CAMPAIGN").nothing_more()?;
-    Ok(Parsed::Admin(AdminOp::Leader(LeaderOp::Campaign)))
 }
 
 /// Parses `RAFT.INIT id host:port`.
@@ -126,11 +112,8 @@ pub(crate) fn init(arguments: &[Bytes]) -> Result<Parsed, String> {
 
 /// Parses `RAFT.SOLO [FORCE] [EXPECT cluster]`.
 pub(super) fn solo(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let words = Words::new(
-        arguments,
-        &["EXPECT", "FORCE"],
-        "RAFT.SOLO [FORCE] [EXPECT cluster]",
-    );
+    let usage = "RAFT.SOLO [FORCE] [EXPECT cluster]";
+    let words = Words::new(arguments, &["EXPECT", "FORCE"], usage);
     words.nothing_more()?;
     let cluster = |word: &Bytes| -> Result<ClusterId, String> {
         let id = core::str::from_utf8(word).ok();
@@ -164,18 +147,6 @@ pub(crate) fn snapshot(arguments: &[Bytes]) -> Result<Parsed, String> {
     order.map(Parsed::Admin).ok_or_else(|| words.wrong())
 }
 
-/// Parses `RAFT.RECORD`.
-pub(super) fn record(arguments: &[Bytes]) -> Result<Parsed, String> {
-    Words::new(arguments, &[], "RAFT.RECORD").nothing_more()?;
-    Ok(Parsed::Admin(AdminOp::Local(LocalOp::Record)))
-}
-
-/// Parses `RAFT.AGREE`.
-pub(super) fn agree(arguments: &[Bytes]) -> Result<Parsed, String> {
-    Words::new(arguments, &[], "RAFT.AGREE").nothing_more()?;
-    Ok(Parsed::Admin(AdminOp::AgreeVersion(COMMANDS_VERSION)))
-}
-
 /// Returns the reply to `RAFT.INIT`: 1 for a new cluster, 0 if an earlier request created it.
 pub(crate) fn created(outcome: AdminOutcome) -> Reply {
     Reply::Integer(i64::from(outcome != AdminOutcome::Existed))
@@ -198,9 +169,7 @@ pub(crate) fn outcome(outcome: AdminOutcome) -> Reply {
         AdminOutcome::Part(Ok(Chunk { total, bytes })) => {
             Reply::Array(vec![Reply::number(total), Reply::Bulk(bytes)])
         }
-        AdminOutcome::Recorded(pieces) => {
-            Reply::Array(pieces.into_iter().map(Reply::Bulk).collect())
-        }
+        AdminOutcome::Recorded(pieces) => Reply::of_words(&pieces),
         AdminOutcome::Part(Err(error)) => Reply::Error(format!("ERR {error}")),
         AdminOutcome::Existed
         | AdminOutcome::Node(
@@ -215,22 +184,13 @@ pub(crate) fn outcome(outcome: AdminOutcome) -> Reply {
 
 /// Returns an error with the expected configuration, if that is why the request failed.
 pub(crate) fn explain(error: &RequestError, expected: EntryId) -> Option<String> {
-    match error {
-        RequestError::Rejected(Rejection::Change(ChangeRefusal::Stale { found })) => Some(format!(
-            "ERR the configuration in force is {found}, expected {expected}: it has changed, or the expected id is \
-             wrong; look at it with RAFT.MEMBERS and RAFT.STATUS, and try again"
-        )),
-        RequestError::Rejected(_)
-        | RequestError::Superseded(_)
-        | RequestError::Unknown
-        | RequestError::ReplyLost(_)
-        | RequestError::SessionExpired
-        | RequestError::SequencePassed { .. }
-        | RequestError::Unreadable
-        | RequestError::Panicked
-        | RequestError::VersionNotAgreed { .. }
-        | RequestError::WindowFull { .. } => None,
-    }
+    let RequestError::Rejected(Rejection::Change(ChangeRefusal::Stale { found })) = error else {
+        return None;
+    };
+    Some(format!(
+        "ERR the configuration in force is {found}, expected {expected}: it has changed, or the expected id is \
+         wrong; look at it with RAFT.MEMBERS and RAFT.STATUS, and try again"
+    ))
 }
 
 /// Returns the reply to `RAFT.MEMBERS`.
@@ -253,7 +213,7 @@ pub(crate) fn members(status: &ServerStatus) -> Reply {
 #[cfg(test)]
 mod tests {
     use crate::base::fixtures::assert_contains;
-    use crate::kv::parse::table::{redis_arity_error, says};
+    use crate::kv::parse::table::{check_transcript, says};
 
     #[test]
     fn options_are_accepted_in_any_case_and_order() {
@@ -301,15 +261,9 @@ mod tests {
             let expected = format!("ERR syntax error, expected {name}");
             assert!(said.starts_with(&expected), "{request}: {said}");
         };
-        assert_eq!(says("RAFT.ATTACH"), redis_arity_error("raft.attach"));
         wrong("RAFT.ATTACH 4");
         wrong("RAFT.ATTACH 4 db4:7104 5");
         wrong("RAFT.ATTACH 4 LEARNER");
-        assert_eq!(
-            says("RAFT.ATTACH 4 db4"),
-            "ERR 'db4' is no address: expected HOST:PORT with a port from 1 to 65535, for instance 10.0.0.1:7101; \
-             found no port"
-        );
         assert!(says("RAFT.MOVE 4 db4:0").starts_with("ERR 'db4:0' is no address: "));
         assert!(
             says("RAFT.DETACH x").starts_with("ERR 'x' names no node: expected the id of a node")
@@ -322,14 +276,19 @@ mod tests {
         wrong("RAFT.PROMOTE EXPECT 1.2");
         wrong("RAFT.RESET EXPECT 1.2");
         wrong("RAFT.TRANSFER 1 2");
-        assert_eq!(
-            says("RAFT.TRANSFER a b"),
-            "ERR syntax error, expected RAFT.TRANSFER [id]"
+        check_transcript(
+            "> RAFT.ATTACH
+             ERR wrong number of arguments for 'raft.attach' command
+             > RAFT.ATTACH 4 db4
+             ERR 'db4' is no address: expected HOST:PORT with a port from 1 to 65535, for instance 10.0.0.1:7101; \
+               found no port
+             > RAFT.TRANSFER a b
+             ERR syntax error, expected RAFT.TRANSFER [id]
+             > RAFT.DETACH 2 3 2
+             ERR node 2 is named twice; name each node once
+             > RAFT.ATTACH 2 a:1 3 b:1 2 c:1
+             ERR node 2 is named twice; name each node once",
         );
-        for twice in ["RAFT.DETACH 2 3 2", "RAFT.ATTACH 2 a:1 3 b:1 2 c:1"] {
-            let expected = "ERR node 2 is named twice; name each node once";
-            assert_eq!(says(twice), expected, "{twice}");
-        }
         assert!(says("RAFT.DETACH 1 EXPECT 12").contains("TERM.INDEX"));
         assert!(says("RAFT.SOLO EXPECT c1").contains("a cluster's id"));
     }

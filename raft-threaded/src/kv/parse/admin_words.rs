@@ -4,12 +4,10 @@ use std::collections::BTreeSet;
 use std::str::FromStr;
 
 use bytes::Bytes;
-use raft_core::{EntryId, Index, MemberChange, MembershipChange, NodeId, Term};
+use raft_core::{EntryId, Index, NodeId, Term};
 
-use super::Parsed;
 use super::table::{is, shown};
 use crate::base::text;
-use crate::runtime::request::{AdminOp, MemberOp};
 use crate::types::address::{InvalidNode, listed, parse_address, parse_node_id, parse_nodes};
 use crate::types::membership::Force;
 
@@ -55,25 +53,10 @@ impl<'a> Words<'a> {
 
     /// Parses the id of the expected configuration.
     pub(crate) fn expected(&self) -> Result<Option<EntryId>, String> {
-        self.expect.map(expected_id).transpose()
-    }
-
-    pub(super) fn change(
-        &self,
-        changes: impl IntoIterator<Item = MemberChange>,
-    ) -> Result<Parsed, String> {
-        let change = MembershipChange {
-            expect: self.expected()?,
-            ..MembershipChange::new(changes)
-        };
-        Ok(Parsed::Admin(AdminOp::Members(MemberOp::Change(change))))
-    }
-
-    pub(super) fn one_node(&self) -> Result<NodeId, String> {
-        match self.rest {
-            [node] => node_id(node),
-            _ => Err(self.wrong()),
-        }
+        let wrong =
+            "ERR EXPECT takes TERM.INDEX, as RAFT.STATUS shows it for the current configuration";
+        let parse = |word| entry_id(word).ok_or_else(|| wrong.to_string());
+        self.expect.map(parse).transpose()
     }
 
     pub(super) fn one_address(&self) -> Result<(NodeId, String), String> {
@@ -121,12 +104,6 @@ pub(crate) fn entry_id(word: &Bytes) -> Option<EntryId> {
         term: Term(number(&word[..dot])?),
         index: Index(number(&word[dot + 1..])?),
     })
-}
-
-fn expected_id(word: &Bytes) -> Result<EntryId, String> {
-    let expected =
-        "ERR EXPECT takes TERM.INDEX, as RAFT.STATUS shows it for the current configuration";
-    entry_id(word).ok_or_else(|| expected.to_string())
 }
 
 /// Parses the ids of nodes, with spaces or commas between them.

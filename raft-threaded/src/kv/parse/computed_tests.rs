@@ -80,10 +80,6 @@ quickcheck::quickcheck! {
     }
 }
 
-fn says(commands: &str) -> Reply {
-    says_at(0, commands)
-}
-
 /// Executes commands one after the other, after an agreement on a version of them; returns the last reply, or the
 /// error.
 fn says_at(agreed: u32, commands: &str) -> Reply {
@@ -109,44 +105,40 @@ fn run(state: &mut Overlay<'_>, commands: &str) -> Reply {
     last
 }
 
-fn check(cases: &[(&str, Reply)]) {
-    for (commands, expected) in cases {
-        assert_eq!(says(commands), *expected, "{commands}");
+/// Checks lines of the form `commands => last reply`, each on a store of its own.
+fn check(cases: &str) {
+    for case in cases.lines() {
+        let (commands, expected) = case.trim().split_once(" => ").unwrap();
+        let found = format!("{:?}", says_at(0, commands));
+        assert_eq!(found, expected, "{commands}");
     }
-}
-
-fn error(text: &str) -> Reply {
-    Reply::Error(text.to_string())
 }
 
 #[test]
 fn expiries_are_set_only_under_their_conditions() {
-    check(&[
-        ("expire a 10 NX", Reply::Integer(0)),
-        ("set a 1; expire a 10 NX", Reply::Integer(1)),
-        ("set a 1 EX 5; expire a 10 NX", Reply::Integer(0)),
-        ("set a 1; expire a 10 XX", Reply::Integer(0)),
-        ("set a 1 EX 5; expire a 10 XX", Reply::Integer(1)),
-        ("set a 1; expire a 10 GT", Reply::Integer(0)),
-        ("set a 1 EX 5; expire a 5 GT", Reply::Integer(0)),
-        ("set a 1 EX 5; expire a 10 GT", Reply::Integer(1)),
-        ("set a 1; expire a 10 LT", Reply::Integer(1)),
-        ("set a 1 EX 5; expire a 10 LT", Reply::Integer(0)),
-        ("set a 1; expire a 10 XX LT", Reply::Integer(0)),
-        ("set a 1; expire a -1 NX; exists a", Reply::Integer(0)),
-        ("set a 1; pexpireat a 1; exists a", Reply::Integer(0)),
-        ("set a 1 EXAT 1; exists a", Reply::Integer(0)),
-        ("set a 1; getex a PXAT 1; exists a", Reply::Integer(0)),
-        ("set a 1; getex a EX 10; ttl a", Reply::Integer(10)),
-        ("set a 1 EX 10; getex a PERSIST; ttl a", Reply::Integer(-1)),
-        ("set a 1 EX 10; getex a", Reply::text("1")),
-        ("expiretime a", Reply::Integer(-2)),
-        ("set a 1; pexpiretime a", Reply::Integer(-1)),
-        (
-            "set a 1 EXAT 4102444800; expiretime a",
-            Reply::Integer(4_102_444_800),
-        ),
-    ]);
+    check(
+        r#"expire a 10 NX => Integer(0)
+           set a 1; expire a 10 NX => Integer(1)
+           set a 1 EX 5; expire a 10 NX => Integer(0)
+           set a 1; expire a 10 XX => Integer(0)
+           set a 1 EX 5; expire a 10 XX => Integer(1)
+           set a 1; expire a 10 GT => Integer(0)
+           set a 1 EX 5; expire a 5 GT => Integer(0)
+           set a 1 EX 5; expire a 10 GT => Integer(1)
+           set a 1; expire a 10 LT => Integer(1)
+           set a 1 EX 5; expire a 10 LT => Integer(0)
+           set a 1; expire a 10 XX LT => Integer(0)
+           set a 1; expire a -1 NX; exists a => Integer(0)
+           set a 1; pexpireat a 1; exists a => Integer(0)
+           set a 1 EXAT 1; exists a => Integer(0)
+           set a 1; getex a PXAT 1; exists a => Integer(0)
+           set a 1; getex a EX 10; ttl a => Integer(10)
+           set a 1 EX 10; getex a PERSIST; ttl a => Integer(-1)
+           set a 1 EX 10; getex a => Bulk(b"1")
+           expiretime a => Integer(-2)
+           set a 1; pexpiretime a => Integer(-1)
+           set a 1 EXAT 4102444800; expiretime a => Integer(4102444800)"#,
+    );
     check_transcript(
         "> expire a 1 NX GT
          ERR NX and XX, GT or LT options at the same time are not compatible
@@ -267,61 +259,44 @@ fn programs_do_not_find_overdue_keys() {
 
 #[test]
 fn ranges_of_values_accept_negative_offsets() {
-    check(&[
-        ("set a Hello; getrange a 0 -1", Reply::text("Hello")),
-        ("set a Hello; getrange a 1 3", Reply::text("ell")),
-        ("set a Hello; substr a -3 -2", Reply::text("ll")),
-        ("set a Hello; getrange a -100 0", Reply::text("H")),
-        ("set a Hello; getrange a -100 -100", Reply::text("H")),
-        ("set a Hello; getrange a 0 -100", Reply::text("H")),
-        ("set a Hello; getrange a -99 -100", Reply::text("")),
-        ("set a Hello; getrange a 1 -100", Reply::text("")),
-        ("getrange a -100 -100", Reply::text("")),
-        ("set a Hello; getrange a 3 100", Reply::text("lo")),
-        ("set a Hello; getrange a 3 1", Reply::text("")),
-        ("getrange a 0 -1", Reply::text("")),
-        ("setrange a 2 x; get a", Reply::text("\0\0x")),
-        (
-            "set a Hello EX 9; setrange a 1 ipp; ttl a",
-            Reply::Integer(9),
-        ),
-        ("set a Hello; setrange a 1 ipp; get a", Reply::text("Hippo")),
-        ("setrange a -1 x", error("ERR offset is out of range")),
-        (
-            "setrange a 8388608 x",
-            error(
-                "ERR string exceeds maximum allowed size: 8388609 bytes, and 8388608 are possible",
-            ),
-        ),
-    ]);
+    check(
+        r#"set a Hello; getrange a 0 -1 => Bulk(b"Hello")
+           set a Hello; getrange a 1 3 => Bulk(b"ell")
+           set a Hello; substr a -3 -2 => Bulk(b"ll")
+           set a Hello; getrange a -100 0 => Bulk(b"H")
+           set a Hello; getrange a -100 -100 => Bulk(b"H")
+           set a Hello; getrange a 0 -100 => Bulk(b"H")
+           set a Hello; getrange a -99 -100 => Bulk(b"")
+           set a Hello; getrange a 1 -100 => Bulk(b"")
+           getrange a -100 -100 => Bulk(b"")
+           set a Hello; getrange a 3 100 => Bulk(b"lo")
+           set a Hello; getrange a 3 1 => Bulk(b"")
+           getrange a 0 -1 => Bulk(b"")
+           setrange a 2 x; get a => Bulk(b"\0\0x")
+           set a Hello EX 9; setrange a 1 ipp; ttl a => Integer(9)
+           set a Hello; setrange a 1 ipp; get a => Bulk(b"Hippo")
+           setrange a -1 x => Error("ERR offset is out of range")
+           setrange a 8388608 x => Error("ERR string exceeds maximum allowed size: 8388609 bytes, and 8388608 are possible")"#,
+    );
 }
 
 #[test]
 fn keys_are_renamed_and_copied_with_their_expiry() {
-    check(&[
-        ("rename a b", error("ERR no such key")),
-        ("set a 1 EX 9; rename a b; ttl b", Reply::Integer(9)),
-        ("set a 1; rename a b; exists a", Reply::Integer(0)),
-        ("set a 1; rename a a", Reply::OK),
-        ("set a 1; set b 2; renamenx a b", Reply::Integer(0)),
-        ("set a 1; renamenx a b", Reply::Integer(1)),
-        ("copy a b", Reply::Integer(0)),
-        ("set a 1 EX 9; copy a b DB 0; ttl b", Reply::Integer(9)),
-        ("set a 1; set b 2; copy a b", Reply::Integer(0)),
-        (
-            "set a 1; set b 2; copy a b REPLACE; get b",
-            Reply::text("1"),
-        ),
-        ("msetnx a 1 b 2; msetnx b 3 c 3", Reply::Integer(0)),
-        (
-            "msetnx a 1 b 2; mget a b",
-            Reply::Array(vec![Reply::text("1"), Reply::text("2")]),
-        ),
-        (
-            "set n abc; incrbyfloat n 1",
-            error("ERR value is not a valid float"),
-        ),
-        ("set n 3.0e3 EX 9; incrbyfloat n 200", Reply::text("3200")),
-        ("set n 1 EX 9; incrbyfloat n 2; ttl n", Reply::Integer(9)),
-    ]);
+    check(
+        r#"rename a b => Error("ERR no such key")
+           set a 1 EX 9; rename a b; ttl b => Integer(9)
+           set a 1; rename a b; exists a => Integer(0)
+           set a 1; rename a a => Simple("OK")
+           set a 1; set b 2; renamenx a b => Integer(0)
+           set a 1; renamenx a b => Integer(1)
+           copy a b => Integer(0)
+           set a 1 EX 9; copy a b DB 0; ttl b => Integer(9)
+           set a 1; set b 2; copy a b => Integer(0)
+           set a 1; set b 2; copy a b REPLACE; get b => Bulk(b"1")
+           msetnx a 1 b 2; msetnx b 3 c 3 => Integer(0)
+           msetnx a 1 b 2; mget a b => Array([Bulk(b"1"), Bulk(b"2")])
+           set n abc; incrbyfloat n 1 => Error("ERR value is not a valid float")
+           set n 3.0e3 EX 9; incrbyfloat n 200 => Bulk(b"3200")
+           set n 1 EX 9; incrbyfloat n 2; ttl n => Integer(9)"#,
+    );
 }

@@ -11,7 +11,8 @@ use super::{
     Local, Parsed, Program, Reads, Until, Wait, admin, consistency, keys, scripts, sessions,
 };
 use crate::kv::compute::commands::{Computed, MILLISECOND, SECOND};
-use crate::kv::store::{Condition, Expiry, KvCommand, KvQuery, parse_number};
+use crate::kv::store::{COMMANDS_VERSION, Condition, Expiry, KvCommand, KvQuery, parse_number};
+use crate::runtime::request::{AdminOp, LeaderOp, LocalOp};
 
 /// The description of a command, as `COMMAND` returns it.
 #[derive(Clone, Copy, Debug)]
@@ -117,13 +118,21 @@ const TABLE: &[Spec] = &[
     admin_op("RAFT.DEMOTE", -2, admin::demote),
     admin_op("RAFT.MOVE", -2, admin::set_address),
     admin_op("RAFT.TRANSFER", -1, admin::transfer),
-    admin_op("RAFT.STEPDOWN", 1, admin::step_down),
-    admin_op("RAFT.CAMPAIGN", 1, admin::campaign),
+    admin_op("RAFT.STEPDOWN", 1, |_| {
+        Ok(Parsed::Admin(AdminOp::Leader(LeaderOp::StepDown)))
+    }),
+    admin_op("RAFT.CAMPAIGN", 1, |_| {
+        Ok(Parsed::Admin(AdminOp::Leader(LeaderOp::Campaign)))
+    }),
     admin_op("RAFT.SOLO", -1, admin::solo),
     admin_op("RAFT.RESET", -1, admin::reset),
     admin_op("RAFT.SNAPSHOT", -1, admin::snapshot),
-    admin_op("RAFT.AGREE", 1, admin::agree),
-    admin_op("RAFT.RECORD", 1, admin::record),
+    admin_op("RAFT.AGREE", 1, |_| {
+        Ok(Parsed::Admin(AdminOp::AgreeVersion(COMMANDS_VERSION)))
+    }),
+    admin_op("RAFT.RECORD", 1, |_| {
+        Ok(Parsed::Admin(AdminOp::Local(LocalOp::Record)))
+    }),
     spec("RAFT.SESSION", 1, WRITE, (0, 0, 0), |_| Ok(Parsed::Session)),
     spec("RAFT.ONCE", -4, WRITE, (0, 0, 0), sessions::once),
     spec("RAFT.STALE", -2, READ, (0, 0, 0), consistency::stale),
@@ -482,17 +491,15 @@ pub(super) fn check_transcript(transcript: &str) {
     }
 }
 
-/// Returns the error for a wrong number of arguments, as Redis words it.
-#[cfg(test)]
-pub(super) fn redis_arity_error(name: &str) -> String {
-    format!("ERR wrong number of arguments for '{name}' command")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const NO_INTEGER: &str = "ERR value is not an integer or out of range";
+
+    fn redis_arity_error(name: &str) -> String {
+        format!("ERR wrong number of arguments for '{name}' command")
+    }
 
     #[test]
     fn errors_are_worded_as_in_redis() {

@@ -202,7 +202,12 @@ impl RespFront {
     }
 
     fn add_connection(&mut self, mut stream: TcpStream, from: SocketAddr, registry: &Registry) {
-        if self.connections.len() >= self.clients_max && !self.evict_unauthenticated(registry) {
+        if self.connections.len() >= self.clients_max
+            && let Some(oldest) = self.unauthenticated()
+        {
+            // A connection that has not authenticated makes room for the new client.
+            self.end(oldest, registry);
+        } else if self.connections.len() >= self.clients_max {
             // A TLS client could not read this.
             if !self.security.encrypts() {
                 let _ = stream.write(format!("-{FULL}\r\n").as_bytes());
@@ -251,15 +256,6 @@ impl RespFront {
             connection.is_shaking_hands() || connection.permission() == Permission::Unauthenticated
         });
         unauthenticated.map(|(token, _)| *token)
-    }
-
-    /// Makes capacity for a new client by closing the oldest connection that has not authenticated, if there is one.
-    fn evict_unauthenticated(&mut self, registry: &Registry) -> bool {
-        let unauthenticated = self.unauthenticated();
-        if let Some(token) = unauthenticated {
-            self.end(token, registry);
-        }
-        unauthenticated.is_some()
     }
 
     /// Passes on the reply to a request.
@@ -413,26 +409,20 @@ impl RespFront {
         }
     }
 
-    /// Executes a command about several clients.
-    fn answer_about_others(&mut self, token: Token, local: &Local) -> Option<Reply> {
-        if let Local::SlowLog(words) = local {
-            return Some(self.slow.answer(words));
-        }
-        let Local::Client(words) = local else {
-            return None;
-        };
-        let (reply, killed) = client::answer(words, token, &mut self.connections, self.due.now)?;
-        for token in killed {
-            if let Some(connection) = self.connections.get_mut(&token) {
-                self.due.note(token, connection);
-            }
-        }
-        Some(reply)
-    }
-
-    /// Executes a command that this node answers alone.
+    /// Executes a command that this node answers alone. Those about several clients are executed here.
     fn answer_here(&mut self, token: Token, local: &Local, status: GetStatus<'_>) -> Reply {
-        if let Some(reply) = self.answer_about_others(token, local) {
+        if let Local::SlowLog(words) = local {
+            return self.slow.answer(words);
+        }
+        if let Local::Client(words) = local
+            && let Some((reply, killed)) =
+                client::answer(words, token, &mut self.connections, self.due.now)
+        {
+            for token in killed {
+                if let Some(connection) = self.connections.get_mut(&token) {
+                    self.due.note(token, connection);
+                }
+            }
             return reply;
         }
         let node = NodeView {

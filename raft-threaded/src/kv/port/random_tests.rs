@@ -12,16 +12,14 @@ use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
 
-use bytes::Bytes;
-use mio::net::TcpStream;
 use mio::{Events, Poll};
 use quickcheck::{Arbitrary, Gen};
 use raft_core::replica::{RequestError, SessionId, Stale};
 use raft_core::{Configuration, EntryId, Options, Rejection, Restored};
 use socket2::SockRef;
 
+use super::tests::{Issued, serve};
 use super::*;
 use crate::base::fixtures::identity_with;
 use crate::kv::resp::{ReplyError, read_reply, write_request};
@@ -63,7 +61,7 @@ struct World {
     ids: RequestIds,
     replica: Replica<KvStore>,
     /// The requests without a reply.
-    requests: Vec<(RequestId, Request<KvStore>)>,
+    requests: Vec<Issued>,
     clients: Vec<Client>,
     commands: u64,
 }
@@ -240,19 +238,7 @@ impl World {
             ..ClientLimits::default()
         };
         let listener = TcpListener::from_std(listener);
-        let access = Access::default();
-        let mut front = RespFront::new(
-            listener,
-            Limits::default(),
-            access,
-            CLIENTS,
-            &limits,
-            span(SILENCE * 100),
-        );
-        front.leader_wait_until = None;
-        let poll = Poll::new().unwrap();
-        let wakeup = Wakeup::new(poll.registry(), Token(CLIENTS)).unwrap();
-        front.register(poll.registry(), &wakeup).unwrap();
+        let (front, poll, wakeup) = serve(listener, Access::default(), CLIENTS, &limits);
         let identity = identity_with(1, 1, 1);
         let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
         let replica = Replica::new(Time(1), Options::default(), restored, KvStore::default());
@@ -322,7 +308,7 @@ impl World {
     }
 
     /// Returns the reply to a command, or to a query.
-    fn outcome(&mut self, request: &(RequestId, Request<KvStore>)) -> Reply {
+    fn outcome(&mut self, request: &Issued) -> Reply {
         match request {
             (_, Request::Query(_, query)) | (_, Request::QueryStale(query)) => match query {
                 KvQuery::Get(key) => self.value(key),
@@ -353,7 +339,7 @@ impl World {
     }
 
     /// Answers a request.
-    fn answer(&mut self, request: &(RequestId, Request<KvStore>)) {
+    fn answer(&mut self, request: &Issued) {
         let error = (self.below(4) == 0).then(|| self.error());
         let mut reply = || KvReply {
             reply: self.outcome(request),

@@ -19,6 +19,9 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The memory for clients.
 const MEMORY: usize = 64 << 20;
 
+/// A request of the server to its replica.
+pub(super) type Issued = (RequestId, Request<KvStore>);
+
 /// The server, with one client.
 struct TestPort {
     poll: Poll,
@@ -29,6 +32,23 @@ struct TestPort {
 
 fn no_status() -> ServerStatus {
     unreachable!("no test here requests the status")
+}
+
+/// Returns a server that accepts clients at once, with its poller and what wakes that.
+pub(super) fn serve(
+    listener: TcpListener,
+    access: Access,
+    clients_max: usize,
+    limits: &ClientLimits,
+) -> (RespFront, Poll, Arc<Wakeup>) {
+    let (sizes, timeout) = (Limits::default(), span(TEST_TIMEOUT * 100));
+    let mut front = RespFront::new(listener, sizes, access, clients_max, limits, timeout);
+    front.leader_wait_until = None;
+    let poll = Poll::new().unwrap();
+    // The tokens below it are for clients.
+    let wakeup = Wakeup::new(poll.registry(), Token(clients_max)).unwrap();
+    front.register(poll.registry(), &wakeup).unwrap();
+    (front, poll, wakeup)
 }
 
 impl TestPort {
@@ -45,18 +65,7 @@ impl TestPort {
             slow: Duration::from_millis(100),
             ..ClientLimits::default()
         };
-        let mut front = RespFront::new(
-            listener,
-            Limits::default(),
-            access,
-            2,
-            &limits,
-            span(TEST_TIMEOUT),
-        );
-        front.leader_wait_until = None;
-        let poll = Poll::new().unwrap();
-        let wakeup = Wakeup::new(poll.registry(), Token(1)).unwrap();
-        front.register(poll.registry(), &wakeup).unwrap();
+        let (front, poll, _) = serve(listener, access, 2, &limits);
         let client = TcpStream::connect(address).unwrap();
         client.set_read_timeout(Some(TEST_TIMEOUT)).unwrap();
         Self {
@@ -68,7 +77,7 @@ impl TestPort {
     }
 
     /// Sends commands, one per line, and runs the server until it has issued this many requests.
-    fn requests_for(&mut self, commands: &str, count: usize) -> Vec<(RequestId, Request<KvStore>)> {
+    fn requests_for(&mut self, commands: &str, count: usize) -> Vec<Issued> {
         let client = self.client.get_mut();
         client.write_all(commands.as_bytes()).unwrap();
         let (mut requests, mut events) = (Vec::new(), Events::with_capacity(8));
@@ -92,7 +101,7 @@ impl TestPort {
     }
 
     /// Returns the requests that the server issues for input that it has already received.
-    fn take_requests(&mut self) -> Vec<(RequestId, Request<KvStore>)> {
+    fn take_requests(&mut self) -> Vec<Issued> {
         let mut requests = Vec::new();
         self.front
             .take_requests(&mut self.ids, &no_status, &mut requests);
@@ -150,7 +159,7 @@ impl TestPort {
     }
 
     /// Lets a request succeed with this reply.
-    fn reply(&mut self, request: &(RequestId, Request<KvStore>), reply: Reply) {
+    fn reply(&mut self, request: &Issued, reply: Reply) {
         self.front.answer(request.0, Ok(kept(reply)));
     }
 
@@ -170,6 +179,12 @@ impl TestPort {
         }
     }
 
+    /// Returns the lines before `end`, at most this many.
+    fn lines_until(&mut self, end: &str, most: usize) -> Vec<String> {
+        let lines = (0..most).map(|_| self.line());
+        lines.take_while(|line| line != end).collect()
+    }
+
     /// Returns the next line that the client receives.
     fn line(&mut self) -> String {
         self.front.flush(self.poll.registry());
@@ -186,7 +201,7 @@ const fn kept(reply: Reply) -> Answer<KvReply> {
 }
 
 /// Returns the id and the consistency of a `GET` request.
-fn shown(request: &(RequestId, Request<KvStore>)) -> (RequestId, String) {
+fn shown(request: &Issued) -> (RequestId, String) {
     match request {
         (id, Request::Query(consistency, KvQuery::Get(_))) => (*id, format!("{consistency:?}")),
         (id, Request::QueryStale(KvQuery::Get(_))) => (*id, "Stale".to_string()),
@@ -206,15 +221,12 @@ fn each_read_uses_the_consistency_selected_before_it() {
     let expected: [&str; 6] = [default, lease, "Stale", "Stale", "Stale", default];
     assert_eq!(asked, expected);
     // A reply that is ready waits for the replies to earlier commands.
-    let stale = |id, port: &mut TestPort| {
+    for id in [ids[4], ids[3], ids[2]] {
         let age = Some(Span::from_millis(10));
         let (reply, of) = (Reply::Integer(7), None);
         let reply = KvReply { reply, of };
-        port.front
-            .answer(id, Ok(Answer::Stale(Stale { reply, age })));
-    };
-    for id in [ids[4], ids[3], ids[2]] {
-        stale(id, &mut port);
+        let stale = Answer::Stale(Stale { reply, age });
+        port.front.answer(id, Ok(stale));
     }
     for id in [ids[5], ids[1], ids[0]] {
         port.front.answer(id, Ok(kept(Reply::Integer(1))));
@@ -246,7 +258,7 @@ fn large() -> Answer<KvReply> {
 fn a_write_delayed_by_a_large_reply_is_executed() {
     let mut port = TestPort::open();
     let first = port.requests_for("SCAN 0\r\nSET x 1\r\n", 1);
-    port.front.answer(id_of(&first[0]), Ok(large()));
+    port.front.answer(first[0].0, Ok(large()));
     assert_eq!(asked(&port.take_requests()), "", "there is no capacity");
     port.write_all();
     assert!(port.front.has_work(), "the write can be executed");
@@ -359,9 +371,9 @@ fn commands_are_refused_while_another_database_is_selected() {
 fn clients_that_never_read_are_disconnected_with_an_error() {
     let mut port = TestPort::open();
     let first = port.requests_for("GET big\r\n", 1);
+    assert_eq!(asked(&first), "Rbig");
     let value = vec![b'x'; 32 << 20].into();
-    port.front
-        .answer(shown(&first[0]).0, Ok(kept(Reply::Bulk(value))));
+    port.reply(&first[0], Reply::Bulk(value));
     port.front.flush(port.poll.registry());
     let deadline = port.front.next_deadline().expect("the server checks again");
     assert!(port.front.due.budget.share() < MEMORY);
@@ -392,7 +404,7 @@ fn clients_that_never_read_are_disconnected_with_an_error() {
 }
 
 /// Returns the request as text: `R` for a read, `W` for a write, `L` for a read in the log, each with its key.
-fn short(request: &(RequestId, Request<KvStore>)) -> String {
+fn short(request: &Issued) -> String {
     let key = |key: &Bytes| String::from_utf8_lossy(key).into_owned();
     match request {
         (_, Request::Query(_, KvQuery::Get(read))) => format!("R{}", key(read)),
@@ -405,14 +417,7 @@ fn short(request: &(RequestId, Request<KvStore>)) -> String {
     }
 }
 
-fn id_of(request: &(RequestId, Request<KvStore>)) -> RequestId {
-    match request {
-        (id, Request::Query(..) | Request::Propose(_)) => *id,
-        other => panic!("{other:?} is neither a GET nor a SET"),
-    }
-}
-
-fn asked(requests: &[(RequestId, Request<KvStore>)]) -> String {
+fn asked(requests: &[Issued]) -> String {
     let shown: Vec<String> = requests.iter().map(short).collect();
     shown.join(" ")
 }
@@ -451,7 +456,7 @@ fn reads_that_fail_in_the_log_are_retried_without_it() {
     assert_eq!(asked(&first), "Wa Lb Wc Ld");
     for request in &first {
         assert_eq!(asked(&port.take_requests()), "", "requests are pending");
-        port.front.answer(id_of(request), refused());
+        port.front.answer(request.0, refused());
     }
     let again = port.take_requests();
     assert_eq!(asked(&again), "Rb Rd");
@@ -461,13 +466,11 @@ fn reads_that_fail_in_the_log_are_retried_without_it() {
     port.expect_starts(["-MISCONF ", ":1", "-MISCONF ", ":1"]);
     let second = port.requests_for("set a 1\r\nget b\r\nset c 1\r\nget d\r\n", 4);
     for (place, request) in second.iter().enumerate() {
-        let unknown = Err(ClientError::Request(RequestError::Unknown));
-        let reply = if place == 2 {
-            Ok(kept(Reply::OK))
-        } else {
-            unknown
+        let reply = match place {
+            2 => Ok(kept(Reply::OK)),
+            _ => Err(RequestError::Unknown.into()),
         };
-        port.front.answer(id_of(request), reply);
+        port.front.answer(request.0, reply);
     }
     let again = port.take_requests();
     assert_eq!(asked(&again), "Rd");
@@ -493,10 +496,7 @@ fn clients_are_listed_and_killed_as_in_redis() {
     assert!(own.starts_with(&expected), "{own}, expected {expected}");
     let expected = "cmd=client|list user=default redir=-1 resp=2 lib-name=redis-py lib-ver=5.1";
     assert!(own.ends_with(expected), "{own}, expected {expected}");
-    let rest: Vec<String> = (0..20)
-        .map(|_| port.line())
-        .take_while(|line| line != ":1")
-        .collect();
+    let rest = port.lines_until(":1", 20);
     assert_contains(&rest.join("|"), ":0|:0|-ERR No such client|$");
     assert_eq!(
         other.read_to_end(&mut Vec::new()).unwrap_or(0),
@@ -522,11 +522,7 @@ fn slow_commands_are_listed_with_client_and_shortened_values() {
     port.expect_lines(["+OK", "+OK", "$-1", "+OK"]);
     let _ = port.requests_for("slowlog len\r\nslowlog get 1\r\nslowlog get -1\r\nslowlog reset\r\nslowlog len\r\necho end\r\nget x\r\n", 1);
     assert_eq!(port.line(), ":2");
-    let lines: Vec<String> = (0..60)
-        .map(|_| port.line())
-        .take_while(|line| line != "end")
-        .collect();
-    let all = lines.join(" ");
+    let all = port.lines_until("end", 60).join(" ");
     let from = port.client.get_ref().local_addr().unwrap();
     assert!(all.starts_with("*1 *6 :1 :"), "{all}");
     assert!(all.ends_with("+OK :0 $3"), "{all}");

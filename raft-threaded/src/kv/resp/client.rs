@@ -90,19 +90,10 @@ impl Link {
     ) -> Result<Reply, ReplyError> {
         let mut request = Vec::new();
         write_request(words, &mut request);
-        self.exchange(&request, patience)
-    }
-
-    /// Sends an encoded request and waits for its reply.
-    pub(crate) fn exchange(
-        &mut self,
-        request: &[u8],
-        patience: Duration,
-    ) -> Result<Reply, ReplyError> {
         let wire = self.0.get_mut();
         wire.socket().set_read_timeout(Some(patience))?;
         wire.socket().set_write_timeout(Some(patience))?;
-        wire.write_all(request)?;
+        wire.write_all(&request)?;
         wire.flush()?;
         read_reply(&mut self.0)
     }

@@ -24,7 +24,7 @@ use crate::remote::protocol::{
 use crate::types::retry::Failure;
 
 /// A server, the connection to it, and the requests for it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Node {
     pub(crate) address: String,
     pub(super) link: Link,
@@ -36,8 +36,9 @@ pub(super) struct Node {
     pub(super) failed: Option<Failed>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) enum Link {
+    #[default]
     Idle,
     /// Another thread connects.
     Connecting,
@@ -156,24 +157,19 @@ pub(crate) fn connect(address: &str, options: &RemoteOptions) -> Result<Accepted
 fn welcome(stream: &mut Stream<TcpStream>) -> Result<Terms, Failed> {
     let mut input = BytesMut::new();
     let mut chunk = [0; 512];
-    loop {
-        let body = match take_frame(&mut input, HELLO_BYTES_MAX) {
-            Ok(None) => {
-                let count = stream.read(&mut chunk)?;
-                if count == 0 {
-                    return Err(foreign(&input));
-                }
-                input.extend_from_slice(&chunk[..count]);
-                continue;
-            }
-            Ok(Some(body)) => body,
-            Err(_) => return Err(foreign(&input)),
-        };
-        return match Welcome::decode(body) {
-            Ok(Welcome::Accepted(terms)) => Ok(terms),
-            Ok(Welcome::Refused(failure, why)) => Err(Failed(failure, Cause::Refusal(why))),
-            Err(error) => Err(Failed(Failure::NotHere, Cause::Refusal(error.to_string()))),
-        };
+    let body = loop {
+        if let Some(body) = take_frame(&mut input, HELLO_BYTES_MAX).map_err(|_| foreign(&input))? {
+            break body;
+        }
+        match stream.read(&mut chunk)? {
+            0 => return Err(foreign(&input)),
+            count => input.extend_from_slice(&chunk[..count]),
+        }
+    };
+    match Welcome::decode(body) {
+        Ok(Welcome::Accepted(terms)) => Ok(terms),
+        Ok(Welcome::Refused(failure, why)) => Err(Failed(failure, Cause::Refusal(why))),
+        Err(error) => Err(Failed(Failure::NotHere, Cause::Refusal(error.to_string()))),
     }
 }
 

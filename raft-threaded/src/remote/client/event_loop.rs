@@ -12,8 +12,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
 use mio::{Events, Poll, Registry, Token};
-use raft_core::replica::MachineFailure;
-use raft_core::replica::Serial;
+use raft_core::replica::{MachineFailure, Serial};
 use raft_core::{Bytes, Span, Time};
 use tracing::error;
 
@@ -105,10 +104,7 @@ impl Driver {
     ) -> Self {
         let node = |address: &String| Node {
             address: address.clone(),
-            link: Link::Idle,
-            queue: VecDeque::new(),
-            silent: Vec::new(),
-            failed: None,
+            ..Node::default()
         };
         Self {
             nodes: options.nodes.iter().map(node).collect(),
@@ -151,7 +147,9 @@ impl Driver {
                     open.stream.on_ready(event);
                 }
             }
-            self.take_connected();
+            while let Ok((server, result)) = self.connected.1.try_recv() {
+                self.connected(server, result);
+            }
             self.take_orders();
             for server in 0..self.nodes.len() {
                 self.receive(server);
@@ -198,16 +196,10 @@ impl Driver {
         })
     }
 
-    fn take_connected(&mut self) {
-        while let Ok((server, result)) = self.connected.1.try_recv() {
-            self.connected(server, result);
-        }
-    }
-
     fn take_orders(&mut self) {
         loop {
             match self.orders.try_recv() {
-                Ok(order) => self.begin(order.task, order.timeout, Some(order.done)),
+                Ok((task, timeout, done)) => self.begin(task, timeout, Some(done)),
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {
                     self.is_closing = true;

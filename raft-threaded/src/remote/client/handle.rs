@@ -26,34 +26,26 @@ const DROP_WAIT: Duration = Duration::from_millis(200);
 pub(crate) type Done = Box<dyn FnOnce(Result<Bytes, RemoteError>) + Send>;
 
 /// The driver's end of a request whose reply is awaited. It reports an error if the driver drops it.
-pub(crate) struct Answered<T> {
-    outcome: Arc<Outcome<T, RemoteError>>,
-    timeout: Duration,
-    is_done: bool,
+pub(super) struct Answered<T> {
+    /// The place for the result, until that is there.
+    pub(super) outcome: Option<Arc<Outcome<T, RemoteError>>>,
+    pub(super) timeout: Duration,
 }
 
 impl<T> Answered<T> {
-    pub(crate) const fn new(outcome: Arc<Outcome<T, RemoteError>>, timeout: Duration) -> Self {
-        Self {
-            outcome,
-            timeout,
-            is_done: false,
+    pub(super) fn with(&mut self, result: Result<T, RemoteError>) {
+        if let Some(outcome) = self.outcome.take() {
+            outcome.change(|slot| *slot = Some(result));
         }
-    }
-
-    pub(super) fn with(mut self, result: Result<T, RemoteError>) {
-        self.is_done = true;
-        self.outcome.change(|slot| *slot = Some(result));
     }
 }
 
 impl<T> Drop for Answered<T> {
     /// The thread or the code that decodes the reply panicked, unless the request was refused.
     fn drop(&mut self) {
-        if !self.is_done {
+        if self.outcome.is_some() {
             let (timeout, last) = (self.timeout, "the client panicked".to_string());
-            let error = RemoteError::Unknown { timeout, last };
-            self.outcome.change(|slot| *slot = Some(Err(error)));
+            self.with(Err(RemoteError::Unknown { timeout, last }));
         }
     }
 }
@@ -79,12 +71,8 @@ impl Task {
     }
 }
 
-/// A request for the driver.
-pub(super) struct Submission {
-    pub(super) task: Task,
-    pub(crate) timeout: Duration,
-    pub(crate) done: Done,
-}
+/// A request for the driver, with its timeout.
+pub(super) type Submission = (Task, Duration, Done);
 
 /// The clients' side of a driver. The driver ends after the last client was dropped and all its requests are complete.
 #[derive(Debug)]
@@ -156,11 +144,7 @@ impl Handle {
         if waiting >= self.requests_max {
             return refused(format!("{waiting} requests of this client wait already"));
         }
-        let order = Submission {
-            task,
-            timeout,
-            done,
-        };
+        let order = (task, timeout, done);
         let orders = self.orders.as_ref();
         if orders.is_none_or(|orders| orders.send(order).is_err()) {
             return refused("the thread of this client has ended".to_string());

@@ -217,15 +217,19 @@ impl<S: StateMachine> RemoteClient<S> {
         read: fn(Bytes) -> Result<T, RemoteError>,
     ) -> Pending<T, RemoteError> {
         let outcome = Arc::new(Slot::new(None));
-        let answered = Answered::new(Arc::clone(&outcome), self.timeout);
+        let mut answered = Answered {
+            outcome: Some(Arc::clone(&outcome)),
+            timeout: self.timeout,
+        };
         let done = move |reply: Result<Bytes, RemoteError>| answered.with(reply.and_then(read));
         if let Err(error) = self.driver.ask(task, self.timeout, Box::new(done)) {
             outcome.change(|slot| *slot = Some(Err(error)));
         }
-        Pending::new(outcome, None).served_by(self.driver.service(), || RemoteError::Unknown {
+        let refuse = || RemoteError::Unknown {
             timeout: Duration::ZERO,
             last: WOULD_DEADLOCK.to_string(),
-        })
+        };
+        Pending::new(outcome, None, self.driver.service(), refuse)
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use mio::net::{TcpListener, TcpStream};
-use mio::{Events, Interest, Poll, Registry, Token};
+use mio::{Events, Interest, Poll, Token};
 use raft_core::replica::{Command, MachineFailure, StateMachine, decode_reply};
 use raft_core::{Span, Time};
 use serde::Serialize;
@@ -69,11 +69,10 @@ pub(super) struct Port<S: StateMachine> {
     client: AsyncClient<S>,
     security: Security,
     poll: Poll,
-    registry: Registry,
-    listener: TcpListener,
+    pub(super) listener: TcpListener,
     /// When to accept connections, unless there are none.
     accept_at: Option<Time>,
-    wakeup: Arc<Wakeup>,
+    pub(super) wakeup: Arc<Wakeup>,
     results: Receiver<Done<S::Reply>>,
     /// For the completions of requests.
     to_results: Sender<Done<S::Reply>>,
@@ -121,8 +120,8 @@ where
         let mut listener = listen(options.listen, "clients")?;
         let system = StartError::system("cannot poll the client port");
         let poll = Poll::new().map_err(system)?;
-        let registry = poll.registry().try_clone().map_err(system)?;
-        let wakeup = Wakeup::new(&registry, WAKER).map_err(system)?;
+        let registry = poll.registry();
+        let wakeup = Wakeup::new(registry, WAKER).map_err(system)?;
         registry
             .register(&mut listener, LISTENER, Interest::READABLE)
             .map_err(system)?;
@@ -138,7 +137,6 @@ where
             client,
             security,
             poll,
-            registry,
             listener,
             accept_at: Some(Time(0)),
             wakeup,
@@ -159,14 +157,6 @@ where
             scratch: vec![0; SCRATCH_BYTES],
             now: clock::now(),
         })
-    }
-
-    pub(super) fn address(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
-    }
-
-    pub(super) const fn wakeup(&self) -> &Arc<Wakeup> {
-        &self.wakeup
     }
 
     /// Serves clients until `stopping` is set, which happens after the server has completed all requests.
@@ -250,7 +240,7 @@ where
         prepare_client(&socket)?;
         let token = Token(self.next_token);
         let stream = self.security.accept_client(socket)?;
-        let stream = Framed::new(stream, &self.registry, token)?;
+        let stream = Framed::new(stream, self.poll.registry(), token)?;
         self.next_token += 1;
         self.make_room();
         let connection = Connection::new(stream, from, &self.options, self.now);
@@ -376,75 +366,60 @@ where
     /// Passes a request on to the server, or answers it if that is impossible.
     fn pass_on(&mut self, token: Token, connection: &mut Connection, id: u64, request: Request) {
         self.counts.asked();
-        let refused = |why: String| Answer::Failed(Failure::Refused, why);
-        let unreadable = |what: &str, error: &dyn std::fmt::Display| {
-            refused(format!(
-                "the server's program cannot read the {what}: {error}; run the same version on clients and servers"
-            ))
+        let passed = match self.call(token, id, request) {
+            Err(why) => Err(Answer::Failed(Failure::Refused, why)),
+            Ok((call, bytes)) => match self.client.put(call) {
+                Ok(()) => Ok(bytes),
+                // It was not accepted, so it has no effect.
+                Err(error) => Err(Answer::Failed(Failure::NotDone, error.to_string())),
+            },
         };
-        let (call, bytes) = match request {
-            Request::Register => {
-                let done = self.completion(token, id, 0, Outcome::Registered);
-                (
-                    Call::Request(request::Request::Register, Waiter::Session(done)),
-                    0,
-                )
+        self.has_passed_on |= passed.is_ok();
+        match passed {
+            Ok(bytes) => connection.asked(bytes),
+            Err(answer) => connection.answer(id, &answer),
+        }
+    }
+
+    /// Returns the call for a request and its size, or why it is refused.
+    fn call(&self, token: Token, id: u64, request: Request) -> Result<(Call<S>, usize), String> {
+        use request::Request::{EndSession, ProposeIn, Query, Register};
+        let unreadable = |what: &str, error: &dyn std::fmt::Display| {
+            format!(
+                "the server's program cannot read the {what}: {error}; run the same version on clients and servers"
+            )
+        };
+        let of_session = |request, outcome| {
+            let done = self.completion(token, id, 0, outcome);
+            Ok((Call::Request(request, Waiter::Session(done)), 0))
+        };
+        let with_reply = |request, bytes, outcome| {
+            let done = self.completion(token, id, bytes, outcome);
+            Ok((Call::Request(request, Waiter::Reply(done)), bytes))
+        };
+        match request {
+            Request::Register => of_session(Register, Outcome::Registered),
+            Request::End(session) => of_session(EndSession(session), |_| Outcome::Ended),
+            Request::Command(..) if self.encodes == Some(false) => Err(NO_ENCODING.to_string()),
+            Request::Command(serial, bytes) => {
+                let command =
+                    MachineFailure::catch("Command::decode", || S::Command::decode(&bytes));
+                let command = command.map_err(|panic| panic.to_string())?;
+                let command = command.map_err(|error| unreadable("command", &error))?;
+                with_reply(ProposeIn(serial, command), bytes.len(), Outcome::Executed)
             }
-            Request::End(session) => {
-                let done = self.completion(token, id, 0, |_| Outcome::Ended);
-                let request = request::Request::EndSession(session);
-                (Call::Request(request, Waiter::Session(done)), 0)
-            }
-            Request::Command(..) if self.encodes == Some(false) => {
-                return connection.answer(id, &refused(NO_ENCODING.to_string()));
-            }
-            Request::Command(serial, command) => {
-                let bytes = command.len();
-                match MachineFailure::catch("Command::decode", || S::Command::decode(&command)) {
-                    Ok(Ok(command)) => {
-                        let done = self.completion(token, id, bytes, Outcome::Executed);
-                        let request = request::Request::ProposeIn(serial, command);
-                        (Call::Request(request, Waiter::Reply(done)), bytes)
-                    }
-                    Ok(Err(error)) => {
-                        return connection.answer(id, &unreadable("command", &error));
-                    }
-                    Err(panic) => return connection.answer(id, &refused(panic.to_string())),
-                }
-            }
-            Request::Query(consistency, query) => {
-                let bytes = query.len();
-                match MachineFailure::catch("Query::deserialize", || {
-                    decode_reply::<S::Query>(&query)
-                }) {
-                    Ok(Some(query)) => {
-                        let done = self.completion(token, id, bytes, Outcome::Answered);
-                        let request = request::Request::Query(consistency, query);
-                        (Call::Request(request, Waiter::Reply(done)), bytes)
-                    }
-                    Ok(None) => {
-                        let other = "it is of another type, or does not survive its encoding";
-                        return connection.answer(id, &unreadable("query", &other));
-                    }
-                    Err(panic) => return connection.answer(id, &refused(panic.to_string())),
-                }
+            Request::Query(consistency, bytes) => {
+                let query = MachineFailure::catch("Query::deserialize", || decode_reply(&bytes));
+                let query = query.map_err(|panic| panic.to_string())?;
+                let other = "it is of another type, or does not survive its encoding";
+                let query = query.ok_or_else(|| unreadable("query", &other))?;
+                with_reply(Query(consistency, query), bytes.len(), Outcome::Answered)
             }
             Request::Other(kind) => {
                 let (major, minor) = VERSION;
-                let why = format!(
+                Err(format!(
                     "the server has format client {major}.{minor}, which has no request of kind {kind}"
-                );
-                return connection.answer(id, &refused(why));
-            }
-        };
-        match self.client.put(call) {
-            Ok(()) => {
-                connection.asked(bytes);
-                self.has_passed_on = true;
-            }
-            // It was not accepted, so it has no effect.
-            Err(error) => {
-                connection.answer(id, &Answer::Failed(Failure::NotDone, error.to_string()));
+                ))
             }
         }
     }
@@ -486,7 +461,7 @@ where
 
     fn end(&mut self, token: Token) {
         if let Some(mut connection) = self.connections.remove(&token) {
-            connection.stream.close(&self.registry);
+            connection.stream.close(self.poll.registry());
             self.budget.release(connection.counted);
             self.without_memory.remove(&token);
             self.has_freed = true;

@@ -69,11 +69,10 @@ where
         let counts = client.counts();
         counts.exist.store(true, Ordering::Relaxed);
         let port = Port::open(port, client, ports.security.clone(), counts)?;
-        let address = port
-            .address()
-            .map_err(StartError::system("cannot read an address"))?;
+        let address = port.listener.local_addr();
+        let address = address.map_err(StartError::system("cannot read an address"))?;
         let stopping = Arc::new(AtomicBool::new(false));
-        let (wakeup, flag) = (Arc::clone(port.wakeup()), Arc::clone(&stopping));
+        let (wakeup, flag) = (Arc::clone(&port.wakeup), Arc::clone(&stopping));
         let thread = thread::Builder::new()
             .name("raft-clients".to_string())
             .spawn(move || port.run(&flag))

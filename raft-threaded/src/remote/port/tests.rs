@@ -67,6 +67,13 @@ fn start(change: impl FnOnce(&mut ClientPort)) -> (Network, Server<Bulk>, Socket
     (network, server, address)
 }
 
+fn patient_client(address: SocketAddr) -> RemoteClient<Bulk> {
+    let mut options = RemoteOptions::new([address.to_string()]);
+    options.timeout = Duration::from_secs(120);
+    options.patience = Duration::from_secs(60);
+    RemoteClient::new(options).unwrap()
+}
+
 /// Waits until the status has something.
 fn wait_for(server: &Server<Bulk>, found: impl Fn(&ServerStatus) -> bool) {
     while !found(&server.status().unwrap()) {
@@ -84,10 +91,7 @@ fn large_requests_of_many_clients_share_the_memory_limit() {
     });
     let (done, replies) = crossbeam_channel::unbounded();
     let clients = (0..CLIENTS).map(|_| {
-        let mut options = RemoteOptions::new([address.to_string()]);
-        options.timeout = Duration::from_secs(120);
-        options.patience = Duration::from_secs(60);
-        let client = RemoteClient::<Bulk>::new(options).unwrap();
+        let client = patient_client(address);
         for _ in 0..4 {
             let done = done.clone();
             let command = Bytes::from(vec![1; COMMAND_BYTES]);
@@ -138,10 +142,7 @@ fn a_stalled_upload_is_closed_for_another_clients_request() {
     wait_for(&server, |status| {
         status.client_memory_bytes > Some(occupied)
     });
-    let mut options = RemoteOptions::new([address.to_string()]);
-    options.timeout = Duration::from_secs(120);
-    options.patience = Duration::from_secs(60);
-    let client = RemoteClient::<Bulk>::new(options).unwrap();
+    let client = patient_client(address);
     assert_eq!(client.propose(&command), Ok(Vec::new()));
     assert_eq!(server.status().unwrap().refused_clients, Some(1));
 }

@@ -201,16 +201,11 @@ impl<S: StateMachine> AsyncClient<S> {
     /// Creates a cluster with this node as its only voter, as [`Client::init`](crate::Client::init).
     pub fn init(&self, node: NodeId, address: impl Into<String>) -> Pending<bool> {
         let address = address.into();
-        self.local(LocalOp::Init { node, address }, |outcome| match outcome {
-            AdminOutcome::Node(Outcome::Alone { .. }) => true,
-            AdminOutcome::Existed => false,
-            AdminOutcome::Node(_)
-            | AdminOutcome::Snapshot(_)
-            | AdminOutcome::Part(_)
-            | AdminOutcome::Recorded(_)
-            | AdminOutcome::Set => {
-                unreachable!("expected a new cluster, got {outcome:?}")
-            }
+        self.local(LocalOp::Init { node, address }, |outcome| {
+            let is_new = matches!(outcome, AdminOutcome::Node(Outcome::Alone { .. }));
+            let is_expected = is_new || outcome == AdminOutcome::Existed;
+            assert!(is_expected, "expected a new cluster, got {outcome:?}");
+            is_new
         })
     }
 
@@ -323,8 +318,8 @@ impl<S: StateMachine> AsyncClient<S> {
                 None
             }
         };
-        Pending::new(outcome, shared)
-            .served_by(service, || ClientError::WouldDeadlock { sent: true })
+        let refuse = || ClientError::WouldDeadlock { sent: true };
+        Pending::new(outcome, shared, service, refuse)
     }
 
     /// Queues a command without waking the server.

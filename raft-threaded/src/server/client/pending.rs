@@ -23,10 +23,9 @@ pub struct Pending<T, E = ClientError> {
     shared: Option<Arc<SharedThread>>,
     has_yielded: bool,
     /// The service that answers, and the error for a wait on one of its threads.
-    service: Option<(Service, Refuse<E>)>,
+    service: Service,
+    refuse: fn() -> E,
 }
-
-type Refuse<E> = fn() -> E;
 
 impl<T, E> fmt::Debug for Pending<T, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -39,18 +38,16 @@ impl<T, E> Pending<T, E> {
     pub(crate) const fn new(
         outcome: Arc<Outcome<T, E>>,
         shared: Option<Arc<SharedThread>>,
+        service: Service,
+        refuse: fn() -> E,
     ) -> Self {
         Self {
             outcome,
             shared,
             has_yielded: false,
-            service: None,
+            service,
+            refuse,
         }
-    }
-
-    pub(crate) fn served_by(mut self, service: Service, refuse: Refuse<E>) -> Self {
-        self.service = Some((service, refuse));
-        self
     }
 
     /// Blocks the thread until the answer arrives or the server has stopped.
@@ -63,13 +60,9 @@ impl<T, E> Pending<T, E> {
     /// As documented for the call with the same name of [`Client`](crate::Client) or
     /// [`RemoteClient`](crate::RemoteClient).
     pub fn wait(mut self) -> Result<T, E> {
-        if let Some((service, refuse)) = self.service
-            && service.would_deadlock()
-        {
-            return self
-                .outcome
-                .look(Option::take)
-                .unwrap_or_else(|| Err(refuse()));
+        if self.service.would_deadlock() {
+            let result = self.outcome.look(Option::take);
+            return result.unwrap_or_else(|| Err((self.refuse)()));
         }
         if let Some(shared) = self.shared.take() {
             shared.drive();
@@ -121,7 +114,8 @@ mod tests {
         let wakeup = Wakeup::new(poller.registry(), Token(0)).unwrap();
         let shared = Arc::new(SharedThread::new(wakeup));
         let outcome = Arc::new(Slot::new(None));
-        let pending = Pending::new(outcome, Some(Arc::clone(&shared)));
+        let (service, refuse) = (Service::of(shared.wakeup()), || ClientError::Stopped);
+        let pending = Pending::new(outcome, Some(Arc::clone(&shared)), service, refuse);
         (shared, pending, poller)
     }
 

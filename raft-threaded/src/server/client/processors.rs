@@ -61,8 +61,8 @@ where
         R: DeserializeOwned,
         E: DeserializeOwned,
     {
-        let call = self.requests.to_enqueue(action, parameters).wait()??;
-        Ok(self.propose(call)?.read()?)
+        let call = self.requests.make(action, parameters, Processors::enqueue);
+        Ok(self.propose(call.wait()??)?.read()?)
     }
 
     /// Calls a reader as a linearizable query, and returns its result.
@@ -76,8 +76,8 @@ where
         R: DeserializeOwned,
         E: DeserializeOwned,
     {
-        let call = self.requests.to_read(name, parameters).wait()??;
-        Ok(self.query(call)?.read()?)
+        let call = self.requests.make(name, parameters, Processors::ask);
+        Ok(self.query(call.wait()??)?.read()?)
     }
 }
 
@@ -100,8 +100,8 @@ where
         R: DeserializeOwned,
         E: DeserializeOwned,
     {
-        let call = self.to_enqueue(action, parameters).await??;
-        Ok(self.propose(call).await?.read()?)
+        let call = self.make(action, parameters, Processors::enqueue);
+        Ok(self.propose(call.await??).await?.read()?)
     }
 
     /// Calls a reader, as [`Client::read`]. Unlike other requests, it starts when it is awaited.
@@ -115,34 +115,22 @@ where
         R: DeserializeOwned,
         E: DeserializeOwned,
     {
-        let call = self.to_read(name, parameters).await??;
-        Ok(self.query(call).await?.read()?)
-    }
-
-    fn to_enqueue<P>(&self, action: &str, parameters: P) -> Pending<Result<Call, EnqueueError>>
-    where
-        P: Serialize + Send + 'static,
-    {
-        let action = action.to_string();
-        self.make(move |processors| processors.enqueue(&action, &parameters))
-    }
-
-    fn to_read<P>(&self, name: &str, parameters: P) -> Pending<Result<Call, EnqueueError>>
-    where
-        P: Serialize + Send + 'static,
-    {
-        let name = name.to_string();
-        self.make(move |processors| processors.ask(&name, &parameters))
+        let call = self.make(name, parameters, Processors::ask);
+        Ok(self.query(call.await??).await?.read()?)
     }
 
     /// Creates a call after checking it against this server's processors.
-    fn make(
+    fn make<P: Send + 'static>(
         &self,
-        make: impl FnOnce(&Processors<State>) -> Result<Call, EnqueueError> + Send + 'static,
+        name: &str,
+        parameters: P,
+        make: fn(&Processors<State>, &str, &P) -> Result<Call, EnqueueError>,
     ) -> Pending<Result<Call, EnqueueError>> {
+        let name = name.to_string();
         self.send(|answer| {
             calls::Call::Inspect(Box::new(move |processors| {
-                let call = MachineFailure::catch("Serialize::serialize", || make(processors));
+                let make = move || make(processors, &name, &parameters);
+                let call = MachineFailure::catch("Serialize::serialize", make);
                 answer.end(call.map_err(ClientError::Panicked));
             }))
         })

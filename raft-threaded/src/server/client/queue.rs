@@ -185,17 +185,13 @@ mod tests {
 
     #[test]
     fn a_submission_to_a_full_inbox_wakes_the_server() {
-        let Subject {
-            mut queue,
-            wakeup,
-            calls,
-            ..
-        } = subject(1);
+        let mut subject = subject(1);
+        let queue = &mut subject.queue;
         queue.submit(1, Serde(1)).unwrap();
-        assert!(!wakeup.is_notified());
+        assert!(!subject.wakeup.is_notified());
         assert_eq!(queue.submit(2, Serde(1)), Err(ClientError::Overloaded));
-        assert!(wakeup.is_notified());
-        drop(calls.take());
+        assert!(subject.wakeup.is_notified());
+        drop(subject.calls.take());
         queue.submit(2, Serde(1)).unwrap();
         assert_eq!(queue.wait(), Some((1, Err(ClientError::Stopped))));
         assert_eq!(queue.under_way(), 1, "a rejected command is not in flight");

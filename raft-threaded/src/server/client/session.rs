@@ -6,8 +6,7 @@ use std::time::Duration;
 use raft_core::Rejection;
 use raft_core::replica::{ClientSession, RequestError, Serial, StateMachine};
 
-use crate::base::clock::sleep;
-use crate::base::clock::{self, after};
+use crate::base::clock::{self, after, sleep};
 use crate::server::client::Client;
 use crate::types::error::ClientError;
 use crate::types::retry::{Attempts, Failure, Next};

@@ -38,18 +38,14 @@ pub(crate) fn answer(
     now: Time,
 ) -> Option<(Reply, Vec<Token>)> {
     let (sub, rest) = words.split_first()?;
+    let mut killed = Vec::new();
     let reply = if is(sub, "LIST") {
         list(rest, connections, now)
     } else if is(sub, "INFO") && rest.is_empty() {
-        let own = connections.get(&own);
-        Ok(Reply::text(
-            own.map_or_else(String::new, |own| line(own, now)),
-        ))
+        let line = connections.get(&own).map(|own| line(own, now));
+        Ok(Reply::text(line.unwrap_or_default()))
     } else if is(sub, "KILL") {
-        return Some(match kill(rest, own, connections, now) {
-            Ok(killed) => killed,
-            Err(error) => (Reply::Error(error), Vec::new()),
-        });
+        kill(rest, own, connections, now, &mut killed)
     } else if is(sub, "SETINFO") {
         let own = connections.get_mut(&own)?;
         set_info(rest, &mut own.library)
@@ -62,7 +58,7 @@ pub(crate) fn answer(
     } else {
         return None;
     };
-    Some((reply.unwrap_or_else(Reply::Error), Vec::new()))
+    Some((reply.unwrap_or_else(Reply::Error), killed))
 }
 
 fn set_info(words: &[Bytes], library: &mut Library) -> Result<Reply, String> {
@@ -127,8 +123,7 @@ fn is_normal(kind: &Bytes) -> Result<bool, String> {
 /// Returns the line of one client. Fields of Redis without a meaning here are left out, or 0 if tools expect them.
 fn line(connection: &Connection, now: Time) -> String {
     let seconds = |since: Time| (now - since).0 / 1_000_000_000;
-    let address =
-        |address: Option<SocketAddr>| address.map(|it| it.to_string()).unwrap_or_default();
+    let local = connection.local_address().map(|it| it.to_string());
     let (age, idle) = (seconds(connection.since), seconds(connection.active));
     let flag = if connection.transaction.is_open() {
         "x"
@@ -144,11 +139,11 @@ fn line(connection: &Connection, now: Time) -> String {
         "id={} addr={} laddr={} name={} age={age} idle={idle} flags={flag} db=0 sub=0 psub=0 ssub=0 qbuf={input} \
          qbuf-free=0 obl=0 oll=0 omem={output} tot-mem={} events=r cmd={} user=default redir=-1 resp={protocol} lib-name={} lib-ver={}\n",
         connection.id,
-        address(Some(connection.from)),
-        address(connection.local_address()),
+        connection.from,
+        local.unwrap_or_default(),
         plain(&connection.name),
         input + output,
-        plain(connection.last_command()).to_lowercase(),
+        plain(&connection.last_command).to_lowercase(),
         plain(&connection.library.name),
         plain(&connection.library.version),
     )
@@ -230,30 +225,23 @@ fn kill(
     own: Token,
     connections: &mut Connections,
     now: Time,
-) -> Result<(Reply, Vec<Token>), String> {
-    // The old form with an address alone also ends the own connection, and returns no number.
-    let (filter, is_old) = match words {
-        [address] => {
-            let filter = Filter {
-                from: Some(address),
-                includes_own: true,
-                ..Filter::default()
-            };
-            (filter, true)
-        }
-        _ => (Filter::parse(words)?, false),
-    };
-    let mut killed = Vec::new();
+    killed: &mut Vec<Token>,
+) -> Result<Reply, String> {
+    let mut filter = Filter::default();
+    match words {
+        // The old form with an address alone also ends the own connection, and returns no number.
+        [address] => (filter.from, filter.includes_own) = (Some(address), true),
+        _ => filter = Filter::parse(words)?,
+    }
     for (token, connection) in connections {
         if filter.matches(connection, *token == own, now) {
             connection.kill(*token == own);
             killed.push(*token);
         }
     }
-    let reply = match (is_old, killed.is_empty()) {
-        (true, true) => return Err("ERR No such client".to_string()),
-        (true, false) => Reply::OK,
-        (false, _) => Reply::number(killed.len()),
-    };
-    Ok((reply, killed))
+    match words {
+        [_] if killed.is_empty() => Err("ERR No such client".to_string()),
+        [_] => Ok(Reply::OK),
+        _ => Ok(Reply::number(killed.len())),
+    }
 }

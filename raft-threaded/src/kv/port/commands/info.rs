@@ -43,52 +43,71 @@ impl Facts {
     }
 }
 
-/// The sections, in the order in which `INFO` shows them.
-const SECTIONS: &[(&str, Section)] = &[
-    ("Server", server),
-    ("Clients", clients),
-    ("Memory", memory),
-    ("Persistence", persistence),
-    ("Stats", stats),
-    ("Replication", replication),
-    ("CPU", cpu),
-    ("Cluster", cluster),
-    ("Keyspace", keyspace),
-    ("Raft", raft),
-];
+/// The lines of a reply, and the names of the sections that it has.
+struct Fields<'a> {
+    text: String,
+    names: &'a [Bytes],
+}
 
-/// Appends the fields of a section.
-type Section = fn(&mut Fields, &NodeView<'_>, &ServerStatus);
+impl Fields<'_> {
+    /// Begins a section if it was requested; returns whether it was.
+    fn begin(&mut self, title: &str) -> bool {
+        let titles = [title, "all", "default", "everything"];
+        let is_named = |name| titles.iter().any(|title| is(name, title));
+        let is_wanted = self.names.is_empty() || self.names.iter().any(is_named);
+        if is_wanted {
+            let gap = if self.text.is_empty() { "" } else { "\r\n" };
+            let _ = write!(self.text, "{gap}# {title}\r\n");
+        }
+        is_wanted
+    }
 
-/// The lines of a reply.
-struct Fields(String);
-
-impl Fields {
     fn add(&mut self, name: &str, value: impl core::fmt::Display) {
         // Writing to a string cannot fail.
-        let _ = write!(self.0, "{name}:{value}\r\n");
+        let _ = write!(self.text, "{name}:{value}\r\n");
     }
 }
 
 /// Returns the sections with these names; all if there are none. As in Redis, an unknown one is empty.
 pub(crate) fn info(names: &[Bytes], node: &NodeView<'_>) -> Reply {
-    let status = (node.status)();
-    let every = ["all", "default", "everything"];
-    let all = names.is_empty()
-        || names
-            .iter()
-            .any(|name| every.iter().any(|all| is(name, all)));
-    let mut fields = Fields(String::new());
-    for (title, section) in SECTIONS {
-        if all || names.iter().any(|name| is(name, title)) {
-            if !fields.0.is_empty() {
-                fields.0.push_str("\r\n");
-            }
-            let _ = write!(fields.0, "# {title}\r\n");
-            section(&mut fields, node, &status);
-        }
+    let (status, text) = ((node.status)(), String::new());
+    let mut fields = Fields { text, names };
+    if fields.begin("Server") {
+        server(&mut fields, node, &status);
     }
-    Reply::text(fields.0)
+    if fields.begin("Clients") {
+        fields.add("connected_clients", node.clients);
+    }
+    if fields.begin("Memory") {
+        memory(&mut fields, node);
+    }
+    if fields.begin("Persistence") {
+        // A node accepts clients only when it has its data.
+        fields.add("loading", 0);
+        fields.add("aof_enabled", 1);
+    }
+    if fields.begin("Stats") {
+        fields.add("total_commands_processed", node.commands);
+    }
+    if fields.begin("Replication") {
+        fields.add("role", role(&status));
+        fields.add("master_repl_offset", status.commit_index);
+    }
+    if fields.begin("CPU") {
+        cpu(&mut fields);
+    }
+    if fields.begin("Cluster") {
+        // Redis Cluster divides keys among nodes.
+        fields.add("cluster_enabled", 0);
+    }
+    let (keys, expiring) = (node.facts.keys, node.facts.expiring);
+    if fields.begin("Keyspace") && keys > 0 {
+        fields.add("db0", format_args!("keys={keys},expires={expiring}"));
+    }
+    if fields.begin("Raft") {
+        raft(&mut fields, &status);
+    }
+    Reply::text(fields.text)
 }
 
 /// Returns `master` for the leader. Any node accepts writes, but some clients refuse several masters, and others never
@@ -111,7 +130,7 @@ pub(super) fn role_reply(status: &ServerStatus) -> Reply {
     ])
 }
 
-fn server(fields: &mut Fields, node: &NodeView<'_>, status: &ServerStatus) {
+fn server(fields: &mut Fields<'_>, node: &NodeView<'_>, status: &ServerStatus) {
     let up = Span(clock::now().0.saturating_sub(node.facts.started.0));
     let seconds = up.0 / Span::from_millis(1_000).0;
     fields.add("redis_version", REDIS_VERSION);
@@ -130,11 +149,7 @@ fn server(fields: &mut Fields, node: &NodeView<'_>, status: &ServerStatus) {
     fields.add("uptime_in_days", seconds / 86_400);
 }
 
-fn clients(fields: &mut Fields, node: &NodeView<'_>, _status: &ServerStatus) {
-    fields.add("connected_clients", node.clients);
-}
-
-fn memory(fields: &mut Fields, node: &NodeView<'_>, _status: &ServerStatus) {
+fn memory(fields: &mut Fields<'_>, node: &NodeView<'_>) {
     if let Some(bytes) = process::memory_bytes() {
         // The allocator's own count is not known.
         fields.add("used_memory", bytes);
@@ -146,22 +161,7 @@ fn memory(fields: &mut Fields, node: &NodeView<'_>, _status: &ServerStatus) {
     fields.add("maxmemory_policy", "noeviction");
 }
 
-fn persistence(fields: &mut Fields, _node: &NodeView<'_>, _status: &ServerStatus) {
-    // A node accepts clients only when it has its data.
-    fields.add("loading", 0);
-    fields.add("aof_enabled", 1);
-}
-
-fn stats(fields: &mut Fields, node: &NodeView<'_>, _status: &ServerStatus) {
-    fields.add("total_commands_processed", node.commands);
-}
-
-fn replication(fields: &mut Fields, _node: &NodeView<'_>, status: &ServerStatus) {
-    fields.add("role", role(status));
-    fields.add("master_repl_offset", status.commit_index);
-}
-
-fn cpu(fields: &mut Fields, _node: &NodeView<'_>, _status: &ServerStatus) {
+fn cpu(fields: &mut Fields<'_>) {
     if let Some((user, system)) = process::cpu_times() {
         for (name, time) in [("used_cpu_sys", system), ("used_cpu_user", user)] {
             let (seconds, rest) = (time.as_secs(), time.subsec_micros());
@@ -170,19 +170,7 @@ fn cpu(fields: &mut Fields, _node: &NodeView<'_>, _status: &ServerStatus) {
     }
 }
 
-fn cluster(fields: &mut Fields, _node: &NodeView<'_>, _status: &ServerStatus) {
-    // Redis Cluster divides keys among nodes.
-    fields.add("cluster_enabled", 0);
-}
-
-fn keyspace(fields: &mut Fields, node: &NodeView<'_>, _status: &ServerStatus) {
-    let (keys, expiring) = (node.facts.keys, node.facts.expiring);
-    if keys > 0 {
-        fields.add("db0", format_args!("keys={keys},expires={expiring}"));
-    }
-}
-
-fn raft(fields: &mut Fields, _node: &NodeView<'_>, status: &ServerStatus) {
+fn raft(fields: &mut Fields<'_>, status: &ServerStatus) {
     let leader = status.leader.map(|id| id.to_string());
     fields.add("raft_node_id", status.id);
     fields.add("raft_cluster_id", &status.cluster_id);

@@ -72,22 +72,18 @@ fn keys(command: &[Bytes]) -> Result<Reply, String> {
     if !spec.takes(command.len()) {
         return Err("ERR Invalid number of arguments specified for command".to_string());
     }
-    let keys: Vec<&Bytes> = if spec.flags.contains(&"movablekeys") {
+    if spec.flags.contains(&"movablekeys") {
         // `EVAL script numkeys key …`
         let count = parse_number(&command[2]).and_then(|count| usize::try_from(count).ok());
-        let rest = &command[3..];
-        let keys = count.and_then(|count| rest.get(..count));
-        keys.ok_or("ERR Invalid arguments specified for command")?
-            .iter()
-            .collect()
+        let keys = count.and_then(|count| command[3..].get(..count));
+        let keys = keys.ok_or("ERR Invalid arguments specified for command")?;
+        Ok(Reply::of_words(keys))
     } else if spec.keys.0 == 0 {
-        return Err("ERR The command has no key arguments".to_string());
+        Err("ERR The command has no key arguments".to_string())
     } else {
-        spec.keys_in(command).collect()
-    };
-    Ok(Reply::Array(
-        keys.into_iter().cloned().map(Reply::Bulk).collect(),
-    ))
+        let keys = spec.keys_in(command).cloned();
+        Ok(Reply::Array(keys.map(Reply::Bulk).collect()))
+    }
 }
 
 /// The settings of Redis that have a true value here. They cannot be changed.

@@ -36,8 +36,12 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView
     match local {
         Local::Ping(None) => Reply::Simple("PONG"),
         Local::Ping(Some(message)) | Local::Echo(message) => Reply::Bulk(message.clone()),
-        Local::Hello(arguments) => hello(arguments, connection, node.access),
-        Local::Auth(arguments) => auth(arguments, connection, node.access),
+        Local::Hello(arguments) => {
+            hello(arguments, connection, node.access).unwrap_or_else(Reply::Error)
+        }
+        Local::Auth(arguments) => {
+            auth(arguments, connection, node.access).unwrap_or_else(Reply::Error)
+        }
         Local::Select(database) => connection.database.select(*database),
         Local::Quit => {
             connection.closing = true;
@@ -72,20 +76,20 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView
     }
 }
 
-fn auth(arguments: &[Bytes], connection: &mut Connection, access: &Access) -> Reply {
+fn auth(
+    arguments: &[Bytes],
+    connection: &mut Connection,
+    access: &Access,
+) -> Result<Reply, String> {
     let permission = connection.permission();
     let shown = match arguments {
         [password] => access.authenticate(None, password, permission),
         [name, password] => access.authenticate(Some(name), password, permission),
         _ => Err(table::syntax()),
     };
-    match shown.inspect_err(|error| connection.complaint = wrong_password(error)) {
-        Ok(permission) => {
-            connection.set_permission(permission);
-            Reply::OK
-        }
-        Err(error) => Reply::Error(error),
-    }
+    let permission = shown.inspect_err(|error| connection.complaint = wrong_password(error))?;
+    connection.set_permission(permission);
+    Ok(Reply::OK)
 }
 
 /// Returns what to log about a refused password, without the password.
@@ -94,39 +98,36 @@ fn wrong_password(error: &str) -> Option<String> {
     is_wrong.then(|| "the password is wrong".to_string())
 }
 
-fn hello(arguments: &[Bytes], connection: &mut Connection, access: &Access) -> Reply {
+fn hello(
+    arguments: &[Bytes],
+    connection: &mut Connection,
+    access: &Access,
+) -> Result<Reply, String> {
     let mut rest = arguments.iter();
     let protocol = match rest.next().map(|version| &version[..]) {
         None => connection.protocol,
         Some(b"2") => Protocol::Resp2,
         Some(b"3") => Protocol::Resp3,
-        Some(_) => return Reply::Error("NOPROTO unsupported protocol version".to_string()),
+        Some(_) => return Err("NOPROTO unsupported protocol version".to_string()),
     };
     let (mut permission, mut new_name) = (connection.permission(), None);
     while let Some(option) = rest.next() {
-        match (rest.next(), is(option, "AUTH")) {
-            (Some(name), true) => match rest
-                .next()
-                .map(|password| access.authenticate(Some(name), password, permission))
-            {
-                Some(Ok(shown)) => permission = shown,
-                Some(Err(error)) => {
-                    connection.complaint = wrong_password(&error);
-                    return Reply::Error(error);
-                }
-                None => return Reply::Error("ERR syntax error in HELLO".to_string()),
-            },
-            (Some(name), false) if is(option, "SETNAME") => new_name = Some(name),
-            _ => return Reply::Error("ERR syntax error in HELLO".to_string()),
+        match rest.next() {
+            Some(name) if is(option, "AUTH") => {
+                let password = rest.next().ok_or("ERR syntax error in HELLO")?;
+                let shown = access.authenticate(Some(name), password, permission);
+                permission =
+                    shown.inspect_err(|error| connection.complaint = wrong_password(error))?;
+            }
+            Some(name) if is(option, "SETNAME") => new_name = Some(name),
+            _ => return Err("ERR syntax error in HELLO".to_string()),
         }
     }
     if permission == Permission::Unauthenticated {
-        return Reply::Error(
-            "NOAUTH send the password first: HELLO 3 AUTH default <password>".to_string(),
-        );
+        return Err("NOAUTH send the password first: HELLO 3 AUTH default <password>".to_string());
     }
-    if let Some(Err(error)) = new_name.map(|name| set_name(name, connection)) {
-        return Reply::Error(error);
+    if let Some(name) = new_name {
+        set_name(name, connection)?;
     }
     connection.set_permission(permission);
     connection.protocol = protocol;
@@ -143,16 +144,13 @@ fn hello(arguments: &[Bytes], connection: &mut Connection, access: &Access) -> R
         ("modules", Reply::Array(Vec::new())),
         ("raft_kv_version", Reply::text(RAFT_KV_VERSION)),
     ];
-    Reply::fields(fields)
+    Ok(Reply::fields(fields))
 }
 
 fn client(arguments: &[Bytes], connection: &mut Connection) -> Reply {
     let (sub, rest) = (&arguments[0], &arguments[1..]);
     match rest {
-        [name] if is(sub, "SETNAME") => match set_name(name, connection) {
-            Ok(()) => Reply::OK,
-            Err(error) => Reply::Error(error),
-        },
+        [name] if is(sub, "SETNAME") => set_name(name, connection).unwrap_or_else(Reply::Error),
         [] if is(sub, "GETNAME") => {
             let name = Some(connection.name.clone()).filter(|name| !name.is_empty());
             Reply::optional(name)
@@ -178,14 +176,14 @@ fn function(arguments: &[Bytes]) -> Reply {
 }
 
 /// Sets the name of a connection, which appears in lists with one line for each.
-fn set_name(name: &Bytes, connection: &mut Connection) -> Result<(), String> {
+fn set_name(name: &Bytes, connection: &mut Connection) -> Result<Reply, String> {
     if !name.iter().all(u8::is_ascii_graphic) {
         return Err(
             "ERR Client names cannot contain spaces, newlines or special characters.".to_string(),
         );
     }
     connection.name = Bytes::copy_from_slice(name);
-    Ok(())
+    Ok(Reply::OK)
 }
 
 /// Returns the error for a subcommand that is unknown, or has the wrong number of arguments.

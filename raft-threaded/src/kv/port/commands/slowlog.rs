@@ -274,12 +274,11 @@ impl SlowLog {
 
     fn get(&self, count: usize) -> Reply {
         let entries = self.entries.iter().take(count).map(|entry| {
-            let words = entry.words.iter().cloned().map(Reply::Bulk);
             Reply::Array(vec![
                 Reply::Integer(entry.id),
                 Reply::number(entry.at),
                 Reply::number(entry.took.0 / 1_000),
-                Reply::Array(words.collect()),
+                Reply::of_words(&entry.words),
                 Reply::text(entry.client.to_string()),
                 Reply::Bulk(entry.name.clone()),
             ])

@@ -67,7 +67,7 @@ pub(crate) struct Connection {
     pub(crate) name: Bytes,
     pub(crate) library: Library,
     /// The name of the last command, with its subcommand.
-    last_command: Vec<u8>,
+    pub(super) last_command: Vec<u8>,
     /// When the client connected.
     pub(crate) since: Time,
     permission: Permission,
@@ -343,11 +343,6 @@ impl Connection {
         (self.closing, self.cut) = (true, Some(now));
     }
 
-    /// Whether all commands so far have their reply in the output.
-    fn is_answered(&self) -> bool {
-        self.replies.is_empty()
-    }
-
     /// Reads available input into `scratch`, then appends it to the input buffer.
     pub(crate) fn read(&mut self, scratch: &mut [u8], now: Time) {
         let mut bytes = self.input.len();
@@ -440,10 +435,6 @@ impl Connection {
         self.replies.begin(words, now);
     }
 
-    pub(super) fn last_command(&self) -> &[u8] {
-        &self.last_command
-    }
-
     /// Notes that the next command waits for as long as the client wants.
     pub(super) const fn exempt_from_slowlog(&mut self) {
         self.replies.exempt_from_slowlog();
@@ -493,7 +484,7 @@ impl Connection {
                     parsed,
                     Parsed::Local(Hello(_) | Discard | Unwatch | Quit | Reset)
                 );
-                self.is_answered() || !waits
+                self.replies.is_empty() || !waits
             }
         }
     }
