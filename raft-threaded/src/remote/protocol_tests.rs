@@ -146,25 +146,22 @@ fn the_encoding_of_version_1_0_is_stable() {
     };
     let command = Request::Command(serial, Bytes::from("x"));
     let refused = Answer::Failed(Failure::Refused, "no".to_string());
-    for (found, expected) in [
-        (
-            frame(|out| hello().put(out)),
-            &b"\x14\0\0\0\xe4\x6e\xbc\x99raft-cli\x01\0\x01\0\x06\0sesame"[..],
-        ),
-        (
-            frame(|out| Welcome::Accepted(terms).put(out)),
-            b"\x19\0\0\0\x68\x54\xe6\x2braft-cli\x01\0\x01\0\0\0\0\0\x01\0\0\0\0\0\x04\0\0",
-        ),
-        (
-            frame(|out| command.put(7, out)),
-            b"*\0\0\0\x1f\xa6O8\x07\0\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\
-              \x03\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0x",
-        ),
-        (
-            frame(|out| refused.put(7, out)),
-            b"\x0b\0\0\0\x0a\x88\x80a\x07\0\0\0\0\0\0\0\x07no",
-        ),
-    ] {
-        assert_eq!(found, expected);
-    }
+    let check = |put: &dyn Fn(&mut BytesMut), expected: &[u8]| assert_eq!(frame(put), expected);
+    check(
+        &|out| hello().put(out),
+        b"\x14\0\0\0\xe4\x6e\xbc\x99raft-cli\x01\0\x01\0\x06\0sesame",
+    );
+    check(
+        &|out| Welcome::Accepted(terms).put(out),
+        b"\x19\0\0\0\x68\x54\xe6\x2braft-cli\x01\0\x01\0\0\0\0\0\x01\0\0\0\0\0\x04\0\0",
+    );
+    check(
+        &|out| command.put(7, out),
+        b"*\0\0\0\x1f\xa6O8\x07\0\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\
+          \x03\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0x",
+    );
+    check(
+        &|out| refused.put(7, out),
+        b"\x0b\0\0\0\x0a\x88\x80a\x07\0\0\0\0\0\0\0\x07no",
+    );
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft_core::replica::RequestError;
 use raft_core::wal::Chunk;
 use raft_core::{
-    ChangeRefusal, ClusterId, EntryId, MemberChange, MembershipChange, NodeId, Outcome, Rejection,
+    ChangeRefusal, ClusterId, EntryId, MemberChange, MembershipChange, Outcome, Rejection,
 };
 
 use super::Parsed;
@@ -42,31 +42,17 @@ pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
     })))
 }
 
-/// Parses `RAFT.DETACH id [id …] [EXPECT term.index]`.
-pub(crate) fn detach(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let usage = "RAFT.DETACH id [id ...] [EXPECT term.index]";
-    change_each(arguments, usage, |node| MemberChange::Remove { node })
-}
-
-/// Parses `RAFT.PROMOTE id [id …] [EXPECT term.index]`.
-pub(super) fn promote(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let usage = "RAFT.PROMOTE id [id ...] [EXPECT term.index]";
-    change_each(arguments, usage, |node| MemberChange::Promote { node })
-}
-
-/// Parses `RAFT.DEMOTE id [id …] [EXPECT term.index]`.
-pub(super) fn demote(arguments: &[Bytes]) -> Result<Parsed, String> {
-    let usage = "RAFT.DEMOTE id [id ...] [EXPECT term.index]";
-    change_each(arguments, usage, |node| MemberChange::Demote { node })
-}
-
-/// Parses a command that changes all named nodes at once.
-fn change_each(
-    arguments: &[Bytes],
-    usage: &'static str,
-    change: fn(NodeId) -> MemberChange,
-) -> Result<Parsed, String> {
-    let words = Words::new(arguments, &["EXPECT"], usage);
+/// Parses `RAFT.DETACH id [id …] [EXPECT term.index]`, and `RAFT.PROMOTE` and `RAFT.DEMOTE` with the same arguments.
+pub(super) fn change_each(arguments: &[Bytes]) -> Result<Parsed, String> {
+    let name = String::from_utf8_lossy(&arguments[0]).to_ascii_uppercase();
+    let change = |node| match name.as_str() {
+        "RAFT.DETACH" => MemberChange::Remove { node },
+        "RAFT.PROMOTE" => MemberChange::Promote { node },
+        "RAFT.DEMOTE" => MemberChange::Demote { node },
+        _ => unreachable!("{name} does not change members"),
+    };
+    let usage = format!("{name} id [id ...] [EXPECT term.index]");
+    let words = Words::new(arguments, &["EXPECT"], &usage);
     let nodes = node_ids(words.rest)?;
     if nodes.is_empty() {
         return Err(words.wrong());
@@ -104,10 +90,8 @@ pub(super) fn transfer(arguments: &[Bytes]) -> Result<Parsed, String> {
 pub(crate) fn init(arguments: &[Bytes]) -> Result<Parsed, String> {
     let words = Words::new(arguments, &[], "RAFT.INIT id host:port");
     let (node, address) = words.one_address()?;
-    Ok(Parsed::Admin(AdminOp::Local(LocalOp::Init {
-        node,
-        address,
-    })))
+    let init = LocalOp::Init { node, address };
+    Ok(Parsed::Admin(AdminOp::Local(init)))
 }
 
 /// Parses `RAFT.SOLO [FORCE] [EXPECT cluster]`.

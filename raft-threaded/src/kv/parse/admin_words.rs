@@ -14,7 +14,7 @@ use crate::types::membership::Force;
 /// The arguments after a command's name: operands, then options in any order.
 pub(crate) struct Words<'a> {
     /// The syntax of the command, for errors.
-    usage: &'static str,
+    usage: &'a str,
     pub(crate) rest: &'a [Bytes],
     pub(crate) expect: Option<&'a Bytes>,
     pub(super) learner: bool,
@@ -23,7 +23,7 @@ pub(crate) struct Words<'a> {
 
 impl<'a> Words<'a> {
     /// Splits off the options that a command supports.
-    pub(crate) fn new(arguments: &'a [Bytes], options: &[&str], usage: &'static str) -> Self {
+    pub(crate) fn new(arguments: &'a [Bytes], options: &[&str], usage: &'a str) -> Self {
         let mut words = Self {
             usage,
             rest: &arguments[1..],

@@ -113,9 +113,9 @@ const TABLE: &[Spec] = &[
     local("RAFT.MEMBERS", 1, |_| Local::RaftMembers),
     admin_op("RAFT.INIT", -2, admin::init),
     admin_op("RAFT.ATTACH", -2, admin::attach),
-    admin_op("RAFT.DETACH", -2, admin::detach),
-    admin_op("RAFT.PROMOTE", -2, admin::promote),
-    admin_op("RAFT.DEMOTE", -2, admin::demote),
+    admin_op("RAFT.DETACH", -2, admin::change_each),
+    admin_op("RAFT.PROMOTE", -2, admin::change_each),
+    admin_op("RAFT.DEMOTE", -2, admin::change_each),
     admin_op("RAFT.MOVE", -2, admin::set_address),
     admin_op("RAFT.TRANSFER", -1, admin::transfer),
     admin_op("RAFT.STEPDOWN", 1, |_| {
@@ -180,7 +180,9 @@ const TABLE: &[Spec] = &[
     spec("MGET", -2, READ, (1, -1, 1), |a| {
         read(KvQuery::MGet(a[1..].to_vec()))
     }),
-    spec("MSET", -3, WRITE, (1, -1, 2), mset),
+    spec("MSET", -3, WRITE, (1, -1, 2), |a| {
+        write(KvCommand::MSet(keys::pairs(a, "mset")?))
+    }),
     spec("MSETNX", -3, WRITE, (1, -1, 2), keys::mset_nx),
     spec("DEL", -2, WRITE, (1, -1, 1), delete),
     spec("UNLINK", -2, WRITE, (1, -1, 1), delete),
@@ -410,10 +412,6 @@ fn set_ending(arguments: &[Bytes], unit: Span) -> Result<Parsed, String> {
     })
 }
 
-fn mset(arguments: &[Bytes]) -> Result<Parsed, String> {
-    write(KvCommand::MSet(keys::pairs(arguments, "mset")?))
-}
-
 fn scan(arguments: &[Bytes]) -> Result<Parsed, String> {
     let text = core::str::from_utf8(&arguments[1]).ok();
     let Some(cursor) = text.and_then(|text| text.parse().ok()) else {
@@ -497,35 +495,35 @@ mod tests {
 
     const NO_INTEGER: &str = "ERR value is not an integer or out of range";
 
-    fn redis_arity_error(name: &str) -> String {
-        format!("ERR wrong number of arguments for '{name}' command")
-    }
-
     #[test]
     fn errors_are_worded_as_in_redis() {
-        assert_eq!(says("get"), redis_arity_error("get"));
-        assert_eq!(says("mset a 1 b"), redis_arity_error("mset"));
-        assert_eq!(says("set a 1 NX XX"), "ERR syntax error");
+        check_transcript(
+            "> get
+             ERR wrong number of arguments for 'get' command
+             > mset a 1 b
+             ERR wrong number of arguments for 'mset' command
+             > ping a b
+             ERR wrong number of arguments for 'ping' command",
+        );
+        for request in ["set a 1 NX XX", "set a 1 EX", "set a 1 EX 1 KEEPTTL"] {
+            assert_eq!(says(request), "ERR syntax error", "{request}");
+        }
         assert_eq!(says("incrby a x"), NO_INTEGER);
         assert_eq!(says("decrby a -9223372036854775808"), NO_INTEGER);
         assert_eq!(says("scan x"), "ERR invalid cursor");
-        assert_eq!(
-            says("lpush a 1"),
-            "ERR unknown command 'lpush', with args beginning with: 'a' '1' "
-        );
-        assert_eq!(says("ping a b"), redis_arity_error("ping"));
+        let unknown = "ERR unknown command 'lpush', with args beginning with: 'a' '1' ";
+        assert_eq!(says("lpush a 1"), unknown);
         for zero in [
             "set a 1 EX 0",
             "setex a 0 1",
             "set a 1 PX 9223372036854775807",
         ] {
+            let said = says(zero);
             assert!(
-                says(zero).starts_with("ERR invalid expire time in 'set"),
+                said.starts_with("ERR invalid expire time in 'set"),
                 "{zero}"
             );
         }
-        assert_eq!(says("set a 1 EX"), "ERR syntax error");
-        assert_eq!(says("set a 1 EX 1 KEEPTTL"), "ERR syntax error");
     }
 
     #[test]

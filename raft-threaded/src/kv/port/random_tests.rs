@@ -355,13 +355,7 @@ impl World {
             (Request::Register | Request::EndSession(_), None) => {
                 Ok(Answer::Session(SessionId(EntryId::default())))
             }
-            (
-                Request::Propose(_)
-                | Request::ProposeInTerm(..)
-                | Request::ProposeIn(..)
-                | Request::Query(..),
-                None,
-            ) => Ok(Answer::Reply(reply())),
+            (_, None) => Ok(Answer::Reply(reply())),
         };
         self.front.answer(request.0, result);
     }

@@ -86,12 +86,7 @@ mod tests {
     use super::*;
 
     fn check(line: &str, expected: &[&[u8]]) {
-        let found = words(line.as_bytes());
-        let found = found.as_ref().map(|words| {
-            let words = words.iter();
-            words.map(|word| &word[..]).collect::<Vec<_>>()
-        });
-        assert_eq!(found.as_deref(), Some(expected), "{line}");
+        assert_eq!(words(line.as_bytes()).expect(line), expected, "{line}");
     }
 
     #[test]

@@ -89,6 +89,7 @@ fn malformed_requests_are_refused_with_the_cause() {
 /// A single command could make each connection keep up to a mebibyte.
 #[test]
 fn memory_for_many_arguments_is_released_after_the_command() {
+    let check = |kept: usize, after: &str| assert!(kept <= ARGUMENTS_KEPT, "{after}");
     let mut parser = Parser::default();
     let whole = [b"*50000\r\n".as_slice(), &b"$0\r\n\r\n".repeat(50_000)].concat();
     let mut buffer = BytesMut::from(&whole[..]);
@@ -97,23 +98,14 @@ fn memory_for_many_arguments_is_released_after_the_command() {
     };
     assert_eq!(arguments.len(), 50_000);
     parser.give_back(arguments);
-    assert!(
-        parser.spans.capacity() <= ARGUMENTS_KEPT,
-        "a complete command"
-    );
+    check(parser.spans.capacity(), "a complete command");
 
     let mut buffer = BytesMut::from(&whole[..whole.len() - 1]);
     assert_eq!(parser.next(&mut buffer), Ok(None));
-    assert!(
-        parser.spans.capacity() <= ARGUMENTS_KEPT,
-        "a command without its end"
-    );
+    check(parser.spans.capacity(), "a command without its end");
     buffer.extend_from_slice(b"\n");
     assert_matches!(parser.next(&mut buffer), Ok(Some(Request::Command(_))));
-    assert!(
-        parser.arguments.capacity() <= ARGUMENTS_KEPT,
-        "a command received in pieces"
-    );
+    check(parser.arguments.capacity(), "a command received in pieces");
 }
 
 quickcheck! {

@@ -140,27 +140,25 @@ fn line(out: &mut Vec<u8>, sign: u8, text: &[u8]) {
 mod tests {
     use super::*;
 
-    fn bytes(reply: &Reply, protocol: Protocol) -> String {
+    #[track_caller]
+    fn check(reply: &Reply, protocol: Protocol, expected: &str) {
         let mut out = Vec::new();
         reply.encode(protocol, &mut out);
-        String::from_utf8(out).unwrap()
+        assert_eq!(String::from_utf8(out).unwrap(), expected);
     }
 
     #[test]
     fn nulls_and_maps_depend_on_the_protocol_version() {
         let map = Reply::Map(vec![(Reply::text("proto"), Reply::Integer(3))]);
-        assert_eq!(bytes(&map, Protocol::Resp2), "*2\r\n$5\r\nproto\r\n:3\r\n");
-        assert_eq!(bytes(&map, Protocol::Resp3), "%1\r\n$5\r\nproto\r\n:3\r\n");
-        assert_eq!(bytes(&Reply::Null, Protocol::Resp2), "$-1\r\n");
-        assert_eq!(bytes(&Reply::Null, Protocol::Resp3), "_\r\n");
+        check(&map, Protocol::Resp2, "*2\r\n$5\r\nproto\r\n:3\r\n");
+        check(&map, Protocol::Resp3, "%1\r\n$5\r\nproto\r\n:3\r\n");
+        check(&Reply::Null, Protocol::Resp2, "$-1\r\n");
+        check(&Reply::Null, Protocol::Resp3, "_\r\n");
     }
 
     #[test]
     fn errors_are_encoded_on_one_line() {
         let error = Reply::Error("ERR unknown command 'a\r\n+OK'".to_string());
-        assert_eq!(
-            bytes(&error, Protocol::Resp2),
-            "-ERR unknown command 'a  +OK'\r\n"
-        );
+        check(&error, Protocol::Resp2, "-ERR unknown command 'a  +OK'\r\n");
     }
 }

@@ -55,14 +55,8 @@ const SCRATCH_BYTES: usize = 64 << 10;
 /// The memory for clients besides the largest request.
 const SPARE_BYTES: usize = 64 << 10;
 
-/// The result of a request, for the thread of the port.
-struct Done<R> {
-    token: Token,
-    id: u64,
-    /// The size of the request.
-    bytes: usize,
-    result: Result<Outcome<R>, ClientError>,
-}
+/// The result of a request for the thread of the port, after its connection, its id and its size.
+type Done<R> = (Token, u64, usize, Result<Outcome<R>, ClientError>);
 
 pub(super) struct Port<S: StateMachine> {
     options: ClientPort,
@@ -434,27 +428,21 @@ where
     ) -> Completion<T> {
         let (results, wakeup) = (self.to_results.clone(), Arc::clone(&self.wakeup));
         Completion::call(move |result: Result<T, ClientError>| {
-            let result = result.map(outcome);
             // The port may be closed.
-            let _ = results.send(Done {
-                token,
-                id,
-                bytes,
-                result,
-            });
+            let _ = results.send((token, id, bytes, result.map(outcome)));
             wakeup.notify();
         })
     }
 
     fn take_results(&mut self) {
-        while let Ok(done) = self.results.try_recv() {
+        while let Ok((token, id, bytes, result)) = self.results.try_recv() {
             // The client may have disconnected.
-            if let Some(connection) = self.connections.get_mut(&done.token) {
-                connection.answered(done.bytes);
+            if let Some(connection) = self.connections.get_mut(&token) {
+                connection.answered(bytes);
                 if connection.stage == Stage::Client {
-                    connection.answer(done.id, &answer::<S>(done.result, &mut self.encodes));
+                    connection.answer(id, &answer::<S>(result, &mut self.encodes));
                 }
-                self.ready.insert(done.token);
+                self.ready.insert(token);
             }
         }
     }

@@ -24,6 +24,23 @@ use crate::types::error::ClientError;
 use crate::types::membership::{Alone, Force, Joiner, Move};
 use crate::types::status::ServerStatus;
 
+/// Returns a function that takes `$value` from the only outcome that a request can have, which `$what` describes.
+macro_rules! reader {
+    ($what:literal, $outcome:pat => $value:expr) => {
+        |outcome| {
+            let $outcome = outcome else {
+                unreachable!("expected {}, got {outcome:?}", $what);
+            };
+            $value
+        }
+    };
+}
+
+const CHANGED: fn(AdminOutcome) -> EntryId =
+    reader!("`Changed`", AdminOutcome::Node(Outcome::Changed(id)) => id);
+const TRANSFERRED: fn(AdminOutcome) -> Term =
+    reader!("`Transferred`", AdminOutcome::Node(Outcome::Transferred(term)) => term);
+
 /// A [`Client`](crate::Client) whose requests return a [`Pending`], which can be awaited on any executor. The methods
 /// and their errors are those of `Client`.
 ///
@@ -129,14 +146,14 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Changes the membership, as [`Client::change_membership`](crate::Client::change_membership).
     pub fn change_membership(&self, change: MembershipChange) -> Pending<EntryId> {
-        self.order(AdminOp::Members(MemberOp::Change(change)), changed)
+        self.order(AdminOp::Members(MemberOp::Change(change)), CHANGED)
     }
 
     /// Adds nodes, as [`Client::attach`](crate::Client::attach).
     pub fn attach(&self, joiners: Vec<Joiner>) -> Pending<EntryId> {
         let expect = None;
         let attach = MemberOp::Attach { joiners, expect };
-        self.order(AdminOp::Members(attach), changed)
+        self.order(AdminOp::Members(attach), CHANGED)
     }
 
     /// Removes nodes from the cluster, as [`Client::detach`](crate::Client::detach).
@@ -169,33 +186,33 @@ impl<S: StateMachine> AsyncClient<S> {
             expect: None,
             force,
         });
-        self.order(order, changed)
+        self.order(order, CHANGED)
     }
 
     /// Lets the members agree on a version of the commands, as
     /// [`Client::agree_version`](crate::Client::agree_version).
     pub fn agree_version(&self, version: u32) -> Pending<EntryId> {
-        self.order(AdminOp::AgreeVersion(version), changed)
+        self.order(AdminOp::AgreeVersion(version), CHANGED)
     }
 
     /// Transfers leadership, as [`Client::transfer_leadership`](crate::Client::transfer_leadership).
     pub fn transfer_leadership(&self, to: Option<NodeId>) -> Pending<Term> {
-        self.order(AdminOp::Leader(LeaderOp::Transfer(to)), transferred)
+        self.order(AdminOp::Leader(LeaderOp::Transfer(to)), TRANSFERRED)
     }
 
     /// Transfers leadership because this server is stopping.
     pub(crate) fn retire(&self) -> Pending<Term> {
-        self.order(AdminOp::Leader(LeaderOp::Retire), transferred)
+        self.order(AdminOp::Leader(LeaderOp::Retire), TRANSFERRED)
     }
 
     /// Makes the leader step down, as [`Client::step_down`](crate::Client::step_down).
     pub fn step_down(&self) -> Pending<Term> {
-        self.order(AdminOp::Leader(LeaderOp::StepDown), transferred)
+        self.order(AdminOp::Leader(LeaderOp::StepDown), TRANSFERRED)
     }
 
     /// Makes this node the leader, as [`Client::campaign`](crate::Client::campaign).
     pub fn campaign(&self) -> Pending<Term> {
-        self.order(AdminOp::Leader(LeaderOp::Campaign), transferred)
+        self.order(AdminOp::Leader(LeaderOp::Campaign), TRANSFERRED)
     }
 
     /// Creates a cluster with this node as its only voter, as [`Client::init`](crate::Client::init).
@@ -225,22 +242,14 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Deletes all data of this node, as [`Client::reset`](crate::Client::reset).
     pub fn reset(&self, force: Force) -> Pending<()> {
-        self.local(LocalOp::Reset(force), |outcome| {
-            assert!(
-                matches!(outcome, AdminOutcome::Node(Outcome::Emptied)),
-                "expected `Emptied`, got {outcome:?}"
-            );
-        })
+        let read = reader!("`Emptied`", AdminOutcome::Node(Outcome::Emptied) => ());
+        self.local(LocalOp::Reset(force), read)
     }
 
     /// Takes a snapshot, as [`Client::snapshot`](crate::Client::snapshot).
     pub fn snapshot(&self) -> Pending<EntryId> {
-        self.local(LocalOp::Snapshot, |outcome| {
-            let AdminOutcome::Snapshot(id) = outcome else {
-                unreachable!("expected a snapshot, got {outcome:?}");
-            };
-            id
-        })
+        let read = reader!("a snapshot", AdminOutcome::Snapshot(id) => id);
+        self.local(LocalOp::Snapshot, read)
     }
 
     /// Reads a snapshot from an offset on.
@@ -249,22 +258,14 @@ impl<S: StateMachine> AsyncClient<S> {
         id: EntryId,
         offset: u64,
     ) -> Pending<Result<Chunk, SnapshotError>> {
-        self.local(LocalOp::ReadSnapshot(id, offset), |outcome| {
-            let AdminOutcome::Part(part) = outcome else {
-                unreachable!("expected a part of a snapshot, got {outcome:?}");
-            };
-            part
-        })
+        let read = reader!("a part of a snapshot", AdminOutcome::Part(part) => part);
+        self.local(LocalOp::ReadSnapshot(id, offset), read)
     }
 
     /// Returns the latest calls of the node, as the pieces of a recording.
     pub(crate) fn record(&self) -> Pending<Vec<Bytes>> {
-        self.local(LocalOp::Record, |outcome| {
-            let AdminOutcome::Recorded(pieces) = outcome else {
-                unreachable!("expected a recording, got {outcome:?}");
-            };
-            pieces
-        })
+        let read = reader!("a recording", AdminOutcome::Recorded(pieces) => pieces);
+        self.local(LocalOp::Record, read)
     }
 
     /// Records the content of commands from now on.
@@ -328,10 +329,8 @@ impl<S: StateMachine> AsyncClient<S> {
         command: S::Command,
         done: Completion<S::Reply>,
     ) -> Result<(), ClientError> {
-        self.put(Call::Request(
-            Request::Propose(command),
-            Waiter::Reply(done),
-        ))
+        let request = Request::Propose(command);
+        self.put(Call::Request(request, Waiter::Reply(done)))
     }
 
     /// Queues a call without waking the server.
@@ -363,18 +362,4 @@ impl<S: StateMachine> AsyncClient<S> {
             None => self.notify(),
         }
     }
-}
-
-fn changed(outcome: AdminOutcome) -> EntryId {
-    let AdminOutcome::Node(Outcome::Changed(id)) = outcome else {
-        unreachable!("expected `Changed`, got {outcome:?}");
-    };
-    id
-}
-
-fn transferred(outcome: AdminOutcome) -> Term {
-    let AdminOutcome::Node(Outcome::Transferred(term)) = outcome else {
-        unreachable!("expected `Transferred`, got {outcome:?}");
-    };
-    term
 }

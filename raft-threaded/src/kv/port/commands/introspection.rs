@@ -135,12 +135,8 @@ mod tests {
     }
 
     fn check(request: &str, expected: &[&str]) {
-        let expected = expected.iter().map(|key| Reply::text(*key));
-        assert_eq!(
-            asked(request),
-            Reply::Array(expected.collect()),
-            "{request}"
-        );
+        let expected = expected.iter().map(|key| Reply::text(*key)).collect();
+        assert_eq!(asked(request), Reply::Array(expected), "{request}");
     }
 
     #[test]
@@ -149,17 +145,12 @@ mod tests {
         check("getkeys MSET a 1 b 2", &["a", "b"]);
         check("GETKEYS set a 1 EX 5", &["a"]);
         check("GETKEYS del a b c", &["a", "b", "c"]);
-        for (request, expected) in [
-            ("GETKEYS ping", "ERR The command has no key arguments"),
-            ("GETKEYS lpush a 1", "ERR Invalid command specified"),
-            ("GETKEYS", "ERR Invalid command specified"),
-            (
-                "GETKEYS get",
-                "ERR Invalid number of arguments specified for command",
-            ),
-        ] {
-            assert_eq!(asked(request), Reply::Error(expected.to_string()));
-        }
+        let refused = |request, error: &str| assert_eq!(asked(request), Reply::Error(error.into()));
+        refused("GETKEYS ping", "ERR The command has no key arguments");
+        refused("GETKEYS lpush a 1", "ERR Invalid command specified");
+        refused("GETKEYS", "ERR Invalid command specified");
+        let arity = "ERR Invalid number of arguments specified for command";
+        refused("GETKEYS get", arity);
     }
 
     #[test]
