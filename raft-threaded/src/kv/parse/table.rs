@@ -11,7 +11,8 @@ use super::{
     Local, Parsed, Program, Reads, Until, Wait, admin, consistency, keys, scripts, sessions,
 };
 use crate::kv::compute::commands::{Computed, MILLISECOND, SECOND};
-use crate::kv::store::{Condition, Expiry, KvCommand, KvQuery, parse_number};
+use crate::kv::store::{COMMANDS_VERSION, Condition, Expiry, KvCommand, KvQuery, parse_number};
+use crate::runtime::request::{AdminOp, LeaderOp, LocalOp};
 
 /// The description of a command, as `COMMAND` returns it.
 #[derive(Clone, Copy, Debug)]
@@ -112,18 +113,26 @@ const TABLE: &[Spec] = &[
     local("RAFT.MEMBERS", 1, |_| Local::RaftMembers),
     admin_op("RAFT.INIT", -2, admin::init),
     admin_op("RAFT.ATTACH", -2, admin::attach),
-    admin_op("RAFT.DETACH", -2, admin::detach),
-    admin_op("RAFT.PROMOTE", -2, admin::promote),
-    admin_op("RAFT.DEMOTE", -2, admin::demote),
+    admin_op("RAFT.DETACH", -2, admin::change_each),
+    admin_op("RAFT.PROMOTE", -2, admin::change_each),
+    admin_op("RAFT.DEMOTE", -2, admin::change_each),
     admin_op("RAFT.MOVE", -2, admin::set_address),
     admin_op("RAFT.TRANSFER", -1, admin::transfer),
-    admin_op("RAFT.STEPDOWN", 1, admin::step_down),
-    admin_op("RAFT.CAMPAIGN", 1, admin::campaign),
+    admin_op("RAFT.STEPDOWN", 1, |_| {
+        Ok(Parsed::Admin(AdminOp::Leader(LeaderOp::StepDown)))
+    }),
+    admin_op("RAFT.CAMPAIGN", 1, |_| {
+        Ok(Parsed::Admin(AdminOp::Leader(LeaderOp::Campaign)))
+    }),
     admin_op("RAFT.SOLO", -1, admin::solo),
     admin_op("RAFT.RESET", -1, admin::reset),
     admin_op("RAFT.SNAPSHOT", -1, admin::snapshot),
-    admin_op("RAFT.AGREE", 1, admin::agree),
-    admin_op("RAFT.RECORD", 1, admin::record),
+    admin_op("RAFT.AGREE", 1, |_| {
+        Ok(Parsed::Admin(AdminOp::AgreeVersion(COMMANDS_VERSION)))
+    }),
+    admin_op("RAFT.RECORD", 1, |_| {
+        Ok(Parsed::Admin(AdminOp::Local(LocalOp::Record)))
+    }),
     spec("RAFT.SESSION", 1, WRITE, (0, 0, 0), |_| Ok(Parsed::Session)),
     spec("RAFT.ONCE", -4, WRITE, (0, 0, 0), sessions::once),
     spec("RAFT.STALE", -2, READ, (0, 0, 0), consistency::stale),
@@ -171,7 +180,9 @@ const TABLE: &[Spec] = &[
     spec("MGET", -2, READ, (1, -1, 1), |a| {
         read(KvQuery::MGet(a[1..].to_vec()))
     }),
-    spec("MSET", -3, WRITE, (1, -1, 2), mset),
+    spec("MSET", -3, WRITE, (1, -1, 2), |a| {
+        write(KvCommand::MSet(keys::pairs(a, "mset")?))
+    }),
     spec("MSETNX", -3, WRITE, (1, -1, 2), keys::mset_nx),
     spec("DEL", -2, WRITE, (1, -1, 1), delete),
     spec("UNLINK", -2, WRITE, (1, -1, 1), delete),
@@ -401,10 +412,6 @@ fn set_ending(arguments: &[Bytes], unit: Span) -> Result<Parsed, String> {
     })
 }
 
-fn mset(arguments: &[Bytes]) -> Result<Parsed, String> {
-    write(KvCommand::MSet(keys::pairs(arguments, "mset")?))
-}
-
 fn scan(arguments: &[Bytes]) -> Result<Parsed, String> {
     let text = core::str::from_utf8(&arguments[1]).ok();
     let Some(cursor) = text.and_then(|text| text.parse().ok()) else {
@@ -482,12 +489,6 @@ pub(super) fn check_transcript(transcript: &str) {
     }
 }
 
-/// Returns the error for a wrong number of arguments, as Redis words it.
-#[cfg(test)]
-pub(super) fn redis_arity_error(name: &str) -> String {
-    format!("ERR wrong number of arguments for '{name}' command")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -496,29 +497,33 @@ mod tests {
 
     #[test]
     fn errors_are_worded_as_in_redis() {
-        assert_eq!(says("get"), redis_arity_error("get"));
-        assert_eq!(says("mset a 1 b"), redis_arity_error("mset"));
-        assert_eq!(says("set a 1 NX XX"), "ERR syntax error");
+        check_transcript(
+            "> get
+             ERR wrong number of arguments for 'get' command
+             > mset a 1 b
+             ERR wrong number of arguments for 'mset' command
+             > ping a b
+             ERR wrong number of arguments for 'ping' command",
+        );
+        for request in ["set a 1 NX XX", "set a 1 EX", "set a 1 EX 1 KEEPTTL"] {
+            assert_eq!(says(request), "ERR syntax error", "{request}");
+        }
         assert_eq!(says("incrby a x"), NO_INTEGER);
         assert_eq!(says("decrby a -9223372036854775808"), NO_INTEGER);
         assert_eq!(says("scan x"), "ERR invalid cursor");
-        assert_eq!(
-            says("lpush a 1"),
-            "ERR unknown command 'lpush', with args beginning with: 'a' '1' "
-        );
-        assert_eq!(says("ping a b"), redis_arity_error("ping"));
+        let unknown = "ERR unknown command 'lpush', with args beginning with: 'a' '1' ";
+        assert_eq!(says("lpush a 1"), unknown);
         for zero in [
             "set a 1 EX 0",
             "setex a 0 1",
             "set a 1 PX 9223372036854775807",
         ] {
+            let said = says(zero);
             assert!(
-                says(zero).starts_with("ERR invalid expire time in 'set"),
+                said.starts_with("ERR invalid expire time in 'set"),
                 "{zero}"
             );
         }
-        assert_eq!(says("set a 1 EX"), "ERR syntax error");
-        assert_eq!(says("set a 1 EX 1 KEEPTTL"), "ERR syntax error");
     }
 
     #[test]
