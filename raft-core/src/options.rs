@@ -254,6 +254,8 @@ impl Options {
     fn time_ranges(&self) -> [Range; 8] {
         let election = self.election_timeout.0;
         let (heartbeat, request) = (self.heartbeat_interval.0, self.request_timeout.0);
+        let (stall, catch_up) = (self.disk_stall_timeout.0, self.catch_up_timeout.0);
+        let drift = self.clock_drift_per_mille;
         // With a quarter of the range, a timeout can be doubled without an overflow.
         let longest = u64::MAX / 4;
         [
@@ -261,24 +263,9 @@ impl Options {
             ("election_timeout", election, 2, longest),
             ("request_timeout", request, election, u64::MAX),
             ("lease_promise", self.lease_promise.0, 0, election),
-            (
-                "clock_drift_per_mille",
-                self.clock_drift_per_mille.into(),
-                0,
-                500,
-            ),
-            (
-                "disk_stall_timeout",
-                self.disk_stall_timeout.0,
-                election,
-                u64::MAX,
-            ),
-            (
-                "catch_up_timeout",
-                self.catch_up_timeout.0,
-                election,
-                u64::MAX,
-            ),
+            ("clock_drift_per_mille", drift.into(), 0, 500),
+            ("disk_stall_timeout", stall, election, u64::MAX),
+            ("catch_up_timeout", catch_up, election, u64::MAX),
             ("session_timeout", self.session_timeout.0, request, longest),
         ]
     }

@@ -23,7 +23,7 @@ use crate::codec::outline;
 use crate::entry::Entry;
 use crate::types::{EntryId, Index, Term};
 
-use self::run::{Run, count};
+use self::run::{Run, bytes_between, count};
 use self::sizes::LogSizes;
 pub use self::terms::TermRuns;
 
@@ -100,6 +100,10 @@ impl Log {
 
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
         self.terms.term(index)
+    }
+
+    pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
+        self.term(index).map(|term| EntryId { term, index })
     }
 
     pub(crate) const fn durable(&self) -> Index {
@@ -299,10 +303,7 @@ impl Log {
                 return bytes;
             }
         }
-        let first = self.open_first();
-        let (skipped, wanted) = (count(first, from.previous()), count(first, to));
-        let wanted = self.open.iter().take(wanted).skip(skipped);
-        bytes + wanted.map(Entry::memory_bytes).sum::<u64>()
+        bytes + bytes_between(&self.open, self.open_first(), from, to)
     }
 
     /// Evicts the oldest entries while those in memory take more than `bytes_max`. Entries that are not durable or

@@ -60,12 +60,7 @@ impl Run {
         if from <= self.first() && self.last() <= to {
             return self.bytes;
         }
-        let (skipped, wanted) = (
-            count(self.first(), from.previous()),
-            count(self.first(), to),
-        );
-        let wanted = self.entries().iter().take(wanted).skip(skipped);
-        wanted.map(Entry::memory_bytes).sum()
+        bytes_between(self.entries(), self.first(), from, to)
     }
 
     /// Removes the last entry. Returns its size, and whether any entries remain.
@@ -75,6 +70,13 @@ impl Run {
         self.bytes -= popped;
         (popped, self.left > 0)
     }
+}
+
+/// Returns the size of the entries in `from..=to`, of a list that begins at `first`.
+pub(super) fn bytes_between(entries: &[Entry], first: Index, from: Index, to: Index) -> u64 {
+    let (skipped, wanted) = (count(first, from.previous()), count(first, to));
+    let wanted = entries.iter().take(wanted).skip(skipped);
+    wanted.map(Entry::memory_bytes).sum()
 }
 
 /// Returns the number of entries from `first` to `last`.

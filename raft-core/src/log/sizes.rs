@@ -157,8 +157,7 @@ impl LogSizes {
 #[cfg(test)]
 #[expect(clippy::cast_possible_truncation, reason = "small numbers")]
 mod tests {
-    use super::{LogSizes, MILESTONES_MAX, SPACING_MIN};
-    use crate::types::Index;
+    use super::*;
     use alloc::vec::Vec;
     use quickcheck::quickcheck;
 
@@ -192,14 +191,10 @@ mod tests {
                 // One spacing at each end, and the entry that crosses it.
                 let bound = bytes + 2 * (sizes.spacing + 5_000);
                 let found = sizes.between(Index(base), Index(end));
-                if (answer > 0 && kept < bytes)
-                    || (answer > base && kept > bound)
-                    || (answer <= base && truth(&list, base, end) > bound)
-                    || found > truth(&list, base, end)
-                    || found + bound < truth(&list, base, end)
-                {
-                    return false;
-                }
+                let whole = truth(&list, base, end);
+                assert!(answer == 0 || kept >= bytes);
+                assert!(if answer > base { kept <= bound } else { whole <= bound });
+                assert!((found..=found + bound).contains(&whole));
             }
             true
         }
@@ -225,39 +220,42 @@ mod tests {
     /// Size of a large entry.
     const BYTES: u64 = 50_000;
 
+    /// Returns the sizes of a log of `count` entries of `bytes` bytes each.
+    fn sizes_of(count: u64, bytes: u64) -> LogSizes {
+        let mut sizes = LogSizes::new(Index(0));
+        (0..count).for_each(|_| sizes.appended(1, bytes));
+        sizes
+    }
+
+    /// Appends large entries up to `end` while the last 500 are kept, and checks that the sizes are exact then.
+    fn check_under_compaction(mut sizes: LogSizes, end: u64) {
+        for last in sizes.last.index.0 + 1..=end {
+            sizes.appended(1, BYTES);
+            sizes.compacted(Index(last.saturating_sub(500)));
+        }
+        assert_eq!(sizes.behind(Index(end), 100 * BYTES), Index(end - 100));
+    }
+
     #[test]
     fn size_estimates_stay_precise_under_constant_compaction() {
-        let mut sizes = LogSizes::new(Index(0));
-        for last in 1..=20_000 {
-            sizes.appended(1, BYTES);
-            sizes.compacted(Index(last - last.min(500)));
-        }
-        let behind = sizes.behind(Index(20_000), 100 * BYTES);
-        assert_eq!(behind, Index(19_900));
+        check_under_compaction(LogSizes::new(Index(0)), 20_000);
     }
 
     /// The log grew long while a follower was away.
     #[test]
     fn size_estimates_become_precise_again_after_the_log_shrinks() {
-        let mut sizes = LogSizes::new(Index(0));
-        (0..20_000).for_each(|_| sizes.appended(1, BYTES));
+        let mut sizes = sizes_of(20_000, BYTES);
         let spacing = sizes.spacing;
         sizes.compacted(Index(1_000));
         assert_eq!(sizes.spacing, spacing, "the log is still long");
         sizes.compacted(Index(19_500));
         assert_eq!(sizes.spacing, spacing / 2, "the spacing shrinks in steps");
-        for last in 20_001..=21_000 {
-            sizes.appended(1, BYTES);
-            sizes.compacted(Index(last - 500));
-        }
-        let behind = sizes.behind(Index(21_000), 100 * BYTES);
-        assert_eq!(behind, Index(20_900));
+        check_under_compaction(sizes, 21_000);
     }
 
     #[test]
     fn the_memory_of_compacted_sizes_is_freed() {
-        let mut sizes = LogSizes::new(Index(0));
-        (0..500).for_each(|_| sizes.appended(1, SPACING_MIN));
+        let mut sizes = sizes_of(500, SPACING_MIN);
         sizes.compacted(Index(490));
         sizes.give_back();
         assert!(sizes.later.capacity() <= 20, "{}", sizes.later.capacity());
@@ -265,8 +263,7 @@ mod tests {
 
     #[test]
     fn sizes_of_large_entries_are_exact() {
-        let mut sizes = LogSizes::new(Index(0));
-        (0..5).for_each(|_| sizes.appended(1, SPACING_MIN));
+        let mut sizes = sizes_of(5, SPACING_MIN);
         let known = |sizes: &LogSizes| {
             let between = sizes.between(Index(3), Index(5));
             (between, sizes.behind(Index(5), between))

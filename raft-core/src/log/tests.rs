@@ -1,11 +1,8 @@
 //! The log compared with a plain list.
 
-use super::{Log, TermRuns};
-use crate::entry::{Entry, Payload};
-use crate::types::{EntryId, Index};
-use alloc::sync::Arc;
+use super::*;
+use crate::entry::Payload;
 use alloc::vec;
-use alloc::vec::Vec;
 use bytes::Bytes;
 use quickcheck::quickcheck;
 
@@ -38,11 +35,8 @@ quickcheck! {
                     list.extend(run.iter().cloned());
                     log.append_run(run.clone());
                     // A slice of exactly these entries shares their memory.
-                    let shared = run.is_empty()
-                        || Arc::ptr_eq(&log.slice(Index(last + 1), Index(u64::MAX), u64::MAX).0, &run);
-                    if !shared {
-                        return false;
-                    }
+                    assert!(run.is_empty()
+                        || Arc::ptr_eq(&log.slice(Index(last + 1), Index(u64::MAX), u64::MAX).0, &run));
                 }
                 2 if last > committed => {
                     let from = committed + 1 + u64::from(amount) % (last - committed);
@@ -78,53 +72,41 @@ quickcheck! {
                     let next = (1..=last).find(|index| log.in_memory(Index(*index)));
                     let gone = oldest.unwrap_or(0)..next.unwrap_or(last + 1);
                     // No more entries are evicted than necessary, the oldest first.
-                    let enough = log.tail_bytes() <= 300 || next > Some(durable.min(committed));
-                    let few = gone.clone().next_back().filter(|_| oldest.is_some());
-                    let few = few.is_none_or(|evicted| {
-                        held > 300
-                            && evicted <= durable.min(committed)
-                            && log.tail_bytes() + list[evicted as usize - 1].memory_bytes() > 300
-                    });
-                    if !enough || !few {
-                        return false;
+                    assert!(log.tail_bytes() <= 300 || next > Some(durable.min(committed)));
+                    if let Some(evicted) = gone.clone().next_back().filter(|_| oldest.is_some()) {
+                        assert!(held > 300 && evicted <= durable.min(committed));
+                        assert!(log.tail_bytes() + list[evicted as usize - 1].memory_bytes() > 300);
                     }
                 }
             }
             let waiting = list[durable as usize..].iter().map(Entry::memory_bytes);
             let mut kept_terms = list.iter().skip(base as usize);
-            let terms = kept_terms.all(|e| log.term(e.id.index) == Some(e.id.term));
+            assert!(kept_terms.all(|e| log.term(e.id.index) == Some(e.id.term)));
             let held = (1..=list.len() as u64).filter(|index| log.in_memory(Index(*index)));
             let held: Vec<u64> = held.collect();
             let needed = durable.min(committed);
-            let kept = (needed + 1..=list.len() as u64).all(|index| held.contains(&index))
-                && held.first().is_none_or(|first| *first > base);
+            assert!((needed + 1..=list.len() as u64).all(|index| held.contains(&index)));
+            assert!(held.first().is_none_or(|first| *first > base));
             let in_memory = held.iter().map(|index| list[*index as usize - 1].memory_bytes());
             let skipped = usize::from(amount) % held.len().max(1);
             let part = &held[skipped..held.len().min(skipped + usize::from(kind) % 32)];
             let counted = part.iter().map(|index| list[*index as usize - 1].memory_bytes());
             let (from, to) = part.first().zip(part.last()).unwrap_or((&1, &0));
-            if log.tail_bytes() != in_memory.sum::<u64>()
-                || log.bytes(Index(*from), Index(*to)) != counted.sum::<u64>()
-            {
-                return false;
-            }
+            assert_eq!(log.tail_bytes(), in_memory.sum::<u64>());
+            assert_eq!(log.bytes(Index(*from), Index(*to)), counted.sum::<u64>());
             // Request only one slice, and not always: entries that were not requested must be evicted correctly, too.
-            let asked = held.get(skipped).filter(|_| kind < 128);
-            let slices = asked.is_none_or(|from| {
+            if let Some(from) = held.get(skipped).filter(|_| kind < 128) {
                 let to = from + u64::from(amount % 16);
                 let (slice, bytes) = log.slice(Index(*from), Index(to), 200);
                 let rest = &list[*from as usize - 1..];
                 let sum: u64 = slice.iter().map(Entry::memory_bytes).sum();
                 let next = rest.get(slice.len()).filter(|next| next.id.index.0 <= to);
-                slice[..] == rest[..slice.len()]
-                    && (1..=to + 1 - from).contains(&(slice.len() as u64))
-                    && bytes == sum
-                    && (bytes <= 200 || slice.len() == 1)
-                    && next.is_none_or(|next| bytes + next.memory_bytes() > 200)
-            });
-            if !terms || !kept || !slices || log.undurable_bytes() != waiting.sum::<u64>() {
-                return false;
+                assert_eq!((&slice[..], bytes), (&rest[..slice.len()], sum));
+                assert!((1..=to + 1 - from).contains(&(slice.len() as u64)));
+                assert!(bytes <= 200 || slice.len() == 1);
+                assert!(next.is_none_or(|next| bytes + next.memory_bytes() > 200));
             }
+            assert_eq!(log.undurable_bytes(), waiting.sum::<u64>());
         }
         true
     }

@@ -395,11 +395,7 @@ impl Configuration {
 
 #[cfg(test)]
 mod tests {
-    use super::{ADDRESS_BYTES_MAX, ChangeRefusal, MEMBERS_MAX, MemberChange};
-    use crate::membership::configuration::Configuration;
-    use crate::types::{Member, NodeId};
-    use alloc::string::String;
-    use alloc::vec::Vec;
+    use super::*;
 
     fn learner(node: u64, address: &str) -> MemberChange {
         MemberChange::AddLearner {
@@ -432,10 +428,8 @@ mod tests {
         let one = Configuration::of_voters([Member::of(1)]);
         let longest = "a".repeat(ADDRESS_BYTES_MAX);
         let changed = one.changed(&[learner(2, &longest)]);
-        assert_eq!(
-            changed.map(|changed| changed.addresses[&Member::of(2)].clone()),
-            Ok(longest.clone())
-        );
+        let address = changed.map(|changed| changed.addresses[&Member::of(2)].clone());
+        assert_eq!(address, Ok(longest.clone()));
         let refused = one.changed(&[learner(2, &(longest + "a"))]);
         assert_eq!(refused, Err(ChangeRefusal::AddressTooLong));
     }
@@ -444,10 +438,8 @@ mod tests {
     fn adding_a_voter_promotes_a_learner_but_refuses_an_existing_voter() {
         let mut two = Configuration::of_voters([Member::of(1)]);
         two.learners.insert(Member::of(2));
-        assert_eq!(
-            two.changed(&[voter(2)]),
-            Ok(Configuration::of_voters([Member::of(1), Member::of(2)]))
-        );
+        let promoted = Configuration::of_voters([1, 2].map(Member::of));
+        assert_eq!(two.changed(&[voter(2)]), Ok(promoted));
         let refused = two.changed(&[voter(1)]);
         assert_eq!(refused, Err(ChangeRefusal::AlreadyAMember(NodeId(1))));
     }
@@ -456,11 +448,8 @@ mod tests {
     #[test]
     fn only_existing_members_may_share_an_address() {
         let mut three = Configuration::of_voters([1, 2, 3].map(Member::of));
-        for node in [1, 2] {
-            three
-                .addresses
-                .insert(Member::of(node), "proxy:7100".into());
-        }
+        let shared = [1, 2].map(|node| (Member::of(node), "proxy:7100".into()));
+        three.addresses.extend(shared);
         let remove = MemberChange::Remove { node: NodeId(3) };
         let changed = three.changed(&[remove]);
         assert_eq!(changed.map(|changed| changed.voters.len()), Ok(2));

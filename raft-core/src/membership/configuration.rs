@@ -88,10 +88,8 @@ impl Configuration {
         if self.outgoing.is_empty() {
             return voters;
         }
-        match (
-            voters,
-            quorum::tally(self.outgoing.iter().map(|m| ballot(*m))),
-        ) {
+        let outgoing = quorum::tally(self.outgoing.iter().map(|m| ballot(*m)));
+        match (voters, outgoing) {
             (Tally::Won, Tally::Won) => Tally::Won,
             (Tally::Lost, _) | (_, Tally::Lost) => Tally::Lost,
             (Tally::Open, _) | (_, Tally::Open) => Tally::Open,

@@ -174,14 +174,12 @@ impl<'de> Visitor<'de> for Sequence {
 
 #[cfg(test)]
 mod tests {
-    use super::Members;
-    use crate::types::{Member, NodeId, StorageId};
+    use super::*;
+    use crate::types::{NodeId, StorageId};
     use alloc::collections::BTreeSet;
     use alloc::format;
     use alloc::string::ToString;
-    use alloc::vec::Vec;
     use quickcheck::quickcheck;
-    use serde::Deserialize;
     use serde::de::value::{Error, U8Deserializer};
 
     fn member(node: u8) -> Member {
@@ -203,9 +201,7 @@ mod tests {
                 } else {
                     members.remove(&member) == set.remove(&member)
                 };
-                if !same || members.contains(&member) != added {
-                    return false;
-                }
+                assert!(same && members.contains(&member) == added);
             }
             members.iter().eq(&set) && format!("{members:?}") == format!("{set:?}")
         }

@@ -14,7 +14,7 @@ use crate::entry::Entry;
 use crate::event::LogReadOutcome;
 use crate::types::{EntryId, Index, Member, ReadTicket};
 
-use super::{LogRead, LogReader, Node, Role};
+use super::{LogRead, LogReader, Node};
 
 /// Progress of the state machine.
 #[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
@@ -30,6 +30,11 @@ impl Node {
     pub(crate) fn unapplied_bytes(&self) -> u64 {
         let sizes = self.log.sizes();
         sizes.between(self.apply.applied, self.commit_index)
+    }
+
+    /// Returns the last entry that may be applied: it is committed, and durable on this node.
+    pub(super) fn applicable(&self) -> Index {
+        self.commit_index.min(self.log.durable())
     }
 
     pub(super) fn on_applied(&mut self, index: Index) {
@@ -85,7 +90,7 @@ impl Node {
                 return;
             }
         }
-        let to = self.commit_index.min(self.log.durable());
+        let to = self.applicable();
         if handed >= to {
             return;
         }
@@ -96,7 +101,7 @@ impl Node {
             self.hand_out(entries);
         } else {
             let ticket = self.read_log(LogReader::Apply, from, to);
-            self.rare.get_or_insert_default().reading = Some(ticket);
+            self.rare_mut().reading = Some(ticket);
         }
     }
 
@@ -125,10 +130,8 @@ impl Node {
         let counted = self.counted();
         counted.ticket += 1;
         let ticket = ReadTicket(counted.ticket);
-        self.rare
-            .get_or_insert_default()
-            .log_reads
-            .insert(ticket, LogRead { reader, from });
+        let read = LogRead { reader, from };
+        self.rare_mut().log_reads.insert(ticket, read);
         let bytes_max = match reader {
             LogReader::Peer(_) => self.options.append_bytes_max,
             LogReader::Apply => self.options.apply_bytes_max,
@@ -165,12 +168,12 @@ impl Node {
         };
         match read.reader {
             LogReader::Apply => {
-                self.rare.get_or_insert_default().reading = None;
+                self.rare_mut().reading = None;
                 if !self.is_own_log(read.from, &entries) {
                     self.halt(HaltReason::LogDamaged { index: read.from });
                     return;
                 }
-                let to = self.commit_index.min(self.log.durable());
+                let to = self.applicable();
                 let committed = entries.into_iter().take_while(|e| e.id.index <= to);
                 self.hand_out(committed.collect());
             }
@@ -186,15 +189,10 @@ impl Node {
         entries: Vec<Entry>,
     ) {
         let base = self.log.base().index;
-        let Role::Leader(leader) = &mut self.role else {
+        let progress = self.role.peer_mut(peer);
+        let Some(progress) = progress.filter(|it| it.reading == Some(ticket)) else {
             return;
         };
-        let Some(progress) = leader.peers.get_mut(peer) else {
-            return;
-        };
-        if progress.reading != Some(ticket) {
-            return;
-        }
         progress.reading = None;
         if progress.next_index != from {
             // Replies of the peer have changed its next index since. The log may be compacted beyond these entries, and
@@ -212,17 +210,10 @@ impl Node {
 
     /// Returns whether entries read back from the disk have the indexes and terms that this log has.
     fn is_own_log(&self, from: Index, entries: &[Entry]) -> bool {
-        let mut expected = from;
-        for entry in entries {
-            let own = EntryId {
-                term: self.log.term(expected).unwrap_or_default(),
-                index: expected,
-            };
-            if entry.id != own {
-                return false;
-            }
-            expected = expected.next();
-        }
-        !entries.is_empty()
+        let is_own = |(entry, index): (&Entry, Index)| {
+            let term = self.log.term(index).unwrap_or_default();
+            entry.id == EntryId { term, index }
+        };
+        !entries.is_empty() && entries.iter().zip((from.0..).map(Index)).all(is_own)
     }
 }

@@ -8,7 +8,7 @@
 
 use alloc::vec::Vec;
 
-use crate::action::{Action, Outcome, Quota, Refusal, Rejection};
+use crate::action::{Outcome, Quota, Refusal, Rejection};
 use crate::message::{Body, Control, ControlOutcome, Envelope, Session};
 use crate::types::{Member, RequestId};
 
@@ -34,17 +34,10 @@ impl Node {
             Some(leader) => self.forward_control(leader, ticket, control),
             None if control == self.to_lead() && self.may_campaign() => {
                 self.set_standing(ticket, Standing::Waiting);
-                self.rare
-                    .get_or_insert_default()
-                    .outgoing
-                    .campaigns
-                    .push(ticket);
+                self.rare_mut().outgoing.campaigns.push(ticket);
                 self.on_campaign();
             }
-            None => {
-                let outcome = self.not_leader();
-                self.resolve(ticket, outcome);
-            }
+            None => self.resolve(ticket, self.not_leader()),
         }
     }
 
@@ -109,8 +102,7 @@ impl Node {
             self.answer_again(origin, session);
             return;
         }
-        let leads = matches!(self.role, Role::Leader(_)) && self.hard_state.term == session.term;
-        if !leads {
+        if self.leads() != Some(session.term) {
             self.answer_control(origin, session, ControlOutcome::NotLeader);
             return;
         }
@@ -154,10 +146,7 @@ impl Node {
     /// Reports the outcome of a control request to its requester.
     pub(super) fn finish_control(&mut self, ticket: Ticket, outcome: ControlOutcome) {
         match self.close(ticket) {
-            Some(Asker::Here(request)) => {
-                let outcome = self.control_outcome(outcome);
-                self.outbox.push(Action::Resolve { request, outcome });
-            }
+            Some(Asker::Here(request)) => self.tell(request, self.control_outcome(outcome)),
             Some(Asker::There(exchange)) => {
                 let (member, session) = *exchange;
                 self.answer_control(member, session, outcome);
@@ -217,7 +206,6 @@ impl Node {
         }
         let outgoing = &mut self.rare.get_or_insert_default().outgoing;
         outgoing.answered(Kind::Control, from, session, |_| true);
-        let outcome = self.control_outcome(outcome);
-        self.resolve(ticket, outcome);
+        self.resolve(ticket, self.control_outcome(outcome));
     }
 }

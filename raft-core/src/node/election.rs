@@ -55,13 +55,8 @@ impl Node {
     pub(super) fn draw_election_deadline(&mut self) -> Time {
         self.attempt += 1;
         let shortest = self.options.election_timeout;
-        let chance = jitter(
-            self.options.seed,
-            self.identity,
-            self.hard_state.term,
-            self.attempt,
-            shortest,
-        );
+        let (seed, term) = (self.options.seed, self.hard_state.term);
+        let chance = jitter(seed, self.identity, term, self.attempt, shortest);
         self.timeout = Span(shortest.0 + chance.0);
         self.now + self.timeout
     }
@@ -106,20 +101,14 @@ impl Node {
             self.persistence.hard_state_changed();
         }
         // A follower's timer keeps running: only a message from its leader or a vote that it grants restarts it (S20).
-        let deadline = match &self.role {
-            Role::Follower(follower) => follower.deadline,
-            Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
-                self.draw_election_deadline()
-            }
-        };
         let mut follower = match &self.role {
             // State learned from the leader stays valid within its term.
             Role::Follower(follower) if !newer => follower.clone(),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
-                Follower::new(deadline)
+            Role::Follower(follower) => Follower::new(follower.deadline),
+            Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
+                Follower::new(self.draw_election_deadline())
             }
         };
-        follower.deadline = deadline;
         follower.leader = leader;
         let former = self.change_role(Role::Follower(follower));
         if let Role::Leader(leader) = former {
@@ -132,6 +121,12 @@ impl Node {
             self.end_change(leader.change);
             self.end_transfer(leader.transfer, newer);
         }
+    }
+
+    /// Becomes a follower without a leader in the current term.
+    pub(super) fn drop_leader(&mut self, reason: LeaderChangeReason) {
+        self.lose_leader(reason);
+        self.become_follower(self.hard_state.term, None);
     }
 
     /// Returns whether this leader received messages from less than a majority within the last election timeout.
@@ -218,28 +213,34 @@ impl Node {
         self.change_role(Role::Follower(follower));
     }
 
-    /// Starts a pre-vote: asks whether this node could win an election, without changing the term of any node.
-    fn start_pre_vote(&mut self) {
-        let Some(term) = self.next_term() else {
-            return;
-        };
+    /// Returns a new attempt to become the leader of `term`, with a new timeout and without ballots.
+    fn new_campaign(&mut self, term: Term, cause: Cause) -> Campaign {
         let deadline = self.draw_election_deadline();
         let session = Session {
             term,
             added: Index(0),
             counter: self.attempt,
         };
-        // This clears the known leader and the earlier ballots (S16).
-        let mut ballots = ByMember::default();
-        if self.configuration().is_voter(self.me()) {
-            ballots.get_or_insert(self.me(), true);
-        }
-        self.change_role(Role::PreCandidate(Campaign {
+        Campaign {
             deadline,
             session,
-            ballots,
-            is_transfer: false,
-        }));
+            ballots: ByMember::default(),
+            is_transfer: cause != Cause::Timeout,
+        }
+    }
+
+    /// Starts a pre-vote: asks whether this node could win an election, without changing the term of any node.
+    fn start_pre_vote(&mut self) {
+        let Some(term) = self.next_term() else {
+            return;
+        };
+        // This clears the known leader and the earlier ballots (S16).
+        let mut campaign = self.new_campaign(term, Cause::Timeout);
+        let session = campaign.session;
+        if self.configuration().is_voter(self.me()) {
+            campaign.ballots.get_or_insert(self.me(), true);
+        }
+        self.change_role(Role::PreCandidate(campaign));
         let last = self.log.last();
         for voter in self.other_voters() {
             self.send(voter, session, Body::RequestPreVote { last });
@@ -262,23 +263,13 @@ impl Node {
 
     /// Becomes a candidate in the current term, in which this node has not voted.
     pub(super) fn campaign_in_present_term(&mut self, cause: Cause) {
-        let term = self.hard_state.term;
         let own = self.configuration().is_voter(self.me());
         self.hard_state.voted_for = own.then_some(self.me());
         self.persistence.forget_withheld();
         self.persistence.hard_state_changed();
-        let deadline = self.draw_election_deadline();
-        let session = Session {
-            term,
-            added: Index(0),
-            counter: self.attempt,
-        };
-        self.change_role(Role::Candidate(Campaign {
-            deadline,
-            session,
-            ballots: ByMember::default(),
-            is_transfer: cause != Cause::Timeout,
-        }));
+        let campaign = self.new_campaign(self.hard_state.term, cause);
+        let session = campaign.session;
+        self.change_role(Role::Candidate(campaign));
         let last = self.log.last();
         for voter in self.other_voters() {
             self.send_when_durable(voter, session, Body::RequestVote { last, cause });
@@ -369,11 +360,7 @@ impl Node {
             && self.is_up_to_date(last)
             && !self.keeps_leader(Cause::Timeout);
         // A pre-vote changes no term, vote or timer (S13).
-        self.send(
-            envelope.from.member,
-            envelope.session,
-            Body::PreVoteReply { granted },
-        );
+        self.reply(envelope, Body::PreVoteReply { granted });
         if !granted {
             self.tell_outsider(envelope.from.member, envelope.session, last);
         }
@@ -409,26 +396,17 @@ impl Node {
             && self.covers_loss(envelope.term, last)
             && self.is_up_to_date(last);
         if !granted {
-            self.send(
-                candidate,
-                envelope.session,
-                Body::VoteReply { granted: false },
-            );
+            self.reply(envelope, Body::VoteReply { granted });
             return;
         }
         if self.hard_state.voted_for.is_none() {
             self.hard_state.voted_for = Some(candidate);
             self.persistence.hard_state_changed();
         }
-        let (now, timeout) = (self.now, self.timeout);
         if let Role::Follower(follower) = &mut self.role {
-            follower.deadline = now + timeout;
+            follower.deadline = self.now + self.timeout;
         }
-        self.send_when_durable(
-            candidate,
-            envelope.session,
-            Body::VoteReply { granted: true },
-        );
+        self.send_when_durable(candidate, envelope.session, Body::VoteReply { granted });
     }
 
     /// Returns whether the role allows a new vote in the current term: not for its leader, nor for a follower that

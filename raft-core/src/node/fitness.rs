@@ -111,9 +111,7 @@ impl Node {
 
     /// Returns the rank of a peer; `None` if it is silent.
     fn rank(&self, member: Member) -> Option<Rank> {
-        let Role::Leader(leader) = &self.role else {
-            return None;
-        };
+        let leader = self.role.as_leader()?;
         let peer = self.peer(member).filter(|peer| self.is_live(peer))?;
         let successor = leader.successors.get(member).unwrap_or(&Successor::UNKNOWN);
         let reported = successor.reported.filter(|(_, until)| self.now < *until);
@@ -132,9 +130,7 @@ impl Node {
 
     fn successor(&mut self, member: Member) -> Option<&mut Successor> {
         let is_member = self.configuration().contains(member);
-        let Role::Leader(leader) = &mut self.role else {
-            return None;
-        };
+        let leader = self.role.as_leader_mut()?;
         is_member.then(|| leader.successors.get_or_insert(member, Successor::UNKNOWN))
     }
 
@@ -183,26 +179,23 @@ impl Node {
                 priority,
                 is_healthy,
             };
-            self.send(from_leader.from.member, from_leader.session, body);
+            self.reply(from_leader, body);
         }
     }
 
     /// Returns whether the state machine has applied everything that it could have applied an election timeout ago.
     fn keeps_up(&mut self) -> bool {
-        let (applied, due) = (
-            self.apply.applied,
-            self.commit_index.min(self.log.durable()),
-        );
+        let (applied, due) = (self.apply.applied, self.applicable());
         let waiting = self.rare().unapplied.filter(|(index, _)| applied < *index);
         let next = waiting.or((applied < due).then_some((due, self.now)));
         if next != self.rare().unapplied {
-            self.rare.get_or_insert_default().unapplied = next;
+            self.rare_mut().unapplied = next;
         }
         waiting.is_none_or(|(_, since)| self.now < since + self.options.election_timeout)
     }
 
     pub(super) fn on_state_judged(&mut self, is_wrong: bool) {
-        self.rare.get_or_insert_default().is_wrong = is_wrong;
+        self.rare_mut().is_wrong = is_wrong;
         self.check_fitness();
     }
 
@@ -254,10 +247,7 @@ impl Node {
     }
 
     pub(super) fn peer(&self, member: Member) -> Option<&Progress> {
-        match &self.role {
-            Role::Leader(leader) => leader.peers.get(member),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        }
+        self.role.as_leader()?.peers.get(member)
     }
 
     /// Returns whether a message of the peer arrived within the last election timeout.
@@ -280,7 +270,7 @@ impl Node {
     #[cold]
     pub(super) fn note_trouble(&mut self) {
         let (now, pause) = (self.now, self.options.election_timeout.times(WELL_TIMEOUTS));
-        self.rare.get_or_insert_default().unwell.fail(now, pause);
+        self.rare_mut().unwell.fail(now, pause);
     }
 
     /// Asks the leader for leadership, at intervals, if this node has a higher priority.
@@ -313,7 +303,7 @@ impl Node {
         if ready && now >= after {
             aside.ask_after = Some(now + pause);
             let body = Body::RequestLeadership { priority: own };
-            self.send(heartbeat.from.member, heartbeat.session, body);
+            self.reply(heartbeat, body);
         }
     }
 

@@ -13,14 +13,14 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, Alert, HaltReason, Refusal};
 use crate::entry::{Entry, Payload, check_run};
 use crate::message::{AppendOutcome, Body, Envelope, Session};
-use crate::types::{EntryId, Index, Member, Round, Span, Time};
+use crate::types::{EntryId, Index, Member, Round, Span, Term, Time};
 
 use super::fitness::Fitness;
 use super::leader_change::LeaderChangeReason;
 use super::{Node, Role};
 
 /// State that only a follower has.
-#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(super) struct Follower {
     /// Leader of the current term, once a message from it has arrived.
     pub(super) leader: Option<Member>,
@@ -79,16 +79,10 @@ struct Offer {
 }
 
 impl Follower {
-    pub(super) const fn new(deadline: Time) -> Self {
+    pub(super) fn new(deadline: Time) -> Self {
         Self {
-            leader: None,
-            contact: Time(0),
             deadline,
-            verified: Index(0),
-            round: Round(0),
-            owed: None,
-            acked: Index(0),
-            aside: None,
+            ..Self::default()
         }
     }
 
@@ -158,10 +152,9 @@ impl Node {
         }
         self.end_vacancy();
         self.yielded = 0;
-        let (now, timeout) = (self.now, self.timeout);
         if let Role::Follower(follower) = &mut self.role {
-            follower.contact = now;
-            follower.deadline = now + timeout;
+            follower.contact = self.now;
+            follower.deadline = self.now + self.timeout;
         }
         true
     }
@@ -179,8 +172,7 @@ impl Node {
 
     #[cold]
     fn refuse_second_leader(&mut self, known: Member, claims: Member) {
-        let refused = self.refused();
-        if refused.count(Refusal::SecondLeader) == 1 {
+        if self.refused().count(Refusal::SecondLeader) == 1 {
             let term = self.hard_state.term;
             self.outbox.push(Action::Alert(Alert::TwoLeaders {
                 term,
@@ -197,8 +189,7 @@ impl Node {
             return;
         }
         self.end_forwards();
-        self.lose_leader(LeaderChangeReason::LeaderDown);
-        self.become_follower(self.hard_state.term, None);
+        self.drop_leader(LeaderChangeReason::LeaderDown);
         self.draw_election_deadline();
         let chance = Span(self.timeout.0 - self.options.election_timeout.0);
         let free = self.now.max(self.promise.end());
@@ -216,7 +207,8 @@ impl Node {
     ) {
         let leader = envelope.from.member;
         if self.is_blank() {
-            self.answer_blank(envelope);
+            // A blank store cannot append entries, because it lacks the ones before them.
+            self.reply(envelope, Body::AppendReply(AppendOutcome::Blank));
             return;
         }
         if check_run(previous, entries, envelope.term).is_err() || previous.term > envelope.term {
@@ -279,8 +271,7 @@ impl Node {
             previous: previous.index,
             hint,
         };
-        let leader = envelope.from.member;
-        self.send(leader, envelope.session, Body::AppendReply(conflict));
+        self.reply(envelope, Body::AppendReply(conflict));
     }
 
     /// Returns whether the log contains the entry that precedes an append.
@@ -292,14 +283,22 @@ impl Node {
         }
         match self.log.term(previous.index) {
             Some(term) if term == previous.term => Ok(true),
-            Some(term) if previous.index <= self.commit_index => {
+            Some(_) | None => self.checked_term(previous).map(|_| false),
+        }
+    }
+
+    /// Returns the term that this log has at the index of another node's entry. A committed entry must not differ.
+    #[inline]
+    pub(super) fn checked_term(&self, found: EntryId) -> Result<Option<Term>, HaltReason> {
+        match self.log.term(found.index) {
+            Some(committed) if committed != found.term && found.index <= self.commit_index => {
                 Err(HaltReason::CommittedConflict {
-                    index: previous.index,
-                    committed: term,
-                    found: previous.term,
+                    index: found.index,
+                    committed,
+                    found: found.term,
                 })
             }
-            Some(_) | None => Ok(false),
+            term => Ok(term),
         }
     }
 
@@ -311,25 +310,13 @@ impl Node {
             if entry.id.index < base {
                 continue;
             }
-            match self.log.term(entry.id.index) {
-                Some(term) if term == entry.id.term => {}
-                Some(term) if entry.id.index <= self.commit_index => {
-                    return Err(HaltReason::CommittedConflict {
-                        index: entry.id.index,
-                        committed: term,
-                        found: entry.id.term,
-                    });
-                }
-                Some(_) => {
-                    self.truncate(entry.id.index);
-                    new = place;
-                    break;
-                }
-                None => {
-                    new = place;
-                    break;
-                }
+            match self.checked_term(entry.id)? {
+                Some(term) if term == entry.id.term => continue,
+                Some(_) => self.truncate(entry.id.index),
+                None => {}
             }
+            new = place;
+            break;
         }
         let configures = |entry: &Entry| matches!(entry.payload, Payload::Configuration(_));
         if new == 0 && !entries.iter().any(configures) {
@@ -402,6 +389,6 @@ impl Node {
             promised,
             disk: self.disk_health(),
         };
-        self.send(envelope.from.member, envelope.session, reply);
+        self.reply(envelope, reply);
     }
 }

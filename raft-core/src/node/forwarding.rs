@@ -239,7 +239,7 @@ impl Node {
     }
 
     fn answer_forwarded(&mut self, origin: Member, session: Session, commands: &[Bytes]) {
-        let leads = matches!(self.role, Role::Leader(_)) && self.hard_state.term == session.term;
+        let leads = self.leads() == Some(session.term);
         let mut outcomes = Vec::with_capacity(commands.len());
         for command in commands {
             outcomes.push(self.take_forwarded(leads, origin, command));
@@ -303,17 +303,11 @@ impl Node {
         envelope: &Envelope,
         outcomes: &[ForwardOutcome],
     ) {
-        let (from, session) = (envelope.from.member, envelope.session);
-        let outgoing = self.rare.as_deref_mut().map(|rare| &mut rare.outgoing);
-        let answered = outgoing.and_then(|outgoing| {
-            outgoing.answered(Kind::Proposals, from, session, |count| {
-                count == outcomes.len() && are_ascending(outcomes)
-            })
-        });
-        let Some(sent) = answered else {
-            self.refuse(from, Refusal::StaleSession);
+        let fits = |count| count == outcomes.len() && are_ascending(outcomes);
+        let Some(sent) = self.take_answered(Kind::Proposals, envelope, fits) else {
             return;
         };
+        let (from, session) = (envelope.from.member, envelope.session);
         // The order is kept only if no later proposal was sent to a newer leader.
         let latest = sent.term >= self.counted().handed_in;
         let takes_back = latest && self.rare().outgoing.takes_back(session.counter);
@@ -323,12 +317,9 @@ impl Node {
             let command = commands.next();
             let rejection = match outcome {
                 ForwardOutcome::Appended(index) => {
-                    let id = EntryId {
-                        term: sent.term,
-                        index: *index,
-                    };
+                    let (term, index) = (sent.term, *index);
                     if let Some((request, deadline)) = self.take_proposal(ticket) {
-                        self.place(id, request, deadline);
+                        self.place(EntryId { term, index }, request, deadline);
                     }
                     continue;
                 }
@@ -353,8 +344,7 @@ impl Node {
             self.resolve(ticket, Outcome::Rejected(rejection));
         }
         if !returned.is_empty() {
-            let outgoing = &mut self.rare.get_or_insert_default().outgoing;
-            outgoing.put_back(session.counter, returned);
+            self.rare_mut().outgoing.put_back(session.counter, returned);
             self.leader_resigned(from, sent.term);
         }
     }
@@ -368,10 +358,7 @@ impl Node {
     /// Limits how long requests to leaders of terms before `before` wait for their replies.
     pub(super) fn shorten(&mut self, kind: Kind, before: Term, patience: Span) {
         let soon = self.now + patience;
-        let Some(rare) = &mut self.rare else {
-            return;
-        };
-        for ticket in rare.outgoing.tickets(kind, before) {
+        for ticket in self.rare().outgoing.tickets(kind, before) {
             self.set_deadline(ticket, |deadline| deadline.min(soon));
         }
     }
@@ -392,11 +379,7 @@ impl Node {
 fn are_ascending(outcomes: &[ForwardOutcome]) -> bool {
     let mut last = Index(0);
     outcomes.iter().all(|outcome| match outcome {
-        ForwardOutcome::Appended(index) => {
-            let above = *index > last;
-            last = *index;
-            above
-        }
+        ForwardOutcome::Appended(index) => *index > core::mem::replace(&mut last, *index),
         ForwardOutcome::NotLeader
         | ForwardOutcome::Busy
         | ForwardOutcome::StorageFull

@@ -39,7 +39,7 @@ impl Node {
         let due = self.rare().tell_full_at.is_none_or(|at| at <= self.now);
         if self.storage_full && due {
             let next = self.now + self.options.election_timeout;
-            self.rare.get_or_insert_default().tell_full_at = Some(next);
+            self.rare_mut().tell_full_at = Some(next);
             self.tell_disk(DiskHealth::Full);
         }
     }

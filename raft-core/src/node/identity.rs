@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, HaltReason, IdentityRefusal, Outcome, Refusal, Rejection};
 use crate::entry::{Entry, Payload};
 use crate::membership::configuration::Configuration;
-use crate::message::{AppendOutcome, Body, Cause, Envelope};
+use crate::message::{Body, Cause, Envelope};
 use crate::node::parts::lease_promise::Promise;
 use crate::types::{
     ClusterId, EntryId, HardState, Identity, Index, Member, RequestId, Span, StorageId, Time,
@@ -81,10 +81,8 @@ impl Node {
     #[cold]
     pub(super) fn check_cluster_to_join(&mut self, envelope: &Envelope) -> Result<(), Refusal> {
         let cluster = envelope.from.cluster;
-        let other = self
-            .rare()
-            .joining
-            .filter(|joining| joining.cluster != cluster);
+        let joining = self.rare().joining;
+        let other = joining.filter(|joining| joining.cluster != cluster);
         let heard = other.is_some_and(|joining| !self.is_silent(&joining));
         if cluster == ClusterId::NONE || heard {
             return Err(Refusal::Foreign);
@@ -99,15 +97,14 @@ impl Node {
                 envelope.body,
                 Body::RequestPreVote { .. } | Body::RequestVote { .. }
             );
-            let knows = self.rare().joining.is_some() && !asks;
+            let knows = joining.is_some() && !asks;
             return knows.then_some(()).ok_or(Refusal::Foreign);
         }
-        let known = self.rare().joining.map(|known| known.cluster);
-        if known != Some(cluster) {
+        if joining.map(|known| known.cluster) != Some(cluster) {
             self.begin_joining();
         }
         let heard = self.now;
-        self.rare.get_or_insert_default().joining = Some(Joining { cluster, heard });
+        self.rare_mut().joining = Some(Joining { cluster, heard });
         Ok(())
     }
 
@@ -124,16 +121,10 @@ impl Node {
         self.lose_leader(LeaderChangeReason::Left);
         self.remember_told();
         self.hard_state = HardState::default();
-        self.rare.get_or_insert_default().loss = None;
+        self.rare_mut().loss = None;
         self.persistence.hard_state_changed();
         let deadline = self.draw_election_deadline();
         self.change_role(Role::Follower(Follower::new(deadline)));
-    }
-
-    /// Replies that the store is blank. It cannot append entries, because it lacks the ones before them.
-    pub(super) fn answer_blank(&mut self, envelope: &Envelope) {
-        let blank = Body::AppendReply(AppendOutcome::Blank);
-        self.send(envelope.from.member, envelope.session, blank);
     }
 
     pub(super) fn on_solo(
@@ -226,12 +217,10 @@ impl Node {
         alone
             .addresses
             .extend(address.map(|address| (member, address)));
-        let made_by = EntryId {
-            term,
-            index: self.log.last().index.next(),
-        };
+        let index = self.log.last().index.next();
+        let made_by = EntryId { term, index };
         let committed = self.commit_index;
-        self.rare.get_or_insert_default().solo.push(Solo {
+        self.rare_mut().solo.push(Solo {
             ticket,
             committed,
             made_by,
@@ -241,7 +230,11 @@ impl Node {
             id: made_by,
             payload: Payload::Configuration(Arc::new(alone)),
         });
-        self.start_election_alone();
+        assert!(
+            matches!(self.role, Role::Follower(_)),
+            "a node is a follower before it campaigns alone"
+        );
+        self.campaign_in_present_term(Cause::Timeout);
     }
 
     /// Returns the address of this node in the configuration. A salvaged store is not a member, and has the address of
@@ -286,8 +279,7 @@ impl Node {
     }
 
     pub(super) fn on_reset(&mut self, request: RequestId, store: StorageId) {
-        self.lose_leader(LeaderChangeReason::Left);
-        self.become_follower(self.hard_state.term, None);
+        self.drop_leader(LeaderChangeReason::Left);
         self.fail_requests();
         // The request is always admitted, because no other one is pending.
         let Some(ticket) = self.admit(request, Standing::Handed) else {
@@ -300,7 +292,7 @@ impl Node {
             )
         });
         self.is_over = true;
-        self.rare.get_or_insert_default().emptying = Some(Emptying { ticket, store });
+        self.rare_mut().emptying = Some(Emptying { ticket, store });
         self.outbox.push(Action::Wipe { store });
     }
 
@@ -311,14 +303,5 @@ impl Node {
             self.resolve(emptying.ticket, Outcome::Emptied);
             self.halt(HaltReason::Emptied);
         }
-    }
-
-    /// Becomes a candidate in an election in which only this node votes.
-    fn start_election_alone(&mut self) {
-        assert!(
-            matches!(self.role, Role::Follower(_)),
-            "a node is a follower before it campaigns alone"
-        );
-        self.campaign_in_present_term(Cause::Timeout);
     }
 }

@@ -10,7 +10,7 @@
 use crate::action::RoleKind;
 use crate::types::{Member, Span, Term, Time};
 
-use super::{Node, Role};
+use super::Node;
 
 /// A node's view of the leadership of its cluster at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,9 +67,7 @@ impl Node {
     /// token. Without leases, this is the end of time: the node then learns only from others that it no longer leads.
     #[must_use]
     pub fn leads_until(&self) -> Option<Time> {
-        let Role::Leader(leader) = &self.role else {
-            return None;
-        };
+        let leader = self.role.as_leader()?;
         if self.apply.applied < leader.noop
             || self.rare().is_wrong
             || !leader.rounds.may_ask(self.commit_index)

@@ -72,29 +72,21 @@ impl Node {
 
     /// Returns whether the current leader wants to be replaced.
     pub(super) fn lets_go(&self, cause: Cause) -> bool {
-        match (cause, &self.role) {
-            (Cause::Timeout, _) => false,
-            // When a late request arrives, the leader may have resumed.
-            (Cause::Transfer(back), Role::Leader(leader)) => {
-                (back.leader, back.term) == (self.me(), self.hard_state.term)
-                    && leader.rounds.is_released(back.round, self.commit_index)
-            }
-            (
-                Cause::Transfer(_),
-                Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_),
-            ) => true,
-        }
+        let Cause::Transfer(back) = cause else {
+            return false;
+        };
+        // When a late request arrives, the leader may have resumed.
+        self.role.as_leader().is_none_or(|leader| {
+            (back.leader, back.term) == (self.me(), self.hard_state.term)
+                && leader.rounds.is_released(back.round, self.commit_index)
+        })
     }
 
     /// Returns the length of the promise that heartbeats ask for.
     pub(super) fn wanted_promise(&self) -> Span {
-        match &self.role {
-            Role::Leader(leader) if leader.rounds.may_ask(self.commit_index) => {
-                self.options.lease_promise
-            }
-            Role::Leader(_) | Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
-                Span(0)
-            }
+        match self.role.as_leader() {
+            Some(leader) if leader.rounds.may_ask(self.commit_index) => self.options.lease_promise,
+            Some(_) | None => Span(0),
         }
     }
 
@@ -121,9 +113,7 @@ impl Node {
 
     /// Returns the end of this leader's lease, which may have passed. `None` if it has none.
     pub(super) fn lease_end(&self) -> Option<Time> {
-        let Role::Leader(leader) = &self.role else {
-            return None;
-        };
+        let leader = self.role.as_leader()?;
         let ready = self.commit_index >= leader.noop && leader.rounds.may_ask(self.commit_index);
         if self.options.lease_promise == Span(0) || !ready {
             return None;

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, Alert, Observation};
 use crate::entry::Payload;
 use crate::membership::change::{ChangeRefusal, ChangeWay, MembershipChange};
-use crate::membership::configuration::{Configuration, Configurations};
+use crate::membership::configuration::Configuration;
 use crate::message::{Body, ControlOutcome, DiskHealth, Session};
 use crate::node::parts::by_member::ByMember;
 use crate::node::parts::progress::Progress;
@@ -52,21 +52,7 @@ pub(super) type Departures = ByMember<Departure>;
 pub(super) struct Change {
     /// The requester; `None` for a change that an earlier leader began.
     pub(super) asker: Option<Ticket>,
-    stage: Stage,
-}
-
-impl Change {
-    /// Returns the survey of versions, if it is in progress.
-    pub(super) const fn survey_mut(&mut self) -> Option<&mut Survey> {
-        match &mut self.stage {
-            Stage::Survey(survey) => Some(survey),
-            Stage::CatchUp(_)
-            | Stage::Joint
-            | Stage::Last
-            | Stage::GivenUp(..)
-            | Stage::Agreement(..) => None,
-        }
-    }
+    pub(super) stage: Stage,
 }
 
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -97,7 +83,7 @@ pub(super) struct CatchUp {
     check: Option<QuorumCheck>,
 }
 
-#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
 struct CatchUpRound {
     number: u32,
     began: Time,
@@ -116,16 +102,13 @@ struct CatchUpRound {
 }
 
 impl CatchUpRound {
-    const fn first(now: Time, target: Index) -> Self {
+    fn first(now: Time, target: Index) -> Self {
         Self {
             number: 1,
             began: now,
             target,
-            matched: Index(0),
             advanced: now,
-            full_since: None,
-            filled: false,
-            done: false,
+            ..Self::default()
         }
     }
 
@@ -153,16 +136,6 @@ impl CatchUpRound {
 }
 
 impl Node {
-    /// Puts an appended configuration into effect.
-    pub(super) fn configuration_appended(
-        &mut self,
-        id: EntryId,
-        configuration: Arc<Configuration>,
-    ) {
-        self.configurations.append(id, configuration);
-        self.configuration_changed();
-    }
-
     /// Reverts the configurations from `from` on, whose entries were truncated.
     pub(super) fn configurations_truncated(&mut self, from: Index) {
         if self.configurations.truncate(from) {
@@ -172,11 +145,8 @@ impl Node {
 
     /// Returns the node whose caller requested the change that this leader is carrying out.
     pub(super) fn change_requested_at(&self) -> Option<NodeId> {
-        let change = match &self.role {
-            Role::Leader(leader) => leader.change.as_ref(),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        };
-        Some(self.asked_at(change?.asker?))
+        let change = self.role.as_leader()?.change.as_ref()?;
+        Some(self.asked_at(change.asker?))
     }
 
     /// Returns the configuration to which the change in progress leads. While new voters catch up, only the leader knows
@@ -194,13 +164,8 @@ impl Node {
         is_pending.then_some(latest)
     }
 
-    /// Replaces all configurations, because a snapshot replaced the log (S60).
-    pub(super) fn configurations_replaced(&mut self, configurations: Configurations) {
-        self.configurations = configurations;
-        self.configuration_changed();
-    }
-
-    fn configuration_changed(&mut self) {
+    /// Puts the latest configuration into effect.
+    pub(super) fn configuration_changed(&mut self) {
         let configuration = self.configuration().clone();
         let role = &self.role;
         self.boots.retain(|member, _| {
@@ -281,9 +246,8 @@ impl Node {
                 added,
                 counter: 0,
             };
-            leader
-                .peers
-                .get_or_insert(member, Progress::new(session, next, now));
+            let progress = Progress::new(session, next, now);
+            leader.peers.get_or_insert(member, progress);
         }
         leader
             .successors
@@ -349,12 +313,9 @@ impl Node {
     #[cold]
     pub(super) fn on_not_a_member(&mut self, from: Member, configured: EntryId) {
         // Other nodes may know of different changes. Reports of older ones are ignored.
-        let known = self
-            .rare()
-            .told_outside
-            .max(Some(self.configurations.latest_id()));
-        if Some(configured) > known {
-            self.rare.get_or_insert_default().told_outside = Some(configured);
+        let latest = self.configurations.latest_id();
+        if configured > self.removed_by().unwrap_or(latest) {
+            self.rare_mut().told_outside = Some(configured);
             self.outbox.push(Action::Alert(Alert::Removed {
                 by: from,
                 configured,
@@ -483,22 +444,14 @@ impl Node {
         };
         let Change { asker, stage } = *change;
         match stage {
-            Stage::CatchUp(catch_up) => self.drive_catch_up(asker, catch_up),
-            Stage::Joint => {
-                self.leave_joint(asker);
-                true
-            }
-            Stage::Last => {
-                self.change_done(asker);
-                true
-            }
-            Stage::GivenUp(old, node) => {
-                self.revert_change(asker, old, node);
-                true
-            }
-            Stage::Survey(survey) => self.drive_survey(asker, survey),
-            Stage::Agreement(id, versions) => self.drive_agreement(asker, id, versions),
+            Stage::CatchUp(catch_up) => return self.drive_catch_up(asker, catch_up),
+            Stage::Survey(survey) => return self.drive_survey(asker, survey),
+            Stage::Agreement(id, versions) => return self.drive_agreement(asker, id, versions),
+            Stage::Joint => self.leave_joint(asker),
+            Stage::Last => self.change_done(asker),
+            Stage::GivenUp(old, node) => self.revert_change(asker, old, node),
         }
+        true
     }
 
     /// Continues the change in this stage, and restarts the timeout of its requester. New voters may take long to catch
@@ -549,11 +502,9 @@ impl Node {
     fn drive_catch_up(&mut self, asker: Option<Ticket>, mut catch_up: CatchUp) -> bool {
         let (now, last) = (self.now, self.log.last().index);
         let short = self.options.election_timeout;
-        if let Role::Leader(leader) = &self.role {
-            for (member, round) in &mut catch_up.rounds {
-                if let Some(peer) = leader.peers.get(*member) {
-                    round.observe(now, peer, last, short);
-                }
+        for (member, round) in &mut catch_up.rounds {
+            if let Some(peer) = self.peer(*member) {
+                round.observe(now, peer, last, short);
             }
         }
         let checked = if catch_up.rounds.values().all(|round| round.done) {
@@ -594,10 +545,7 @@ impl Node {
         let waiting = catch_up.rounds.iter().filter(|(_, round)| !round.done);
         let mut given_up = waiting.filter(|(member, round)| {
             // A member that fetches a snapshot replies, but its log makes no progress until the snapshot is complete.
-            let heard = match &self.role {
-                Role::Leader(leader) => leader.peers.get(**member).map(|peer| peer.last_contact),
-                Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-            };
+            let heard = self.peer(**member).map(|peer| peer.last_contact);
             let alive = heard.unwrap_or_default().max(round.advanced);
             // It asks for the same parts of a snapshot again and again, which looks like progress.
             let full = round.full_since;

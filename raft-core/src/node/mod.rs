@@ -54,6 +54,7 @@ use crate::node::parts::by_member::ByMember;
 use crate::node::parts::freshness::Freshness;
 use crate::node::parts::lease_promise::Promise;
 use crate::node::parts::pending_writes::Persistence;
+use crate::node::parts::progress::Progress;
 use crate::options::Options;
 use crate::types::{Boot, EntryId, HardState, Identity, Index, Member, Span, Time};
 
@@ -121,6 +122,37 @@ enum Role {
     Candidate(Campaign),
     /// Boxed, because most nodes of a process with many groups are followers.
     Leader(Box<Leader>),
+}
+
+impl Role {
+    const fn as_leader(&self) -> Option<&Leader> {
+        match self {
+            Self::Leader(leader) => Some(leader),
+            Self::Follower(_) | Self::PreCandidate(_) | Self::Candidate(_) => None,
+        }
+    }
+
+    const fn as_leader_mut(&mut self) -> Option<&mut Leader> {
+        match self {
+            Self::Leader(leader) => Some(leader),
+            Self::Follower(_) | Self::PreCandidate(_) | Self::Candidate(_) => None,
+        }
+    }
+
+    /// Returns a leader's view of a peer.
+    #[inline]
+    fn peer_mut(&mut self, member: Member) -> Option<&mut Progress> {
+        self.as_leader_mut()?.peers.get_mut(member)
+    }
+
+    /// Returns when the timer of this role expires: that for the next heartbeat, or for the next election.
+    const fn deadline(&self) -> Time {
+        match self {
+            Self::Follower(follower) => follower.deadline,
+            Self::PreCandidate(campaign) | Self::Candidate(campaign) => campaign.deadline,
+            Self::Leader(leader) => leader.heartbeat_due,
+        }
+    }
 }
 
 /// A pending read of the log on disk.
@@ -205,17 +237,10 @@ impl Node {
         if self.is_over {
             return None;
         }
-        let role = match &self.role {
-            Role::Follower(follower) => follower.deadline,
-            Role::PreCandidate(campaign) | Role::Candidate(campaign) => campaign.deadline,
-            Role::Leader(leader) => {
-                let transfer = self.transfer_deadline();
-                transfer.into_iter().fold(leader.heartbeat_due, Time::min)
-            }
-        };
+        let mut next = self.role.deadline();
         // Each of these is set only while something is pending.
-        let mut next = role;
         let mut sooner = |deadline: Option<Time>| next = next.min(deadline.unwrap_or(next));
+        sooner(self.transfer_deadline());
         sooner(self.stall_deadline());
         sooner(self.rare().tell_full_at);
         sooner(self.requests_deadline());
@@ -224,18 +249,11 @@ impl Node {
     }
 
     fn on_tick(&mut self) {
-        match &self.role {
-            Role::Follower(follower) => {
-                if self.now >= follower.deadline {
-                    self.on_election_timeout();
-                }
+        if self.now >= self.role.deadline() {
+            match self.leads() {
+                Some(_) => self.on_leader_tick(),
+                None => self.on_election_timeout(),
             }
-            Role::PreCandidate(campaign) | Role::Candidate(campaign) => {
-                if self.now >= campaign.deadline {
-                    self.on_election_timeout();
-                }
-            }
-            Role::Leader(_) => self.on_leader_tick(),
         }
         self.expire_transfer();
         self.check_fitness();
@@ -251,11 +269,10 @@ impl Node {
         if self.rare().halted.is_some() {
             return;
         }
-        self.lose_leader(LeaderChangeReason::Left);
-        self.become_follower(self.hard_state.term, None);
+        self.drop_leader(LeaderChangeReason::Left);
         self.fail_requests();
         self.is_over = true;
-        self.rare.get_or_insert_default().halted = Some(reason);
+        self.rare_mut().halted = Some(reason);
         self.outbox.retain(|action| {
             matches!(
                 action,

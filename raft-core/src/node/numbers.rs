@@ -10,7 +10,8 @@ use alloc::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::message::{Body, ControlOutcome, Session};
+use crate::action::Refusal;
+use crate::message::{Body, ControlOutcome, Envelope, Session};
 use crate::types::{Boot, Index, Member, Term};
 
 use super::Node;
@@ -35,7 +36,7 @@ impl Session {
 
 /// Counters and windows for requests that this node forwarded, or received from others. Once allocated, they are kept,
 /// so that no number is used twice and no forwarded message is accepted twice.
-#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(super) struct Counted {
     /// Number of the last message with proposals.
     pub(super) proposals: u64,
@@ -64,11 +65,7 @@ impl Counted {
             reads: first,
             controls: first,
             ticket: first,
-            handed_in: Term(0),
-            led: None,
-            proposals_seen: ForwardWindows::default(),
-            controls_seen: ForwardWindows::default(),
-            controls_answered: BTreeMap::new(),
+            ..Self::default()
         }
     }
 
@@ -99,8 +96,22 @@ impl Node {
         *last += 1;
         let number = *last;
         self.send(sent.leader, self.session_of(number), body);
-        let outgoing = &mut self.rare.get_or_insert_default().outgoing;
-        outgoing.send(kind, number, sent);
+        self.rare_mut().outgoing.send(kind, number, sent);
+    }
+
+    /// Removes the message that a reply belongs to, if its number of requests `fits`. Refuses the reply otherwise.
+    pub(super) fn take_answered(
+        &mut self,
+        kind: Kind,
+        reply: &Envelope,
+        fits: impl FnOnce(usize) -> bool,
+    ) -> Option<Sent> {
+        let (from, rare) = (reply.from.member, self.rare.as_mut());
+        let sent = rare.and_then(|rare| rare.outgoing.answered(kind, from, reply.session, fits));
+        if sent.is_none() {
+            self.refuse(from, Refusal::StaleSession);
+        }
+        sent
     }
 
     /// Returns the session of this node's message with this number, in the current term.

@@ -260,14 +260,11 @@ impl Outgoing {
         self.count_kept();
     }
 
-    fn controls(&self) -> impl Iterator<Item = (u64, &Sent, &(Control, Time))> {
-        let sent = self.sent.range((Kind::Control, 0)..);
-        sent.filter_map(|((_, number), sent)| Some((*number, sent, sent.control.as_ref()?)))
-    }
-
     /// Returns when the next control request is repeated.
     pub(super) fn next_repetition(&self) -> Option<Time> {
-        self.controls().map(|(_, _, (_, again))| *again).min()
+        let sent = self.sent.range((Kind::Control, 0)..);
+        let controls = sent.filter_map(|(_, sent)| sent.control.as_ref());
+        controls.map(|(_, again)| *again).min()
     }
 
     /// Returns the control requests to repeat to `leader` in `term`, and schedules their next repetition at `next`.
@@ -279,12 +276,9 @@ impl Outgoing {
     ) -> Vec<(Member, u64, Control)> {
         let mut due = Vec::new();
         for ((_, number), sent) in self.sent.range_mut((Kind::Control, 0)..) {
-            let Some((control, again)) = &mut sent.control else {
+            let Some((control, again)) = sent.control.as_mut().filter(|(_, at)| *at <= now) else {
                 continue;
             };
-            if *again > now {
-                continue;
-            }
             *again = next;
             if leader == Some(sent.leader) && term == sent.term {
                 due.push((sent.leader, *number, control.clone()));

@@ -24,7 +24,9 @@ impl Node {
         if let Some(durable) = self.persistence.completed(id) {
             self.log.set_durable(durable);
         }
-        self.note_marks();
+        while let Some(snapshot) = self.persistence.marked() {
+            self.snapshots.get_or_insert_default().durable = Some(snapshot);
+        }
         self.stall_said = self.stall_said && self.disk_stalls();
         if self.persistence.hard_state_is_durable() {
             self.count_own_vote();
@@ -104,13 +106,6 @@ impl Node {
         self.log.slice(from, to, bytes_max).0
     }
 
-    /// Records the snapshots whose marks have become durable.
-    fn note_marks(&mut self) {
-        while let Some(snapshot) = self.persistence.marked() {
-            self.snapshots.get_or_insert_default().durable = Some(snapshot);
-        }
-    }
-
     /// Sends a message once the current term and vote are durable.
     pub(super) fn send_when_durable(&mut self, to: Member, session: Session, body: Body) {
         let envelope = self.envelope(to, session, body);
@@ -127,11 +122,8 @@ impl Node {
 
     /// Returns when the pending write will count as stalled; `None` once that was reported.
     pub(super) fn stall_deadline(&self) -> Option<Time> {
-        let since = self
-            .persistence
-            .waits_since()
-            .filter(|_| !self.stall_said)?;
-        Some(since + self.options.disk_stall_timeout)
+        let since = self.persistence.waits_since()?;
+        (!self.stall_said).then(|| since + self.options.disk_stall_timeout)
     }
 
     pub(super) fn disk_health(&self) -> DiskHealth {

@@ -28,8 +28,7 @@ impl Node {
         if matches!(self.role, Role::Leader(_)) && !waits {
             self.append_proposal(request, command, self.request_deadline());
         } else if let Some(ticket) = self.admit(request, Standing::Waiting) {
-            let outgoing = &mut self.rare.get_or_insert_default().outgoing;
-            outgoing.push(Unsent { ticket, command });
+            self.rare_mut().outgoing.push(Unsent { ticket, command });
         }
     }
 
@@ -42,10 +41,8 @@ impl Node {
         if let Some(rejection) = self.command_too_large(&command) {
             self.tell(request, Outcome::Rejected(rejection));
         } else if expected != found {
-            self.tell(
-                request,
-                Outcome::Rejected(Rejection::OtherTerm { expected, found }),
-            );
+            let rejection = Rejection::OtherTerm { expected, found };
+            self.tell(request, Outcome::Rejected(rejection));
         } else if self.leads().is_none() {
             self.tell(request, self.not_leader());
         } else {
@@ -84,9 +81,7 @@ impl Node {
     /// Returns why a leader cannot accept a command of this size, if so. While nothing is uncommitted, the quota for
     /// uncommitted bytes allows any size.
     pub(super) fn quota_for(&self, bytes: u64) -> Option<Rejection> {
-        let Role::Leader(leader) = &self.role else {
-            return None;
-        };
+        let leader = self.role.as_leader()?;
         // During a transfer, report the transfer even if the disk is full: the next leader may have space.
         let transferring = self.refused_for_transfer();
         if transferring.is_some() {
@@ -122,12 +117,11 @@ impl Node {
     }
 
     fn resolve_first(&mut self) {
-        let index = self.commit_index;
-        let Some(term) = self.log.term(index) else {
+        let Some(committed) = self.log.id(self.commit_index) else {
             return;
         };
         while self.is_first_decided()
-            && let Some((request, outcome)) = self.next_decided(EntryId { term, index })
+            && let Some((request, outcome)) = self.next_decided(committed)
         {
             self.tell(request, outcome);
         }

@@ -163,6 +163,12 @@ impl Node {
         self.rare.as_deref().unwrap_or(NOTHING)
     }
 
+    /// Returns the rarely used state for a change, which allocates its box.
+    #[inline]
+    pub(super) fn rare_mut(&mut self) -> &mut Rare {
+        self.rare.get_or_insert_default()
+    }
+
     /// Frees memory that is not needed any more. Heartbeats call this, because they are rare compared with events that
     /// allocate.
     pub(super) fn rest(&mut self) {

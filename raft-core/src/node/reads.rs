@@ -5,7 +5,7 @@
 
 use alloc::vec::Vec;
 
-use crate::action::{Action, Outcome, Refusal};
+use crate::action::{Outcome, Refusal};
 use crate::event::Consistency;
 use crate::message::{Body, Envelope, Session};
 use crate::node::parts::read_queue::ReadQueue;
@@ -24,22 +24,16 @@ impl Node {
             self.answer_read(ticket, self.commit_index);
             return;
         }
-        match &mut self.role {
-            Role::Leader(leader) => leader.reads.push(ticket),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
-                self.ask_later([ticket], consistency);
-            }
+        match self.role.as_leader_mut() {
+            Some(leader) => leader.reads.push(ticket),
+            None => self.ask_later([ticket], consistency),
         }
     }
 
     /// Queues reads until they can be sent to a leader.
     fn ask_later(&mut self, tickets: impl IntoIterator<Item = Ticket>, consistency: Consistency) {
         let reads = tickets.into_iter().map(|ticket| (ticket, consistency));
-        self.rare
-            .get_or_insert_default()
-            .outgoing
-            .reads
-            .extend(reads);
+        self.rare_mut().outgoing.reads.extend(reads);
     }
 
     fn may_answer_now(&self, consistency: Consistency) -> bool {
@@ -73,8 +67,7 @@ impl Node {
         }
         let Some(leader) = leader else {
             for (ticket, _) in reads {
-                let outcome = self.not_leader();
-                self.resolve(ticket, outcome);
+                self.resolve(ticket, self.not_leader());
             }
             return;
         };
@@ -96,7 +89,7 @@ impl Node {
             control: None,
         };
         let look_at = self.now + self.options.election_timeout;
-        self.rare.get_or_insert_default().outgoing.look_at(look_at);
+        self.rare_mut().outgoing.look_at(look_at);
         self.send_numbered(Kind::Reads, sent, Body::ForwardRead { consistency });
     }
 
@@ -130,10 +123,7 @@ impl Node {
 
     fn answer_read(&mut self, ticket: Ticket, index: Index) {
         match self.close(ticket) {
-            Some(Asker::Here(request)) => {
-                let outcome = Outcome::ReadReady(index);
-                self.outbox.push(Action::Resolve { request, outcome });
-            }
+            Some(Asker::Here(request)) => self.tell(request, Outcome::ReadReady(index)),
             Some(Asker::There(exchange)) => {
                 let (member, session) = *exchange;
                 self.tell_read_index(member, session, index);
@@ -172,17 +162,12 @@ impl Node {
     }
 
     pub(super) fn on_forward_read_reply(&mut self, envelope: &Envelope, index: Option<Index>) {
-        let (from, session) = (envelope.from.member, envelope.session);
-        let outgoing = self.rare.as_deref_mut().map(|rare| &mut rare.outgoing);
-        let answered =
-            outgoing.and_then(|outgoing| outgoing.answered(Kind::Reads, from, session, |_| true));
-        let Some(sent) = answered else {
-            self.refuse(from, Refusal::StaleSession);
+        let Some(sent) = self.take_answered(Kind::Reads, envelope, |_| true) else {
             return;
         };
         let Some(index) = index else {
             self.ask_later(sent.tickets, Consistency::Linearizable);
-            self.leader_returned_read(from, sent.term);
+            self.leader_returned_read(sent.leader, sent.term);
             return;
         };
         for ticket in sent.tickets {
@@ -212,16 +197,12 @@ impl Node {
         if self.leader_for_reads().is_none() {
             // The next leader will be asked. Without a look, they would be refused earlier.
             let next = self.now + self.options.heartbeat_interval;
-            self.rare
-                .get_or_insert_default()
-                .outgoing
-                .postpone_look(next);
+            self.rare_mut().outgoing.postpone_look(next);
             return;
         }
         self.forget_closed();
         let next = self.now + self.options.election_timeout;
-        let outgoing = &mut self.rare.get_or_insert_default().outgoing;
-        let overdue = outgoing.overdue_reads(next);
+        let overdue = self.rare_mut().outgoing.overdue_reads(next);
         self.ask_later(overdue, Consistency::Linearizable);
     }
 

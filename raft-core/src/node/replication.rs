@@ -29,7 +29,7 @@ use super::transfer::{Leaving, Transfer};
 use super::{LogReader, Node, Role};
 
 /// State that only a leader has.
-#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(super) struct Leader {
     pub(super) peers: ByMember<Progress>,
     /// Whether this node is a voter in the latest configuration, and stays one after a joint phase.
@@ -65,22 +65,11 @@ pub(super) struct Leader {
 impl Leader {
     pub(super) fn new(now: Time, heartbeat_interval: Span, noop: Index) -> Self {
         Self {
-            peers: ByMember::default(),
             stays_voter: true,
-            round: Round(0),
-            heartbeat_due: Time(now.0.saturating_add(heartbeat_interval.0)),
-            reads: ReadQueue::default(),
+            heartbeat_due: now + heartbeat_interval,
             noop,
             rounds: Rounds::new(),
-            settled: (Index(0), Index(0)),
-            successors: ByMember::default(),
-            uncommitted_bytes: 0,
-            held: HeldForwards::default(),
-            departures: Departures::default(),
-            change: None,
-            transfer: None,
-            lacks_space: false,
-            leaving: None,
+            ..Self::default()
         }
     }
 
@@ -127,7 +116,8 @@ impl Node {
         let id = entry.id;
         self.log.append(entry);
         if let Some(configuration) = configuration {
-            self.configuration_appended(id, configuration);
+            self.configurations.append(id, configuration);
+            self.configuration_changed();
         }
     }
 
@@ -144,21 +134,14 @@ impl Node {
         }
     }
 
+    /// Sends the regular heartbeats, which are due, or steps down without a majority.
     pub(super) fn on_leader_tick(&mut self) {
-        let now = self.now;
-        let Role::Leader(leader) = &self.role else {
-            return;
-        };
-        if now < leader.heartbeat_due {
-            return;
-        }
         self.note_delay();
         if self.has_lost_majority() {
-            self.lose_leader(self.no_majority());
-            self.become_follower(self.hard_state.term, None);
+            self.drop_leader(self.no_majority());
             return;
         }
-        let due = now + self.options.heartbeat_interval;
+        let due = self.now + self.options.heartbeat_interval;
         self.rest();
         self.note_confirmed();
         if let Role::Leader(leader) = &mut self.role {
@@ -250,10 +233,8 @@ impl Node {
         if compacted && peer.state != ProgressState::Snapshot {
             peer.needs_snapshot();
         }
-        let (appends, bytes) = (
-            self.options.inflight_appends_max,
-            self.options.inflight_bytes_max,
-        );
+        let appends = self.options.inflight_appends_max;
+        let bytes = self.options.inflight_bytes_max;
         while peer.may_send(appends, bytes) && peer.reading.is_none() {
             let next = peer.next_index;
             if next > last {
@@ -299,10 +280,9 @@ impl Node {
         bytes: u64,
     ) {
         let index = peer.next_index.previous();
-        let Some(term) = self.log.term(index) else {
+        let Some(previous) = self.log.id(index) else {
             return;
         };
-        let previous = EntryId { term, index };
         debug_assert!(
             check_run(previous, &entries, self.hard_state.term).is_ok(),
             "an append carries a contiguous run of the leader's log"
@@ -343,11 +323,7 @@ impl Node {
     fn acknowledge(&mut self, member: Member, matched: Index) {
         if matched > self.log.last().index {
             self.refuse(member, Refusal::Malformed);
-            return;
-        }
-        if let Role::Leader(leader) = &mut self.role
-            && let Some(peer) = leader.peers.get_mut(member)
-        {
+        } else if let Some(peer) = self.role.peer_mut(member) {
             peer.acknowledged(matched);
         }
     }
@@ -381,8 +357,7 @@ impl Node {
     }
 
     pub(super) fn on_peer_unreachable(&mut self, member: Member) {
-        if let Role::Leader(leader) = &mut self.role
-            && let Some(peer) = leader.peers.get_mut(member)
+        if let Some(peer) = self.role.peer_mut(member)
             && peer.state == ProgressState::Replicate
         {
             peer.probe_from(peer.match_index.next());
@@ -431,9 +406,7 @@ impl Node {
         of: impl Fn(&Progress) -> T,
     ) -> Option<T> {
         let me = self.me();
-        let Role::Leader(leader) = &self.role else {
-            return None;
-        };
+        let leader = self.role.as_leader()?;
         self.configuration().reached(|member| {
             if member == me {
                 own
@@ -467,9 +440,7 @@ impl Node {
 
     /// Notifies a peer as soon as `index` is committed, because one of its requests waits for that.
     pub(super) fn tell_commit(&mut self, member: Member, index: Index) {
-        if let Role::Leader(leader) = &mut self.role
-            && let Some(peer) = leader.peers.get_mut(member)
-        {
+        if let Some(peer) = self.role.peer_mut(member) {
             peer.commit_wanted = peer.commit_wanted.max(index);
         }
     }

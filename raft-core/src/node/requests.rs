@@ -288,15 +288,13 @@ impl Node {
 
     fn issue_ticket(&mut self, asker: Asker, standing: Standing) -> Ticket {
         let deadline = self.request_deadline();
-        let table = &mut self.rare.get_or_insert_default().table;
-        table.admit(asker, standing, deadline)
+        self.rare_mut().table.admit(asker, standing, deadline)
     }
 
     /// Records the log position of a proposal of this node's own caller.
     #[inline]
     pub(super) fn place(&mut self, id: EntryId, request: RequestId, deadline: Time) {
-        let placed = &mut self.rare.get_or_insert_default().table.placed;
-        placed.push(id, (request, deadline));
+        self.rare_mut().table.placed.push(id, (request, deadline));
     }
 
     /// Removes an admitted proposal from the table, and returns its request id and deadline.
@@ -476,15 +474,12 @@ impl Node {
         while let Some((request, _)) = table.placed.pop() {
             self.tell(request, Outcome::Unknown);
         }
-        for Admitted {
-            asker, standing, ..
-        } in table.admitted.into_iter().flatten()
-        {
-            let outcome = match standing {
+        for admitted in table.admitted.into_iter().flatten() {
+            let outcome = match admitted.standing {
                 Standing::Waiting | Standing::Read => Outcome::Rejected(Rejection::Halted),
                 Standing::Handed => Outcome::Unknown,
             };
-            if let Asker::Here(request) = asker {
+            if let Asker::Here(request) = admitted.asker {
                 self.tell(request, outcome);
             }
         }
@@ -525,14 +520,14 @@ impl Node {
     /// Holds proposals back from the leader of `term`, which returned one.
     pub(super) fn leader_resigned(&mut self, leader: Member, term: Term) {
         if self.waits_after(leader, term) {
-            self.rare.get_or_insert_default().vacancy.proposals_returned = true;
+            self.rare_mut().vacancy.proposals_returned = true;
         }
     }
 
     /// Holds reads back from the leader of `term`, which refused one: it stepped down, or has too many.
     pub(super) fn leader_returned_read(&mut self, leader: Member, term: Term) {
         if self.waits_after(leader, term) {
-            self.rare.get_or_insert_default().vacancy.reads_returned = true;
+            self.rare_mut().vacancy.reads_returned = true;
         }
     }
 
@@ -555,7 +550,7 @@ impl Node {
 
     fn begin_vacancy(&mut self) {
         let until = self.now + self.options.election_timeout;
-        self.rare.get_or_insert_default().vacancy.until = until;
+        self.rare_mut().vacancy.until = until;
     }
 
     /// Returns when the requests that wait for a leader will be refused.

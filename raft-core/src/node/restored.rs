@@ -139,12 +139,8 @@ fn check_snapshot(
 
 /// Checks that the tail consists of the last entries of the log, without a gap.
 fn check_tail(terms: &TermRuns, tail: &[Entry]) -> Result<(), RestoreError> {
-    let mut expected = terms
-        .last()
-        .index
-        .0
-        .checked_sub(tail.len() as u64)
-        .map(Index);
+    let last = terms.last().index;
+    let mut expected = last.0.checked_sub(tail.len() as u64).map(Index);
     for entry in tail {
         let next = expected.unwrap_or_default().next();
         if next <= terms.base().index {

@@ -71,14 +71,14 @@ impl Node {
             // The boot may have run before, and its leader ignores repeated numbers. Each accepted message appended an entry.
             self.skip_numbers(loss.index.0.saturating_add(MESSAGES_UNDER_WAY));
         }
-        self.rare.get_or_insert_default().loss = Some(loss);
+        self.rare_mut().loss = Some(loss);
     }
 
     /// Writes the mark of a loss as soon as the whole log is committed, and removes it after the repair.
     #[cold]
     pub(super) fn remember_loss(&mut self) {
         let Some(loss) = self.loss() else {
-            self.rare.get_or_insert_default().loss = None;
+            self.rare_mut().loss = None;
             if self.hard_state.commit > self.commit_index {
                 self.persistence.hard_state_changed();
             }
@@ -100,10 +100,7 @@ impl Node {
     /// session, the report proves the loss of entries that were acknowledged before the session began. For entries
     /// acknowledged since, it may be a late reply, so only a new session can prove the loss.
     pub(super) fn peer_lacks(&mut self, member: Member, lacks: Index, next: Index) {
-        let Role::Leader(leader) = &mut self.role else {
-            return;
-        };
-        let Some(peer) = leader.peers.get_mut(member) else {
+        let Some(peer) = self.role.peer_mut(member) else {
             return;
         };
         let acknowledged = peer.match_index;

@@ -127,13 +127,10 @@ impl Node {
         if applied <= latest || applied > self.commit_index {
             return None;
         }
-        let term = self.log.term(applied)?;
+        let id = self.log.id(applied)?;
         let (configured, configuration) = self.configurations.at(applied);
         Some(SnapshotMeta {
-            id: EntryId {
-                term,
-                index: applied,
-            },
+            id,
             term: self.hard_state.term,
             configured,
             configuration: configuration.clone(),
@@ -159,13 +156,11 @@ impl Node {
 
     /// Asks the driver once for a snapshot, because a peer needs one and there is none. Raises alerts while it takes long.
     fn ask_for_snapshot(&mut self, peer: Member) {
-        let Snapshots {
-            latest, overdue, ..
-        } = self.snapshots();
-        if latest.is_some() || self.snapshot_meta(self.apply.applied).is_none() {
+        let snapshots = self.snapshots();
+        if snapshots.latest.is_some() || self.snapshot_meta(self.apply.applied).is_none() {
             return;
         }
-        let action = match overdue {
+        let action = match snapshots.overdue {
             None => Action::TakeSnapshot,
             Some(due) if due <= self.now => Action::Alert(Alert::SnapshotOverdue { peer }),
             Some(_) => return,
@@ -264,12 +259,7 @@ impl Node {
     /// halts the node (S59).
     fn place_of(&self, id: EntryId) -> Result<Place, HaltReason> {
         let committed = id.index <= self.commit_index;
-        match self.log.term(id.index) {
-            Some(term) if committed && term != id.term => Err(HaltReason::CommittedConflict {
-                index: id.index,
-                committed: term,
-                found: id.term,
-            }),
+        match self.checked_term(id)? {
             Some(_) | None if committed => Ok(Place::Committed),
             // The same entry implies the same log up to it (Log Matching).
             Some(term) if term == id.term => Ok(Place::InLog),
@@ -326,10 +316,9 @@ impl Node {
             follower.truncated(committed.next());
             follower.has_offered(id.index);
         }
-        self.configurations_replaced(Configurations::new(
-            snapshot.configured,
-            snapshot.configuration,
-        ));
+        // The snapshot replaces all configurations (S60).
+        self.configurations = Configurations::new(snapshot.configured, snapshot.configuration);
+        self.configuration_changed();
     }
 
     /// Makes a blank store a member of the cluster whose snapshot it installs, as soon as the snapshot is durable.
@@ -347,15 +336,13 @@ impl Node {
     /// Handles the reply of a peer with a blank store, which cannot append entries.
     pub(super) fn on_blank(&mut self, member: Member) {
         // A peer with acknowledged entries is probed only if it may have lost them.
-        if let Role::Leader(leader) = &self.role
-            && let Some(peer) = leader.peers.get(member)
+        if let Some(peer) = self.peer(member)
             && peer.state == ProgressState::Paused
             && peer.match_index > Index(0)
         {
             self.peer_lacks(member, peer.match_index, Index(1));
         }
-        if let Role::Leader(leader) = &mut self.role
-            && let Some(peer) = leader.peers.get_mut(member)
+        if let Some(peer) = self.role.peer_mut(member)
             // Otherwise the reply may be late, because the peer has entries.
             && peer.match_index == Index(0)
             && peer.state != ProgressState::Snapshot
@@ -366,8 +353,7 @@ impl Node {
 
     /// Offers a snapshot to a peer, because the entries that were being read for it are compacted.
     pub(super) fn on_compacted_for(&mut self, member: Member, ticket: ReadTicket) {
-        if let Role::Leader(leader) = &mut self.role
-            && let Some(peer) = leader.peers.get_mut(member)
+        if let Some(peer) = self.role.peer_mut(member)
             && peer.reading == Some(ticket)
         {
             peer.needs_snapshot();
@@ -414,10 +400,8 @@ impl Node {
             return;
         };
         peer.offered(id, now);
-        let (session, times) = (
-            peer.session,
-            peer.offer.as_ref().map_or(1, |offer| offer.times),
-        );
+        let session = peer.session;
+        let times = peer.offer.as_ref().map_or(1, |offer| offer.times);
         // Other nodes with these entries may have a snapshot, too. Every second offer names one of them, in case this
         // leader cannot serve its own.
         let others = holders.len() as u64;
@@ -430,9 +414,7 @@ impl Node {
 
     /// Returns the last entry that no responsive peer still needs; `None` if there is no such peer.
     pub(super) fn not_needed_by_peers(&self) -> Option<Index> {
-        let Role::Leader(leader) = &self.role else {
-            return None;
-        };
+        let leader = self.role.as_leader()?;
         let patience = self.options.election_timeout.times(SILENT_TIMEOUTS);
         let peers = leader.peers.values();
         let heard = peers.filter(|peer| self.now - peer.last_contact <= patience);
@@ -466,12 +448,12 @@ impl Node {
 
     #[cold]
     fn compact_to(&mut self, base: Index) {
-        let Some(term) = self.log.term(base) else {
+        let Some(id) = self.log.id(base) else {
             return;
         };
         let (configured, configuration) = self.configurations.at(base);
         let compact = CompactLog {
-            base: EntryId { term, index: base },
+            base: id,
             configured,
             configuration: configuration.clone(),
         };
@@ -488,11 +470,8 @@ impl Node {
         let snapshots = self.snapshots();
         let snapshot = snapshots.durable?;
         let is_scarce = snapshots.scarce_since.is_some();
-        let keep = if is_scarce {
-            0
-        } else {
-            self.options.compact_keep_bytes
-        };
+        let usual = self.options.compact_keep_bytes;
+        let keep = if is_scarce { 0 } else { usual };
         let sizes = self.log.sizes();
         let base = self.log.base().index;
         // During a restore, the state machine has applied nothing.
@@ -503,7 +482,7 @@ impl Node {
             return None;
         }
         let wait = if is_scarce {
-            self.options.compact_keep_bytes
+            usual
         } else {
             let wait = self.options.compact_wait_bytes_max;
             wait.max(self.bytes_like_a_snapshot(base, end))

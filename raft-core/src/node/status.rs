@@ -130,11 +130,8 @@ impl<'a> Status<'a> {
     }
 
     fn progress(&self) -> impl Iterator<Item = (Member, &'a Progress)> + 'a {
-        let peers = match self.role_state {
-            Role::Leader(leader) => Some(leader.peers.iter()),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        };
-        peers.into_iter().flatten()
+        let leader = self.role_state.as_leader();
+        leader.into_iter().flat_map(|leader| leader.peers.iter())
     }
 }
 
@@ -224,17 +221,6 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    const fn none() -> Self {
-        Self {
-            refused: None,
-            leader_change: None,
-            leader_lost: None,
-            leader_full: None,
-            delayed: None,
-            full_disks: Vec::new(),
-        }
-    }
-
     /// Forgets old delays and full disks, and returns whether all of it can be dropped.
     pub(super) fn is_over(&mut self, now: Time) -> bool {
         self.delayed.take_if(|delayed| delayed.0 <= now);
@@ -265,8 +251,11 @@ impl Node {
     /// Returns the current status.
     #[must_use]
     pub fn status(&self) -> Status<'_> {
-        const NOTHING: &Reports = &Reports::none();
-        let reports = self.reports.as_deref().unwrap_or(NOTHING);
+        let reports = self.reports.as_deref();
+        let refused = reports.and_then(|it| it.refused.as_deref());
+        let leader_change =
+            reports.and_then(|it| it.leader_lost.as_ref().or(it.leader_change.as_ref()));
+        let leader_full = reports.and_then(|it| it.leader_full);
         Status {
             identity: self.identity,
             boot: self.boot,
@@ -283,25 +272,22 @@ impl Node {
             configuration: self.configuration(),
             configured: self.configurations.latest_id(),
             removed: self.removed_by(),
-            refused: reports
-                .refused
-                .as_deref()
-                .unwrap_or(const { &Refused::none() }),
+            refused: refused.unwrap_or(const { &Refused::none() }),
             pending_requests: self.rare().table.own(),
             tail_bytes: self.log.tail_bytes(),
             recovering: self.loss().map(|loss| loss.index),
             awaits: self.freshness.awaits(),
             disk: self.disk_health(),
             halted: self.rare().halted,
-            leader_change: (reports.leader_lost.as_deref()).or(reports.leader_change.as_deref()),
-            leader_full: reports.leader_full.is_some_and(|(at, last)| {
+            leader_change: leader_change.map(Box::as_ref),
+            leader_full: leader_full.is_some_and(|(at, last)| {
                 self.now < at + LEADER_FULL_KNOWN && self.log.last().index <= last
             }),
             change_requested_at: self.change_requested_at(),
             change_to: self.change_leads_to(),
             now: self.now,
             configurations: &self.configurations,
-            full_disks: &reports.full_disks,
+            full_disks: reports.map_or(&[], |it| &it.full_disks),
             role_state: &self.role,
             node: Whole(self),
         }
@@ -354,13 +340,11 @@ impl Node {
         if self.rare().halted.is_some() {
             return false;
         }
-        match self.check_identity(envelope) {
-            Ok(()) => true,
-            Err(refusal) => {
-                self.refuse(envelope.from.member, refusal);
-                false
-            }
+        let checked = self.check_identity(envelope);
+        if let Err(refusal) = checked {
+            self.refuse(envelope.from.member, refusal);
         }
+        checked.is_ok()
     }
 
     /// Counts a message of another replica that no correct replica sends.
@@ -377,12 +361,10 @@ impl Node {
 
     /// Records that a peer asked for a new part of a snapshot, which is progress.
     pub(crate) fn note_fetching(&mut self, member: Member) {
-        let now = self.now;
-        if let Role::Leader(leader) = &mut self.role
-            && let Some(peer) = leader.peers.get_mut(member)
+        if let Some(peer) = self.role.peer_mut(member)
             && let Some(offer) = &mut peer.offer
         {
-            offer.fetched = now;
+            offer.fetched = self.now;
         }
     }
 
@@ -419,11 +401,8 @@ impl Node {
     }
 
     /// Returns the term that this node leads, if any.
-    pub(crate) const fn leads(&self) -> Option<Term> {
-        match &self.role {
-            Role::Leader(_) => Some(self.hard_state.term),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        }
+    pub(crate) fn leads(&self) -> Option<Term> {
+        self.role.as_leader().map(|_| self.hard_state.term)
     }
 
     /// Returns the last index known to be committed.

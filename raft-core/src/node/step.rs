@@ -404,6 +404,11 @@ impl Node {
         self.outbox.push(Action::Send(envelope));
     }
 
+    /// Sends a message to the sender of `request`, in its session.
+    pub(super) fn reply(&mut self, request: &Envelope, body: Body) {
+        self.send(request.from.member, request.session, body);
+    }
+
     pub(super) fn envelope(&self, to: Member, session: Session, body: Body) -> Box<Envelope> {
         Box::new(Envelope {
             from: Identity {

@@ -66,15 +66,18 @@ impl Node {
     pub(super) fn step_down_asked(&mut self, asker: Ticket) {
         let cause = TransferCause::StepDown(self.asked_at(asker));
         let Some(to) = self.best_target() else {
-            let term = self.hard_state.term;
-            self.finish_control(asker, ControlOutcome::Transferred(term));
-            self.lose_leader(LeaderChangeReason::Transferred(cause));
-            self.become_follower(term, None);
+            self.step_down(Some(asker), cause);
             return;
         };
         if let Err(refusal) = self.begin_transfer(to, Some(asker), Otherwise::StepDown, cause) {
             self.finish_control(asker, ControlOutcome::TransferRefused(refusal));
         }
+    }
+
+    /// Ends this leadership without a successor.
+    fn step_down(&mut self, asker: Option<Ticket>, cause: TransferCause) {
+        self.finish_asked(asker, ControlOutcome::Transferred(self.hard_state.term));
+        self.drop_leader(LeaderChangeReason::Transferred(cause));
     }
 
     /// Starts a transfer without a request.
@@ -99,10 +102,7 @@ impl Node {
     /// Refuses a target whose disk stalls or is full, because requests would wait until the deadline. If this leader's
     /// own disk is unhealthy, such a target is accepted.
     fn check_disk_of(&self, to: Member) -> Result<(), TransferRefusal> {
-        let Role::Leader(leader) = &self.role else {
-            return Ok(());
-        };
-        let disk = leader.peers.get(to).map(|peer| peer.disk);
+        let disk = self.peer(to).map(|peer| peer.disk);
         match disk.filter(|_| self.disk_health() == DiskHealth::Healthy) {
             Some(DiskHealth::Full) => Err(TransferRefusal::DiskFull(to.node)),
             Some(DiskHealth::Stalled) => Err(TransferRefusal::DiskStalls(to.node)),
@@ -137,10 +137,7 @@ impl Node {
 
     /// Returns whether this leader transfers leadership or is leaving, and accepts nothing new.
     pub(super) const fn hands_over(&self) -> bool {
-        match &self.role {
-            Role::Leader(leader) => leader.transfer.is_some() || leader.leaving.is_some(),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => false,
-        }
+        matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some() || leader.leaving.is_some())
     }
 
     /// Returns the rejection for new requests during a transfer.
@@ -157,10 +154,8 @@ impl Node {
         let Some(transfer) = &mut leader.transfer else {
             return;
         };
-        let ready = leader
-            .peers
-            .get(transfer.to)
-            .is_some_and(|peer| peer.match_index == last.index);
+        let target = leader.peers.get(transfer.to);
+        let ready = target.is_some_and(|peer| peer.match_index == last.index);
         if ready && !transfer.told {
             transfer.told = true;
             self.tell_to_lead();
@@ -170,11 +165,8 @@ impl Node {
     /// Sends `TimeoutNow` to the target. Every heartbeat repeats it, because the message may be lost.
     pub(super) fn tell_to_lead(&mut self) {
         let last = self.log.last();
-        let Role::Leader(leader) = &self.role else {
-            return;
-        };
-        let told = leader.transfer.as_ref().filter(|transfer| transfer.told);
-        let peer = told.and_then(|told| Some((told.to, leader.peers.get(told.to)?)));
+        let told = self.transfer().filter(|transfer| transfer.told);
+        let peer = told.and_then(|told| Some((told.to, self.peer(told.to)?)));
         if let Some((to, peer)) = peer {
             let session = peer.session;
             let round = self.void_lease();
@@ -182,47 +174,41 @@ impl Node {
         }
     }
 
+    fn transfer(&self) -> Option<&Transfer> {
+        self.role.as_leader()?.transfer.as_deref()
+    }
+
     pub(super) fn transfer_deadline(&self) -> Option<Time> {
-        match &self.role {
-            Role::Leader(leader) => leader.transfer.as_ref().map(|transfer| transfer.deadline),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        }
+        self.transfer().map(|transfer| transfer.deadline)
     }
 
     pub(super) fn expire_transfer(&mut self) {
         if self.transfer_deadline().is_some_and(|due| due <= self.now) {
-            let to = |transfer: &Transfer| TransferRefusal::TimedOut(transfer.to.node);
-            self.abort_transfer(to);
+            self.abort_transfer(TransferRefusal::TimedOut);
         }
     }
 
     /// Aborts the transfer if its target was removed or demoted (S34).
     pub(super) fn check_transfer_target(&mut self) {
-        if let Role::Leader(leader) = &self.role
-            && let Some(transfer) = &leader.transfer
+        if let Some(transfer) = self.transfer()
             && !self.configuration().voters.contains(&transfer.to)
         {
-            self.abort_transfer(|transfer| TransferRefusal::Removed(transfer.to.node));
+            self.abort_transfer(TransferRefusal::Removed);
         }
     }
 
     #[cold]
-    fn abort_transfer(&mut self, why: impl FnOnce(&Transfer) -> TransferRefusal) {
-        let Role::Leader(leader) = &mut self.role else {
-            return;
-        };
-        let Some(transfer) = leader.transfer.take() else {
+    fn abort_transfer(&mut self, why: fn(NodeId) -> TransferRefusal) {
+        let leader = self.role.as_leader_mut();
+        let Some(transfer) = leader.and_then(|leader| leader.transfer.take()) else {
             return;
         };
         if transfer.otherwise == Otherwise::StepDown {
-            let term = self.hard_state.term;
-            self.finish_asked(transfer.asker, ControlOutcome::Transferred(term));
-            self.lose_leader(LeaderChangeReason::Transferred(transfer.cause));
-            self.become_follower(term, None);
+            self.step_down(transfer.asker, transfer.cause);
             return;
         }
         self.transfer_failed(transfer.to);
-        let refusal = why(&transfer);
+        let refusal = why(transfer.to.node);
         self.finish_asked(transfer.asker, ControlOutcome::TransferRefused(refusal));
         if transfer.told {
             // The target may still win the election. Only the commit of an entry appended after this point proves that
@@ -279,8 +265,7 @@ impl Node {
         };
         let reached = self.of_majority(Round(0), |peer| peer.round);
         if leader.transfer.is_none() && reached.is_some_and(|reached| reached >= known) {
-            self.lose_leader(LeaderChangeReason::Transferred(TransferCause::Removed));
-            self.become_follower(self.hard_state.term, None);
+            self.drop_leader(LeaderChangeReason::Transferred(TransferCause::Removed));
         }
     }
 

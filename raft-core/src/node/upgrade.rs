@@ -186,8 +186,7 @@ impl Node {
             ..self.known_versions()
         };
         if self.agreed_versions().cover(wanted) {
-            let outcome = self.agreed_before();
-            self.finish_control(asker, outcome);
+            self.finish_control(asker, self.agreed_before());
             return;
         }
         self.begin_survey(Some(asker), commands);
@@ -212,10 +211,11 @@ impl Node {
 
     /// Returns the survey that this leader carries out.
     fn survey_mut(&mut self) -> Option<&mut Survey> {
-        match &mut self.role {
-            Role::Leader(leader) => leader.change.as_mut()?.survey_mut(),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        }
+        let change = self.role.as_leader_mut()?.change.as_mut()?;
+        let Stage::Survey(survey) = &mut change.stage else {
+            return None;
+        };
+        Some(survey)
     }
 
     /// Asks all members for their versions, if a survey is in progress.
@@ -235,8 +235,7 @@ impl Node {
 
     pub(super) fn on_ask_versions(&mut self, envelope: &Envelope) {
         let versions = self.known_versions();
-        let answer = Body::KnownVersions { versions };
-        self.send(envelope.from.member, envelope.session, answer);
+        self.reply(envelope, Body::KnownVersions { versions });
     }
 
     pub(super) fn on_known_versions(&mut self, envelope: &Envelope, versions: Versions) {
@@ -288,8 +287,7 @@ impl Node {
         let versions = Versions { records, ..wanted };
         // Earlier releases make no agreement on version 0, and it would allow nothing new.
         if versions == agreed || versions.commands == 0 && records < SESSION_ENDS {
-            let outcome = self.agreed_before();
-            self.finish_asked(asker, outcome);
+            self.finish_asked(asker, self.agreed_before());
             return true;
         }
         let id = self.append_own(Payload::Command(versions.to_command()));
@@ -302,11 +300,8 @@ impl Node {
         if member == self.me() {
             return Some(self.known_versions());
         }
-        let Role::Leader(leader) = &self.role else {
-            return None;
-        };
         let (boot, versions) = survey.answers.get(&member)?;
-        let present = leader.peers.get(member)?.boot;
+        let present = self.peer(member)?.boot;
         (present == Some(*boot)).then_some(*versions)
     }
 

@@ -53,18 +53,6 @@ impl<V> ByMember<V> {
 
     /// Returns the position of the member, or the position at which to insert it.
     fn place(&self, member: Member) -> Result<usize, usize> {
-        if self.list.len() <= FEW {
-            for (place, (other, _)) in self.list.iter().enumerate() {
-                if *other >= member {
-                    return if *other == member {
-                        Ok(place)
-                    } else {
-                        Err(place)
-                    };
-                }
-            }
-            return Err(self.list.len());
-        }
         self.list.binary_search_by_key(&member, |(other, _)| *other)
     }
 
@@ -143,11 +131,10 @@ impl<V> ByMember<V> {
 
 #[cfg(test)]
 mod tests {
-    use super::ByMember;
-    use crate::types::{Member, NodeId, StorageId};
+    use super::*;
+    use crate::types::{NodeId, StorageId};
     use alloc::collections::BTreeMap;
     use alloc::format;
-    use alloc::vec::Vec;
     use quickcheck::quickcheck;
 
     quickcheck! {
@@ -165,24 +152,17 @@ mod tests {
                         by_member.retain(|_, times| *times > 1);
                         map.retain(|_, times| *times > 1);
                     }
-                    2..8 => {
-                        if by_member.remove(member) != map.remove(&member) {
-                            return false;
-                        }
-                    }
+                    2..8 => assert_eq!(by_member.remove(member), map.remove(&member)),
                     _ => {
                         *by_member.get_or_insert(member, 0) += 1;
                         *map.entry(member).or_insert(0) += 1;
                     }
                 }
-                let same = by_member.get(member) == map.get(&member)
-                    && by_member.get_mut(member) == map.get_mut(&member)
-                    && by_member.contains(member) == map.contains_key(&member)
-                    && by_member.is_empty() == map.is_empty()
-                    && by_member.iter().eq(map.iter().map(|(member, times)| (*member, times)));
-                if !same {
-                    return false;
-                }
+                assert_eq!(by_member.get(member), map.get(&member));
+                assert_eq!(by_member.get_mut(member), map.get_mut(&member));
+                assert_eq!(by_member.contains(member), map.contains_key(&member));
+                assert_eq!(by_member.is_empty(), map.is_empty());
+                assert!(by_member.iter().eq(map.iter().map(|(member, times)| (*member, times))));
             }
             format!("{by_member:?}") == format!("{map:?}")
         }

@@ -85,8 +85,7 @@ impl Freshness {
 
 #[cfg(test)]
 mod tests {
-    use super::Freshness;
-    use crate::types::{Index, Span, Time};
+    use super::*;
     use alloc::vec::Vec;
     use quickcheck::quickcheck;
 
@@ -110,13 +109,8 @@ mod tests {
                 }
                 let reached = marks.iter().filter(|(index, _)| *index <= applied);
                 let truth = reached.map(|(_, at)| *at).max();
-                if freshness.known > truth {
-                    return false;
-                }
-                let caught_up = applied == committed;
-                if caught_up && freshness.known != truth {
-                    return false;
-                }
+                assert!(freshness.known <= truth);
+                assert!(applied != committed || freshness.known == truth);
             }
             true
         }

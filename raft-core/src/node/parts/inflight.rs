@@ -39,10 +39,9 @@ impl Inflight {
     /// Removes the appends up to `matched`, which have arrived.
     #[inline(always)]
     pub fn acknowledged(&mut self, matched: Index) {
-        while let Some((last, bytes)) = self.window.front() {
-            if *last > matched {
-                break;
-            }
+        while let Some((last, bytes)) = self.window.front()
+            && *last <= matched
+        {
             self.bytes -= bytes;
             self.window.pop_front();
         }
@@ -76,8 +75,7 @@ impl Inflight {
 
 #[cfg(test)]
 mod tests {
-    use super::Inflight;
-    use crate::types::Index;
+    use super::*;
 
     #[test]
     fn acknowledged_appends_use_no_memory() {

@@ -93,7 +93,7 @@ const PARTS: usize = 64;
 const BEATS: usize = 8;
 
 /// The start times of a leader's rounds, and whether its promises were released.
-#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(crate) struct Rounds {
     /// The first round of each interval and its start time, which also counts for the following rounds of the
     /// interval.
@@ -155,10 +155,9 @@ impl Rounds {
 
 #[cfg(test)]
 mod tests {
-    use super::{PARTS, Promise, Rounds, worth};
-    use crate::message::{Cause, LeaderRound};
+    use super::*;
     use crate::options::Options;
-    use crate::types::{Member, Round, Span, Term, Time};
+    use crate::types::{Member, Term};
     use quickcheck::quickcheck;
 
     fn asked(term: u64, round: u64) -> LeaderRound {

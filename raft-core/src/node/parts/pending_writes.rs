@@ -268,8 +268,7 @@ impl Persistence {
 
     /// Issues the last write of a node that halts; `None` while the store has a new identity, which that write would lack.
     pub(crate) fn begin_last(&mut self) -> Option<PersistId> {
-        let changes = self.under_way.as_ref();
-        if changes.is_some_and(|some| some.identity.is_some()) {
+        if self.is_whole() {
             return None;
         }
         self.handed = self.handed.next();
@@ -302,10 +301,7 @@ impl Persistence {
         self.done = id;
         let pending = &mut self.under_way.as_mut()?.pending;
         let mut durable = None;
-        while let Some(write) = pending.front() {
-            if write.id > id {
-                break;
-            }
+        while let Some(write) = pending.front().filter(|write| write.id <= id) {
             durable = Some(write.last);
             pending.pop_front();
         }
@@ -315,21 +311,16 @@ impl Persistence {
 
 #[cfg(test)]
 mod tests {
-    use super::Persistence;
-    use crate::message::{Body, Envelope, Session};
+    use super::*;
+    use crate::message::{Body, Session};
     use crate::node::tests::{from_node_2, identity};
-    use crate::snapshot::SnapshotMeta;
-    use crate::types::{EntryId, Index, PersistId, StorageId, Term, Time};
-    use alloc::boxed::Box;
+    use crate::types::Term;
 
     const STORE: StorageId = StorageId(1);
 
     fn vote() -> Box<Envelope> {
-        Box::new(from_node_2(
-            1,
-            Session::default(),
-            Body::VoteReply { granted: true },
-        ))
+        let body = Body::VoteReply { granted: true };
+        Box::new(from_node_2(1, Session::default(), body))
     }
 
     fn snapshot(index: u64) -> SnapshotMeta {

@@ -340,9 +340,7 @@ impl Progress {
 
 #[cfg(test)]
 mod tests {
-    use super::{Progress, ProgressState};
-    use crate::message::Session;
-    use crate::types::{EntryId, Index, Round, Term, Time};
+    use super::*;
     use alloc::vec::Vec;
     use quickcheck::quickcheck;
 
@@ -367,13 +365,11 @@ mod tests {
                     4 => peer.heard(Round(other.0.min(round)), one.max(other)),
                     5 => peer.needs_snapshot(),
                     6 if peer.state == ProgressState::Snapshot => {
-                        peer.offered(EntryId { term: Term(1), index: one }, Time(0));
+                        peer.offered(EntryId::of(1, one.0), Time(0));
                     }
                     _ => peer.probe_from(one.next()),
                 }
-                if peer.match_index < before || peer.next_index <= peer.match_index {
-                    return false;
-                }
+                assert!(peer.match_index >= before && peer.next_index > peer.match_index);
             }
             peer.state != ProgressState::Replicate || peer.inflight.appends() <= 40
         }
@@ -386,24 +382,19 @@ mod tests {
     #[test]
     fn has_all_requires_the_last_entry_and_the_wanted_commit_index() {
         let (last, commit) = (Index(9), Index(8));
+        let has_all = |peer: &Progress| peer.has_all(last, commit);
         let mut peer = probed(10);
-        assert!(
-            !peer.has_all(last, commit),
-            "where the logs agree is not known"
-        );
+        assert!(!has_all(&peer), "where the logs agree is not known");
         peer.acknowledged(Index(8));
-        assert!(!peer.has_all(last, commit), "it lacks an entry");
+        assert!(!has_all(&peer), "it lacks an entry");
         peer.sent(last, 100, Index(7));
-        assert!(peer.has_all(last, commit));
+        assert!(has_all(&peer));
         peer.commit_wanted = Index(8);
-        assert!(!peer.has_all(last, commit), "it waits for a commit");
+        assert!(!has_all(&peer), "it waits for a commit");
         peer.sent(last, 0, commit);
-        assert!(peer.has_all(last, commit));
+        assert!(has_all(&peer));
         peer.commit_wanted = Index(20);
-        assert!(
-            peer.has_all(last, commit),
-            "what it waits for is not committed"
-        );
+        assert!(has_all(&peer), "what it waits for is not committed");
     }
 
     /// S52: the answer to a heartbeat shows from where on to send.

@@ -23,15 +23,9 @@ pub(crate) enum Decided {
 }
 
 /// Waiting proposals `R`, in the order of their entries.
-#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(crate) struct ProposalQueue<R> {
     waiting: VecDeque<(EntryId, R)>,
-}
-
-impl<R: Copy> Default for ProposalQueue<R> {
-    fn default() -> Self {
-        Self::new()
-    }
 }
 
 impl<R: Copy> ProposalQueue<R> {
@@ -126,8 +120,7 @@ fn decided_below(id: EntryId, base: EntryId) -> Decided {
 #[cfg(test)]
 #[expect(clippy::cast_possible_truncation, reason = "small numbers")]
 mod tests {
-    use super::{Decided, ProposalQueue};
-    use crate::types::{EntryId, Index, Term};
+    use super::*;
     use alloc::collections::BTreeSet;
     use alloc::vec::Vec;
     use quickcheck::quickcheck;
@@ -144,10 +137,7 @@ mod tests {
             let terms: Vec<u64> = log.iter().map(|rises| { term += u64::from(*rises); term }).collect();
             let mut queue = ProposalQueue::default();
             for (place, (term, index)) in proposals.iter().enumerate() {
-                let id = EntryId {
-                    term: Term(u64::from(*term % 8) + 1),
-                    index: Index(u64::from(*index % 32) + 1),
-                };
+                let id = EntryId::of(u64::from(*term % 8) + 1, u64::from(*index % 32) + 1);
                 // A leader only appends, so all its later entries lie after this one.
                 let after = terms.get(id.index.0 as usize - 1..).unwrap_or_default();
                 if after.contains(&id.term.0) && after[0] != id.term.0 {
@@ -181,27 +171,14 @@ mod tests {
                         Decided::Superseded => !own,
                         Decided::Unknown => id.index < base.index && id.term < base.term,
                     };
-                    if !right || !decided.insert(request) {
-                        return false;
-                    }
+                    assert!(right && decided.insert(request));
                     // Superseded is final: the rest of the log cannot contain the entry either.
-                    if how == Decided::Superseded && at(id.index) == Some(id.term) {
-                        return false;
-                    }
+                    assert!(how != Decided::Superseded || at(id.index) != Some(id.term));
                 }
             }
             true
         }
-    }
 
-    fn id(term: u64, index: u64) -> EntryId {
-        EntryId {
-            term: Term(term),
-            index: Index(index),
-        }
-    }
-
-    quickcheck! {
         /// Answers of earlier leaders may be late.
         fn proposals_wait_in_the_order_of_their_entries(entries: Vec<(u8, u8)>) -> bool {
             let mut queue = ProposalQueue::default();
@@ -209,13 +186,13 @@ mod tests {
             for (term, index) in entries {
                 let (term, index) = (u64::from(term % 4), u64::from(index));
                 if seen.insert((term, index)) {
-                    queue.push(id(term, index), term << 8 | index);
+                    queue.push(EntryId::of(term, index), term << 8 | index);
                 }
             }
             seen.iter().all(|(term, index)| {
                 let first = queue.first();
                 queue.pop();
-                first == Some((id(*term, *index), term << 8 | index))
+                first == Some((EntryId::of(*term, *index), term << 8 | index))
             }) && queue.len() == 0
         }
     }
@@ -223,11 +200,14 @@ mod tests {
     #[test]
     fn a_proposal_is_decided_as_soon_as_its_own_entry_is_committed() {
         let mut queue = ProposalQueue::default();
-        queue.push(id(2, 5), 1);
-        queue.push(id(2, 6), 2);
-        assert_eq!(queue.committed(id(2, 4)), None);
-        assert_eq!(queue.committed(id(2, 5)), Some((1, id(2, 5))));
-        let decided = queue.decided(id(2, 6), EntryId::ZERO, |_| Some(Term(2)));
-        assert_eq!(decided, Some((2, id(2, 6), Decided::Committed)));
+        queue.push(EntryId::of(2, 5), 1);
+        queue.push(EntryId::of(2, 6), 2);
+        assert_eq!(queue.committed(EntryId::of(2, 4)), None);
+        assert_eq!(
+            queue.committed(EntryId::of(2, 5)),
+            Some((1, EntryId::of(2, 5)))
+        );
+        let decided = queue.decided(EntryId::of(2, 6), EntryId::ZERO, |_| Some(Term(2)));
+        assert_eq!(decided, Some((2, EntryId::of(2, 6), Decided::Committed)));
     }
 }

@@ -94,8 +94,7 @@ impl<R> ReadQueue<R> {
 
 #[cfg(test)]
 mod tests {
-    use super::ReadQueue;
-    use crate::types::{Index, Round};
+    use super::*;
     use alloc::vec;
 
     #[test]

@@ -2,13 +2,9 @@
 
 use alloc::vec;
 
-use bytes::Bytes;
-
-use super::{Held, HeldForwards};
-use crate::message::Session;
+use super::*;
 use crate::node::replication::Leader;
-use crate::options::Options;
-use crate::types::{Index, Member, Span, Time};
+use crate::types::Time;
 
 fn held() -> Held {
     Held {

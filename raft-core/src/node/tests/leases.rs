@@ -4,17 +4,18 @@ use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::super::Node;
 use super::super::tests::{first_of, from_node_2, identity};
+use super::*;
 use crate::action::{Action, Outcome, RoleKind};
 use crate::event::{Consistency, Event, Input};
-use crate::message::{AppendOutcome, Body, Cause, DiskHealth, LeaderRound, Session};
+use crate::message::{AppendOutcome, Body, DiskHealth, Session};
 use crate::options::Options;
-use crate::types::{Index, RequestId, Round, Span, Term, Time};
+use crate::types::{RequestId, Term};
 
 const PROMISE: Span = Span(200);
 
 /// Node 1 of three, whose disk and state machine take no time.
+#[derive(Clone)]
 struct Subject {
     node: Node,
     now: Time,
@@ -39,10 +40,8 @@ impl Subject {
     fn step(&mut self, input: Input) -> Vec<Action> {
         let (mut all, mut inputs) = (Vec::new(), vec![input]);
         while let Some(input) = inputs.pop() {
-            let actions = self.node.step(Event {
-                at: self.now,
-                input,
-            });
+            let at = self.now;
+            let actions = self.node.step(Event { at, input });
             for action in &actions {
                 if let Action::Persist(persist) = action {
                     inputs.push(Input::Persisted {
@@ -61,16 +60,15 @@ impl Subject {
         self.step(Input::Receive(Box::new(from_node_2(term, session, body))))
     }
 
-    /// Makes this node the leader, with the vote of node 2, which acknowledges the first entry.
-    fn lead(&mut self) {
-        let asked = self.step(Input::Campaign);
-        let session = sessions(&asked)[0];
-        let granted = true;
-        let asked = self.receive(0, session, Body::PreVoteReply { granted });
-        let session = sessions(&asked)[0];
-        self.receive(1, session, Body::VoteReply { granted });
-        self.matched(1);
-        assert_eq!(self.node.status().role, RoleKind::Leader);
+    /// Returns the node as the leader, with the vote of node 2, which has acknowledged the first entry.
+    fn leader() -> Self {
+        let (mut subject, granted) = (Self::new(), true);
+        let asked = subject.step(Input::Campaign);
+        let asked = subject.receive(0, sent(&asked)[0].session, Body::PreVoteReply { granted });
+        subject.receive(1, sent(&asked)[0].session, Body::VoteReply { granted });
+        subject.matched(1);
+        assert_eq!(subject.node.status().role, RoleKind::Leader);
+        subject
     }
 
     fn matched(&mut self, last: u64) {
@@ -83,10 +81,7 @@ impl Subject {
     fn beat(&mut self) -> (Round, Span) {
         self.now = self.node.next_deadline().expect("the node has not halted");
         let ticked = self.step(Input::Tick);
-        let beats = ticked.iter().find_map(|action| {
-            let Action::Send(envelope) = action else {
-                return None;
-            };
+        let beats = sent(&ticked).into_iter().find_map(|envelope| {
             let Body::Heartbeat { round, promise, .. } = envelope.body else {
                 return None;
             };
@@ -107,23 +102,13 @@ impl Subject {
     }
 
     fn has_lease(&self) -> bool {
-        let mut asked = self.node.clone();
-        let said = asked.step(Event {
-            at: self.now,
-            input: Input::Read {
-                request: RequestId(1),
-                consistency: Consistency::Lease,
-            },
+        let said = self.clone().step(Input::Read {
+            request: RequestId(1),
+            consistency: Consistency::Lease,
         });
-        said.iter().any(|action| {
-            matches!(
-                action,
-                Action::Resolve {
-                    outcome: Outcome::ReadReady(_),
-                    ..
-                }
-            )
-        })
+        let is_ready = |outcome: &Outcome| matches!(outcome, Outcome::ReadReady(_));
+        said.iter()
+            .any(|it| matches!(it, Action::Resolve { outcome, .. } if is_ready(outcome)))
     }
 
     fn propose(&mut self) {
@@ -141,14 +126,14 @@ fn session_of(term: u64) -> Session {
     }
 }
 
-fn sessions(actions: &[Action]) -> Vec<Session> {
-    let mut sessions = Vec::new();
+fn sent(actions: &[Action]) -> Vec<&Envelope> {
+    let mut sent = Vec::new();
     for action in actions {
         if let Action::Send(envelope) = action {
-            sessions.push(envelope.session);
+            sent.push(&**envelope);
         }
     }
-    sessions
+    sent
 }
 
 fn back(leader: u64, round: Round) -> LeaderRound {
@@ -162,8 +147,7 @@ fn back(leader: u64, round: Round) -> LeaderRound {
 /// S40, S42: promises from before the release do not count any more, no matter when a reply reports them.
 #[test]
 fn a_released_lease_needs_a_new_commit_and_a_later_round() {
-    let mut subject = Subject::new();
-    subject.lead();
+    let mut subject = Subject::leader();
     let (first, wanted) = subject.beat();
     assert_eq!(wanted, PROMISE);
     subject.promised(first);
@@ -197,15 +181,11 @@ fn a_leader_votes_for_a_successor_only_after_releasing_its_lease() {
         subject.receive(2, session_of(2), Body::RequestVote { last, cause });
         subject.node.status().role
     };
-    let mut subject = Subject::new();
-    subject.lead();
+    let mut subject = Subject::leader();
     let (round, _) = subject.beat();
     assert_eq!(ask(&mut subject, round), RoleKind::Leader, "not released");
     let round = subject.node.void_lease();
-    let mut resumed = Subject {
-        node: subject.node.clone(),
-        now: subject.now,
-    };
+    let mut resumed = subject.clone();
     assert_eq!(ask(&mut subject, round), RoleKind::Follower);
     assert_eq!(subject.node.status().term, Term(2));
     resumed.propose();
@@ -244,8 +224,7 @@ fn a_transfer_target_campaigns_unless_it_made_a_later_promise() {
 /// Programs that act only on the leader rely on its state, and on being the only ones.
 #[test]
 fn leadership_tokens_require_an_applied_entry_and_a_valid_lease() {
-    let mut subject = Subject::new();
-    subject.lead();
+    let mut subject = Subject::leader();
     let (round, _) = subject.beat();
     subject.promised(round);
     assert_eq!(subject.node.leadership(subject.now).token, None);

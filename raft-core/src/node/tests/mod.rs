@@ -2,20 +2,13 @@
 
 use alloc::vec;
 
-use bytes::Bytes;
-
-use super::{Node, Restored};
+use super::*;
 use crate::entry::{Entry, Payload};
 use crate::event::{Event, Input};
 use crate::log::TermRuns;
-use crate::membership::configuration::Configuration;
 use crate::message::{Body, Envelope, Session};
-use crate::options::Options;
 use crate::snapshot::SnapshotMeta;
-use crate::types::{
-    Boot, ClusterId, EntryId, GroupId, HardState, Identity, Index, Member, RequestId, StorageId,
-    Term, Time,
-};
+use crate::types::{ClusterId, GroupId, RequestId, StorageId, Term};
 
 const NOW: Time = Time(1_000);
 
@@ -148,11 +141,8 @@ fn the_kept_log_takes_as_much_disk_space_as_a_snapshot() {
         let payload = payload as u64;
         node.note_snapshot_bytes(100 * (16 + payload));
         let wanted = node.bytes_like_a_snapshot(Index(8), Index(20));
-        assert_eq!(
-            wanted,
-            100 * (64 + payload),
-            "{payload} bytes in each entry"
-        );
+        let expected = 100 * (64 + payload);
+        assert_eq!(wanted, expected, "{payload} bytes in each entry");
     }
 }
 

@@ -1,15 +1,10 @@
 //! Proposals that wait for a leader, and messages without a reply.
 
 use alloc::vec;
-use alloc::vec::Vec;
 
-use bytes::Bytes;
 use quickcheck::quickcheck;
 
-use super::{Kind, Outgoing, Sent, Unsent, bytes_of};
-use crate::message::{Control, Session};
-use crate::node::requests::Ticket;
-use crate::types::{Member, Term, Time};
+use super::*;
 
 fn unsent(number: u64, bytes: usize) -> Unsent {
     Unsent {
@@ -32,9 +27,8 @@ quickcheck! {
                 _ => outgoing.put_back(number, vec![unsent]),
             }
             let bytes: u64 = outgoing.proposals.iter().map(Unsent::bytes).sum();
-            if outgoing.proposals_bytes != bytes || outgoing.returned > outgoing.proposals.len() {
-                return false;
-            }
+            assert_eq!(outgoing.proposals_bytes, bytes);
+            assert!(outgoing.returned <= outgoing.proposals.len());
         }
         true
     }

@@ -2,13 +2,10 @@
 
 use alloc::vec::Vec;
 
-use core::hash::{Hash, Hasher};
-
 use quickcheck::quickcheck;
 
 use super::super::tests::node;
-use super::{Asker, Standing, Table, Ticket, Vacancy};
-use crate::types::{RequestId, Time};
+use super::*;
 
 impl Ticket {
     pub(crate) const fn of(number: u64) -> Self {
@@ -42,12 +39,8 @@ quickcheck! {
                 }
                 2 if !list.is_empty() => {
                     let (ticket, _) = list.remove(place);
-                    if table.close(ticket).map(|closed| name(&closed.asker)) != Some(ticket.name) {
-                        return false;
-                    }
-                    if table.is_open(ticket) || table.close(ticket).is_some() {
-                        return false;
-                    }
+                    assert_eq!(table.close(ticket).map(|closed| name(&closed.asker)), Some(ticket.name));
+                    assert!(!table.is_open(ticket) && table.close(ticket).is_none());
                 }
                 3 if !list.is_empty() => {
                     let deadline = Time(now.0 + u64::from(chance % 50));
@@ -57,20 +50,14 @@ quickcheck! {
                 _ => {
                     while let Some((asker, _)) = table.expired(now) {
                         let expired = list.iter().position(|(it, _)| it.name == name(&asker));
-                        let Some(expired) = expired.filter(|place| list[*place].1 <= now) else {
-                            return false;
-                        };
-                        list.remove(expired);
+                        let (_, deadline) = list.remove(expired.expect("the request is pending"));
+                        assert!(deadline <= now);
                     }
-                    if list.iter().any(|(_, deadline)| *deadline <= now) {
-                        return false;
-                    }
+                    assert!(list.iter().all(|(_, deadline)| *deadline > now));
                 }
             }
             let next = list.iter().map(|(_, deadline)| *deadline).min();
-            if table.next_deadline() != next || table.own() as usize != list.len() {
-                return false;
-            }
+            assert_eq!((table.next_deadline(), table.own() as usize), (next, list.len()));
         }
         true
     }
