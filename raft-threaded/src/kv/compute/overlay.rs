@@ -344,7 +344,6 @@ impl<'a> Overlay<'a> {
                 for key in query.keys() {
                     self.touch(key, false)?;
                 }
-                self.check_size()?;
                 let reply = self.scratch.answer(query, self.clock);
                 self.running.has_read_lifetime |= matches!(
                     (query, &reply),
@@ -405,17 +404,18 @@ impl<'a> Overlay<'a> {
 
     /// Copies a key to the scratch store unless its previous value does not matter.
     fn touch(&mut self, key: &Bytes, is_blind: bool) -> Result<(), Stop> {
-        if !self.running.keys.contains(key) {
-            self.running.keys.insert(key.clone());
+        let is_known = self.known.contains_key(key);
+        if self.running.keys.insert(key.clone()) && !is_known && !is_blind {
+            self.bytes += key.len() + VERSION_BYTES;
+            self.check_size()?;
         }
-        if self.flushed || self.known.contains_key(key) {
+        if self.flushed || is_known {
             return Ok(());
         }
         let version = if is_blind {
             None
         } else {
             let found = self.base.key(key, self.clock).ok_or(Stop::Missing)?;
-            self.bytes += key.len() + VERSION_BYTES;
             self.scratch.insert(key, &found);
             Some(found.version)
         };
@@ -523,5 +523,21 @@ mod tests {
         state.execute(set("a", "1")).unwrap();
         state.begin(Rights::ALL);
         assert_eq!(state.answer(&KvQuery::DbSize), Err(Stop::Fresh));
+    }
+
+    /// A script could fill the memory of its node with the names of keys.
+    #[test]
+    fn keys_count_towards_the_limit_without_writes_and_after_a_removal_of_all() {
+        for first in [set("a", "1"), KvCommand::FlushAll] {
+            let (store, mut scratch) = (KvStore::default(), KvStore::default());
+            let mut state = Overlay::new(&store, Span(0), &mut scratch);
+            state.begin(Rights::ALL);
+            state.execute(first).unwrap();
+            let remove = |byte| KvCommand::Del(vec![vec![byte; BYTES_MAX / 4].into()]);
+            let result = (0..5).try_for_each(|byte| state.execute(remove(byte)).map(drop));
+            assert!(matches!(result, Err(Stop::Refused(_))), "{result:?}");
+            // Other programs may share the transaction.
+            assert!(state.finish().0.encode().len() <= BYTES_MAX);
+        }
     }
 }
