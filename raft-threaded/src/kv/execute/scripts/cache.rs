@@ -84,8 +84,9 @@ impl ScriptCache {
         }
     }
 
-    /// Forgets the scripts of a program that could not be compiled.
-    pub(crate) fn note_reply(&mut self, program: &Program, reply: &Reply) {
+    /// Forgets the scripts of a program that could not be compiled. It ends with false at one that is forgotten already,
+    /// because a transaction can name a long text very often, and each digest takes time.
+    pub(crate) fn note_reply(&mut self, program: &Program, reply: &Reply) -> bool {
         match (program, reply) {
             (
                 Program::Script(
@@ -96,15 +97,14 @@ impl ScriptCache {
                     },
                 ),
                 Reply::Error(error),
-            ) if error.starts_with(NOT_COMPILED) => drop(self.remove(&sha1(text))),
+            ) if error.starts_with(NOT_COMPILED) => self.remove(&sha1(text)).is_some(),
             (Program::Batch(batch), Reply::Array(replies)) => {
-                for (item, reply) in batch.items.iter().zip(replies) {
-                    if let Item::Program(program) = item {
-                        self.note_reply(program, reply);
-                    }
-                }
+                batch.items.iter().zip(replies).all(|pair| match pair {
+                    (Item::Program(program), reply) => self.note_reply(program, reply),
+                    _ => true,
+                })
             }
-            _ => {}
+            _ => true,
         }
     }
 

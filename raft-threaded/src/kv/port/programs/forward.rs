@@ -10,7 +10,7 @@ use bytes::Bytes;
 use raft_core::{Member, Span, Time};
 
 use super::client::{Claim, Forwarded, Origin, Stage, Task};
-use super::message::{self, Content, Message};
+use super::message::{self, Content};
 use super::{Programs, View};
 use crate::kv::execute::Scripts;
 use crate::kv::parse::{Program, Script};
@@ -59,27 +59,12 @@ impl Programs {
         // The leader's answer needs time for its way.
         let time = deadline - (view.now + self.part_of_timeout(25));
         let is_any = !programs.is_empty();
-        let content = Content::Run(time, programs);
-        is_any
-            && peers.send(
-                leader,
-                &Message {
-                    token,
-                    number,
-                    content,
-                }
-                .encode(),
-            )
+        is_any && peers.send(leader, &Content::Run(time, programs).encode(token, number))
     }
 
     /// Handles a message of a peer. One of a later version is ignored, like a lost one.
     pub(crate) fn receive(&mut self, peer: Member, bytes: Bytes, now: Time) {
-        let Some(Message {
-            token,
-            number,
-            content,
-        }) = Message::decode(bytes)
-        else {
+        let Some((token, number, content)) = Content::decode(bytes) else {
             return;
         };
         let (place, answer) = match content {
@@ -152,8 +137,8 @@ impl Programs {
         }
         let due = view.now + FORMER_LEADER_TIME;
         for client in self.clients.values_mut() {
-            if matches!(client.stage, Stage::Forwarded(leader) if Some(leader) != view.leader) {
-                client.give_up = Some(due);
+            if let Stage::Forwarded(leader) = client.stage {
+                client.give_up = (Some(leader) != view.leader).then_some(due);
             }
         }
         self.expire_by(due);
@@ -178,15 +163,7 @@ impl Programs {
             };
             let answer = |reply| Content::Answer(place, view.applied, reply);
             let content = reply.map_or(Content::Declined(place), answer);
-            if peers.send(
-                peer,
-                &Message {
-                    token,
-                    number,
-                    content,
-                }
-                .encode(),
-            ) {
+            if peers.send(peer, &content.encode(token, number)) {
                 peers.share_commit(peer);
             }
         }

@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use raft_core::{Span, Time};
 
 use super::client::{Claim, Origin, Queue, Stage, Task};
@@ -69,10 +68,11 @@ impl Lane {
 
 /// The scripts that were long in their last run, so that they do not delay short ones again.
 #[derive(Debug, Default)]
-pub(super) struct SlowScripts(VecDeque<Bytes>);
+pub(super) struct SlowScripts(VecDeque<(usize, u32)>);
 
 impl SlowScripts {
-    const fn text(program: &Program) -> Option<&Bytes> {
+    /// Returns the length of a script and a checksum of its start, which is cheap for long texts, too. A mistake is harmless.
+    fn fingerprint(program: &Program) -> Option<(usize, u32)> {
         let Program::Script(Script::Run {
             code: Code::Text(text),
             ..
@@ -80,20 +80,18 @@ impl SlowScripts {
         else {
             return None;
         };
-        Some(text)
+        Some((text.len(), crc32fast::hash(&text[..text.len().min(1_024)])))
     }
 
     pub(super) fn contains(&self, program: &Program) -> bool {
-        Self::text(program).is_some_and(|text| self.0.contains(text))
+        Self::fingerprint(program).is_some_and(|script| self.0.contains(&script))
     }
 
     pub(super) fn note(&mut self, program: &Program, is_long: bool) {
-        let Some(text) = Self::text(program) else {
-            return;
-        };
-        self.0.retain(|known| known != text);
-        if is_long {
-            self.0.push_front(Bytes::copy_from_slice(text));
+        let script = Self::fingerprint(program);
+        self.0.retain(|known| Some(*known) != script);
+        if is_long && let Some(script) = script {
+            self.0.push_front(script);
             self.0.truncate(SLOW_SCRIPTS_MAX);
         }
     }

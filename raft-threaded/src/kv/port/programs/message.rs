@@ -20,13 +20,6 @@ use crate::kv::resp::{Reply, binary};
 use crate::kv::store::{Step, Watched};
 
 #[derive(Debug)]
-pub(super) struct Message {
-    pub(super) token: Token,
-    pub(super) number: u64,
-    pub(super) content: Content,
-}
-
-#[derive(Debug)]
 pub(super) enum Content {
     /// Kind 0: run these programs in their order, within this time.
     Run(Span, Vec<Reply>),
@@ -36,34 +29,30 @@ pub(super) enum Content {
     Declined(u64),
 }
 
-impl Message {
-    pub(super) fn encode(self) -> Vec<u8> {
-        let (numbers, rest) = match self.content {
-            Content::Run(time, programs) => ([0, time.0, 0], Reply::Array(programs)),
-            Content::Answer(place, index, reply) => ([1, place, index.0], reply),
-            Content::Declined(place) => ([2, place, 0], Reply::Null),
+impl Content {
+    pub(super) fn encode(self, token: Token, number: u64) -> Vec<u8> {
+        let (numbers, rest) = match self {
+            Self::Run(time, programs) => ([0, time.0, 0], Reply::Array(programs)),
+            Self::Answer(place, index, reply) => ([1, place, index.0], reply),
+            Self::Declined(place) => ([2, place, 0], Reply::Null),
         };
-        let numbers = [self.token.0 as u64, self.number]
-            .into_iter()
-            .chain(numbers);
+        let numbers = [token.0 as u64, number].into_iter().chain(numbers);
         let (fields, mut out) = (numbers.map(Reply::of_unsigned).chain([rest]), Vec::new());
         binary::encode(&Reply::Array(fields.collect()), &mut out);
         out
     }
 
-    pub(super) fn decode(bytes: Bytes) -> Option<Self> {
+    pub(super) fn decode(bytes: Bytes) -> Option<(Token, u64, Self)> {
         let [token, number, kind, first, second, rest] = binary::decode(bytes)?.into_parts()?;
         let (first, second) = (first.unsigned()?, second.unsigned()?);
-        Some(Self {
-            token: Token(token.unsigned()?.try_into().ok()?),
-            number: number.unsigned()?,
-            content: match kind.unsigned()? {
-                0 => Content::Run(Span(first), rest.into_array()?),
-                1 => Content::Answer(first, Index(second), rest),
-                2 => Content::Declined(first),
-                _ => return None,
-            },
-        })
+        let content = match kind.unsigned()? {
+            0 => Self::Run(Span(first), rest.into_array()?),
+            1 => Self::Answer(first, Index(second), rest),
+            2 => Self::Declined(first),
+            _ => return None,
+        };
+        let token = Token(token.unsigned()?.try_into().ok()?);
+        Some((token, number.unsigned()?, content))
     }
 }
 

@@ -63,10 +63,13 @@ impl Programs {
                 self.release(claim.origin);
                 continue;
             }
-            if job.queue == Queue::Long && view.now - job.began < SHORT.processor {
+            if job.queue == Queue::Long
+                && view.now - job.began < SHORT.processor
+                && let Some(client) = self.clients.get_mut(&claim.origin)
+            {
                 // Other arguments, or a busy machine, caused the earlier long run.
-                self.slow
-                    .note(&self.clients[&claim.origin].tasks[0].program, false);
+                client.tasks[0].is_long = false;
+                self.slow.note(&client.tasks[0].program, false);
             }
             group.push((claim.origin, runs));
         }

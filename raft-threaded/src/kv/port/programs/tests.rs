@@ -385,3 +385,54 @@ fn loaded_scripts_outlast_others_and_invalid_ones_are_not_kept() {
         (vec!["1: :1".to_string()], 1_001)
     );
 }
+
+/// After one delay of the machine, a program stayed among the long ones, which hold no writes back.
+#[test]
+fn a_program_that_was_long_only_once_wins_against_continuous_writes() {
+    let mut node = Node::new(1, 1);
+    node.receive(1, "incrbyfloat hot 0.5");
+    for client in node.programs.clients.values_mut() {
+        client.tasks[0].is_long = true;
+    }
+    for round in 0..6 {
+        let write = (node.ids.next(), Request::Propose(set("hot", round)));
+        let requests = node.requests_with(vec![write]);
+        node.carry_out(requests);
+    }
+    assert_eq!(node.replies(), ["1: 2.5"]);
+}
+
+#[test]
+fn a_follower_goes_on_waiting_for_a_leader_that_returns() {
+    let mut follower = Node::new(2, 1);
+    follower.receive(1, "incrbyfloat n 1");
+    for leader in [1, 3, 1] {
+        follower.nodes.1 = leader;
+        follower.finish();
+    }
+    follower.now = Time(TIMEOUT.0 / 5);
+    assert!(follower.finish().is_empty());
+}
+
+/// Each command of a few bytes made the replica's thread read the whole text. Then this test takes hours.
+#[cfg(feature = "scripts")]
+#[test]
+fn the_work_for_a_digest_does_not_depend_on_the_length_of_its_script() {
+    use crate::kv::parse::{Batch, Code, Script};
+
+    let program = Program::Script(Script::Run {
+        code: Code::Text(vec![b'!'; 8 << 20].into()),
+        keys: Vec::new(),
+        arguments: Vec::new(),
+        may_write: true,
+    });
+    let mut slow = SlowScripts::default();
+    slow.note(&program, true);
+    assert!((0..1_000_000).all(|_| slow.contains(&program)));
+    let failed = vec![Reply::Error(crate::kv::lua::NOT_COMPILED.to_string()); 100_000];
+    let batch = Program::Batch(Batch {
+        items: vec![Item::Program(program); failed.len()],
+        ..Batch::default()
+    });
+    ScriptCache::default().note_reply(&batch, &Reply::Array(failed));
+}
