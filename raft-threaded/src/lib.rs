@@ -182,7 +182,7 @@ pub use self::server::network::{Network, NetworkOptions};
 pub use self::server::{Server, ServerOptions, conformance};
 pub use self::storage::disk::file::{FileDisk, NamedFile};
 pub use self::storage::disk::memory::{MemoryDisk, MemoryFile};
-pub use self::storage::folder::backup::{BackupError, restore_backup, save_backup};
+pub use self::storage::folder::backup::{BackupError, load_backup, restore_backup, save_backup};
 pub use self::storage::folder::offline::{
     StoppedError, reset_stopped, solo_stopped, solo_stopped_at,
 };

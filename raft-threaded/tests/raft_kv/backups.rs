@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 
 use crate::support::{
-    Cluster, Counter, add, ask, check, done, free_port, refused, set, shown, sum,
+    Cluster, Counter, add, ask, check, done, eventually, free_port, refused, run, set, shown, sum,
 };
 use raft_core::NodeId;
 use raft_threaded::{BackupError, Seat, Server, ServerOptions, init, restore_backup};
@@ -51,6 +51,72 @@ fn a_new_cluster_from_a_backup_has_every_earlier_write() {
     set(&cluster, 0, "the old cluster writes");
 }
 
+/// Checks that a node gives a backup only with `--stale`.
+fn check_only_stale(cluster: &Cluster, node: usize) {
+    let (to, path) = (cluster.nodes[node].to(), cluster.folder.path().join("b"));
+    let file = path.to_str().unwrap();
+    let ran = run(&["backup", "--timeout=1", "--to", &to, file]);
+    assert_eq!(ran.code, Some(1), "{}{}", ran.out, ran.err);
+    assert!(ran.err.contains("--stale") && !path.exists(), "{}", ran.err);
+
+    let said = done(&["backup", "--stale", "--to", &to, file]);
+    assert!(said.contains("may be missing"), "{said}");
+    let saved = std::fs::read(&path).unwrap();
+    assert!(!run(&["backup", "--timeout=1", "--to", &to, file]).success);
+    assert_eq!(std::fs::read(&path).unwrap(), saved);
+    let said = done(&["backup", "--verify", file]);
+    assert!(said.contains("is intact, and has 1 key:"), "{said}");
+}
+
+/// Regression: the backups of a detached node lacked all later writes, and the exit code was 0.
+#[test]
+fn a_detached_node_gives_only_a_stale_backup() {
+    let cluster = Cluster::started(3);
+    set(&cluster, 2, "early");
+    done(&["detach", "--to", &cluster.nodes[0].to(), "3"]);
+    eventually("the node to know that it was removed", || {
+        (cluster.nodes[2].status("standing")? == "removed").then_some(())
+    });
+    set(&cluster, 0, "late");
+    check_only_stale(&cluster, 2);
+}
+
+#[test]
+fn a_node_without_a_majority_gives_only_a_stale_backup() {
+    let mut cluster = Cluster::started(2);
+    let leader = cluster.wait_for_leader();
+    set(&cluster, leader, "early");
+    cluster.nodes[1 - leader].kill();
+    check_only_stale(&cluster, leader);
+}
+
+#[test]
+fn a_damaged_backup_fails_its_verification() {
+    let cluster = Cluster::started(1);
+    set(&cluster, 0, "a");
+    let (to, path) = (cluster.nodes[0].to(), cluster.folder.path().join("b"));
+    let file = path.to_str().unwrap();
+    refused(&["backup", "--verify", file]);
+    done(&["backup", "--to", &to, file]);
+    done(&["backup", "--verify", file]);
+    assert_eq!(
+        run(&["backup", "--verify", "--to", &to, file]).code,
+        Some(2)
+    );
+
+    let whole = std::fs::read(&path).unwrap();
+    let mut damaged = vec![Vec::new(), whole[..whole.len() - 1].to_vec()];
+    for place in [0, whole.len() / 2, whole.len() - 1] {
+        let mut bytes = whole.clone();
+        bytes[place] ^= 1;
+        damaged.push(bytes);
+    }
+    for bytes in damaged {
+        std::fs::write(&path, bytes).unwrap();
+        refused(&["backup", "--verify", file]);
+    }
+}
+
 #[test]
 fn an_embedding_program_can_back_up_and_restore_its_state() {
     let folder = tempfile::tempdir().unwrap();
@@ -91,6 +157,9 @@ fn an_embedding_program_can_back_up_and_restore_its_state() {
         .to_string();
     assert!(said.contains("expected a snapshot, which begins"), "{said}");
     assert!(!new.exists(), "nothing is left of it");
+
+    // The checksums are right, and the state is not that of `raft-kv`.
+    crate::support::refused(&["backup", "--verify", file.to_str().unwrap()]);
 
     restore_backup(&file, node, &new).unwrap();
     let restored = start(&new);

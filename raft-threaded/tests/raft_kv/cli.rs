@@ -24,6 +24,9 @@ fn every_verb_has_help_with_an_example() {
         "init",
         "serve",
         "status",
+        "top",
+        "check",
+        "backup",
         "members",
         "attach",
         "detach",
@@ -57,6 +60,7 @@ fn every_verb_has_help_with_an_example() {
         "1  failure",
         "2  usage error",
         "3  unknown outcome",
+        "4  lost output",
     ] {
         assert!(help.contains(code), "{help}");
     }
@@ -73,6 +77,38 @@ fn a_command_succeeds_if_its_output_is_closed() {
     let ran = command.unwrap();
     let said = String::from_utf8_lossy(&ran.stderr);
     assert!(ran.status.success() && said.is_empty(), "{said}");
+}
+
+/// Regression: `status --json` on a full disk left an empty file, and exited with 0.
+#[cfg(target_os = "linux")]
+#[test]
+fn output_that_cannot_be_written_has_its_own_exit_code() {
+    let check = |arguments: &[&str], code| {
+        let full = std::fs::File::options().write(true).open("/dev/full");
+        let ran = raft_kv().args(arguments).stdout(full.unwrap()).output();
+        let ran = ran.unwrap();
+        let said = String::from_utf8_lossy(&ran.stderr);
+        assert_eq!(ran.status.code(), Some(code), "{arguments:?}: {said}");
+        assert_eq!(said.contains("its output is lost"), code == 4, "{said}");
+    };
+    let mut cluster = Cluster::started(1);
+    crate::support::set(&cluster, 0, "a");
+    let to = cluster.nodes[0].to();
+    for arguments in [
+        &["--help"][..],
+        &["--version"],
+        &["completions", "bash"],
+        &["status", "--json", "--to", &to],
+        &["members", "--to", &to],
+        &["top", &to],
+        &["snapshot", "--to", &to],
+        &["bench", "--requests=1", "--clients=1", "--to", &to],
+    ] {
+        check(arguments, 4);
+    }
+    cluster.nodes[0].stop();
+    check(&["wal", "dump", cluster.nodes[0].data.to_str().unwrap()], 4);
+    check(&["status", "--to", &to], 1);
 }
 
 #[test]

@@ -6,6 +6,7 @@
 mod attachments;
 mod backups;
 mod bench;
+mod checks;
 mod cli;
 mod commands;
 mod comparisons;

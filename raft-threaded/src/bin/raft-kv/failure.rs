@@ -1,6 +1,8 @@
 //! Errors of commands: a message for the operator, and an exit code for scripts.
 
+use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use raft_threaded::StartError;
 
@@ -18,12 +20,35 @@ pub(super) struct NotUnderstood(pub(super) String);
 const NOT_UNDERSTOOD: u8 = 2;
 /// The exit code of a request that was sent and has no known outcome.
 const OUTCOME_UNKNOWN: u8 = 3;
+/// The exit code of a command that succeeded, and could not write its output.
+const OUTPUT_LOST: u8 = 4;
+
+/// The first error of standard output.
+static OUTPUT_ERROR: OnceLock<io::Error> = OnceLock::new();
 
 pub(super) fn not_understood(what: impl Into<String>) -> Failure {
     NotUnderstood(what.into()).into()
 }
 
-pub(super) fn exit_code(failure: &Failure) -> ExitCode {
+/// Notes the result of a write to standard output. A reader that closes the pipe early, like `head`, is no error.
+pub(super) fn note_output(written: io::Result<()>) {
+    if let Some(error) = written.err().filter(|e| e.kind() != ErrorKind::BrokenPipe) {
+        let _ = OUTPUT_ERROR.set(error);
+    }
+}
+
+/// Reports the error of a command, or else that of its output, and returns the exit code.
+pub(super) fn finish(result: Result<(), Failure>) -> ExitCode {
+    note_output(io::stdout().flush());
+    let failure = match (result, OUTPUT_ERROR.get()) {
+        (Ok(()), None) => return ExitCode::SUCCESS,
+        (Ok(()), Some(error)) => {
+            eprintln!("raft-kv: the command was carried out, but its output is lost: {error}");
+            return ExitCode::from(OUTPUT_LOST);
+        }
+        (Err(failure), _) => failure,
+    };
+    eprintln!("raft-kv: {failure}");
     let is_of_other_node = matches!(failure.downcast_ref(), Some(StartError::WrongNode { .. }));
     if failure.is::<NotUnderstood>() || is_of_other_node {
         ExitCode::from(NOT_UNDERSTOOD)

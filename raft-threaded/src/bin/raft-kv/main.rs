@@ -1,9 +1,9 @@
 //! `raft-kv`: a replicated key-value server for Redis clients.
 
-/// Writes to standard output and ignores errors: a command completes even if the reader of its output is gone.
+/// Writes to standard output. A command completes even if that fails, and [`failure::finish`] reports it.
 macro_rules! print {
     ($($text:tt)*) => {{
-        let _ = std::io::Write::write_fmt(&mut std::io::stdout(), format_args!($($text)*));
+        $crate::failure::note_output(std::io::Write::write_fmt(&mut std::io::stdout(), format_args!($($text)*)));
     }};
 }
 
@@ -14,7 +14,7 @@ macro_rules! println {
     };
 }
 
-/// Writes a line to standard error, and ignores errors like [`print!`].
+/// Writes a line to standard error, and ignores errors.
 macro_rules! eprintln {
     ($($text:tt)*) => {{
         let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("{}\n", format_args!($($text)*)));
@@ -36,8 +36,8 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-use self::commands::{backup, cluster, init, members, record, solo_reset, status, top, wal};
-use self::failure::exit_code;
+use self::commands::{backup, check, cluster, init, members, record, solo_reset, status, top, wal};
+use self::failure::{finish, note_output};
 use self::node::{local, serve};
 
 // The server passes allocations between threads in every round, which mimalloc frees cheaply.
@@ -57,9 +57,10 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 Exit codes:
   0  success
-  1  failure: the request was valid, but was not carried out
+  1  failure: the request was valid, but was not carried out, or a check found a problem
   2  usage error: an argument or a setting is invalid
-  3  unknown outcome: the request was sent, and may have been carried out"
+  3  unknown outcome: the request was sent, and may have been carried out
+  4  lost output: the request was carried out, but its output could not be written"
 )]
 struct Arguments {
     #[command(subcommand)]
@@ -79,6 +80,8 @@ enum Verb {
     Status(status::Arguments),
     /// Monitor all nodes of a cluster.
     Top(top::Arguments),
+    /// Check that a cluster is healthy, for scripts.
+    Check(check::Arguments),
     /// List the members of a cluster.
     Members(members::Arguments),
     /// Add nodes to a cluster.
@@ -142,7 +145,7 @@ Example:
   raft-kv snapshot --to db2:6379"
     )]
     Snapshot(cluster::TargetOnly),
-    /// Save the state of a running node to a file.
+    /// Save the state of a running node to a file, or verify such a file.
     #[command(mut_arg("to", of_that_node))]
     Backup(backup::Backup),
     /// Create a new cluster from a backup.
@@ -196,12 +199,21 @@ fn main() -> ExitCode {
         return raft_threaded::kv::run_script_worker();
     }
     raft_threaded::kv::name_commands();
-    let result = match Arguments::parse().verb {
+    let verb = match Arguments::try_parse() {
+        Ok(arguments) => arguments.verb,
+        Err(usage) if usage.use_stderr() => usage.exit(),
+        Err(help) => {
+            note_output(help.print());
+            return finish(Ok(()));
+        }
+    };
+    finish(match verb {
         Verb::Local(arguments) => local::run(&arguments),
         Verb::Init(arguments) => init::run(&arguments),
         Verb::Serve(arguments) => serve::run(arguments),
         Verb::Status(arguments) => status::run(&arguments),
         Verb::Top(arguments) => top::run(&arguments),
+        Verb::Check(arguments) => check::run(&arguments),
         Verb::Members(arguments) => members::run(&arguments),
         Verb::Attach(arguments) => cluster::attach(arguments),
         Verb::Detach(arguments) => cluster::detach(arguments),
@@ -225,12 +237,5 @@ fn main() -> ExitCode {
             Ok(())
         }
         Verb::Man(arguments) => pages::man(&arguments).map_err(Into::into),
-    };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("raft-kv: {error}");
-            exit_code(&error)
-        }
-    }
+    })
 }

@@ -8,7 +8,7 @@ use super::key_versions::Versions;
 use super::map::Shards;
 
 /// A frozen copy of the store, which shares its data until the store changes it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct KvImage {
     pub(super) values: Shards,
     /// The expiry of keys, and the latest time of the clock.

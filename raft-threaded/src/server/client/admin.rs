@@ -180,8 +180,9 @@ impl<S: StateMachine> Client<S> {
 
     /// Writes a backup of this node's state to a new file while the node goes on. Returns the last entry in it.
     ///
-    /// The backup has everything that this node has applied. To be sure that it has all writes that were acknowledged
-    /// before, make a [`Client::query`] first. [`restore_backup`](crate::restore_backup) makes a new cluster from it.
+    /// The backup has only what this node has applied: on a node that is detached, cut off or behind, the call succeeds,
+    /// and acknowledged writes are missing. If a [`Client::query`] on this node succeeds first, the backup has all writes
+    /// that were acknowledged before. [`restore_backup`](crate::restore_backup) makes a new cluster from it.
     ///
     /// # Errors
     ///

@@ -8,11 +8,13 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use raft_core::wal::{self, Chunk, SnapshotError, WalOptions};
+use raft_core::replica::{Image, ReplicaImage};
+use raft_core::wal::{self, Chunk, SnapshotError, SnapshotStore, WalOptions};
 use raft_core::{ClusterId, EntryId, NodeId};
 
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
+use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::disk::new_file::{NewFile, folder_of};
 use crate::storage::folder::recovery;
 use crate::storage::folder::salvage::Target;
@@ -114,12 +116,32 @@ pub fn restore_backup(
     let new = FileDisk::open(&target.begun)?;
     let from = (&mut disk, name.as_str());
     let last = wal::restore_backup(from, new.clone(), identity, &address, WalOptions::default());
-    let last = last.map_err(|error| match error {
-        wal::SalvageError::Snapshot(error) => BackupError::Snapshot(error),
-        wal::SalvageError::Log(error) => recovery(data, error).into(),
-        wal::SalvageError::Strange { .. } => unreachable!("a backup is of one cluster"),
-    })?;
+    let last = last.map_err(|error| not_restored(data, error))?;
     let filled = target.fill(new);
     filled.map_err(|error| StartError::data(data, error))?;
     Ok((identity.cluster, last))
+}
+
+/// Verifies a backup, and decodes it by restoring it in memory, which takes the size of the file in addition to that of
+/// the image. Returns the last entry in it, and the image of a state machine.
+///
+/// # Errors
+///
+/// If the backup is damaged, or has an image of another type.
+pub fn load_backup<I: Image>(backup: &Path) -> Result<(EntryId, ReplicaImage<I>), BackupError> {
+    let ((mut disk, name), new) = (opened(backup)?, MemoryDisk::new());
+    let identity = identity_in(ClusterId(1), new_member(NodeId(1))?);
+    let from = (&mut disk, name.as_str());
+    let last = wal::restore_backup(from, new.clone(), identity, "", WalOptions::default());
+    let last = last.map_err(|error| not_restored(backup, error))?;
+    let mut snapshots = SnapshotStore::open(new).map_err(SnapshotError::from)?;
+    Ok((last, snapshots.image(last)?))
+}
+
+fn not_restored(data: &Path, error: wal::SalvageError) -> BackupError {
+    match error {
+        wal::SalvageError::Snapshot(error) => BackupError::Snapshot(error),
+        wal::SalvageError::Log(error) => recovery(data, error).into(),
+        wal::SalvageError::Strange { .. } => unreachable!("a backup is of one cluster"),
+    }
 }

@@ -54,7 +54,8 @@ share connections: one for each four clients, 1 to 8 in total. --pipeline is the
 client.
 
 Error replies are counted by their first word, and the load continues. A closed connection is reopened after 50 ms to
-1 s; the requests on it are `lost`: they may or may not have been carried out.
+1 s; the requests on it are `lost`: they may or may not have been carried out. The exit code is 1 if no request was
+answered, and does not depend on errors and lost requests: scripts find their numbers with --json.
 
 Examples:
   raft-kv bench --to 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003

@@ -1,29 +1,40 @@
 //! `raft-kv backup` and `raft-kv restore`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use raft_core::NodeId;
+use raft_core::replica::StateMachine;
 use raft_core::wal::Chunk;
+use raft_threaded::kv::{KvImage, KvStore};
 use raft_threaded::resp::Reply;
-use raft_threaded::{restore_backup, save_backup};
+use raft_threaded::{load_backup, restore_backup, save_backup};
 
+use crate::args::counted;
 use crate::args::nodes::NodeAddress;
 use crate::failure::Failure;
 use crate::request::target::Target;
-use crate::request::{CallError, ask, text};
+use crate::request::{CallError, ask, confirming_read, text};
 
 /// Arguments of `backup`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The backup has every write that was acknowledged before, and is verified. The node goes on, and needs disk space for a
-second snapshot. An existing file is not replaced, and an interrupted backup leaves no file.
+The backup has every write that was acknowledged before, and its checksums are verified. The command fails if the node is not
+a member, is cut off from the leader, or does not catch up in time. The node goes on, and needs disk space for a second
+snapshot. An existing file is not replaced, and a failed or interrupted backup leaves no file.
 
-Example:
-  raft-kv backup --to db2:6379 monday.backup")]
+Examples:
+  raft-kv backup --to db2:6379 monday.backup
+  raft-kv backup --verify monday.backup")]
 pub(crate) struct Backup {
     #[command(flatten)]
     to: Target,
-    /// The file to create, on this machine.
+    /// Save what the node has, even if acknowledged writes are missing.
+    #[arg(long)]
+    stale: bool,
+    /// Check that an existing backup is intact and decodes, and print what it has. Needs no node, and memory for twice the data.
+    #[arg(long, conflicts_with_all = ["to", "timeout", "stale"])]
+    verify: bool,
+    /// The file to create or verify, on this machine.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -31,7 +42,8 @@ pub(crate) struct Backup {
 /// Arguments of `restore`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The new cluster has one node, with all keys of the backup. The old cluster may go on. Start the node, then attach others:
+The new cluster has one node, with all keys of the backup. The old cluster may go on. The command verifies the checksums;
+`backup --verify` also decodes the data. Start the node, then attach others:
 
   db7$ raft-kv restore --data node-7 7=db7:7101 monday.backup
   db7$ raft-kv serve --id 7 --data node-7 --peer-addr 0.0.0.0:7101 --client-addr 0.0.0.0:6379
@@ -50,19 +62,36 @@ pub(crate) struct Restore {
 }
 
 pub(crate) fn backup(arguments: &Backup) -> Result<(), Failure> {
-    let Backup { to, file } = arguments;
-    // After this read, the node has applied every write that was acknowledged before it.
-    let is_current = to.order(&["EXISTS".to_string(), String::new()]);
-    let id = text(to.order(&["RAFT.SNAPSHOT".to_string()])?)?;
-    let (mut link, timeout) = (to.connect()?, to.timeout());
+    let Backup { to, file, .. } = arguments;
+    if arguments.verify {
+        return verify(file);
+    }
+    // One connection for all requests: behind a load balancer, the next one may reach another node.
+    let mut link = to.connect()?;
+    let mut send = |words: &[String]| to.repeat(|left| ask(&mut link, words, left));
+    if !arguments.stale {
+        send(&confirming_read()).map_err(|error| {
+            format!("{error}\nno backup was written: the node has not confirmed that it has all writes, and --stale is not given")
+        })?;
+    }
+    let id = text(send(&["RAFT.SNAPSHOT".to_string()])?)?;
     save_backup(file, |offset| {
         let words = ["RAFT.SNAPSHOT", "READ", &id, &offset.to_string()].map(str::to_string);
-        Ok::<_, Failure>(part(&ask(&mut link, &words, timeout)?)?)
+        Ok::<_, Failure>(part(&send(&words)?)?)
     })?;
     println!("{} has everything up to entry {id}", file.display());
-    if let Err(error) = is_current {
-        println!("the last writes before the backup may be missing: {error}");
+    if arguments.stale {
+        println!("writes that were acknowledged before the backup may be missing");
     }
+    Ok(())
+}
+
+fn verify(file: &Path) -> Result<(), Failure> {
+    let (last, image) = load_backup::<KvImage>(file)?;
+    let mut store = KvStore::default();
+    store.restore(image.machine().clone());
+    let (file, keys) = (file.display(), counted(store.len(), "key"));
+    println!("{file} is intact, and has {keys}: everything up to entry {last}");
     Ok(())
 }
 
@@ -80,11 +109,8 @@ fn part(reply: &Reply) -> Result<Chunk, CallError> {
 pub(crate) fn restore(arguments: &Restore) -> Result<(), Failure> {
     let Restore { data, node, file } = arguments;
     let (cluster, last) = restore_backup(file, (NodeId(node.id), &node.address), data)?;
-    let data = data.display();
+    let (data, id) = (data.display(), node.id);
     println!("{data} has everything up to entry {last}, in the new cluster {cluster}");
-    println!(
-        "start node {} with it, then add others with `raft-kv attach`",
-        node.id
-    );
+    println!("start node {id} with it, then add others with `raft-kv attach`");
     Ok(())
 }

@@ -33,7 +33,7 @@ pub(crate) struct Attach {
     /// The nodes, each with the address at which it listens for peers; spaces or commas separate them.
     #[arg(value_name = "ID=HOST:PORT", required = true)]
     nodes: Vec<NodeAddresses>,
-    /// Add the nodes as learners, which receive the log but do not vote, until `promote` makes them voters.
+    /// Add the nodes as learners, which receive the log but do not vote until `promote`. Does not wait for their data.
     #[arg(long)]
     learner: bool,
     #[command(flatten)]
@@ -123,10 +123,10 @@ pub(crate) struct TargetOnly {
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Run this command once all nodes have been upgraded, and again after later upgrades. It fails and changes nothing if a
-node runs an earlier version, or does not answer. Afterwards, earlier versions refuse to run with the data of this
-cluster, so wait until you are sure that you will not go back.
+node runs an earlier version than the node at --to, or does not answer. Afterwards, earlier versions refuse to run with the
+data of this cluster, so wait until you are sure that you will not go back.
 
-It enables:
+It enables the features that the node at --to knows. In this version, they are:
   EXPIRETIME and PEXPIRETIME return exactly the time that EXPIREAT or SET EXAT has set.
   A key is absent as soon as it expires, even if many others wait for their removal before it.
   Lifetimes that RENAME, COPY or a script copies do not grow by the time of the commit.

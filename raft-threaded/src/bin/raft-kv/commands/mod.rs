@@ -1,6 +1,7 @@
 //! The commands for operators.
 
 pub(crate) mod backup;
+pub(crate) mod check;
 pub(crate) mod cluster;
 pub(crate) mod init;
 pub(crate) mod members;

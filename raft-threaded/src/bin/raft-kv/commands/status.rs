@@ -14,7 +14,7 @@ use crate::request::{STATUS_TIMEOUT, ask_status};
 #[command(after_help = "\
 The role is `leader`, `follower`, `pre-candidate` or `candidate`; `waiting` for a node that is not attached to a cluster
 yet; and `removed` for a node that is not a member (removed, or not added yet). Log entries are shown as INDEX or
-TERM.INDEX. `none` means unknown or absent.
+TERM.INDEX. `none` means unknown or absent. The exit code is 0 whenever the node answers: see `raft-kv check`.
 
 Examples:
   raft-kv status --to db1:6379

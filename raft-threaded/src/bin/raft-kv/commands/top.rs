@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::status::{disk_state, size};
 use crate::args;
 use crate::clock::{now, sleep};
-use crate::failure::Failure;
+use crate::failure::{Failure, note_output};
 use crate::request::ask_status;
 
 /// The time limit for each node, short because a silent node delays the display of the others.
@@ -23,7 +23,8 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 #[command(after_help = "\
 BEHIND is the number of entries that are not durable on the node yet, relative to the most advanced node. COMMITS/S and
 SYNC MS (the mean duration of a sync of the log) cover the time since the last refresh. A percentage after the role is
-the progress of a snapshot that the node is receiving. Ctrl-C ends the command.
+the progress of a snapshot that the node is receiving. Ctrl-C ends the command. With --times, it fails only if no node answers
+the last refresh: scripts use `raft-kv check` to find out whether the cluster is healthy.
 
 Examples:
   raft-kv top db1:6379 db2:6379 db3:6379
@@ -57,7 +58,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             print!("{CLEAR_SCREEN}");
         }
         let written = writeln!(io::stdout(), "{table}");
+        if arguments.times == Some(time) && samples.iter().all(Result::is_err) {
+            return Err("no node has answered".into());
+        }
         if written.is_err() || arguments.times == Some(time) {
+            note_output(written);
             break;
         }
         before = Some((at, samples));

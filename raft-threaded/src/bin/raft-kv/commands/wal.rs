@@ -1,7 +1,6 @@
 //! `raft-kv wal`: inspects, verifies and salvages the log of a stopped node.
 
 use std::fmt::{Display, Write as _};
-use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use raft_core::wal::{InspectedFile, InspectedRecord, InspectedSegment, RecoveryError};
@@ -32,7 +31,7 @@ Examples:
     /// Create a new data folder from the readable data in damaged ones.
     #[command(after_help = "\
 The damaged folders are only read. Folders of several nodes of a cluster complement each other: name all that you have,
-including undamaged ones. The command says whether acknowledged entries may be missing.
+including undamaged ones. The command says whether acknowledged entries may be missing; the exit code is 0 even then.
 
 While a majority of the other nodes runs, replace the damaged folder by the new one, and let the peers complete it:
   raft-kv wal salvage --id 3 --to node-3-new node-3
@@ -84,7 +83,7 @@ pub(crate) fn run(verb: &Verb) -> Result<(), Failure> {
         Verb::Dump(dump) => (&dump.folder.data, Some(dump.entries)),
         Verb::Salvage(arguments) => return salvage(arguments),
     };
-    let (mut damaged, mut written) = (0, Ok(()));
+    let mut damaged = 0;
     raft_threaded::inspect(data, |file| {
         let (about, is_needed, damage, said) = match &file {
             InspectedFile::Segment(segment) => {
@@ -105,21 +104,16 @@ pub(crate) fn run(verb: &Verb) -> Result<(), Failure> {
             ),
         };
         damaged += u32::from(is_needed && damage.is_some());
-        let text = format!("{about}  {}\n{said}", verdict(is_needed, damage));
-        // A reader that closes the pipe early, like `head`, is no error; see below.
-        if written.is_ok() {
-            written = io::stdout().write_all(text.as_bytes());
-        }
+        print!("{about}  {}\n{said}", verdict(is_needed, damage));
     })?;
-    match written {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-        Ok(()) | Err(_) if damaged == 0 => Ok(()),
-        Ok(()) | Err(_) => Err(format!(
-            "damaged files that this node needs: {damaged}; it must not vote again: `raft-kv wal salvage` creates a \
-             new folder from the readable data, to replace this one"
-        )
-        .into()),
+    if damaged == 0 {
+        return Ok(());
     }
+    Err(format!(
+        "damaged files that this node needs: {damaged}; it must not vote again: `raft-kv wal salvage` creates a \
+         new folder from the readable data, to replace this one"
+    )
+    .into())
 }
 
 fn salvage(arguments: &Salvage) -> Result<(), Failure> {

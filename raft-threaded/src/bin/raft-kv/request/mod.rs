@@ -119,6 +119,11 @@ pub(super) fn send_password(mut stream: &TcpStream) -> Result<(), CallError> {
     })
 }
 
+/// Returns a request that a node answers only when it has applied every write that was acknowledged before.
+pub(super) fn confirming_read() -> [String; 2] {
+    ["EXISTS".to_string(), String::new()]
+}
+
 /// Requests a node's status, which is JSON.
 pub(super) fn ask_status(address: &str, timeout: Duration) -> Result<String, CallError> {
     text(call(address, &["RAFT.STATUS".to_string()], timeout)?)

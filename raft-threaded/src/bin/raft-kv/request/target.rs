@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use clap::builder::TypedValueParser as _;
 use raft_threaded::resp::{Link, Reply};
 use serde_json::Value;
 
@@ -30,8 +31,8 @@ pub(crate) struct Target {
     #[arg(long, value_name = "HOST:PORT", value_parser = args::host_port, default_value = "127.0.0.1:6379")]
     to: String,
     /// The maximum time to wait for the outcome, including retries, in seconds or as 5m.
-    #[arg(long, value_name = "SECONDS", default_value_t = 120, value_parser = args::seconds(1..=TIMEOUT_MAX))]
-    timeout: u64,
+    #[arg(long, value_name = "SECONDS", default_value = "120", value_parser = args::seconds(1..=TIMEOUT_MAX).map(Duration::from_secs))]
+    timeout: Duration,
 }
 
 /// The error for a request that was sent and has no outcome: it may have been carried out.
@@ -75,7 +76,7 @@ impl Target {
                 _ => "members",
             },
         };
-        match self.ask(words) {
+        match self.repeat(|left| call(to, words, left)) {
             Ok(answer) => Ok(answer),
             Err(CallError::Refused(error)) if error.starts_with("UNKNOWN ") => {
                 Err(unknown(error).into())
@@ -88,18 +89,13 @@ impl Target {
     }
 
     /// Connects to the node, for several requests.
-    pub(crate) fn connect(&self) -> Result<Link, CallError> {
-        connect(&self.to, self.timeout())
-    }
-
-    /// Returns the time limit of a request.
-    pub(crate) const fn timeout(&self) -> Duration {
-        Duration::from_secs(self.timeout)
+    pub(crate) fn connect(&self) -> Result<Link, Failure> {
+        connect(&self.to, self.timeout).map_err(|error| format!("{}: {error}", self.to).into())
     }
 
     /// Waits until the status of the node has this standing. While the node restarts, it has none.
     pub(crate) fn wait_for_standing(&self, standing: &str) -> Result<(), Failure> {
-        let end = now() + self.timeout();
+        let end = now() + self.timeout;
         while now() < end {
             let status = ask_status(&self.to, STATUS_TIMEOUT).ok();
             let status = status.and_then(|json| serde_json::from_str::<Value>(&json).ok());
@@ -115,14 +111,17 @@ impl Target {
         Err(error.into())
     }
 
-    /// Sends a request, and repeats it for a while if it had no effect and may soon succeed.
-    fn ask(&self, words: &[String]) -> Result<Reply, CallError> {
-        let end = now() + self.timeout();
+    /// Sends a request with `send`, which gets the time left. Repeats it for a while if it had no effect and may soon succeed.
+    pub(crate) fn repeat(
+        &self,
+        mut send: impl FnMut(Duration) -> Result<Reply, CallError>,
+    ) -> Result<Reply, CallError> {
+        let end = now() + self.timeout;
         let mut attempts = 0;
         loop {
             let start = now();
             let left = end.saturating_duration_since(start);
-            let answer = call(&self.to, words, left.max(SOCKET_TIMEOUT_MIN));
+            let answer = send(left.max(SOCKET_TIMEOUT_MIN));
             attempts += 1;
             let (time_left, took) = (now() + BETWEEN_ATTEMPTS < end, now() - start);
             match answer {

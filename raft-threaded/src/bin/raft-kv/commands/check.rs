@@ -1,0 +1,85 @@
+//! `raft-kv check`: tells scripts whether a cluster is healthy.
+
+use serde_json::Value;
+
+use super::status::{disk_state, shown};
+use crate::args;
+use crate::failure::Failure;
+use crate::request::{STATUS_TIMEOUT, ask_status, call, confirming_read};
+
+/// Arguments of `check`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+The exit code is 0 only if the nodes follow one leader and include all voters, each has applied all acknowledged writes and
+has a healthy disk, no states were found to differ, and no membership change is in progress. Each problem is printed.
+
+Example:
+  raft-kv check db1:6379 db2:6379 db3:6379")]
+pub(crate) struct Arguments {
+    /// The client addresses of all voters, and of the learners to check.
+    #[arg(value_name = "HOST:PORT", value_parser = args::host_port, value_delimiter = ',', default_value = "127.0.0.1:6379")]
+    nodes: Vec<String>,
+}
+
+/// The fields of a status that are null on a healthy node, and what they mean otherwise.
+const TROUBLES: [(&str, &str); 7] = [
+    ("/halted", "halted"),
+    ("/no_leader", "no leader"),
+    ("/writes_fail", "writes fail"),
+    ("/divergence/text", "states differ"),
+    ("/membership_change", "a membership change is in progress"),
+    ("/snapshot_failure", "snapshots fail"),
+    ("/recovering", "its disk lost entries, up to"),
+];
+
+pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let (mut problems, mut statuses) = (Vec::new(), Vec::new());
+    for node in &arguments.nodes {
+        // A status may be out of date. A read proves that the node, the leader and a majority reach each other now.
+        let read = call(node, &confirming_read(), STATUS_TIMEOUT);
+        match ask_status(node, STATUS_TIMEOUT) {
+            Ok(json) => {
+                let status = serde_json::from_str(&json)?;
+                let read = read.err().map(|error| format!("a read fails: {error}"));
+                let found = of_node(&status).chain(read);
+                problems.extend(found.map(|problem| format!("{node}: {problem}")));
+                statuses.push(status);
+            }
+            Err(error) => problems.push(format!("{node}: {error}")),
+        }
+    }
+    compare(&statuses, &mut problems);
+    if !problems.is_empty() {
+        return Err(format!("the cluster is not healthy:\n  {}", problems.join("\n  ")).into());
+    }
+    println!("the cluster is healthy");
+    Ok(())
+}
+
+/// Returns the problems that a node reports. Older servers do not send all fields.
+fn of_node(status: &Value) -> impl Iterator<Item = String> {
+    let troubles = TROUBLES.iter().filter_map(|(field, meaning)| {
+        let detail = status.pointer(field).filter(|detail| !detail.is_null())?;
+        Some(format!("{meaning}: {}", shown(detail, "")))
+    });
+    let disk = disk_state(status).filter(|disk| *disk != "healthy");
+    troubles.chain(disk.map(|disk| format!("its disk is {disk}")))
+}
+
+/// Adds the problems that only a comparison of the nodes shows.
+fn compare(statuses: &[Value], problems: &mut Vec<String>) {
+    let members = || statuses.iter().filter(|node| node["standing"] == "member");
+    let Some(first) = members().next() else {
+        return problems.push("no member has answered".to_string());
+    };
+    for field in ["cluster_id", "leader", "configuration_id"] {
+        if members().any(|other| other[field] != first[field]) {
+            problems.push(format!("the nodes differ in `{field}` of their status"));
+        }
+    }
+    for voter in first["voters"].as_array().into_iter().flatten() {
+        if !members().any(|member| member["id"] == *voter) {
+            problems.push(format!("voter {voter} answers at none of the addresses"));
+        }
+    }
+}
