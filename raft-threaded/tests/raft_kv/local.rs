@@ -74,6 +74,7 @@ fn a_local_cluster_keeps_data_and_members_across_restarts() {
     }
     let said = run(&["local", "--dir", dir.to_str().unwrap(), "--nodes", "5"]).err;
     assert!(said.contains("holds a cluster of 3 nodes"), "{said}");
+    crate::secrets::check_private(&dir);
     let mut log = String::new();
     let file = std::fs::File::open(dir.join("node-1.log")).unwrap();
     BufReader::new(file).read_to_string(&mut log).unwrap();

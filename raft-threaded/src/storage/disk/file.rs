@@ -11,6 +11,7 @@ use std::sync::Arc;
 use raft_core::wal::{Disk, DiskError};
 
 use crate::storage::disk::new_file::folder_of;
+use crate::storage::disk::private;
 use crate::types::error::StartError;
 use crate::types::status::SpaceStatus;
 
@@ -132,13 +133,12 @@ impl FileDisk {
         if !metadata.is_dir() {
             return Err(data(ErrorKind::NotADirectory.into()));
         }
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false);
-        let lock = match options.open(directory.join(LOCK_NAME)) {
+        let file = directory.join(LOCK_NAME);
+        let lock = match private::options().create(true).open(&file) {
             Err(error) if only_reads && takes_no_writes(&error) => {
                 // Locking needs no write permission. Without a lock file no node has used the directory: lock the
                 // directory instead.
-                File::open(directory.join(LOCK_NAME)).or_else(|_| handle.try_clone())
+                File::open(file).or_else(|_| handle.try_clone())
             }
             lock => lock,
         };
@@ -152,11 +152,15 @@ impl FileDisk {
         }
     }
 
-    /// Syncs the segments and the snapshots in the directory, and their names.
+    /// Syncs the segments and the snapshots in the directory, and their names. Removes symbolic links at the names of
+    /// temporary files, which would be reused and overwritten.
     pub(crate) fn sync_files(&self) -> io::Result<()> {
         for name in list(&self.directory)? {
+            let file = self.directory.join(&name);
             if name.ends_with(".wal") || name.ends_with(".snap") {
-                File::open(self.directory.join(name))?.sync_all()?;
+                File::open(file)?.sync_all()?;
+            } else if (name.starts_with("spare") || name.ends_with(".part")) && file.is_symlink() {
+                fs::remove_file(file)?;
             }
         }
         self.handle.sync_all()
@@ -187,7 +191,7 @@ impl FileDisk {
         }
     }
 
-    /// Creates a directory and its missing parents durably. Existing parents are not synced.
+    /// Creates a directory and its missing parents durably, with access for their owner only. Existing parents are not synced.
     ///
     /// # Errors
     ///
@@ -196,17 +200,11 @@ impl FileDisk {
         let made = directory.ancestors();
         let made = made.take_while(|above| !above.as_os_str().is_empty() && !above.is_dir());
         let made: Vec<&Path> = made.collect();
-        fs::create_dir_all(directory)?;
+        private::create_folder(directory)?;
         for directory in made {
             File::open(folder_of(directory))?.sync_all()?;
         }
         Ok(())
-    }
-
-    fn opened(&self, options: &OpenOptions, name: &str) -> io::Result<NamedFile> {
-        let file = options.open(self.directory.join(name))?;
-        let name = name.to_string();
-        Ok(NamedFile { file, name })
     }
 }
 
@@ -311,15 +309,17 @@ impl Disk for FileDisk {
     fn open(&mut self, name: &str) -> Result<NamedFile, DiskError> {
         let mut options = OpenOptions::new();
         options.read(true).write(!self.only_reads);
-        let opened = self.opened(&options, name);
-        opened.map_err(|error| failed("opening", name, &error))
+        let file = options.open(self.directory.join(name));
+        let file = file.map_err(|error| failed("opening", name, &error))?;
+        let name = name.to_string();
+        Ok(NamedFile { file, name })
     }
 
     fn create(&mut self, name: &str) -> Result<NamedFile, DiskError> {
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(true);
-        let created = self.opened(&options, name);
-        created.map_err(|error| failed("creating", name, &error))
+        let file = private::create(&self.directory.join(name));
+        let file = file.map_err(|error| failed("creating", name, &error))?;
+        let name = name.to_string();
+        Ok(NamedFile { file, name })
     }
 
     fn length(&mut self, file: &NamedFile) -> Result<u64, DiskError> {

@@ -4,3 +4,4 @@ pub(crate) mod abortable;
 pub(crate) mod file;
 pub(crate) mod memory;
 pub(crate) mod new_file;
+pub(crate) mod private;

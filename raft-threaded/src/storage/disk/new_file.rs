@@ -1,9 +1,10 @@
 //! Files that appear under their name only when they are complete.
 
-use std::ffi::OsString;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+
+use crate::storage::disk::private;
 
 /// A file that is being written. If it is dropped before [`NewFile::publish`], nothing is left of it.
 #[derive(Debug)]
@@ -35,14 +36,17 @@ impl<'a> NewFile<'a> {
                 is_named: false,
             });
         }
-        let mut here = OsString::from(to);
-        here.push(".part");
-        let here = PathBuf::from(here);
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true);
+        Self::named(to)
+    }
+
+    /// Begins a file under a temporary name that nobody can predict.
+    fn named(to: &'a Path) -> io::Result<Self> {
+        let random = getrandom::u32().map_err(|error| io::Error::other(error.to_string()))?;
+        let mut here = to.to_path_buf();
+        here.as_mut_os_string().push(format!(".{random:08x}.part"));
         Ok(Self {
             to,
-            file: options.open(&here)?,
+            file: private::options().create_new(true).open(&here)?,
             here,
             is_named: true,
         })
@@ -60,20 +64,22 @@ impl<'a> NewFile<'a> {
         &self.here
     }
 
-    /// Gives the complete file its name, durably.
+    /// Gives the complete file its name, durably. Fails if another file has taken that name meanwhile.
     pub(crate) fn publish(self) -> io::Result<()> {
         self.file.sync_all()?;
-        if self.is_named {
-            fs::rename(&self.here, self.to)?;
-        } else {
-            link(&self.here, self.to)?;
+        match link(&self.here, self.to) {
+            // Some file systems have no hard links.
+            Err(_) if self.is_named && self.to.symlink_metadata().is_err() => {
+                fs::rename(&self.here, self.to)?;
+            }
+            linked => linked?,
         }
         File::open(folder_of(self.to))?.sync_all()
     }
 }
 
 impl Drop for NewFile<'_> {
-    /// Removes the file, unless it was published. If that fails, the next attempt replaces it.
+    /// Removes the temporary name.
     fn drop(&mut self) {
         if self.is_named {
             let _ = fs::remove_file(&self.here);
@@ -93,11 +99,11 @@ pub(crate) fn folder_of(file: &Path) -> &Path {
 /// cannot do that.
 #[cfg(target_os = "linux")]
 fn nameless(folder: &Path) -> Option<(File, PathBuf)> {
-    use rustix::fs::{Mode, OFlags};
     use std::os::fd::AsRawFd;
+    use std::os::unix::fs::OpenOptionsExt;
 
-    let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-    let file = File::from(rustix::fs::open(folder, flags, Mode::from(0o600)).ok()?);
+    let flags = rustix::fs::OFlags::TMPFILE.bits().cast_signed();
+    let file = private::options().custom_flags(flags).open(folder).ok()?;
     let here = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
     here.exists().then_some((file, here))
 }
@@ -107,7 +113,7 @@ const fn nameless(_folder: &Path) -> Option<(File, PathBuf)> {
     None
 }
 
-/// Gives a file without a name its name.
+/// Gives a file a further name, or its first one.
 fn link(file: &Path, to: &Path) -> io::Result<()> {
     use rustix::fs::{AtFlags, CWD};
 
@@ -119,7 +125,7 @@ fn link(file: &Path, to: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn names(folder: &Path) -> Vec<OsString> {
+    fn names(folder: &Path) -> Vec<std::ffi::OsString> {
         let names = fs::read_dir(folder).unwrap();
         names.map(|entry| entry.unwrap().file_name()).collect()
     }
@@ -140,6 +146,19 @@ mod tests {
         assert_eq!(error.kind(), ErrorKind::AlreadyExists);
         let error = NewFile::create(folder.path()).unwrap_err();
         assert!(error.to_string().contains("is a folder"), "{error}");
+    }
+
+    /// Regression: where files need a name, a backup was readable by all, and replaced `NAME.part` and `NAME`.
+    #[test]
+    fn a_file_with_a_temporary_name_is_private_and_replaces_none() {
+        let folder = tempfile::tempdir().unwrap();
+        let to = folder.path().join("backup");
+        fs::write(to.with_extension("part"), "other").unwrap();
+        let [first, second] = [&to, &to].map(|to| NewFile::named(to).unwrap());
+        first.publish().unwrap();
+        second.publish().unwrap_err();
+        let mode = std::os::unix::fs::MetadataExt::mode(&to.metadata().unwrap());
+        assert_eq!((mode & 0o777, names(folder.path()).len()), (0o600, 2));
     }
 
     #[test]

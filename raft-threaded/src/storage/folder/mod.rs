@@ -12,6 +12,7 @@ use raft_core::{ClusterId, Configuration, Identity, Member, NodeId};
 
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
+use crate::storage::disk::private;
 use crate::storage::folder::salvage::SALVAGING;
 use crate::storage::identity::{identity_in, new_member};
 use crate::types::address::{is_one_place, parse_address};
@@ -205,6 +206,9 @@ pub fn inspect(data: &Path, show: impl FnMut(InspectedFile)) -> Result<(), Start
 pub(crate) fn open(directory: &Path) -> Result<FileDisk, StartError> {
     check_log(directory)?;
     let disk = FileDisk::open(directory)?;
+    if let Some(warning) = private::warning(directory) {
+        tracing::warn!("{warning}");
+    }
     let synced = disk.sync_files();
     synced.map_err(|error| StartError::data(directory, error))?;
     Ok(disk)

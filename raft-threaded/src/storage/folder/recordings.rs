@@ -12,6 +12,7 @@ use bytes::Bytes;
 use raft_core::NodeId;
 
 use crate::storage::disk::new_file::NewFile;
+use crate::storage::disk::private;
 use crate::types::error::ClientError;
 
 /// The number of files that a server keeps.
@@ -79,7 +80,7 @@ pub(crate) fn save_in(
 ) -> Result<PathBuf, RecordError> {
     let folder = data.join(FOLDER);
     let file = folder.join(format!("node-{node}-{unix_millis:013}.rec"));
-    let made = fs::create_dir_all(&folder).and_then(|()| {
+    let made = private::create_folder(&folder).and_then(|()| {
         let files = saved(data);
         let surplus = (files.len() + 1).saturating_sub(FILES_MAX);
         let mut dropped = files.iter().skip(1).take(surplus);

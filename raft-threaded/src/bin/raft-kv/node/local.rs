@@ -1,7 +1,6 @@
 //! `raft-kv local`: runs a whole cluster on this machine, one process for each node.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::File;
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -13,6 +12,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use super::local_layout::{Layout, NODES_MAX, PORT_MAX, agree, make, read_layout, wanted};
+use super::private;
 use crate::args::{self, counted};
 use crate::clock::{now, sleep};
 use crate::failure::Failure;
@@ -80,6 +80,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         leader: None,
     };
     for node in 1..=layout.all() {
+        if let Some(warning) = private::warning(&Layout::data(dir, node)) {
+            eprintln!("warning: {warning}");
+        }
         let child = cluster.start(node)?;
         cluster.nodes.push(Node {
             id: node,
@@ -171,10 +174,9 @@ impl Cluster {
     }
 
     fn start(&self, node: u16) -> Result<Child, Failure> {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.log(node))?;
+        let file = self.log(node);
+        let log = private::options().create(true).append(true).open(&file);
+        let log = log.map_err(|error| format!("cannot write {}: {error}", file.display()))?;
         let child = Command::new(std::env::current_exe()?)
             .args(self.words(node))
             .arg("--stop-with-stdin")

@@ -1,6 +1,6 @@
 //! The layout of a `raft-kv local` cluster, kept in its folder: the number of nodes, and their ports.
 
-use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use raft_core::NodeId;
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::failure::{Failure, not_understood};
 use super::local::Arguments;
+use super::private;
 use crate::args::counted;
 use crate::args::environment::read_text;
 
@@ -119,6 +120,6 @@ pub(super) fn make(dir: &Path, layout: Layout) -> Result<(), Failure> {
         .into());
     }
     raft_threaded::init(&seats)?;
-    fs::write(dir.join(LAYOUT_NAME), toml::to_string(&layout)?)?;
+    private::create(&dir.join(LAYOUT_NAME))?.write_all(toml::to_string(&layout)?.as_bytes())?;
     Ok(())
 }
