@@ -11,6 +11,9 @@
 #   kubectl delete pvc data-raft-kv-0 --wait=false
 #   kubectl delete pod raft-kv-0
 #   kubectl exec raft-kv-1 -- raft-kv attach 1=raft-kv-0.raft-kv-peers:7101
+#
+# These nodes have no password and no encryption: every pod that reaches port 6379 or 7101 can read and change all data.
+# A password protects only port 6379. Mount certificates and add the --tls-… flags, or restrict 7101 with a NetworkPolicy.
 apiVersion: v1
 kind: Service
 metadata:

@@ -52,6 +52,7 @@ impl KvServer {
     /// Returns the errors of [`Self::start`].
     pub fn start_with(options: KvOptions, limits: &ClientLimits) -> Result<Self, StartError> {
         let listener = listen(options.clients, "clients")?;
+        let has_password = options.access.password.is_some();
         let front = RespFront::new(
             listener,
             Limits::default(),
@@ -61,6 +62,9 @@ impl KvServer {
             options.server.node.request_timeout,
         );
         let server = Server::start_with_front(options.server, KvStore::default(), front)?;
+        if has_password {
+            server.ports().warn_of_open_peer_port();
+        }
         Ok(Self { server })
     }
 

@@ -180,15 +180,19 @@ where
         let frame_bytes_max = frame_bytes_max(&options.node);
         front.secure(security.clone());
         let keys = security.clone();
-        Self::start_over(options, machine, front, security, |own, registry, _| {
-            let listener = (listener, keys);
-            let tcp = Tcp::new(own, listener, TCP_TOKENS, frame_bytes_max, registry);
-            let mut tcp = tcp.map_err(StartError::system("cannot poll the peer port"))?;
-            if F::TAKES_OPAQUE {
-                tcp.take_opaque();
-            }
-            Ok(Box::new(tcp))
-        })
+        let peers = listener.local_addr().ok();
+        let mut server =
+            Self::start_over(options, machine, front, security, |own, registry, _| {
+                let listener = (listener, keys);
+                let tcp = Tcp::new(own, listener, TCP_TOKENS, frame_bytes_max, registry);
+                let mut tcp = tcp.map_err(StartError::system("cannot poll the peer port"))?;
+                if F::TAKES_OPAQUE {
+                    tcp.take_opaque();
+                }
+                Ok(Box::new(tcp))
+            })?;
+        server.ports.peers = peers;
+        Ok(server)
     }
 
     fn start_over<F: Front<S> + 'static>(

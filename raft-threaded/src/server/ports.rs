@@ -1,5 +1,6 @@
 //! The ports for clients in other processes, as far as a server knows them: their threads and their counters.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -69,6 +70,8 @@ impl Counts {
 #[derive(Default)]
 pub(crate) struct Ports {
     pub(crate) security: Security,
+    /// The address of the port for peers, unless the server has another transport.
+    pub(crate) peers: Option<SocketAddr>,
     open: Mutex<Vec<Open>>,
 }
 
@@ -83,7 +86,19 @@ impl Ports {
     pub(crate) fn new(security: Security) -> Self {
         Self {
             security,
+            peers: None,
             open: Mutex::default(),
+        }
+    }
+
+    /// Warns if the peer port bypasses the password of clients. On a loopback address, other users of the machine can.
+    pub(crate) fn warn_of_open_peer_port(&self) {
+        if let Some(address) = self.peers.filter(|_| !self.security.encrypts()) {
+            tracing::warn!(
+                %address,
+                "the password does not protect the peer port: without TLS, anybody who reaches it can read and change \
+                 all data; turn on TLS, or let only the other nodes reach it"
+            );
         }
     }
 

@@ -65,6 +65,9 @@ where
         S::Query: Serialize + DeserializeOwned,
     {
         let ports = self.ports();
+        if port.password.is_some() {
+            ports.warn_of_open_peer_port();
+        }
         let client = self.client().to_async();
         let counts = client.counts();
         counts.exist.store(true, Ordering::Relaxed);
