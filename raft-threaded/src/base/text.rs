@@ -24,12 +24,11 @@ pub(crate) fn number<N: FromStr>(text: &str) -> Option<N> {
 /// The maximum length of a text file. Settings, passwords and certificates take a few kilobytes.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Reads a text file. Its bytes are UTF-8 without a byte-order mark, unless the file has another encoding that it does
-/// not declare.
+/// Reads the bytes of a text file.
 ///
 /// # Errors
 ///
-/// If the file cannot be read, is longer than 1 MiB, or is in UTF-16 without a byte-order mark.
+/// If the file cannot be read, or is longer than 1 MiB.
 pub(crate) fn read(file: &std::path::Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let file = std::fs::File::open(file)?;
@@ -38,7 +37,7 @@ pub(crate) fn read(file: &std::path::Path) -> io::Result<Vec<u8>> {
         let sentence = "expected a text of at most 1 MiB, found a longer file";
         return Err(io::Error::new(ErrorKind::InvalidData, sentence));
     }
-    decode(bytes)
+    Ok(bytes)
 }
 
 /// Reads a text file, without its byte-order mark.
@@ -47,7 +46,7 @@ pub(crate) fn read(file: &std::path::Path) -> io::Result<Vec<u8>> {
 ///
 /// If the file cannot be read, or has another encoding. The error names the line.
 pub(crate) fn read_text(file: &std::path::Path) -> io::Result<String> {
-    String::from_utf8(read(file)?).map_err(|error| {
+    String::from_utf8(decode(read(file)?)?).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = 1 + valid.iter().filter(|byte| **byte == b'\n').count();
         let sentence = format!("expected UTF-8, found other bytes in line {line}");
@@ -58,6 +57,10 @@ pub(crate) fn read_text(file: &std::path::Path) -> io::Result<String> {
 fn decode(bytes: Vec<u8>) -> io::Result<Vec<u8>> {
     match &bytes[..] {
         [0xef, 0xbb, 0xbf, text @ ..] => Ok(text.to_vec()),
+        // A line of ASCII was appended, which would be read as other characters.
+        [0xff, 0xfe, .., b' '..=b'~', b' '..=b'~', 1..=b'~', b'\n'] => {
+            Err(not_utf8("mixed encodings"))
+        }
         [0xff, 0xfe, text @ ..] => from_utf16(text, |[low, high]| [low, high]),
         [0xfe, 0xff, text @ ..] => from_utf16(text, |[high, low]| [low, high]),
         // Every second byte of Latin letters is zero.

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use subtle::{Choice, ConstantTimeEq};
+use tracing::warn;
 
-use crate::base::text::read_text;
+use crate::base::text::{number, read_text, trimmed};
 use crate::base::watched_file::{Reloaded, Source};
 
 /// The password that clients must send before any other command. A file may contain several, so that clients can change
@@ -20,7 +21,7 @@ pub struct Password(Passwords);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PasswordError {
-    /// The file cannot be read, or is not a text.
+    /// The file cannot be read, or is not a text with passwords.
     #[error("cannot read the password in {file}: {error}", file = file.display())]
     Unreadable {
         /// The file.
@@ -65,7 +66,7 @@ impl Password {
     ///
     /// # Errors
     ///
-    /// If the file cannot be read, or its first line is empty.
+    /// If the file cannot be read, its first line is blank, or it holds settings, a key, or only comments (`# …`).
     pub fn from_file(file: impl Into<PathBuf>) -> Result<Self, PasswordError> {
         let file = Reloaded::new(PasswordFile(file.into()))?;
         Ok(Self(Passwords::File(file)))
@@ -135,15 +136,61 @@ impl Source for PasswordFile {
 
     fn read(&self) -> Result<Arc<[Bytes]>, PasswordError> {
         let file = || self.0.clone();
-        let text = read_text(&self.0).map_err(|error| PasswordError::Unreadable {
+        let unreadable = |error| PasswordError::Unreadable {
             file: file(),
             error,
-        })?;
-        if text.is_empty() || text.starts_with(['\r', '\n']) {
-            return Err(PasswordError::Missing { file: file() });
+        };
+        let invalid = |text: String| unreadable(io::Error::new(io::ErrorKind::InvalidData, text));
+        let text = read_text(&self.0).map_err(unreadable)?;
+        let text = text.replace("\r\n", "\n");
+        let (name, mut passwords) = (self.0.display(), Vec::new());
+        for (number, line) in (1..).zip(text.split(['\r', '\n'])) {
+            // `cat` leaves the byte-order mark of each file that it joins.
+            let line = line.trim_matches('\u{feff}');
+            let visible = trimmed(line.trim_matches(char::is_control));
+            if visible.is_empty() && number == 1 {
+                return Err(PasswordError::Missing { file: file() });
+            } else if let Some(found) = mistake(line).filter(|_| !visible.is_empty()) {
+                return Err(invalid(format!("line {number} has {found}")));
+            } else if is_comment(visible) {
+                warn!("line {number} of {name} is a comment, and is not accepted as a password");
+            } else if !visible.is_empty() {
+                if visible.starts_with('#') {
+                    warn!("line {number} of {name} is a password; a comment has a space after #");
+                }
+                passwords.push(Bytes::from(line.to_string()));
+            }
         }
-        let lines = text.split(['\r', '\n']).filter(|line| !line.is_empty());
-        Ok(lines.map(|line| Bytes::from(line.to_string())).collect())
+        if passwords.is_empty() {
+            return Err(invalid("it has only comments".to_string()));
+        }
+        Ok(passwords.into())
+    }
+}
+
+/// Returns whether the first word of a line consists of the signs of comments, rules or merge conflicts.
+fn is_comment(line: &str) -> bool {
+    let word = line.split_whitespace().next();
+    word.is_some_and(|word| word.chars().all(|c| "#;/-=<>|~`".contains(c)))
+}
+
+/// Describes what shows that a line was not meant as a password, without revealing the line.
+fn mistake(line: &str) -> Option<&'static str> {
+    let is_setting = line.split_once('=').is_some_and(|(name, value)| {
+        let is_name = |c: char| c.is_ascii_lowercase() || "_-".contains(c);
+        let has_quotes = value.starts_with('"') && value.ends_with('"');
+        let is_value =
+            value.starts_with(" \"") || value.strip_prefix(' ').and_then(number::<u64>).is_some();
+        name.trim().chars().all(is_name) && (has_quotes || is_value)
+    });
+    if line.contains("-----BEGIN ") {
+        Some("the start of a key or certificate: give a file with passwords only")
+    } else if is_setting || line.starts_with("requirepass ") {
+        Some("a setting: give a file with passwords only")
+    } else if line.contains(|c: char| c == '\u{feff}' || (c.is_control() && c != '\t')) {
+        Some("a control character or a byte-order mark inside: type it again")
+    } else {
+        None
     }
 }
 

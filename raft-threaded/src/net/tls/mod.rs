@@ -8,6 +8,7 @@
 //! Invariant: messages from peers are processed only after the peer has presented a valid certificate.
 
 mod certificates;
+mod pem;
 mod session;
 
 use std::io::{self, ErrorKind};
@@ -28,9 +29,8 @@ use rustls::{
 };
 use tracing::warn;
 
-use self::certificates::{
-    earliest_end, fingerprint, read_certificates, read_key, roots_of, start_of,
-};
+use self::certificates::{earliest_end, fingerprint, roots_of, start_of};
+use self::pem::{read_certificates, read_key};
 pub(crate) use self::session::Session;
 use self::session::{PeerRefusal, explain, explain_at_port, explain_to_client, plain_name};
 use crate::base::watched_file::{Reloaded, Source};
@@ -119,7 +119,7 @@ impl TlsOptions {
         let key = read_key(&self.key).map_err(|error| wrong(&self.key, error))?;
         let unfit = |error: rustls::Error| {
             let error = format!(
-                "it cannot be used with {}: {error}",
+                "it cannot be used with the first certificate in {}: {error}",
                 self.certificate.display()
             );
             wrong(&self.key, error)

@@ -67,9 +67,9 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     if let Some(file) = &arguments.config {
         settings = settings.or(Settings::read(file)?);
     }
-    let (node, access) = (settings.node_options()?, settings.access()?);
-    let tls = settings.tls()?;
+    let (node, tls) = (settings.node_options()?, settings.tls()?);
     let _log = logging::start(settings.log.as_deref(), settings.log_format)?;
+    let access = settings.access()?;
     if let Some(count @ 2..) = access.password.as_ref().map(Password::count) {
         tracing::warn!("each of the {count} lines of the password file is a valid password");
     }

@@ -104,8 +104,8 @@ pub(super) struct Settings {
     #[serde(alias = "metrics-addr", deserialize_with = "written::address")]
     pub(super) metrics_addr: Option<SocketAddr>,
     /// A file with the password that clients must send (AUTH) before any other command. If it has several lines, each
-    /// is a valid password. Spaces belong to the password; the line end and a byte-order mark do not. A changed file is
-    /// used without a restart.
+    /// is a valid password. Spaces belong to the password; the line end and a byte-order mark do not. Blank lines and
+    /// comments ("# …") are skipped. A changed file is used without a restart. Only TLS protects the port for peers.
     #[arg(long, value_name = "FILE")]
     #[serde(alias = "require-pass-file")]
     require_pass_file: Option<PathBuf>,
