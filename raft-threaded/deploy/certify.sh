@@ -7,10 +7,37 @@
 set -eu
 umask 077
 
+work=$(mktemp -d ./certify.XXXXXX)
+trap 'rm -r "$work"' EXIT
+# Strict clients, such as Python 3.13, require these extensions.
+cat >"$work/config" <<END
+[req]
+distinguished_name = name
+[name]
+[authority]
+basicConstraints = critical, CA:TRUE
+keyUsage = critical, keyCertSign, cRLSign
+subjectKeyIdentifier = hash
+[node]
+basicConstraints = critical, CA:FALSE
+keyUsage = critical, digitalSignature
+extendedKeyUsage = serverAuth, clientAuth
+subjectKeyIdentifier = hash
+authorityKeyIdentifier = keyid
+END
+request() {
+    openssl req -config "$work/config" -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes "$@"
+}
+
 if [ ! -e ca.pem ]; then
+    if [ -e ca.key ]; then
+        echo "$0: found ca.key without ca.pem: put ca.pem back, or move ca.key away to create a new authority" >&2
+        exit 1
+    fi
     # Each authority has its own name, so that programs can tell an old one from a new one.
-    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 \
-        -subj "/CN=raft-kv $(date +%FT%T)" -keyout ca.key -out ca.pem
+    request -x509 -extensions authority -days 3650 -subj "/CN=raft-kv $(date +%FT%T)" \
+        -keyout "$work/ca.key" -out "$work/ca.pem"
+    mv "$work/ca.key" "$work/ca.pem" .
 fi
 [ $# != 0 ] || exit 0
 
@@ -24,11 +51,13 @@ for host in "$@"; do
     *) names="$names,IP:$host" ;;
     esac
 done
+echo "subjectAltName = $names" >>"$work/config"
+request -subj "/CN=raft-node-$id" -keyout "$work/node.key" -out "$work/node.csr"
+openssl x509 -req -in "$work/node.csr" -CA ca.pem -CAkey ca.key -set_serial "0x$(openssl rand -hex 16)" \
+    -days "${DAYS:-365}" -extfile "$work/config" -extensions node -out "$work/node.pem"
+if ! openssl verify -x509_strict -CAfile ca.pem "$work/node.pem" >/dev/null; then
+    echo "$0: warning: strict clients will refuse this certificate; if the authority is the cause, replace it" >&2
+fi
+cp ca.pem "$work/ca.pem"
 mkdir -p "node-$id"
-openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=raft-node-$id" \
-    -keyout "node-$id/node.key" -out "node-$id.csr"
-echo "subjectAltName=$names" >"node-$id.ext"
-openssl x509 -req -in "node-$id.csr" -CA ca.pem -CAkey ca.key -days "${DAYS:-365}" -extfile "node-$id.ext" \
-    -out "node-$id/node.pem"
-cp ca.pem "node-$id/ca.pem"
-rm "node-$id.csr" "node-$id.ext"
+mv "$work/node.key" "$work/node.pem" "$work/ca.pem" "node-$id"
