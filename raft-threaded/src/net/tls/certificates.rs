@@ -1,4 +1,4 @@
-//! What a certificate says about itself.
+//! The validity and fingerprints of certificates, and the set of trusted authorities.
 
 use std::time::Duration;
 
