@@ -311,8 +311,9 @@ impl<'a> Overlay<'a> {
             Err(Stop::Fresh)
         } else {
             Err(Stop::Refused(format!(
-                "ERR the keys and writes exceed the limit of {BYTES_MAX} bytes, or appends copy too many; it had no \
-                 effect"
+                "ERR the names of keys and all writes, also repeated ones, exceed {BYTES_MAX} bytes, or APPEND has copied \
+                 values of more than {} bytes in all; it had no effect",
+                MOVED_BYTES_MAX / 2
             )))
         }
     }

@@ -116,10 +116,7 @@ pub(super) fn parse(words: &[Bytes], state: &Overlay<'_>) -> Result<Parsed, Stri
     let parsed = table::find(words).and_then(|spec| match state.write_refusal() {
         // Some such commands are reads with certain arguments.
         Some(Reply::Error(refusal)) if spec.flags.contains(&"write") => Err(refusal),
-        // Copies, because a word that is kept would keep the whole message of a worker.
-        _ => spec.parse(&mut Vec::from_iter(
-            words.iter().map(|word| Bytes::copy_from_slice(word)),
-        )),
+        _ => spec.parse(&mut words.to_vec()),
     });
     parsed.map_err(|error| {
         if error.starts_with("ERR unknown command") {
@@ -154,22 +151,4 @@ pub(super) fn execute_command(
         }
         Ok(_) => Reply::Error("ERR This Redis command is not allowed from script".to_string()),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use raft_core::Span;
-
-    use super::*;
-    use crate::kv::store::KvStore;
-
-    /// A short key kept a long value in memory that was never written.
-    #[test]
-    fn a_parsed_command_does_not_keep_its_message() {
-        let (store, mut scratch) = (KvStore::default(), KvStore::default());
-        let message = Bytes::from(b"getkey".to_vec());
-        let state = Overlay::new(&store, Span(0), &mut scratch);
-        let parsed = parse(&[message.slice(..3), message.slice(3..)], &state);
-        assert!(parsed.is_ok() && message.is_unique());
-    }
 }

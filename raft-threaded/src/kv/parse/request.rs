@@ -186,6 +186,18 @@ impl Program {
         }
     }
 
+    pub(crate) fn has_script(&self) -> bool {
+        match self {
+            Self::Computed(_) | Self::Command(_) => false,
+            Self::Batch(batch) => batch
+                .items
+                .iter()
+                .any(|item| matches!(item, Item::Program(program) if program.has_script())),
+            Self::Stale(program) => program.has_script(),
+            Self::Script(_) => true,
+        }
+    }
+
     /// Returns the approximate size in memory.
     pub(crate) fn bytes(&self) -> usize {
         match self {

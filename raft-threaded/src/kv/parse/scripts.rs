@@ -40,7 +40,7 @@ pub(super) fn manage(arguments: &[Bytes]) -> Result<Parsed, String> {
         [sub, ..] => {
             let sub = shown(sub);
             return Err(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{sub}'. Try SCRIPT HELP."
+                "ERR unknown subcommand or wrong number of arguments for '{sub}'. Try SCRIPT LOAD, EXISTS or FLUSH."
             ));
         }
         [] => return Err(wrong_arity("script")),

@@ -43,7 +43,7 @@ pub(crate) fn encode(reply: &Reply, out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes one value that fills `bytes` exactly. Its strings are slices of them.
+/// Decodes one value that fills `bytes` exactly. Its strings are copies, so that a short one does not keep the whole message.
 pub(crate) fn decode(mut bytes: Bytes) -> Option<Reply> {
     take(&mut bytes, DEPTH_MAX, &mut { VALUES_MAX }).filter(|_| bytes.is_empty())
 }
@@ -54,7 +54,7 @@ fn take(bytes: &mut Bytes, depth: u8, values: &mut usize) -> Option<Reply> {
     let (kind, number) = (bytes.try_get_u8().ok()?, bytes.try_get_u64_le().ok()?);
     let mut text = || {
         let length = usize::try_from(number).ok()?;
-        (length <= bytes.len()).then(|| bytes.split_to(length))
+        (length <= bytes.len()).then(|| Bytes::copy_from_slice(&bytes.split_to(length)))
     };
     Some(match (kind, number) {
         (b'+', _) => {
@@ -139,11 +139,13 @@ mod tests {
             Reply::OK,
             Reply::Error("ERR a\r\n".to_string()),
             Reply::NullArray,
+            Reply::text("a"),
             Reply::Map(vec![(Reply::Null, Reply::Integer(-7))]),
         ]);
         let bytes = encoded(&reply);
         assert!((0..bytes.len()).all(|end| decode(bytes.slice(..end)).is_none()));
-        assert_eq!(decode(bytes), Some(reply));
+        let decoded = decode(bytes.clone());
+        assert!(decoded == Some(reply) && bytes.is_unique());
         assert_eq!(encoded(&Reply::text("a"))[..], *b"$\x01\0\0\0\0\0\0\0a");
     }
 

@@ -6,8 +6,8 @@ use std::fmt::Debug;
 use bytes::Bytes;
 use raft_core::{Index, Span};
 
-use super::KvStore;
-use super::map::pair::Pair;
+pub(crate) use super::map::pair::Pair;
+use super::{KvStore, hash};
 
 /// A state that does not change, and that may lack keys.
 pub(crate) trait Base: Debug {
@@ -24,7 +24,8 @@ pub(crate) trait Base: Debug {
 /// All that commands can find out about a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyState {
-    pub(crate) value: Option<Bytes>,
+    /// The key with its value, which shares the memory of the store.
+    pub(crate) pair: Option<Pair>,
     /// The remaining lifetime.
     pub(crate) left: Option<Span>,
     /// The time of day at which it expires, in milliseconds since 1970, if a client has named it.
@@ -75,7 +76,7 @@ impl KvStore {
     pub(crate) fn key_state(&self, key: &[u8], clock: Span) -> KeyState {
         let pair = self.pair(key);
         KeyState {
-            value: pair.map(Pair::to_bytes),
+            pair: pair.cloned(),
             left: pair.and_then(|_| self.expiries.left(key, clock)),
             time_of_day: pair.and_then(|_| self.expiries.time_of_day(key)),
             version: self.version(key),
@@ -85,10 +86,11 @@ impl KvStore {
 
     /// Adds a key of another store. For stores that only serve computations.
     pub(crate) fn insert(&mut self, key: &[u8], state: &KeyState) {
-        let Some(value) = &state.value else {
+        let Some(pair) = &state.pair else {
             return;
         };
-        self.put(key, value);
+        self.put(key, &[]);
+        self.values.share(hash(key), pair);
         if let Some(left) = state.left {
             self.expiries.set(key, left);
         }

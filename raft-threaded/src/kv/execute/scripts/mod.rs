@@ -152,7 +152,9 @@ fn request(
         .iter()
         .filter_map(|key| Some((key.clone(), state.peek(key)?)));
     let states = states.take_while(|(key, state)| {
-        bytes += size_of_val(state) + key.len() + state.value.as_ref().map_or(0, Bytes::len);
+        bytes += size_of_val(state)
+            + key.len()
+            + state.pair.as_ref().map_or(0, |pair| pair.value().len());
         bytes <= EXCERPT_BYTES_MAX
     });
     let invocation = Invocation {

@@ -9,7 +9,7 @@ use raft_core::Span;
 
 use crate::kv::resp::{Reply, binary};
 use crate::kv::store::REPLY_BYTES_MAX;
-use crate::kv::store::excerpt::{Excerpt, KeyState};
+use crate::kv::store::excerpt::{Excerpt, KeyState, Pair};
 
 /// The version of these messages, and of the commands that a worker predicts. Both sides need the same.
 pub(super) const VERSION: u64 = 1;
@@ -125,7 +125,11 @@ impl Invocation {
             let left = state
                 .left
                 .map_or(Reply::Null, |left| Reply::of_unsigned(left.0));
-            Reply::Array(vec![Reply::Bulk(key), Reply::optional(state.value), left])
+            Reply::Array(vec![
+                Reply::Bulk(key),
+                Reply::optional(state.pair.as_ref().map(Pair::to_bytes)),
+                left,
+            ])
         });
         Reply::Array(vec![
             Reply::Bulk(self.text),
@@ -143,12 +147,15 @@ impl Invocation {
         // Plain reads and writes depend on nothing else of a key.
         let states = states.into_array()?.into_iter().map(|state| {
             let [key, value, left] = state.into_parts()?;
+            let key = key.into_bytes()?;
             let state = KeyState {
-                value: value.into_bytes(),
+                pair: value
+                    .into_bytes()
+                    .map(|value| Pair::new(&key, &[&value], &mut Vec::new())),
                 left: left.unsigned().map(Span),
                 ..KeyState::default()
             };
-            Some((key.into_bytes()?, state))
+            Some((key, state))
         });
         Some(Self {
             text: text.into_bytes()?,

@@ -43,12 +43,31 @@ pub(super) struct Forwarded {
 /// form the next one. So a key that all of them change costs one entry for many programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Queue {
-    Reads,
-    Usual,
+    Reads(Work),
+    Usual(Work),
     /// Others changed a key that the last run had read. These programs delay no others.
-    Contended,
+    Contended(Work),
     /// These run one at a time, on another executor.
     Long,
+}
+
+/// The content of a short program. Each has an executor, so that commands never wait for scripts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Work {
+    Commands,
+    Scripts,
+}
+
+impl Queue {
+    /// Whether a later program of a client can join a job of this queue, for which it has to wait anyway.
+    pub(super) fn takes(self, later: Self) -> bool {
+        match (self, later) {
+            (Self::Reads(own), Self::Reads(work))
+            | (Self::Usual(own), Self::Usual(work))
+            | (Self::Contended(own), Self::Usual(work) | Self::Contended(work)) => work <= own,
+            _ => self == later,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -83,11 +102,22 @@ pub(super) struct Client {
     pub(super) answers: VecDeque<(Index, Reply)>,
     /// For a connection, the number of the leader's answers to the claim. For a peer, the number of answers to it.
     pub(super) answered: u64,
+    /// Whether a task has succeeded since the deadlines of the others were set.
+    pub(super) has_progressed: bool,
     /// When to stop waiting for a node that no longer leads.
     pub(super) give_up: Option<Time>,
 }
 
 impl Client {
+    /// Gives the tasks this much time again if an earlier one has succeeded: a pipeline may take longer than one command.
+    pub(super) fn renew(&mut self, deadline: Time) {
+        if core::mem::take(&mut self.has_progressed) {
+            self.tasks
+                .iter_mut()
+                .for_each(|task| task.deadline = deadline);
+        }
+    }
+
     /// Returns the time by which the first task has to be answered.
     pub(super) fn deadline(&self) -> Time {
         let deadline = self.tasks[0].deadline;
@@ -105,6 +135,7 @@ pub(super) struct Task {
     pub(super) number: u64,
     slot: Slot,
     pub(super) program: Arc<Program>,
+    work: Work,
     /// The consistency, if it only reads.
     pub(super) reads: Option<Reads>,
     pub(super) deadline: Time,
@@ -131,6 +162,11 @@ impl Task {
         Self {
             number,
             slot,
+            work: if program.has_script() {
+                Work::Scripts
+            } else {
+                Work::Commands
+            },
             program: Arc::new(program),
             reads,
             deadline,
@@ -147,11 +183,11 @@ impl Task {
         if self.is_long {
             Queue::Long
         } else if self.reads.is_some() {
-            Queue::Reads
+            Queue::Reads(self.work)
         } else if self.is_contended {
-            Queue::Contended
+            Queue::Contended(self.work)
         } else {
-            Queue::Usual
+            Queue::Usual(self.work)
         }
     }
 
@@ -199,6 +235,7 @@ impl Programs {
             return;
         };
         client.claimed = client.claimed.saturating_sub(1);
+        client.has_progressed |= !matches!(reply, Reply::Error(_));
         match origin {
             Origin::Connection(token) => {
                 self.cache.note_reply(&task.program, &reply);

@@ -19,6 +19,8 @@ use crate::runtime::front::Peers;
 
 /// The maximum size of the programs in a message, and of a reply. Heartbeats wait behind them.
 pub(super) const FORWARDED_BYTES_MAX: usize = 1 << 20;
+/// The maximum size of the reply to a long program, for which there may be no time to run again.
+pub(super) const LONG_REPLY_BYTES_MAX: usize = 9 << 20;
 /// The maximum number of programs in a message.
 const FORWARDED_MAX: usize = 256;
 /// The time for which a follower still waits for the answers of a node that no longer leads.
@@ -126,12 +128,9 @@ impl Programs {
             {
                 self.answer(origin, reply);
             }
-            if self
-                .clients
-                .get(&origin)
-                .is_none_or(|client| client.claimed == 0)
-            {
-                self.release(origin);
+            match self.clients.get_mut(&origin) {
+                Some(client) if client.claimed > 0 => client.renew(view.now + self.timeout),
+                Some(_) | None => self.release(origin),
             }
         }
         if core::mem::replace(&mut self.leader, view.leader) == view.leader {

@@ -8,6 +8,7 @@
 
 use raft_core::{RequestId, Span, Time};
 
+use super::client::Queue;
 use crate::kv::port::Requests;
 use crate::kv::store::KvStore;
 use crate::runtime::request::Request;
@@ -17,14 +18,24 @@ const HOLD_MAX: Span = Span::from_millis(200);
 
 #[derive(Debug, Default)]
 pub(super) struct Hold {
-    until: Option<Time>,
+    /// The queue for which writes wait, and until when at most.
+    until: Option<(Queue, Time)>,
     held: Requests,
 }
 
 impl Hold {
     /// Returns the latest end of the hold, if there is one.
-    pub(super) const fn until(&self) -> Option<Time> {
-        self.until
+    pub(super) fn until(&self) -> Option<Time> {
+        self.until.map(|(_, until)| until)
+    }
+
+    pub(super) fn owner(&self) -> Option<Queue> {
+        self.until.map(|(queue, _)| queue)
+    }
+
+    /// Whether a transaction of this queue can begin or end the hold. Otherwise it waits like other writes.
+    pub(super) fn is_free_for(&self, queue: Queue) -> bool {
+        self.owner().is_none_or(|owner| owner == queue)
     }
 
     /// Whether there are writes to release.
@@ -40,7 +51,7 @@ impl Hold {
     pub(super) fn pass(
         &mut self,
         requests: &mut Requests,
-        contended: Option<(RequestId, Request<KvStore>)>,
+        contended: Option<(Queue, (RequestId, Request<KvStore>))>,
         now: Time,
     ) {
         let was_holding = self.until.is_some() || !self.held.is_empty();
@@ -49,11 +60,11 @@ impl Hold {
                 matches!(request, Request::Propose(_) | Request::ProposeIn(..))
             });
             self.held.extend(writes);
-            self.until = self.until.filter(|until| now < *until);
+            self.until = self.until.filter(|(_, until)| now < *until);
         }
-        if let Some(transaction) = contended {
+        if let Some((queue, transaction)) = contended {
             requests.push(transaction);
-            self.until = (!was_holding).then_some(now + HOLD_MAX);
+            self.until = (!was_holding).then_some((queue, now + HOLD_MAX));
         }
         if self.has_work() {
             requests.append(&mut self.held);

@@ -1,6 +1,6 @@
 //! Forms jobs of the programs that are ready, and gives them to the executors.
 //!
-//! Programs first run on the executor for short ones. One that exceeds its limits begins again on the other executor, so
+//! Programs first run on an executor for short ones. One that exceeds its limits begins again on another executor, so
 //! that it delays only its like.
 
 use std::collections::VecDeque;
@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use raft_core::{Span, Time};
 
-use super::client::{Claim, Origin, Queue, Stage, Task};
-use super::forward::FORWARDED_BYTES_MAX;
+use super::client::{Claim, Origin, Queue, Stage, Task, Work};
+use super::forward::{FORWARDED_BYTES_MAX, LONG_REPLY_BYTES_MAX};
 use super::{Programs, View};
 use crate::kv::compute::overlay::Rights;
 use crate::kv::execute::{Call, Executor, Job, TimeLimits, declare_keys};
@@ -35,7 +35,8 @@ const SLOW_SCRIPTS_MAX: usize = 8;
 #[derive(Debug)]
 pub(super) struct Lane {
     executor: Executor,
-    is_long: bool,
+    /// The content of its short programs; none if it runs long ones.
+    work: Option<Work>,
     running: Option<Running>,
 }
 
@@ -52,10 +53,10 @@ pub(super) struct Running {
 }
 
 impl Lane {
-    pub(super) const fn new(executor: Executor, is_long: bool) -> Self {
+    pub(super) const fn new(executor: Executor, work: Option<Work>) -> Self {
         Self {
             executor,
-            is_long,
+            work,
             running: None,
         }
     }
@@ -133,10 +134,14 @@ impl Programs {
     /// Gives each idle executor the queue with the oldest task.
     pub(super) fn begin_jobs(&mut self, view: &View<'_>) {
         for place in 0..self.lanes.len() {
-            let queues: &[Queue] = match &self.lanes[place] {
-                lane if lane.running.is_some() => continue,
-                lane if lane.is_long => &[Queue::Long],
-                _ => &[Queue::Reads, Queue::Usual, Queue::Contended],
+            let queues: &[Queue] = match self.lanes[place].work {
+                _ if self.lanes[place].running.is_some() => continue,
+                Some(work) => &[
+                    Queue::Reads(work),
+                    Queue::Usual(work),
+                    Queue::Contended(work),
+                ],
+                None => &[Queue::Long],
             };
             let free = queues
                 .iter()
@@ -161,9 +166,7 @@ impl Programs {
             self.ready.remove(&(queue, number));
             let before = calls.len();
             let claim = self.claim(origin, Stage::Running, |task| {
-                // Later programs of the client follow a contended one, because they have to wait for it anyway.
-                let follows = (queue, task.queue()) == (Queue::Contended, Queue::Usual);
-                let fits = (follows || task.queue() == queue)
+                let fits = queue.takes(task.queue())
                     && task.confirmation().is_none()
                     && calls.len() < calls_max;
                 if fits {
@@ -217,6 +220,7 @@ fn call(origin: Origin, task: &Task) -> Call {
         },
         reply_bytes_max: match origin {
             Origin::Connection(_) => usize::MAX,
+            Origin::Peer(_) if task.is_long => LONG_REPLY_BYTES_MAX,
             Origin::Peer(_) => FORWARDED_BYTES_MAX,
         },
     }

@@ -8,7 +8,8 @@
 //! Read first: `client`, for the stages of a program. `jobs` runs programs, `results` goes on with what they did,
 //! `forward` sends them to the leader, and `hold` lets them win against plain writes there.
 //!
-//! Invariant: the programs of a connection are executed in their order, and each is answered within the request timeout.
+//! Invariant: the programs of a connection are executed in their order, and each is answered within the request timeout,
+//! counted from its arrival or from the success of the one before it.
 
 mod client;
 mod forward;
@@ -29,7 +30,7 @@ use raft_core::{
     Configuration, Consistency, DiskHealth, Index, Member, Rejection, RequestId, Span, Time,
 };
 
-use self::client::{Claim, Client, Origin, Queue, Stage, Task};
+use self::client::{Claim, Client, Origin, Queue, Stage, Task, Work};
 use self::hold::Hold;
 use self::jobs::{Lane, SlowScripts};
 use self::results::Group;
@@ -125,7 +126,7 @@ pub(super) struct Programs {
     unrouted: Vec<Origin>,
     /// The clients that wait to run, by the number of their first task: the oldest runs first.
     ready: BTreeMap<(Queue, u64), Origin>,
-    /// The executors for short and for long programs.
+    /// The executors for commands, for short scripts, and for long programs.
     lanes: Vec<Lane>,
     slow: SlowScripts,
     /// Until when jobs get a copy of the whole store, because a program has used a key that it did not declare.
@@ -180,9 +181,10 @@ impl Programs {
 
     /// Starts the threads that run programs.
     pub(super) fn start(&mut self, wakeup: &Arc<Wakeup>) -> io::Result<()> {
-        for is_long in [false, true] {
-            let executor = Executor::start(self.scripts.clone(), !is_long, wakeup)?;
-            self.lanes.push(Lane::new(executor, is_long));
+        for work in [Some(Work::Commands), Some(Work::Scripts), None] {
+            let executor =
+                Executor::start(self.scripts.clone(), work == Some(Work::Scripts), wakeup)?;
+            self.lanes.push(Lane::new(executor, work));
         }
         Ok(())
     }
@@ -200,7 +202,9 @@ impl Programs {
         reads: Reads,
         now: Time,
     ) {
-        if let Some(reply) = self.resolve(&mut program) {
+        let is_refused = self.scripts == Scripts::Off && program.has_script();
+        let refusal = is_refused.then(|| Reply::Error(SCRIPTS_OFF.to_string()));
+        if let Some(reply) = refusal.or_else(|| self.resolve(&mut program)) {
             return self.replies.push((token, slot, reply));
         }
         let is_stale = matches!(program, Program::Stale(_));
@@ -216,9 +220,6 @@ impl Programs {
     /// Gives the scripts of a program their texts. Returns the reply if there is nothing to run.
     fn resolve(&mut self, program: &mut Program) -> Option<Reply> {
         match program {
-            Program::Script(_) if self.scripts == Scripts::Off => {
-                Some(Reply::Error(SCRIPTS_OFF.to_string()))
-            }
             Program::Script(script) => self.cache.resolve(script),
             Program::Stale(program) => self.resolve(program),
             Program::Batch(batch) => {
@@ -242,8 +243,7 @@ impl Programs {
         deadline: Time,
     ) {
         self.last_number += 1;
-        let mut task = Task::new(self.last_number, slot, program, reads, deadline);
-        task.is_long = self.slow.contains(&task.program);
+        let task = Task::new(self.last_number, slot, program, reads, deadline);
         let client = self.clients.entry(origin).or_default();
         if client.tasks.is_empty() {
             self.unrouted.push(origin);
@@ -272,7 +272,7 @@ impl Programs {
         self.next_expiry.into_iter().chain(self.hold.until()).min()
     }
 
-    pub(super) const fn holds_writes(&self) -> bool {
+    pub(super) fn holds_writes(&self) -> bool {
         self.hold.until().is_some()
     }
 
@@ -300,8 +300,10 @@ impl Programs {
         let mut contended = None;
         for (group, command) in self.proposals.drain(..) {
             let id = ids.next();
-            if group.queue == Queue::Contended && group.is_at_leader {
-                contended = Some((id, Request::Propose(command)));
+            let may_hold =
+                group.is_at_leader && contended.is_none() && self.hold.is_free_for(group.queue);
+            if matches!(group.queue, Queue::Contended(_)) && may_hold {
+                contended = Some((group.queue, (id, Request::Propose(command))));
             } else {
                 requests.push((id, Request::Propose(command)));
             }
@@ -343,7 +345,11 @@ impl Programs {
         }
         self.begin_jobs(view);
         self.answer_peers(view, peers);
-        if !self.is_in_use(Queue::Contended) {
+        if self
+            .hold
+            .owner()
+            .is_some_and(|queue| !self.is_in_use(queue))
+        {
             self.hold.end();
         }
         let is_running = self.lanes.iter().any(|lane| lane.queue().is_some());
@@ -354,14 +360,18 @@ impl Programs {
 
     /// Chooses the next stage of a client.
     fn route(&mut self, origin: Origin, view: &View<'_>, peers: &mut dyn Peers) {
+        let renewed = self.deadline_of(origin, view.now);
         let Some(client) = self
             .clients
-            .get(&origin)
+            .get_mut(&origin)
             .filter(|client| client.stage == Stage::Unrouted)
         else {
             return;
         };
-        let task = &client.tasks[0];
+        client.renew(renewed);
+        let task = &mut client.tasks[0];
+        task.is_long |= self.slow.contains(&task.program);
+        let task = &self.clients[&origin].tasks[0];
         let (queue, number, confirmation) = (task.queue(), task.number, task.confirmation());
         // Another run would end with an unknown outcome.
         let is_too_late = task.is_contended && task.deadline < view.now + self.part_of_timeout(10);
@@ -385,6 +395,16 @@ impl Programs {
             self.claim(origin, Stage::Ready(queue), |_| false);
             self.ready.insert((queue, number), origin);
         }
+    }
+
+    /// Returns the deadline of a program that can begin now. The answer to a peer needs time for its way.
+    fn deadline_of(&self, origin: Origin, now: Time) -> Time {
+        let way = if let Origin::Peer(_) = origin {
+            self.part_of_timeout(25)
+        } else {
+            Span(0)
+        };
+        now + Span(self.timeout.0 - way.0)
     }
 
     /// Returns a fraction of the request timeout.

@@ -123,7 +123,8 @@ impl Programs {
             Stop::Oversized => return,
             Stop::Slow if job.queue != Queue::Long => {
                 task.is_long = true;
-                return self.slow.note(&task.program, true);
+                self.slow.note(&task.program, true);
+                return self.route_again(job.queue);
             }
             Stop::Slow if job.limits.elapsed < long_time => BUSY_WAITING.to_string(),
             Stop::Slow => format!(
@@ -140,6 +141,15 @@ impl Programs {
             Stop::Refused(_) => unreachable!("a refusal is a reply"),
         };
         self.answer(origin, Reply::Error(error));
+    }
+
+    /// Lets the clients in a queue choose again, because their script may be one that has turned out to be long.
+    fn route_again(&mut self, queue: Queue) {
+        let waiting = self.ready.range((queue, 0)..=(queue, u64::MAX));
+        for (place, origin) in Vec::from_iter(waiting.map(|(place, origin)| (*place, *origin))) {
+            self.ready.remove(&place);
+            self.release(origin);
+        }
     }
 
     /// Answers programs of a job that wrote nothing. One whose state may be old runs again once that is confirmed, and so

@@ -271,6 +271,23 @@ fn every_program_is_answered_within_the_timeout() {
     assert_eq!(node.store.get(b"b"), None);
 }
 
+/// A long pipeline lost its tail, although the node was idle otherwise.
+#[test]
+fn each_success_gives_the_rest_of_a_pipeline_its_time_again() {
+    let mut node = Node::alone();
+    for _ in 0..3 {
+        node.receive(1, "incrbyfloat n 1");
+        node.receive(1, "setrange large 2000000 x");
+    }
+    while let requests = node.requests()
+        && !requests.is_empty()
+    {
+        node.now = node.now + Span(TIMEOUT.0 / 2);
+        node.carry_out(requests);
+    }
+    assert_eq!(node.store.get(b"n"), Some(&b"3"[..]));
+}
+
 #[test]
 fn an_error_of_the_cluster_reaches_the_client() {
     let mut node = Node::alone();

@@ -101,6 +101,12 @@ impl Shards {
         }
     }
 
+    /// Replaces the empty value of a key by that of a pair from another map, without a copy.
+    pub(super) fn share(&mut self, hash: u64, pair: &Pair) {
+        self.bytes += pair.value().len();
+        Arc::make_mut(&mut self.shards[place(hash)]).replace(hash, pair, SHARD_SHIFT);
+    }
+
     pub(super) fn remove(&mut self, hash: u64, key: &[u8]) -> Option<Pair> {
         let (shard, wanted) = (&mut self.shards[place(hash)], Wanted { hash, key });
         // Do not copy a shared shard if the key is absent.

@@ -86,6 +86,19 @@ impl Shard {
         }
     }
 
+    /// Replaces the pair with the same key.
+    pub(crate) fn replace(&mut self, hash: u64, pair: &Pair, shift: u32) {
+        if let Ok(found) = self.find(
+            Wanted {
+                hash,
+                key: pair.key(),
+            },
+            shift,
+        ) {
+            self.chunk_mut(found.chunk)[found.place].pair = pair.clone();
+        }
+    }
+
     /// Removes a pair.
     pub(crate) fn remove(&mut self, wanted: Wanted<'_>, shift: u32) -> Option<Pair> {
         let Position { chunk, place } = self.find(wanted, shift).ok()?;
