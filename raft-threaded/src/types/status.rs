@@ -84,6 +84,9 @@ pub struct ServerStatus {
     pub membership_change: Option<String>,
     /// All members of the configuration.
     pub members: Vec<MemberStatus>,
+    /// The number of further voters that may fail before writes do. Voters that are unreachable, or whose disk is full or
+    /// stalled, count as failed. Only the leader knows this.
+    pub failures_tolerated: Option<u64>,
     /// The members whose states differ, although they applied the same entries; `None` if there are none, or if the state
     /// machine has no [canonical image](StateMachine::canonical_image).
     pub divergence: Option<DivergenceStatus>,
@@ -321,6 +324,9 @@ pub struct MemberStatus {
     pub match_index: Option<u64>,
     /// Whether the member is the leader, as far as this node knows.
     pub leader: bool,
+    /// Whether this node can exchange messages with the member. The leader knows this for all members. Followers send
+    /// each other nothing, so among them it is unknown unless the connection has failed.
+    pub reachable: Option<bool>,
     /// The reason why this node and the member cannot exchange messages, if so.
     pub trouble: Option<String>,
     /// How the leader sends entries to the member. Only the leader knows this and the following values.

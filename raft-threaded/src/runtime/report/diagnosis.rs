@@ -150,6 +150,43 @@ pub(crate) fn list<'a>(troubles: impl Iterator<Item = (NodeId, &'a str)>) -> Opt
 /// The silence after which a leader does not count on a voter. Voters answer several heartbeats per second.
 const VOTER_SILENCE_MAX: Span = Span::from_millis(2_000);
 
+/// Returns whether this node can exchange messages with a member, if it can know.
+pub(crate) fn is_reachable(
+    status: &Status<'_>,
+    troubles: &BTreeMap<Member, String>,
+    member: Member,
+    now: Time,
+) -> Option<bool> {
+    if troubles.contains_key(&member) {
+        return Some(false);
+    }
+    match status.contacts().find(|(peer, ..)| *peer == member) {
+        Some((_, contact, _)) => Some(now < contact + VOTER_SILENCE_MAX),
+        None => (member == status.identity.member || status.leader == Some(member)).then_some(true),
+    }
+}
+
+/// Returns how many more voters may fail, whichever they are, before a majority of either half of the configuration is
+/// lost. Only a leader knows.
+pub(crate) fn failures_tolerated(
+    status: &Status<'_>,
+    troubles: &BTreeMap<Member, String>,
+    now: Time,
+) -> Option<u64> {
+    let own = (status.identity.member, now, status.disk);
+    let spare = |voters: &Members| {
+        let able = status.contacts().chain([own]).filter(|(member, _, disk)| {
+            let answers = is_reachable(status, troubles, *member, now) == Some(true);
+            voters.contains(member) && answers && *disk == DiskHealth::Healthy
+        });
+        able.count().saturating_sub(voters.len() / 2 + 1) as u64
+    };
+    let halves = [&status.configuration.voters, &status.configuration.outgoing];
+    let halves = halves.into_iter().filter(|voters| !voters.is_empty());
+    let least = halves.map(spare).min();
+    least.filter(|_| status.role == RoleKind::Leader)
+}
+
 /// Returns why writes through this node fail: the leader does not answer it, the disk of the leader is full, or too few
 /// voters can store entries. Every node knows of full disks, but only the leader knows which voters are silent or have a
 /// stalled disk. The other nodes count those that they cannot reach instead, and see when nothing is committed.

@@ -8,11 +8,11 @@ use raft_core::replica::{
     StateMachine,
 };
 use raft_core::wal::{LOG_VERSION, SNAPSHOT_VERSION, SnapshotError};
-use raft_core::{Index, Member, Members, ProgressState, Status};
+use raft_core::{Index, Member, Members, ProgressState, Status, Time};
 use tracing::warn;
 
 use super::Reporter;
-use super::diagnosis::{membership_change, troubles, why_no_leader};
+use super::diagnosis::{failures_tolerated, is_reachable, membership_change, troubles, why_no_leader};
 use super::leader_changes::LeaderChanges;
 use crate::base::clock;
 use crate::runtime::front::Served;
@@ -140,7 +140,8 @@ impl Reporter {
             learners: ids(&status.configuration.learners),
             configuration_id: status.configured.to_string(),
             membership_change: membership_change(status),
-            members: members(status, &troubles),
+            members: members(status, &troubles, now),
+            failures_tolerated: failures_tolerated(status, &troubles, now),
             divergence: replica.divergence.map(divergence),
             compared_index: replica.compared.map(|index| index.0),
             pending_requests: status.pending_requests,
@@ -231,7 +232,7 @@ fn ids(members: &Members) -> Vec<u64> {
     members.iter().map(|member| member.node.0).collect()
 }
 
-fn members(status: &Status<'_>, troubles: &BTreeMap<Member, String>) -> Vec<MemberStatus> {
+fn members(status: &Status<'_>, troubles: &BTreeMap<Member, String>, now: Time) -> Vec<MemberStatus> {
     let configuration = status.configuration;
     let mut matched: BTreeMap<Member, u64> = status
         .peers()
@@ -255,6 +256,7 @@ fn members(status: &Status<'_>, troubles: &BTreeMap<Member, String>) -> Vec<Memb
             address: configuration.addresses.get(&member).cloned(),
             match_index: matched.get(&member).copied(),
             leader: status.leader == Some(member),
+            reachable: is_reachable(status, troubles, member, now),
             trouble: troubles.get(&member).cloned(),
             replication: replication.get(&member).copied(),
         }

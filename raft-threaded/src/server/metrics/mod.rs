@@ -2,31 +2,25 @@
 //!
 //! Invariant: each connection carries one request and is closed after the response.
 
+mod connections;
 mod prometheus;
 mod readiness;
 
-use std::io::{self, Read, Write};
-use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::net::SocketAddr;
+use std::task::{Poll, ready};
 use std::thread;
-use std::time::Duration;
-
-use raft_core::{Span, Time};
-use tracing::warn;
 
 use crate::base::clock;
+use crate::net::listener::listen;
+use crate::server::metrics::connections::Connections;
 use crate::server::metrics::prometheus::Format;
 use crate::server::metrics::readiness::{Reads, why_no_read, why_not_ready};
 use crate::types::error::{ClientError, StartError};
 use crate::types::status::ServerStatus;
 
-/// Time limit for a connection, from accept to the last byte of the response.
-const CONNECTION_TIMEOUT: Span = Span::from_millis(2_000);
-/// Pause after `accept` failed.
-const PAUSE: Duration = Duration::from_millis(200);
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
 
-const BAD: &str = "400 Bad Request";
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Serves metrics and health checks over HTTP, and returns the address that it listens on. The listener is closed
@@ -85,161 +79,106 @@ pub fn serve_metrics_with_reads(
 fn serve(
     address: SocketAddr,
     ask: impl Fn() -> Option<ServerStatus> + Send + 'static,
-    mut reads: Option<Reads>,
+    reads: Option<Reads>,
 ) -> Result<SocketAddr, StartError> {
-    let listening = TcpListener::bind(address).and_then(|listener| {
-        let address = listener.local_addr()?;
-        Ok((listener, address))
-    });
-    let (listener, address) = listening.map_err(|error| StartError::Listen {
-        address,
-        purpose: "metrics",
-        error,
-    })?;
-    let work = move || {
-        let mut has_failed = false;
-        for stream in listener.incoming() {
-            match stream {
-                // A client that disconnected early can ask again.
-                Ok(stream) => {
-                    has_failed = false;
-                    drop(answer(stream, &ask, &mut reads));
-                }
-                // Usually too many open files.
-                Err(error) => {
-                    if !core::mem::replace(&mut has_failed, true) {
-                        warn!(%error, "cannot accept a metrics connection; trying again");
-                    }
-                    clock::sleep(PAUSE);
-                }
-            }
-        }
+    let listener = listen(address, "metrics")?;
+    let responder = Responder {
+        ask: Box::new(ask),
+        reads,
+        status: None,
     };
-    let thread = thread::Builder::new().name("raft-metrics".to_string());
-    thread
-        .spawn(work)
-        .map_err(StartError::system("cannot start the metrics thread"))?;
-    Ok(address)
+    let started = listener.local_addr().and_then(|address| {
+        let connections = Connections::new(listener)?;
+        let thread = thread::Builder::new().name("raft-metrics".to_string());
+        thread.spawn(move || connections.serve(responder))?;
+        Ok(address)
+    });
+    started.map_err(StartError::system("cannot start the metrics thread"))
 }
 
-/// A connection with a deadline for all reads and writes together: a slow client must not delay the others.
-struct Timed {
-    stream: TcpStream,
-    until: Time,
+/// Computes the responses to requests.
+struct Responder {
+    ask: Box<dyn Fn() -> Option<ServerStatus> + Send>,
+    reads: Option<Reads>,
+    /// The result of `ask`, which all requests of a round share. `None` until one needs it.
+    #[expect(clippy::option_option, reason = "the result is an option")]
+    status: Option<Option<ServerStatus>>,
 }
 
-impl Timed {
-    fn left(&self) -> io::Result<Option<Duration>> {
-        let left = self.until - clock::now();
-        if left == Span(0) {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-        Ok(Some(Duration::from_nanos(left.0)))
-    }
+enum Response {
+    /// The request is not complete.
+    Incomplete,
+    /// A read is in progress.
+    Later,
+    Now(Vec<u8>),
 }
 
-impl Read for Timed {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(self.left()?)?;
-        self.stream.read(buffer)
-    }
-}
-
-impl Write for Timed {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.set_write_timeout(self.left()?)?;
-        self.stream.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-fn answer(
-    stream: TcpStream,
-    ask: &dyn Fn() -> Option<ServerStatus>,
-    reads: &mut Option<Reads>,
-) -> io::Result<()> {
-    let until = clock::now() + CONNECTION_TIMEOUT;
-    let mut stream = Timed { stream, until };
-    let mut request = Vec::new();
-    let mut sends_body = true;
-    let found = loop {
+impl Responder {
+    fn respond(&mut self, request: &[u8]) -> Response {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut parsed = httparse::Request::new(&mut headers);
-        match parsed.parse(&request) {
-            Ok(httparse::Status::Complete(_)) => {
-                sends_body = parsed.method != Some("HEAD");
-                break reply(&parsed, ask, reads);
+        let (status, kind, body) = match parsed.parse(request) {
+            Ok(httparse::Status::Complete(_)) => match self.reply(&parsed) {
+                Poll::Ready(reply) => reply,
+                Poll::Pending => return Response::Later,
+            },
+            Ok(httparse::Status::Partial) if request.len() < REQUEST_BYTES_MAX => {
+                return Response::Incomplete;
             }
-            Ok(httparse::Status::Partial) if request.len() < REQUEST_BYTES_MAX => {}
             Ok(httparse::Status::Partial) | Err(_) => {
-                break (BAD, TEXT, "expected an HTTP request\n".to_string());
+                let why = "expected an HTTP request\n".to_string();
+                ("400 Bad Request", TEXT, why)
+            }
+        };
+        let length = body.len();
+        let mut response = format!(
+            "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
+        );
+        if parsed.method != Some("HEAD") {
+            response.push_str(&body);
+        }
+        Response::Now(response.into_bytes())
+    }
+
+    /// Returns the status line, the content type and the body.
+    fn reply(
+        &mut self,
+        request: &httparse::Request<'_, '_>,
+    ) -> Poll<(&'static str, &'static str, String)> {
+        const WELL: &str = "200 OK";
+        const NOT_WELL: &str = "503 Service Unavailable";
+        if !matches!(request.method, Some("GET" | "HEAD")) {
+            let why = "only GET and HEAD are supported\n".to_string();
+            return Poll::Ready(("405 Method Not Allowed", TEXT, why));
+        }
+        let path = request.path.unwrap_or_default();
+        let path = path.split_once('?').map_or(path, |(path, _)| path);
+        if !["/metrics", "/health", "/ready"].contains(&path) {
+            let why = "expected /metrics, /health or /ready\n".to_string();
+            return Poll::Ready(("404 Not Found", TEXT, why));
+        }
+        let Some(status) = self.status.get_or_insert_with(&self.ask) else {
+            let starting = "the server has not started yet\n".to_string();
+            // `/health` succeeds: a restart would only interrupt the recovery of a long log.
+            let is_well = path == "/health";
+            return Poll::Ready((if is_well { WELL } else { NOT_WELL }, TEXT, starting));
+        };
+        if path == "/metrics" {
+            let format = Format::preferred(request.headers);
+            return Poll::Ready((WELL, format.content_type(), format.encode(status.clone())));
+        }
+        let mut why = None;
+        if path == "/ready" {
+            why = why_not_ready(status, self.reads.is_some());
+            if let (None, Some(reads)) = (&why, &mut self.reads) {
+                let failure = ready!(reads.why_not(clock::now()));
+                why = failure.map(|failure| why_no_read(failure, status));
             }
         }
-        let mut bytes = [0; 1 << 10];
-        let count = stream.read(&mut bytes)?;
-        if count == 0 {
-            return Ok(());
-        }
-        request.extend_from_slice(&bytes[..count]);
-    };
-    let (status, kind, body) = found;
-    let length = body.len();
-    let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
-    );
-    stream.write_all(head.as_bytes())?;
-    if sends_body {
-        stream.write_all(body.as_bytes())?;
-    }
-    if status == BAD {
-        // Read the rest of the request: closing the connection earlier would discard the response.
-        stream.stream.shutdown(Shutdown::Write)?;
-        io::copy(&mut stream.take(1 << 20), &mut io::sink())?;
-    }
-    Ok(())
-}
-
-fn reply(
-    request: &httparse::Request<'_, '_>,
-    ask: &dyn Fn() -> Option<ServerStatus>,
-    reads: &mut Option<Reads>,
-) -> (&'static str, &'static str, String) {
-    const WELL: &str = "200 OK";
-    const NOT_WELL: &str = "503 Service Unavailable";
-    if !matches!(request.method, Some("GET" | "HEAD")) {
-        let why = "only GET and HEAD are supported\n".to_string();
-        return ("405 Method Not Allowed", TEXT, why);
-    }
-    let path = request.path.unwrap_or_default();
-    let path = path.split_once('?').map_or(path, |(path, _)| path);
-    if !["/metrics", "/health", "/ready"].contains(&path) {
-        let why = "expected /metrics, /health or /ready\n".to_string();
-        return ("404 Not Found", TEXT, why);
-    }
-    let Some(status) = ask() else {
-        let starting = "the server has not started yet\n".to_string();
-        // `/health` succeeds: a restart would only interrupt the recovery of a long log.
-        let is_well = path == "/health";
-        return (if is_well { WELL } else { NOT_WELL }, TEXT, starting);
-    };
-    if path == "/metrics" {
-        let format = Format::preferred(request.headers);
-        return (WELL, format.content_type(), format.encode(status));
-    }
-    let why = (path == "/ready").then(|| {
-        let has_reads = reads.is_some();
-        let read = || {
-            let failure = reads.as_mut()?.why_not(clock::now())?;
-            Some(why_no_read(failure, &status))
-        };
-        why_not_ready(&status, has_reads).or_else(read)
-    });
-    match why.flatten() {
-        Some(why) => (NOT_WELL, TEXT, format!("{why}\n")),
-        None => (WELL, TEXT, well(path, &status)),
+        Poll::Ready(match why {
+            Some(why) => (NOT_WELL, TEXT, format!("{why}\n")),
+            None => (WELL, TEXT, well(path, status)),
+        })
     }
 }
 
@@ -262,30 +201,17 @@ fn well(path: &str, status: &ServerStatus) -> String {
 mod tests {
     use super::*;
 
-    /// Regression: a client that sent one byte at a time kept an orchestrator's health check waiting.
-    #[test]
-    fn an_exchange_fails_after_its_deadline() {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let until = clock::now();
-        let mut stream = Timed { stream, until };
-        let read = stream.read(&mut [0]).unwrap_err();
-        let written = stream.write(b"x").unwrap_err();
-        assert_eq!(read.kind(), io::ErrorKind::TimedOut);
-        assert_eq!(written.kind(), io::ErrorKind::TimedOut);
-    }
-
-    /// Returns the complete response to these bytes. The client sends nothing more.
+    /// Returns the response to these bytes; it is empty if the request is not complete.
     fn response_to(request: &[u8]) -> String {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        client.write_all(request).unwrap();
-        client.shutdown(Shutdown::Write).unwrap();
-        let served = answer(listener.accept().unwrap().0, &|| None, &mut None);
-        served.unwrap();
-        let mut response = String::new();
-        client.read_to_string(&mut response).unwrap();
-        response
+        let mut responder = Responder {
+            ask: Box::new(|| None),
+            reads: None,
+            status: None,
+        };
+        match responder.respond(request) {
+            Response::Now(response) => String::from_utf8(response).unwrap(),
+            Response::Incomplete | Response::Later => String::new(),
+        }
     }
 
     /// Parts of requests, right and wrong ones.

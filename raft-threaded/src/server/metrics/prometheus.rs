@@ -1,5 +1,6 @@
 //! The metrics of a server, in the formats of Prometheus.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use prometheus_client::collector::Collector;
@@ -10,7 +11,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use crate::types::log_stats::SyncTimes;
-use crate::types::status::{CertificateStatus, ServerStatus};
+use crate::types::status::{CertificateStatus, MemberStatus, ServerStatus};
 
 /// A format for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +103,7 @@ fn text_of(open_metrics: &str) -> String {
 type Plain = (&'static str, &'static str, Option<u64>);
 
 #[rustfmt::skip]
-fn gauges(status: &ServerStatus) -> [Plain; 34] {
+fn gauges(status: &ServerStatus) -> [Plain; 37] {
     let flag = |holds: bool| Some(u64::from(holds));
     let (space, certificates) = (status.space.as_ref(), status.certificates.as_ref());
     let (received, expected) = status.receiving.as_ref().map_or((0, 0), |it| (it.received_bytes, it.total_bytes));
@@ -119,6 +120,10 @@ fn gauges(status: &ServerStatus) -> [Plain; 34] {
         ("clients", "Connected clients", Some(status.clients)),
         ("voters", "Members that vote", Some(status.voters.len() as u64)),
         ("learners", "Members that do not vote", Some(status.learners.len() as u64)),
+        ("failures_tolerated", "Further voters that may fail before writes do; on the leader only", status.failures_tolerated),
+        ("commands_version", "Latest version of commands that this program knows", Some(status.node.commands_version.into())),
+        ("agreed_version", "Version of commands on which the members have agreed",
+            (status.standing == "member").then_some(status.node.agreed_version.into())),
         ("snapshot_received_bytes", "Bytes received of the snapshot that the leader is sending", Some(received)),
         ("snapshot_expected_bytes", "Length of that snapshot; 0 if none is being received", Some(expected)),
         ("boot", "Number of times that the store was opened", Some(status.boot)),
@@ -215,6 +220,12 @@ impl Collector for Metrics {
             ("snapshot_format", formats.snapshot.to_string()),
         ];
         to.encode_family(&labels)?.encode_gauge(&1_u64)?;
+        if status.standing != "waiting" {
+            let help = "Always 1; the label is the id of the cluster";
+            let mut to = encoder.encode_descriptor("cluster_info", help, None, MetricType::Gauge)?;
+            let labels = [("cluster_id", status.cluster_id.as_str())];
+            to.encode_family(&labels)?.encode_gauge(&1_u64)?;
+        }
         for (name, help, value) in counters(status) {
             if let Some(value) = value {
                 let to = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
@@ -230,13 +241,10 @@ impl Collector for Metrics {
         }
         encode_machine_calls(&mut encoder, status)?;
         let help = "Last entry known to be durable on a member; complete on the leader only";
-        let mut to = encoder.encode_descriptor("match_index", help, None, MetricType::Gauge)?;
-        for member in &status.members {
-            if let Some(matched) = member.match_index {
-                let labels = [("peer", member.id.to_string())];
-                to.encode_family(&labels)?.encode_gauge(&matched)?;
-            }
-        }
+        encode_peers(&mut encoder, status, ("match_index", help), |peer| peer.match_index)?;
+        let help = "Whether this node can exchange messages with a member; complete on the leader only";
+        let reachable = |peer: &MemberStatus| peer.reachable.map(u64::from);
+        encode_peers(&mut encoder, status, ("peer_reachable", help), reachable)?;
         let times = &status.log_sync_times;
         let help = "Duration of log syncs";
         let kind = MetricType::Histogram;
@@ -247,6 +255,25 @@ impl Collector for Metrics {
         let count = times.counts.iter().sum();
         to.encode_histogram::<NoLabelSet>(seconds(times.micros), count, &buckets, None)
     }
+}
+
+/// Encodes a gauge for each member with a value. A node that is being replaced is a member twice, and gets the lower one.
+fn encode_peers(
+    encoder: &mut DescriptorEncoder<'_>,
+    status: &ServerStatus,
+    (name, help): (&str, &str),
+    value: impl Fn(&MemberStatus) -> Option<u64>,
+) -> fmt::Result {
+    let mut values = BTreeMap::new();
+    for (id, value) in status.members.iter().filter_map(|it| Some((it.id, value(it)?))) {
+        let lowest = values.entry(id).or_insert(value);
+        *lowest = value.min(*lowest);
+    }
+    let mut to = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+    for (id, value) in values {
+        to.encode_family(&[("peer", id)])?.encode_gauge(&value)?;
+    }
+    Ok(())
 }
 
 fn encode_machine_calls(encoder: &mut DescriptorEncoder<'_>, status: &ServerStatus) -> fmt::Result {

@@ -7,8 +7,8 @@
 //!
 //! Invariant: however many probes there are, at most one read begins per [`READ_INTERVAL`]. It is repeated once if it fails.
 
+use std::task::Poll;
 use std::thread;
-use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use raft_core::{NodeId, Span, Time};
@@ -172,36 +172,29 @@ impl Reads {
         })
     }
 
-    /// Returns the reason why reads fail, if they do. Waits for [`READ_MAX`] at most.
-    pub(crate) fn why_not(&mut self, now: Time) -> Option<String> {
-        if let Latest::Running(begun) = self.latest
-            && now >= begun + READ_MAX
-        {
-            if self.answers.try_recv().is_err() {
-                return Some(late());
-            }
-            // It took too long, and says nothing about the present.
-            self.latest = Latest::None;
-        }
-        let begun = match &self.latest {
+    /// Returns the reason why reads fail, if they do. It is pending for [`READ_MAX`] at most.
+    pub(crate) fn why_not(&mut self, now: Time) -> Poll<Option<String>> {
+        match &self.latest {
             Latest::Ended(begun, failure) if now < *begun + READ_INTERVAL => {
-                return failure.clone();
+                return Poll::Ready(failure.clone());
             }
-            Latest::Running(begun) => *begun,
-            Latest::Ended(..) | Latest::None => {
-                // Never full, because the previous read has ended.
-                let _ = self.asked.try_send(());
-                now
-            }
-        };
-        let left = Duration::from_nanos((begun + READ_MAX - now).0);
-        let Ok(outcome) = self.answers.recv_timeout(left) else {
-            self.latest = Latest::Running(begun);
-            return Some(late());
-        };
-        let failure = outcome.err().map(|error| format!("a read failed: {error}"));
-        self.latest = Latest::Ended(begun, failure.clone());
-        failure
+            &Latest::Running(begun) => match (self.answers.try_recv(), now < begun + READ_MAX) {
+                (Err(_), true) => return Poll::Pending,
+                (Err(_), false) => return Poll::Ready(Some(late())),
+                (Ok(outcome), true) => {
+                    let failure = outcome.err().map(|error| format!("a read failed: {error}"));
+                    self.latest = Latest::Ended(begun, failure.clone());
+                    return Poll::Ready(failure);
+                }
+                // It took too long, and says nothing about the present.
+                (Ok(_), false) => {}
+            },
+            Latest::Ended(..) | Latest::None => {}
+        }
+        // Never full, because the previous read has ended.
+        let _ = self.asked.try_send(());
+        self.latest = Latest::Running(now);
+        Poll::Pending
     }
 }
 
@@ -216,6 +209,16 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
+    /// Probes at one time until there is a result.
+    fn result(probe: &mut Reads, now: Time) -> Option<String> {
+        loop {
+            match probe.why_not(now) {
+                Poll::Ready(why) => return why,
+                Poll::Pending => thread::yield_now(),
+            }
+        }
+    }
+
     #[test]
     fn frequent_probes_cause_one_read_per_second() {
         let (read, reads) = crossbeam_channel::unbounded();
@@ -225,10 +228,9 @@ mod tests {
         })
         .unwrap();
         for at in 0..3_000 {
-            probe.why_not(Time(SECOND + at * SECOND / 1_000));
+            result(&mut probe, Time(SECOND + at * SECOND / 1_000));
         }
-        // There are fewer if the machine is so slow that a read takes a second.
-        assert!((1..=3).contains(&reads.len()), "{}", reads.len());
+        assert_eq!(reads.len(), 3);
     }
 
     /// Regression: a node whose disk had lost its last writes answered no command, and was ready.
@@ -240,22 +242,19 @@ mod tests {
             Ok(())
         })
         .unwrap();
-        // Only the first probe waits.
+        assert!(probe.why_not(Time(0)).is_pending());
         for at in 1..100 {
-            let why = probe.why_not(Time(at * SECOND));
-            assert_eq!(why.as_deref(), Some("a read takes longer than 1000 ms"));
+            let why = "a read takes longer than 1000 ms".to_string();
+            assert_eq!(probe.why_not(Time(at * SECOND)), Poll::Ready(Some(why)));
         }
         drop(hold);
-        let mut later = (100..).map(|at| probe.why_not(Time(at * SECOND)));
-        assert!(later.any(|why| why.is_none()));
+        while result(&mut probe, Time(100 * SECOND)).is_some() {}
     }
 
     #[test]
     fn a_failed_read_is_reported_as_the_reason() {
         let mut probe = Reads::start(|| Err(ClientError::Overloaded)).unwrap();
-        let mut reasons = (1..).filter_map(|at| probe.why_not(Time(at * SECOND)));
-        let why = reasons.find(|why| *why != late());
         let expected = "a read failed: too many requests wait for the server";
-        assert_eq!(why.as_deref(), Some(expected));
+        assert_eq!(result(&mut probe, Time(0)).as_deref(), Some(expected));
     }
 }

@@ -12,6 +12,7 @@ use crate::request::{STATUS_TIMEOUT, ask_status};
 /// Arguments of `members`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
+REACHABLE tells whether the asked node can exchange messages with a member. Only the leader knows this for all members.
 MATCH INDEX is the last entry that a member is known to have. Other nodes than the leader show `?`, and so does a new leader
 until the member has answered. The role `outgoing` is a voter that the membership change in progress removes or demotes.
 
@@ -49,28 +50,31 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let members = json!({
             "cluster_id": status["cluster_id"],
             "configuration_id": status["configuration_id"],
+            "failures_tolerated": status["failures_tolerated"],
             "members": status["members"],
         });
         println!("{members}");
         return Ok(());
     }
     println!(
-        "{:<6} {:<9} {:<7} {:<22} {:>12}  STORE",
-        "ID", "ROLE", "LEADER", "ADDRESS", "MATCH INDEX"
+        "{:<6} {:<9} {:<7} {:<22} {:<9} {:>12}  STORE",
+        "ID", "ROLE", "LEADER", "ADDRESS", "REACHABLE", "MATCH INDEX"
     );
     for member in status["members"].as_array().into_iter().flatten() {
         let shown = |field: &str| shown(&member[field], "?");
         let leads = member["leader"] == true;
+        let reachable = member["reachable"].as_bool();
         let matched = match member["match_index"].as_u64() {
             Some(0) | None => "?".to_string(),
             Some(index) => index.to_string(),
         };
         println!(
-            "{:<6} {:<9} {:<7} {:<22} {:>12}  {}",
+            "{:<6} {:<9} {:<7} {:<22} {:<9} {:>12}  {}",
             shown("id"),
             shown("role"),
             if leads { "leader" } else { "" },
             shown("address"),
+            reachable.map_or("?", |is| if is { "yes" } else { "no" }),
             matched,
             shown("store"),
         );

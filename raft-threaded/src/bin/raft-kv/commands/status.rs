@@ -95,6 +95,8 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
     let text = |field: &str| status[field].as_str();
     rows.extend(text("no_leader").map(|why| ("no leader", why.to_string())));
     rows.extend(text("writes_fail").map(|why| ("writes", format!("fail: {why}"))));
+    let tolerated = status["failures_tolerated"].as_u64();
+    rows.extend(tolerated.map(|count| ("may fail", format!("{count} more of the voters"))));
     let divergence = status["divergence"]["text"].as_str();
     rows.extend(divergence.map(|text| ("states differ", text.to_string())));
     rows.extend(text("membership_change").map(|change| ("change", change.to_string())));
