@@ -15,6 +15,24 @@ groups:
         expr: raft_writes_fail == 1
         for: 10s
         annotations: {summary: "writes through {{ $labels.instance }} fail; `/ready` gives the reason", runbook: "#check-the-cluster"}
+      - alert: RaftMemberUnreachable
+        expr: raft_peer_reachable == 0 and on (instance) raft_leader == 1
+        for: 1m
+        annotations: {summary: "the leader cannot reach node {{ $labels.peer }}; `raft-kv status` gives the reason", runbook: "#check-the-cluster"}
+      # A cluster with one or two voters never tolerates a failure.
+      - alert: RaftNoFailureTolerated
+        expr: raft_failures_tolerated == 0 and raft_voters > 2
+        for: 1m
+        annotations: {summary: "one more failure stops the cluster of {{ $labels.instance }}", runbook: "#check-the-cluster"}
+      # This rule and the next expect one cluster per job.
+      - alert: RaftClustersDiffer
+        expr: count by (job) (count by (job, cluster_id) (raft_cluster_info)) > 1
+        for: 1m
+        annotations: {summary: "the nodes of {{ $labels.job }} belong to different clusters", runbook: "#check-the-cluster"}
+      - alert: RaftFeaturesNotEnabled
+        expr: min by (job) (raft_commands_version) > max by (job) (raft_agreed_version)
+        for: 7d
+        annotations: {summary: "all nodes of {{ $labels.job }} know features that are not enabled", runbook: "#upgrade"}
       - alert: RaftLeaderUnstable
         expr: changes(raft_term[1h]) > 5
         annotations: {summary: "the leader changes often; `raft-kv status` gives the reason", runbook: "#check-the-cluster"}

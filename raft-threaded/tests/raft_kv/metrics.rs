@@ -7,7 +7,7 @@ use std::thread;
 
 use crate::support::{
     Client, Cluster, Counter, Node, RAFT_KV, Value, asked, done, eventually, free_port, get,
-    metrics_as, refused, set,
+    metrics_as, set,
 };
 use raft_core::NodeId;
 use raft_threaded::{
@@ -158,8 +158,7 @@ fn a_node_that_refuses_all_new_clients_is_not_ready() {
         .collect();
     let (status, _) = ready("the node refuses new clients");
     assert_eq!(status, "HTTP/1.1 503 Service Unavailable");
-    let said = refused(&["status", "--to", &to]);
-    assert!(!said.contains("is a raft-kv node listening"), "{said}");
+    done(&["status", "--to", &to]);
     drop(clients);
     ready("ok");
 }

@@ -5,15 +5,17 @@ use std::time::Duration;
 use mio::Token;
 use raft_core::replica::{Serial, Stale};
 use raft_core::{Consistency, EntryId, Time};
+use tracing::info;
 
 use super::commands::consistency;
 use super::connection::access::Database;
 use super::connection::{Connection, Slot, Waiting, logged_reads};
 use super::errors::{explain_in_session, refuse, session_reply, too_long};
+use super::reserve::Place;
 use crate::kv::parse::table;
 use crate::kv::parse::{Local, Parsed, Reads, admin};
 use crate::kv::resp::{Reply, Request as Words};
-use crate::kv::store::{KvCommand, KvQuery, KvReply, KvStore};
+use crate::kv::store::{KvCommand, KvQuery, KvReply, KvStore, Step};
 use crate::runtime::request::{AdminOp, Answer, LocalOp, Request};
 use crate::types::error::ClientError;
 
@@ -105,11 +107,14 @@ pub(crate) fn next(
                 parsed => parsed,
             });
             connection.give_back(arguments);
-            parsed.map_err(Reply::Error)
+            parsed.map_err(|error| match connection.place {
+                Place::Regular | Place::Operator => Reply::Error(error),
+                Place::Stranger(_) => Reply::Error(connection.turn_away()),
+            })
         }
     };
     let allowed = |parsed: Parsed| {
-        let checked = connection.permission().check(&parsed);
+        let checked = connection.check(&parsed);
         let checked = checked.and_then(|()| connection.database.check(&parsed));
         let checked = if connection.transaction.takes(&parsed) {
             checked.and_then(|()| Database::check_queued(&parsed))
@@ -142,13 +147,15 @@ pub(crate) fn send(
         return Ok((connection.asked_log(query), About::Nothing, request));
     }
     let kind = Waiting::of(&parsed);
-    if let Parsed::Admin(_) = parsed {
-        // The log of the node has its start and its end.
-        connection.exempt_from_slowlog();
-    }
     let (about, request) = request(parsed, connection)?;
     let kind = kind.unwrap_or_else(|| unreachable!("requests to the replica have a kind"));
     Ok((connection.asked(kind), about, request))
+}
+
+/// Logs who wants all keys removed. Each node logs the removal itself, but only this one knows the client.
+#[cold]
+pub(super) fn log_flush(connection: &Connection) {
+    info!(by = connection.client(), "ordered: FLUSHALL or FLUSHDB");
 }
 
 /// Returns the request to the replica with its context, or an immediate reply.
@@ -156,10 +163,16 @@ fn request(
     parsed: Parsed,
     connection: &mut Connection,
 ) -> Result<(About, Request<KvStore>), Reply> {
+    if let Parsed::Write(KvCommand::FlushAll) | Parsed::Once(_, KvCommand::FlushAll) = parsed {
+        log_flush(connection);
+    }
     Ok(match parsed {
         Parsed::Write(command) => (About::Nothing, Request::Propose(command)),
         Parsed::Exec => {
             let (watched, steps) = connection.transaction.exec().map_err(Reply::Error)?;
+            if steps.contains(&Step::Write(KvCommand::FlushAll)) {
+                log_flush(connection);
+            }
             let all = KvCommand::All { watched, steps };
             (About::Nothing, Request::Propose(all))
         }
@@ -179,6 +192,8 @@ fn request(
         },
         Parsed::StaleRead(query) => (About::StaleTold, Request::QueryStale(query)),
         Parsed::Admin(order) => {
+            // The log of the node has its start and its end.
+            connection.exempt_from_slowlog();
             let about = match &order {
                 AdminOp::Local(LocalOp::Init { .. }) => About::Init,
                 AdminOp::Members(order) => {

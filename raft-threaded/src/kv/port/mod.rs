@@ -6,9 +6,10 @@ mod dispatch;
 mod due_connections;
 mod errors;
 mod programs;
+mod reserve;
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use mio::net::{TcpListener, TcpStream};
 use mio::{Interest, Registry, Token};
 use raft_core::replica::Replica;
 use raft_core::{Consistency, Index, Member, RequestId, Span, Time};
-use tracing::warn;
+use tracing::{info, warn};
 
 use self::commands::info::Facts;
 use self::commands::slowlog::SlowLog;
@@ -28,18 +29,19 @@ use self::commands::{NodeView, client};
 use self::connection::access::{Access, Permission};
 use self::connection::logged_reads::Effect;
 use self::connection::{Connection, Slot, Waiting, is_local};
-use self::dispatch::{About, Asked, next, send};
+use self::dispatch::{About, Asked, log_flush, next, send};
 use self::due_connections::Due;
 use self::errors::refuse_with;
 use self::programs::{Programs, View};
+use self::reserve::{Place, SILENT_GRACE};
 use crate::base::clock::{self, span};
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
 use crate::base::request_map::RequestMap;
 use crate::kv::execute::Scripts;
-use crate::kv::parse::{Local, Parsed, Program};
+use crate::kv::parse::{Item, Local, Parsed, Program};
 use crate::kv::resp::{Limits, Reply};
-use crate::kv::store::{KvReply, KvStore};
+use crate::kv::store::{KvCommand, KvReply, KvStore, Step};
 use crate::net::client_memory::Excess;
 use crate::net::listener::accept;
 use crate::net::socket_options::prepare_client;
@@ -127,6 +129,8 @@ pub(super) struct RespFront {
     /// The end of the initial wait for a leader.
     leader_wait_until: Option<Time>,
     connections: Connections,
+    /// Those of them in reserved places.
+    reserve: Vec<Token>,
     last_token: usize,
     asked: RequestMap<Asked>,
     waits: Waits,
@@ -137,6 +141,8 @@ pub(super) struct RespFront {
     keys: u64,
     /// The last entry that removed all keys, as of the last round.
     removed_all: Index,
+    /// The end of the log at the start. Entries up to it are replayed.
+    replayed: Option<Index>,
     slow: SlowLog,
     facts: Facts,
     /// The read buffer, shared by all connections.
@@ -168,6 +174,7 @@ impl RespFront {
             refusals: LogLimit::default(),
             leader_wait_until: Some(now + LEADER_WAIT_MAX),
             connections: BTreeMap::new(),
+            reserve: Vec::new(),
             last_token: FRONT_TOKENS,
             asked: RequestMap::default(),
             waits: Waits::default(),
@@ -178,12 +185,17 @@ impl RespFront {
             commands: 0,
             keys: 0,
             removed_all: Index(0),
+            replayed: None,
         }
     }
 
     fn accept(&mut self, registry: &Registry) {
         self.accept_again = false;
         loop {
+            if self.is_crowded() {
+                self.accept_again = true;
+                return;
+            }
             match accept(&self.listener) {
                 Ok(Some((stream, from))) => {
                     self.accept_failed = false;
@@ -202,14 +214,7 @@ impl RespFront {
     }
 
     fn add_connection(&mut self, mut stream: TcpStream, from: SocketAddr, registry: &Registry) {
-        if self.connections.len() >= self.clients_max && !self.evict_unauthenticated(registry) {
-            // A TLS client could not read this.
-            if !self.security.encrypts() {
-                let _ = stream.write(format!("-{FULL}\r\n").as_bytes());
-            }
-            self.note_refused();
-            return;
-        }
+        let place = self.make_room(registry);
         self.last_token += 1;
         let token = Token(self.last_token);
         let interest = Interest::READABLE | Interest::WRITABLE;
@@ -229,6 +234,10 @@ impl RespFront {
             .initial_permission(is_local(from, stream.socket()));
         let connection = Connection::new(id, stream, from, self.limits, permission, self.due.now);
         let connection = self.connections.entry(token).or_insert(connection);
+        if place != Place::Regular {
+            connection.reserve(place);
+            self.reserve.push(token);
+        }
         self.due.note(token, connection);
     }
 
@@ -244,22 +253,14 @@ impl RespFront {
         }
     }
 
-    /// Returns the oldest connection that has not authenticated, if there is one.
+    /// Returns the oldest connection in a regular place that has not authenticated, if there is one.
     fn unauthenticated(&self) -> Option<Token> {
-        let mut connections = self.connections.iter();
+        let connections = self.connections.iter();
+        let mut connections = connections.filter(|(_, it)| it.place == Place::Regular);
         let unauthenticated = connections.find(|(_, connection)| {
             connection.is_shaking_hands() || connection.permission() == Permission::Unauthenticated
         });
         unauthenticated.map(|(token, _)| *token)
-    }
-
-    /// Makes capacity for a new client by closing the oldest connection that has not authenticated, if there is one.
-    fn evict_unauthenticated(&mut self, registry: &Registry) -> bool {
-        let unauthenticated = self.unauthenticated();
-        if let Some(token) = unauthenticated {
-            self.end(token, registry);
-        }
-        unauthenticated.is_some()
     }
 
     /// Passes on the reply to a request.
@@ -310,6 +311,10 @@ impl RespFront {
         if let Some(mut connection) = self.connections.remove(&token) {
             self.due.budget.release(connection.counted);
             let _ = registry.deregister(connection.end());
+            self.reserve.retain(|reserved| *reserved != token);
+            if let Place::Stranger(_) = connection.place {
+                self.note_refused();
+            }
         }
     }
 
@@ -437,7 +442,7 @@ impl RespFront {
         }
         let node = NodeView {
             access: &self.access,
-            clients: self.connections.len(),
+            clients: self.clients(),
             commands: self.commands,
             facts: self.facts,
             scripts: self.programs.scripts(),
@@ -476,6 +481,11 @@ impl RespFront {
             match connection.transaction.exec() {
                 Ok((watched, _)) => batch.watched = watched,
                 Err(error) => return connection.answer(Reply::Error(error)),
+            }
+            let is_flush =
+                |item: &Item| matches!(item, Item::Step(Step::Write(KvCommand::FlushAll)));
+            if batch.items.iter().any(is_flush) {
+                log_flush(connection);
             }
             batch.answer(|local| self.answer_here(token, local, status));
         }
@@ -579,12 +589,12 @@ impl Front<KvStore> for RespFront {
 
     fn served(&self) -> Served {
         Served {
-            clients: self.connections.len() as u64,
+            clients: self.clients() as u64,
             commands: self.commands,
             memory: Some(self.due.budget.in_use()),
             keys: Some(self.keys),
             refused: Some(self.refused),
-            is_full: self.connections.len() >= self.clients_max && self.unauthenticated().is_none(),
+            is_full: self.clients() >= self.clients_max && self.unauthenticated().is_none(),
         }
     }
 
@@ -608,10 +618,18 @@ impl Front<KvStore> for RespFront {
 
     fn settled(&mut self, replica: &Replica<KvStore>, peers: &mut dyn Peers) {
         self.keys = replica.machine().len() as u64;
-        self.slow.report(&replica.status());
+        let status = replica.status();
+        self.slow.report(&status);
+        let replayed = *self.replayed.get_or_insert(status.last.index);
         self.facts.look_at(replica.machine());
         let removed_all = replica.machine().removed_all();
         if core::mem::replace(&mut self.removed_all, removed_all) != removed_all {
+            if removed_all > replayed {
+                info!(
+                    entry = removed_all.0,
+                    "FLUSHALL or FLUSHDB removed all keys"
+                );
+            }
             for connection in self.connections.values_mut() {
                 connection.transaction.keys_removed(replica.machine());
             }
@@ -626,7 +644,7 @@ impl Front<KvStore> for RespFront {
         }
         let connections = &self.connections;
         let is_gone = |token| connections.get(&token).is_none_or(Connection::is_gone);
-        let progress = Progress::of(&replica.status());
+        let progress = Progress::of(&status);
         let over = self.waits.over(clock::now(), &progress, is_gone);
         for (token, slot, found) in over {
             self.complete(token, slot, Reply::number(found));
@@ -636,6 +654,7 @@ impl Front<KvStore> for RespFront {
     fn next_deadline(&self) -> Option<Time> {
         let deadlines = [
             self.leader_wait_until,
+            self.reserve.first().map(|_| self.due.now + SILENT_GRACE),
             self.waits.next_deadline(),
             self.programs.next_deadline(),
             self.due.budget.next_check(),
@@ -644,6 +663,9 @@ impl Front<KvStore> for RespFront {
     }
 
     fn flush(&mut self, registry: &Registry) {
+        if !self.reserve.is_empty() {
+            self.evict_idle(registry);
+        }
         if self.accept_again {
             self.accept(registry);
         }

@@ -12,7 +12,9 @@ use raft_core::{Index, Member, Members, ProgressState, Status, Time};
 use tracing::warn;
 
 use super::Reporter;
-use super::diagnosis::{failures_tolerated, is_reachable, membership_change, troubles, why_no_leader};
+use super::diagnosis::{
+    failures_tolerated, is_reachable, membership_change, troubles, why_no_leader,
+};
 use super::leader_changes::LeaderChanges;
 use crate::base::clock;
 use crate::runtime::front::Served;
@@ -232,7 +234,11 @@ fn ids(members: &Members) -> Vec<u64> {
     members.iter().map(|member| member.node.0).collect()
 }
 
-fn members(status: &Status<'_>, troubles: &BTreeMap<Member, String>, now: Time) -> Vec<MemberStatus> {
+fn members(
+    status: &Status<'_>,
+    troubles: &BTreeMap<Member, String>,
+    now: Time,
+) -> Vec<MemberStatus> {
     let configuration = status.configuration;
     let mut matched: BTreeMap<Member, u64> = status
         .peers()

@@ -222,7 +222,8 @@ impl Collector for Metrics {
         to.encode_family(&labels)?.encode_gauge(&1_u64)?;
         if status.standing != "waiting" {
             let help = "Always 1; the label is the id of the cluster";
-            let mut to = encoder.encode_descriptor("cluster_info", help, None, MetricType::Gauge)?;
+            let mut to =
+                encoder.encode_descriptor("cluster_info", help, None, MetricType::Gauge)?;
             let labels = [("cluster_id", status.cluster_id.as_str())];
             to.encode_family(&labels)?.encode_gauge(&1_u64)?;
         }
@@ -241,8 +242,11 @@ impl Collector for Metrics {
         }
         encode_machine_calls(&mut encoder, status)?;
         let help = "Last entry known to be durable on a member; complete on the leader only";
-        encode_peers(&mut encoder, status, ("match_index", help), |peer| peer.match_index)?;
-        let help = "Whether this node can exchange messages with a member; complete on the leader only";
+        encode_peers(&mut encoder, status, ("match_index", help), |peer| {
+            peer.match_index
+        })?;
+        let help =
+            "Whether this node can exchange messages with a member; complete on the leader only";
         let reachable = |peer: &MemberStatus| peer.reachable.map(u64::from);
         encode_peers(&mut encoder, status, ("peer_reachable", help), reachable)?;
         let times = &status.log_sync_times;
@@ -265,7 +269,11 @@ fn encode_peers(
     value: impl Fn(&MemberStatus) -> Option<u64>,
 ) -> fmt::Result {
     let mut values = BTreeMap::new();
-    for (id, value) in status.members.iter().filter_map(|it| Some((it.id, value(it)?))) {
+    for (id, value) in status
+        .members
+        .iter()
+        .filter_map(|it| Some((it.id, value(it)?)))
+    {
         let lowest = values.entry(id).or_insert(value);
         *lowest = value.min(*lowest);
     }

@@ -23,8 +23,8 @@ use crate::failure::{Failure, not_understood};
 
 /// The maximum number of connected clients.
 const CLIENTS_MAX: u64 = 10_000;
-/// File descriptors reserved for everything but clients: the log, without which the node halts, and the peer port,
-/// which accepts up to 256 connections that have not identified themselves.
+/// File descriptors reserved for everything but clients: the log, without which the node halts; the peer port,
+/// which accepts up to 256 connections that have not identified themselves; 64 for metrics; and 32 for operators.
 const FILES_RESERVED: u64 = 512;
 
 const WHICH_DATA: &str = "which data folder? Give --data DIR; `raft-kv init` or --join creates one";

@@ -20,9 +20,11 @@ use self::access::{Access, Database, Permission};
 use self::logged_reads::Effect;
 use self::output::Output;
 use self::reply_order::Replies;
+use super::FULL;
 use super::commands::client::{self, Library};
 use super::commands::multi::Transaction;
 use super::commands::slowlog::SlowLog;
+use super::reserve::Place;
 use crate::kv::parse::{Local, Parsed, Program, Reads, Script};
 use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
 use crate::kv::store::{KvQuery, KvStore};
@@ -67,10 +69,13 @@ pub(crate) struct Connection {
     pub(crate) name: Bytes,
     pub(crate) library: Library,
     /// The name of the last command, with its subcommand.
-    last_command: Vec<u8>,
+    pub(super) last_command: Vec<u8>,
     /// When the client connected.
     pub(crate) since: Time,
     permission: Permission,
+    pub(super) place: Place,
+    /// Whether permission and place allow every command.
+    is_unrestricted: bool,
     limits: Limits,
     /// The consistency of reads.
     pub(crate) reads: Reads,
@@ -80,7 +85,7 @@ pub(crate) struct Connection {
     replies: Replies,
     waiting: Option<Waiting>,
     /// The number of requests without a reply.
-    pending: usize,
+    pub(super) pending: usize,
     /// The size of the largest recent reply.
     reply_bytes: usize,
     /// The memory that the connection may occupy while its client does not read.
@@ -182,6 +187,8 @@ impl Connection {
             last_command: Vec::new(),
             since: now,
             permission,
+            place: Place::Regular,
+            is_unrestricted: permission == Permission::Trusted,
             limits,
             reads: Reads::default(),
             database: Database::default(),
@@ -215,7 +222,33 @@ impl Connection {
     /// Sets the client's permissions after authentication.
     pub(crate) const fn set_permission(&mut self, permission: Permission) {
         self.permission = permission;
+        self.is_unrestricted = matches!(
+            (permission, self.place),
+            (Permission::Trusted, Place::Regular)
+        );
         self.parser.set_limits(permission.limits(self.limits));
+    }
+
+    /// Moves the connection to a reserved place.
+    pub(super) const fn reserve(&mut self, place: Place) {
+        (self.place, self.is_unrestricted) = (place, false);
+    }
+
+    /// Returns an error if the client may not send this request.
+    pub(super) fn check(&mut self, parsed: &Parsed) -> Result<(), String> {
+        if self.is_unrestricted {
+            return Ok(());
+        }
+        let place = self.place.after(parsed).ok_or_else(|| self.turn_away())?;
+        self.permission.check(parsed)?;
+        self.place = place;
+        Ok(())
+    }
+
+    /// Closes a connection in a reserved place, which then counts as refused. Returns its last reply.
+    pub(super) fn turn_away(&mut self) -> String {
+        (self.place, self.closing) = (Place::Stranger(self.active), true);
+        FULL.to_string()
     }
 
     /// Forgets what the client has set, as if it had just connected.

@@ -1,0 +1,190 @@
+//! Probes and operators get through while other connections occupy the ports.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
+
+use raft_core::NodeId;
+use raft_threaded::resp::{Link, Reply};
+use raft_threaded::{ClientError, Network, NetworkOptions, serve_metrics_with_reads};
+
+use crate::support::{
+    Authority, Client, Cluster, Counter, RAFT_KV, Value, done, eventually, free_port, get, raft_kv,
+    set,
+};
+
+/// The time limit after which a test fails; no result depends on it.
+const PATIENCE: Duration = Duration::from_secs(60);
+const FULL: &str = "ERR max number of clients reached";
+
+/// Opens connections that send these bytes, and read nothing.
+fn crowd(port: u16, count: usize, bytes: &[u8]) -> Vec<TcpStream> {
+    let connect = |_| {
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        // It may be evicted already.
+        let _ = stream.write_all(bytes);
+        stream
+    };
+    (0..count).map(connect).collect()
+}
+
+/// Prepares a node with two places for clients. Returns the port of its metrics.
+fn limited(cluster: &mut Cluster) -> u16 {
+    let (program, port) = (cluster.folder.path().join("limited"), free_port());
+    let script = format!("#!/bin/sh\nulimit -n 514\nexec '{RAFT_KV}' \"$@\"\n");
+    std::fs::write(&program, script).unwrap();
+    std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let node = &mut cluster.nodes[0];
+    node.flags.push(format!("--metrics-addr=127.0.0.1:{port}"));
+    node.program = program;
+    port
+}
+
+fn wait_for_metric(port: u16, line: &str) {
+    eventually(line, || {
+        let (_, metrics) = get(port, "/metrics")?;
+        metrics.lines().any(|found| found == line).then_some(())
+    });
+}
+
+/// Regression: each idle connection delayed `/health` by two seconds, so Kubernetes restarted a healthy node. One after
+/// the other, these connections would take longer than a test may.
+#[test]
+fn health_does_not_wait_for_other_connections() {
+    let mut cluster = Cluster::new(1);
+    let port = limited(&mut cluster);
+    cluster.start_all();
+    for bytes in [
+        "",
+        "GET /hea",
+        "GET /metrics HTTP/1.1\r\n\r\n",
+        "GET /ready HTTP/1.1\r\n\r\n",
+        "\0",
+    ] {
+        let _crowd = crowd(port, 150, bytes.as_bytes());
+        eventually("/health", || {
+            get(port, "/health").filter(|(_, text)| text == "ok\n")
+        });
+    }
+    let mut idle = crowd(port, 1, b"GET /hea");
+    assert_eq!(
+        idle[0].read(&mut [0]).unwrap(),
+        0,
+        "it is closed in the end"
+    );
+}
+
+#[test]
+fn health_does_not_wait_for_the_read_of_a_readiness_probe() {
+    let network = Network::new().unwrap();
+    let disk = Network::init(&[NodeId(1)]).unwrap().remove(0);
+    let server = network
+        .start(NetworkOptions::default(), disk, Counter::default())
+        .unwrap();
+    let status = eventually("a leader", || {
+        server.status().filter(|it| it.leader.is_some())
+    });
+    let (_hold, held) = std::sync::mpsc::channel::<()>();
+    let read = move || held.recv().map_err(|_| ClientError::Stopped);
+    let address = ([127, 0, 0, 1], 0).into();
+    let listening = serve_metrics_with_reads(address, move || Some(status.clone()), read);
+    let port = listening.unwrap().port();
+    let _crowd = crowd(port, 150, b"GET /ready HTTP/1.1\r\n\r\n");
+    eventually("/health", || {
+        get(port, "/health").filter(|(_, text)| text == "ok\n")
+    });
+    eventually("/ready", || {
+        get(port, "/ready").filter(|(_, why)| why.contains("takes longer"))
+    });
+}
+
+/// Regression: while all places were taken, the operator could neither see nor end the connections that took them.
+#[test]
+fn operators_get_through_while_clients_are_refused() {
+    let mut cluster = Cluster::new(1);
+    let metrics = limited(&mut cluster);
+    cluster.nodes[0].start();
+    let (port, to) = (cluster.nodes[0].client, cluster.nodes[0].to());
+    wait_for_metric(metrics, "raft_leader 1");
+    let _clients = crowd(port, 2, b"");
+    wait_for_metric(metrics, "raft_clients 2");
+    let refusal = Value::Error(FULL.to_string());
+    for command in ["SET a 1", "PING", "EXISTS a", "MULTI", "NONSENSE"] {
+        let mut client = Client::connect(port).unwrap();
+        assert_eq!(client.typed(command).unwrap(), refusal, "{command}");
+        assert!(client.receive().is_err(), "{command}");
+    }
+    assert_eq!(Client::connect(port).unwrap().receive().unwrap(), refusal);
+    wait_for_metric(metrics, "raft_refused_clients_total 6");
+    let mut operator = Client::connect(port).unwrap();
+    let list = operator.typed("CLIENT LIST").unwrap();
+    assert!(matches!(list, Value::Bulk(_)), "{list:?}");
+    let _floods = ["", "CLIENT SETNAME a\r\n"].map(|it| crowd(port, 50, it.as_bytes()));
+    assert_eq!(
+        operator.typed("CLIENT KILL ID 999").unwrap(),
+        Value::Integer(0)
+    );
+    assert_eq!(operator.typed("GET a").unwrap(), refusal);
+    wait_for_metric(metrics, "raft_refused_clients_total 107");
+    let backup = cluster.folder.path().join("backup");
+    done(&["status", "--to", &to]);
+    done(&["members", "--to", &to]);
+    done(&["agree", "--to", &to]);
+    done(&["backup", "--to", &to, backup.to_str().unwrap()]);
+    let killed = Client::connect(port)
+        .unwrap()
+        .typed("CLIENT KILL TYPE normal");
+    assert!(matches!(killed.unwrap(), Value::Integer(2..)));
+    set(&cluster, 0, "a");
+}
+
+#[test]
+fn operators_get_through_with_tls_and_a_password() {
+    let mut cluster = Cluster::new(1);
+    let authority = Authority::new(cluster.folder.path(), "ca");
+    authority.equip(&mut cluster.nodes[0], 1);
+    let metrics = limited(&mut cluster);
+    let file = cluster.folder.path().join("password");
+    std::fs::write(&file, "sesame\n").unwrap();
+    let node = &mut cluster.nodes[0];
+    node.flags
+        .push(format!("--require-pass-file={}", file.display()));
+    node.start();
+    wait_for_metric(metrics, "raft_leader 1");
+    let connect = || {
+        let link = Link::connect(&node.to(), Some(&authority.file), PATIENCE);
+        let mut link = link.unwrap();
+        link.call(&["AUTH", "sesame"], PATIENCE).unwrap();
+        link
+    };
+    let _clients = [connect(), connect()];
+    let reply = connect().call(&["GET", "a"], PATIENCE);
+    assert_eq!(reply.unwrap(), Reply::Error(FULL.to_string()));
+    let _flood = crowd(node.client, 100, b"");
+    let status = |password| {
+        let mut command = raft_kv();
+        command
+            .args(["status", "--to", &node.to()])
+            .env("REDISCLI_AUTH", password);
+        command
+            .env("RAFT_KV_TLS_CA", &authority.file)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
+    eventually("the status", || status("sesame").then_some(()));
+    assert!(!status("wrong"));
+    wait_for_metric(metrics, "raft_clients 2");
+}
+
+#[test]
+fn idle_connections_to_the_port_for_peers_keep_no_peer_out() {
+    let mut cluster = Cluster::new(2);
+    cluster.nodes[0].start();
+    eventually("the node to answer", || cluster.nodes[0].status("id"));
+    let _crowd = crowd(cluster.nodes[0].peer, 270, b"");
+    cluster.nodes[1].start();
+    set(&cluster, 0, "a");
+}
