@@ -24,6 +24,7 @@ mod moves;
 mod pipelines;
 mod processes;
 mod programs;
+mod quota;
 mod reads;
 mod reasons;
 mod salvaged;

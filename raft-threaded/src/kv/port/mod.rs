@@ -6,6 +6,7 @@ mod dispatch;
 mod due_connections;
 mod errors;
 mod programs;
+mod quota;
 mod reserve;
 
 use std::collections::BTreeMap;
@@ -33,6 +34,7 @@ use self::dispatch::{About, Asked, log_flush, next, send};
 use self::due_connections::Due;
 use self::errors::refuse_with;
 use self::programs::{Programs, View};
+use self::quota::Quota;
 use self::reserve::{Place, SILENT_GRACE};
 use crate::base::clock::{self, span};
 use crate::base::inbox::Wakeup;
@@ -96,6 +98,10 @@ pub struct ClientLimits {
     ///
     /// Default: [`Scripts::Thread`], which is for trusted scripts.
     pub scripts: Scripts,
+    /// The size of the data from which writes that add more fail with `OOM`. `u64::MAX` turns the quota off.
+    ///
+    /// Default: `None`, which derives it from the memory that the process may use.
+    pub quota_bytes: Option<u64>,
 }
 
 impl Default for ClientLimits {
@@ -104,6 +110,7 @@ impl Default for ClientLimits {
             memory_bytes_max: 256 << 20,
             slow: Duration::from_millis(250),
             scripts: Scripts::default(),
+            quota_bytes: None,
         }
     }
 }
@@ -135,6 +142,7 @@ pub(super) struct RespFront {
     asked: RequestMap<Asked>,
     waits: Waits,
     programs: Programs,
+    quota: Quota,
     due: Due,
     commands: u64,
     /// The number of keys after the last round.
@@ -156,7 +164,7 @@ impl RespFront {
         access: Access,
         clients_max: usize,
         limits_of_all: &ClientLimits,
-        request_timeout: Span,
+        (request_timeout, segment_bytes): (Span, u64),
     ) -> Self {
         let port = listener.local_addr().map_or(0, |address| address.port());
         let now = clock::now();
@@ -179,6 +187,7 @@ impl RespFront {
             asked: RequestMap::default(),
             waits: Waits::default(),
             programs: Programs::new(limits_of_all.scripts.clone(), request_timeout),
+            quota: Quota::new(limits_of_all.quota_bytes, segment_bytes),
             due: Due::new(now, limits_of_all.memory_bytes_max),
             slow: SlowLog::new(span(limits_of_all.slow), now),
             scratch: vec![0; READ_BYTES],
@@ -418,26 +427,20 @@ impl RespFront {
         }
     }
 
-    /// Executes a command about several clients.
-    fn answer_about_others(&mut self, token: Token, local: &Local) -> Option<Reply> {
-        if let Local::SlowLog(words) = local {
-            return Some(self.slow.answer(words));
-        }
-        let Local::Client(words) = local else {
-            return None;
-        };
-        let (reply, killed) = client::answer(words, token, &mut self.connections, self.due.now)?;
-        for token in killed {
-            if let Some(connection) = self.connections.get_mut(&token) {
-                self.due.note(token, connection);
-            }
-        }
-        Some(reply)
-    }
-
-    /// Executes a command that this node answers alone.
+    /// Executes a command that this node answers alone. Those about several clients are executed here.
     fn answer_here(&mut self, token: Token, local: &Local, status: GetStatus<'_>) -> Reply {
-        if let Some(reply) = self.answer_about_others(token, local) {
+        if let Local::SlowLog(words) = local {
+            return self.slow.answer(words);
+        }
+        if let Local::Client(words) = local
+            && let Some((reply, killed)) =
+                client::answer(words, token, &mut self.connections, self.due.now)
+        {
+            for token in killed {
+                if let Some(connection) = self.connections.get_mut(&token) {
+                    self.due.note(token, connection);
+                }
+            }
             return reply;
         }
         let node = NodeView {
@@ -446,6 +449,7 @@ impl RespFront {
             commands: self.commands,
             facts: self.facts,
             scripts: self.programs.scripts(),
+            max_memory: self.quota.max_memory(),
             status,
         };
         let connection = self.connections.get_mut(&token);
@@ -568,6 +572,9 @@ impl Front<KvStore> for RespFront {
         // Keep the allocation.
         ready.append(&mut self.due.ready);
         self.due.ready = ready;
+        for (request, error) in self.quota.admit(requests, status, self.due.now) {
+            self.deliver(request, Effect::None, |_| Reply::Error(error.to_string()));
+        }
         if !self.programs.is_idle() {
             self.programs.take_requests(ids, requests, self.due.now);
             self.complete_programs();
@@ -575,7 +582,11 @@ impl Front<KvStore> for RespFront {
     }
 
     fn receive(&mut self, from: Member, message: Bytes) {
-        self.programs.receive(from, message, clock::now());
+        if message.first() == Some(&quota::MESSAGE) {
+            self.quota.receive(from, &message, clock::now());
+        } else {
+            self.programs.receive(from, message, clock::now());
+        }
     }
 
     fn holds_writes(&self) -> bool {
@@ -593,6 +604,8 @@ impl Front<KvStore> for RespFront {
             commands: self.commands,
             memory: Some(self.due.budget.in_use()),
             keys: Some(self.keys),
+            data: Some(self.quota.usage()),
+            no_room: self.quota.shortage(),
             refused: Some(self.refused),
             is_full: self.clients() >= self.clients_max && self.unauthenticated().is_none(),
         }
@@ -606,6 +619,7 @@ impl Front<KvStore> for RespFront {
         let Some(result) = self.programs.reply(request, result) else {
             return;
         };
+        self.quota.answered(request);
         let effect = result.as_ref().map_or_else(Effect::of, |_| Effect::Done);
         self.deliver(request, effect, |asked| asked.about.reply(result));
     }
@@ -620,6 +634,8 @@ impl Front<KvStore> for RespFront {
         self.keys = replica.machine().len() as u64;
         let status = replica.status();
         self.slow.report(&status);
+        self.quota
+            .settled(replica.machine().bytes(), &status, peers, self.due.now);
         let replayed = *self.replayed.get_or_insert(status.last.index);
         self.facts.look_at(replica.machine());
         let removed_all = replica.machine().removed_all();
@@ -635,8 +651,10 @@ impl Front<KvStore> for RespFront {
             }
         }
         if !self.programs.is_idle() {
-            self.programs
-                .settled(&View::of(replica, clock::now()), peers);
+            self.programs.settled(
+                &View::of(replica, self.quota.shortage(), clock::now()),
+                peers,
+            );
             self.complete_programs();
         }
         if self.waits.is_empty() {
@@ -657,6 +675,7 @@ impl Front<KvStore> for RespFront {
             self.reserve.first().map(|_| self.due.now + SILENT_GRACE),
             self.waits.next_deadline(),
             self.programs.next_deadline(),
+            self.quota.next_deadline(),
             self.due.budget.next_check(),
         ];
         deadlines.into_iter().flatten().min()
