@@ -55,8 +55,9 @@ fn alerts_refer_to_existing_metrics_and_procedures() {
     node.flags.push(format!("--metrics-addr=127.0.0.1:{port}"));
     node.start();
     let metrics = eventually("metrics", || {
-        let (status, metrics) = get(port, "/metrics")?;
-        status.contains("200").then_some(metrics)
+        let (_, metrics) = get(port, "/metrics")?;
+        // Only a leader has all metrics.
+        metrics.contains("\nraft_leader 1\n").then_some(metrics)
     });
     let (known, used) = (words(&metrics, "raft_", '_'), words(&alerts, "raft_", '_'));
     assert!(!used.is_empty() && used.is_subset(&known), "{used:?}");

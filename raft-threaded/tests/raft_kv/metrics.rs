@@ -1,7 +1,9 @@
 //! Metrics and health checks over HTTP.
 
-use std::net::TcpStream;
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -331,4 +333,52 @@ fn invalid_http_requests_are_refused() {
     ] {
         assert_eq!(asked(port, request).unwrap().0, expected, "{request}");
     }
+}
+
+/// Returns the complete response of a server that has not started to these bytes. The client sends nothing more.
+fn response_to(request: &[u8]) -> String {
+    static ADDRESS: LazyLock<SocketAddr> =
+        LazyLock::new(|| serve_metrics(([127, 0, 0, 1], 0).into(), || None).unwrap());
+    let mut client = TcpStream::connect(*ADDRESS).unwrap();
+    client.write_all(request).unwrap();
+    client.shutdown(Shutdown::Write).unwrap();
+    let mut response = String::new();
+    client.read_to_string(&mut response).unwrap();
+    response
+}
+
+/// Parts of requests, right and wrong ones.
+const PARTS: [&[u8]; 12] = [
+    b"GET ",
+    b"HEAD ",
+    b"POST ",
+    b"/ready",
+    b"/metrics?a=1",
+    b"/",
+    b" HTTP/1.1\r\n",
+    b" HTTP/9\r\n",
+    b"Accept: */*\r\n",
+    b"\r\n",
+    b"\n",
+    b"\0\xff:",
+];
+
+quickcheck::quickcheck! {
+    fn each_request_gets_a_complete_response_or_none(parts: Vec<u8>) -> bool {
+        let parts = parts.iter().map(|part| PARTS[usize::from(*part) % PARTS.len()]);
+        let request: Vec<u8> = parts.take(40).flatten().copied().collect();
+        let response = response_to(&request);
+        let status = response.get(..13).unwrap_or_default();
+        let is_known = ["200", "400", "404", "405", "503"]
+            .iter()
+            .any(|code| status == format!("HTTP/1.1 {code} "));
+        response.is_empty() || (is_known && response.contains("\r\n\r\n"))
+    }
+}
+
+#[test]
+fn a_request_without_an_end_is_refused_after_eight_kibibytes() {
+    let long = [&b"GET /ready HTTP/1.1\r\nA: "[..], &[b'a'; 10 << 10]].concat();
+    assert!(response_to(&long).starts_with("HTTP/1.1 400 "));
+    assert!(response_to(b"GET /ready HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 503 "));
 }

@@ -441,3 +441,23 @@ fn a_state_machine_panic_stops_only_its_own_server() {
     ));
     assert!(servers.iter().all(|server| !server.is_stopped()));
 }
+
+#[test]
+fn a_voter_that_is_cut_off_or_has_a_full_disk_counts_as_failed() {
+    let network = Network::new().unwrap();
+    let (disks, servers, leader) = scarce_cluster(&network);
+    let wait_for = |expected: u64| {
+        eventually("the tolerated failures", || {
+            let mut known = servers.iter().map(|it| it.status()?.failures_tolerated);
+            known.any(|it| it == Some(expected)).then_some(())
+        });
+    };
+    let follower = (leader + 1) % 3;
+    wait_for(1);
+    network.cut_off(THREE[follower]);
+    wait_for(0);
+    network.reconnect(THREE[follower]);
+    wait_for(1);
+    disks[follower].fill(&servers[follower]);
+    wait_for(0);
+}
