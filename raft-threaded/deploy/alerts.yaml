@@ -57,6 +57,9 @@ groups:
         expr: raft_disk_stalled == 1
         for: 10s
         annotations: {summary: "a write to the disk of {{ $labels.instance }} takes too long", runbook: "#replace-a-lost-disk"}
+      - alert: RaftDataNearLimit
+        expr: raft_data_bytes > 0.9 * raft_data_limit_bytes
+        annotations: {summary: "{{ $labels.instance }} will soon refuse writes that add data", runbook: "#delete-data-when-there-is-no-room"}
       - alert: RaftMemoryFillsUp
         expr: raft_resident_memory_bytes > 0.9 * raft_memory_limit_bytes
         annotations: {summary: "{{ $labels.instance }} uses almost all memory that it may use", runbook: "#move-a-node"}

@@ -51,6 +51,8 @@ pub mod operations {}
 /// [incident]: operations#analyze-an-incident
 /// [procedures]: procedures
 /// [reasons]: procedures#check-the-cluster
+/// [room]: operations#room-for-data
+/// [agree]: procedures#enable-new-features
 /// [renew]: procedures#renew-a-certificate
 /// [authority]: procedures#replace-the-authority
 /// [full-disk]: procedures#free-a-full-disk

@@ -103,6 +103,10 @@ pub struct ServerStatus {
     pub client_memory_bytes: Option<u64>,
     /// The limit of that memory for all clients together.
     pub client_memory_limit_bytes: Option<u64>,
+    /// The approximate size of the data of `raft-kv`.
+    pub data_bytes: Option<u64>,
+    /// The size from which writes that add data are refused: the quota, or what the disk can hold.
+    pub data_limit_bytes: Option<u64>,
     /// The number of log syncs since the start.
     pub log_syncs: u64,
     /// The number of writes that these syncs made durable.

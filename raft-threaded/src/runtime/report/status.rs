@@ -118,7 +118,11 @@ impl Reporter {
             term: status.term.0,
             leader: status.leader.map(|leader| leader.node.0),
             no_leader: why_no_leader(status, &troubles),
-            writes_fail: self.outage.writes_fail().map(str::to_string),
+            writes_fail: self
+                .outage
+                .writes_fail()
+                .or(served.no_room)
+                .map(str::to_string),
             leader_change: leader_change(status, &self.leader_changes),
             leader_changes: self.leader_changes.counts.clone(),
             commit_index: status.commit_index.0,
@@ -151,6 +155,11 @@ impl Reporter {
             commands: served.commands,
             client_memory_bytes: served.memory.map(|[bytes, _]| bytes),
             client_memory_limit_bytes: served.memory.map(|[_, limit]| limit),
+            data_bytes: served.data.map(|[bytes, _]| bytes),
+            data_limit_bytes: served
+                .data
+                .map(|[_, limit]| limit)
+                .filter(|limit| *limit < u64::MAX),
             log_syncs: log.wal.syncs,
             log_writes: log.wal.persists,
             log_bytes: log.wal.bytes,

@@ -103,7 +103,7 @@ fn text_of(open_metrics: &str) -> String {
 type Plain = (&'static str, &'static str, Option<u64>);
 
 #[rustfmt::skip]
-fn gauges(status: &ServerStatus) -> [Plain; 37] {
+fn gauges(status: &ServerStatus) -> [Plain; 39] {
     let flag = |holds: bool| Some(u64::from(holds));
     let (space, certificates) = (status.space.as_ref(), status.certificates.as_ref());
     let (received, expected) = status.receiving.as_ref().map_or((0, 0), |it| (it.received_bytes, it.total_bytes));
@@ -144,6 +144,8 @@ fn gauges(status: &ServerStatus) -> [Plain; 37] {
         ("snapshot_disk_bytes", "Disk space that snapshots take", space.map(|space| space.snapshot_bytes)),
         ("resident_memory_bytes", "Memory of the process", status.memory_bytes),
         ("memory_limit_bytes", "Memory that the process may use", status.memory_limit_bytes),
+        ("data_bytes", "Approximate size of the keys and values", status.data_bytes),
+        ("data_limit_bytes", "Size from which writes that add data are refused", status.data_limit_bytes),
         ("client_memory_bytes", "Memory for waiting commands and unread replies of all clients", status.client_memory_bytes),
         ("client_memory_limit_bytes", "Limit of that memory", status.client_memory_limit_bytes),
         ("keys", "Keys in the state", status.keys),

@@ -12,6 +12,7 @@ use crate::request::{STATUS_TIMEOUT, ask_status};
 /// Arguments of `members`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
+The list is the view of the asked node, even if that node was removed: `raft-kv check` tells whether a cluster is healthy.
 REACHABLE tells whether the asked node can exchange messages with a member. Only the leader knows this for all members.
 MATCH INDEX is the last entry that a member is known to have. Other nodes than the leader show `?`, and so does a new leader
 until the member has answered. The role `outgoing` is a voter that the membership change in progress removes or demotes.
@@ -57,8 +58,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         return Ok(());
     }
     println!(
-        "{:<6} {:<9} {:<7} {:<22} {:<9} {:>12}  STORE",
-        "ID", "ROLE", "LEADER", "ADDRESS", "REACHABLE", "MATCH INDEX"
+        "{:<6} {:<9} {:<7} {:<22} {:>12}  {:<32}  REACHABLE",
+        "ID", "ROLE", "LEADER", "ADDRESS", "MATCH INDEX", "STORE"
     );
     for member in status["members"].as_array().into_iter().flatten() {
         let shown = |field: &str| shown(&member[field], "?");
@@ -69,14 +70,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             Some(index) => index.to_string(),
         };
         println!(
-            "{:<6} {:<9} {:<7} {:<22} {:<9} {:>12}  {}",
+            "{:<6} {:<9} {:<7} {:<22} {:>12}  {:<32}  {}",
             shown("id"),
             shown("role"),
             if leads { "leader" } else { "" },
             shown("address"),
-            reachable.map_or("?", |is| if is { "yes" } else { "no" }),
             matched,
             shown("store"),
+            reachable.map_or("?", |is| if is { "yes" } else { "no" }),
         );
     }
     Ok(())

@@ -134,6 +134,12 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
         let keys = keys.map_or(String::new(), |keys| format!(" for {keys} keys"));
         rows.push(("memory", format!("{}{limit}{keys}", size(memory))));
     }
+    if let (Some(bytes), Some(limit)) = (
+        status["data_bytes"].as_u64(),
+        status["data_limit_bytes"].as_u64(),
+    ) {
+        rows.push(("data", format!("{} of {}", size(bytes), size(limit))));
+    }
     rows.extend(certificates(status, now));
     let unused = text("unused_passwords");
     rows.extend(unused.map(|why| ("password", format!("the changed file is not used: {why}"))));
