@@ -51,7 +51,7 @@ fn a_dead_or_frozen_voter_is_shown_without_traffic() {
         eventually(expected, || {
             let table = done(&["members", "--to", &to]);
             let row = table.lines().find(|row| row.starts_with("3 "))?;
-            (row.split_whitespace().nth(3) == Some(expected)).then_some(())
+            (row.split_whitespace().last() == Some(expected)).then_some(())
         });
     };
     metrics_with(ports[0], &well);

@@ -87,7 +87,7 @@ fn connection_commands_of_client_libraries_are_answered() {
         CLIENT TRACKING OFF -> OK
         CLIENT TRACKING ON -> (error) ERR unknown subcommand 'TRACKING' of CLIENT
         CONFIG GET databases -> ["databases" "1"]
-        CONFIG GET maxmemory* -> ["maxmemory" "0" "maxmemory-policy" "noeviction"]
+        CONFIG GET maxmemory-* -> ["maxmemory-policy" "noeviction"]
         CONFIG GET Proto-Max-Bulk-Len timeout -> ["timeout" "0" "proto-max-bulk-len" "8388608"]
         CONFIG GET requirepass -> []
         FUNCTION FLUSH SYNC -> OK

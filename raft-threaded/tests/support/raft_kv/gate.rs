@@ -13,7 +13,7 @@ pub const HEADER_BYTES: usize = 8;
 pub const PREFIX_BYTES: usize = 13;
 /// Length of a request for the node's identity: its kind and the situation of the dialer. A peer sends more, because it
 /// identifies itself.
-const QUESTION_BYTES: usize = PREFIX_BYTES + 3;
+const QUESTION_BYTES: usize = PREFIX_BYTES + 4;
 
 /// Messages that are held back until the gate is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
