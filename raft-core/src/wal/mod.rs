@@ -175,7 +175,8 @@ impl<D: Disk> Wal<D> {
     /// Sets how many files of removed segments are kept for reuse, besides the one for the next segment.
     ///
     /// If that is as many as one compaction removes, new segments need no zero-filling, which would write as many
-    /// bytes as the log itself. The next start removes the kept files.
+    /// bytes as the log itself. The kept files are removed when the next snapshot may need their space, and by the next
+    /// start.
     pub const fn keep_files(&mut self, files: usize) {
         self.kept_max = files;
     }

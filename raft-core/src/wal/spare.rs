@@ -54,6 +54,7 @@ impl<D: Disk> Wal<D> {
 
     /// Opens the file of the spare: a kept one, or an empty one.
     fn begin_spare(&mut self) -> Result<Spare<D::File>, DiskError> {
+        self.release_kept()?;
         let Some(kept) = self.kept.pop() else {
             let (_, since_snapshot) = self.since_snapshot.limits();
             check_room(&mut self.disk, self.options.segment_bytes, since_snapshot)?;
@@ -67,6 +68,19 @@ impl<D: Disk> Wal<D> {
         let file = self.disk.open(SPARE_NAME)?;
         let filled = self.disk.length(&file)?;
         Ok(Spare { file, filled })
+    }
+
+    /// Deletes kept files while the next snapshot may need their space.
+    pub(super) fn release_kept(&mut self) -> Result<(), DiskError> {
+        let (_, since_snapshot) = self.since_snapshot.limits();
+        while let Some(name) = self.kept.last() {
+            match check_room(&mut self.disk, 0, since_snapshot) {
+                Err(DiskError::Full { .. }) => self.disk.remove(name)?,
+                checked => return checked,
+            }
+            self.kept.pop();
+        }
+        Ok(())
     }
 
     /// Determines more precisely how large the next snapshot can be, if that may be why there is no space. Returns false if

@@ -170,6 +170,24 @@ fn dropped_segments_are_reused_until_the_next_start() {
     assert_eq!(kept(&store), [""; 0]);
 }
 
+/// Regression: the log grew in kept files until its snapshot no longer fitted, and nothing could be deleted.
+#[test]
+fn kept_files_give_way_to_the_next_snapshot() {
+    let mut store = Store::compacted_keeping(2);
+    store.disk.set_capacity(Some(store.disk.used()));
+    let before = store.segments().len();
+    let mut index = store.model().last().index.0;
+    while store.segments().len() == before {
+        index += 1;
+        store.write(None, vec![command(1, index)]);
+        store.sync().unwrap();
+    }
+    let used = store.disk.used();
+    while store.wal.maintain().unwrap() {}
+    assert!(store.disk.used() < used, "a kept file was deleted");
+    store.take_snapshot(index);
+}
+
 /// The log cannot replace the missing state, so this counts as damage, like a missing segment.
 #[test]
 fn a_compacted_log_is_not_opened_without_its_snapshot() {
