@@ -11,7 +11,7 @@ use raft_threaded::{ClientError, Network, NetworkOptions, serve_metrics_with_rea
 
 use crate::support::{
     Authority, Client, Cluster, Counter, RAFT_KV, Value, done, eventually, free_port, get, raft_kv,
-    set,
+    run, set,
 };
 
 /// The time limit after which a test fails; no result depends on it.
@@ -129,6 +129,11 @@ fn operators_get_through_while_clients_are_refused() {
     wait_for_metric(metrics, "raft_refused_clients_total 107");
     let backup = cluster.folder.path().join("backup");
     done(&["status", "--to", &to]);
+    let problems = run(&["check", &to]).err;
+    assert!(
+        problems.ends_with(&format!("healthy:\n  {to}: it refuses new clients\n")),
+        "{problems}"
+    );
     done(&["members", "--to", &to]);
     done(&["agree", "--to", &to]);
     done(&["backup", "--to", &to, backup.to_str().unwrap()]);

@@ -10,8 +10,8 @@ use crate::request::{STATUS_TIMEOUT, ask_status, call, confirming_read};
 /// Arguments of `check`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The exit code is 0 only if the nodes follow one leader and include all voters, each has applied all acknowledged writes and
-has a healthy disk, no states were found to differ, and no membership change is in progress. Each problem is printed.
+The exit code is 0 only if the nodes follow one leader and include all voters, each has applied all acknowledged writes,
+has a healthy disk and room for data and clients, no states were found to differ, and no membership change is in progress.
 
 Example:
   raft-kv check db1:6379 db2:6379 db3:6379")]
@@ -63,7 +63,9 @@ fn of_node(status: &Value) -> impl Iterator<Item = String> {
         Some(format!("{meaning}: {}", shown(detail, "")))
     });
     let disk = disk_state(status).filter(|disk| *disk != "healthy");
-    troubles.chain(disk.map(|disk| format!("its disk is {disk}")))
+    let full = (status["refuses_clients"] == true).then(|| "it refuses new clients".to_string());
+    let disk = disk.map(|disk| format!("its disk is {disk}"));
+    troubles.chain(disk).chain(full)
 }
 
 /// Adds the problems that only a comparison of the nodes shows.
