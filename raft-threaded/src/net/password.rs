@@ -198,12 +198,6 @@ fn mistake(line: &str) -> Option<&'static str> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn debug_output_hides_the_password() {
-        let password = Password::new("sesame");
-        assert!(!format!("{password:?}").contains("sesame"));
-    }
-
     /// Regression: a node accepted only one password, so clients and nodes had to change it in the same moment.
     #[test]
     fn each_line_of_a_password_file_is_accepted() {

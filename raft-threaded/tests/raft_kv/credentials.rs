@@ -16,6 +16,12 @@ fn password_in(text: impl AsRef<[u8]>) -> Result<Password, String> {
     Password::from_file(file.path()).map_err(|error| error.to_string())
 }
 
+#[test]
+fn debug_output_hides_the_password() {
+    let password = Password::new("sesame");
+    assert!(!format!("{password:?}").contains("sesame"));
+}
+
 /// Regression: a comment, or a line with one space, let anybody in who tried it.
 #[test]
 fn only_lines_that_are_meant_as_passwords_are_accepted() {

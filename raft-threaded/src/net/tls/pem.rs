@@ -65,15 +65,11 @@ fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
 fn key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let mut keys = blocks(file, "pkey", "-nocerts -nodes")?;
     keys.retain(|block| block.label.ends_with("PRIVATE KEY"));
+    let count = keys.len();
     let block = match &keys[..] {
         [] => return Err("found none in the format PEM".to_string()),
         [block] => block,
-        [..] => {
-            return Err(format!(
-                "found {}: keep that of the certificate",
-                keys.len()
-            ));
-        }
+        [..] => return Err(format!("found {count}: keep that of the certificate")),
     };
     if block.label.starts_with("ENCRYPTED") || block.body.contains(",ENCRYPTED") {
         return Err(convert("an encrypted one, with a passphrase", "pkey"));

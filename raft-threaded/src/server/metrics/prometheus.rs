@@ -270,12 +270,8 @@ fn encode_peers(
     (name, help): (&str, &str),
     value: impl Fn(&MemberStatus) -> Option<u64>,
 ) -> fmt::Result {
-    let mut values = BTreeMap::new();
-    for (id, value) in status
-        .members
-        .iter()
-        .filter_map(|it| Some((it.id, value(it)?)))
-    {
+    let (mut values, members) = (BTreeMap::new(), status.members.iter());
+    for (id, value) in members.filter_map(|it| Some((it.id, value(it)?))) {
         let lowest = values.entry(id).or_insert(value);
         *lowest = value.min(*lowest);
     }
