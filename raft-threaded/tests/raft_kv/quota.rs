@@ -1,6 +1,6 @@
 //! The quota for the data, against real nodes. `.ci/scripts/full` has real limits of disks and memory.
 
-use crate::support::{Client, Cluster, eventually, shown};
+use crate::support::{Client, Cluster, eventually, set, shown};
 
 fn says(client: &mut Client, command: &str) -> String {
     let words: Vec<&str> = command.split(' ').collect();
@@ -58,4 +58,43 @@ fn above_the_quota_only_writes_that_store_values_are_refused() {
         assert_eq!(says(&mut client, allowed), "(integer) 1", "{allowed}");
     }
     assert_eq!(says(&mut client, &once), "OK");
+}
+
+fn with_quota(mebibytes: u32) -> (Cluster, Client) {
+    let mut cluster = Cluster::new(1);
+    let node = &mut cluster.nodes[0];
+    node.flags.push(format!("--quota-mib={mebibytes}"));
+    node.start();
+    set(&cluster, 0, "ready");
+    let client = Client::connect(cluster.nodes[0].client).unwrap();
+    (cluster, client)
+}
+
+/// Regression: the repetition of an executed command got `OOM`, which says that it was not executed.
+#[test]
+fn a_repetition_in_a_session_gets_its_reply_above_the_quota() {
+    let (_cluster, mut client) = with_quota(1);
+    let session = says(&mut client, "RAFT.SESSION").replace('"', "");
+    let fills = format!("RAFT.ONCE {session} 1 APPEND a {}", "x".repeat(1 << 20));
+    assert_eq!(says(&mut client, &fills), "(integer) 1048576");
+    let next = format!("RAFT.ONCE {session} 2 INCR b");
+    eventually("the quota to be measured", || {
+        says(&mut client, "SET c 1").contains("OOM").then_some(())
+    });
+    assert!(says(&mut client, &next).starts_with("(error) OOM "));
+    assert_eq!(says(&mut client, &fills), "(integer) 1048576");
+    let other = format!("RAFT.ONCE {session} 1 INCR b");
+    assert!(says(&mut client, &other).starts_with("(error) REUSED "));
+}
+
+/// Regression: most of these writes failed with `OOM` or `BUSY`, although the data stays far below the quota.
+#[test]
+fn a_long_pipeline_waits_instead_of_failing() {
+    let (_cluster, mut client) = with_quota(8);
+    let value = "x".repeat(100_000);
+    let write = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$100000\r\n{value}\r\n");
+    client.send(write.repeat(400).as_bytes()).unwrap();
+    for _ in 0..400 {
+        assert_eq!(shown(&client.receive().unwrap()), "OK");
+    }
 }

@@ -90,6 +90,12 @@ impl Sessions {
         self.sessions.contains_key(&session)
     }
 
+    /// Returns the encoded reply to a command that was executed in a session, if it is kept.
+    #[must_use]
+    pub fn reply(&self, serial: Serial) -> Option<&Bytes> {
+        self.answer(serial)?.reply.as_ref()
+    }
+
     /// Returns an empty list of sessions whose clock shows this time.
     pub(crate) fn starting_at(clock: Span) -> Self {
         Self {

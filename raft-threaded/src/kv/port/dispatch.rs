@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mio::Token;
-use raft_core::replica::{Serial, Stale};
+use raft_core::replica::{Replica, Serial, Stale, StateMachine};
 use raft_core::{Consistency, EntryId, Time};
 use tracing::info;
 
@@ -66,6 +66,15 @@ impl About {
             (_, Ok(Answer::Admin(carried))) => admin::outcome(carried),
             (_, Err(error)) => self.refusal(&error),
         }
+    }
+
+    /// Returns the reply to an earlier attempt of a command in a session, if this node has applied one.
+    pub(super) fn earlier_reply(self, replica: &Replica<KvStore>) -> Option<Reply> {
+        let (Self::Session(serial, digest), false) = (self, replica.is_wrong()) else {
+            return None;
+        };
+        let found = KvStore::decode_reply(replica.sessions().reply(serial)?)?;
+        Some(session_reply(found, serial, digest))
     }
 
     fn refusal(self, error: &ClientError) -> Reply {

@@ -549,10 +549,16 @@ impl Front<KvStore> for RespFront {
         }
         self.look_at_replied();
         let mut ready = core::mem::take(&mut self.due.ready);
-        let mut handshakes = 0;
+        let (mut handshakes, is_congested) = (0, self.quota.is_congested());
         for token in ready.drain(..) {
-            let connection = self.connections.get(&token);
-            if connection.is_some_and(Connection::is_shaking_hands) {
+            let Some(connection) = self.connections.get_mut(&token) else {
+                continue;
+            };
+            if is_congested && connection.is_waiting_for(Waiting::Writes) {
+                // Its next reply makes it ready again.
+                connection.ready = false;
+                continue;
+            } else if connection.is_shaking_hands() {
                 handshakes += 1;
                 if handshakes > HANDSHAKES_MAX {
                     self.due.ready.push(token);
@@ -572,9 +578,7 @@ impl Front<KvStore> for RespFront {
         // Keep the allocation.
         ready.append(&mut self.due.ready);
         self.due.ready = ready;
-        for (request, error) in self.quota.admit(requests, status, self.due.now) {
-            self.deliver(request, Effect::None, |_| Reply::Error(error.to_string()));
-        }
+        self.quota.admit(requests, status, self.due.now);
         if !self.programs.is_idle() {
             self.programs.take_requests(ids, requests, self.due.now);
             self.complete_programs();
@@ -636,25 +640,27 @@ impl Front<KvStore> for RespFront {
         self.slow.report(&status);
         self.quota
             .settled(replica.machine().bytes(), &status, peers, self.due.now);
+        for (request, error) in core::mem::take(&mut self.quota.refused) {
+            self.deliver(request, Effect::None, |asked| {
+                let earlier = asked.about.earlier_reply(replica);
+                earlier.unwrap_or_else(|| Reply::Error(error.to_string()))
+            });
+        }
         let replayed = *self.replayed.get_or_insert(status.last.index);
         self.facts.look_at(replica.machine());
         let removed_all = replica.machine().removed_all();
         if core::mem::replace(&mut self.removed_all, removed_all) != removed_all {
             if removed_all > replayed {
-                info!(
-                    entry = removed_all.0,
-                    "FLUSHALL or FLUSHDB removed all keys"
-                );
+                let Index(entry) = removed_all;
+                info!(entry, "FLUSHALL or FLUSHDB removed all keys");
             }
             for connection in self.connections.values_mut() {
                 connection.transaction.keys_removed(replica.machine());
             }
         }
         if !self.programs.is_idle() {
-            self.programs.settled(
-                &View::of(replica, self.quota.shortage(), clock::now()),
-                peers,
-            );
+            let view = View::of(replica, self.quota.shortage(), clock::now());
+            self.programs.settled(&view, peers);
             self.complete_programs();
         }
         if self.waits.is_empty() {

@@ -21,15 +21,14 @@ const AMPLE_BYTES: u64 = 512 * MIB;
 /// The interval at which limits are measured, and at which a node without room tells its peers.
 const INTERVAL: Span = Span::from_millis(500);
 
-/// The first byte of a message about room. The second is the place of the sender's [`Shortage`] in [`SHORTAGES`], from 1.
+/// The first byte of a message about room. If the sender has a [`Shortage`], the second is its place in [`SHORTAGES`].
 pub(super) const MESSAGE: u8 = b'q';
 
 /// The error for writes that add data.
 type Shortage = &'static str;
 
 const MEMORY: Shortage = "OOM command not allowed when used memory > 'maxmemory'. Delete keys, or raise serve --quota-mib";
-const DISK: Shortage =
-    "MISCONF the data has reached what the disks can hold: delete keys, or enlarge the disks";
+const DISK: Shortage = "MISCONF the data has reached what the disks can hold: remove other files, enlarge the disks, or delete keys";
 const SHORTAGES: [Shortage; 2] = [MEMORY, DISK];
 const BURST: &str =
     "BUSY too many large writes are in flight for the room that is left: send it again";
@@ -48,6 +47,8 @@ pub(super) struct Quota {
     /// The growth by the writes that were let through and are not answered, while room is scarce.
     in_flight: BTreeMap<RequestId, u64>,
     in_flight_bytes: u64,
+    /// The writes that were taken out of the requests, with their errors.
+    pub(super) refused: Vec<(RequestId, &'static str)>,
     /// The peers without room, and until when that counts.
     peers: BTreeMap<Member, (Shortage, Time)>,
     /// The shortage that leaves no majority of voters with room.
@@ -88,11 +89,8 @@ impl Quota {
 
     /// Returns the quota for memory, or 0 if there is none, as `maxmemory` in Redis.
     pub(super) const fn max_memory(&self) -> u64 {
-        if self.limits[0] == u64::MAX {
-            0
-        } else {
-            self.limits[0]
-        }
+        let [quota, _] = self.limits;
+        if quota == u64::MAX { 0 } else { quota }
     }
 
     /// Returns the error for writes that add data, if they are refused.
@@ -101,29 +99,31 @@ impl Quota {
     }
 
     fn own_shortage(&self, bytes: u64) -> Option<Shortage> {
-        self.limits
-            .iter()
-            .position(|limit| bytes >= *limit)
-            .map(|place| SHORTAGES[place])
+        let place = self.limits.iter().position(|limit| bytes >= *limit)?;
+        Some(SHORTAGES[place])
+    }
+
+    fn room(&self) -> u64 {
+        self.usage()[1].saturating_sub(self.bytes)
+    }
+
+    /// Whether pipelines have to wait for their replies, so that their further writes are not refused.
+    pub(super) fn is_congested(&self) -> bool {
+        self.in_flight_bytes > self.room() / 8
     }
 
     pub(super) const fn next_deadline(&self) -> Option<Time> {
         self.tell_at
     }
 
-    /// Takes the writes for which there is no room out of the requests of a turn; returns them with their errors.
-    pub(super) fn admit(
-        &mut self,
-        requests: &mut Requests,
-        status: GetStatus<'_>,
-        now: Time,
-    ) -> Vec<(RequestId, &'static str)> {
+    /// Takes the writes for which there is no room out of the requests of a turn.
+    pub(super) fn admit(&mut self, requests: &mut Requests, status: GetStatus<'_>, now: Time) {
         if now >= self.measure_at {
             self.measure(status, now);
         }
-        let (room, mut refused) = (self.usage()[1].saturating_sub(self.bytes), Vec::new());
+        let room = self.room();
         if room >= AMPLE_BYTES && self.of_cluster.is_none() {
-            return refused;
+            return;
         }
         requests.retain(|(id, request)| {
             let (Request::Propose(command) | Request::ProposeIn(_, command)) = request else {
@@ -137,14 +137,13 @@ impl Quota {
                 .or(self.of_cluster)
                 .or(burst);
             if let Some(error) = error.filter(|_| growth > 0) {
-                refused.push((*id, error));
+                self.refused.push((*id, error));
                 return false;
             }
             self.in_flight.insert(*id, growth);
             self.in_flight_bytes += growth;
             true
         });
-        refused
     }
 
     fn measure(&mut self, status: GetStatus<'_>, now: Time) {
@@ -164,21 +163,17 @@ impl Quota {
 
     /// Notes the answer to a request. Its data counts as stored until the size is known again.
     pub(super) fn answered(&mut self, request: RequestId) {
-        if self.in_flight.is_empty() {
-            return;
-        }
         let growth = self.in_flight.remove(&request).unwrap_or(0);
         (self.bytes, self.in_flight_bytes) = (self.bytes + growth, self.in_flight_bytes - growth);
     }
 
     pub(super) fn receive(&mut self, from: Member, message: &[u8], now: Time) {
-        let place = message
+        let until = now + Span(4 * INTERVAL.0);
+        match message
             .get(1)
-            .and_then(|place| usize::from(*place).checked_sub(1));
-        match place.and_then(|place| SHORTAGES.get(place)) {
-            Some(shortage) => self
-                .peers
-                .insert(from, (shortage, now + Span(4 * INTERVAL.0))),
+            .and_then(|at| SHORTAGES.get(usize::from(*at)))
+        {
+            Some(shortage) => self.peers.insert(from, (shortage, until)),
             None => self.peers.remove(&from),
         };
     }
@@ -203,25 +198,19 @@ impl Quota {
             .tally(|member| Some(!self.peers.contains_key(&member)));
         let first = self.peers.values().next().map(|(shortage, _)| *shortage);
         self.of_cluster = first.filter(|_| tally == Tally::Lost);
-        if self
-            .tell_at
-            .map_or(own.is_some(), |due| own.is_none() || due <= now)
-        {
+        let is_due = |due| own.is_none() || due <= now;
+        if self.tell_at.map_or(own.is_some(), is_due) {
             self.tell_at = own.map(|_| now + INTERVAL);
-            let place = (1..)
-                .zip(SHORTAGES)
-                .find(|(_, shortage)| Some(*shortage) == own);
+            let mut message = vec![MESSAGE];
+            message.extend(own.map(|shortage| u8::from(shortage == DISK)));
             for member in status.configuration.members() {
-                peers.send(member, &[MESSAGE, place.map_or(0, |(place, _)| place)]);
+                peers.send(member, &message);
             }
             if let Some(error) = own
                 && self.warnings.allows(None, error.to_string(), now)
             {
-                warn!(
-                    bytes,
-                    limit = self.usage()[1],
-                    "refusing writes that add data: {error}"
-                );
+                let [_, limit] = self.usage();
+                warn!(bytes, limit, "refusing writes that add data: {error}");
             }
         }
     }

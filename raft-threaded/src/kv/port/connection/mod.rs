@@ -528,7 +528,7 @@ impl Connection {
         is_alone || self.is_waiting_for(kind) && kind != Waiting::Admin
     }
 
-    fn is_waiting_for(&self, kind: Waiting) -> bool {
+    pub(super) fn is_waiting_for(&self, kind: Waiting) -> bool {
         self.pending > 0 && self.waiting == Some(kind) && !self.replies.has_failed()
     }
 
