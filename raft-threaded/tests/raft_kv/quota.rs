@@ -20,7 +20,7 @@ fn above_the_quota_only_writes_that_store_values_are_refused() {
     cluster.nodes[0].stop();
     cluster.nodes[0].flags.push("--quota-mib=2".to_string());
     cluster.nodes[0].start();
-    let mut client = Client::connect(cluster.nodes[0].client).unwrap();
+    let mut client = eventually("the port", || Client::connect(cluster.nodes[0].client).ok());
     eventually("the data is back", || {
         (says(&mut client, "DBSIZE") == "(integer) 3").then_some(())
     });
