@@ -75,20 +75,21 @@ impl Bounds {
         ..Self::SMALLEST
     };
 
-    pub(super) const fn most(&self, what: Bounded) -> u8 {
-        match what {
-            Bounded::Timeout => self.timeouts,
-            Bounded::Heartbeat => self.heartbeats,
-            Bounded::Duplicate => self.duplicates,
-            Bounded::Crash => self.crashes,
-            Bounded::SlowWrite => self.slow_writes,
-            Bounded::Command => self.commands,
-            Bounded::Read => self.reads,
-            Bounded::Transfer => self.transfers,
-            Bounded::Removal => self.removals,
-            Bounded::Snapshot => self.snapshots,
-            Bounded::Silence => self.silences,
-        }
+    /// Returns each kind of event with its maximum number.
+    pub(super) const fn events(&self) -> [(Bounded, u8); 11] {
+        [
+            (Bounded::Timeout, self.timeouts),
+            (Bounded::Heartbeat, self.heartbeats),
+            (Bounded::Duplicate, self.duplicates),
+            (Bounded::Crash, self.crashes),
+            (Bounded::SlowWrite, self.slow_writes),
+            (Bounded::Command, self.commands),
+            (Bounded::Read, self.reads),
+            (Bounded::Transfer, self.transfers),
+            (Bounded::Removal, self.removals),
+            (Bounded::Snapshot, self.snapshots),
+            (Bounded::Silence, self.silences),
+        ]
     }
 
     pub(super) fn check(&self) {
@@ -97,8 +98,8 @@ impl Bounds {
             nodes && (1..=TERMS_MAX).contains(&self.terms),
             "1 to {NODES_MAX} nodes and 1 to {TERMS_MAX} terms can be explored"
         );
-        for what in Bounded::ALL {
-            assert!(self.most(what) <= 7, "{what:?} can happen at most 7 times");
+        for (what, most) in self.events() {
+            assert!(most <= 7, "{what:?} can happen at most 7 times");
         }
         assert!(self.reads <= 1, "at most one read can be explored");
     }

@@ -4,13 +4,13 @@
 //! most steps are known already. The real `Node` computes each new one.
 
 use std::collections::BTreeSet;
-use std::hash::Hasher as _;
+use std::hash::{Hash, Hasher as _};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use raft_core::{Members, Payload, RoleKind, Time};
+use raft_core::{Index, Members, Payload, RoleKind, Time};
 
 use super::host::{Cause, Host, Parcel, Said};
-use super::names::{EPOCH, Names, Tokens, mix, place_of};
+use super::names::{EPOCH, Names, Tokens, mix, namings, place_of};
 use super::table::Table;
 use crate::{Invariant, Violation, panics};
 
@@ -66,20 +66,15 @@ pub(super) struct Step {
     pub(super) sent: Vec<Arc<Message>>,
     /// The voters before the step, if the node may have committed entries before it replaced them.
     pub(super) replaced: Option<[Vec<usize>; 2]>,
-    /// The rejected request, or 0.
-    pub(super) refused: u8,
-    /// Index of an answered read.
-    pub(super) read: Option<u8>,
+    /// The outputs, without the messages.
+    pub(super) said: Said,
     pub(super) elected: bool,
     /// Whether the log changed.
     pub(super) writes: bool,
-    /// Whether another node's snapshot replaced the log.
-    pub(super) installed: bool,
     /// Whether entries were removed from the log.
     pub(super) cuts: bool,
     /// Whether the commit index advanced.
     pub(super) commits: bool,
-    pub(super) violation: Option<Violation>,
 }
 
 /// Behavior of the disk and the process after an event.
@@ -167,7 +162,7 @@ struct Shelves {
 /// The shared catalogue. Each thread accesses it through its own [`Reader`].
 #[derive(Debug)]
 pub(super) struct Catalogue {
-    namings: Vec<Names>,
+    pub(super) namings: Vec<Names>,
     shelves: Mutex<Shelves>,
 }
 
@@ -189,15 +184,11 @@ fn links<'a>(entries: impl IntoIterator<Item = &'a raft_core::Entry>) -> Box<[Li
 }
 
 impl Catalogue {
-    pub(super) fn new(namings: Vec<Names>) -> Self {
+    pub(super) fn new(nodes: u8) -> Self {
         Self {
-            namings,
+            namings: namings(nodes),
             shelves: Mutex::default(),
         }
-    }
-
-    pub(super) fn namings(&self) -> &[Names] {
-        &self.namings
     }
 
     fn shelves(&self) -> std::sync::MutexGuard<'_, Shelves> {
@@ -218,35 +209,30 @@ impl Catalogue {
         (prints.len() as u64, all)
     }
 
-    fn prints(&self, tokens: &Tokens) -> Box<[u64]> {
-        self.namings
-            .iter()
-            .map(|names| tokens.named(names))
-            .collect()
+    /// Returns the fingerprint of a value at a time, for each renaming.
+    fn prints(&self, value: &impl Hash, now: Time) -> Box<[u64]> {
+        let tokens = Tokens::of(value, now);
+        self.namings.iter().map(|it| tokens.named(it)).collect()
     }
 
     /// Returns the state of a node. Adds it if it is new.
     pub(super) fn local(&self, host: Host, now: Time) -> Arc<Local> {
-        let prints = self.prints(&Tokens::of(&host, now));
+        let prints = self.prints(&host, now);
         let known = self.shelves().locals.find(prints[0]);
         if let Some(known) = known {
             return known;
         }
-        let status = host.node().status();
-        let matches = status.peers().map(|(member, matched, _)| {
-            (
-                place_of(member),
-                usize::try_from(matched.0).unwrap_or(usize::MAX),
-            )
-        });
+        let status = host.node.status();
+        let length = |index: Index| usize::try_from(index.0).unwrap_or(usize::MAX);
+        let matches = status.peers().map(|(it, at, _)| (place_of(it), length(at)));
         let matches = matches.collect();
         let places = |members: &Members| members.iter().map(|member| place_of(*member)).collect();
         let voters = [&status.configuration.voters, &status.configuration.outgoing].map(places);
-        let (term, commit) = (status.term.0, status.commit_index.0);
+        let (term, commit) = (status.term.0, length(status.commit_index));
         let leads = status.role == RoleKind::Leader;
-        let due = host.node().next_deadline().unwrap_or(now);
+        let due = host.node.next_deadline().unwrap_or(now);
         let follows = !leads && status.leader.is_some() && due.0 - now.0.min(due.0) > 1;
-        let (log, durable) = (links(&host.log()), links(host.durable()));
+        let (log, durable) = (links(&host.log()), links(&host.store.entries));
         let mut shelves = self.shelves();
         if let Some(known) = shelves.locals.find(prints[0]) {
             return known;
@@ -261,7 +247,7 @@ impl Catalogue {
             has_new: host.has_new(),
             log,
             durable,
-            commit: usize::try_from(commit).unwrap_or(usize::MAX),
+            commit,
             voters,
             matches,
             host,
@@ -271,7 +257,7 @@ impl Catalogue {
     }
 
     fn message(&self, parcel: Parcel) -> Arc<Message> {
-        let prints = self.prints(&Tokens::of(&parcel, EPOCH));
+        let prints = self.prints(&parcel, EPOCH);
         let mut shelves = self.shelves();
         if let Some(known) = shelves.messages.find(prints[0]) {
             return known;
@@ -303,7 +289,7 @@ impl Catalogue {
             }
             said
         });
-        let said = said.unwrap_or_else(|text| {
+        let mut said = said.unwrap_or_else(|text| {
             host = from.host.clone();
             Said {
                 violation: Some(from.host.broken(Invariant::NothingPanics, text)),
@@ -312,7 +298,8 @@ impl Catalogue {
         });
         let to = self.local(host, now);
         let alone = || broken_alone(from, &to).filter(|_| !after.restarts());
-        let violation = said.violation.or_else(alone);
+        said.violation = said.violation.or_else(alone);
+        let sent = std::mem::take(&mut said.sent).into_iter();
         let was_leader = from.leads && from.term == to.term;
         Step {
             elected: to.leads && !was_leader,
@@ -321,16 +308,9 @@ impl Catalogue {
             commits: to.commit > from.commit,
             replaced: (to.voters != from.voters && to.commit <= from.log.len())
                 .then(|| from.voters.clone()),
-            read: said.read,
-            installed: said.installed,
             to,
-            sent: said
-                .sent
-                .into_iter()
-                .map(|parcel| self.message(parcel))
-                .collect(),
-            refused: said.refused,
-            violation,
+            sent: sent.map(|parcel| self.message(parcel)).collect(),
+            said,
         }
     }
 }
@@ -368,9 +348,9 @@ impl Step {
     pub(super) fn is_nothing(&self, from: &Local) -> bool {
         self.to.id == from.id
             && self.sent.is_empty()
-            && self.refused == 0
-            && self.read.is_none()
-            && self.violation.is_none()
+            && self.said.refused == 0
+            && self.said.read.is_none()
+            && self.said.violation.is_none()
     }
 }
 

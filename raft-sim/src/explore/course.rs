@@ -14,7 +14,6 @@ use crate::schedule_file::Schedule;
 use crate::schedule_line::{Line, Sent, Step};
 use crate::simulation::Simulation;
 use crate::workload::Request;
-use crate::world::World;
 
 /// Limit of disk operations after one step of a node.
 const WORK_MAX: usize = 100;
@@ -98,11 +97,8 @@ impl Course {
                 // Advances the clock to just before the election timeout, if that is the next deadline.
                 let now = self.player.world.now;
                 let far = now + Span(ELECTION_TIMEOUT.0 / 2);
-                let due = self
-                    .player
-                    .world
-                    .next_deadline(node)
-                    .filter(|due| *due > far);
+                let due = self.player.world.next_deadline(node);
+                let due = due.filter(|due| *due > far);
                 let at = Some(due.map_or(now + ELECTION_TIMEOUT, |due| Time(due.0 - 1)));
                 self.play(Step::Drain { node }, at, false);
             }
@@ -114,9 +110,9 @@ impl Course {
             Cause::Asked(wish) => self.ask(node, wish),
         }
         match step.after {
-            After::Settled | After::Ended => self.settle(node),
+            After::Settled | After::Ended => self.work(node, true),
             // Operations that concern only snapshots complete immediately.
-            After::Waiting => self.work(node, |world| world.snapshot_lane_is_busy(node)),
+            After::Waiting => self.work(node, false),
             After::Crashed(durable) => {
                 (0..durable).for_each(|_| self.happen(Step::Disk { node }));
             }
@@ -135,24 +131,16 @@ impl Course {
         }
     }
 
-    /// Completes all pending disk operations of the node.
-    fn settle(&mut self, node: NodeId) {
-        let is_busy = |world: &World<Registers>| {
-            world.lane_is_busy(node) || world.snapshot_lane_is_busy(node)
-        };
-        self.work(node, is_busy);
-    }
-
-    fn work(&mut self, node: NodeId, goes_on: impl Fn(&World<Registers>) -> bool) {
+    /// Completes the pending operations on snapshots, and those on the log if `settles`.
+    fn work(&mut self, node: NodeId, settles: bool) {
         for _ in 0..WORK_MAX {
-            if !goes_on(&self.player.world) {
+            if self.player.world.snapshot_lane_is_busy(node) {
+                self.happen(Step::Snapshots { node });
+            } else if settles && self.player.world.lane_is_busy(node) {
+                self.happen(Step::Disk { node });
+            } else {
                 return;
             }
-            self.happen(if self.player.world.snapshot_lane_is_busy(node) {
-                Step::Snapshots { node }
-            } else {
-                Step::Disk { node }
-            });
         }
     }
 }

@@ -95,8 +95,8 @@ impl Wish {
 
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Host {
-    node: Node,
-    store: Store,
+    pub(super) node: Node,
+    pub(super) store: Store,
     /// Pending writes, oldest first.
     writes: VecDeque<Persist>,
     /// Expected snapshot, with the index that it must include.
@@ -144,6 +144,10 @@ pub(super) struct Said {
 }
 
 impl Said {
+    fn send(&mut self, envelope: Envelope, file: Option<File>) {
+        self.sent.push(Parcel { envelope, file });
+    }
+
     /// Appends later outputs.
     pub(super) fn and(&mut self, later: Self) {
         self.sent.extend(later.sent);
@@ -196,11 +200,8 @@ impl Host {
                 session: Session::default(),
                 body: Body::StaleTerm,
             };
-            host.handle(
-                EPOCH,
-                Input::Receive(Box::new(greeting)),
-                &mut Said::default(),
-            );
+            let input = Input::Receive(Box::new(greeting));
+            host.handle(EPOCH, input, &mut Said::default());
         }
         host
     }
@@ -218,10 +219,6 @@ impl Host {
         }
     }
 
-    pub(super) const fn node(&self) -> &Node {
-        &self.node
-    }
-
     pub(super) fn writes(&self) -> usize {
         self.writes.len()
     }
@@ -237,11 +234,7 @@ impl Host {
         self.writes
             .iter()
             .for_each(|write| store.put(write, &self.arrived));
-        store.entries().to_vec()
-    }
-
-    pub(super) fn durable(&self) -> &[Entry] {
-        self.store.entries()
+        store.entries
     }
 
     /// Executes an event at a time of the node's own clock, which the event may advance.
@@ -291,8 +284,7 @@ impl Host {
                         total: 0,
                         bytes: Bytes::new(),
                     });
-                let answer = self.parcel(from.member, session, body);
-                said.sent.push(Parcel { file, ..answer });
+                said.send(self.envelope(from.member, session, body), file);
                 None
             }
             Body::SnapshotChunk { .. } => {
@@ -313,18 +305,14 @@ impl Host {
         }
     }
 
-    fn parcel(&self, to: Member, session: Session, body: Body) -> Parcel {
-        let envelope = Envelope {
+    fn envelope(&self, to: Member, session: Session, body: Body) -> Envelope {
+        Envelope {
             from: self.store.identity,
             boot: self.store.boot,
             to,
             term: self.store.hard_state.term,
             session,
             body,
-        };
-        Parcel {
-            envelope,
-            file: None,
         }
     }
 
@@ -364,49 +352,40 @@ impl Host {
             }
         }
         let needed = |file: &File| {
-            let marks = self
-                .writes
-                .iter()
-                .filter_map(|write| write.snapshot.as_deref());
-            marks.map(SnapshotMark::meta).any(|meta| *meta == file.meta)
+            let mut marks = self.writes.iter().filter_map(|it| it.snapshot.as_deref());
+            marks.any(|mark| *mark.meta() == file.meta)
         };
         self.arrived.retain(needed);
     }
 
+    /// Executes an action. Returns its completion, if there is one at once.
     fn carry_out(&mut self, action: Action, said: &mut Said) -> Option<Input> {
         match action {
             Action::Send(envelope) => {
                 let broken = self.check_promise(&envelope);
                 said.violation = said.violation.take().or(broken);
-                said.sent.push(Parcel {
-                    envelope: *envelope,
-                    file: None,
-                });
-                None
+                said.send(*envelope, None);
             }
-            Action::Persist(write) => {
-                self.writes.push_back(write);
-                None
+            Action::Persist(write) => self.writes.push_back(write),
+            Action::Apply { entries } => {
+                let index = entries.last()?.id.index;
+                return Some(Input::Applied { index });
             }
-            Action::Apply { entries } => entries.last().map(|last| Input::Applied {
-                index: last.id.index,
-            }),
             Action::ReadLog(read) => {
                 let entries = self.store.read(read.from, read.to);
-                Some(Input::LogRead {
+                return Some(Input::LogRead {
                     ticket: read.ticket,
                     outcome: entries.map_or(LogReadOutcome::Compacted, LogReadOutcome::Entries),
-                })
+                });
             }
-            Action::TakeSnapshot => Wish::Snapshot.input(&self.node),
+            Action::TakeSnapshot => return Wish::Snapshot.input(&self.node),
             Action::RestoreSnapshot { snapshot } => {
-                Some(Input::SnapshotRestored { id: snapshot.id })
+                return Some(Input::SnapshotRestored { id: snapshot.id });
             }
             Action::CompactLog(begins) => {
                 if let Err(text) = self.store.compact(begins) {
                     said.violation = Some(self.broken(Invariant::DurablePromises, text));
                 }
-                None
             }
             Action::ReceiveSnapshot {
                 ticket,
@@ -423,16 +402,13 @@ impl Host {
                     at_least: at_least.index,
                     offset: 0,
                 };
-                said.sent.push(self.parcel(source, session, body));
-                None
+                said.send(self.envelope(source, session, body), None);
             }
-            Action::Resolve { request, outcome } => {
-                self.resolved(request, outcome, said);
-                None
-            }
+            Action::Resolve { request, outcome } => self.resolved(request, outcome, said),
             // Other actions do not concern the log or votes.
-            _ => None,
+            _ => {}
         }
+        None
     }
 
     fn resolved(&self, request: RequestId, outcome: Outcome, said: &mut Said) {
@@ -460,7 +436,7 @@ impl Host {
     fn check_promise(&self, envelope: &Envelope) -> Option<Violation> {
         let written = &self.store.hard_state;
         let voted = |whom| written.term == envelope.term && written.voted_for == Some(whom);
-        let durable = |index: Index| index.0 <= self.store.entries().len() as u64;
+        let durable = |index: Index| index.0 <= self.store.entries.len() as u64;
         let own = envelope.from.member;
         let votes = self.node.status().configuration.is_voter(own);
         let text = match &envelope.body {
@@ -487,10 +463,6 @@ impl Host {
     }
 
     pub(super) fn broken(&self, invariant: Invariant, text: String) -> Violation {
-        Violation {
-            invariant,
-            node: Some(self.number()),
-            text,
-        }
+        Violation::new(invariant, Some(self.number()), text)
     }
 }

@@ -7,8 +7,6 @@ use std::thread;
 use super::bounds::Bounds;
 use super::catalogue::Catalogue;
 use super::course::Course;
-use super::host::Host;
-use super::names::{EPOCH, namings};
 use super::situation::{Move, Situation, Walker};
 use super::story::Story;
 use super::table::Table;
@@ -56,48 +54,39 @@ struct Found {
     broken: Option<Broken>,
 }
 
-/// All states with the same distance from the initial one.
-struct Layer<'a> {
-    bounds: &'a Bounds,
-    known: &'a Known,
-    blocks: &'a [Vec<u32>],
-    next: AtomicUsize,
-}
-
-impl Layer<'_> {
-    /// Processes blocks of the layer until none is left.
-    fn work(&self, walker: &mut Walker<'_>) -> Found {
-        let mut found = Found::default();
-        let (mut from, mut block) = (Situation::default(), Vec::new());
-        let nodes = usize::from(self.bounds.nodes);
-        while let Some(words) = self.blocks.get(self.next.fetch_add(1, Ordering::Relaxed)) {
-            let mut place = 0;
-            while place < words.len() {
-                place += from.take(nodes, &words[place..]);
-                walker.keep(&from);
-                walker.follow(&from, |own, step, what| {
-                    found.generated += 1;
-                    match what {
-                        Ok((print, to, sometimes)) => {
-                            found.sometimes.add(sometimes);
-                            if self.known.add(print, own) {
-                                found.distinct += 1;
-                                to.put(nodes, &mut block);
-                            }
+/// Processes blocks of a layer, the states with the same distance from the initial one, until none is left. `next` is
+/// the first block that no thread has taken.
+fn work(walker: &mut Walker<'_>, known: &Known, layer: &[Vec<u32>], next: &AtomicUsize) -> Found {
+    let mut found = Found::default();
+    let (mut from, mut block) = (Situation::default(), Vec::new());
+    let nodes = usize::from(walker.bounds.nodes);
+    while let Some(words) = layer.get(next.fetch_add(1, Ordering::Relaxed)) {
+        let mut place = 0;
+        while place < words.len() {
+            place += from.take(nodes, &words[place..]);
+            walker.keep(&from);
+            walker.follow(&from, |own, step, what| {
+                found.generated += 1;
+                match what {
+                    Ok((print, to, sometimes)) => {
+                        found.sometimes.add(sometimes);
+                        if known.add(print, own) {
+                            found.distinct += 1;
+                            to.put(nodes, &mut block);
                         }
-                        Err(violation) => first(&mut found.broken, (own, step, violation)),
                     }
-                });
-                if block.len() > BLOCK_WORDS {
-                    found.blocks.push(std::mem::take(&mut block));
+                    Err(violation) => first(&mut found.broken, (own, step, violation)),
                 }
+            });
+            if block.len() > BLOCK_WORDS {
+                found.blocks.push(std::mem::take(&mut block));
             }
         }
-        if !block.is_empty() {
-            found.blocks.push(block);
-        }
-        found
     }
+    if !block.is_empty() {
+        found.blocks.push(block);
+    }
+    found
 }
 
 /// Keeps the smaller of two violations, so that the result does not depend on the timing of threads.
@@ -116,9 +105,9 @@ fn first(kept: &mut Option<Broken>, other: Broken) {
 #[must_use]
 pub fn explore(bounds: &Bounds, limits: Limits, mut tell: impl FnMut(Progress)) -> Explored {
     bounds.check();
-    let catalogue = Catalogue::new(namings(bounds.nodes));
+    let catalogue = Catalogue::new(bounds.nodes);
     let known = Known((0..TABLES).map(|_| Mutex::new(Table::new())).collect());
-    let start = beginning(bounds, &catalogue);
+    let start = Situation::first(bounds.nodes, &catalogue);
     let mut blocks = vec![Vec::new()];
     start.put(bounds.nodes.into(), &mut blocks[0]);
     let mut walkers: Vec<Walker<'_>> = (0..limits.threads.max(1))
@@ -128,22 +117,15 @@ pub fn explore(bounds: &Bounds, limits: Limits, mut tell: impl FnMut(Progress)) 
     let (mut progress, mut sometimes, mut broken) =
         (Progress::default(), Sometimes::default(), None);
     while !blocks.is_empty() && broken.is_none() && progress.distinct < limits.situations {
-        let layer = Layer {
-            bounds,
-            known: &known,
-            blocks: &blocks,
-            next: AtomicUsize::new(0),
-        };
-        let found: Vec<Found> = thread::scope(|scope| {
-            let work = |walker| scope.spawn(|| layer.work(walker));
-            let threads: Vec<_> = walkers.iter_mut().map(work).collect();
-            let ended = threads.into_iter().map(|thread| thread.join());
-            ended
-                .map(|found| found.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-                .collect()
+        let next = AtomicUsize::new(0);
+        let ended: Vec<_> = thread::scope(|scope| {
+            let spawn = |walker| scope.spawn(|| work(walker, &known, &blocks, &next));
+            let threads: Vec<_> = walkers.iter_mut().map(spawn).collect();
+            threads.into_iter().map(|thread| thread.join()).collect()
         });
         blocks = Vec::new();
-        for found in found {
+        for found in ended {
+            let found = found.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             blocks.extend(found.blocks);
             progress.distinct += found.distinct;
             progress.generated += found.generated;
@@ -165,13 +147,6 @@ pub fn explore(bounds: &Bounds, limits: Limits, mut tell: impl FnMut(Progress)) 
         sometimes,
         counterexample: broken.map(|broken| tell_course(&mut walkers[0], &known, start, broken)),
     }
-}
-
-/// Returns the initial state of a new cluster.
-pub(super) fn beginning(bounds: &Bounds, catalogue: &Catalogue) -> Situation {
-    let nodes =
-        (0..bounds.nodes).map(|place| catalogue.local(Host::new(place, bounds.nodes), EPOCH));
-    Situation::first(&nodes.collect::<Vec<_>>())
 }
 
 /// Repeats the steps to a violation and records them.
@@ -217,7 +192,7 @@ impl Counterexample {
         steps: &[(Situation, Move)],
         violation: Violation,
     ) -> Self {
-        let (mut story, mut course) = (Story::default(), Course::new(walker.nodes()));
+        let (mut story, mut course) = (Story::default(), Course::new(walker.bounds.nodes));
         for (here, step) in steps {
             story.tell(walker, here, *step);
             course.tell(walker, here, *step);

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::Sometimes;
 use super::bounds::Bounds;
-use super::catalogue::{After, Catalogue, Local, Message, Reader, Step};
-use super::host::{Cause, Wish};
-use super::names::{NODES_MAX, Names, mix};
+use super::catalogue::{After, Catalogue, Link, Local, Reader, Step};
+use super::host::{Cause, Host, Wish};
+use super::names::{EPOCH, NODES_MAX, Names, mix};
 use crate::{Invariant, Violation};
 
 const NODES: usize = NODES_MAX as usize;
@@ -34,19 +34,21 @@ pub(super) enum Bounded {
 }
 
 impl Bounded {
-    pub(super) const ALL: [Self; 11] = [
-        Self::Timeout,
-        Self::Heartbeat,
-        Self::Duplicate,
-        Self::Crash,
-        Self::SlowWrite,
-        Self::Command,
-        Self::Read,
-        Self::Transfer,
-        Self::Removal,
-        Self::Snapshot,
-        Self::Silence,
-    ];
+    /// Returns the bound that an event on a node consumes; `again` is that of [`Move`].
+    const fn of(cause: Cause, again: bool, leads: bool) -> Option<Self> {
+        Some(match cause {
+            Cause::Message(_) if again => Self::Duplicate,
+            Cause::Message(_) | Cause::Written | Cause::Waited => return None,
+            Cause::Ticked if leads => Self::Heartbeat,
+            Cause::Ticked => Self::Timeout,
+            Cause::Deserted => Self::Silence,
+            Cause::Asked(Wish::Command(_)) => Self::Command,
+            Cause::Asked(Wish::Read) => Self::Read,
+            Cause::Asked(Wish::Transfer(_)) => Self::Transfer,
+            Cause::Asked(Wish::Removal(_)) => Self::Removal,
+            Cause::Asked(Wish::Snapshot) => Self::Snapshot,
+        })
+    }
 }
 
 /// Number of events so far, in three bits for each kind.
@@ -58,8 +60,8 @@ impl Spent {
         u8::try_from(self.0 >> (3 * what as u32) & 7).unwrap_or(0)
     }
 
-    fn add(&mut self, what: Bounded) {
-        self.0 += 1 << (3 * what as u32);
+    fn add(&mut self, what: Bounded, count: u8) {
+        self.0 += u64::from(count) << (3 * what as u32);
     }
 }
 
@@ -93,7 +95,7 @@ impl Ghost {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Situation {
     locals: [u32; NODES],
-    spent: Spent,
+    pub(super) spent: Spent,
     ghost: Ghost,
     /// Ids of messages in flight, sorted. Equal messages may occur several times.
     messages: Vec<u32>,
@@ -110,17 +112,13 @@ pub(super) struct Move {
 }
 
 impl Situation {
-    pub(super) fn first(nodes: &[Arc<Local>]) -> Self {
+    /// Returns the initial state of a new cluster.
+    pub(super) fn first(nodes: u8, catalogue: &Catalogue) -> Self {
         let mut first = Self::default();
-        for (slot, local) in first.locals.iter_mut().zip(nodes) {
-            *slot = local.id;
+        for (slot, place) in first.locals.iter_mut().zip(0..nodes) {
+            *slot = catalogue.local(Host::new(place, nodes), EPOCH).id;
         }
         first
-    }
-
-    /// Returns whether the same number of bounded events has happened.
-    pub(super) fn has_spent_as_much_as(&self, other: &Self) -> bool {
-        self.spent == other.spent
     }
 
     /// Appends the state to a block of words.
@@ -162,11 +160,12 @@ impl Situation {
 /// Computes the successors of a state. Each thread has its own.
 #[derive(Debug)]
 pub(super) struct Walker<'a> {
-    bounds: &'a Bounds,
+    pub(super) bounds: &'a Bounds,
+    /// The bounds of events.
+    allowed: Spent,
     namings: &'a [Names],
-    reader: Reader<'a>,
+    pub(super) reader: Reader<'a>,
     here: Vec<Arc<Local>>,
-    on_the_way: Vec<Arc<Message>>,
     /// Sums of the fingerprints in the current state, one for each renaming.
     sums: Vec<u64>,
     next: Situation,
@@ -178,12 +177,16 @@ pub(super) struct Walker<'a> {
 
 impl<'a> Walker<'a> {
     pub(super) fn new(bounds: &'a Bounds, catalogue: &'a Catalogue) -> Self {
+        let mut allowed = Spent::default();
+        for (what, most) in bounds.events() {
+            allowed.add(what, most);
+        }
         Self {
             bounds,
-            namings: catalogue.namings(),
+            allowed,
+            namings: &catalogue.namings,
             reader: Reader::new(catalogue),
             here: Vec::new(),
-            on_the_way: Vec::new(),
             sums: Vec::new(),
             next: Situation::default(),
             next_sums: Vec::new(),
@@ -192,19 +195,12 @@ impl<'a> Walker<'a> {
         }
     }
 
-    pub(super) const fn nodes(&self) -> u8 {
-        self.bounds.nodes
-    }
-
     /// Returns a coarse hash of a state, independent of the names of nodes and the values of terms.
     pub(super) fn shape_of(&mut self, situation: &Situation) -> u64 {
         self.look(situation);
         let mut terms: Vec<u64> = self.here.iter().map(|local| local.term).collect();
-        terms.extend(
-            self.here
-                .iter()
-                .flat_map(|local| local.log.iter().map(|link| link.term)),
-        );
+        let links = self.here.iter().flat_map(|local| &local.log);
+        terms.extend(links.map(|link| link.term));
         terms.sort_unstable();
         terms.dedup();
         let rank = |term| terms.partition_point(|other| *other < term) as u64;
@@ -239,87 +235,60 @@ impl<'a> Walker<'a> {
 
     fn look(&mut self, from: &Situation) {
         self.here.clear();
-        for id in &from.locals[..self.bounds.nodes.into()] {
-            self.here.push(self.reader.local(*id));
-        }
-        self.on_the_way.clear();
-        for id in &from.messages {
-            self.on_the_way.push(self.reader.message(*id));
-        }
         self.sums.clear();
         self.sums.resize(self.namings.len(), 0);
-        for local in &self.here {
+        for id in &from.locals[..self.bounds.nodes.into()] {
+            let local = self.reader.local(*id);
             add(&mut self.sums, &local.prints);
+            self.here.push(local);
         }
-        for message in &self.on_the_way {
-            add(&mut self.sums, &message.prints);
+        for id in &from.messages {
+            add(&mut self.sums, &self.reader.message(*id).prints);
         }
     }
 
     fn find_moves(&mut self, from: &Situation) {
-        let bounds = self.bounds;
-        let may = |what| from.spent.of(what) < bounds.most(what);
+        let nodes = self.bounds.nodes;
         self.moves.clear();
-        for place in 0..self.on_the_way.len() {
-            let message = Arc::clone(&self.on_the_way[place]);
-            if place > 0 && from.messages[place - 1] == message.id {
-                continue;
-            }
-            let cause = Cause::Message(message.id);
-            self.add_moves(from, message.to, cause, false);
-            if may(Bounded::Duplicate) {
-                self.add_moves(from, message.to, cause, true);
-            }
+        for equal in from.messages.chunk_by(|one, other| one == other) {
+            let (to, cause) = (self.reader.message(equal[0]).to, Cause::Message(equal[0]));
+            self.add_moves(from, to, cause, false);
+            self.add_moves(from, to, cause, true);
         }
         for node in 0..self.here.len() {
             let local = &self.here[node];
             let (leads, follows, has_new) = (local.leads, local.follows, local.has_new);
             let waits = local.host.writes() > 0;
             let mut add = |cause| self.add_moves(from, node, cause, false);
-            if may(if leads {
-                Bounded::Heartbeat
-            } else {
-                Bounded::Timeout
-            }) {
-                add(Cause::Ticked);
-            }
+            add(Cause::Ticked);
             if waits {
                 add(Cause::Written);
             }
             if follows {
                 add(Cause::Waited);
             }
-            if may(Bounded::Snapshot) && has_new {
+            if has_new {
                 add(Cause::Asked(Wish::Snapshot));
             }
-            if !leads {
-                continue;
-            }
-            if may(Bounded::Silence) {
+            if leads {
+                let command = from.spent.of(Bounded::Command) + 1;
                 add(Cause::Deserted);
-            }
-            if may(Bounded::Command) {
-                add(Cause::Asked(Wish::Command(
-                    from.spent.of(Bounded::Command) + 1,
-                )));
-            }
-            if may(Bounded::Read) {
+                add(Cause::Asked(Wish::Command(command)));
                 add(Cause::Asked(Wish::Read));
-            }
-            if may(Bounded::Transfer) {
-                let others = (0..bounds.nodes).filter(|other| usize::from(*other) != node);
+                let others = (0..nodes).filter(|other| usize::from(*other) != node);
                 others.for_each(|other| add(Cause::Asked(Wish::Transfer(other))));
-            }
-            if may(Bounded::Removal) {
-                (0..bounds.nodes).for_each(|other| add(Cause::Asked(Wish::Removal(other))));
+                (0..nodes).for_each(|other| add(Cause::Asked(Wish::Removal(other))));
             }
         }
     }
 
-    /// Adds the steps of an event. A process can crash only directly after a step of its own: steps of other
-    /// nodes in between would lead to the same states.
+    /// Adds the steps of an event, if the bounds allow it. A process can crash only directly after a step of its own:
+    /// steps of other nodes in between would lead to the same states.
     fn add_moves(&mut self, from: &Situation, node: usize, cause: Cause, again: bool) {
-        let may = |what| from.spent.of(what) < self.bounds.most(what);
+        let may = |what| from.spent.of(what) < self.allowed.of(what);
+        if !Bounded::of(cause, again, self.here[node].leads).is_none_or(may) {
+            return;
+        }
         let waiting = self.reader.step(&self.here[node], cause, After::Waiting);
         let writes = u8::try_from(waiting.to.host.writes()).unwrap_or(u8::MAX);
         let mut add = |after| {
@@ -365,11 +334,8 @@ impl<'a> Walker<'a> {
         let moves = std::mem::take(&mut self.moves);
         for step in &moves {
             if let Some(what) = self.go(from, *step) {
-                each(
-                    own,
-                    *step,
-                    what.map(|(print, sometimes)| (print, &self.next, sometimes)),
-                );
+                let what = what.map(|(print, sometimes)| (print, &self.next, sometimes));
+                each(own, *step, what);
             }
         }
         self.moves = moves;
@@ -382,16 +348,12 @@ impl<'a> Walker<'a> {
         (was, done)
     }
 
-    pub(super) fn message(&mut self, id: u32) -> Arc<Message> {
-        self.reader.message(id)
-    }
-
     /// Executes a step. Returns `None` if it leaves the bounds.
     fn go(&mut self, from: &Situation, step: Move) -> Option<Result<(u64, Sometimes), Violation>> {
         let node = step.node;
         let was = Arc::clone(&self.here[node]);
         let done = self.reader.step(&was, step.cause, step.after);
-        if let Some(violation) = &done.violation {
+        if let Some(violation) = &done.said.violation {
             return Some(Err(violation.clone()));
         }
         if done.to.term > self.bounds.terms.into() {
@@ -422,19 +384,14 @@ impl<'a> Walker<'a> {
         if !self.bounds.keep_answers {
             self.forget(&mut next.messages, &mut sums, node, &done);
         }
-        let judged = if step.after.restarts() {
-            // Check the state before the restart, too: other nodes may have received messages from it.
-            let after = if step.after == After::Ended {
-                After::Settled
-            } else {
-                After::Waiting
-            };
-            let before = self.reader.step(&was, step.cause, after);
-            self.here[node] = Arc::clone(&before.to);
-            self.judge(&mut next.ghost, step, &before)
-        } else {
-            self.judge(&mut next.ghost, step, &done)
+        // Check the state before a restart: other nodes may have received messages from it.
+        let before = match step.after {
+            After::Ended => self.reader.step(&was, step.cause, After::Settled),
+            After::Crashed(_) => self.reader.step(&was, step.cause, After::Waiting),
+            After::Settled | After::Waiting => Arc::clone(&done),
         };
+        self.here[node] = Arc::clone(&before.to);
+        let judged = self.judge(&mut next.ghost, step, &before);
         let print = self.print(&next, &sums);
         self.here[node] = Arc::clone(&was);
         self.next_sums = sums;
@@ -446,7 +403,7 @@ impl<'a> Walker<'a> {
             committed: done.commits.into(),
             cut: u64::from(done.cuts && !crashes),
             lost: u64::from(done.cuts && crashes),
-            installed: done.installed.into(),
+            installed: done.said.installed.into(),
         };
         Some(judged.map(|()| (print, sometimes)))
     }
@@ -497,30 +454,22 @@ impl<'a> Walker<'a> {
     }
 
     /// Checks the invariants that concern several nodes.
-    fn judge(
-        &mut self,
-        ghost: &mut Ghost,
-        Move { node, cause, .. }: Move,
-        done: &Step,
-    ) -> Result<(), Violation> {
-        let to = &done.to;
+    fn judge(&mut self, ghost: &mut Ghost, step: Move, done: &Step) -> Result<(), Violation> {
+        let (to, refused) = (&done.to, done.said.refused);
         let broken = |invariant, text: String| Err(to.host.broken(invariant, text));
-        if done.refused > 0 {
-            ghost.refused |= 1 << done.refused;
+        if refused > 0 {
+            ghost.refused |= 1 << refused;
             let committed = self.reader.local(ghost.committed);
             let mut committed = committed.log.iter().take(ghost.length.into());
-            if committed.any(|link| link.request == done.refused) {
-                let text = format!(
-                    "request {} is rejected, although it was committed",
-                    done.refused
-                );
+            if committed.any(|link| link.request == refused) {
+                let text = format!("request {refused} is rejected, although it was committed");
                 return broken(Invariant::RefusedHasNoEffect, text);
             }
         }
-        if cause == Cause::Asked(Wish::Read) {
+        if step.cause == Cause::Asked(Wish::Read) {
             ghost.shown = ghost.length;
         }
-        if done.read.is_some_and(|read| read < ghost.shown) {
+        if done.said.read.is_some_and(|read| read < ghost.shown) {
             let text = format!(
                 "a read misses some of the {} entries that were committed when it was requested",
                 ghost.shown
@@ -545,7 +494,7 @@ impl<'a> Walker<'a> {
         }
         let known = usize::from(ghost.length);
         if done.elected {
-            self.judge_election(ghost, node, to)?;
+            self.judge_election(ghost, step.node, to)?;
         }
         if done.commits {
             let own = &to.log[..to.commit];
@@ -581,38 +530,26 @@ impl<'a> Walker<'a> {
         node: usize,
         to: &Local,
     ) -> Result<(), Violation> {
-        let broken = |invariant, text: String| Err(to.host.broken(invariant, text));
-        let known = usize::from(ghost.length);
-        let shift = 4 * (to.term - 1);
+        let (known, term) = (usize::from(ghost.length), to.term);
+        let shift = 4 * (term - 1);
         let leader = ghost.leaders >> shift & 15;
         let own = u32::try_from(node + 1).unwrap_or(u32::MAX);
         if leader > 0 && leader != own {
-            return broken(
-                Invariant::OneLeaderPerTerm,
-                format!("term {} has two leaders", to.term),
-            );
+            let text = format!("term {term} has two leaders");
+            return Err(to.host.broken(Invariant::OneLeaderPerTerm, text));
         }
         ghost.leaders |= own << shift;
         // The leader must have all entries committed in earlier terms.
         let needed = (0..known)
             .take_while(|place| ghost.term_of(*place) < to.term)
             .count();
-        let has = needed == 0
-            || to.log.get(needed - 1) == self.reader.local(ghost.committed).log.get(needed - 1);
-        if !has {
-            let text = format!(
-                "leads term {} without the committed entry {needed}",
-                to.term
-            );
-            return broken(Invariant::LeaderCompleteness, text);
-        }
-        Ok(())
+        check_complete(to, &self.reader.local(ghost.committed).log[..needed])
     }
 
     fn judge_commit(&self, ghost: &mut Ghost, done: &Step) -> Result<(), Violation> {
         let to = &done.to;
         let last = to.log[to.commit - 1];
-        let has = |log: &[super::catalogue::Link]| log.get(to.commit - 1) == Some(&last);
+        let has = |log: &[Link]| log.get(to.commit - 1) == Some(&last);
         let lacking = |sets: &[Vec<usize>; 2]| {
             sets.iter().find_map(|voters| {
                 let have = voters
@@ -642,16 +579,8 @@ impl<'a> Walker<'a> {
             );
             return Err(to.host.broken(Invariant::RefusedHasNoEffect, text));
         }
-        if let Some(leader) = self
-            .here
-            .iter()
-            .find(|local| local.leads && local.term > to.term && !has(&local.log))
-        {
-            let text = format!(
-                "leads term {} without the committed entry {}",
-                leader.term, to.commit
-            );
-            return Err(leader.host.broken(Invariant::LeaderCompleteness, text));
+        for later in self.here.iter().filter(|it| it.leads && it.term > to.term) {
+            check_complete(later, &to.log[..to.commit])?;
         }
         for place in usize::from(ghost.length)..to.commit.min(ENTRIES) {
             ghost.terms |= u32::try_from(to.term).unwrap_or(15) << (4 * place);
@@ -662,29 +591,27 @@ impl<'a> Walker<'a> {
     }
 }
 
+/// Checks that a leader has the last of these committed entries, and therefore all.
+fn check_complete(leader: &Local, committed: &[Link]) -> Result<(), Violation> {
+    let (term, last) = (leader.term, committed.len());
+    if last == 0 || leader.log.get(last - 1) == committed.last() {
+        return Ok(());
+    }
+    let text = format!("leads term {term} without the committed entry {last}");
+    Err(leader.host.broken(Invariant::LeaderCompleteness, text))
+}
+
 fn spend(spent: &mut Spent, step: Move, was: &Local, to: &Local) {
-    let cause = match step.cause {
-        Cause::Message(_) => step.again.then_some(Bounded::Duplicate),
-        Cause::Ticked if was.leads => Some(Bounded::Heartbeat),
-        Cause::Ticked => Some(Bounded::Timeout),
-        Cause::Deserted => Some(Bounded::Silence),
-        Cause::Written | Cause::Waited => None,
-        Cause::Asked(Wish::Command(_)) => Some(Bounded::Command),
-        Cause::Asked(Wish::Read) => Some(Bounded::Read),
-        Cause::Asked(Wish::Transfer(_)) => Some(Bounded::Transfer),
-        Cause::Asked(Wish::Removal(_)) => Some(Bounded::Removal),
-        Cause::Asked(Wish::Snapshot) => Some(Bounded::Snapshot),
-    };
+    let cause = Bounded::of(step.cause, step.again, was.leads);
     let waits = step.cause != Cause::Written && to.host.writes() > 0;
     let after = match step.after {
         After::Settled => None,
         After::Waiting => waits.then_some(Bounded::SlowWrite),
         After::Ended | After::Crashed(_) => Some(Bounded::Crash),
     };
-    cause
-        .into_iter()
-        .chain(after)
-        .for_each(|what| spent.add(what));
+    for what in cause.into_iter().chain(after) {
+        spent.add(what, 1);
+    }
 }
 
 fn add(sums: &mut [u64], prints: &[u64]) {

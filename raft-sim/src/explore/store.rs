@@ -25,7 +25,7 @@ pub(super) struct Store {
     /// Start of the log. Earlier entries are part of the snapshot; they stay in `entries` so that whole logs can
     /// be compared.
     begins: CompactLog,
-    entries: Vec<Entry>,
+    pub(super) entries: Vec<Entry>,
     snapshot: Option<SnapshotMeta>,
 }
 
@@ -47,11 +47,6 @@ impl Store {
             entries: Vec::new(),
             snapshot: None,
         }
-    }
-
-    /// Returns all entries, including compacted ones.
-    pub(super) fn entries(&self) -> &[Entry] {
-        &self.entries
     }
 
     /// Returns the entries in a range of the log on disk; `None` if part of it is compacted.
@@ -94,29 +89,9 @@ impl Store {
         })
     }
 
-    /// Checks that the configuration of a snapshot matches the log.
-    fn check_snapshot(&self, snapshot: &SnapshotMeta) -> Result<(), (Invariant, String)> {
-        let configured = self.entries.iter().rev().find(|entry| {
-            entry.id.index <= snapshot.id.index
-                && matches!(entry.payload, Payload::Configuration(_))
-        });
-        let configured = configured.map_or(EntryId::ZERO, |entry| entry.id);
-        if snapshot.configured == configured {
-            return Ok(());
-        }
-        let (id, other) = (snapshot.id, snapshot.configured);
-        let text =
-            format!("a snapshot up to {id} has the configuration of {other}, not of {configured}");
-        Err((Invariant::SnapshotsMatchLog, text))
-    }
-
     /// Compacts the log.
     pub(super) fn compact(&mut self, begins: CompactLog) -> Result<(), String> {
-        let has = self
-            .snapshot
-            .as_ref()
-            .is_some_and(|snapshot| snapshot.id.index >= begins.base.index);
-        if !has {
+        if self.snapshot.as_ref().map(|it| it.id.index) < Some(begins.base.index) {
             return Err(format!(
                 "entries up to {} are compacted before a snapshot of them is durable",
                 begins.base
@@ -153,7 +128,17 @@ impl Store {
     /// Checks the invariants of a write.
     pub(super) fn check(&self, write: &Persist) -> Result<(), (Invariant, String)> {
         if let Some(SnapshotMark::Taken(snapshot)) = write.snapshot.as_deref() {
-            self.check_snapshot(snapshot)?;
+            // The configuration of a snapshot has to match the log.
+            let (id, found) = (snapshot.id, snapshot.configured);
+            let configured = self.entries.iter().rev().find(|entry| {
+                entry.id.index <= id.index && matches!(entry.payload, Payload::Configuration(_))
+            });
+            let own = configured.map_or(EntryId::ZERO, |entry| entry.id);
+            if found != own {
+                let text =
+                    format!("a snapshot up to {id} has the configuration of {found}, not of {own}");
+                return Err((Invariant::SnapshotsMatchLog, text));
+            }
         }
         let (old, Some(new)) = (&self.hard_state, &write.hard_state) else {
             return Ok(());

@@ -1,8 +1,8 @@
 //! Converts the steps of the explorer to a trace, as of a simulated run.
 
-use raft_core::{Index, NodeId, Payload, Time};
+use raft_core::{Entry, Index, NodeId, Payload, Time};
 
-use super::catalogue::{After, Local};
+use super::catalogue::{After, Link, Local};
 use super::host::{Cause, Wish};
 use super::situation::{Move, Situation, Walker};
 use crate::trace::{Fate, Happening, Trace};
@@ -35,7 +35,7 @@ impl Story {
         };
         match step.cause {
             Cause::Message(id) => {
-                let message = walker.message(id);
+                let message = walker.reader.message(id);
                 let place = self.sent.iter().position(|(other, _)| *other == id);
                 let sent = place.map_or(self.now, |place| self.sent[place].1);
                 if let Some(place) = place.filter(|_| !step.again) {
@@ -82,29 +82,21 @@ impl Story {
     }
 
     fn tell_changes(&mut self, node: NodeId, was: &Local, to: &Local) {
-        let (before, after) = (was.host.node().status(), to.host.node().status());
+        let (before, after) = (was.host.node.status(), to.host.node.status());
         let (role, term) = (after.role, after.term);
         if (before.role, before.term) != (role, term) {
             self.note(Happening::Role { node, role, term });
         }
-        let same = was
-            .log
-            .iter()
-            .zip(&to.log)
-            .take_while(|(a, b)| a == b)
-            .count();
+        let pairs = was.log.iter().zip(&to.log);
+        let same = pairs.take_while(|(a, b)| a == b).count();
         if same < to.log.len().max(was.log.len()) {
-            let entries = to.host.log().into_iter().skip(same).map(|entry| {
-                let text = match &entry.payload {
-                    Payload::Noop => "no-op".to_string(),
-                    Payload::Command(command) => {
-                        format!("command {}", command.first().copied().unwrap_or(0))
-                    }
-                    Payload::Configuration(_) => "configuration".to_string(),
-                };
-                (entry.id.term, text)
-            });
-            let entries = entries.collect();
+            let told = |(entry, link): (Entry, &Link)| match entry.payload {
+                Payload::Noop => (entry.id.term, "no-op".to_string()),
+                Payload::Command(_) => (entry.id.term, format!("command {}", link.request)),
+                Payload::Configuration(_) => (entry.id.term, "configuration".to_string()),
+            };
+            let entries = to.host.log().into_iter().zip(&to.log);
+            let entries = entries.skip(same).map(told).collect();
             let first = Index(same as u64 + 1);
             self.note(Happening::Log {
                 node,

@@ -6,8 +6,6 @@ use std::collections::BTreeSet;
 
 use super::bounds::Bounds;
 use super::catalogue::Catalogue;
-use super::names::namings;
-use super::search::beginning;
 use super::situation::{Move, Situation, Walker};
 use super::{Counterexample, Explored, Progress, Sometimes};
 use crate::workload::Draw;
@@ -44,10 +42,10 @@ struct Place {
 #[must_use]
 pub fn wander(bounds: &Bounds, seed: u64, steps: u64) -> Explored {
     bounds.check();
-    let catalogue = Catalogue::new(namings(bounds.nodes));
+    let catalogue = Catalogue::new(bounds.nodes);
     let mut walker = Walker::new(bounds, &catalogue);
     let mut places = vec![Place {
-        situation: beginning(bounds, &catalogue),
+        situation: Situation::first(bounds.nodes, &catalogue),
         from: None,
         depth: 0,
     }];
@@ -63,11 +61,7 @@ pub fn wander(bounds: &Bounds, seed: u64, steps: u64) -> Explored {
             progress.generated += 1;
             match what {
                 Ok((print, to, happened)) => {
-                    let weight = if to.has_spent_as_much_as(from) {
-                        FREE
-                    } else {
-                        1
-                    };
+                    let weight = if to.spent == from.spent { FREE } else { 1 };
                     weights += weight;
                     if draw.below(weights) < weight {
                         chosen = Some((step, print, to.clone(), happened));

@@ -7,14 +7,15 @@ const STEPS_PER_QUESTION: u64 = 1024;
 
 /// Counts steps, and regularly asks the caller whether to stop.
 pub(super) struct Budget<'a> {
-    left: u64,
+    /// The number of steps that are left.
+    pub(super) left: u64,
     until_question: u64,
     out_of_time: &'a mut dyn FnMut() -> bool,
     stopped: bool,
 }
 
 impl<'a> Budget<'a> {
-    /// Returns a budget without any steps. `allow` adds them.
+    /// Returns a budget without any steps.
     pub(super) fn new(out_of_time: &'a mut dyn FnMut() -> bool) -> Self {
         Self {
             left: 0,
@@ -22,15 +23,6 @@ impl<'a> Budget<'a> {
             out_of_time,
             stopped: false,
         }
-    }
-
-    /// Sets the number of steps that are left.
-    pub(super) fn allow(&mut self, steps: u64) {
-        self.left = steps;
-    }
-
-    pub(super) const fn left(&self) -> u64 {
-        self.left
     }
 
     pub(super) fn spend(&mut self, steps: u64) {
@@ -66,13 +58,13 @@ mod tests {
         };
         let mut budget = Budget::new(&mut out_of_time);
         assert!(budget.is_spent(), "nothing was allowed");
-        budget.allow(u64::MAX);
+        budget.left = u64::MAX;
         budget.spend(1023);
         budget.spend(1024);
         assert!(!budget.is_spent());
         budget.spend(1024);
         assert!(budget.is_spent());
-        budget.allow(5_000);
+        budget.left = 5_000;
         budget.spend(4_000);
         assert!(budget.is_stopped() && budget.is_spent());
         assert_eq!(asked, 2);

@@ -11,7 +11,7 @@ use super::model::ModelKind;
 use super::operation::{Operation, Value};
 use super::search::{Item, Outcome, search};
 use super::shrink::{Shrunk, shrink};
-use super::zones::{Judged, judge_by_zones};
+use super::zones::judge_by_zones;
 
 /// The first limit of steps for a key: a base, and an amount for each operation. Harder keys are postponed until
 /// the others are checked, because a hard key must not hide a violation. Ten concurrent clients rarely need as
@@ -70,12 +70,12 @@ pub fn check(
             }
             let items = Item::all(operations.iter().copied());
             match judge(&items, model, effort, &mut budget) {
-                Judgement::Good => {}
-                Judgement::Bad(shrunk) => {
+                Outcome::Linearizable => {}
+                Outcome::Refuted(shrunk) => {
                     let found = explain::counterexample(key, &operations, shrunk, model);
                     return Verdict::NotLinearizable(Box::new(found));
                 }
-                Judgement::Undecided => put_off.push((key, operations)),
+                Outcome::Undecided => put_off.push((key, operations)),
             }
         }
         undecided = put_off;
@@ -101,50 +101,44 @@ enum Effort {
     All,
 }
 
-enum Judgement<'a> {
-    Good,
-    Bad(Shrunk<'a>),
-    Undecided,
-}
-
 fn judge<'a>(
     items: &[Item<'a>],
     model: ModelKind,
     effort: Effort,
     budget: &mut Budget<'_>,
-) -> Judgement<'a> {
+) -> Outcome<Shrunk<'a>> {
     let steps = match effort {
         Effort::Zones => {
-            return match judge_by_zones(items, &Value::Null, budget) {
-                Judged::Linearizable => Judgement::Good,
+            return match judge_by_zones(items, budget) {
+                Outcome::Linearizable => Outcome::Linearizable,
                 // The search explains why these few operations have no order. The verdict is certain, so it needs no more of
                 // the caller's time.
-                Judged::Refuted(part) => {
+                Outcome::Refuted(part) => {
                     let mut never = || false;
                     match judge(&part, model, Effort::Little, &mut Budget::new(&mut never)) {
-                        Judgement::Undecided => judge(&part, model, Effort::All, budget),
-                        decided @ (Judgement::Good | Judgement::Bad(_)) => decided,
+                        Outcome::Undecided => judge(&part, model, Effort::All, budget),
+                        decided @ (Outcome::Linearizable | Outcome::Refuted(_)) => decided,
                     }
                 }
-                Judged::Unsuited => Judgement::Undecided,
+                Outcome::Undecided => Outcome::Undecided,
             };
         }
         Effort::Little => STEPS_AT_FIRST.0 + STEPS_AT_FIRST.1 * items.len() as u64,
         Effort::Local => {
             return refute_locally(items, model, budget)
-                .map_or(Judgement::Undecided, Judgement::Bad);
+                .map_or(Outcome::Undecided, Outcome::Refuted);
         }
         Effort::All => u64::MAX,
     };
-    budget.allow(steps);
+    budget.left = steps;
     match search(items, &Value::Null, model, budget) {
-        Outcome::Linearizable => Judgement::Good,
+        Outcome::Linearizable => Outcome::Linearizable,
         Outcome::Refuted(refuted) => {
             // The explanation may take somewhat longer than the verdict, but not much.
-            let used = steps - budget.left();
-            budget.allow(used.saturating_mul(8).saturating_add(STEPS_TO_SHRINK));
-            Judgement::Bad(shrink(items, refuted, model, budget))
+            let used = steps - budget.left;
+            budget.left = used.saturating_mul(8).saturating_add(STEPS_TO_SHRINK);
+            Outcome::Refuted(shrink(items, refuted, model, budget))
         }
-        Outcome::Undecided => Judgement::Undecided,
+        Outcome::Undecided => Outcome::Undecided,
     }
 }

@@ -66,11 +66,7 @@ pub(super) fn counterexample(
     shrunk: Shrunk<'_>,
     model: ModelKind,
 ) -> Counterexample {
-    let Shrunk {
-        mut items,
-        start,
-        refuted,
-    } = shrunk;
+    let (mut items, start, refuted) = (shrunk.items, shrunk.start, shrunk.refuted);
     items.sort_by_key(|item| (item.invoked, item.source));
     let mut value = start.value.clone();
     for source in &refuted.order {
@@ -132,17 +128,18 @@ impl Past<'_> {
         }
     }
 
+    fn others(&self, operation: &Operation) -> impl Iterator<Item = &Operation> {
+        let all = self.operations.iter().copied();
+        all.filter(move |other| !ptr::eq(*other, operation))
+    }
+
     /// Returns a relative clause about the origin of the value that `operation` observed.
     fn fate(&self, operation: &Operation, seen: &Value, value: &Value) -> String {
         if self.operations.iter().any(|other| other.call.is_append()) {
             return compare_texts(seen, value);
         }
-        let writers: Vec<&Operation> = self
-            .operations
-            .iter()
-            .copied()
-            .filter(|other| !ptr::eq(*other, operation) && other.call.produced() == Some(seen))
-            .collect();
+        let writes = |other: &&Operation| other.call.produced() == Some(seen);
+        let writers: Vec<&Operation> = self.others(operation).filter(writes).collect();
         if *seen == Value::Null && writers.is_empty() {
             return self.overwriter(operation, seen, None);
         }
@@ -166,41 +163,27 @@ impl Past<'_> {
     /// Returns the clause for a value that was never written. Some clients write numbers and read them as strings.
     fn unwritten(&self, operation: &Operation, seen: &Value) -> String {
         let plain = |value: &Value| value.to_string().trim_matches('"').to_owned();
-        let written = self
-            .operations
-            .iter()
-            .filter(|other| !ptr::eq(**other, operation))
-            .filter_map(|other| other.call.produced());
         let seen = plain(seen);
-        let alike = written.into_iter().find(|value| plain(value) == seen);
-        alike.map_or_else(
-            || ", which was never written".to_owned(),
-            |value| {
-                let value = brief(value);
-                format!(", which was never written: the type differs from that of {value}")
-            },
-        )
+        let mut written = self.others(operation).filter_map(|it| it.call.produced());
+        match written.find(|value| plain(value) == seen).map(brief) {
+            Some(it) => format!(", which was never written: the type differs from that of {it}"),
+            None => ", which was never written".to_owned(),
+        }
     }
 
     /// Describes the operation that certainly replaced `seen`, which was written at `since`, before `operation`
     /// began.
     fn overwriter(&self, operation: &Operation, seen: &Value, since: Option<u64>) -> String {
-        let replaces = |other: &&&Operation| {
+        let replaces = |other: &&Operation| {
             !other.call.only_observes()
                 && other.call.produced().is_some_and(|value| value != seen)
                 && other.returned.is_some_and(|time| time < operation.invoked)
         };
-        let latest = self
-            .operations
-            .iter()
-            .filter(replaces)
-            .max_by_key(|other| other.invoked)
-            .filter(|other| since.is_none_or(|since| since < other.invoked));
-        latest.map_or_else(String::new, |other| {
-            format!(
-                ", which was overwritten before it began by {}",
-                named(other)
-            )
+        let replacing = self.others(operation).filter(replaces);
+        let latest = replacing.max_by_key(|other| other.invoked);
+        let latest = latest.filter(|other| since.is_none_or(|since| since < other.invoked));
+        latest.map(named).map_or_else(String::new, |other| {
+            format!(", which was overwritten before it began by {other}")
         })
     }
 }
@@ -237,12 +220,8 @@ pub(super) fn verb(call: &Call) -> String {
     match call {
         Call::Read(value) => format!("read {}", brief(value)),
         Call::Write(value) => format!("write {}", brief(value)),
-        Call::Cas {
-            old,
-            new,
-            succeeded,
-        } => {
-            let failed = if *succeeded { "" } else { "failed " };
+        Call::Cas { old, new, .. } => {
+            let failed = if call.is_failed_cas() { "failed " } else { "" };
             format!("{failed}cas {} to {}", brief(old), brief(new))
         }
         Call::Append(suffix) => format!("append {}", brief(&suffix.as_str().into())),
@@ -271,20 +250,16 @@ fn by(operation: &Operation) -> String {
 
 /// Describes an operation with its process and its lines or times.
 pub(super) fn named(operation: &Operation) -> String {
-    let verb = verb(&operation.call);
-    format!(
-        "{verb} (process {}, {})",
-        operation.process,
-        origin(operation)
-    )
+    let (verb, origin) = (verb(&operation.call), origin(operation));
+    format!("{verb} (process {}, {origin})", operation.process)
 }
 
 /// Joins names as in `a, b and c`.
-fn list(names: &[String]) -> String {
+pub(super) fn list(names: &[String], conjunction: &str) -> String {
     match names {
         [] => String::new(),
         [only] => only.clone(),
-        [first @ .., last] => format!("{} and {last}", first.join(", ")),
+        [first @ .., last] => format!("{} {conjunction} {last}", first.join(", ")),
     }
 }
 
@@ -312,7 +287,7 @@ impl Counterexample {
         match names.as_slice() {
             [] => format!("initially the value is {value}"),
             names if names.len() <= IN_A_SENTENCE => {
-                format!("after {} the value is {value}", list(names))
+                format!("after {} the value is {value}", list(names, "and"))
             }
             [.., last] => format!(
                 "after {} operations, the last of them {last}, the value is {value}",
@@ -323,11 +298,7 @@ impl Counterexample {
 
     /// Returns clauses with the reasons why the order cannot continue.
     pub(super) fn obstacles(&self) -> Vec<String> {
-        let mut clauses: Vec<String> = self
-            .impossible
-            .iter()
-            .map(|impossible| impossible.reason.clone())
-            .collect();
+        let mut clauses: Vec<String> = self.impossible.iter().map(|it| it.reason.clone()).collect();
         if !self.useless.is_empty() {
             let useless = self.useless.iter();
             let mut named: Vec<String> = useless
@@ -340,7 +311,7 @@ impl Counterexample {
             }
             clauses.push(format!(
                 "{} may have taken effect, but that does not explain the results",
-                list(&named)
+                list(&named, "and")
             ));
         }
         clauses

@@ -2,10 +2,11 @@
 //!
 //! Invariant: each error has a line number, and no input makes the parser panic.
 
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 use std::io::{self, BufRead};
 
 use super::edn;
+use super::explain::list;
 use super::json::{Fields, Json};
 use super::model::ModelKind;
 use super::operation::{Call, Operation, Value};
@@ -99,11 +100,7 @@ pub(super) struct Head {
 }
 
 /// A parsed line.
-#[derive(Debug)]
-pub(super) struct Event {
-    pub(super) head: Head,
-    pub(super) kind: Kind,
-}
+pub(super) type Event = (Head, Kind);
 
 /// Reads a history. Returns its operations in the order of their invocations.
 ///
@@ -155,7 +152,7 @@ impl History {
             return Err(place.no_number("time", &Json::Missing));
         }
         // The sort is stable, so lines of equal times stay in order.
-        events.sort_by_key(|event| event.head.time);
+        events.sort_by_key(|(head, _)| head.time);
         let mut history = pair(events)?;
         history.skipped.nemesis = nemesis;
         Ok(history)
@@ -170,15 +167,11 @@ const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 pub(super) struct Place(pub(super) usize);
 
 impl Place {
-    pub(super) fn error(
-        self,
-        expected: impl Into<String>,
-        found: impl Into<String>,
-    ) -> HistoryError {
+    pub(super) fn error(self, expected: impl Display, found: impl Display) -> HistoryError {
         HistoryError::Line {
             line: self.0,
-            expected: expected.into(),
-            found: found.into(),
+            expected: expected.to_string(),
+            found: found.to_string(),
         }
     }
 
@@ -221,20 +214,18 @@ impl Place {
             Json::Missing => None,
             Json::Scalar(key) => Some(key.to_string()),
             found @ (Json::Pair(..) | Json::Keyed(..) | Json::Listed(_) | Json::Other(_)) => {
-                return Err(self.error("a scalar `key`", found.to_string()));
+                return Err(self.error("a scalar `key`", found));
             }
         };
-        Ok(Event {
-            head: Head {
-                line: self.0,
-                time,
-                process,
-                function,
-                key,
-                in_value,
-            },
-            kind: self.kind(fields, function)?,
-        })
+        let head = Head {
+            line: self.0,
+            time,
+            process,
+            function,
+            key,
+            in_value,
+        };
+        Ok((head, self.kind(fields, function)?))
     }
 
     fn number(self, name: &str, json: &Json) -> Result<u64, HistoryError> {
@@ -247,8 +238,7 @@ impl Place {
     }
 
     fn no_number(self, name: &str, found: &Json) -> HistoryError {
-        let expected = format!("a whole number of 64 bits as `{name}`");
-        self.error(expected, found.to_string())
+        self.error(format!("a whole number of 64 bits as `{name}`"), found)
     }
 
     fn function(self, json: &Json, model: ModelKind) -> Result<Function, HistoryError> {
@@ -257,18 +247,12 @@ impl Place {
             ModelKind::Register => &[Read, Write, Cas],
             ModelKind::Kv => &[Read, Write, Cas, Append],
         };
-        let named = functions
-            .iter()
-            .find(|function| json.name() == Some(function.name()));
-        named.copied().ok_or_else(|| {
-            let names: Vec<String> = functions
-                .iter()
-                .map(|function| format!("`{}`", function.name()))
-                .collect();
-            let (last, first) = names.split_last().expect("each model has functions");
-            let first = first.join(", ");
-            let expected = format!("{first} or {last} as `f` in the model `{model}`");
-            self.error(expected, json.to_string())
+        let mut all = functions.iter().copied();
+        let named = all.find(|it| json.name() == Some(it.name()));
+        named.ok_or_else(|| {
+            let quoted = functions.iter().map(|it| format!("`{}`", it.name()));
+            let names = list(&quoted.collect::<Vec<_>>(), "or");
+            self.error(format!("{names} as `f` in the model `{model}`"), json)
         })
     }
 
@@ -285,10 +269,7 @@ impl Place {
                 })
             }
             Some("info") => Ok(Kind::Info),
-            Some(_) | None => Err(self.error(
-                "`invoke`, `ok`, `fail` or `info` as `type`",
-                fields.kind.to_string(),
-            )),
+            _ => Err(self.error("`invoke`, `ok`, `fail` or `info` as `type`", fields.kind)),
         }
     }
 
@@ -302,15 +283,9 @@ impl Place {
                 succeeded: true,
             })),
             (Function::Append, Json::Scalar(Value::Text(suffix))) => Ok(Some(Call::Append(suffix))),
-            (Function::Write, found) => {
-                Err(self.error("a scalar `value` to write", found.to_string()))
-            }
-            (Function::Cas, found) => {
-                Err(self.error("[old, new] as `value` of cas", found.to_string()))
-            }
-            (Function::Append, found) => {
-                Err(self.error("a string `value` to append", found.to_string()))
-            }
+            (Function::Write, found) => Err(self.error("a scalar `value` to write", found)),
+            (Function::Cas, found) => Err(self.error("[old, new] as `value` of cas", found)),
+            (Function::Append, found) => Err(self.error("a string `value` to append", found)),
         }
     }
 }
@@ -330,11 +305,8 @@ impl Head {
     /// Describes the line for error messages.
     pub(super) fn described(&self, kind: &str) -> String {
         let key = self.key.as_deref().map(|key| format!(" of key {key}"));
-        format!(
-            "{kind} of {}{}",
-            self.function.name(),
-            key.unwrap_or_default()
-        )
+        let key = key.unwrap_or_default();
+        format!("{kind} of {}{key}", self.function.name())
     }
 }
 
@@ -355,13 +327,7 @@ impl Head {
 #[must_use]
 pub fn to_json_lines(operations: &[Operation]) -> String {
     let mut operations: Vec<&Operation> = operations.iter().collect();
-    operations.sort_by_key(|operation| {
-        (
-            operation.invoked,
-            operation.returned.is_none(),
-            operation.returned,
-        )
-    });
+    operations.sort_by_key(|it| (it.invoked, it.returned.is_none(), it.returned));
     let mut lines: Vec<(u64, &Operation, &str)> = Vec::new();
     for operation in operations {
         lines.push((operation.invoked, operation, "invoke"));

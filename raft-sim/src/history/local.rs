@@ -30,18 +30,17 @@ pub(super) fn refute_locally<'a>(
         return Some(alone);
     }
     for first in (0..cuts.len()).step_by(STRETCH / 2) {
-        let (cut, value) = cuts[first];
+        let (cut, start) = cuts[first];
         let end = cuts
             .get(first + STRETCH)
             .and_then(|(last, _)| last.returned);
         let ended = end_at(items, end.unwrap_or(u64::MAX));
         let stretch = start_at(&ended, cut);
-        shrinker.budget.allow(8 * STEPS_PER_STRETCH);
-        let shown_by = Some(cut.source);
-        let refuted = shrinker.refute(stretch, Start { value, shown_by });
+        shrinker.budget.left = 8 * STEPS_PER_STRETCH;
+        let refuted = shrinker.refute(stretch, start);
         shrinker.budget.spend(items.len() as u64 / 16);
         if let Some(mut small) = refuted {
-            shrinker.budget.allow(STEPS_PER_STRETCH * 100);
+            shrinker.budget.left = STEPS_PER_STRETCH * 100;
             shrinker.minimise(&mut small);
             return Some(small);
         }
@@ -64,34 +63,31 @@ fn refute_unwritten<'a>(shrinker: &mut Shrinker<'_, '_>, items: &[Item<'a>]) -> 
         item.returned.is_some()
             && seen.is_some_and(|value| *value != Value::Null && !written.contains(value))
     })?;
-    shrinker.budget.allow(8 * STEPS_PER_STRETCH);
+    shrinker.budget.left = 8 * STEPS_PER_STRETCH;
     shrinker.refute(vec![*unwritten], Start::WHOLE)
 }
 
 #[cfg(test)]
 mod tests {
     use super::refute_locally;
+    use crate::history::model::ModelKind::{self, Kv, Register};
     use crate::history::naive::{self, Drawn};
     use crate::history::operation::{Call, Operation, Value};
     use quickcheck::quickcheck;
 
-    fn refutation_is_correct(drawn: &[Drawn], text: bool) -> bool {
-        let operations = naive::operations(drawn, text);
+    fn refutation_is_correct(drawn: &[Drawn], model: ModelKind) -> bool {
+        let operations = naive::operations(drawn, model);
         let items = naive::items(&operations, u64::MAX);
         let mut budget = naive::budget(0);
-        refute_locally(&items, naive::model(text), &mut budget).is_none_or(|small| {
+        refute_locally(&items, model, &mut budget).is_none_or(|small| {
             !naive::is_linearizable(&items, &Value::Null)
                 && !naive::is_linearizable(&small.items, small.start.value)
         })
     }
 
     quickcheck! {
-        fn only_non_linearizable_registers_are_refuted(drawn: Vec<Drawn>) -> bool {
-            refutation_is_correct(&drawn, false)
-        }
-
-        fn only_non_linearizable_strings_are_refuted(drawn: Vec<Drawn>) -> bool {
-            refutation_is_correct(&drawn, true)
+        fn only_non_linearizable_histories_are_refuted(drawn: Vec<Drawn>) -> bool {
+            refutation_is_correct(&drawn, Register) && refutation_is_correct(&drawn, Kv)
         }
     }
 
@@ -107,7 +103,7 @@ mod tests {
         operations.push(Operation::new(9, "x", read, 4_000, Some(4_010)));
         let items = naive::items(&operations, u64::MAX);
         let mut budget = naive::budget(0);
-        let found = refute_locally(&items, naive::model(false), &mut budget).unwrap();
+        let found = refute_locally(&items, Register, &mut budget).unwrap();
         assert!(found.start.shown_by.is_some());
         assert_eq!(found.items.len(), 1);
     }

@@ -127,7 +127,7 @@ impl Step<'_> {
 
 /// A byte in a prefix tree of strings. The values of a key with many appends take as much memory as the longest
 /// one, not as all together.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Node {
     byte: u8,
     /// The first child, or 0 if there is none. The root has index 0, and is never a child.
@@ -150,14 +150,9 @@ impl<'a> States<'a> {
     pub(super) fn new(model: ModelKind, calls: impl Iterator<Item = &'a Call> + Clone) -> Self {
         let appends = model == ModelKind::Kv && calls.clone().any(Call::is_append);
         let mut values: BTreeSet<&Value> = calls.filter_map(Call::observed).collect();
-        let root = Node {
-            byte: 0,
-            child: 0,
-            sibling: 0,
-        };
         let mut states = Self {
             listed: BTreeMap::new(),
-            tree: vec![root],
+            tree: vec![Node::default()],
             appends,
         };
         if appends {
@@ -178,15 +173,11 @@ impl<'a> States<'a> {
         match call {
             Call::Read(value) => Step::Read(self.state(value)),
             Call::Write(value) => Step::Write(self.state(value)),
-            Call::Cas {
-                old,
-                new,
-                succeeded: true,
-            } => Step::Cas {
+            Call::Cas { old, .. } if call.is_failed_cas() => Step::FailedCas(self.state(old)),
+            Call::Cas { old, new, .. } => Step::Cas {
                 old: self.state(old),
                 new: self.state(new),
             },
-            Call::Cas { old, .. } => Step::FailedCas(self.state(old)),
             Call::Append(suffix) => Step::Append(suffix),
         }
     }

@@ -8,18 +8,10 @@ use super::search::Item;
 /// The kind, two values, the invocation time and the duration.
 pub(super) type Drawn = (u8, (u8, u8), u8, u8);
 
-pub(super) const fn model(text: bool) -> ModelKind {
-    if text {
-        ModelKind::Kv
-    } else {
-        ModelKind::Register
-    }
-}
-
 /// Returns a budget of this many steps, without a time limit.
 pub(super) fn budget(steps: u64) -> Budget<'static> {
     let mut budget = Budget::new(Box::leak(Box::new(|| false)));
-    budget.allow(steps);
+    budget.left = steps;
     budget
 }
 
@@ -51,7 +43,7 @@ const MOST: usize = 7;
 
 /// Creates operations with few different values and times, so that many histories are linearizable and many are
 /// not. Each operation has its own process.
-pub(super) fn operations(drawn: &[Drawn], text: bool) -> Vec<Operation> {
+pub(super) fn operations(drawn: &[Drawn], model: ModelKind) -> Vec<Operation> {
     drawn
         .iter()
         .take(MOST)
@@ -59,7 +51,7 @@ pub(super) fn operations(drawn: &[Drawn], text: bool) -> Vec<Operation> {
         .map(|((kind, (first, second), start, length), process)| {
             let invoked = u64::from(start % 8);
             let returned = (length % 4 != 0).then(|| invoked + u64::from(length % 7));
-            let call = call(*kind, *first, *second, text);
+            let call = call(*kind, *first, *second, model == ModelKind::Kv);
             Operation::new(process, "x", call, invoked, returned)
         })
         .collect()
@@ -83,11 +75,8 @@ pub(super) fn is_linearizable(items: &[Item<'_>], initial: &Value) -> bool {
     }
     (0..items.len()).any(|place| {
         let item = items[place];
-        let too_early = items.iter().any(|other| {
-            other
-                .returned
-                .is_some_and(|returned| returned < item.invoked)
-        });
+        let precedes = |other: &Item<'_>| other.returned.is_some_and(|at| at < item.invoked);
+        let too_early = items.iter().any(precedes);
         let mut value = initial.clone();
         let mut rest = items.to_vec();
         rest.remove(place);

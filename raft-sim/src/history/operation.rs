@@ -91,12 +91,8 @@ impl Call {
     /// Returns the key's value after the call, if the call has an effect and the value is known.
     pub(super) const fn produced(&self) -> Option<&Value> {
         match self {
-            Self::Write(value)
-            | Self::Cas {
-                new: value,
-                succeeded: true,
-                ..
-            } => Some(value),
+            Self::Write(value) => Some(value),
+            Self::Cas { new, .. } if !self.is_failed_cas() => Some(new),
             Self::Read(_) | Self::Cas { .. } | Self::Append(_) => None,
         }
     }
@@ -106,24 +102,14 @@ impl Call {
     }
 
     pub(super) const fn is_failed_cas(&self) -> bool {
-        matches!(
-            self,
-            Self::Cas {
-                succeeded: false,
-                ..
-            }
-        )
+        matches!(self, Self::Cas { succeeded, .. } if !*succeeded)
     }
 
     /// Whether the call never changes the value.
     pub(super) fn only_observes(&self) -> bool {
         match self {
             Self::Read(_) => true,
-            Self::Cas {
-                old,
-                new,
-                succeeded,
-            } => !succeeded || old == new,
+            Self::Cas { old, new, .. } => self.is_failed_cas() || old == new,
             Self::Write(_) | Self::Append(_) => false,
         }
     }

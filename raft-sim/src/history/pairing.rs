@@ -44,11 +44,8 @@ impl Skipped {
 impl fmt::Display for Skipped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let total = self.total();
-        write!(
-            f,
-            "skipped {total} line{}",
-            if total == 1 { "" } else { "s" }
-        )?;
+        let plural = if total == 1 { "" } else { "s" };
+        write!(f, "skipped {total} line{plural}")?;
         let reasons = [
             (self.nemesis, "of the nemesis"),
             (self.failed, "of failed operations"),
@@ -78,7 +75,7 @@ struct Open {
 pub(super) fn pair(events: Vec<Event>) -> Result<History, HistoryError> {
     let mut open: BTreeMap<u64, Open> = BTreeMap::new();
     let (mut operations, mut skipped) = (Vec::new(), Skipped::default());
-    for Event { head, kind } in events {
+    for (head, kind) in events {
         let (place, process) = (Place(head.line), head.process);
         if let Kind::Invoke(call) = kind {
             if let Some(earlier) = open.get(&process) {
@@ -124,10 +121,9 @@ fn complete(
     kind: Kind,
     skipped: &mut Skipped,
 ) -> Result<Option<Operation>, HistoryError> {
-    let place = Place(head.line);
     let call = match (kind, &open.call) {
         (Kind::Invoke(_) | Kind::Info, _) => return Ok(open.unknown(Some(head.line), skipped)),
-        (Kind::Ok(found), call) => open.result(call.as_ref(), &found, place)?,
+        (Kind::Ok(found), _) => open.result(&found, Place(head.line))?,
         (Kind::Fail { compared: true }, Some(Call::Cas { old, new, .. })) => Call::Cas {
             old: old.clone(),
             new: new.clone(),
@@ -147,18 +143,14 @@ fn complete(
 
 impl Open {
     /// Returns the call with its result, from the `value` of the completion.
-    fn result(
-        &self,
-        call: Option<&Call>,
-        found: &Json,
-        place: Place,
-    ) -> Result<Call, HistoryError> {
+    fn result(&self, found: &Json, place: Place) -> Result<Call, HistoryError> {
+        let call = self.call.as_ref();
         let is_missing = matches!(found, Json::Missing | Json::Scalar(Value::Null));
         let value = match (&self.head.in_value, found.split()) {
             (Some(key), Some((same, value))) if key == same => value,
             (Some(key), _) if call.is_none() || !is_missing => {
                 let key = Json::Scalar(key.clone());
-                return Err(place.error(format!("[{key}, value] as `value`"), found.to_string()));
+                return Err(place.error(format!("[{key}, value] as `value`"), found));
             }
             _ => found.clone(),
         };
@@ -166,7 +158,7 @@ impl Open {
             return if let Json::Scalar(value) = value {
                 Ok(Call::Read(value))
             } else {
-                Err(place.error("the scalar `value` that was read", found.to_string()))
+                Err(place.error("the scalar `value` that was read", found))
             };
         };
         let invoked = match call {
@@ -177,7 +169,7 @@ impl Open {
         // Some tools write null if there is no value.
         if !is_missing && value != invoked {
             let expected = format!("{invoked} again, or no `value`");
-            return Err(place.error(expected, found.to_string()));
+            return Err(place.error(expected, found));
         }
         Ok(call.clone())
     }

@@ -124,13 +124,9 @@ enum Moment {
 
 impl<'a> Drawing<'a> {
     fn new(found: &'a Counterexample) -> Self {
-        let processes: BTreeSet<u64> = found
-            .operations
-            .iter()
-            .map(|shown| shown.operation.process)
-            .collect();
-        let mut moments = BTreeSet::new();
+        let (mut processes, mut moments) = (BTreeSet::new(), BTreeSet::new());
         for shown in &found.operations {
+            processes.insert(shown.operation.process);
             moments.insert((shown.operation.invoked, Moment::Invoked));
             moments.extend(returned(shown).map(|time| (time, Moment::Returned)));
         }
@@ -217,25 +213,17 @@ impl<'a> Drawing<'a> {
 
     /// Returns the instants of the longest order. Each is as early as the previous ones allow.
     fn instants(&self) -> Vec<(usize, usize)> {
-        let order = self.found.order.iter();
-        let order: Vec<&Shown> = order.map(|place| &self.found.operations[*place]).collect();
-        let mut latest = 0;
-        let starts: Vec<usize> = order
-            .iter()
-            .map(|shown| {
-                latest = latest.max(self.start(shown));
-                latest
-            })
-            .collect();
+        let (mut latest, mut starts) = (0, Vec::new());
+        for place in &self.found.order {
+            let shown = &self.found.operations[*place];
+            latest = latest.max(self.start(shown));
+            starts.push((latest, self.middle(shown)));
+        }
         // Instants after the same invocation share the space up to the next event.
         let mut instants = Vec::new();
-        for group in starts.chunk_by(|a, b| a == b) {
-            for (start, number) in group.iter().zip(1..) {
-                let shown = order[instants.len()];
-                instants.push((
-                    start + STEP * number / (group.len() + 1),
-                    self.middle(shown),
-                ));
+        for group in starts.chunk_by(|a, b| a.0 == b.0) {
+            for ((start, middle), number) in group.iter().zip(1..) {
+                instants.push((start + STEP * number / (group.len() + 1), *middle));
             }
         }
         instants

@@ -58,12 +58,12 @@ impl<'a> Item<'a> {
     }
 }
 
-/// The result of a search.
+/// The result for one key, with a proof if there is no order.
 #[derive(Debug)]
-pub(super) enum Outcome {
+pub(super) enum Outcome<P = Refuted> {
     Linearizable,
-    Refuted(Refuted),
-    /// The budget was spent before there was a result.
+    Refuted(P),
+    /// The budget was spent before there was a result, or the method does not suit the history.
     Undecided,
 }
 
@@ -90,16 +90,12 @@ pub(super) fn search(
     Search::new(items, initial, model).run(budget)
 }
 
-struct Required<'a> {
-    step: Step<'a>,
-    source: usize,
-}
-
-struct Optional<'a> {
+/// An operation with its compact step.
+struct Candidate<'a> {
     step: Step<'a>,
     source: usize,
     invoked: u64,
-    /// The latest earlier operation with the same step.
+    /// If the outcome is unknown: the latest earlier such operation with the same step.
     twin: Option<usize>,
 }
 
@@ -126,8 +122,8 @@ struct Frame {
 
 struct Search<'a> {
     states: States<'a>,
-    required: Vec<Required<'a>>,
-    optional: Vec<Optional<'a>>,
+    required: Vec<Candidate<'a>>,
+    optional: Vec<Candidate<'a>>,
     failed_cas: bool,
     events: Events,
     required_done: Done,
@@ -152,17 +148,18 @@ impl<'a> Search<'a> {
         let (mut required, mut times, mut optional) = (Vec::new(), Vec::new(), Vec::new());
         let mut twins = BTreeMap::new();
         for item in &items {
-            let (step, source) = (states.step(item.call), item.source);
+            let mut candidate = Candidate {
+                step: states.step(item.call),
+                source: item.source,
+                invoked: item.invoked,
+                twin: None,
+            };
             if let Some(returned) = item.returned {
-                required.push(Required { step, source });
+                required.push(candidate);
                 times.push((item.invoked, returned));
             } else {
-                optional.push(Optional {
-                    step,
-                    source,
-                    invoked: item.invoked,
-                    twin: twins.insert(step, optional.len()),
-                });
+                candidate.twin = twins.insert(candidate.step, optional.len());
+                optional.push(candidate);
             }
         }
         Self {
@@ -249,7 +246,7 @@ impl<'a> Search<'a> {
         }
         let (window, returned) = self.events.window();
         for place in first_optional..self.optional.len() {
-            let Optional { step, invoked, .. } = self.optional[place];
+            let Candidate { step, invoked, .. } = self.optional[place];
             if returned.is_none_or(|returned| invoked > returned) {
                 break;
             }
@@ -266,7 +263,7 @@ impl<'a> Search<'a> {
 
     /// Returns the state after an operation of unknown outcome, if the order is still in normal form.
     fn try_optional(&self, place: usize) -> Option<State> {
-        let Optional { step, twin, .. } = self.optional[place];
+        let Candidate { step, twin, .. } = self.optional[place];
         if self.optional_done.contains(place)
             || twin.is_some_and(|twin| !self.optional_done.contains(twin))
             || (self.after_optional && step.is_write())
@@ -274,10 +271,8 @@ impl<'a> Search<'a> {
             return None;
         }
         let state = self.states.apply(step, self.state)?;
-        let in_vain = match step {
-            Step::Append(_) => !self.failed_cas && state == State::UnseenText,
-            Step::Read(_) | Step::Write(_) | Step::Cas { .. } | Step::FailedCas(_) => false,
-        };
+        let is_append = matches!(step, Step::Append(_));
+        let in_vain = is_append && !self.failed_cas && state == State::UnseenText;
         (state != self.state && !in_vain).then_some(state)
     }
 
@@ -354,11 +349,8 @@ impl<'a> Search<'a> {
     /// Keeps the longest order, and the latest time that any order has reached.
     fn remember_dead_end(&mut self) {
         let (window, returned) = self.events.window();
-        let stuck = returned.expect("at a dead end something has not returned");
-        let stuck = self
-            .best
-            .as_ref()
-            .map_or(stuck, |best| best.stuck.max(stuck));
+        let returned = returned.expect("at a dead end something has not returned");
+        let stuck = returned.max(self.best.as_ref().map_or(0, |best| best.stuck));
         if let Some(best) = &mut self.best
             && self.best_done >= self.done
         {
@@ -366,46 +358,39 @@ impl<'a> Search<'a> {
             return;
         }
         self.best_done = self.done;
-        let open = |place: &usize| {
-            !self.optional_done.contains(*place)
-                && returned.is_some_and(|returned| self.optional[*place].invoked <= returned)
-        };
-        self.best = Some(Refuted {
-            order: self.stack.iter().map(|frame| self.source(frame)).collect(),
-            refused: window
-                .into_iter()
-                .map(|operation| self.required[operation].source)
-                .collect(),
-            useless: (0..self.optional.len())
-                .filter(open)
-                .map(|place| self.optional[place].source)
-                .collect(),
-            stuck,
-        });
-    }
-
-    fn source(&self, frame: &Frame) -> usize {
-        match frame.choice {
+        let order = self.stack.iter().map(|frame| match frame.choice {
             Choice::Required(operation) => self.required[operation].source,
             Choice::Optional(place) => self.optional[place].source,
-        }
+        });
+        let refused = window.into_iter().map(|place| self.required[place].source);
+        let open =
+            self.optional.iter().enumerate().filter(|(place, it)| {
+                !self.optional_done.contains(*place) && it.invoked <= returned
+            });
+        self.best = Some(Refuted {
+            order: order.collect(),
+            refused: refused.collect(),
+            useless: open.map(|(_, optional)| optional.source).collect(),
+            stuck,
+        });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::{Outcome, search};
+    use crate::history::model::ModelKind::{self, Kv, Register};
     use crate::history::model::apply;
     use crate::history::naive::{self, Drawn};
     use crate::history::operation::Value;
     use quickcheck::quickcheck;
 
-    fn matches_naive_check(drawn: &[Drawn], text: bool) -> bool {
-        let operations = naive::operations(drawn, text);
+    fn matches_naive_check(drawn: &[Drawn], model: ModelKind) -> bool {
+        let operations = naive::operations(drawn, model);
         let items = naive::items(&operations, u64::MAX);
         let mut budget = naive::budget(u64::MAX);
         let expected = naive::is_linearizable(&items, &Value::Null);
-        match search(&items, &Value::Null, naive::model(text), &mut budget) {
+        match search(&items, &Value::Null, model, &mut budget) {
             Outcome::Linearizable => expected,
             Outcome::Refuted(refuted) => {
                 // The events up to this time already have no order.
@@ -413,14 +398,10 @@ mod tests {
                 let stuck = !naive::is_linearizable(&before, &Value::Null);
                 // The order that was found is possible, and none of the operations that must come next is.
                 let mut value = Value::Null;
-                let ordered = refuted
-                    .order
-                    .iter()
-                    .all(|source| apply(&operations[*source].call, &mut value));
-                let refused = refuted
-                    .refused
-                    .iter()
-                    .all(|source| !apply(&operations[*source].call, &mut value.clone()));
+                let call = |source: &usize| &operations[*source].call;
+                let ordered = refuted.order.iter().all(|it| apply(call(it), &mut value));
+                let is_refused = |it| !apply(call(it), &mut value.clone());
+                let refused = refuted.refused.iter().all(is_refused);
                 !expected && stuck && ordered && refused
             }
             Outcome::Undecided => false,
@@ -428,12 +409,8 @@ mod tests {
     }
 
     quickcheck! {
-        fn register_verdicts_match_an_exhaustive_search(drawn: Vec<Drawn>) -> bool {
-            matches_naive_check(&drawn, false)
-        }
-
-        fn string_verdicts_match_an_exhaustive_search(drawn: Vec<Drawn>) -> bool {
-            matches_naive_check(&drawn, true)
+        fn verdicts_match_an_exhaustive_search(drawn: Vec<Drawn>) -> bool {
+            matches_naive_check(&drawn, Register) && matches_naive_check(&drawn, Kv)
         }
     }
 }

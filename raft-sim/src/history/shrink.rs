@@ -74,13 +74,12 @@ pub(super) fn shrink<'a>(
     shrinker.accept(&mut whole, ended);
     let mut small = whole.clone();
     // Keep half of the steps for the case that this is not enough.
-    let all = shrinker.budget.left();
-    shrinker.budget.allow(all / 2);
+    let all = shrinker.budget.left;
+    shrinker.budget.left = all / 2;
     if !whole.items.iter().any(|item| item.call.is_append()) {
         shrinker.minimise(&mut small);
     }
-    let left = shrinker.budget.left();
-    shrinker.budget.allow(left + all / 2);
+    shrinker.budget.left += all / 2;
     // With appends, little can be removed before the start is cut off.
     if small.items.len() > LARGE
         && let Some(mut cut) = shrinker.cut_start(&whole)
@@ -118,11 +117,11 @@ impl Shrinker<'_, '_> {
         items: Vec<Item<'a>>,
         start: Start<'a>,
     ) -> Option<Shrunk<'a>> {
-        let all = self.budget.left();
-        self.budget.allow(all / 8);
+        let all = self.budget.left;
+        self.budget.left = all / 8;
         let outcome = search(&items, start.value, self.model, self.budget);
-        let used = all / 8 - self.budget.left();
-        self.budget.allow(all - used);
+        let used = all / 8 - self.budget.left;
+        self.budget.left = all - used;
         match outcome {
             Outcome::Refuted(refuted) => Some(Shrunk {
                 items,
@@ -135,11 +134,8 @@ impl Shrinker<'_, '_> {
 
     /// Replaces the operations by `items` if those have no order either.
     fn accept<'a>(&mut self, shrunk: &mut Shrunk<'a>, items: Vec<Item<'a>>) -> bool {
-        let Some(fewer) = self.refute(items, shrunk.start) else {
-            return false;
-        };
-        *shrunk = fewer;
-        true
+        let fewer = self.refute(items, shrunk.start);
+        fewer.map(|fewer| *shrunk = fewer).is_some()
     }
 
     /// Removes as many operations as possible.
@@ -150,8 +146,8 @@ impl Shrinker<'_, '_> {
         });
         let blamed = blamed.copied().collect();
         self.accept(shrunk, blamed);
-        self.leave_out(shrunk, Kind::Observations);
-        self.leave_out(shrunk, Kind::WritesToo);
+        self.leave_out(shrunk, Call::only_observes);
+        self.leave_out(shrunk, |_| true);
     }
 
     /// Tries to remove halves, quarters and so on, down to single operations.
@@ -181,10 +177,8 @@ impl Shrinker<'_, '_> {
         // Later cuts leave less to search, so all attempts together take about as long as the last one.
         let mut distance = 1;
         while let Some(place) = cuts.len().checked_sub(distance) {
-            let (cut, value) = cuts[place];
-            let shown_by = Some(cut.source);
-            let items = start_at(&whole.items, cut);
-            if let Some(shrunk) = self.refute(items, Start { value, shown_by }) {
+            let (cut, start) = cuts[place];
+            if let Some(shrunk) = self.refute(start_at(&whole.items, cut), start) {
                 return Some(shrunk);
             }
             distance *= 2;
@@ -193,16 +187,12 @@ impl Shrinker<'_, '_> {
     }
 }
 
-/// The operations that can be removed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Observations,
-    WritesToo,
-}
+/// Selects the operations that can be removed.
+type Kind = fn(&Call) -> bool;
 
 /// Returns the items without those at `places`, as far as they can be removed together, or `None` if none can.
 fn without<'a>(items: &[Item<'a>], places: Range<usize>, kind: Kind) -> Option<Vec<Item<'a>>> {
-    let may_leave = |item: &Item<'a>| kind == Kind::WritesToo || item.call.only_observes();
+    let may_leave = |item: &Item<'a>| kind(item.call);
     if !items[places.clone()].iter().any(may_leave) {
         return None;
     }
@@ -256,35 +246,25 @@ impl<'a> Staying<'a> {
         if self.failed_cas {
             return true;
         }
-        match call {
-            Call::Append(suffix) => self.compared.len() > LARGE
-                || self.compared.iter().any(
-                    |value| matches!(value, Value::Text(text) if text.contains(suffix.as_str())),
-                ),
-            Call::Read(_) | Call::Write(_) | Call::Cas { .. } => {
-                self.appends
-                    || call
-                        .produced()
-                        .is_some_and(|value| self.compared.contains(value))
-            }
+        if let Call::Append(suffix) = call {
+            let has = |it: &&Value| matches!(it, Value::Text(text) if text.contains(suffix));
+            return self.compared.len() > LARGE || self.compared.iter().any(has);
         }
+        self.appends || call.produced().is_some_and(|it| self.compared.contains(it))
     }
 }
 
-/// Returns the value of the key directly after a completed `call`, if it is certain.
-const fn shows(call: &Call) -> Option<&Value> {
-    match call {
-        Call::Read(value) => Some(value),
-        Call::Write(_) | Call::Cas { .. } | Call::Append(_) => call.produced(),
-    }
-}
-
-/// Returns the completed operations that show the value after them, by invocation.
-pub(super) fn cuts<'a>(items: &[Item<'a>]) -> Vec<(Item<'a>, &'a Value)> {
-    let completed = items.iter().filter(|item| item.returned.is_some());
-    let mut cuts: Vec<(Item<'a>, &'a Value)> = completed
-        .filter_map(|item| Some((*item, shows(item.call)?)))
-        .collect();
+/// Returns the completed operations after which the value of the key is certain, by invocation, each with that value.
+pub(super) fn cuts<'a>(items: &[Item<'a>]) -> Vec<(Item<'a>, Start<'a>)> {
+    let cut = |item: &Item<'a>| {
+        let value = match item.call {
+            Call::Read(value) => value,
+            Call::Write(_) | Call::Cas { .. } | Call::Append(_) => item.call.produced()?,
+        };
+        let shown_by = Some(item.source);
+        item.returned.map(|_| (*item, Start { value, shown_by }))
+    };
+    let mut cuts: Vec<_> = items.iter().filter_map(cut).collect();
     cuts.sort_by_key(|(item, _)| item.invoked);
     cuts
 }
@@ -306,15 +286,16 @@ pub(super) fn start_at<'a>(items: &[Item<'a>], cut: Item<'a>) -> Vec<Item<'a>> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Kind, Shrunk, end_at, shrink, start_at, without};
+    use super::{Shrunk, cuts, end_at, shrink, start_at, without};
+    use crate::history::model::ModelKind::{self, Kv, Register};
     use crate::history::naive::{self, Drawn};
     use crate::history::operation::{Call, Operation, Value};
     use crate::history::search::{Item, Outcome, search};
     use quickcheck::{TestResult, quickcheck};
 
     /// Checks that each single change preserves linearizability.
-    fn changes_keep_linearizability(drawn: &[Drawn], text: bool) -> TestResult {
-        let operations = naive::operations(drawn, text);
+    fn changes_keep_linearizability(drawn: &[Drawn], model: ModelKind) -> TestResult {
+        let operations = naive::operations(drawn, model);
         let items = naive::items(&operations, u64::MAX);
         if !naive::is_linearizable(&items, &Value::Null) {
             return TestResult::discard();
@@ -323,30 +304,27 @@ mod tests {
         let ends = (0..15).all(|end| from_null(&end_at(&items, end)));
         let mut parts = (0..items.len())
             .flat_map(|from| (from..=items.len()).map(move |to| from..to))
-            .filter_map(|places| without(&items, places, Kind::WritesToo));
+            .filter_map(|places| without(&items, places, |_| true));
         let parts = parts.all(|items| from_null(&items));
-        let mut cuts = items.iter().filter(|item| item.returned.is_some());
-        let starts = cuts.all(|cut| {
-            super::shows(cut.call)
-                .is_none_or(|value| naive::is_linearizable(&start_at(&items, *cut), value))
-        });
+        let mut cuts = cuts(&items).into_iter();
+        let starts = cuts.all(|(cut, at)| naive::is_linearizable(&start_at(&items, cut), at.value));
         TestResult::from_bool(ends && parts && starts)
     }
 
     /// Shrinks a history if the search refutes it.
-    fn shrunk(operations: &[Operation], text: bool) -> Option<Shrunk<'_>> {
+    fn shrunk(operations: &[Operation], model: ModelKind) -> Option<Shrunk<'_>> {
         let items = naive::items(operations, u64::MAX);
         let mut budget = naive::budget(1_000_000);
-        let outcome = search(&items, &Value::Null, naive::model(text), &mut budget);
+        let outcome = search(&items, &Value::Null, model, &mut budget);
         let Outcome::Refuted(refuted) = outcome else {
             return None;
         };
-        Some(shrink(&items, refuted, naive::model(text), &mut budget))
+        Some(shrink(&items, refuted, model, &mut budget))
     }
 
-    fn shrunk_histories_fail(drawn: &[Drawn], text: bool) -> TestResult {
-        let operations = naive::operations(drawn, text);
-        let Some(small) = shrunk(&operations, text) else {
+    fn shrunk_histories_fail(drawn: &[Drawn], model: ModelKind) -> TestResult {
+        let operations = naive::operations(drawn, model);
+        let Some(small) = shrunk(&operations, model) else {
             return TestResult::discard();
         };
         TestResult::from_bool(!naive::is_linearizable(&small.items, small.start.value))
@@ -354,25 +332,25 @@ mod tests {
 
     quickcheck! {
         fn shrinking_steps_keep_registers_linearizable(drawn: Vec<Drawn>) -> TestResult {
-            changes_keep_linearizability(&drawn, false)
+            changes_keep_linearizability(&drawn, Register)
         }
 
         fn shrinking_steps_keep_strings_linearizable(drawn: Vec<Drawn>) -> TestResult {
-            changes_keep_linearizability(&drawn, true)
+            changes_keep_linearizability(&drawn, Kv)
         }
 
         fn a_shrunk_register_history_still_fails(drawn: Vec<Drawn>) -> TestResult {
-            shrunk_histories_fail(&drawn, false)
+            shrunk_histories_fail(&drawn, Register)
         }
 
         fn a_shrunk_string_history_still_fails(drawn: Vec<Drawn>) -> TestResult {
-            shrunk_histories_fail(&drawn, true)
+            shrunk_histories_fail(&drawn, Kv)
         }
     }
 
-    fn sources(operations: &[Operation], text: bool) -> (Vec<usize>, Option<usize>) {
+    fn sources(operations: &[Operation], model: ModelKind) -> (Vec<usize>, Option<usize>) {
         let Shrunk { items, start, .. } =
-            shrunk(operations, text).expect("the history has no order");
+            shrunk(operations, model).expect("the history has no order");
         let mut sources: Vec<usize> = items.iter().map(|item| item.source).collect();
         sources.sort_unstable();
         (sources, start.shown_by)
@@ -392,7 +370,7 @@ mod tests {
         }
         operations[121].call = Call::Read(58.into());
         // Write 58, any later write, and the read.
-        let (sources, start) = sources(&operations, false);
+        let (sources, start) = sources(&operations, Register);
         assert_eq!((sources.len(), start), (3, None));
         assert_eq!((sources[0], sources[2]), (116, 121));
     }
@@ -411,7 +389,7 @@ mod tests {
             operations.push(Operation::new(1, "x", call, at + 6, Some(at + 12)));
         }
         operations[181].call = Call::Read("a".into());
-        let (sources, start) = sources(&operations, true);
+        let (sources, start) = sources(&operations, Kv);
         assert!(sources.len() < 6, "{sources:?}");
         assert!(start.is_some());
     }

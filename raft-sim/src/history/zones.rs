@@ -19,54 +19,38 @@
 //! Invariant: the number of steps is proportional to `n log n`, and to `n log² n` if there is no order.
 
 use std::collections::BTreeMap;
+use std::iter::successors;
 
 use super::budget::Budget;
 use super::operation::Value;
-use super::search::Item;
+use super::search::{Item, Outcome};
 use super::shrink::end_at;
 
-/// The result of [`judge_by_zones`].
-#[derive(Debug)]
-pub(super) enum Judged<'a> {
-    Linearizable,
-    /// These operations have no order, regardless of the others.
-    Refuted(Vec<Item<'a>>),
-    /// A search is necessary.
-    Unsuited,
-}
-
-/// Judges the operations of one key that starts with the value `initial`.
-pub(super) fn judge_by_zones<'a>(
-    items: &[Item<'a>],
-    initial: &Value,
-    budget: &mut Budget<'_>,
-) -> Judged<'a> {
+/// Judges the operations of one key. A proof consists of operations that have no order, regardless of the others.
+pub(super) fn judge_by_zones<'a>(items: &[Item<'a>], budget: &mut Budget<'_>) -> Judged<'a> {
     if items.iter().any(|item| item.call.is_append()) {
-        return Judged::Unsuited;
+        return Judged::Undecided;
     }
-    match judge(items, initial, budget) {
-        Judged::Refuted(part) => Judged::Refuted(first_refuted(items, initial, part, budget)),
-        judged @ (Judged::Linearizable | Judged::Unsuited) => judged,
+    let mut judged = judge(items, budget);
+    if let Judged::Refuted(part) = &mut judged {
+        refute_earlier(items, part, budget);
     }
+    judged
 }
 
-fn judge<'a>(items: &[Item<'a>], initial: &Value, budget: &mut Budget<'_>) -> Judged<'a> {
-    let mut blocks = Blocks::new(items, initial, budget);
+type Judged<'a> = Outcome<Vec<Item<'a>>>;
+
+fn judge<'a>(items: &[Item<'a>], budget: &mut Budget<'_>) -> Judged<'a> {
+    let mut blocks = Blocks::new(items, budget);
     match blocks.judge() {
         Ok(()) => Judged::Linearizable,
         Err(Obstacle::Contradiction(between)) => Judged::Refuted(blocks.proof(&between)),
-        Err(Obstacle::Unsuited) => Judged::Unsuited,
+        Err(Obstacle::Unsuited) => Judged::Undecided,
     }
 }
 
-/// Searches for the earliest time up to which the events have no order, and returns the proof. `part` is a proof for
-/// the whole history.
-fn first_refuted<'a>(
-    items: &[Item<'a>],
-    initial: &Value,
-    mut part: Vec<Item<'a>>,
-    budget: &mut Budget<'_>,
-) -> Vec<Item<'a>> {
+/// Replaces `part`, a proof for the whole history, by one for the earliest time up to which the events have no order.
+fn refute_earlier<'a>(items: &[Item<'a>], part: &mut Vec<Item<'a>>, budget: &mut Budget<'_>) {
     let last = part.iter().filter_map(|item| item.returned).max();
     let returns = items.iter().filter_map(|item| item.returned);
     let mut ends: Vec<u64> = returns.filter(|end| Some(*end) < last).collect();
@@ -75,14 +59,13 @@ fn first_refuted<'a>(
     while !possible.is_empty() && !budget.is_stopped() {
         let middle = possible.len() / 2;
         let ended = end_at(items, possible[middle]);
-        if let Judged::Refuted(earlier) = judge(&ended, initial, budget) {
-            part = earlier;
+        if let Judged::Refuted(earlier) = judge(&ended, budget) {
+            *part = earlier;
             possible = &possible[..middle];
         } else {
             possible = &possible[middle + 1..];
         }
     }
-    part
 }
 
 /// The reason why there is no order, or none was found.
@@ -119,16 +102,18 @@ struct Zone {
 
 impl Zone {
     /// The zone of the initial write.
-    const INITIAL: Self = Self {
-        first_return: Moment {
-            time: BEFORE,
-            operation: None,
-        },
-        last_invocation: Moment {
-            time: BEFORE,
-            operation: None,
-        },
-    };
+    const INITIAL: Self = Self::new(None, BEFORE, BEFORE);
+
+    /// Returns the zone of a single operation.
+    const fn new(operation: Option<usize>, invoked: Time, returned: Time) -> Self {
+        const fn at(time: Time, operation: Option<usize>) -> Moment {
+            Moment { time, operation }
+        }
+        Self {
+            first_return: at(returned, operation),
+            last_invocation: at(invoked, operation),
+        }
+    }
 
     fn add(&mut self, other: Self) {
         if other.first_return.time < self.first_return.time {
@@ -179,7 +164,6 @@ const ORDERS: usize = 10;
 /// The blocks of a key. A block has the index of its write. The initial one has the index after all operations.
 struct Blocks<'a, 'b, 'c> {
     items: &'b [Item<'a>],
-    initial: &'b Value,
     budget: &'b mut Budget<'c>,
     /// The operation that writes a value, or `None` if there are several.
     writers: BTreeMap<&'a Value, Option<usize>>,
@@ -191,7 +175,7 @@ struct Blocks<'a, 'b, 'c> {
 }
 
 impl<'a, 'b, 'c> Blocks<'a, 'b, 'c> {
-    fn new(items: &'b [Item<'a>], initial: &'b Value, budget: &'b mut Budget<'c>) -> Self {
+    fn new(items: &'b [Item<'a>], budget: &'b mut Budget<'c>) -> Self {
         let mut writers = BTreeMap::new();
         for (place, item) in items.iter().enumerate() {
             budget.spend(1);
@@ -206,7 +190,6 @@ impl<'a, 'b, 'c> Blocks<'a, 'b, 'c> {
         zones.push(Zone::INITIAL);
         Self {
             items,
-            initial,
             budget,
             writers,
             needed_by: vec![None; items.len()],
@@ -237,7 +220,7 @@ impl<'a, 'b, 'c> Blocks<'a, 'b, 'c> {
 
     /// Returns the block of an observed value, or `None` if the value was never written.
     fn block(&self, value: &Value) -> Result<Option<usize>, Obstacle> {
-        match (self.writers.get(value), value == self.initial) {
+        match (self.writers.get(value), *value == Value::Null) {
             (None, true) => Ok(Some(self.items.len())),
             (None, false) => Ok(None),
             (Some(Some(writer)), false) => Ok(Some(*writer)),
@@ -297,8 +280,7 @@ impl<'a, 'b, 'c> Blocks<'a, 'b, 'c> {
         let heads = heads.filter(|place| items[*place].call.observed().is_none());
         for head in [initial].into_iter().chain(heads) {
             let mut zone = Zone::INITIAL;
-            let mut next = Some(head);
-            while let Some(block) = next {
+            for block in successors(Some(head), |block| self.next[*block]) {
                 self.budget.spend(1);
                 let own = self.zones[block];
                 if let Some(write) = items.get(block) {
@@ -316,7 +298,6 @@ impl<'a, 'b, 'c> Blocks<'a, 'b, 'c> {
                 } else {
                     zone.add(own);
                 }
-                next = self.next[block];
             }
             chains.push(Chain {
                 head,
@@ -382,30 +363,26 @@ impl<'a, 'b, 'c> Blocks<'a, 'b, 'c> {
         chains: &[Chain],
     ) -> Result<Vec<(Time, Time)>, Obstacle> {
         let mut failed: Vec<Vec<&Item<'a>>> = vec![Vec::new(); self.zones.len()];
-        let mut any = false;
         for item in self.items.iter().filter(|item| item.call.is_failed_cas()) {
             let value = item.call.observed().expect("a comparison has a value");
             if let Some(block) = self.block(value)? {
                 failed[block].push(item);
-                any = true;
             }
         }
         let mut misfits = Vec::new();
-        if !any {
+        if failed.iter().all(Vec::is_empty) {
             return Ok(misfits);
         }
         // The earliest start of each block.
         let mut now = BEFORE;
         let mut starts = Vec::new();
         for chain in chains {
-            let mut next = Some(chain.head);
-            while let Some(block) = next {
+            for block in successors(Some(chain.head), |block| self.next[*block]) {
                 self.budget.spend(1);
                 let write = self.items.get(block);
                 now = now.max(write.map_or(BEFORE, |write| write.invoked.into()));
                 starts.push((block, now));
                 now = now.max(self.zones[block].last_invocation.time);
-                next = self.next[block];
             }
         }
         // A comparison that returned before the block ended was made before the block started.
@@ -464,16 +441,9 @@ fn returned(item: &Item<'_>) -> Time {
     item.returned.map_or(NEVER, Time::from)
 }
 
-/// Returns the zone of a single operation.
 fn zone(items: &[Item<'_>], place: usize) -> Zone {
-    let at = |time| Moment {
-        time,
-        operation: Some(place),
-    };
-    Zone {
-        first_return: at(returned(&items[place])),
-        last_invocation: at(items[place].invoked.into()),
-    }
+    let item = &items[place];
+    Zone::new(Some(place), item.invoked.into(), returned(item))
 }
 
 /// Returns the number of steps for sorting.
@@ -492,7 +462,7 @@ mod tests {
 
     /// Creates a history in which each value is written once, by the operation of this number.
     fn unique(drawn: &[Drawn]) -> Vec<Operation> {
-        let mut operations = naive::operations(drawn, false);
+        let mut operations = naive::operations(drawn, ModelKind::Register);
         let count = operations.len() as u64;
         for ((operation, drawn), number) in operations.iter_mut().zip(drawn).zip(1_u64..) {
             let (kind, (first, _), ..) = *drawn;
@@ -515,8 +485,8 @@ mod tests {
 
     fn judged<'a>(items: &[Item<'a>]) -> (Judged<'a>, u64) {
         let mut budget = naive::budget(u64::MAX);
-        let judged = judge_by_zones(items, &Value::Null, &mut budget);
-        (judged, u64::MAX - budget.left())
+        let judged = judge_by_zones(items, &mut budget);
+        (judged, u64::MAX - budget.left)
     }
 
     fn is_found_by_search(items: &[Item<'_>]) -> bool {
@@ -531,7 +501,10 @@ mod tests {
         for seed in 0..5_000 {
             let drawn = Vec::arbitrary(&mut Gen::from_size_and_seed(8, seed));
             // A history with values that are written twice, and one without.
-            for operations in [naive::operations(&drawn, false), unique(&drawn)] {
+            for operations in [
+                naive::operations(&drawn, ModelKind::Register),
+                unique(&drawn),
+            ] {
                 let items = naive::items(&operations, u64::MAX);
                 let expected = naive::is_linearizable(&items, &Value::Null);
                 assert_eq!(is_found_by_search(&items), expected, "seed {seed}");
@@ -548,7 +521,7 @@ mod tests {
                         );
                         bad += 1;
                     }
-                    Judged::Unsuited => {}
+                    Judged::Undecided => {}
                 }
             }
         }
@@ -578,13 +551,8 @@ mod tests {
             // The return is at least 25, and the next invocation of the client after it.
             let (before, after) = (number * 7 % 25, number * 11 % 25);
             let (invoked, returned) = (25 + number - before, 25 + number + after);
-            operations.push(Operation::new(
-                number % 50,
-                "x",
-                call,
-                invoked,
-                Some(returned),
-            ));
+            let process = number % 50;
+            operations.push(Operation::new(process, "x", call, invoked, Some(returned)));
         }
         operations
     }
