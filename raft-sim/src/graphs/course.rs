@@ -72,12 +72,8 @@ struct Run {
 
 impl fmt::Display for Course {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            graph,
-            leader,
-            round,
-        } = self;
-        write!(f, "`{graph}` led by {leader}, round {round}")
+        let (graph, leader) = (self.graph, self.leader);
+        write!(f, "`{graph}` led by {leader}, round {}", self.round)
     }
 }
 
@@ -106,9 +102,7 @@ impl Course {
     /// Runs it.
     #[must_use]
     pub fn run(&self) -> Outcome {
-        let mut run = Run::new(self);
-        run.all(self);
-        run.outcome
+        Run::new(self).all(self).0
     }
 
     /// Runs it and records the events.
@@ -116,16 +110,14 @@ impl Course {
     pub fn trace(&self) -> (Outcome, Trace) {
         let mut run = Run::new(self);
         run.cluster.start_trace();
-        run.all(self);
-        let trace = run.cluster.world.trace.take();
-        (run.outcome, trace.unwrap_or_default())
+        run.all(self)
     }
 }
 
 impl Run {
     fn new(course: &Course) -> Self {
         let graph = course.graph;
-        let seed = [graph.bits().into(), course.leader.0, course.round];
+        let seed = [graph.bits.into(), course.leader.0, course.round];
         let seed = seed.into_iter().fold(graph.nodes().into(), mix);
         let options = Options {
             seed,
@@ -149,7 +141,8 @@ impl Run {
         }
     }
 
-    fn all(&mut self, course: &Course) {
+    /// Returns the result, and the events if they are recorded.
+    fn all(mut self, course: &Course) -> (Outcome, Trace) {
         let result = crate::panics::caught(|| {
             self.begin(course.leader);
             if course.round > 0 {
@@ -163,6 +156,7 @@ impl Run {
         }
         self.outcome.violation = self.cluster.violation().cloned();
         self.outcome.events = self.cluster.events();
+        (self.outcome, self.cluster.world.trace.unwrap_or_default())
     }
 
     /// Elects the wanted leader while all nodes are connected. The last command may still be in flight at the
@@ -184,8 +178,7 @@ impl Run {
             Some(leader),
             "the first candidate wins in a healthy cluster"
         );
-        let command = self.command;
-        self.cluster.propose(leader, command);
+        self.cluster.propose(leader, self.command);
         let way = self.draw.below(2_000_000);
         self.run_to(self.cluster.now() + Span(way));
     }
@@ -225,16 +218,13 @@ impl Run {
         if self.outcome.is_steady() {
             return;
         }
-        let able = graph.centers();
-        let able = able.iter().find(|center| self.can_win(graph, **center));
+        let mut centers = graph.centers().into_iter();
         if graph.has_mutual_majority() {
-            let text = self.complaint("a majority is fully connected");
-            self.report(Invariant::LinkedMajorityGoesOn, text);
-        } else if let Some(node) = able {
-            let text =
-                format!("node {node} has the longest log of a majority that it is connected to");
-            let text = self.complaint(&text);
-            self.report(Invariant::LinkedMajorityGoesOn, text);
+            self.complain("a majority is fully connected");
+        } else if let Some(node) = centers.find(|center| self.can_win(graph, *center)) {
+            self.complain(&format!(
+                "node {node} has the longest log of a majority that it is connected to"
+            ));
         }
     }
 
@@ -260,23 +250,19 @@ impl Run {
         (settled < end).then_some(settled)
     }
 
-    /// Describes a cluster that made no steady progress.
-    fn complaint(&self, although: &str) -> String {
-        let Outcome {
-            committed,
-            settled,
-            late_terms,
-            ..
-        } = &self.outcome;
-        let after = |span: &Option<Span>| span.map_or("never".to_string(), timeouts);
+    /// Reports a cluster that made no steady progress.
+    fn complain(&mut self, although: &str) {
+        let after = |span: Option<Span>| span.map_or("never".to_string(), timeouts);
         let text = format!(
             "{although}, so commands must commit steadily within {BOUND} election timeouts, and terms must not change; \
-             first commit after: {}; steadily after: {}; later terms: {late_terms}; {:?}",
-            after(committed),
-            after(settled),
+             first commit after: {}; steadily after: {}; later terms: {}; {:?}",
+            after(self.outcome.committed),
+            after(self.outcome.settled),
+            self.outcome.late_terms,
             self.cluster
         );
-        text.trim_end().replace('\n', ";")
+        let text = text.trim_end().replace('\n', ";");
+        self.report(Invariant::LinkedMajorityGoesOn, text);
     }
 
     fn report(&mut self, invariant: Invariant, text: String) {
@@ -303,16 +289,11 @@ impl Run {
     }
 
     fn propose(&mut self) {
-        let world = &self.cluster.world;
-        let leads = |node: &NodeId| {
-            world
-                .status(*node)
-                .is_some_and(|s| s.role == RoleKind::Leader)
-        };
-        let leaders: Vec<NodeId> = world.nodes().filter(leads).collect();
-        for leader in leaders {
-            let request = self.cluster.propose(leader, self.command);
-            self.open.push(request);
+        for node in self.cluster.nodes() {
+            let status = self.cluster.world.status(node);
+            if status.is_some_and(|status| status.role == RoleKind::Leader) {
+                self.open.push(self.cluster.propose(node, self.command));
+            }
         }
     }
 

@@ -27,7 +27,7 @@ use crate::workload::Draw;
 pub struct Digraph {
     nodes: u32,
     /// One bit for each ordered pair of nodes, sorted by the first node.
-    bits: u32,
+    pub(super) bits: u32,
 }
 
 /// A text that does not describe links.
@@ -164,11 +164,6 @@ impl Digraph {
     #[must_use]
     pub const fn links(self) -> u32 {
         self.bits.count_ones()
-    }
-
-    /// Returns the links as bits.
-    pub(super) const fn bits(self) -> u32 {
-        self.bits
     }
 
     const fn has(self, from: u32, to: u32) -> bool {

@@ -8,7 +8,7 @@ use raft_core::Span;
 
 use super::course::{Course, Outcome, timeouts};
 use super::digraph::Digraph;
-use super::table::Table;
+use super::table::table;
 
 /// A graph with the results of its runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,43 +74,6 @@ impl Class {
     }
 }
 
-/// Totals of some runs.
-#[derive(Clone, Debug, Default)]
-struct Tally {
-    graphs: u64,
-    courses: u64,
-    /// Number of runs in which a new command was committed.
-    commit: u64,
-    /// Time until commits were steady, for each run in which they were.
-    waits: Vec<Span>,
-}
-
-impl Tally {
-    fn add(&mut self, report: &GraphReport) {
-        self.graphs += 1;
-        self.courses += report.courses.len() as u64;
-        let outcomes = report.courses.iter().map(|(_, outcome)| outcome);
-        let steady = outcomes.clone().filter(|outcome| outcome.is_steady());
-        self.waits
-            .extend(steady.filter_map(|outcome| outcome.settled));
-        let commits = outcomes.filter(|outcome| outcome.committed.is_some());
-        self.commit += commits.count() as u64;
-    }
-
-    fn cells(&self) -> Vec<String> {
-        if self.graphs == 0 {
-            return vec!["–".to_string(); 6];
-        }
-        let mut waits = self.waits.clone();
-        waits.sort_unstable();
-        let wait = |span: Option<&Span>| span.map_or("–".to_string(), |span| timeouts(*span));
-        let counts = [self.graphs, self.courses, self.commit, waits.len() as u64];
-        let mut cells: Vec<String> = counts.map(|count| count.to_string()).into();
-        cells.extend([wait(waits.get(waits.len() / 2)), wait(waits.last())]);
-        cells
-    }
-}
-
 /// The results of many graphs.
 #[derive(Clone, Debug)]
 pub struct Survey {
@@ -151,16 +114,31 @@ impl Survey {
             .any(|report| report.broken().count() > 0)
     }
 
-    fn tally(&self, wanted: impl Fn(Digraph) -> bool) -> Tally {
-        let mut tally = Tally::default();
-        for report in self.reports.iter().filter(|report| wanted(report.graph)) {
-            tally.add(report);
-        }
-        tally
+    fn of(&self, wanted: impl Fn(Digraph) -> bool) -> impl Iterator<Item = &GraphReport> {
+        self.reports.iter().filter(move |it| wanted(it.graph))
     }
 
-    fn by_class(&self) -> Table {
-        let mut table = Table::new(&[
+    /// Returns the totals of some graphs as cells: the numbers of graphs, runs, runs with a new commit and steady runs,
+    /// and the median and longest time until commits were steady.
+    fn tally(&self, wanted: impl Fn(Digraph) -> bool) -> Vec<String> {
+        let reports: Vec<&GraphReport> = self.of(wanted).collect();
+        if reports.is_empty() {
+            return vec!["–".to_string(); 6];
+        }
+        let courses = reports.iter().flat_map(|report| &report.courses);
+        let commits = reports.iter().flat_map(|report| report.commits()).count();
+        let steady = courses.clone().filter(|(_, outcome)| outcome.is_steady());
+        let mut waits: Vec<Span> = steady.filter_map(|(_, outcome)| outcome.settled).collect();
+        waits.sort_unstable();
+        let wait = |span: Option<&Span>| span.map_or("–".to_string(), |span| timeouts(*span));
+        let counts = [reports.len(), courses.count(), commits, waits.len()];
+        let mut cells: Vec<String> = counts.map(|count| count.to_string()).into();
+        cells.extend([wait(waits.get(waits.len() / 2)), wait(waits.last())]);
+        cells
+    }
+
+    fn by_class(&self) -> String {
+        let head = [
             "links in both directions",
             "graphs",
             "runs",
@@ -168,18 +146,18 @@ impl Survey {
             "steady",
             "median wait",
             "longest wait",
-        ]);
+        ];
         let classes: BTreeSet<Class> = self.reports.iter().map(|r| Class::of(r.graph)).collect();
-        for class in classes {
+        let rows = classes.into_iter().map(|class| {
             let mut row = vec![class.name(self.nodes)];
-            row.extend(self.tally(|graph| Class::of(graph) == class).cells());
-            table.rows.push(row);
-        }
-        table
+            row.extend(self.tally(|graph| Class::of(graph) == class));
+            row
+        });
+        table(&head, rows)
     }
 
-    fn by_links(&self) -> Table {
-        let mut table = Table::new(&[
+    fn by_links(&self) -> String {
+        let head = [
             "links left",
             "graphs with a connected majority",
             "runs",
@@ -189,27 +167,23 @@ impl Survey {
             "other graphs",
             "runs",
             "steady",
-        ]);
+        ];
         let counts: BTreeSet<u32> = self.reports.iter().map(|r| r.graph.links()).collect();
-        for links in counts {
+        let rows = counts.into_iter().map(|links| {
             let of = |graph: &Digraph| graph.links() == links;
             let demanded = self.tally(|graph| of(&graph) && graph.has_mutual_majority());
             let others = self.tally(|graph| of(&graph) && !graph.has_mutual_majority());
-            let (demanded, others) = (demanded.cells(), others.cells());
             let mut row = vec![links.to_string()];
             row.extend(demanded[..2].iter().chain(&demanded[3..]).cloned());
             row.extend(others[..2].iter().chain(&others[3..4]).cloned());
-            table.rows.push(row);
-        }
-        table
+            row
+        });
+        table(&head, rows)
     }
 
     /// Returns the runs of graphs with a fully connected majority, slowest first.
     fn slowest(&self) -> Vec<&(Course, Outcome)> {
-        let demanded = self
-            .reports
-            .iter()
-            .filter(|r| r.graph.has_mutual_majority());
+        let demanded = self.of(Digraph::has_mutual_majority);
         let mut courses: Vec<_> = demanded.flat_map(|report| &report.courses).collect();
         courses.sort_by_key(|(course, outcome)| (Reverse(outcome.settled), *course));
         courses
@@ -219,10 +193,7 @@ impl Survey {
     fn undecided(&self) -> Vec<&GraphReport> {
         let undecided =
             |report: &&GraphReport| (1..report.courses.len()).contains(&report.commits().count());
-        let others = self
-            .reports
-            .iter()
-            .filter(|r| !r.graph.has_mutual_majority());
+        let others = self.of(|graph| !graph.has_mutual_majority());
         others.filter(undecided).collect()
     }
 

@@ -85,17 +85,14 @@ pub enum ScenarioError {
 ///
 /// The first command that fails, or else the first difference from the expected states.
 pub fn run(text: &str) -> Result<(), ScenarioError> {
-    let mut differs = None;
-    walk(text, |line, expected, found| {
-        if expected != found && differs.is_none() {
-            differs = Some(ScenarioError::Differs {
-                line,
-                expected: expected.to_string(),
-                found: found.to_string(),
-            });
-        }
-    })?;
-    differs.map_or(Ok(()), Err)
+    let differs = walk(text)?.into_iter().find(|(_, one, other)| one != other);
+    differs.map_or(Ok(()), |(line, expected, found)| {
+        Err(ScenarioError::Differs {
+            line,
+            expected,
+            found,
+        })
+    })
 }
 
 /// Returns the scenario with the actual states in place of the expected ones.
@@ -104,9 +101,7 @@ pub fn run(text: &str) -> Result<(), ScenarioError> {
 ///
 /// The first command that fails.
 pub fn updated(text: &str) -> Result<String, ScenarioError> {
-    let mut states = Vec::new();
-    walk(text, |_, _, found| states.push(found.to_string()))?;
-    let mut states = states.into_iter();
+    let mut states = walk(text)?.into_iter().map(|(_, _, found)| found);
     let (mut out, mut skipping) = (String::new(), false);
     for line in text.lines() {
         if line.trim() == "----" {
@@ -121,58 +116,41 @@ pub fn updated(text: &str) -> Result<String, ScenarioError> {
     Ok(out)
 }
 
-/// Executes all commands. At each `----`, calls `compare` with the line number, the expected states and the
-/// actual ones.
-fn walk(text: &str, mut compare: impl FnMut(usize, &str, &str)) -> Result<(), ScenarioError> {
-    let mut stage: Option<Stage> = None;
-    let mut lines = text
-        .lines()
-        .enumerate()
-        .map(|(place, line)| (place + 1, line.trim()));
-    while let Some((number, line)) = lines.next() {
-        if line.is_empty() || line.starts_with('#') {
-            continue;
-        }
+/// Executes all commands. Returns the line number, the expected states and the actual ones for each `----`.
+fn walk(text: &str) -> Result<Vec<(usize, String, String)>, ScenarioError> {
+    let (mut stage, mut comparisons) = (None, Vec::new());
+    let mut lines = text.lines().map(str::trim).zip(1..);
+    while let Some((line, number)) = lines.next() {
         if line == "----" {
-            let mut expected = String::new();
-            for (_, line) in lines.by_ref() {
-                if line.is_empty() {
-                    break;
-                }
-                let _ = writeln!(expected, "{line}");
-            }
+            let expected = lines.by_ref().take_while(|(line, _)| !line.is_empty());
+            let expected = expected.map(|(line, _)| format!("{line}\n")).collect();
             let found = stage.as_mut().map_or(String::new(), Stage::states);
-            compare(number + 1, &expected, &found);
-            continue;
+            comparisons.push((number + 1, expected, found));
+        } else if !line.is_empty() && !line.starts_with('#') {
+            carry_out(&mut stage, number, line)?;
         }
-        carry_out(&mut stage, number, line)?;
     }
-    Ok(())
+    Ok(comparisons)
 }
 
-/// Executes one command. The first one creates the stage.
-fn carry_out(stage: &mut Option<Stage>, number: usize, line: &str) -> Result<(), ScenarioError> {
+/// Executes the command of a line. The first one creates the stage.
+fn carry_out(stage: &mut Option<Stage>, line: usize, command: &str) -> Result<(), ScenarioError> {
     let carried_out = crate::panics::caught(|| match stage {
-        None => Stage::new(line).map(|new| *stage = Some(new)),
-        Some(stage) => stage.command(line),
+        None => Stage::new(command).map(|new| *stage = Some(new)),
+        Some(stage) => stage.command(command),
     });
-    let result = carried_out.map_err(|text| ScenarioError::Violation {
-        line: number,
-        violation: Violation {
-            invariant: Invariant::NothingPanics,
-            node: None,
-            text,
-        },
-    })?;
-    result.map_err(|error| ScenarioError::Command {
-        line: number,
-        error,
-    })?;
-    let violation = stage.as_ref().and_then(|stage| stage.world.violation());
-    violation.cloned().map_or(Ok(()), |violation| {
-        Err(ScenarioError::Violation {
-            line: number,
-            violation,
-        })
-    })
+    let violation = match carried_out {
+        Ok(Ok(())) => stage.as_ref().and_then(|it| it.world.violation().cloned()),
+        Ok(Err(error)) => return Err(ScenarioError::Command { line, error }),
+        Err(text) => Some(Violation::new(Invariant::NothingPanics, None, text)),
+    };
+    violated(line, violation)
+}
+
+/// Turns a violation after a line into an error.
+fn violated(line: usize, violation: Option<Violation>) -> Result<(), ScenarioError> {
+    match violation {
+        Some(violation) => Err(ScenarioError::Violation { line, violation }),
+        None => Ok(()),
+    }
 }

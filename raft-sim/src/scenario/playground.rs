@@ -8,7 +8,7 @@ use crate::judge::Violation;
 use crate::trace::{Happening, Trace, TraceEvent};
 
 use super::stage::Stage;
-use super::{ScenarioError, carry_out, updated};
+use super::{ScenarioError, carry_out, updated, violated};
 
 /// An interactive cluster that executes one command at a time and can undo them.
 ///
@@ -79,20 +79,11 @@ impl Playground {
     pub fn command(&mut self, line: &str) -> Result<(), ScenarioError> {
         if self.violation.is_none() {
             let result = self.play(self.lines.len() + 1, line.trim());
-            if result.is_err() {
-                // The command may have been executed in part.
-                self.replay();
-            } else {
-                self.undone.clear();
-            }
-            result?;
+            // A command that fails may have been executed in part.
+            result.inspect_err(|_| self.replay())?;
+            self.undone.clear();
         }
-        self.violation.clone().map_or(Ok(()), |violation| {
-            Err(ScenarioError::Violation {
-                line: self.lines.len(),
-                violation,
-            })
-        })
+        violated(self.lines.len(), self.violation.clone())
     }
 
     /// Undoes the last line and returns it.

@@ -1,10 +1,10 @@
 //! The cluster of a scenario. It uses no randomness, and time passes only on command.
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
 use raft_core::{Input, NodeId, Options, Span, Term, Time};
 
-use crate::registers::{RegisterCommand, RegisterQuery, Registers};
+use crate::registers::Registers;
 use crate::schedule_file::set_option;
 use crate::schedule_line::{Line, STEPS, Step};
 use crate::trace::{Fate, Happening};
@@ -22,7 +22,7 @@ pub struct CommandError {
     pub found: String,
 }
 
-fn wrong(expected: &str, found: &str) -> CommandError {
+fn wrong(expected: &str, found: impl Display) -> CommandError {
     CommandError {
         expected: expected.to_string(),
         found: found.to_string(),
@@ -80,7 +80,7 @@ impl Stage {
         }
         options
             .validate()
-            .map_err(|error| wrong("options within their limits", &error.to_string()))?;
+            .map_err(|error| wrong("options within their limits", error))?;
         let setup = Setup::plain(nodes, spares, options);
         Ok(Self {
             world: World::new(setup),
@@ -107,13 +107,10 @@ impl Stage {
                 self.give(node, Input::Campaign);
             }
             ["wait", span] => self.wait(span)?,
-            ["propose", node, command] => self.propose(node, command)?,
-            ["read", node, query] => self.read(node, query)?,
+            ["propose", node, command] => self.request(node, command, false)?,
+            ["read", node, query] => self.request(node, query, true)?,
             ["partition", ..] => self.partition(line)?,
-            ["cut", link] => {
-                let links = self.links(link)?;
-                self.cut(links, line);
-            }
+            ["cut", link] => self.cut(self.links(link)?, line),
             ["block", link, words @ ..] => self.block(link, words, Stop::Lose, line)?,
             ["hold", link, words @ ..] => self.block(link, words, Stop::Hold, line)?,
             ["deliver", which @ ..] => {
@@ -162,10 +159,10 @@ impl Stage {
 
     fn start(&mut self, node: NodeId) -> Result<(), CommandError> {
         if self.world.status(node).is_some() {
-            return Err(wrong("a stopped node", &node.to_string()));
+            return Err(wrong("a stopped node", node));
         }
         let result = self.world.start(self.now, node);
-        result.map_err(|error| wrong("a valid log", &error.to_string()))
+        result.map_err(|error| wrong("a valid log", error))
     }
 
     fn log(&mut self, line: &str, node: &str, terms: &[&str]) -> Result<(), CommandError> {
@@ -210,25 +207,19 @@ impl Stage {
         Ok(())
     }
 
-    fn propose(&mut self, node: &str, command: &str) -> Result<(), CommandError> {
-        let node = self.running(node)?;
-        let command: RegisterCommand = command
-            .parse()
-            .map_err(|_| wrong("a register command like a=5, a+=5 or a:3>5", command))?;
-        self.last_op += 1;
-        self.world
-            .propose(self.now, node, self.last_op, (command, None));
-        self.world.drain(node);
-        Ok(())
-    }
-
-    fn read(&mut self, node: &str, query: &str) -> Result<(), CommandError> {
-        let node = self.running(node)?;
-        let query: RegisterQuery = query
-            .parse()
-            .map_err(|_| wrong("a register from a to z", query))?;
-        self.last_op += 1;
-        self.world.query(self.now, node, self.last_op, query);
+    /// Sends a client's query if `reads`, and otherwise its command.
+    fn request(&mut self, node: &str, text: &str, reads: bool) -> Result<(), CommandError> {
+        let (node, op) = (self.running(node)?, self.last_op + 1);
+        if reads {
+            let expected = |_| wrong("a register from a to z", text);
+            let query = text.parse().map_err(expected)?;
+            self.world.query(self.now, node, op, query);
+        } else {
+            let expected = |_| wrong("a register command like a=5, a+=5 or a:3>5", text);
+            let command = text.parse().map_err(expected)?;
+            self.world.propose(self.now, node, op, (command, None));
+        }
+        self.last_op = op;
         self.world.drain(node);
         Ok(())
     }
@@ -254,7 +245,7 @@ impl Stage {
             return self.start(node);
         }
         let result = self.world.step(self.now, &step);
-        result.map_err(|error| wrong("a valid log", &error.to_string()))?;
+        result.map_err(|error| wrong("a valid log", error))?;
         if self.world.status(node).is_some() {
             self.world.drain(node);
         }
@@ -344,11 +335,9 @@ impl Stage {
     fn settle(&mut self, line: &str) -> Result<(), CommandError> {
         for _ in 0..STEPS_MAX {
             self.collect();
-            let world = &self.world;
-            let busy = world.nodes().find(|node| world.lane_is_busy(*node));
-            let moves = world
-                .nodes()
-                .find(|node| world.snapshot_lane_is_busy(*node));
+            let (world, nodes) = (&self.world, || self.world.nodes());
+            let busy = nodes().find(|node| world.lane_is_busy(*node));
+            let moves = nodes().find(|node| world.snapshot_lane_is_busy(*node));
             if let Some(node) = busy {
                 self.world.lane(self.now, node);
                 self.world.drain(node);
@@ -361,10 +350,8 @@ impl Stage {
                 return Ok(());
             }
         }
-        Err(wrong(
-            "a command after which the cluster becomes idle",
-            line,
-        ))
+        let expected = "a command after which the cluster becomes idle";
+        Err(wrong(expected, line))
     }
 
     fn arrive(&mut self, flight: Flight) {
@@ -394,12 +381,11 @@ impl Stage {
         let sent = self.world.effects.sent.drain(..);
         self.traffic.send(self.told, sent);
         for (op, result) in self.world.effects.replies.drain(..) {
-            let answer = match result {
+            self.answers.push(match result {
                 Ok(Some(value)) => format!("request {op}: {value}"),
                 Ok(None) => format!("request {op}: nothing"),
                 Err(error) => format!("request {op}: {error}"),
-            };
-            self.answers.push(answer);
+            });
         }
         for (_, order, result) in self.world.effects.ordered.drain(..) {
             self.answers.push(order.told(&result));
@@ -448,23 +434,15 @@ fn after<'a>(words: &'a [&'a str], line: &str) -> Result<(&'a [&'a str], u32), C
     let [words @ .., "after", passes] = words else {
         return Ok((words, 0));
     };
-    let passes = passes.parse();
-    Ok((
-        words,
-        passes.map_err(|_| wrong("a number after \"after\"", line))?,
-    ))
+    let expected = |_| wrong("a number after \"after\"", line);
+    Ok((words, passes.parse().map_err(expected)?))
 }
 
 fn owned(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_string()).collect()
 }
 
-fn pairs<'a>(
-    from: &'a [NodeId],
-    to: &'a [NodeId],
-) -> impl Iterator<Item = (NodeId, NodeId)> + use<'a> {
-    let pairs = from
-        .iter()
-        .flat_map(move |from| to.iter().map(|to| (*from, *to)));
-    pairs.filter(|(from, to)| from != to)
+fn pairs(from: &[NodeId], to: &[NodeId]) -> impl Iterator<Item = Link> {
+    let links = move |&from: &NodeId| to.iter().map(move |&to| (from, to));
+    from.iter().flat_map(links).filter(|(from, to)| from != to)
 }

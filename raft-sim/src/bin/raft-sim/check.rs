@@ -70,8 +70,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
         Verdict::NotLinearizable(found) => {
             crate::print(&format!("not linearizable\n{found}\n"));
             if let Some(path) = &arguments.html {
-                crate::write(path, picture(&found))?;
-                crate::print(&format!("{}: open it in a browser\n", path.display()));
+                crate::write_page(path, picture(&found))?;
             }
             Ok(Ending::Broken)
         }

@@ -2,9 +2,10 @@
 
 use std::ops::Range;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use indicatif::ProgressBar;
-use raft_sim::explore::{Bounds, Explored, Limits, Preset, Progress, explore, wander};
+use raft_sim::explore::{Bounds, Explored, Limits, Preset, explore, wander};
 use raft_sim::{Schedule, Timeline};
 
 use crate::run::{in_parallel, parse_seeds, progress, shown};
@@ -85,8 +86,8 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "N", default_value_t = Limits::default().situations, value_parser = number::<u64>(1..=u64::MAX))]
     situations: u64,
     /// Number of threads; the number of cores by default.
-    #[arg(long, value_parser = number::<u64>(1..=1024))]
-    jobs: Option<u64>,
+    #[arg(long, value_parser = number::<usize>(1..=1024))]
+    jobs: Option<usize>,
     /// Save the counterexample as a schedule, for `raft-sim replay FILE`.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
@@ -127,39 +128,34 @@ impl Arguments {
             keep_answers: preset.keep_answers,
         }
     }
-
-    fn limits(&self) -> Limits {
-        let jobs = self.jobs.and_then(|jobs| usize::try_from(jobs).ok());
-        Limits {
-            situations: self.situations,
-            threads: jobs.unwrap_or(Limits::default().threads),
-        }
-    }
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     arguments.planting.plant()?;
     let bounds = arguments.bounds();
     let bar = shown(ProgressBar::new_spinner(), "{spinner} {elapsed} {msg}");
+    let limits = Limits {
+        situations: arguments.situations,
+        threads: arguments.jobs.unwrap_or(Limits::default().threads),
+    };
     let explored = match &arguments.walks {
         Some(seeds) => walk(&bounds, seeds, arguments)?,
-        None => explore(&bounds, arguments.limits(), |progress| show(&bar, progress)),
+        None => explore(&bounds, limits, |progress| {
+            let (distinct, depth) = (progress.distinct, progress.depth);
+            let rate = per_second(distinct, bar.elapsed());
+            bar.set_message(format!("{distinct} states, {rate}/s, depth {depth}"));
+        }),
     };
     bar.finish_and_clear();
     let (distinct, took) = (explored.progress.distinct, bar.elapsed());
-    let rate = u128::from(distinct) * 1_000 / took.as_millis().max(1);
+    let rate = per_second(distinct, took);
     eprintln!(
         "{distinct} states in {took:.1?}, {rate}/s; raft-core computed {} steps of single nodes",
         explored.steps
     );
     crate::print(&table(&explored));
     if let Some(found) = &explored.counterexample {
-        let story: String = found
-            .trace
-            .events
-            .iter()
-            .map(|event| format!("{event}\n"))
-            .collect();
+        let story = crate::lines("", &found.trace.events);
         crate::print(&format!("\n{story}{}\n", found.violation));
         if let Some(path) = &arguments.save {
             let schedule = Schedule {
@@ -180,8 +176,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
                 trace: &found.trace,
                 violation: Some(&found.violation),
             };
-            crate::write(path, page.html())?;
-            crate::print(&format!("{}: open it in a browser\n", path.display()));
+            crate::write_page(path, page.html())?;
         }
         return Ok(Ending::Broken);
     }
@@ -205,13 +200,8 @@ fn walk(bounds: &Bounds, seeds: &Range<u64>, arguments: &Arguments) -> Result<Ex
     Ok(sum.unwrap_or_else(|| unreachable!("a range of seeds has at least one")))
 }
 
-fn show(bar: &ProgressBar, progress: Progress) {
-    let millis = bar.elapsed().as_millis().max(1);
-    let rate = u128::from(progress.distinct) * 1_000 / millis;
-    bar.set_message(format!(
-        "{} states, {rate}/s, depth {}",
-        progress.distinct, progress.depth
-    ));
+fn per_second(states: u64, took: Duration) -> u128 {
+    u128::from(states) * 1_000 / took.as_millis().max(1)
 }
 
 /// Formats the result. The text is the same in every run.

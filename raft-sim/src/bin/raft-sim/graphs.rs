@@ -1,7 +1,7 @@
 //! `raft-sim graphs`: tests liveness for every graph of network links.
 
+use raft_sim::Happening;
 use raft_sim::graphs::{Course, Digraph, GraphReport, NODES_MAX, Survey, timeouts};
-use raft_sim::{Happening, Trace};
 
 use crate::run::{Shard, in_parallel, parse_shard, print_json, progress};
 use crate::text::number;
@@ -41,8 +41,8 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "K/N", default_value = "1/1", value_parser = parse_shard)]
     shard: Shard,
     /// Number of graphs in parallel; the number of cores by default.
-    #[arg(long, value_parser = number::<u64>(1..=1024))]
-    jobs: Option<u64>,
+    #[arg(long, value_parser = number::<usize>(1..=1024))]
+    jobs: Option<usize>,
     /// Print one line of JSON for each graph instead of the tables.
     #[arg(long)]
     json: bool,
@@ -99,34 +99,20 @@ fn sample(shapes: &[Digraph], wanted: Option<u64>) -> Vec<Digraph> {
 
 /// Prints the role changes and cut links of each run of one graph.
 fn tell(graph: Digraph, rounds: u64) -> Ending {
-    let mut reports = Vec::new();
+    let mut courses = Vec::new();
     for course in Course::all_of(graph, rounds) {
-        let (outcome, trace) = course.trace();
-        let wait = outcome
-            .settled
-            .map_or("never commits steadily".to_string(), |span| {
-                format!(
-                    "commits steadily from {} election timeouts after the cut",
-                    timeouts(span)
-                )
-            });
-        let text = format!("{course}: {wait}\n{}\n", story(&trace));
-        crate::print(&text);
-        reports.push((course, outcome));
+        let (outcome, mut trace) = course.trace();
+        let wait = match outcome.settled.map(timeouts) {
+            Some(wait) => format!("commits steadily from {wait} election timeouts after the cut"),
+            None => "never commits steadily".to_string(),
+        };
+        let events = &mut trace.events;
+        events.retain(|it| matches!(it.what, Happening::Role { .. } | Happening::Cut { .. }));
+        crate::print(&format!("{course}: {wait}\n{}\n", crate::lines("", events)));
+        courses.push((course, outcome));
     }
-    let report = GraphReport {
-        graph,
-        courses: reports,
-    };
-    for (_, outcome) in report.broken() {
-        let violation = outcome.violation.as_ref().map(ToString::to_string);
-        crate::print(&format!("{}\n", violation.unwrap_or_default()));
-    }
+    let violations = courses.iter().filter_map(|(_, it)| it.violation.as_ref());
+    crate::print(&crate::lines("", violations));
+    let report = GraphReport { graph, courses };
     ending(&Survey::new(graph.nodes(), rounds, vec![report]))
-}
-
-fn story(trace: &Trace) -> String {
-    let is_told = |what: &Happening| matches!(what, Happening::Role { .. } | Happening::Cut { .. });
-    let told = trace.events.iter().filter(|event| is_told(&event.what));
-    told.map(|event| format!("{event}\n")).collect()
 }

@@ -106,6 +106,19 @@ fn write(path: &Path, contents: impl AsRef<[u8]>) -> Result<(), Failure> {
     std::fs::write(path, contents).map_err(|error| Failure::writing(path, &error))
 }
 
+/// Writes an HTML page, and says so.
+fn write_page(path: &Path, page: String) -> Result<(), Failure> {
+    write(path, page)?;
+    print(&format!("{}: open it in a browser\n", path.display()));
+    Ok(())
+}
+
+/// Formats each item as a line that begins with `prefix`.
+fn lines(prefix: &str, items: impl IntoIterator<Item = impl Display>) -> String {
+    let line = |item| format!("{prefix}{item}\n");
+    items.into_iter().map(line).collect()
+}
+
 /// Writes to standard output. Ignores errors: the reader may have closed the pipe.
 fn print(text: &str) {
     use std::io::Write as _;

@@ -24,16 +24,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let mut records: Vec<Record> = Vec::new();
     for path in &arguments.files {
         let text = crate::read(path)?;
-        for (place, line) in text
-            .lines()
-            .enumerate()
-            .filter(|(_, line)| !line.trim().is_empty())
-        {
+        let lines = text.lines().zip(1_u64..);
+        for (line, number) in lines.filter(|(line, _)| !line.trim().is_empty()) {
             let record = serde_json::from_str(line).map_err(|error| {
+                let (path, expected) = (path.display(), "a record of raft-sim run --json");
                 Failure::Usage(format!(
-                    "{} line {}: expected a record of raft-sim run --json: {error}",
-                    path.display(),
-                    place + 1
+                    "{path} line {number}: expected {expected}: {error}"
                 ))
             });
             records.push(record?);

@@ -61,34 +61,8 @@ session             back, forward         undo, redo
 ";
 
 /// The words that can begin a line, for completion.
-const WORDS: [&str; 26] = [
-    "back",
-    "block",
-    "campaign",
-    "cluster",
-    "cut",
-    "deliver",
-    "draw",
-    "drop",
-    "forward",
-    "heal",
-    "help",
-    "hold",
-    "kill",
-    "log",
-    "lose-power",
-    "order",
-    "partition",
-    "propose",
-    "quit",
-    "read",
-    "release",
-    "save",
-    "show",
-    "start",
-    "wait",
-    "----",
-];
+const WORDS: &str = "back block campaign cluster cut deliver draw drop forward heal help hold kill log lose-power order \
+                     partition propose quit read release save show start wait ----";
 
 /// Completes the first word of a line.
 struct Words;
@@ -103,7 +77,7 @@ impl Completer for Words {
         _: &Context<'_>,
     ) -> rustyline::Result<(usize, Vec<String>)> {
         let begun = line.get(..end).unwrap_or(line);
-        let fitting = WORDS.iter().filter(|word| word.starts_with(begun));
+        let fitting = WORDS.split(' ').filter(|word| word.starts_with(begun));
         Ok((0, fitting.map(|word| format!("{word} ")).collect()))
     }
 }
@@ -169,14 +143,8 @@ fn obey(playground: &mut Playground, line: &str) -> Result<String, Failure> {
     let (verb, rest) = line.split_once(' ').unwrap_or((line, ""));
     let line = match verb {
         "help" => return Ok(HELP.to_string()),
-        "save" => {
-            return save(
-                rest.trim(),
-                &playground.scenario(),
-                "raft-sim scenario runs it",
-            );
-        }
-        "draw" => return save(rest.trim(), &page(playground), "open it in a browser"),
+        "save" => return save(rest, &playground.scenario(), "raft-sim scenario runs it"),
+        "draw" => return save(rest, &page(playground), "open it in a browser"),
         "back" | "forward" => {
             let moved = if verb == "back" {
                 playground.back()
@@ -200,24 +168,15 @@ fn obey(playground: &mut Playground, line: &str) -> Result<String, Failure> {
 
 /// Formats the events that followed from the last command, and the current states.
 fn view(playground: &Playground) -> String {
-    let events = playground.events().iter();
-    let story: String = events
-        .map(|event| format!("    {}\n", event.what))
-        .collect();
-    story + &present(playground)
+    let events = playground.events().iter().map(|event| &event.what);
+    crate::lines("    ", events) + &present(playground)
 }
 
 /// Formats the waiting messages and the current states.
 fn present(playground: &Playground) -> String {
-    let mut text = String::new();
-    for message in playground.held() {
-        text.push_str(&format!("  waits: {message}\n"));
-    }
-    text.push_str(playground.states());
+    let mut text = crate::lines("  waits: ", playground.held()) + playground.states();
     if let Some(violation) = playground.violation() {
-        text.push_str(&format!(
-            "{violation}\nonly \"back\" can continue from here\n"
-        ));
+        text += &format!("{violation}\nonly \"back\" can continue from here\n");
     }
     text
 }
@@ -237,12 +196,12 @@ fn page(playground: &Playground) -> String {
 }
 
 fn save(path: &str, text: &str, purpose: &str) -> Result<String, Failure> {
+    let path = path.trim();
     if path.is_empty() {
         return Err(Failure::Usage("expected a file name".to_string()));
     }
-    let path = Path::new(path);
-    crate::write(path, text)?;
-    Ok(format!("{}: {purpose}\n", path.display()))
+    crate::write(Path::new(path), text)?;
+    Ok(format!("{path}: {purpose}\n"))
 }
 
 /// Converts an error without its line number, which means nothing in a dialogue.

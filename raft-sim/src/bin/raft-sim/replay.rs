@@ -1,6 +1,5 @@
 //! `raft-sim replay`: prints the events of a run.
 
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use raft_core::NodeId;
@@ -49,17 +48,12 @@ impl Source {
         match self {
             Self::Seed(seed) => {
                 let simulation = scope.simulation()?;
-                let plan = simulation.plan(*seed);
                 let (report, trace) = simulation.trace(*seed);
+                let text = report.to_string();
                 Ok(Seen {
                     title: format!("seed {seed}, profile {}", report.profile),
-                    subtitle: report
-                        .to_string()
-                        .lines()
-                        .next()
-                        .unwrap_or_default()
-                        .to_string(),
-                    nodes: plan.servers(),
+                    subtitle: text.lines().next().unwrap_or_default().to_string(),
+                    nodes: simulation.plan(*seed).servers(),
                     trace,
                     violation: report.violation,
                 })
@@ -130,6 +124,9 @@ pub(crate) struct Arguments {
 /// The memory for the recording of a process, as in servers.
 const RECORDING_BYTES: usize = 32 << 20;
 
+/// The number of events that are formatted at once.
+const LINES_PER_WRITE: usize = 1_000;
+
 /// The values of [`Happening::kind`].
 const KINDS: [&str; 16] = [
     "role", "commit", "durable", "log", "message", "down", "up", "cut", "heal", "disk", "clock",
@@ -138,12 +135,9 @@ const KINDS: [&str; 16] = [
 
 impl Arguments {
     fn wants(&self, what: &Happening) -> bool {
-        let mut sender = None;
-        if let Happening::Message { from, .. } = what {
-            sender = Some(*from);
-        }
-        let of = |node: Option<NodeId>| node.is_some_and(|node| self.node.contains(&node.0));
-        let node = self.node.is_empty() || of(what.node()) || of(sender);
+        let is_listed = |node: NodeId| self.node.contains(&node.0);
+        let is_sender = matches!(what, Happening::Message { from, .. } if is_listed(*from));
+        let node = self.node.is_empty() || what.node().is_some_and(is_listed) || is_sender;
         node && (self.kind.is_empty() || self.kind.iter().any(|kind| kind == what.kind()))
     }
 }
@@ -180,15 +174,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let skip = arguments
         .last
         .map_or(0, |last| events.len().saturating_sub(last));
-    let mut out = std::io::BufWriter::new(std::io::stdout().lock());
-    for event in &events[skip..] {
-        // The reader may have closed the pipe.
-        if writeln!(out, "{event}").is_err() {
-            break;
-        }
+    for some in events[skip..].chunks(LINES_PER_WRITE) {
+        crate::print(&crate::lines("", some));
     }
-    let _ = out.flush();
-    drop(out);
     crate::print(&format!("{}: {}\n", seen.title, seen.subtitle));
     Ok(seen.ending())
 }

@@ -37,8 +37,8 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "K/N", default_value = "1/1", value_parser = parse_shard)]
     shard: Shard,
     /// Number of runs in parallel; the number of cores by default.
-    #[arg(long, value_parser = number::<u64>(1..=1024))]
-    jobs: Option<u64>,
+    #[arg(long, value_parser = number::<usize>(1..=1024))]
+    jobs: Option<usize>,
     /// Print one line of JSON for each run instead of the summary.
     #[arg(long)]
     json: bool,
@@ -133,11 +133,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
 /// Does `work` for each item, on `jobs` threads or one for each core. Returns the results in the order of the items.
 pub(crate) fn in_parallel<I: Send, T: Send>(
     items: impl IntoParallelIterator<Item = I> + Send,
-    jobs: Option<u64>,
+    jobs: Option<usize>,
     bar: &ProgressBar,
     work: impl Fn(I) -> T + Send + Sync,
 ) -> Result<Vec<T>, Failure> {
-    let jobs = jobs.map_or(0, |jobs| usize::try_from(jobs).unwrap_or(1));
+    let jobs = jobs.unwrap_or(0);
     let pool = rayon::ThreadPoolBuilder::new().num_threads(jobs).build();
     let pool = pool.map_err(Failure::own)?;
     let all = || items.into_par_iter().map(work).inspect(|_| bar.inc(1));

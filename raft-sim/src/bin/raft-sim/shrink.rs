@@ -71,13 +71,12 @@ fn shrink_file(arguments: &Arguments, path: &Path) -> Result<Ending, Failure> {
 
 fn shrink_seed(arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
     let simulation = arguments.scope.simulation()?;
-    let planted = arguments.scope.planting.planted();
     let shrunk = showing_attempts(|progress| simulation.shrink_with(seed, progress));
     let Some(shrunk) = shrunk else {
         crate::print(&format!("seed {seed}: no invariant is violated\n"));
         return Ok(Ending::NothingProved);
     };
-    let schedule = Schedule::of(&shrunk, planted.clone());
+    let schedule = Schedule::of(&shrunk, arguments.scope.planting.planted());
     if shrunk.lines.is_empty() {
         crate::print(&simulation.story(&shrunk));
     } else {
@@ -135,11 +134,8 @@ fn test(arguments: &Arguments, shrunk: &Shrunk, schedule: &Schedule) -> String {
     } else {
         body += &body_of(schedule);
     }
-    test_of(
-        &format!("seed_{}", shrunk.plan.seed),
-        &shrunk.violation,
-        &body,
-    )
+    let keeper = format!("seed_{}", shrunk.plan.seed);
+    test_of(&keeper, &shrunk.violation, &body)
 }
 
 /// Returns a test with a name that says what keeps the invariant.
@@ -148,19 +144,11 @@ fn test_of(keeper: &str, violation: &Violation, body: &str) -> String {
     format!("/// {violation}\n#[test]\nfn {keeper}_keeps_{code}() {{\n{body}}}\n")
 }
 
-/// Returns the lines of a test that plays a schedule.
+/// Returns the lines of a test that plays a schedule. It is a raw string: schedules contain no quotes.
 fn body_of(schedule: &Schedule) -> String {
     format!(
         "    let schedule = raft_sim::Schedule::parse(\n        r\"\n{}        \",\n    );\n    \
          schedule.expect(\"a schedule\").assert_clean();\n",
-        indented(schedule)
+        crate::lines("        ", schedule.to_string().lines())
     )
-}
-
-/// Indents the schedule for a raw string. Schedules contain no quotes.
-fn indented(schedule: &Schedule) -> String {
-    let text = schedule.to_string();
-    text.lines()
-        .map(|line| format!("        {line}\n"))
-        .collect()
 }
