@@ -38,17 +38,16 @@ enum State {
 /// A connection to one server that reconnects automatically. All times are nanoseconds since the start of the load.
 #[derive(Debug)]
 pub(super) struct Connection {
-    address: SocketAddr,
+    pub(super) address: SocketAddr,
     token: Token,
     state: State,
     /// Requests without an answer, in the order in which they were sent.
     pub(super) sent: VecDeque<Sent>,
     pub(super) replies: Replies,
-    /// Encoded requests, and the number of bytes already written.
+    /// Encoded requests that are not written yet.
     pub(super) out: Vec<u8>,
-    written: usize,
     /// The number of consecutive connections that closed without an answer.
-    failures: u32,
+    pub(super) failures: u32,
     /// Whether the connection is in the queue of those that can take a request.
     pub(super) queued: bool,
 }
@@ -72,14 +71,9 @@ impl Connection {
             sent: VecDeque::new(),
             replies: Replies::default(),
             out: Vec::new(),
-            written: 0,
             failures: 0,
             queued: false,
         })
-    }
-
-    pub(super) fn address(&self) -> SocketAddr {
-        self.address
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -88,9 +82,7 @@ impl Connection {
 
     /// Whether another request may be sent, if at most `pipeline` may be without an answer.
     pub(super) fn has_room(&self, pipeline: usize) -> bool {
-        self.is_open()
-            && self.sent.len() < pipeline
-            && self.out.len() - self.written < OUT_BYTES_MAX
+        self.is_open() && self.sent.len() < pipeline && self.out.len() < OUT_BYTES_MAX
     }
 
     /// Writes as much as the socket accepts; the rest follows when the socket is writable again.
@@ -98,21 +90,17 @@ impl Connection {
         let State::Open(stream) = &mut self.state else {
             return Ok(());
         };
-        while self.written < self.out.len() {
-            match stream.write(&self.out[self.written..]) {
+        let mut written = 0;
+        while written < self.out.len() {
+            match stream.write(&self.out[written..]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
-                Ok(bytes) => self.written += bytes,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    self.out.drain(..self.written);
-                    self.written = 0;
-                    return Ok(());
-                }
+                Ok(bytes) => written += bytes,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        self.out.clear();
-        self.written = 0;
+        self.out.drain(..written);
         Ok(())
     }
 
@@ -136,11 +124,6 @@ impl Connection {
         }
     }
 
-    /// Resets the back-off after an answer.
-    pub(super) fn was_answered(&mut self) {
-        self.failures = 0;
-    }
-
     /// Closes the connection; requests without an answer remain for the caller.
     pub(super) fn close(&mut self, now: u64) {
         let again = now + back_off(self.failures);
@@ -148,7 +131,6 @@ impl Connection {
         self.state = State::Closed(again);
         self.replies = Replies::default();
         self.out.clear();
-        self.written = 0;
     }
 
     /// Returns the time of the next reconnect or timeout; none for an open connection.

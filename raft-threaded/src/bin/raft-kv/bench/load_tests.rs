@@ -5,34 +5,21 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-use super::load::{Load, Plan};
-use super::progress::Progress;
-use super::requests::{Mix, Requests};
-use super::schedule::End;
+use super::SECOND;
+use super::load::Load;
+use super::meter::Meter;
+use super::report::tests::arguments;
+use super::schedule::{End, Schedule};
 use super::tally::Tally;
-
-const SECOND: u64 = 1_000_000_000;
 
 /// Starts a load whose requests are due in the first tenth of a second, on one connection.
 fn late_load(listener: &TcpListener, seconds_late: u64, end: End) -> Load {
-    let plan = Plan {
-        to: &[listener.local_addr().unwrap().to_string()],
-        clients: 1,
-        pipeline: 1,
-        rate: Some(1_000),
-        warm_up: 0,
-        end,
-    };
-    let requests = Requests::new(Mix {
-        keys: 10,
-        value_bytes: 10,
-        reads_percent: 100,
-        seed: 1,
-    });
-    let mut load = Load::connect(&plan, requests, Progress::hidden()).unwrap();
+    let to = listener.local_addr().unwrap();
+    let plan = arguments(&format!("--to {to} --clients 1 --reads 100"));
+    let mut meter = Meter::new(Schedule::new(Some(1_000), 0, end), false);
     let late = Duration::from_secs(seconds_late);
-    load.began = load.began.checked_sub(late).unwrap();
-    load
+    meter.began = meter.began.checked_sub(late).unwrap();
+    Load::connect(&plan, meter).unwrap()
 }
 
 fn latency_min(tally: &Tally) -> u64 {
@@ -71,10 +58,7 @@ fn requests_that_were_never_sent_count_as_unanswered() {
         // The connection exists, but no request on it is read.
         let (tally, _) = load.go_on().unwrap();
         assert_eq!((tally.answered(), tally.unanswered), (0, 100), "{end:?}");
-        assert!(
-            latency_min(&tally) >= 19 * SECOND,
-            "{}",
-            latency_min(&tally)
-        );
+        let least = latency_min(&tally);
+        assert!(least >= 19 * SECOND, "{least}");
     }
 }

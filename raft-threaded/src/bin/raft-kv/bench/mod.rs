@@ -6,6 +6,7 @@ mod etcd;
 mod load;
 #[cfg(test)]
 mod load_tests;
+mod meter;
 mod page;
 mod progress;
 mod replies;
@@ -17,16 +18,16 @@ mod timeline;
 mod timer;
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
 #[cfg(feature = "etcd")]
 use self::etcd::run as load_etcd;
-use self::load::{Load, Plan};
-use self::progress::Progress;
+use self::load::Load;
+use self::meter::Meter;
 use self::report::Report;
-use self::requests::{KEYS_MAX, Mix, Requests};
-use self::schedule::End;
+use self::requests::Mix;
+use self::schedule::{End, Schedule};
 use super::args;
 use super::args::environment::variable;
 use super::failure::Failure;
@@ -109,23 +110,8 @@ pub(super) struct Arguments {
     /// The number of requests per second, on all connections together [default: as fast as answers arrive].
     #[arg(long, value_name = "N", value_parser = args::number(1..=10_000_000_u64))]
     rate: Option<u64>,
-    /// The number of different keys.
-    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = args::number(1..=KEYS_MAX))]
-    keys: u64,
-    /// The length of the values, in bytes.
-    #[arg(
-        long,
-        value_name = "BYTES",
-        default_value_t = 128,
-        value_parser = args::bytes(0..=64 << 20)
-    )]
-    value_bytes: usize,
-    /// The percentage of requests that read.
-    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = args::number(0..=100_u64))]
-    reads: u64,
-    /// The seed of the random keys and values: the same seed gives the same requests in the same order.
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = args::number(0..=u64::MAX))]
-    seed: u64,
+    #[command(flatten)]
+    mix: Mix,
     /// Print JSON instead of a table.
     #[arg(long)]
     json: bool,
@@ -135,19 +121,10 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
-    fn plan(&self) -> Plan<'_> {
+    fn schedule(&self) -> Schedule {
         let warm_up = self.warmup * SECOND;
-        Plan {
-            to: &self.to,
-            clients: self.clients,
-            pipeline: self.pipeline,
-            rate: self.rate,
-            warm_up,
-            end: match self.requests {
-                Some(requests) => End::After(requests),
-                None => End::At(warm_up + self.seconds * SECOND),
-            },
-        }
+        let at = End::At(warm_up + self.seconds * SECOND);
+        Schedule::new(self.rate, warm_up, self.requests.map_or(at, End::After))
     }
 }
 
@@ -158,26 +135,20 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         )
         .into());
     }
-    let requests = Requests::new(Mix {
-        keys: arguments.keys,
-        value_bytes: arguments.value_bytes,
-        reads_percent: arguments.reads,
-        seed: arguments.seed,
-    });
     // Fail before the load runs if the page cannot be written.
     let html = match &arguments.html {
         None => None,
         Some(path) => Some((path, File::create(path).map_err(|e| unwritable(path, &e))?)),
     };
-    let (plan, progress) = (arguments.plan(), Progress::on_terminal());
+    let meter = Meter::new(arguments.schedule(), io::stderr().is_terminal());
     let (tally, elapsed) = if arguments.etcd {
-        load_etcd(&plan, requests, progress)?
+        load_etcd(arguments, meter)?
     } else {
-        Load::connect(&plan, requests, progress)?.run()?
+        Load::connect(arguments, meter)?.run()?
     };
     let report = Report {
         arguments,
-        tally: &tally,
+        tally,
         elapsed,
     };
     if let Some((path, mut file)) = html {
@@ -192,7 +163,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             println!("{name:<14} {value}");
         }
     }
-    if tally.answered() == 0 {
+    if report.tally.answered() == 0 {
         return Err("no request was answered".into());
     }
     Ok(())
@@ -200,7 +171,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 
 /// Reports that this build cannot load etcd.
 #[cfg(not(feature = "etcd"))]
-fn load_etcd(_: &Plan<'_>, _: Requests, _: Progress) -> load::Measured {
+fn load_etcd(_: &Arguments, _: Meter) -> meter::Measured {
     Err(not_understood(
         "--etcd: this raft-kv was built without etcd support; build one with `cargo build --release -p raft-threaded \
          --features etcd`, which needs protoc (Debian: protobuf-compiler)",

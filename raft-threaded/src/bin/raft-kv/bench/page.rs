@@ -13,25 +13,21 @@ const POINTS_EACH: u32 = 5;
 
 /// Returns the page.
 pub(super) fn page(report: &Report<'_>) -> String {
-    let tally = report.tally;
+    let tally = &report.tally;
     let points = tally.latencies.iter_quantiles(POINTS_EACH);
     let latencies: Vec<Value> = points
         .map(|point| json!([point.quantile_iterated_to(), point.value_iterated_to()]))
         .collect();
-    let timeline: Vec<[u64; 3]> = tally
-        .timeline
-        .slots()
-        .iter()
-        .map(|slot| [slot.answered, slot.errors, slot.slowest])
-        .collect();
+    let slots = tally.timeline.slots.iter();
+    let timeline = slots.map(|slot| [slot.answered, slot.errors, slot.slowest]);
     let data = json!({
         "title": "raft-kv bench",
         "subtitle": subtitle(report),
         "rows": report.rows(),
         "latencies": latencies,
-        "width": tally.timeline.width(),
+        "width": tally.timeline.width,
         "elapsed": report.elapsed,
-        "course": timeline,
+        "course": Vec::from_iter(timeline),
     });
     // Escape `<`, so that no text can close the script element or open a comment.
     let data = data.to_string().replace('<', "\\u003c");
@@ -50,10 +46,10 @@ fn subtitle(report: &Report<'_>) -> String {
         load.to.join(", "),
         counted(load.clients, "client"),
         counted(load.pipeline, "request"),
-        load.reads,
-        load.keys,
-        load.value_bytes,
-        load.seed,
+        load.mix.reads,
+        load.mix.keys,
+        load.mix.value_bytes,
+        load.mix.seed,
     )
 }
 
@@ -68,16 +64,17 @@ mod tests {
         check(Outcome::Error("ERR </script><!--".to_string()), |report| {
             let page = page(report);
             assert!(page.contains(r"ERR \u003c/script>\u003c!--"), "{page}");
-            assert_eq!(
-                page.matches("</script>").count(),
-                PAGE.matches("</script>").count()
-            );
-            assert!(
-                !page.contains("<!--") && !page.contains(PLACEHOLDER),
-                "{page}"
-            );
-            for fetched in ["src=", "href=\"http", "url(", "@import"] {
-                assert!(!page.contains(fetched), "{fetched}");
+            let scripts = |text: &str| text.matches("</script>").count();
+            assert_eq!(scripts(&page), scripts(PAGE));
+            for absent in [
+                "<!--",
+                PLACEHOLDER,
+                "src=",
+                "href=\"http",
+                "url(",
+                "@import",
+            ] {
+                assert!(!page.contains(absent), "{absent}");
             }
             assert!(page.contains("default-src 'none'"), "{page}");
         });

@@ -1,46 +1,25 @@
 //! Progress of a running load: one line per second.
 
-use std::io::{IsTerminal, stderr};
-
+use super::SECOND;
 use super::tally::Tally;
-
-const SECOND: u64 = 1_000_000_000;
 
 /// The state of the progress display. All times are nanoseconds since the start of the load.
 #[derive(Debug)]
 pub(super) struct Progress {
     /// The time of the next line.
-    next: u64,
+    pub(super) next: u64,
     /// The number of answers at the last line.
     answered: u64,
     shown_at: u64,
 }
 
 impl Progress {
-    /// Shows progress if standard error is a terminal.
-    pub(super) fn on_terminal() -> Self {
-        if stderr().is_terminal() {
-            Self::first_at(SECOND)
-        } else {
-            Self::hidden()
-        }
-    }
-
-    /// Shows no progress.
-    pub(super) fn hidden() -> Self {
-        Self::first_at(u64::MAX)
-    }
-
-    fn first_at(next: u64) -> Self {
+    pub(super) fn new(is_shown: bool) -> Self {
         Self {
-            next,
+            next: if is_shown { SECOND } else { u64::MAX },
             answered: 0,
             shown_at: 0,
         }
-    }
-
-    pub(super) fn next(&self) -> u64 {
-        self.next
     }
 
     pub(super) fn show(&mut self, now: u64, warm_up: u64, tally: &Tally) {
@@ -72,7 +51,7 @@ mod tests {
 
     #[test]
     fn each_progress_line_shows_the_rate_since_the_last_one() {
-        let mut progress = Progress::hidden();
+        let mut progress = Progress::new(false);
         let mut tally = Tally::new();
         let warm_up = SECOND + SECOND / 2;
         let line = progress.line(SECOND, warm_up, &tally);

@@ -113,9 +113,20 @@ mod tests {
     use super::*;
     use quickcheck::quickcheck;
 
-    fn all(mut input: &[u8]) -> Result<Vec<Outcome>, Nonsense> {
-        let mut replies = Replies::default();
-        std::iter::from_fn(|| replies.next(&mut input).transpose()).collect()
+    /// Parses input that arrives in pieces, and checks that the memory stays bounded.
+    fn in_pieces<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> Result<Vec<Outcome>, Nonsense> {
+        let (mut replies, mut found) = (Replies::default(), Vec::new());
+        for mut piece in pieces {
+            while let Some(outcome) = replies.next(&mut piece)? {
+                found.push(outcome);
+            }
+            assert!(replies.line.capacity() <= 2 * LINE_BYTES_MAX);
+        }
+        Ok(found)
+    }
+
+    fn all(input: &[u8]) -> Result<Vec<Outcome>, Nonsense> {
+        in_pieces([input])
     }
 
     fn error(text: &str) -> Outcome {
@@ -145,13 +156,9 @@ mod tests {
 
     #[test]
     fn malformed_replies_are_refused_and_quoted() {
-        let said = all(b"HTTP/1.1 400 Bad Request\r\n")
-            .unwrap_err()
-            .to_string();
-        assert!(
-            said.contains("unexpected reply \"HTTP/1.1 400 Bad Request\""),
-            "{said}"
-        );
+        let said = all(b"HTTP/1.1 400 Bad Request\r\n").unwrap_err();
+        let quoted = "unexpected reply \"HTTP/1.1 400 Bad Request\"";
+        assert!(said.to_string().contains(quoted), "{said}");
         for wrong in ["\r\n", "$x\r\n", "*-2\r\n", "$99999999999999999999\r\n"] {
             assert!(all(wrong.as_bytes()).is_err(), "{wrong:?}");
         }
@@ -163,28 +170,15 @@ mod tests {
         let kept = error(&format!("ERR {}", "x".repeat(LINE_BYTES_MAX - 5)));
         let expected = vec![kept, Outcome::Done];
         assert_eq!(all(long.as_bytes()).unwrap(), expected);
-        let mut replies = Replies::default();
-        let mut found = Vec::new();
-        for mut piece in long.as_bytes().chunks(1_000) {
-            while let Some(outcome) = replies.next(&mut piece).unwrap() {
-                found.push(outcome);
-            }
-            assert!(replies.line.capacity() <= 2 * LINE_BYTES_MAX);
-        }
-        assert_eq!(found, expected);
+        assert_eq!(in_pieces(long.as_bytes().chunks(1_000)), Ok(expected));
     }
 
     quickcheck! {
         fn outcomes_do_not_depend_on_how_replies_are_split(cuts: Vec<u8>) -> bool {
-            let (mut replies, mut found, mut rest) = (Replies::default(), Vec::new(), EVERY_KIND);
-            for cut in cuts.iter().map(|cut| usize::from(*cut % 16)).chain([usize::MAX]) {
-                let (mut now, later) = rest.split_at(cut.min(rest.len()));
-                rest = later;
-                while let Some(outcome) = replies.next(&mut now).unwrap() {
-                    found.push(outcome);
-                }
-            }
-            found == all(EVERY_KIND).unwrap()
+            let mut rest = EVERY_KIND;
+            let cuts = cuts.iter().map(|cut| usize::from(*cut % 16)).chain([usize::MAX]);
+            let pieces = cuts.map(|cut| rest.split_off(..cut.min(rest.len())).unwrap());
+            in_pieces(pieces).unwrap() == all(EVERY_KIND).unwrap()
         }
 
         fn arbitrary_bytes_cause_no_panic_or_hang(input: Vec<u8>) -> bool {

@@ -15,10 +15,10 @@ const QUANTILES: [(&str, &str, f64); 5] = [
 ];
 
 /// The results of a load.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Report<'a> {
     pub(super) arguments: &'a Arguments,
-    pub(super) tally: &'a Tally,
+    pub(super) tally: Tally,
     /// The duration of the measured part, in nanoseconds.
     pub(super) elapsed: u64,
 }
@@ -32,19 +32,15 @@ impl Report<'_> {
 
     /// Returns the rows of the table.
     pub(super) fn rows(&self) -> Vec<(String, String)> {
-        let tally = self.tally;
+        let tally = &self.tally;
         let mut rows: Vec<(String, String)> = Vec::new();
         let mut row = |name: &str, text: String| rows.push((name.to_string(), text));
         let (answered, lost, unanswered) = (tally.answered(), tally.lost, tally.unanswered);
-        row(
-            "requests",
-            format!("{answered} answered, {lost} lost, {unanswered} unanswered"),
-        );
-        let not_found = tally.not_found;
-        row(
-            "reads",
-            format!("{}, {not_found} of which found no value", tally.reads),
-        );
+        let requests = format!("{answered} answered, {lost} lost, {unanswered} unanswered");
+        row("requests", requests);
+        let (reads, not_found) = (tally.reads, tally.not_found);
+        let reads = format!("{reads}, {not_found} of which found no value");
+        row("reads", reads);
         row("writes", tally.writes.to_string());
         if tally.errors.is_empty() {
             row("errors", "none".to_string());
@@ -52,20 +48,13 @@ impl Report<'_> {
         for (kind, errors) in &tally.errors {
             // Escaped, because a server's text could control this terminal.
             let (kind, example) = (kind.escape_debug(), errors.example.escape_debug());
-            row(
-                "errors",
-                format!("{} {kind}, the first: {example}", errors.count),
-            );
+            let count = errors.count;
+            row("errors", format!("{count} {kind}, the first: {example}"));
         }
         row("reconnects", tally.reconnects.to_string());
-        row(
-            "throughput",
-            format!(
-                "{} requests per second, for {} s",
-                self.throughput(),
-                thousandths(self.elapsed / 1_000_000)
-            ),
-        );
+        let (rate, seconds) = (self.throughput(), thousandths(self.elapsed / 1_000_000));
+        let throughput = format!("{rate} requests per second, for {seconds} s");
+        row("throughput", throughput);
         for (name, _, quantile) in QUANTILES {
             let latency = tally.latencies.value_at_quantile(quantile);
             row(name, format!("{} ms", thousandths(latency / 1_000)));
@@ -75,7 +64,7 @@ impl Report<'_> {
 
     /// Returns all results as JSON.
     pub(super) fn json(&self) -> Value {
-        let (load, tally) = (self.arguments, self.tally);
+        let (load, tally) = (self.arguments, &self.tally);
         let errors = tally.errors.iter().map(|(kind, errors)| {
             let errors = json!({ "count": errors.count, "example": errors.example });
             (kind.clone(), errors)
@@ -90,10 +79,10 @@ impl Report<'_> {
             "pipeline": load.pipeline,
             "rate": load.rate,
             "warmup_s": load.warmup,
-            "keys": load.keys,
-            "value_bytes": load.value_bytes,
-            "reads_percent": load.reads,
-            "seed": load.seed,
+            "keys": load.mix.keys,
+            "value_bytes": load.mix.value_bytes,
+            "reads_percent": load.mix.reads,
+            "seed": load.mix.seed,
             "answered": tally.answered(),
             "reads": tally.reads,
             "not_found": tally.not_found,
@@ -128,17 +117,20 @@ pub(super) mod tests {
         arguments: Arguments,
     }
 
+    pub(in super::super) fn arguments(flags: &str) -> Arguments {
+        Line::parse_from(format!("bench {flags}").split_whitespace()).arguments
+    }
+
     /// Passes the report of a load that ended with this answer to `tell`.
     pub(in super::super) fn check(last: Outcome, tell: impl FnOnce(&Report<'_>)) {
-        let Line { arguments } = Line::parse_from(["bench", "--reads", "25", "--rate", "100"]);
         let mut tally = Tally::new();
         for millis in 1..=99 {
             tally.answer(Kind::Write, Outcome::Done, millis * 1_000_000, 0);
         }
         tally.answer(Kind::Read, last, 250_000_000, 0);
         tell(&Report {
-            arguments: &arguments,
-            tally: &tally,
+            arguments: &arguments("--reads 25 --rate 100"),
+            tally,
             elapsed: 2_500_000_000,
         });
     }
@@ -158,13 +150,9 @@ pub(super) mod tests {
             assert_eq!(row("requests"), "100 answered, 0 lost, 0 unanswered");
             assert_eq!(row("throughput"), "40 requests per second, for 2.500 s");
             assert_eq!(row("errors"), r"1 BUSY, the first: BUSY \u{1b}[2J");
-            for (name, millis) in [
-                ("p50", "50."),
-                ("p90", "90."),
-                ("p99", "99."),
-                ("max", "250."),
-            ] {
-                assert!(row(name).starts_with(millis), "{name}: {}", row(name));
+            for (name, millis) in [("p50", 50), ("p90", 90), ("p99", 99), ("max", 250)] {
+                let found = row(name);
+                assert!(found.starts_with(&format!("{millis}.")), "{name}: {found}");
             }
         });
     }
@@ -185,10 +173,9 @@ pub(super) mod tests {
 
     #[test]
     fn a_load_without_replies_can_be_reported() {
-        let Line { arguments } = Line::parse_from(["bench"]);
         let report = Report {
-            arguments: &arguments,
-            tally: &Tally::new(),
+            arguments: &arguments(""),
+            tally: Tally::new(),
             elapsed: 1,
         };
         let last = report.rows().pop().unwrap();

@@ -3,25 +3,36 @@
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
+use crate::args;
+
 /// The number of digits in a key after `key:`, as in redis-benchmark.
 const KEY_DIGITS: usize = 12;
 /// The maximum number of different keys.
-pub(super) const KEYS_MAX: u64 = 10_u64.pow(12);
+const KEYS_MAX: u64 = 10_u64.pow(12);
 /// The size of the pool of random bytes from which values are cut, which is faster than drawing each byte.
 const POOL_BYTES: usize = 64 << 10;
 /// The characters of values, which are readable text.
 const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 /// The mix of requests.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, clap::Args)]
 pub(super) struct Mix {
-    /// The number of keys, from 1 to [`KEYS_MAX`].
+    /// The number of different keys.
+    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = args::number(1..=KEYS_MAX))]
     pub(super) keys: u64,
-    /// The length of a value.
+    /// The length of the values, in bytes.
+    #[arg(
+        long,
+        value_name = "BYTES",
+        default_value_t = 128,
+        value_parser = args::bytes(0..=64 << 20)
+    )]
     pub(super) value_bytes: usize,
-    /// The percentage of reads.
-    pub(super) reads_percent: u64,
-    /// The seed of the random generator.
+    /// The percentage of requests that read.
+    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = args::number(0..=100_u64))]
+    pub(super) reads: u64,
+    /// The seed of the random keys and values: the same seed gives the same requests in the same order.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = args::number(0..=u64::MAX))]
     pub(super) seed: u64,
 }
 
@@ -85,7 +96,7 @@ impl Requests {
 
     /// Draws the digits of a key, and for a write the offset of its value in the pool.
     fn draw(&mut self) -> ([u8; KEY_DIGITS], Option<usize>) {
-        let reads = self.below(100) < self.mix.reads_percent;
+        let reads = self.below(100) < self.mix.reads;
         let key = digits(self.below(self.mix.keys));
         let value = (!reads).then(|| usize::try_from(self.below(POOL_BYTES as u64)).unwrap_or(0));
         (key, value)
@@ -116,11 +127,11 @@ mod tests {
 
     const MIX: Mix = mix(10, 30);
 
-    const fn mix(value_bytes: usize, reads_percent: u64) -> Mix {
+    const fn mix(value_bytes: usize, reads: u64) -> Mix {
         Mix {
             keys: 50,
             value_bytes,
-            reads_percent,
+            reads,
             seed: 1,
         }
     }
@@ -176,8 +187,8 @@ mod tests {
 
     #[test]
     fn the_share_of_reads_is_as_configured() {
-        let reads = |reads_percent| {
-            let commands = understood(mix(10, reads_percent), 10_000);
+        let reads = |percent| {
+            let commands = understood(mix(10, percent), 10_000);
             commands.iter().filter(|words| words.len() == 2).count()
         };
         assert_eq!(reads(0), 0);
@@ -187,11 +198,9 @@ mod tests {
 
     #[test]
     fn the_seed_determines_the_requests() {
-        assert_eq!(understood(MIX, 100), understood(MIX, 100));
-        assert_ne!(
-            understood(MIX, 100),
-            understood(Mix { seed: 2, ..MIX }, 100)
-        );
+        let with_seed = |seed| understood(Mix { seed, ..MIX }, 100);
+        assert_eq!(with_seed(1), with_seed(1));
+        assert_ne!(with_seed(1), with_seed(2));
     }
 
     #[test]

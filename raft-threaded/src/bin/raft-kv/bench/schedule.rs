@@ -1,5 +1,7 @@
 //! The schedule of requests. All times are nanoseconds since the start of the load.
 
+use super::SECOND;
+
 /// The end of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
@@ -10,27 +12,7 @@ pub(super) enum End {
 }
 
 /// The time limit for outstanding answers at the end; for a fixed number of requests, also between two answers.
-const ANSWER_TIMEOUT: u64 = 10_000_000_000;
-
-impl End {
-    /// Returns the time when the load is given up, given the time of the last answer.
-    pub(super) fn give_up_at(self, warm_up: u64, last_answer: u64) -> u64 {
-        let since = match self {
-            Self::At(end) => end,
-            Self::After(_) => last_answer.max(warm_up),
-        };
-        since.saturating_add(ANSWER_TIMEOUT)
-    }
-
-    /// Returns the duration of the measured part, given the time of the last answer.
-    pub(super) fn elapsed(self, warm_up: u64, last_answer: u64) -> u64 {
-        let end = match self {
-            Self::At(end) => end.max(last_answer),
-            Self::After(_) => last_answer,
-        };
-        end.saturating_sub(warm_up).max(1)
-    }
-}
+const ANSWER_TIMEOUT: u64 = 10 * SECOND;
 
 /// The schedule of a load's requests.
 ///
@@ -42,17 +24,17 @@ pub(super) struct Schedule {
     /// Requests per second in an open loop; none in a closed loop.
     rate: Option<u64>,
     /// The end of the warm-up: requests due earlier do not count.
-    counts_from: u64,
+    pub(super) warm_up: u64,
     end: End,
     taken: u64,
     counted: u64,
 }
 
 impl Schedule {
-    pub(super) fn new(rate: Option<u64>, counts_from: u64, end: End) -> Self {
+    pub(super) fn new(rate: Option<u64>, warm_up: u64, end: End) -> Self {
         Self {
             rate,
-            counts_from,
+            warm_up,
             end,
             taken: 0,
             counted: 0,
@@ -72,7 +54,7 @@ impl Schedule {
         let due = match self.rate {
             None => now,
             Some(rate) => {
-                let due = u128::from(self.taken) * 1_000_000_000 / u128::from(rate);
+                let due = u128::from(self.taken) * u128::from(SECOND) / u128::from(rate);
                 u64::try_from(due).unwrap_or(u64::MAX)
             }
         };
@@ -85,7 +67,25 @@ impl Schedule {
 
     /// Whether a request with this due time counts, rather than being part of the warm-up.
     pub(super) fn counts(&self, due: u64) -> bool {
-        due >= self.counts_from
+        due >= self.warm_up
+    }
+
+    /// Returns the time when the load is given up, given the time of the last answer.
+    pub(super) fn give_up_at(&self, last_answer: u64) -> u64 {
+        let since = match self.end {
+            End::At(end) => end,
+            End::After(_) => last_answer.max(self.warm_up),
+        };
+        since.saturating_add(ANSWER_TIMEOUT)
+    }
+
+    /// Returns the duration of the measured part, given the time of the last answer.
+    pub(super) fn elapsed(&self, last_answer: u64) -> u64 {
+        let end = match self.end {
+            End::At(end) => end.max(last_answer),
+            End::After(_) => last_answer,
+        };
+        end.saturating_sub(self.warm_up).max(1)
     }
 
     /// Whether this is an open loop.
@@ -99,8 +99,6 @@ mod tests {
     use super::*;
     use quickcheck::quickcheck;
 
-    const SECOND: u64 = 1_000_000_000;
-
     fn taken(schedule: &mut Schedule, now: u64) -> Vec<u64> {
         std::iter::from_fn(|| schedule.take(now)).collect()
     }
@@ -112,13 +110,7 @@ mod tests {
         assert_eq!(schedule.take(SECOND / 8), None);
         assert_eq!(schedule.next_due(SECOND / 8), Some(SECOND / 4));
         // No connection could take a request for a second.
-        let late = [
-            SECOND / 4,
-            SECOND / 2,
-            SECOND * 3 / 4,
-            SECOND,
-            SECOND * 5 / 4,
-        ];
+        let late = [1, 2, 3, 4, 5].map(|quarters| SECOND * quarters / 4);
         assert_eq!(taken(&mut schedule, SECOND * 5 / 4), late);
     }
 

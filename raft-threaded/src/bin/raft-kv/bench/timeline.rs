@@ -25,18 +25,21 @@ impl Slot {
         }
     }
 
-    fn merge(&mut self, other: Self) {
-        self.answered += other.answered;
-        self.errors += other.errors;
-        self.slowest = self.slowest.max(other.slowest);
+    fn merged(self, other: &Self) -> Self {
+        Self {
+            answered: self.answered + other.answered,
+            errors: self.errors + other.errors,
+            slowest: self.slowest.max(other.slowest),
+        }
     }
 }
 
 /// The answers of a load, by time slot.
 #[derive(Debug)]
 pub(super) struct Timeline {
-    width: u64,
-    slots: Vec<Slot>,
+    /// The length of a slot, in nanoseconds.
+    pub(super) width: u64,
+    pub(super) slots: Vec<Slot>,
 }
 
 impl Timeline {
@@ -58,28 +61,13 @@ impl Timeline {
         if self.slots.len() <= slot {
             self.slots.resize(slot + 1, Slot::default());
         }
-        self.slots[slot].merge(what);
-    }
-
-    /// Returns the length of a slot, in nanoseconds.
-    pub(super) fn width(&self) -> u64 {
-        self.width
-    }
-
-    pub(super) fn slots(&self) -> &[Slot] {
-        &self.slots
+        self.slots[slot] = what.merged(&self.slots[slot]);
     }
 
     fn halve(&mut self) {
         self.width *= 2;
-        let pairs = self.slots.chunks(2);
-        self.slots = pairs
-            .map(|pair| {
-                let mut both = Slot::default();
-                pair.iter().for_each(|slot| both.merge(*slot));
-                both
-            })
-            .collect();
+        let both = |pair: &[Slot]| pair.iter().fold(Slot::default(), Slot::merged);
+        self.slots = self.slots.chunks(2).map(both).collect();
     }
 }
 
@@ -98,7 +86,7 @@ mod tests {
             errors: 1,
             slowest: 9,
         };
-        assert_eq!(timeline.slots(), [first, Slot::default(), Slot::one(0, 7)]);
+        assert_eq!(timeline.slots, [first, Slot::default(), Slot::one(0, 7)]);
     }
 
     #[test]
@@ -108,17 +96,14 @@ mod tests {
         for second in 0..seconds {
             timeline.add(second * 1_000_000_000, Slot::one(second % 2, second));
         }
-        assert!(timeline.slots().len() <= SLOTS_MAX);
-        assert!(
-            timeline.slots().len() > SLOTS_MAX / 3,
-            "nor is it too coarse"
-        );
-        let mut all = Slot::default();
-        timeline.slots().iter().for_each(|slot| all.merge(*slot));
+        let slots = &timeline.slots;
+        assert!(slots.len() <= SLOTS_MAX);
+        assert!(slots.len() > SLOTS_MAX / 3, "nor is it too coarse");
+        let all = slots.iter().fold(Slot::default(), Slot::merged);
         assert_eq!((all.answered, all.errors), (seconds, seconds / 2));
         assert_eq!(all.slowest, seconds - 1);
         // The last answers are in the last slot.
-        let last = timeline.slots().len() as u64 - 1;
-        assert_eq!(last, (seconds - 1) * 1_000_000_000 / timeline.width());
+        let last = slots.len() as u64 - 1;
+        assert_eq!(last, (seconds - 1) * 1_000_000_000 / timeline.width);
     }
 }
