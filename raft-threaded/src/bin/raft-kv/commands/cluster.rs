@@ -153,7 +153,7 @@ pub(crate) fn words(first: &str, rest: impl IntoIterator<Item = String>) -> Vec<
     core::iter::once(first.to_string()).chain(rest).collect()
 }
 
-fn list(ids: impl Iterator<Item = u64>) -> String {
+pub(super) fn list(ids: impl Iterator<Item = u64>) -> String {
     let ids: Vec<String> = ids.map(|id| id.to_string()).collect();
     ids.join(", ")
 }
@@ -163,9 +163,7 @@ pub(crate) fn attach(arguments: Attach) -> Result<(), Failure> {
     let pairs = nodes.iter();
     let pairs = pairs.flat_map(|node| [node.id.to_string(), node.address.clone()]);
     let mut order = words("RAFT.ATTACH", pairs);
-    if arguments.learner {
-        order.push("LEARNER".to_string());
-    }
+    order.extend(arguments.learner.then(|| "LEARNER".to_string()));
     let done = format!("attached {}", list(nodes.iter().map(|n| n.id)));
     arguments.to.change(order, arguments.expect, &done)
 }
@@ -199,9 +197,7 @@ pub(crate) fn set_address(arguments: Move) -> Result<(), Failure> {
     let NodeAddress { id, address } = arguments.place;
     let done = format!("peers reach node {id} at {address}");
     let mut order = words("RAFT.MOVE", [id.to_string(), address]);
-    if arguments.force {
-        order.push("FORCE".to_string());
-    }
+    order.extend(arguments.force.then(|| "FORCE".to_string()));
     arguments.to.change(order, arguments.expect, &done)
 }
 

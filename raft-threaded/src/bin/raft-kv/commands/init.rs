@@ -74,14 +74,12 @@ fn create_with(target: &Target, nodes: &[NodeAddress]) -> Result<(), Failure> {
 }
 
 fn create_folders(dir: &Path, nodes: &[NodeAddress]) -> Result<(), Failure> {
-    let mut seats: Vec<Seat> = Vec::new();
-    for node in nodes {
-        seats.push(Seat {
-            node: NodeId(node.id),
-            data: dir.join(format!("node-{}", node.id)),
-            address: node.address.clone(),
-        });
-    }
+    let seat = |node: &NodeAddress| Seat {
+        node: NodeId(node.id),
+        data: dir.join(format!("node-{}", node.id)),
+        address: node.address.clone(),
+    };
+    let seats: Vec<Seat> = nodes.iter().map(seat).collect();
     let cluster = raft_threaded::init(&seats).map_err(|error| {
         if matches!(error, StartError::SameAddress { .. }) {
             not_understood(error.to_string())
@@ -91,22 +89,14 @@ fn create_folders(dir: &Path, nodes: &[NodeAddress]) -> Result<(), Failure> {
     })?;
     println!("cluster {cluster} with {}:", counted(seats.len(), "voter"));
     for seat in &seats {
-        println!(
-            "  node {}  {}  {}",
-            seat.node,
-            seat.address,
-            seat.data.display()
-        );
+        let data = seat.data.display();
+        println!("  node {}  {}  {data}", seat.node, seat.address);
     }
     println!("Move each folder to its machine and start its node there:");
-    for seat in &seats {
-        let port = seat
-            .address
-            .rsplit_once(':')
-            .map_or("7101", |(_, port)| port);
+    for NodeAddress { id, address } in nodes {
+        let port = address.rsplit_once(':').map_or("7101", |(_, port)| port);
         println!(
-            "  raft-kv serve --id {} --data node-{} --peer-addr 0.0.0.0:{port} --client-addr 0.0.0.0:6379",
-            seat.node, seat.node
+            "  raft-kv serve --id {id} --data node-{id} --peer-addr 0.0.0.0:{port} --client-addr 0.0.0.0:6379"
         );
     }
     println!("Never copy a folder to a second machine: each folder is one voter.");

@@ -85,8 +85,7 @@ pub(crate) fn solo(arguments: &Solo) -> Result<(), Failure> {
     };
     let (expect, force) = (arguments.expect, force(arguments.force));
     let alone = raft_threaded::solo_stopped_at(data, expect, force, arguments.address.as_deref());
-    let (Alone { committed, last }, address) =
-        alone.map_err(|error| format!("{error}{}", hint(&error)))?;
+    let (Alone { committed, last }, address) = alone.map_err(with_hint)?;
     println!("the node is a cluster of its own now");
     if last > committed {
         let first = committed + 1;
@@ -111,9 +110,7 @@ fn online_solo(arguments: &Solo) -> Result<Alone, Failure> {
     let expect = arguments.expect.iter();
     let expect = expect.flat_map(|expect| ["EXPECT".to_string(), expect.to_string()]);
     let mut words = words("RAFT.SOLO", expect);
-    if arguments.force {
-        words.push("FORCE".to_string());
-    }
+    words.extend(arguments.force.then(|| "FORCE".to_string()));
     let answer = arguments.target.to.order(&words)?;
     // In RESP2 a map is an array of alternating names and values.
     let (committed, last) = (number_at(&answer, 1), number_at(&answer, 3));
@@ -124,30 +121,21 @@ fn online_solo(arguments: &Solo) -> Result<Alone, Failure> {
 }
 
 pub(crate) fn reset(arguments: &Reset) -> Result<(), Failure> {
-    match &arguments.target.data {
-        Some(data) => {
-            let identity = raft_threaded::reset_stopped(data, force(arguments.force))
-                .map_err(|error| format!("{error}{}", hint(&error)))?;
-            println!(
-                "node {} is empty now; start it with `raft-kv serve` and attach it",
-                identity.member.node
-            );
-        }
-        None => {
-            let force = arguments.force.then(|| "FORCE".to_string());
-            arguments.target.to.order(&words("RAFT.RESET", force))?;
-            // The node restarts, and `attach` needs its answer.
-            arguments.target.to.wait_for_standing("waiting")?;
-            println!("the node is empty now, and waits to be attached");
-        }
+    if let Some(data) = &arguments.target.data {
+        let reset = raft_threaded::reset_stopped(data, force(arguments.force));
+        let node = reset.map_err(with_hint)?.member.node;
+        println!("node {node} is empty now; start it with `raft-kv serve` and attach it");
+    } else {
+        let force = arguments.force.then(|| "FORCE".to_string());
+        arguments.target.to.order(&words("RAFT.RESET", force))?;
+        // The node restarts, and `attach` needs its answer.
+        arguments.target.to.wait_for_standing("waiting")?;
+        println!("the node is empty now, and waits to be attached");
     }
     Ok(())
 }
 
-fn hint(error: &raft_threaded::StoppedError) -> &'static str {
-    if error.could_be_forced() {
-        " (--force)"
-    } else {
-        ""
-    }
+fn with_hint(error: raft_threaded::StoppedError) -> String {
+    let hint = error.could_be_forced().then_some(" (--force)");
+    format!("{error}{}", hint.unwrap_or_default())
 }

@@ -93,9 +93,10 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
         rows.push(("version", formats));
     }
     let text = |field: &str| status[field].as_str();
+    let number = |field: &str| status[field].as_u64();
     rows.extend(text("no_leader").map(|why| ("no leader", why.to_string())));
     rows.extend(text("writes_fail").map(|why| ("writes", format!("fail: {why}"))));
-    let tolerated = status["failures_tolerated"].as_u64();
+    let tolerated = number("failures_tolerated");
     rows.extend(tolerated.map(|count| ("may fail", format!("{count} more of the voters"))));
     let divergence = status["divergence"]["text"].as_str();
     rows.extend(divergence.map(|text| ("states differ", text.to_string())));
@@ -106,18 +107,11 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
         rows.extend(change.map(|change| ("leader change", change)));
     }
     rows.extend(members(status).filter_map(|member| Some(("member", lag(member)?))));
-    if let Some(index) = status["recovering"].as_u64() {
-        rows.push((
-            "recovering",
-            format!(
-                "up to entry {index}: the disk lost acknowledged entries, and the leader is sending them again"
-            ),
-        ));
+    if let Some(index) = number("recovering") {
+        let why = "the disk lost acknowledged entries, and the leader is sending them again";
+        rows.push(("recovering", format!("up to entry {index}: {why}")));
     }
-    if status["disk_losses"]
-        .as_u64()
-        .is_some_and(|losses| losses > 0)
-    {
+    if number("disk_losses").is_some_and(|losses| losses > 0) {
         let loss =
             "lost acknowledged entries before this start; if nothing was restored, replace it";
         rows.push(("disk", loss.to_string()));
@@ -127,17 +121,14 @@ fn details(status: &Value, now: u64) -> Vec<(&'static str, String)> {
         text("snapshot_failure").map(|why| format!("fail, so that the log grows: {why}"));
     rows.extend(snapshots.map(|trouble| ("snapshots", trouble)));
     rows.extend(space(&status["space"]).map(|space| ("disk space", space)));
-    if let Some(memory) = status["memory_bytes"].as_u64() {
-        let limit = status["memory_limit_bytes"].as_u64();
+    if let Some(memory) = number("memory_bytes") {
+        let limit = number("memory_limit_bytes");
         let limit = limit.map_or(String::new(), |limit| format!(" of {}", size(limit)));
-        let keys = status["keys"].as_u64();
+        let keys = number("keys");
         let keys = keys.map_or(String::new(), |keys| format!(" for {keys} keys"));
         rows.push(("memory", format!("{}{limit}{keys}", size(memory))));
     }
-    if let (Some(bytes), Some(limit)) = (
-        status["data_bytes"].as_u64(),
-        status["data_limit_bytes"].as_u64(),
-    ) {
+    if let (Some(bytes), Some(limit)) = (number("data_bytes"), number("data_limit_bytes")) {
         rows.push(("data", format!("{} of {}", size(bytes), size(limit))));
     }
     rows.extend(certificates(status, now));
@@ -155,11 +146,8 @@ fn leader_change(change: &Value) -> Option<String> {
         Some(node) => format!(" to node {node}"),
         None => ", no leader known since".to_string(),
     };
-    Some(format!(
-        "{} ago from node {}{to}: {reason}",
-        duration(seconds),
-        change["from"]
-    ))
+    let (ago, from) = (duration(seconds), &change["from"]);
+    Some(format!("{ago} ago from node {from}{to}: {reason}"))
 }
 
 /// Formats a duration in its largest unit.
@@ -243,24 +231,19 @@ fn lag(member: &Value) -> Option<String> {
     let replication = &member["replication"];
     let (behind, cause) = (replication["behind"].as_u64()?, cause(member)?);
     let node = &member["id"];
-    Some(
-        if behind == 0 || replication["state"] == "probe" || member["match_index"] == 0 {
-            // The leader has not found out yet what is on the member's disk.
-            format!("node {node} may be behind: {cause}")
-        } else {
-            let entries = if behind == 1 { "entry" } else { "entries" };
-            format!("node {node} is {behind} {entries} behind: {cause}")
-        },
-    )
+    if behind == 0 || replication["state"] == "probe" || member["match_index"] == 0 {
+        // The leader has not found out yet what is on the member's disk.
+        return Some(format!("node {node} may be behind: {cause}"));
+    }
+    let entries = if behind == 1 { "entry" } else { "entries" };
+    Some(format!("node {node} is {behind} {entries} behind: {cause}"))
 }
 
 /// Returns why a member is, or may be, behind.
 fn cause(member: &Value) -> Option<String> {
     let replication = &member["replication"];
-    let (behind, silent) = (
-        replication["behind"].as_u64()?,
-        replication["silent_ms"].as_u64()?,
-    );
+    let behind = replication["behind"].as_u64()?;
+    let silent = replication["silent_ms"].as_u64()?;
     if let Some(trouble) = member["trouble"].as_str() {
         return Some(format!("it {trouble}"));
     }
@@ -304,14 +287,9 @@ fn certificates(status: &Value, now: u64) -> Vec<(&'static str, String)> {
     let certificates = &status["certificates"];
     // A peer that refuses it may itself have the wrong certificates, unless all do.
     let has_leader = !status["leader"].is_null();
-    let expiry = |name: &str| {
-        certificates[name].as_u64().map(|at| {
-            if at < now {
-                "has expired".to_string()
-            } else {
-                format!("expires in {}", duration(at - now))
-            }
-        })
+    let expiry = |name: &str| match certificates[name].as_u64()?.checked_sub(now) {
+        None => Some("has expired".to_string()),
+        Some(left) => Some(format!("expires in {}", duration(left))),
     };
     let detail = |name: &str, meaning: &str| {
         let reason = certificates[name].as_str()?;
@@ -391,11 +369,12 @@ mod tests {
         assert!(disk_trouble(&soon).unwrap().starts_with("almost full: "));
     }
 
-    /// Returns the details of a status, one per line.
-    fn said(status: &Value) -> Vec<String> {
+    /// Checks the details of a status, one per line.
+    #[track_caller]
+    fn check(status: &Value, expected: &[&str]) {
         let rows = details(status, 1_000_000);
         let rows = rows.iter().map(|(name, text)| format!("{name}: {text}"));
-        rows.collect()
+        assert_eq!(rows.collect::<Vec<_>>(), expected);
     }
 
     #[test]
@@ -403,24 +382,22 @@ mod tests {
         let member = |behind: u64, state: &str, silent_ms: u64, disk: &str| {
             let replication =
                 json!({"behind": behind, "state": state, "silent_ms": silent_ms, "disk": disk});
-            said(&json!({"members": [{"id": 3, "replication": replication}, {"id": 1}]}))
+            json!({"members": [{"id": 3, "replication": replication}, {"id": 1}]})
         };
-        assert!(member(0, "replicate", 40, "healthy").is_empty());
-        let check = |found: Vec<String>, expected: &str| {
-            assert_eq!(found, [format!("member: node 3 {expected}")]);
-        };
-        let expected = "is 1 entry behind: it is catching up";
-        check(member(1, "replicate", 40, "healthy"), expected);
-        let expected = "is 7 entries behind: it is catching up";
-        check(member(7, "replicate", 40, "healthy"), expected);
-        let expected = "is 7 entries behind: its disk is full";
-        check(member(7, "replicate", 40, "full"), expected);
-        let expected = "is 7 entries behind: it needs a snapshot, which the leader offers";
-        check(member(7, "snapshot", 40, "healthy"), expected);
-        let expected = "may be behind: its disk is full";
-        check(member(0, "replicate", 40, "full"), expected);
-        let expected = "may be behind: no message from it for 61 s";
-        check(member(0, "probe", 61_000, "full"), expected);
+        check(&member(0, "replicate", 40, "healthy"), &[]);
+        let expected = "member: node 3 is 1 entry behind: it is catching up";
+        check(&member(1, "replicate", 40, "healthy"), &[expected]);
+        let expected = "member: node 3 is 7 entries behind: it is catching up";
+        check(&member(7, "replicate", 40, "healthy"), &[expected]);
+        let expected = "member: node 3 is 7 entries behind: its disk is full";
+        check(&member(7, "replicate", 40, "full"), &[expected]);
+        let expected =
+            "member: node 3 is 7 entries behind: it needs a snapshot, which the leader offers";
+        check(&member(7, "snapshot", 40, "healthy"), &[expected]);
+        let expected = "member: node 3 may be behind: its disk is full";
+        check(&member(0, "replicate", 40, "full"), &[expected]);
+        let expected = "member: node 3 may be behind: no message from it for 61 s";
+        check(&member(0, "probe", 61_000, "full"), &[expected]);
     }
 
     /// Regression: on a leader under load, members that keep up were always listed as one entry behind.
@@ -440,12 +417,12 @@ mod tests {
         let mut later = [status([99, 75], 101), status([101, 80], 102)].into_iter();
         follow_up(&mut shown, || later.next());
         let slow = "member: node 3 is 30 entries behind: it is catching up";
-        assert_eq!(said(&shown), [slow]);
+        check(&shown, &[slow]);
         let mut shown = status([99, 70], 100);
         let mut later = [status([101, 75], 120), status([120, 80], 140)].into_iter();
         follow_up(&mut shown, || later.next());
         let slower = "member: node 3 is 30 entries behind: it falls further behind: its disk or the link to it is slow";
-        assert_eq!(said(&shown), [slower]);
+        check(&shown, &[slower]);
         // There is no second look without need.
         follow_up(&mut status([100, 100], 100), || {
             unreachable!("nobody is behind")
@@ -459,9 +436,9 @@ mod tests {
             let certificates = json!({"refused_by_peer": "UnknownCA"});
             json!({"leader": leader, "certificates": certificates})
         };
-        assert!(said(&status(Some(1))).is_empty());
+        check(&status(Some(1)), &[]);
         let refused = "certificate: a peer refused it: UnknownCA";
-        assert_eq!(said(&status(None)), [refused]);
+        check(&status(None), &[refused]);
     }
 
     /// Regression: a process had ended, and the leader called it 25,195 entries behind, and catching up. Another one had
@@ -471,15 +448,11 @@ mod tests {
         let replication =
             json!({"behind": 900, "state": "replicate", "silent_ms": 40, "disk": "stalled"});
         let mut member = json!({"id": 3, "match_index": 0, "replication": replication});
-        assert_eq!(
-            said(&json!({"members": [member]})),
-            ["member: node 3 may be behind: its disk is stalled"]
-        );
+        let expected = "member: node 3 may be behind: its disk is stalled";
+        check(&json!({"members": [member]}), &[expected]);
         member["trouble"] = json!("cannot be reached: Connection refused");
-        assert_eq!(
-            said(&json!({"members": [member]})),
-            ["member: node 3 may be behind: it cannot be reached: Connection refused"]
-        );
+        let expected = "member: node 3 may be behind: it cannot be reached: Connection refused";
+        check(&json!({"members": [member]}), &[expected]);
     }
 
     #[test]
@@ -488,21 +461,17 @@ mod tests {
         let mut status = json!({
             "standing": "member", "leader_change": change, "no_leader": "node 2 cannot be reached",
         });
-        assert_eq!(
-            said(&status),
-            [
-                "no leader: node 2 cannot be reached",
-                "leader change: 1 s ago from node 1, no leader known since: it was silent",
-            ]
-        );
+        let expected = [
+            "no leader: node 2 cannot be reached",
+            "leader change: 1 s ago from node 1, no leader known since: it was silent",
+        ];
+        check(&status, &expected);
         // Regression: a removed node was still waiting for a leader.
         status = json!({"standing": "removed", "leader_change": status["leader_change"]});
-        assert!(said(&status).is_empty());
+        check(&status, &[]);
         let full = "the disk of the leader (node 1) is full";
-        assert_eq!(
-            said(&json!({ "writes_fail": full })),
-            [format!("writes: fail: {full}")]
-        );
+        let expected = format!("writes: fail: {full}");
+        check(&json!({ "writes_fail": full }), &[&expected]);
     }
 
     #[test]
@@ -510,16 +479,13 @@ mod tests {
         let change = |seconds: u64, to: Option<u64>| {
             let change =
                 json!({"from": 2, "to": to, "seconds_ago": seconds, "reason": "its disk is full"});
-            said(&json!({ "leader_change": change })).remove(0)
+            json!({ "leader_change": change })
         };
-        assert_eq!(
-            change(119, None),
-            "leader change: 119 s ago from node 2, no leader known since: its disk is full"
-        );
-        assert_eq!(
-            change(7_199, Some(3)),
-            "leader change: 119 min ago from node 2 to node 3: its disk is full"
-        );
+        let expected =
+            "leader change: 119 s ago from node 2, no leader known since: its disk is full";
+        check(&change(119, None), &[expected]);
+        let expected = "leader change: 119 min ago from node 2 to node 3: its disk is full";
+        check(&change(7_199, Some(3)), &[expected]);
     }
 
     #[test]
@@ -535,19 +501,18 @@ mod tests {
             "keys": 7, "disk_losses": 1, "unused_passwords": "the first line of password is empty",
             "recordings": ["node-1/recordings/node-1-1766412345678.rec"],
         });
-        assert_eq!(
-            said(&status),
-            [
-                "disk: lost acknowledged entries before this start; if nothing was restored, replace it",
-                "disk space: 5.0 GiB free of 3.0 TiB; the log takes 1.5 MiB, snapshots take 1023 B",
-                "memory: 3.0 MiB of 2.0 GiB for 7 keys",
-                "certificate: has expired",
-                "authority: expires in 31 days",
-                "certificate: other nodes refuse it: the certificate has expired",
-                "password: the changed file is not used: the first line of password is empty",
-                "recording: node-1/recordings/node-1-1766412345678.rec",
-            ]
-        );
-        assert!(said(&json!({})).is_empty(), "an older server");
+        let expected = [
+            "disk: lost acknowledged entries before this start; if nothing was restored, replace it",
+            "disk space: 5.0 GiB free of 3.0 TiB; the log takes 1.5 MiB, snapshots take 1023 B",
+            "memory: 3.0 MiB of 2.0 GiB for 7 keys",
+            "certificate: has expired",
+            "authority: expires in 31 days",
+            "certificate: other nodes refuse it: the certificate has expired",
+            "password: the changed file is not used: the first line of password is empty",
+            "recording: node-1/recordings/node-1-1766412345678.rec",
+        ];
+        check(&status, &expected);
+        // An older server.
+        check(&json!({}), &[]);
     }
 }

@@ -7,6 +7,7 @@ use raft_core::wal::{InspectedFile, InspectedRecord, InspectedSegment, RecoveryE
 use raft_core::{Entry, NodeId, Payload};
 use raft_threaded::parse_node_id;
 
+use super::cluster::list;
 use crate::failure::Failure;
 
 /// The subcommands of `wal`.
@@ -155,8 +156,7 @@ fn salvage(arguments: &Salvage) -> Result<(), Failure> {
         };
         println!("nothing that was acknowledged is missing{unless}");
     } else if !made.unread.is_empty() {
-        let unread = made.unread.iter().map(|member| member.node.to_string());
-        let unread = unread.collect::<Vec<_>>().join(", ");
+        let unread = list(made.unread.iter().map(|member| member.node.0));
         println!(
             "acknowledged entries may be missing; nodes whose logs were not read to their ends: {unread}"
         );
@@ -237,14 +237,8 @@ fn content(entry: &Entry) -> String {
         Payload::Noop => "no-op".to_string(),
         Payload::Command(command) => format!("command, {} B", command.len()),
         Payload::Configuration(configuration) => {
-            let voters = configuration
-                .voters
-                .iter()
-                .map(|member| member.node.to_string());
-            format!(
-                "configuration, voters {}",
-                voters.collect::<Vec<_>>().join(", ")
-            )
+            let voters = list(configuration.voters.iter().map(|member| member.node.0));
+            format!("configuration, voters {voters}")
         }
     }
 }

@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
+use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -79,16 +80,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         nodes: Vec::new(),
         leader: None,
     };
-    for node in 1..=layout.all() {
-        if let Some(warning) = private::warning(&Layout::data(dir, node)) {
+    for id in 1..=layout.all() {
+        if let Some(warning) = private::warning(&Layout::data(dir, id)) {
             eprintln!("warning: {warning}");
         }
-        let child = cluster.start(node)?;
-        cluster.nodes.push(Node {
-            id: node,
-            child: Some(child),
-            looks: 0,
-        });
+        let (child, looks) = (Some(cluster.start(id)?), 0);
+        cluster.nodes.push(Node { id, child, looks });
     }
     if found.is_none() {
         cluster.enable_features(&signals);
@@ -117,24 +114,17 @@ fn check_ports(layout: Layout) -> Result<(), Failure> {
 fn listen_for_signals() -> Result<Receiver<i32>, Failure> {
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
     let (sender, receiver) = crossbeam_channel::bounded(4);
-    std::thread::Builder::new()
-        .name("signals".to_string())
-        .spawn(move || {
-            for signal in signals.forever() {
-                if sender.send(signal).is_err() {
-                    break;
-                }
-            }
-        })?;
+    let thread = std::thread::Builder::new().name("signals".to_string());
+    thread.spawn(move || signals.forever().try_for_each(|signal| sender.send(signal)))?;
     Ok(receiver)
 }
 
 struct Cluster {
-    pub(super) dir: PathBuf,
+    dir: PathBuf,
     layout: Layout,
     restart: bool,
-    pub(super) nodes: Vec<Node>,
-    /// The id and the term of the leader that was printed last.
+    nodes: Vec<Node>,
+    /// The term and the id of the leader that was printed last.
     leader: Option<(u64, u64)>,
 }
 
@@ -207,11 +197,8 @@ impl Cluster {
     }
 
     fn introduce(&self) {
-        println!(
-            "{}, data and logs in {}",
-            counted(self.nodes.len(), "node"),
-            self.dir.display()
-        );
+        let nodes = counted(self.nodes.len(), "node");
+        println!("{nodes}, data and logs in {}", self.dir.display());
         for node in &self.nodes {
             let process = node.child.as_ref().map_or(0, Child::id);
             let port = self.layout.client_port(node.id);
@@ -220,12 +207,9 @@ impl Cluster {
         let first = self.layout.client_port(1);
         let last = self.layout.client_port(self.layout.nodes);
         for spare in self.layout.nodes + 1..=self.layout.all() {
-            println!(
-                "Node {spare} is a spare. To attach it, unless it is a member already:\n  raft-kv attach --to 127.0.0.1:{} \
-                 {spare}=127.0.0.1:{}",
-                first,
-                self.layout.peer_port(spare)
-            );
+            let port = self.layout.peer_port(spare);
+            println!("Node {spare} is a spare. To attach it, unless it is a member already:");
+            println!("  raft-kv attach --to 127.0.0.1:{first} {spare}=127.0.0.1:{port}");
         }
         println!("Try, in another terminal:");
         println!("  redis-cli -p {first} set greeting hello");
@@ -246,11 +230,8 @@ impl Cluster {
             }
             self.look_after_processes()?;
             if !self.restart && self.nodes.iter().all(|node| node.child.is_none()) {
-                return Err(format!(
-                    "no node is left; the logs {}/node-*.log say why",
-                    self.dir.display()
-                )
-                .into());
+                let dir = self.dir.display();
+                return Err(format!("no node is left; the logs {dir}/node-*.log say why").into());
             }
             self.look_for_leader();
         }
@@ -273,10 +254,8 @@ impl Cluster {
             };
             self.nodes[place].child = None;
             self.nodes[place].looks = 0;
-            println!(
-                "node {id} ended: {status}; its log is {}",
-                self.log(id).display()
-            );
+            let log = self.log(id);
+            println!("node {id} ended: {status}; its log is {}", log.display());
             if !self.restart {
                 let words = self.words(id).join(OsStr::new(" "));
                 println!("  to start it again: raft-kv {}", words.display());
@@ -286,22 +265,19 @@ impl Cluster {
     }
 
     fn look_for_leader(&mut self) {
-        let found = (1..=self.layout.all())
-            .filter_map(|node| {
-                let address = format!("127.0.0.1:{}", self.layout.client_port(node));
-                let json = ask_status(&address, CHECK_INTERVAL).ok()?;
-                let status: serde_json::Value = serde_json::from_str(&json).ok()?;
-                let leads = status["role"] == "leader";
-                leads.then(|| (status["id"].as_u64(), status["term"].as_u64()))
-            })
-            .filter_map(|(id, term)| Some((term?, id?)))
-            .max();
-        let found = found.map(|(term, id)| (id, term));
+        let leaders = (1..=self.layout.all()).filter_map(|node| {
+            let address = format!("127.0.0.1:{}", self.layout.client_port(node));
+            let json = ask_status(&address, CHECK_INTERVAL).ok()?;
+            let status: serde_json::Value = serde_json::from_str(&json).ok()?;
+            let leader = (status["term"].as_u64()?, status["id"].as_u64()?);
+            (status["role"] == "leader").then_some(leader)
+        });
+        let found = leaders.max();
         if found == self.leader {
             return;
         }
         match found {
-            Some((id, term)) => println!("node {id} leads, term {term}"),
+            Some((term, id)) => println!("node {id} leads, term {term}"),
             None => println!("no leader"),
         }
         self.leader = found;
@@ -309,13 +285,8 @@ impl Cluster {
 
     /// Stops all nodes, and kills those that take too long.
     fn stop(&mut self) {
-        for node in &self.nodes {
-            if let Some(child) = &node.child
-                && let Ok(id) = i32::try_from(child.id())
-                && let Some(process) = rustix::process::Pid::from_raw(id)
-            {
-                let _ = rustix::process::kill_process(process, rustix::process::Signal::TERM);
-            }
+        for child in self.nodes.iter().flat_map(|node| &node.child) {
+            let _ = kill_process(Pid::from_child(child), Signal::TERM);
         }
         for _ in 0..STOP_CHECKS {
             if !self.nodes.iter_mut().any(Node::is_running) {
