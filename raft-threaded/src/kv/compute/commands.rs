@@ -13,7 +13,7 @@ use super::overlay::{Overlay, Stop};
 use crate::base::random::random;
 use crate::kv::resp::Reply;
 use crate::kv::store::expiry::from_time_of_day;
-use crate::kv::store::{Condition, Expiry, KvCommand, KvQuery, VALUE_BYTES_MAX};
+use crate::kv::store::{Condition, Expiry, KvCommand, KvQuery, VALUE_BYTES_MAX, scan};
 
 pub(crate) const SECOND: Span = Span::from_millis(1_000);
 pub(crate) const MILLISECOND: Span = Span::from_millis(1);
@@ -103,19 +103,10 @@ impl Only {
 impl Computed {
     /// Whether the command never writes.
     pub(crate) const fn only_reads(&self) -> bool {
-        match self {
-            Self::GetRange { .. } | Self::ExpireTime { .. } | Self::Keys(_) | Self::RandomKey => {
-                true
-            }
-            Self::Set { .. }
-            | Self::Expire { .. }
-            | Self::GetEx { .. }
-            | Self::MSetNx(_)
-            | Self::AddDecimal { .. }
-            | Self::SetRange { .. }
-            | Self::Rename { .. }
-            | Self::Copy { .. } => false,
-        }
+        matches!(
+            self,
+            Self::GetRange { .. } | Self::ExpireTime { .. } | Self::Keys(_) | Self::RandomKey
+        )
     }
 
     /// Returns the key of a command that only reads one.
@@ -177,15 +168,12 @@ impl Computed {
                     return Ok(Reply::Integer(0));
                 }
                 let set = state.execute(KvCommand::MSet(pairs.clone()))?;
-                written(Reply::Integer(1), set)
+                Ok(written(Reply::Integer(1), set))
             }
             Self::AddDecimal { key, by } => add_decimal(state, key, *by),
             Self::SetRange { key, offset, part } => set_range(state, key, *offset, part),
             Self::Rename { from, to, only_new } => rename(state, from, to, *only_new),
-            Self::Copy { from, to, replace } => {
-                let copied = copy(state, from, to, *replace)?;
-                Ok(copied.unwrap_or(Reply::Integer(0)))
-            }
+            Self::Copy { from, to, replace } => copy(state, from, to, *replace),
             Self::GetRange { key, first, last } => {
                 let value = get(state, key)?.unwrap_or_default();
                 Ok(Reply::Bulk(range(&value, *first, *last)))
@@ -202,7 +190,7 @@ impl Computed {
                 let unit = i64::try_from(unit.0 / MILLISECOND.0).unwrap_or(1);
                 Ok(Reply::Integer(end.saturating_add(unit / 2) / unit))
             }
-            Self::Keys(pattern) => state.count(|store| store.keys(pattern)),
+            Self::Keys(pattern) => state.count(|store| scan::keys(store, pattern)),
             Self::RandomKey => {
                 let point = random().map_or(0, |draw| u64::try_from(draw >> 65).unwrap_or(0));
                 state.key_near(point).map(Reply::optional)
@@ -212,32 +200,27 @@ impl Computed {
 }
 
 /// Returns the reply of a command after its write, or the error of the write.
-#[expect(clippy::unnecessary_wraps, reason = "it ends functions that may stop")]
-fn written(reply: Reply, write: Reply) -> Result<Reply, Stop> {
-    Ok(if let Reply::Error(_) = write {
+fn written(reply: Reply, write: Reply) -> Reply {
+    if let Reply::Error(_) = write {
         write
     } else {
         reply
-    })
+    }
 }
 
 fn get(state: &mut Overlay<'_>, key: &Bytes) -> Result<Option<Bytes>, Stop> {
-    let value = state.answer(&KvQuery::Get(key.clone()))?;
-    Ok(if let Reply::Bulk(value) = value {
-        Some(value)
-    } else {
-        None
-    })
+    let Reply::Bulk(value) = state.answer(&KvQuery::Get(key.clone()))? else {
+        return Ok(None);
+    };
+    Ok(Some(value))
 }
 
 /// Returns the remaining lifetime of a key in milliseconds, if it has one.
 fn left(state: &mut Overlay<'_>, key: &Bytes) -> Result<Option<u64>, Stop> {
-    let left = state.answer(&KvQuery::PTtl(key.clone()))?;
-    Ok(if let Reply::Integer(left) = left {
-        u64::try_from(left).ok()
-    } else {
-        None
-    })
+    let Reply::Integer(left) = state.answer(&KvQuery::PTtl(key.clone()))? else {
+        return Ok(None);
+    };
+    Ok(u64::try_from(left).ok())
 }
 
 /// Notes the time of day at which a key expires, for `EXPIRETIME`, if all members of the cluster can.
@@ -289,7 +272,7 @@ fn get_ex(
     };
     let change = state.execute(change)?;
     note(state, key, time_of_day)?;
-    written(value, change)
+    Ok(written(value, change))
 }
 
 fn expire_if(
@@ -319,22 +302,13 @@ fn expire_if(
 }
 
 fn add_decimal(state: &mut Overlay<'_>, key: &Bytes, by: Decimal) -> Result<Reply, Stop> {
-    let number = match get(state, key)? {
-        None => Ok(Decimal::ZERO),
-        Some(value) => Decimal::parse(&value),
+    let number = get(state, key)?.map_or(Ok(Decimal::ZERO), |value| Decimal::parse(&value));
+    let sum = match number.and_then(|number| number.checked_add(by).ok_or(NotDecimal::TooLarge)) {
+        Ok(sum) => Bytes::from(sum.to_string()),
+        Err(error) => return Ok(Reply::Error(not_decimal(error))),
     };
-    let sum = match number {
-        Ok(number) => number.checked_add(by).ok_or(NotDecimal::TooLarge),
-        Err(error) => Err(error),
-    };
-    match sum {
-        Ok(sum) => {
-            let sum = Bytes::from(sum.to_string());
-            let set = state.execute(put(key, sum.clone(), Expiry::Kept))?;
-            written(Reply::Bulk(sum), set)
-        }
-        Err(error) => Ok(Reply::Error(not_decimal(error))),
-    }
+    let set = state.execute(put(key, sum.clone(), Expiry::Kept))?;
+    Ok(written(Reply::Bulk(sum), set))
 }
 
 pub(crate) fn not_decimal(error: NotDecimal) -> String {
@@ -375,7 +349,7 @@ fn set_range(
     value[offset..end].copy_from_slice(part);
     let length = Reply::number(value.len());
     let set = state.execute(put(key, value.into(), Expiry::Kept))?;
-    written(length, set)
+    Ok(written(length, set))
 }
 
 fn rename(
@@ -384,48 +358,41 @@ fn rename(
     to: &Bytes,
     only_new: bool,
 ) -> Result<Reply, Stop> {
-    let done = if only_new {
-        Reply::Integer(1)
-    } else {
-        Reply::OK
-    };
     if get(state, from)?.is_none() {
         return Ok(Reply::Error("ERR no such key".to_string()));
     }
     if from == to {
-        return Ok(if only_new { Reply::Integer(0) } else { done });
+        return Ok(if only_new {
+            Reply::Integer(0)
+        } else {
+            Reply::OK
+        });
     }
-    match copy(state, from, to, !only_new)? {
-        Some(Reply::Integer(1)) => {
-            written(done, state.execute(KvCommand::Del(vec![from.clone()]))?)
-        }
-        Some(error) => Ok(error),
-        None => Ok(Reply::Integer(0)),
+    let copied = copy(state, from, to, !only_new)?;
+    if copied != Reply::Integer(1) {
+        return Ok(copied);
     }
+    let removed = state.execute(KvCommand::Del(vec![from.clone()]))?;
+    Ok(written(if only_new { copied } else { Reply::OK }, removed))
 }
 
-/// Copies a key with its expiry; returns none if there is nothing to copy, or another value is in the way.
-fn copy(
-    state: &mut Overlay<'_>,
-    from: &Bytes,
-    to: &Bytes,
-    replace: bool,
-) -> Result<Option<Reply>, Stop> {
+/// Copies a key with its expiry; returns 1, or 0 if there is nothing to copy or another value is in the way.
+fn copy(state: &mut Overlay<'_>, from: &Bytes, to: &Bytes, replace: bool) -> Result<Reply, Stop> {
     let Some(value) = get(state, from)? else {
-        return Ok(None);
+        return Ok(Reply::Integer(0));
     };
     if !replace && get(state, to)?.is_some() {
-        return Ok(None);
+        return Ok(Reply::Integer(0));
     }
     let left = left(state, from)?;
     let expiry = left.map_or(Expiry::Never, |left| Expiry::After(Span::from_millis(left)));
     let time_of_day = state.time_of_day(from)?;
     let set = state.execute(put(to, value, expiry))?;
     if set != Reply::OK {
-        return Ok(Some(set));
+        return Ok(set);
     }
     note(state, to, time_of_day)?;
-    Ok(Some(Reply::Integer(1)))
+    Ok(Reply::Integer(1))
 }
 
 /// Returns part of a value by its first and last position, which count from the end if they are negative.
@@ -435,13 +402,7 @@ fn range(value: &Bytes, first: i64, last: i64) -> Bytes {
         return Bytes::new();
     }
     // Positions before the start are those of the first byte.
-    let place = |place: i64| {
-        if place < 0 {
-            (place + length).max(0)
-        } else {
-            place
-        }
-    };
+    let place = |at: i64| if at < 0 { (at + length).max(0) } else { at };
     let (first, end) = (place(first), place(last).min(length - 1) + 1);
     let places = usize::try_from(first).ok().zip(usize::try_from(end).ok());
     match places {
@@ -466,9 +427,6 @@ pub(crate) fn unix_millis() -> i64 {
 /// Returns the reply to `TIME`: the seconds since 1970, and the microseconds within the second.
 pub(crate) fn time() -> Reply {
     let now = wall_clock();
-    let (seconds, micros) = (now.as_secs(), now.subsec_micros());
-    Reply::Array(vec![
-        Reply::text(seconds.to_string()),
-        Reply::text(micros.to_string()),
-    ])
+    let parts = [now.as_secs(), now.subsec_micros().into()];
+    Reply::Array(parts.map(|part| Reply::text(part.to_string())).into())
 }

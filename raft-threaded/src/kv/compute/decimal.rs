@@ -29,21 +29,14 @@ impl Decimal {
     /// Parses a number with an optional sign, point and exponent.
     pub(crate) fn parse(text: &[u8]) -> Result<Self, NotDecimal> {
         let text = core::str::from_utf8(text).map_err(|_| NotDecimal::Malformed)?;
-        let (negative, text) = match text.as_bytes().first() {
-            Some(b'-') => (true, &text[1..]),
-            Some(b'+') => (false, &text[1..]),
-            _ => (false, text),
-        };
+        let negative = text.starts_with('-');
+        let text = text.strip_prefix(['-', '+']).unwrap_or(text);
         if text.eq_ignore_ascii_case("inf") || text.eq_ignore_ascii_case("infinity") {
             return Err(NotDecimal::TooLarge);
         }
-        let (number, exponent) = match text.split_once(['e', 'E']) {
-            None => (text, 0),
-            Some((number, exponent)) => {
-                let exponent: i32 = exponent.parse().map_err(|_| NotDecimal::Malformed)?;
-                (number, exponent.clamp(-10_000, 10_000))
-            }
-        };
+        let (number, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+        let exponent: i32 = exponent.parse().map_err(|_| NotDecimal::Malformed)?;
+        let exponent = exponent.clamp(-10_000, 10_000);
         let (whole, part) = number.split_once('.').unwrap_or((number, ""));
         let digits = [whole, part].concat();
         if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
@@ -58,12 +51,9 @@ impl Decimal {
         if digits.len() > DIGITS_MAX {
             return Err(NotDecimal::TooLarge);
         }
-        let units = if digits.is_empty() {
-            Ok(0)
-        } else {
-            digits.parse::<i128>()
-        };
-        let units = units.map_err(|_| NotDecimal::TooLarge)? + i128::from(rounds_up);
+        // The limit on the digits rules out an overflow.
+        let append = |units: i128, digit: u8| units * 10 + i128::from(digit - b'0');
+        let units = digits.bytes().fold(0, append) + i128::from(rounds_up);
         Ok(Self(if negative { -units } else { units }))
     }
 

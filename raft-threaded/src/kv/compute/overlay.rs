@@ -59,9 +59,7 @@ struct Known {
 /// The overlay's notes about the running program.
 #[derive(Debug, Default)]
 struct Running {
-    /// Whether `base` includes all that was acknowledged before the program was sent.
-    is_fresh: bool,
-    may_write: bool,
+    rights: Rights,
     /// The lengths before the program.
     steps: usize,
     bytes: usize,
@@ -114,8 +112,9 @@ pub(crate) fn not_counted() -> Reply {
 }
 
 /// The permissions of a program.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rights {
+    /// Whether the base includes all that was acknowledged before the program was sent.
     pub(crate) is_fresh: bool,
     pub(crate) may_write: bool,
 }
@@ -154,8 +153,7 @@ impl<'a> Overlay<'a> {
     /// Notes that the next program begins.
     pub(crate) fn begin(&mut self, rights: Rights) {
         self.running = Running {
-            is_fresh: rights.is_fresh,
-            may_write: rights.may_write,
+            rights,
             steps: self.steps.len(),
             bytes: self.bytes,
             moved: self.moved,
@@ -236,7 +234,7 @@ impl<'a> Overlay<'a> {
     /// Returns the reply to every write command if the program may not write.
     pub(crate) fn write_refusal(&self) -> Option<Reply> {
         let error = "ERR Write commands are not allowed from read-only scripts.";
-        (!self.running.may_write).then(|| Reply::Error(error.to_string()))
+        (!self.running.rights.may_write).then(|| Reply::Error(error.to_string()))
     }
 
     /// Executes a command and notes it for the transaction.
@@ -321,10 +319,7 @@ impl<'a> Overlay<'a> {
     /// Answers a query.
     pub(crate) fn answer(&mut self, query: &KvQuery) -> Result<Reply, Stop> {
         match query {
-            KvQuery::DbSize => {
-                let clock = self.clock;
-                self.count(|store| store.answer(query, clock))
-            }
+            KvQuery::DbSize => self.count(|store| Reply::number(store.len())),
             // It promises to return keys that exist throughout the scan, which is true for any fresh state, so the result
             // needs no check.
             KvQuery::Scan {
@@ -334,12 +329,8 @@ impl<'a> Overlay<'a> {
                 kind,
             } => {
                 let (store, filter) = (self.whole()?, (pattern.as_ref(), kind.as_ref()));
-                Ok(scan::page(
-                    |hash| self.keys_from(store, hash),
-                    *cursor,
-                    *count,
-                    filter,
-                ))
+                let keys_from = |hash| self.keys_from(store, hash);
+                Ok(scan::page(keys_from, *cursor, *count, filter))
             }
             KvQuery::Get(_)
             | KvQuery::MGet(_)
@@ -385,7 +376,7 @@ impl<'a> Overlay<'a> {
     /// Returns the whole store, without what this program has written.
     pub(crate) fn whole(&self) -> Result<&'a KvStore, Stop> {
         let is_first = self.running.steps == 0;
-        if !is_first || !self.running.is_fresh {
+        if !is_first || !self.running.rights.is_fresh {
             return Err(Stop::Fresh);
         }
         self.base.whole().ok_or(Stop::Missing)
@@ -450,10 +441,10 @@ impl<'a> Overlay<'a> {
 impl Overlay<'_> {
     /// Runs a part of the program, which may write only if the program may, too.
     pub(crate) fn run_part<T>(&mut self, may_write: bool, run: impl FnOnce(&mut Self) -> T) -> T {
-        let before = self.running.may_write;
-        self.running.may_write = before && may_write;
+        let before = self.running.rights.may_write;
+        self.running.rights.may_write = before && may_write;
         let result = run(self);
-        self.running.may_write = before;
+        self.running.rights.may_write = before;
         result
     }
 }

@@ -230,23 +230,16 @@ impl KvCommand {
 
     /// Whether effect and reply are the same for every previous value.
     pub(crate) fn is_blind(&self) -> bool {
-        match self {
-            Self::Set {
-                condition,
-                get,
-                expiry,
-                ..
-            } => *condition == Condition::Always && !get && *expiry != Expiry::Kept,
-            Self::MSet(_) | Self::FlushAll => true,
-            Self::SetNx { .. }
-            | Self::GetDel(_)
-            | Self::Del(_)
-            | Self::IncrBy { .. }
-            | Self::Append { .. }
-            | Self::Expire { .. }
-            | Self::Persist(_)
-            | Self::All { .. } => false,
+        if let Self::Set {
+            condition,
+            get,
+            expiry,
+            ..
+        } = self
+        {
+            return *condition == Condition::Always && !get && *expiry != Expiry::Kept;
         }
+        matches!(self, Self::MSet(_) | Self::FlushAll)
     }
 
     /// Returns the version of the commands that this one needs.
@@ -392,7 +385,7 @@ impl Command for KvCommand {
                 expiry: match flags & !(3 | flag::GET) {
                     0 => Expiry::Never,
                     flag::KEEP_TTL => Expiry::Kept,
-                    flag::EXPIRES => Expiry::After(arguments.expect_span(op)?),
+                    flag::EXPIRES => Expiry::After(Span(arguments.expect_number(op)?)),
                     _ => return Err(wrong(op)),
                 },
             },
@@ -420,7 +413,7 @@ impl Command for KvCommand {
             op::FLUSH_ALL => Self::FlushAll,
             op::EXPIRE => Self::Expire {
                 key: arguments.expect(op)?,
-                after: arguments.expect_span(op)?,
+                after: Span(arguments.expect_number(op)?),
             },
             op::PERSIST => Self::Persist(arguments.expect(op)?),
             op::ALL => {
@@ -493,10 +486,6 @@ impl Arguments<'_> {
         let number = self.expect(op)?;
         let number = number[..].try_into().map_err(|_| wrong(op))?;
         Ok(u64::from_le_bytes(number))
-    }
-
-    fn expect_span(&mut self, op: u8) -> Result<Span, CommandError> {
-        self.expect_number(op).map(Span)
     }
 }
 

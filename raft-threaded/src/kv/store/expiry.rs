@@ -230,12 +230,6 @@ impl Expiries {
 mod tests {
     use super::*;
 
-    fn keys(over: Vec<Box<[u8]>>) -> Vec<String> {
-        let keys = over.into_iter();
-        keys.map(|key| String::from_utf8(key.into()).unwrap())
-            .collect()
-    }
-
     #[test]
     fn a_lifetime_begins_at_the_next_clock_update() {
         let mut expiries = Expiries::default();
@@ -247,7 +241,7 @@ mod tests {
         assert_eq!(expiries.next_deadline(), Some(Span(105)));
         assert_eq!(expiries.left(b"a", Span(103)), Some(Span(2)));
         assert!(expiries.elapsed(Span(104)).is_empty());
-        assert_eq!(keys(expiries.elapsed(Span(105))), ["a"]);
+        assert_eq!(expiries.elapsed(Span(105)), [b"a"[..].into()]);
         assert_eq!(expiries.next_deadline(), None);
     }
 
@@ -262,7 +256,7 @@ mod tests {
         expiries.set(b"a", Span(9));
         assert!(expiries.elapsed(Span(8)).is_empty());
         assert!(expiries.elapsed(Span(16)).is_empty());
-        assert_eq!(keys(expiries.elapsed(Span(17))), ["a"]);
+        assert_eq!(expiries.elapsed(Span(17)), [b"a"[..].into()]);
     }
 
     #[test]
@@ -274,10 +268,8 @@ mod tests {
         assert!(expiries.elapsed(Span(100)).is_empty());
         let (frozen, clock) = expiries.freeze();
         let mut expiries = Expiries::restored(frozen, clock);
-        assert_eq!(
-            (expiries.time_of_day(b"a"), expiries.left(b"a", Span(101))),
-            (Some(7), Some(Span(4)))
-        );
+        assert_eq!(expiries.time_of_day(b"a"), Some(7));
+        assert_eq!(expiries.left(b"a", Span(101)), Some(Span(4)));
         expiries.set(b"a", Span(9));
         assert_eq!(expiries.time_of_day(b"a"), None);
     }

@@ -77,54 +77,46 @@ fn in_class(class: &[u8], byte: u8) -> (bool, usize) {
 
 #[cfg(test)]
 mod tests {
+    use super::matches;
+
     #[test]
     fn patterns_match_as_in_redis() {
-        let check = |pattern: &str, text: &str| {
-            super::matches(pattern.as_bytes(), text.as_bytes(), &mut 1_000)
-        };
-        for (pattern, text) in [
-            ("h?llo", "hello"),
-            ("h*llo", "heeeello"),
-            ("h[ae]llo", "hallo"),
-            ("h[^e]llo", "hbllo"),
-            ("h[a-b]llo", "hbllo"),
-            ("*", ""),
-            ("*a*b*", "xxaxxbxx"),
-            ("h\\*llo", "h*llo"),
-            ("[a", "a"),
-        ] {
-            assert!(check(pattern, text), "{pattern} matches {text}");
-        }
-        for (pattern, text) in [
-            ("h?llo", "hllo"),
-            ("h[ae]llo", "hillo"),
-            ("h[^e]llo", "hello"),
-            ("a*b", "abc"),
-            ("", "a"),
-            ("h\\*llo", "hello"),
-        ] {
-            assert!(!check(pattern, text), "{pattern} does not match {text}");
+        // A pattern, the texts that match it, and those that do not.
+        let cases: [(&str, &[&str], &[&str]); 11] = [
+            ("h?llo", &["hello"], &["hllo"]),
+            ("h*llo", &["heeeello"], &[]),
+            ("h[ae]llo", &["hallo"], &["hillo"]),
+            ("h[^e]llo", &["hbllo"], &["hello"]),
+            ("h[a-b]llo", &["hbllo"], &[]),
+            ("*", &[""], &[]),
+            ("*a*b*", &["xxaxxbxx"], &[]),
+            ("h\\*llo", &["h*llo"], &["hello"]),
+            ("[a", &["a"], &[]),
+            ("a*b", &[], &["abc"]),
+            ("", &[], &["a"]),
+        ];
+        for (pattern, matching, others) in cases {
+            for text in matching.iter().chain(others) {
+                let found = matches(pattern.as_bytes(), text.as_bytes(), &mut 1_000);
+                assert_eq!(found, matching.contains(text), "{pattern} and {text}");
+            }
         }
     }
 
     #[test]
     fn many_stars_do_not_take_exponential_time() {
-        let pattern = "a*".repeat(50);
+        let pattern = "a*".repeat(50) + "b";
         let mut budget = 1_000_000;
-        assert!(!super::matches(
-            (pattern + "b").as_bytes(),
-            &[b'a'; 5_000],
-            &mut budget
-        ));
+        assert!(!matches(pattern.as_bytes(), &[b'a'; 5_000], &mut budget));
         assert!(budget > 0, "the product of the lengths is enough");
-        assert!(!super::matches(b"*a", &[b'b'; 5_000], &mut 100));
+        assert!(!matches(b"*a", &[b'b'; 5_000], &mut 100));
     }
 
     #[test]
     fn a_long_character_class_counts_against_the_budget() {
         let pattern = [b"*[", &[1; 5_000][..]].concat();
         let mut budget = 20_000;
-        assert!(!super::matches(&pattern, &[b'a'; 100], &mut budget));
+        assert!(!matches(&pattern, &[b'a'; 100], &mut budget));
         assert_eq!(budget, 0);
     }
 }

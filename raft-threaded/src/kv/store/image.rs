@@ -28,9 +28,7 @@ impl Image for KvImage {
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
         let values = read_pairs(source)?;
         let versions = Versions::read(source)?;
-        let mut clock = [0; 8];
-        read_exact(source, &mut clock)?;
-        let clock = Span(u64::from_le_bytes(clock));
+        let clock = Span(u64::from_le_bytes(read_array(source)?));
         Ok(Self {
             values,
             expiries: (read_pairs(source)?, clock),
@@ -50,12 +48,15 @@ fn write_pairs(pairs: &Shards, sink: &mut dyn Sink) -> Result<(), ImageError> {
 }
 
 fn read_pairs(source: &mut dyn Source) -> Result<Shards, ImageError> {
-    let mut count = [0; 8];
-    read_exact(source, &mut count)?;
     let mut pairs = Shards::default();
-    for _ in 0..u64::from_le_bytes(count) {
+    for _ in 0..u64::from_le_bytes(read_array(source)?) {
         let (key, value) = (read_part(source)?, read_part(source)?);
         pairs.set(hash(&key), &key, &[&value]);
     }
     Ok(pairs)
+}
+
+pub(super) fn read_array<const N: usize>(source: &mut dyn Source) -> Result<[u8; N], ImageError> {
+    let mut bytes = [0; N];
+    read_exact(source, &mut bytes).map(|()| bytes)
 }

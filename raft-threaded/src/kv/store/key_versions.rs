@@ -10,7 +10,9 @@
 use std::sync::Arc;
 
 use raft_core::Index;
-use raft_core::replica::{ImageError, Sink, Source, read_exact};
+use raft_core::replica::{ImageError, Sink, Source};
+
+use super::image::read_array;
 
 /// The number of versions.
 const COUNT: usize = 1 << 16;
@@ -111,26 +113,20 @@ impl Versions {
     }
 
     pub(crate) fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
-        let (mut floor, mut count) = ([0; 8], [0; 4]);
-        read_exact(source, &mut floor)?;
-        read_exact(source, &mut count)?;
-        let floor = Index(u64::from_le_bytes(floor));
+        let floor = Index(u64::from_le_bytes(read_array(source)?));
         let mut versions = Self {
             floor,
             unknown: floor,
             ..Self::default()
         };
-        for _ in 0..u32::from_le_bytes(count) {
-            let mut written = [0; WRITTEN_BYTES];
-            read_exact(source, &mut written)?;
-            let (place, index) = written.split_at(WRITTEN_BYTES - 8);
-            let malformed =
-                || ImageError::Malformed("a version has an invalid position".to_string());
-            let place = place.try_into().map(u32::from_le_bytes);
-            let index = index.try_into().map(u64::from_le_bytes);
-            let place = place.ok().filter(|place| (*place as usize) < COUNT);
-            let index = index.map_err(|_| malformed())?;
-            versions.set(place.ok_or_else(malformed)?.into(), Index(index));
+        for _ in 0..u32::from_le_bytes(read_array(source)?) {
+            let [a, b, c, d, index @ ..] = read_array::<WRITTEN_BYTES>(source)?;
+            let place = u32::from_le_bytes([a, b, c, d]);
+            if place as usize >= COUNT {
+                let why = "a version has an invalid position";
+                return Err(ImageError::Malformed(why.to_string()));
+            }
+            versions.set(place.into(), Index(u64::from_le_bytes(index)));
         }
         Ok(versions)
     }
@@ -154,12 +150,9 @@ mod tests {
         assert!((0..200_000).all(|hash| read.get(hash) == versions.get(hash)));
         assert_eq!(read.get(5), Index(3_000));
         // An image has no versions before the removal of all keys, so that images of all replicas are equal.
-        let changed = [5, 77, 154].map(|hash| (versions.changed(hash), read.changed(hash)));
-        let expected = [(3_000, 3_000), (1_000, 1_000), (2, 1_000)];
-        assert_eq!(
-            changed,
-            expected.map(|(one, other)| (Index(one), Index(other)))
-        );
+        let changed = |of: &Versions| [5, 77, 154].map(|hash| of.changed(hash).0);
+        assert_eq!(changed(&versions), [3_000, 1_000, 2]);
+        assert_eq!(changed(&read), [3_000, 1_000, 1_000]);
         for end in 0..bytes.len().min(100) {
             assert!(Versions::read(&mut &bytes[..end]).is_err());
         }

@@ -190,11 +190,6 @@ impl KvStore {
         (reply, changed)
     }
 
-    /// Returns all keys that match a pattern, if they can be found in one step.
-    pub(super) fn keys(&self, pattern: &[u8]) -> Reply {
-        scan::keys(self, pattern)
-    }
-
     /// Returns the keys with this hash or a higher one, in order.
     pub(super) fn keys_from(&self, hash: u64) -> impl Iterator<Item = scan::Place<'_>> {
         let keys = self.values.keys_from(hash);
@@ -270,11 +265,7 @@ impl KvStore {
     }
 
     fn increment(&mut self, key: &[u8], by: i64) -> Reply {
-        let number = match self.get(key) {
-            None => Some(0),
-            Some(value) => parse_number(value),
-        };
-        let Some(number) = number else {
+        let Some(number) = self.get(key).map_or(Some(0), parse_number) else {
             return Reply::Error("ERR value is not an integer or out of range".to_string());
         };
         let Some(sum) = number.checked_add(by) else {
@@ -317,6 +308,11 @@ impl KvStore {
             }
             present
         };
+        self.expiry_changed(key, changes)
+    }
+
+    /// Gives a key a new version if its expiry has changed. Returns the reply.
+    fn expiry_changed(&mut self, key: &[u8], changes: bool) -> Reply {
         if changes {
             self.versions.set(hash(key), self.at);
         }
@@ -328,7 +324,7 @@ impl KvStore {
         let are_few = self.len() <= FLUSHED_KEYS_MAX;
         let removed = are_few.then(|| self.values.keys_from(0).map(|(hash, _)| hash));
         self.versions.set_all(self.at, removed);
-        self.values.clear();
+        self.values = Shards::default();
         self.expiries = Expiries::default();
     }
 
@@ -417,10 +413,7 @@ impl KvStore {
             KvCommand::Expire { key, after } => self.expire(&key, after),
             KvCommand::Persist(key) => {
                 let ended = self.expiries.forget(&key);
-                if ended {
-                    self.versions.set(hash(&key), self.at);
-                }
-                Reply::Integer(i64::from(ended))
+                self.expiry_changed(&key, ended)
             }
             KvCommand::All { watched, steps } => self.do_all(&watched, steps),
         }

@@ -24,13 +24,9 @@ mod kind {
 
 /// Encodes a reply; returns none for replies that no write has.
 pub(crate) fn encode(reply: &KvReply) -> Option<Bytes> {
-    let (number, digest);
     let (kind, rest): (u8, &[u8]) = match &reply.reply {
         Reply::Simple("OK") => (kind::OK, &[]),
-        Reply::Integer(integer) => {
-            number = integer.to_le_bytes();
-            (kind::INTEGER, &number)
-        }
+        Reply::Integer(integer) => (kind::INTEGER, &integer.to_le_bytes()),
         Reply::Bulk(bytes) => (kind::BULK, bytes),
         Reply::Null => (kind::NULL, &[]),
         Reply::Error(error) => (kind::ERROR, error.as_bytes()),
@@ -38,10 +34,7 @@ pub(crate) fn encode(reply: &KvReply) -> Option<Bytes> {
     };
     let (kind, of): (u8, &[u8]) = match reply.of {
         None => (kind, &[]),
-        Some(of) => {
-            digest = of.to_le_bytes();
-            (kind | kind::DIGEST, &digest)
-        }
+        Some(of) => (kind | kind::DIGEST, &of.to_le_bytes()),
     };
     Some([&[kind], of, rest].concat().into())
 }
@@ -57,16 +50,10 @@ pub(crate) fn decode(bytes: &Bytes) -> Option<KvReply> {
     };
     let reply = match (kind & !kind::DIGEST, &rest[..]) {
         (kind::OK, []) => Reply::OK,
-        (kind::INTEGER, number) => {
-            let number = number.try_into().ok()?;
-            Reply::Integer(i64::from_le_bytes(number))
-        }
+        (kind::INTEGER, number) => Reply::Integer(i64::from_le_bytes(number.try_into().ok()?)),
         (kind::BULK, _) => Reply::Bulk(rest),
         (kind::NULL, []) => Reply::Null,
-        (kind::ERROR, error) => {
-            let error = core::str::from_utf8(error).ok()?;
-            Reply::Error(error.to_string())
-        }
+        (kind::ERROR, error) => Reply::Error(core::str::from_utf8(error).ok()?.to_string()),
         _ => return None,
     };
     Some(KvReply { reply, of })

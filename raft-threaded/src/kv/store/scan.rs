@@ -111,8 +111,8 @@ mod tests {
 
     /// Returns the next cursor and the keys of one page.
     fn next_page(values: &KvStore, cursor: u64, count: u64) -> (u64, Vec<Reply>) {
-        let Reply::Array(parts) = page(|hash| values.keys_from(hash), cursor, count, (None, None))
-        else {
+        let page = page(|hash| values.keys_from(hash), cursor, count, (None, None));
+        let Reply::Array(parts) = page else {
             panic!("a scan answers an array");
         };
         let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else {
@@ -122,16 +122,17 @@ mod tests {
         (next, keys.clone())
     }
 
-    /// Returns every key that a scan with this count finds, in order.
+    /// Returns every key that a scan with this count finds, in order. Checks that the cursors grow, and have 53 bits.
     fn scanned(values: &KvStore, count: u64) -> Vec<Reply> {
         let (mut cursor, mut found) = (0, Vec::new());
         loop {
             let (next, keys) = next_page(values, cursor, count);
             found.extend(keys);
-            cursor = next;
-            if cursor == 0 {
+            if next == 0 {
                 return found;
             }
+            assert!(next > cursor && next < 1 << 53, "{next} after {cursor}");
+            cursor = next;
         }
     }
 
@@ -139,15 +140,7 @@ mod tests {
     #[test]
     fn scan_cursors_fit_into_a_javascript_number() {
         let values = with(0..2_000);
-        let mut cursor = 0;
-        loop {
-            let (next, _) = next_page(&values, cursor, 1);
-            if next == 0 {
-                break;
-            }
-            assert!(next > cursor && next < 1 << 53, "{next} after {cursor}");
-            cursor = next;
-        }
+        scanned(&values, 1);
         // A cursor of an earlier version is a whole hash.
         let all = scanned(&values, 10_000);
         let Reply::Bulk(key) = &all[1_000] else {

@@ -115,10 +115,6 @@ impl Shards {
         Arc::make_mut(shard).remove(wanted, SHARD_SHIFT)
     }
 
-    pub(super) fn clear(&mut self) {
-        *self = Self::default();
-    }
-
     /// Returns all pairs, in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Pair> {
         let slots = self.shards.iter().flat_map(|shard| shard.iter());
@@ -141,66 +137,47 @@ mod tests {
 
     use super::*;
 
-    /// The map under test, and a simple reference implementation.
-    #[derive(Default)]
-    struct Both {
-        shards: Shards,
-        plain: BTreeMap<(u64, Vec<u8>), Vec<u8>>,
-    }
+    /// A simple reference implementation.
+    type Plain = BTreeMap<(u64, Vec<u8>), Vec<u8>>;
 
-    impl Both {
-        fn check(&self) {
-            assert_eq!(self.shards.len(), self.plain.len());
-            let sizes = self
-                .plain
-                .iter()
-                .map(|((_, key), value)| key.len() + value.len());
-            assert_eq!(self.shards.bytes(), sizes.sum::<usize>());
-            assert_eq!(self.shards.is_empty(), self.plain.is_empty());
-            let pairs = self.shards.iter().map(|pair| (pair.key(), pair.value()));
-            assert!(
-                pairs.eq(self
-                    .plain
-                    .iter()
-                    .map(|((_, key), value)| (&key[..], &value[..])))
-            );
-        }
+    fn check(shards: &Shards, plain: &Plain) {
+        assert_eq!(shards.len(), plain.len());
+        assert_eq!(shards.is_empty(), plain.is_empty());
+        let pairs = plain.iter().map(|((_, key), value)| (&key[..], &value[..]));
+        let sizes = pairs.clone().map(|(key, value)| key.len() + value.len());
+        assert_eq!(shards.bytes(), sizes.sum::<usize>());
+        assert!(pairs.eq(shards.iter().map(|pair| (pair.key(), pair.value()))));
     }
 
     quickcheck::quickcheck! {
         fn shards_match_a_plain_map_and_clones_stay_unchanged(steps: Vec<(u64, u8)>) -> bool {
-            let mut both = Both::default();
+            let (mut shards, mut plain) = (Shards::default(), Plain::new());
             let mut frozen = Vec::new();
             for (hash, step) in steps.repeat(3) {
                 // Concentrate half of the keys in few shards, and repeat many of them.
                 let hash = (if step & 1 == 0 { hash % 8 } else { hash }) >> 1;
                 let key = vec![step / 64];
                 match step % 8 {
-                    0 => frozen.push((both.shards.clone(), both.plain.clone())),
+                    0 => frozen.push((shards.clone(), plain.clone())),
                     1 | 2 => {
-                        let removed = both.shards.remove(hash, &key);
+                        let removed = shards.remove(hash, &key);
                         let removed = removed.map(|pair| pair.value().to_vec());
-                        assert_eq!(removed, both.plain.remove(&(hash, key.clone())));
+                        assert_eq!(removed, plain.remove(&(hash, key.clone())));
                     }
-                    3 if step > 200 => {
-                        both.shards.clear();
-                        both.plain.clear();
-                    }
+                    3 if step > 200 => (shards, plain) = Default::default(),
                     _ => {
-                        both.shards.set(hash, &key, &[&[], &[step]]);
-                        both.plain.insert((hash, key.clone()), vec![step]);
+                        shards.set(hash, &key, &[&[], &[step]]);
+                        plain.insert((hash, key.clone()), vec![step]);
                     }
                 }
-                let value = both.shards.get(hash, &key).map(Pair::value);
-                assert_eq!(value, both.plain.get(&(hash, key)).map(|value| &value[..]));
-                let plain = both.plain.range((hash, Vec::new())..).map(|((hash, key), _)| (*hash, &key[..]));
-                assert!(both.shards.keys_from(hash).take(8).eq(plain.take(8)));
+                let value = shards.get(hash, &key).map(Pair::value);
+                assert_eq!(value, plain.get(&(hash, key)).map(|value| &value[..]));
+                let later = plain.range((hash, Vec::new())..).map(|((hash, key), _)| (*hash, &key[..]));
+                assert!(shards.keys_from(hash).take(8).eq(later.take(8)));
             }
-            both.check();
-            frozen.into_iter().all(|(shards, plain)| {
-                Both { shards, plain }.check();
-                true
-            })
+            check(&shards, &plain);
+            frozen.iter().for_each(|(shards, plain)| check(shards, plain));
+            true
         }
     }
 }

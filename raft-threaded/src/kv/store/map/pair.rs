@@ -87,16 +87,8 @@ impl Pair {
             return Bytes::copy_from_slice(value);
         }
         let start = self.0.len() - value.len();
-        Bytes::from_owner(Shared(self.0.clone())).slice(start..)
-    }
-}
-
-/// A reference that keeps a pair alive while its value is sent.
-struct Shared(Arc<[u8]>);
-
-impl AsRef<[u8]> for Shared {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
+        // The reference keeps the pair alive while its value is sent.
+        Bytes::from_owner(Arc::clone(&self.0)).slice(start..)
     }
 }
 

@@ -88,13 +88,8 @@ impl Shard {
 
     /// Replaces the pair with the same key.
     pub(crate) fn replace(&mut self, hash: u64, pair: &Pair, shift: u32) {
-        if let Ok(found) = self.find(
-            Wanted {
-                hash,
-                key: pair.key(),
-            },
-            shift,
-        ) {
+        let key = pair.key();
+        if let Ok(found) = self.find(Wanted { hash, key }, shift) {
             self.chunk_mut(found.chunk)[found.place].pair = pair.clone();
         }
     }
