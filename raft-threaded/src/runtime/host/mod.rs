@@ -9,13 +9,16 @@ pub(crate) mod shared;
 mod standby;
 pub(crate) mod threads;
 
+use std::io::ErrorKind;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Duration;
 
-use mio::{Events, Token};
+use mio::{Events, Poll, Token};
 use raft_core::replica::MachineFailure;
 use raft_core::{Input, Member, Time};
-use tracing::warn;
+use tracing::{error, warn};
 
 use self::io::{AnyGroup, Io, Job, JobDone};
 use crate::base::clock;
@@ -44,6 +47,31 @@ const PANICKED: StopError = StopError::Panicked { thread: "replica" };
 fn dispose<T>(server: T, result: Result<(), StopError>) -> Result<(), StopError> {
     let dropped = MachineFailure::catch("StateMachine::drop", || drop(server));
     result.and(dropped.map_err(StopError::Machine))
+}
+
+/// Waits for events. A failure is only logged: the next turn checks the inboxes anyway.
+fn wait(poll: &mut Poll, events: &mut Events, timeout: Option<Duration>) {
+    match poll.poll(events, timeout) {
+        Ok(()) => {}
+        Err(error) if error.kind() == ErrorKind::Interrupted => {}
+        Err(error) => error!(%error, "polling failed"),
+    }
+}
+
+/// Keeps a flag set until it is dropped.
+struct Raised<'a>(&'a AtomicBool);
+
+impl<'a> Raised<'a> {
+    fn new(flag: &'a AtomicBool) -> Self {
+        flag.store(true, Ordering::Relaxed);
+        Self(flag)
+    }
+}
+
+impl Drop for Raised<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::Relaxed);
+    }
 }
 
 /// How far a turn has come.

@@ -8,7 +8,6 @@
 //! Invariant: the thread that holds the lock clears the wakeup. It releases the lock only if there was no notification
 //! since, or if the shared thread will check. So no input is overlooked.
 
-use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
@@ -17,12 +16,11 @@ use crossbeam_channel::Sender;
 use crossbeam_utils::Backoff;
 use mio::{Events, Poll};
 use raft_core::Time;
-use tracing::error;
 
 use crate::base::clock::until;
 use crate::base::inbox::Wakeup;
 use crate::base::serving::Service;
-use crate::runtime::host::{Host, Next, PANICKED, Turn, dispose};
+use crate::runtime::host::{Host, Next, PANICKED, Raised, Turn, dispose, wait};
 use crate::types::error::StopError;
 
 /// Maximum number of rounds that a client drives before the thread takes over. One request needs fewer.
@@ -142,11 +140,7 @@ impl SharedThread {
             };
             drop(servers);
             lingered = false;
-            if let Err(failure) = poll.poll(&mut events, timeout)
-                && failure.kind() != ErrorKind::Interrupted
-            {
-                error!(error = %failure, "polling failed");
-            }
+            wait(&mut poll, &mut events, timeout);
         }
     }
 
@@ -176,7 +170,7 @@ impl SharedThread {
             }
         };
         let _serving = Service::of(&self.wakeup).serve();
-        let _driving = Driving::begin(&self.driven);
+        let _driving = Raised::new(&self.driven);
         for _ in 0..ROUNDS {
             self.wakeup.clear();
             let Next::Later(due) = servers.round() else {
@@ -199,22 +193,6 @@ fn is_before(due: Option<Time>, alarm: Option<Time>) -> bool {
     due.is_some_and(|due| alarm.is_none_or(|alarm| due < alarm))
 }
 
-/// Marks that a client drives the servers, until it is dropped.
-struct Driving<'a>(&'a AtomicBool);
-
-impl<'a> Driving<'a> {
-    fn begin(driven: &'a AtomicBool) -> Self {
-        driven.store(true, Ordering::Relaxed);
-        Self(driven)
-    }
-}
-
-impl Drop for Driving<'_> {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Relaxed);
-    }
-}
-
 impl Servers {
     /// Runs one turn of each server. Returns when the next round is due.
     fn round(&mut self) -> Next {
@@ -227,7 +205,9 @@ impl Servers {
                 Next::Later(due) => earliest = earliest.into_iter().chain(due).min(),
                 Next::End(result) => {
                     now = true;
-                    self.entries.remove(at).end(result);
+                    // Drop the server before sending its result: the receiver may start another one on the same disk.
+                    let Entry { host, ended } = self.entries.remove(at);
+                    let _ = ended.send(dispose(host, result));
                     continue;
                 }
             }
@@ -238,14 +218,6 @@ impl Servers {
         } else {
             Next::Later(earliest)
         }
-    }
-}
-
-impl Entry {
-    /// Drops the server before sending its result, because the receiver may start another one on the same disk.
-    fn end(self, result: Result<(), StopError>) {
-        let Self { host, ended } = self;
-        let _ = ended.send(dispose(host, result));
     }
 }
 
@@ -284,9 +256,8 @@ mod tests {
 
     fn asleep() -> Asleep {
         let poll = Poll::new().unwrap();
-        let host = Arc::new(SharedThread::new(
-            Wakeup::new(poll.registry(), Token(0)).unwrap(),
-        ));
+        let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
+        let host = Arc::new(SharedThread::new(wakeup));
         let (tell, next) = mpsc::channel();
         let (turns, turned) = mpsc::channel();
         let (ends, ended) = crossbeam_channel::bounded(1);
@@ -312,62 +283,41 @@ mod tests {
 
     #[test]
     fn a_waiting_client_drives_the_server_while_its_thread_sleeps() {
-        let Asleep {
-            host,
-            thread,
-            tell,
-            turned,
-            ended,
-        } = asleep();
-        tell.send(Next::Now).unwrap();
-        host.drive();
-        let drove: Vec<ThreadId> = turned.try_iter().collect();
+        let asleep = asleep();
+        asleep.tell.send(Next::Now).unwrap();
+        asleep.host.drive();
+        let drove: Vec<ThreadId> = asleep.turned.try_iter().collect();
         assert_eq!(drove, [thread::current().id(); 2]);
-        assert!(host.lock().asleep.is_some());
-        tell.send(Next::End(Ok(()))).unwrap();
-        host.drive();
-        assert_eq!(ended.recv().unwrap(), Ok(()));
-        host.close();
-        thread.join().unwrap();
+        assert!(asleep.host.lock().asleep.is_some());
+        asleep.tell.send(Next::End(Ok(()))).unwrap();
+        asleep.host.drive();
+        assert_eq!(asleep.ended.recv().unwrap(), Ok(()));
+        asleep.host.close();
+        asleep.thread.join().unwrap();
     }
 
     /// The thread sleeps without a deadline, then a client leaves one behind.
     #[test]
     fn the_thread_is_woken_for_an_earlier_deadline() {
-        let Asleep {
-            host,
-            thread,
-            tell,
-            turned,
-            ..
-        } = asleep();
+        let asleep = asleep();
         let soon = clock::now() + raft_core::Span::from_millis(1);
-        tell.send(Next::Later(Some(soon))).unwrap();
-        host.drive();
-        let by_thread = || turned.recv_timeout(Duration::from_secs(60));
+        asleep.tell.send(Next::Later(Some(soon))).unwrap();
+        asleep.host.drive();
+        let by_thread = || asleep.turned.recv_timeout(Duration::from_secs(60));
         assert_eq!(by_thread(), Ok(thread::current().id()));
-        assert_eq!(
-            by_thread(),
-            Ok(thread.thread().id()),
-            "the thread was not woken"
-        );
+        let own = asleep.thread.thread().id();
+        assert_eq!(by_thread(), Ok(own), "the thread was not woken");
     }
 
     #[test]
     fn a_client_hands_over_to_the_thread_after_some_rounds() {
-        let Asleep {
-            host,
-            thread,
-            tell,
-            turned,
-            ..
-        } = asleep();
+        let asleep = asleep();
         for _ in 0..=ROUNDS {
-            tell.send(Next::Now).unwrap();
+            asleep.tell.send(Next::Now).unwrap();
         }
-        host.drive();
-        let drove: Vec<ThreadId> = turned.iter().take(ROUNDS + 1).collect();
+        asleep.host.drive();
+        let drove: Vec<ThreadId> = asleep.turned.iter().take(ROUNDS + 1).collect();
         assert_eq!(drove[..ROUNDS], [thread::current().id(); ROUNDS]);
-        assert_eq!(drove[ROUNDS], thread.thread().id());
+        assert_eq!(drove[ROUNDS], asleep.thread.thread().id());
     }
 }

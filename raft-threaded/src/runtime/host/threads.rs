@@ -13,14 +13,13 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use mio::{Events, Poll};
 use raft_core::Options;
-use tracing::error;
 
 use crate::base::clock::until;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::serving::Service;
 use crate::runtime::host::io::JobDone;
 use crate::runtime::host::standby::Standby;
-use crate::runtime::host::{Host, Next, PANICKED, Turn, dispose};
+use crate::runtime::host::{Host, Next, PANICKED, Raised, Turn, dispose, wait};
 use crate::storage::disk::file::KeptLocked;
 use crate::types::error::StopError;
 
@@ -44,6 +43,7 @@ struct Drivers {
     standby: Standby<Driver>,
     returns: Outlet<Returned>,
     ends: Sender<Result<(), StopError>>,
+    /// Whether the state machine is being called.
     is_calling: Arc<AtomicBool>,
 }
 
@@ -163,7 +163,7 @@ impl Drivers {
         loop {
             turn = match turn {
                 Turn::Call(job) => {
-                    let calling = Calling::begin(&self.is_calling);
+                    let calling = Raised::new(&self.is_calling);
                     self.standby.leave(driver);
                     let done = job();
                     // The other thread may begin the next call as soon as it has the result.
@@ -181,44 +181,19 @@ impl Drivers {
                     self.end(dispose(driver, result));
                     return;
                 }
-                Turn::Over(Next::Now) => driver.turn(Some(Duration::ZERO)),
-                Turn::Over(Next::Later(due)) => {
-                    let sleeps = driver.wakeup.sleep();
-                    driver.turn(if sleeps {
-                        due.map(until)
-                    } else {
-                        Some(Duration::ZERO)
-                    })
+                Turn::Over(Next::Later(due)) if driver.wakeup.sleep() => {
+                    driver.turn(due.map(until))
                 }
+                Turn::Over(Next::Now | Next::Later(_)) => driver.turn(Some(Duration::ZERO)),
             };
         }
-    }
-}
-
-/// Marks that the state machine is being called, until it is dropped.
-struct Calling<'a>(&'a AtomicBool);
-
-impl<'a> Calling<'a> {
-    fn begin(is_calling: &'a AtomicBool) -> Self {
-        is_calling.store(true, Ordering::Relaxed);
-        Self(is_calling)
-    }
-}
-
-impl Drop for Calling<'_> {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Relaxed);
     }
 }
 
 impl Driver {
     /// Waits for input, and runs a turn.
     fn turn(&mut self, timeout: Option<Duration>) -> Turn {
-        match self.poll.poll(&mut self.events, timeout) {
-            Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => error!(%error, "polling failed"),
-        }
+        wait(&mut self.poll, &mut self.events, timeout);
         self.wakeup.clear();
         match self.returned.take() {
             Some(Some(done)) => self.host.take_back(done),

@@ -50,11 +50,16 @@ pub(crate) fn troubles(
     found.collect()
 }
 
+const FULL: &str = "has a full disk";
 const UNANSWERED: &str = "gave no answer to requests of this node";
 
 fn unreachable_for(reason: Option<String>) -> String {
     let reason = reason.map_or(String::new(), |reason| format!(": {reason}"));
     format!("cannot be reached{reason}")
+}
+
+fn full_disks<'a>(status: &Status<'_>) -> BTreeMap<Member, &'a str> {
+    status.full_disks().map(|member| (member, FULL)).collect()
 }
 
 /// Returns why requests of this node do not reach the leader, although it hears the leader.
@@ -104,10 +109,7 @@ pub(crate) fn why_no_leader(
     if status.leader.is_some() || standing::refusal(status, clock::now()).is_some() {
         return None;
     }
-    let full = status
-        .full_disks()
-        .map(|member| (member, "has a full disk"));
-    let mut found: BTreeMap<Member, &str> = full.collect();
+    let mut found = full_disks(status);
     found.extend(troubles.iter().map(|(member, why)| (*member, &**why)));
     found.retain(|member, _| status.configuration.is_voter(*member));
     let listed = list(found.iter().map(|(member, why)| (member.node, *why)));
@@ -132,18 +134,13 @@ pub(crate) fn list<'a>(troubles: impl Iterator<Item = (NodeId, &'a str)>) -> Opt
     for (node, trouble) in troubles {
         nodes.entry(trouble).or_default().push(node);
     }
-    let mut parts: Vec<(Vec<NodeId>, &str)> = nodes
-        .into_iter()
-        .map(|(trouble, nodes)| (nodes, trouble))
-        .collect();
-    parts.sort_unstable();
-    let parts = parts
-        .iter()
-        .map(|(nodes, trouble)| match trouble.strip_prefix("has ") {
-            Some(what) if nodes.len() > 1 => format!("{} have {what}", names(nodes)),
-            Some(_) | None => format!("{} {trouble}", names(nodes)),
-        });
-    let parts: Vec<String> = parts.collect();
+    let mut groups = Vec::from_iter(nodes);
+    groups.sort_by(|(_, one), (_, other)| one.cmp(other));
+    let sentence = |(trouble, nodes): (&str, Vec<NodeId>)| match trouble.strip_prefix("has ") {
+        Some(what) if nodes.len() > 1 => format!("{} have {what}", names(&nodes)),
+        Some(_) | None => format!("{} {trouble}", names(&nodes)),
+    };
+    let parts: Vec<String> = groups.into_iter().map(sentence).collect();
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
@@ -195,7 +192,6 @@ pub(crate) fn writes_fail(
     transport: &dyn Transport,
     is_stuck: bool,
 ) -> Option<String> {
-    const FULL: &str = "has a full disk";
     let (leader, own) = (status.leader?, status.identity.member);
     let now = clock::now();
     if own != leader
@@ -204,8 +200,7 @@ pub(crate) fn writes_fail(
         return Some(why);
     }
     let configuration = status.configuration;
-    let mut unable: BTreeMap<Member, &str> =
-        status.full_disks().map(|member| (member, FULL)).collect();
+    let mut unable = full_disks(status);
     for (member, contact, disk) in status.contacts().chain([(own, now, status.disk)]) {
         let why = match disk {
             _ if now >= contact + VOTER_SILENCE_MAX => "does not answer",
@@ -241,8 +236,8 @@ pub(crate) fn writes_fail(
         return Some(named.collect::<Vec<_>>().join(", "));
     }
     // Nodes with version 0.1 do not tell the others that their disk is full.
+    let node = leader.node;
     if status.leader_full {
-        let node = leader.node;
         return Some(format!(
             "the disk of the leader (node {node}), or of too many voters, is full"
         ));
@@ -250,7 +245,6 @@ pub(crate) fn writes_fail(
     // The log of a node whose own disk has failed says nothing about the others.
     let is_stuck = is_stuck && status.disk == DiskHealth::Healthy;
     is_stuck.then(|| {
-        let node = leader.node;
         format!(
             "too few voters store new entries in time; the leader (node {node}) knows their disks"
         )
@@ -286,27 +280,19 @@ mod tests {
 
     #[test]
     fn nodes_with_the_same_problem_are_listed_together() {
-        let (refused, late) = (
-            "cannot be reached: Connection refused",
-            "cannot be reached: timed out",
-        );
-        let said = |troubles: &[(u64, &'static str)]| {
-            list(troubles.iter().map(|(node, why)| (NodeId(*node), *why)))
+        let check = |troubles: &[(u64, &str)], expected: &str| {
+            let said = list(troubles.iter().map(|(node, why)| (NodeId(*node), *why)));
+            assert_eq!(said.as_deref(), Some(expected));
         };
-        assert_eq!(said(&[]), None);
-        assert_eq!(
-            said(&[(1, refused), (3, refused)]).unwrap(),
-            "node 1 and node 3 cannot be reached: Connection refused"
-        );
-        assert_eq!(
-            said(&[(1, late), (3, refused)]).unwrap(),
-            "node 1 cannot be reached: timed out; node 3 cannot be reached: Connection refused"
-        );
-        let full = "has a full disk";
-        assert_eq!(said(&[(1, full)]).unwrap(), "node 1 has a full disk");
-        assert_eq!(
-            said(&[(1, full), (3, full)]).unwrap(),
-            "node 1 and node 3 have a full disk"
-        );
+        assert_eq!(list(core::iter::empty()), None);
+        let refused = "cannot be reached: Connection refused";
+        let late = "cannot be reached: timed out";
+        let together = format!("node 1 and node 3 {refused}");
+        check(&[(1, refused), (3, refused)], &together);
+        let apart = format!("node 1 {late}; node 3 {refused}");
+        check(&[(1, late), (3, refused)], &apart);
+        check(&[(1, FULL)], "node 1 has a full disk");
+        let both = "node 1 and node 3 have a full disk";
+        check(&[(1, FULL), (3, FULL)], both);
     }
 }
