@@ -150,14 +150,12 @@ fn with_wakeup<T>(capacity: usize, wakeup: Option<Arc<Wakeup>>) -> (Outlet<T>, I
         receiver,
         gate: Arc::clone(&gate),
     };
-    (
-        Outlet {
-            sender,
-            gate,
-            wakeup,
-        },
-        inbox,
-    )
+    let outlet = Outlet {
+        sender,
+        gate,
+        wakeup,
+    };
+    (outlet, inbox)
 }
 
 impl<T> Outlet<T> {

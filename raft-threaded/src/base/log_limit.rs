@@ -53,15 +53,13 @@ mod tests {
             |at: u64, from, why: &str| limit.allows(from, why.to_string(), Time(at * SECOND));
         let logged = (0..1_200).filter(|at| is_logged(*at, ip(1), "expected store a"));
         assert_eq!(logged.collect::<Vec<_>>(), [0, 600]);
-        assert!(
-            is_logged(1_200, ip(2), "expected store a"),
-            "another address"
-        );
-        assert!(
-            is_logged(1_201, ip(2), "expected store b"),
-            "another reason"
-        );
-        assert!(!is_logged(1_202, ip(2), "expected store a"));
+        for (at, why, expected, case) in [
+            (1_200, "expected store a", true, "another address"),
+            (1_201, "expected store b", true, "another reason"),
+            (1_202, "expected store a", false, "a repetition"),
+        ] {
+            assert_eq!(is_logged(at, ip(2), why), expected, "{case}");
+        }
     }
 
     #[test]

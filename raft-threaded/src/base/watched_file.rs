@@ -3,7 +3,6 @@
 //! Invariant: a value stays in use until a valid one replaces it.
 
 use std::fmt::Display;
-use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -122,21 +121,19 @@ impl<S: Source> Reloaded<S> {
             seen.wrong = None;
             return;
         }
-        let (read, value) = match self.source.read() {
-            Ok(new) => match self.source.check(&self.get(), &new) {
-                Ok(()) => (Ok(new), None),
-                Err(error) => (Err(error), Some(new)),
-            },
-            Err(error) => (Err(error), None),
-        };
-        match read {
+        let read = self.source.read().map_err(|error| (error, None));
+        let checked = read.and_then(|new| match self.source.check(&self.get(), &new) {
+            Ok(()) => Ok(new),
+            Err(error) => Err((error, Some(new))),
+        });
+        match checked {
             Ok(value) => {
                 info!("loaded new {}", S::NAME);
                 *lock(&self.value) = value;
                 (seen.stamps, seen.wrong) = (stamps, None);
             }
             // Keep the old stamps, so that the files are read again: a correction may not change their times.
-            Err(error) => {
+            Err((error, value)) => {
                 let error = error.to_string();
                 if seen.wrong.as_ref().is_none_or(|wrong| wrong.error != error) {
                     let name = S::NAME;
@@ -152,14 +149,10 @@ impl<S: Source> Reloaded<S> {
 }
 
 fn stamps(source: &impl Source) -> Stamps {
-    let stamp = |found: Metadata| {
-        Some((
-            found.modified().ok()?,
-            found.len(),
-            found.dev(),
-            found.ino(),
-        ))
+    let stamp = |file: &Path| {
+        let found = file.metadata().ok()?;
+        let modified = found.modified().ok()?;
+        Some((modified, found.len(), found.dev(), found.ino()))
     };
-    let files = source.files().into_iter();
-    files.map(|file| stamp(file.metadata().ok()?)).collect()
+    source.files().into_iter().map(stamp).collect()
 }

@@ -300,15 +300,12 @@ fn check_host(host: &str) -> Result<(), InvalidAddress> {
         return Err(InvalidAddress::Label(length));
     }
     // Resolvers read 010.0.0.1 as an octal number.
-    let is_ipv4 = name.split('.').count() == 4 && !name.contains(|c: char| !is_digit_or_dot(c));
+    let is_numeric = name.chars().all(|c| c.is_ascii_digit() || c == '.');
+    let is_ipv4 = is_numeric && name.split('.').count() == 4;
     if is_ipv4 && host.parse::<Ipv4Addr>().is_err() {
         return Err(InvalidAddress::Ipv4(host.to_string()));
     }
     Ok(())
-}
-
-const fn is_digit_or_dot(c: char) -> bool {
-    c.is_ascii_digit() || c == '.'
 }
 
 /// Returns the canonical spelling of a host.

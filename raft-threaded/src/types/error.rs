@@ -19,11 +19,7 @@ use crate::types::retry::{Failure, Retry};
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data folder cannot be used.
-    #[error(
-        "the data folder {directory} cannot be used: {error}{made}",
-        directory = directory.display(),
-        made = made_by(error)
-    )]
+    #[error("the data folder {directory} cannot be used: {error}{made}", made = made_by(error))]
     Data {
         /// The folder.
         directory: PathBuf,
@@ -34,8 +30,7 @@ pub enum StartError {
     /// it until the call returns ([`StopError::MachineHangs`]).
     #[error(
         "the data folder {directory} is in use by another process, or by another server in this process; stop it, or \
-         use a different folder",
-        directory = directory.display()
+         use a different folder"
     )]
     InUse {
         /// The folder.
@@ -45,7 +40,6 @@ pub enum StartError {
     #[error(
         "the data folder {directory} holds no log; {init} creates a new cluster, and {join} a node that is to be \
          attached to an existing one (an empty folder never becomes a voter automatically)",
-        directory = directory.display(),
         init = Advised::CreateFolders,
         join = Advised::CreateJoiner
     )]
@@ -57,7 +51,6 @@ pub enum StartError {
     #[error(
         "the data folder {directory} contains {file}, but no log: put the files back whose names end in .wal, or replace the \
          node: {detach}, then {attach} with an empty folder",
-        directory = directory.display(),
         detach = Advised::Detach,
         attach = Advised::Attach
     )]
@@ -70,8 +63,7 @@ pub enum StartError {
     /// The folder for a new node is not empty.
     #[error(
         "the data folder {directory} contains {file}, but the folder of a new node must be empty; use another \
-         folder, or move its contents away",
-        directory = directory.display()
+         folder, or move its contents away"
     )]
     NotEmpty {
         /// The folder.
@@ -82,8 +74,7 @@ pub enum StartError {
     /// The folder for a new node was already created, and its node has never run.
     #[error(
         "the data folder {directory} was already created and its node has never run: start that node, or remove the \
-         folder to create another cluster",
-        directory = directory.display()
+         folder to create another cluster"
     )]
     NeverRan {
         /// The folder.
@@ -92,19 +83,14 @@ pub enum StartError {
     /// The disk is full.
     #[error(
         "no space left for the log in {directory}: each start writes a small record. No data is lost: free some \
-         space and start again",
-        directory = directory.display()
+         space and start again"
     )]
     NoRoom {
         /// The folder.
         directory: PathBuf,
     },
     /// The log is damaged or unreadable.
-    #[error(
-        "the log in {directory} cannot be used: {error}{left}",
-        directory = directory.display(),
-        left = left_by(error)
-    )]
+    #[error("the log in {directory} cannot be used: {error}{left}", left = left_by(error))]
     Recovery {
         /// The folder.
         directory: PathBuf,
@@ -124,10 +110,7 @@ pub enum StartError {
     #[error(transparent)]
     Restore(#[from] RestoreError),
     /// The folder belongs to a different node than requested.
-    #[error(
-        "the data folder {directory} belongs to node {found}, but node {asked} was requested",
-        directory = directory.display()
-    )]
+    #[error("the data folder {directory} belongs to node {found}, but node {asked} was requested")]
     WrongNode {
         /// The folder.
         directory: PathBuf,
@@ -166,7 +149,7 @@ pub enum StartError {
         error: io::Error,
     },
     /// A file of keys or certificates cannot be used.
-    #[error("{}: {error}", file.display())]
+    #[error("{file}: {error}")]
     Tls {
         /// The file.
         file: PathBuf,
@@ -262,8 +245,7 @@ pub enum SalvageError {
     /// The folders belong to different clusters.
     #[error(
         "{folder} belongs to cluster {found}, but the folders before it belong to cluster {expected}; give folders \
-         of one cluster",
-        folder = folder.display()
+         of one cluster"
     )]
     Strange {
         /// The folder.
@@ -526,35 +508,14 @@ impl ClientError {
     /// Returns whether the call would succeed with [`crate::Force::Yes`].
     #[must_use]
     pub const fn could_be_forced(&self) -> bool {
-        match self {
+        // After other errors of a move, another node or service is at that address: force would only send peers to the
+        // wrong place.
+        matches!(
+            self,
             Self::OtherVoters { .. }
-            | Self::StillAMember { .. }
-            | Self::Move(MoveError::Silent { .. }) => true,
-            // Another node or service is at that address: force would only send peers to the wrong place.
-            Self::Move(
-                MoveError::NotAPeer { .. }
-                | MoveError::OtherNode { .. }
-                | MoveError::OtherStore { .. },
-            ) => false,
-            Self::Request(_)
-            | Self::Overloaded
-            | Self::Stopped
-            | Self::NoCluster { .. }
-            | Self::NotAMember { .. }
-            | Self::Removed { .. }
-            | Self::OtherNode { .. }
-            | Self::Occupied { .. }
-            | Self::Wanted { .. }
-            | Self::Snapshot(_)
-            | Self::Image(_)
-            | Self::Address { .. }
-            | Self::NoAddress { .. }
-            | Self::NoMajorityLeft { .. }
-            | Self::Joiner(_)
-            | Self::Panicked(_)
-            | Self::WouldDeadlock { .. }
-            | Self::NoRandomness => false,
-        }
+                | Self::StillAMember { .. }
+                | Self::Move(MoveError::Silent { .. })
+        )
     }
 }
 
@@ -624,30 +585,20 @@ mod tests {
     #[test]
     fn errors_of_the_library_name_its_calls() {
         let node = NodeId(3);
-        let address = String::new;
-        let directory = PathBuf::new;
+        let (address, error, directory) = (String::new(), String::new(), PathBuf::new());
+        let silent = JoinerError::Silent {
+            node,
+            address,
+            error,
+        };
+        let missing = StartError::data(&directory, io::ErrorKind::NotFound.into());
         let errors: [(&str, &dyn std::fmt::Display); 6] = [
             ("`Client::attach`", &ClientError::NoCluster { node }),
             ("`Client::reset`", &ClientError::NotAMember { node }),
             ("`Client::set_address`", &ClientError::NoAddress { node }),
-            (
-                "`init_joiner`",
-                &JoinerError::Silent {
-                    node,
-                    address: address(),
-                    error: address(),
-                },
-            ),
-            (
-                "`init`",
-                &StartError::NoLog {
-                    directory: directory(),
-                },
-            ),
-            (
-                "`init`",
-                &StartError::data(&directory(), io::ErrorKind::NotFound.into()),
-            ),
+            ("`init_joiner`", &silent),
+            ("`init`", &StartError::NoLog { directory }),
+            ("`init`", &missing),
         ];
         for (call, error) in errors {
             let said = error.to_string();

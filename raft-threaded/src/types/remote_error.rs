@@ -59,19 +59,13 @@ impl RemoteError {
         timeout: Duration,
         last: &str,
     ) -> Result<Duration, Self> {
-        let last = || last.to_string();
+        let last = last.to_string();
         Err(match next {
             Next::Again(pause) => return Ok(pause),
-            Next::Unknown => Self::Unknown {
-                timeout,
-                last: last(),
-            },
-            Next::NotDone => Self::NotDone {
-                timeout,
-                last: last(),
-            },
-            Next::Fail if failure == Failure::ReplyLost => Self::ReplyLost(last()),
-            Next::Fail => Self::Refused(last()),
+            Next::Unknown => Self::Unknown { timeout, last },
+            Next::NotDone => Self::NotDone { timeout, last },
+            Next::Fail if failure == Failure::ReplyLost => Self::ReplyLost(last),
+            Next::Fail => Self::Refused(last),
         })
     }
 }

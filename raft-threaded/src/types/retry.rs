@@ -113,30 +113,16 @@ impl Attempts {
 
     /// Decides what to do after a failed attempt.
     pub(crate) fn failed(&mut self, failure: Failure, now: Time) -> Next {
-        self.not_here = match failure {
-            Failure::NotHere => self.not_here + 1,
-            Failure::NotDone
-            | Failure::Unknown
-            | Failure::Stopped
-            | Failure::SessionEnded
-            | Failure::ReplyLost
-            | Failure::Refused => 0,
-        };
+        let is_not_here = failure == Failure::NotHere;
+        self.not_here = if is_not_here { self.not_here + 1 } else { 0 };
+        self.is_open |= self.has_effect && failure.retry() == Retry::IfIdempotent;
         let is_over = match failure {
-            Failure::NotDone => false,
+            Failure::NotDone | Failure::Unknown => false,
             Failure::NotHere => self.not_here >= self.nodes,
-            Failure::Unknown => {
-                self.is_open = self.has_effect;
-                false
-            }
-            Failure::Stopped => {
-                self.is_open = self.has_effect;
-                true
-            }
             // A command that was never sent in the session can use another one.
             Failure::SessionEnded => self.is_open,
             Failure::ReplyLost => return Next::Fail,
-            Failure::Refused => true,
+            Failure::Stopped | Failure::Refused => true,
         };
         let pause = self.next_pause();
         if !is_over && now + pause < self.until {
