@@ -187,8 +187,8 @@ fn mistake(line: &str) -> Option<&'static str> {
         Some("the start of a key or certificate: give a file with passwords only")
     } else if is_setting || line.starts_with("requirepass ") {
         Some("a setting: give a file with passwords only")
-    } else if line.contains(|c: char| c == '\u{feff}' || (c.is_control() && c != '\t')) {
-        Some("a control character or a byte-order mark inside: type it again")
+    } else if line.contains(['\0', '\u{feff}']) {
+        Some("a zero byte or a byte-order mark inside: type it again")
     } else {
         None
     }

@@ -54,8 +54,8 @@ fn a_wrong_password_file_is_refused_without_showing_it() {
     for (text, cause) in [
         (" \nsesame", "is empty"),
         ("# sesame\n", "only comments"),
-        ("a\r\nsesame\u{feff}b", "line 2 has a control character"),
-        ("a\ns\0e\0", "line 2 has a control character"),
+        ("a\r\nsesame\u{feff}b", "line 2 has a zero byte or"),
+        ("a\ns\0e\0", "line 2 has a zero byte or"),
         ("-----BEGIN PRIVATE KEY-----\nsesame", "key or certificate"),
         (include_str!("../../deploy/node.toml"), "a setting"),
         ("data=\"sesame\"", "a setting"),

@@ -98,7 +98,8 @@ pub struct ClientLimits {
     ///
     /// Default: [`Scripts::Thread`], which is for trusted scripts.
     pub scripts: Scripts,
-    /// The size of the data from which writes that add more fail with `OOM`. `u64::MAX` turns the quota off.
+    /// The size of the data from which writes that add more fail with `OOM`. `u64::MAX` turns off this limit and the one
+    /// for the disk.
     ///
     /// Default: `None`, which derives it from the memory that the process may use.
     pub quota_bytes: Option<u64>,

@@ -151,6 +151,7 @@ impl Quota {
         let status = status();
         let usable = status
             .space
+            .filter(|_| self.setting != Some(u64::MAX))
             .map(|space| space.free_bytes + space.log_bytes + space.snapshot_bytes);
         let usable =
             usable.map(|usable| usable.max(core::mem::replace(&mut self.usable_bytes, usable)));

@@ -8,7 +8,7 @@ use raft_core::replica::{
     StateMachine,
 };
 use raft_core::wal::{LOG_VERSION, SNAPSHOT_VERSION, SnapshotError};
-use raft_core::{Index, Member, Members, ProgressState, Status, Time};
+use raft_core::{DiskHealth, Index, Member, Members, ProgressState, Status, Time};
 use tracing::warn;
 
 use super::Reporter;
@@ -121,7 +121,7 @@ impl Reporter {
             writes_fail: self
                 .outage
                 .writes_fail()
-                .or(served.no_room)
+                .or(served.no_room.filter(|_| status.disk != DiskHealth::Full))
                 .map(str::to_string),
             leader_change: leader_change(status, &self.leader_changes),
             leader_changes: self.leader_changes.counts.clone(),

@@ -93,7 +93,7 @@ pub(super) struct Settings {
     #[arg(long, value_name = "MIB", value_parser = mebibytes)]
     #[serde(alias = "client-memory-mib", deserialize_with = "written::mebibytes")]
     client_memory_mib: Option<u64>,
-    /// The size of the data, in MiB or such as 4GiB, from which writes that add more fail with OOM; 0 for no quota
+    /// The size of the data, in MiB or such as 4GiB, from which writes that add more fail with OOM; 0 for no limit at all
     /// [default: a little less than half of the memory limit].
     #[arg(long, value_name = "MIB", value_parser = quota)]
     #[serde(alias = "quota-mib", deserialize_with = "written::quota")]
@@ -565,7 +565,8 @@ mod tests {
 
         fn each_line_of_a_password_file_is_a_password(lines: Vec<String>) -> bool {
             let lines = lines.iter().map(|line| line.replace(['\r', '\n', '\0', '\u{feff}'], ""));
-            let lines: Vec<String> = lines.filter(|line| !line.is_empty()).collect();
+            // A line of white space or comment signs alone is no password.
+            let lines: Vec<String> = lines.map(|line| format!("x{line}")).collect();
             let read = |end: &str| Password::from_file(file(lines.join(end).as_bytes()).path());
             ["\n", "\r\n"].into_iter().all(|end| match read(end) {
                 Ok(passwords) => passwords.count() == lines.len(),
