@@ -183,6 +183,7 @@ pub use self::server::{Server, ServerOptions, conformance};
 pub use self::storage::disk::file::{FileDisk, NamedFile};
 pub use self::storage::disk::memory::{MemoryDisk, MemoryFile};
 pub use self::storage::folder::backup::{BackupError, load_backup, restore_backup, save_backup};
+pub use self::storage::folder::history::collect_history;
 pub use self::storage::folder::offline::{
     StoppedError, reset_stopped, solo_stopped, solo_stopped_at,
 };

@@ -110,22 +110,38 @@ pub(super) fn write(occasion: &Occasion, parts: Vec<Bytes>) -> Vec<Bytes> {
     let header = value_bytes(&(occasion, parts.len() as u64)).into();
     let mut file = Vec::from([Bytes::from(start)]);
     for section in core::iter::once(header).chain(parts) {
-        let length = u32::try_from(section.len());
-        let length = length.unwrap_or_else(|_| unreachable!("a part is smaller than 4 GiB"));
-        let mut before = Vec::from(length.to_le_bytes());
-        before.extend_from_slice(&crc32fast::hash(&section).to_le_bytes());
-        file.extend([before.into(), section]);
+        put_section(Vec::from([section]), &mut file);
     }
     file
 }
 
+/// Appends a section whose content is in pieces.
+pub(super) fn put_section(content: Vec<Bytes>, file: &mut Vec<Bytes>) {
+    let length = u32::try_from(content.iter().map(Bytes::len).sum::<usize>());
+    let length = length.unwrap_or_else(|_| unreachable!("a section is smaller than 4 GiB"));
+    let mut crc = crc32fast::Hasher::new();
+    content.iter().for_each(|piece| crc.update(piece));
+    file.push(
+        [length, crc.finalize()]
+            .map(u32::to_le_bytes)
+            .concat()
+            .into(),
+    );
+    file.extend(content);
+}
+
 impl Recording {
-    /// Reads a file and checks all of it.
+    /// Reads a file and checks all of its recording. [`Archive`](super::Archive) also reads its attachments.
     ///
     /// # Errors
     ///
     /// If the file is damaged, incomplete, something else, or from another version.
     pub fn read(file: &Bytes) -> Result<Self, RecordingError> {
+        Self::with_rest(file).map(|(recording, _)| recording)
+    }
+
+    /// Also returns the attachments.
+    pub(super) fn with_rest(file: &Bytes) -> Result<(Self, Bytes), RecordingError> {
         let mut rest = file.clone();
         check_version(&mut rest)?;
         let header = section(&mut rest, "the header")?;
@@ -140,7 +156,7 @@ impl Recording {
             identity.get_or_insert(node.status().identity);
             parts.push(part);
         }
-        if !rest.is_empty() {
+        if !rest.is_empty() && !rest.starts_with(super::archive::MAGIC) {
             let extra = rest.len() as u64;
             let what = "the last part";
             return Err(content(what, DecodeError::Trailing { what, extra }));
@@ -149,11 +165,14 @@ impl Recording {
             let empty = DecodeError::Control("there is no part".into());
             return Err(content("the header", empty));
         };
-        Ok(Self {
-            occasion,
-            identity,
-            parts,
-        })
+        Ok((
+            Self {
+                occasion,
+                identity,
+                parts,
+            },
+            rest,
+        ))
     }
 
     /// Returns why and when the recording was saved.
@@ -210,7 +229,7 @@ fn need(what: &str, needed: usize, rest: &Bytes) -> Result<(), RecordingError> {
     Ok(())
 }
 
-fn section(rest: &mut Bytes, what: &str) -> Result<Bytes, RecordingError> {
+pub(super) fn section(rest: &mut Bytes, what: &str) -> Result<Bytes, RecordingError> {
     need(what, SECTION_HEADER_BYTES, rest)?;
     let (length, crc) = (rest.get_u32_le() as usize, rest.get_u32_le());
     need(what, length, rest)?;

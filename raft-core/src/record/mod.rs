@@ -31,13 +31,21 @@
 //!   commands that the node receives. The [`Action::Apply`] of a replay then has them, for [`command_of`](crate::replica::command_of) and the state machine of
 //!   a test.
 //!
+//! # The history
+//!
+//! A recording reaches back minutes or hours. For longer times, a [`Journal`] finds the notable events of a node, which a
+//! driver appends to a file that [`History`] reads. An [`Archive`] holds such files and recordings of several nodes.
+//!
 //! Invariant: no call is missed. [`RecordedNode`] lends its node only for reading, so every change passes through it.
 
+mod archive;
 mod call;
 mod commands;
 mod digest;
 mod file;
 mod form;
+mod history;
+mod journal;
 mod replay;
 mod ring;
 
@@ -47,9 +55,12 @@ use core::ops::Deref;
 
 use bytes::Bytes;
 
+pub use self::archive::Archive;
 pub use self::call::Call;
 use self::call::{Context, Other};
 pub use self::file::{Occasion, Recording, RecordingError};
+pub use self::history::{Calendar, History, Kind, Note};
+pub use self::journal::Journal;
 pub use self::replay::{Replay, Step};
 use self::ring::Ring;
 
@@ -106,8 +117,16 @@ impl RecordedNode {
     /// Returns the file with the recorded calls, in pieces; `None` if there are none.
     #[must_use]
     pub fn recording(&self, occasion: &Occasion) -> Option<Vec<Bytes>> {
-        let parts = self.ring.as_ref()?.parts();
-        (!parts.is_empty()).then(|| file::write(occasion, parts))
+        self.recording_since(occasion, Time(0))
+            .map(|(_, file)| file)
+    }
+
+    /// Returns a smaller file, which begins with the last checkpoint before `since`, and the time of that checkpoint. Each
+    /// quarter of the memory has one.
+    #[must_use]
+    pub fn recording_since(&self, occasion: &Occasion, since: Time) -> Option<(Time, Vec<Bytes>)> {
+        let (start, parts) = self.ring.as_ref()?.parts_since(since)?;
+        Some((start, file::write(occasion, parts)))
     }
 
     /// As [`Node::step`].

@@ -30,6 +30,8 @@ pub(super) struct Ring {
     part_bytes: usize,
     /// The full parts, oldest first.
     full: VecDeque<Bytes>,
+    /// The times at which these parts and the current one begin.
+    starts: VecDeque<Time>,
     /// The part that is written. Empty while nothing is recorded.
     current: Vec<u8>,
     context: Context,
@@ -45,6 +47,7 @@ impl Ring {
         Self {
             part_bytes: (bytes_max / PARTS).max(PART_BYTES_MIN),
             full: VecDeque::new(),
+            starts: VecDeque::new(),
             current: Vec::new(),
             context: Context::new(Time(0)),
             keeps_commands: false,
@@ -122,13 +125,20 @@ impl Ring {
         encode_value(&now, &mut part);
         self.context = Context::new(now);
         self.current = part;
+        self.starts.push_back(now);
+        self.starts.drain(..self.starts.len() - self.full.len() - 1);
     }
 
-    /// Returns all parts, oldest first. Only the newest is copied.
-    pub(super) fn parts(&self) -> Vec<Bytes> {
-        let current = Some(&self.current).filter(|current| !current.is_empty());
-        let current = current.map(|current| Bytes::copy_from_slice(current));
-        self.full.iter().cloned().chain(current).collect()
+    /// Returns the parts with all calls since a time, oldest first, and when they begin. Only the newest is copied.
+    pub(super) fn parts_since(&self, since: Time) -> Option<(Time, Vec<Bytes>)> {
+        let first = self
+            .starts
+            .iter()
+            .rposition(|start| *start < since)
+            .unwrap_or(0);
+        let current = (!self.current.is_empty()).then(|| Bytes::copy_from_slice(&self.current))?;
+        let parts = self.full.iter().skip(first).cloned().chain([current]);
+        Some((self.starts[first], parts.collect()))
     }
 }
 

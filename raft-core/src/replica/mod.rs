@@ -245,6 +245,12 @@ impl<S: StateMachine> Replica<S> {
         self.node.recording(occasion)
     }
 
+    /// Returns a smaller file, as [`RecordedNode::recording_since`].
+    #[must_use]
+    pub fn recording_since(&self, occasion: &Occasion, since: Time) -> Option<(Time, Vec<Bytes>)> {
+        self.node.recording_since(occasion, since)
+    }
+
     /// Measures calls of the state machine with this clock.
     pub const fn time_calls(&mut self, clock: fn() -> Time) {
         if let Some(executor) = &mut self.executor {

@@ -39,7 +39,7 @@ impl Passed {
 
 /// A time in which a link delivered nothing.
 #[derive(Debug)]
-pub(super) struct Outage {
+pub(super) struct BadLink {
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     /// When the first of the messages was sent.
@@ -102,7 +102,7 @@ fn is_recorded(nodes: &[Replayed], shifts: &[Shift], node: NodeId, at: i128) -> 
 }
 
 /// Returns the times in which links delivered nothing, in order.
-pub(super) fn outages(messages: &[Passed]) -> Vec<Outage> {
+pub(super) fn bad_links(messages: &[Passed]) -> Vec<BadLink> {
     let mut links = BTreeMap::<(NodeId, NodeId), Vec<&Passed>>::new();
     for message in messages {
         let link = (message.from, message.to);
@@ -120,7 +120,7 @@ pub(super) fn outages(messages: &[Passed]) -> Vec<Outage> {
                 let until = next.unwrap_or(last);
                 let back = links.get(&(*to, *from));
                 let back = back.map_or((0, 0), |back| arrived(back, since, until));
-                all.push(Outage {
+                all.push(BadLink {
                     from: *from,
                     to: *to,
                     since,

@@ -20,19 +20,22 @@
 
 mod clocks;
 mod links;
+mod outages;
 mod picture;
 mod promises;
 mod replayed;
 mod schedule;
 mod summary;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::record::Recording;
-use raft_core::{ClusterId, NodeId, Term};
+use raft_core::record::{Archive, Calendar, Kind, Recording};
+use raft_core::{ClusterId, NodeId, Term, Time};
 
 use self::clocks::{Shift, align};
-use self::links::{Outage, Passed};
+use self::links::{BadLink, Passed};
+use self::outages::Notes;
+pub use self::outages::Outage;
 use self::replayed::Replayed;
 pub use self::schedule::{Repeated, ScheduleRefusal};
 
@@ -44,13 +47,26 @@ pub struct Incident {
     nodes: Vec<Replayed>,
     shifts: Vec<Shift>,
     messages: Vec<Passed>,
+    bad_links: Vec<BadLink>,
+    notes: Notes,
     outages: Vec<Outage>,
+    /// A line about each history, and about each file that cannot be read.
+    sources: Vec<String>,
 }
 
 impl Incident {
     /// Replays recordings, each with its name.
     pub fn new(recordings: impl IntoIterator<Item = (String, Recording)>) -> Self {
-        let (names, recordings): (Vec<String>, Vec<Recording>) = recordings.into_iter().unzip();
+        let mut archive = Archive::default();
+        archive.recordings.extend(recordings);
+        Self::of(archive)
+    }
+
+    /// Replays the recordings of an archive, and reads its histories. For a node without one, the replays provide it.
+    #[must_use]
+    pub fn of(archive: Archive) -> Self {
+        let (names, recordings): (Vec<String>, Vec<Recording>) =
+            archive.recordings.into_iter().unzip();
         let mut order: Vec<usize> = (0..recordings.len()).collect();
         order.sort_by_key(|place| recordings[*place].occasion().at);
         let mut nodes = Vec::new();
@@ -62,14 +78,67 @@ impl Incident {
         let nodes: Vec<Replayed> = nodes.into_iter().map(|(_, node)| node).collect();
         let shifts = align(&nodes, &recordings);
         let messages = links::messages(&nodes, &shifts);
-        let outages = links::outages(&messages);
+        let (mut notes, mut sources) = (Notes::new(), Vec::new());
+        for (name, history) in archive.histories {
+            let times = || {
+                history
+                    .notes
+                    .iter()
+                    .map(|note| (note.at, note.at + note.length))
+            };
+            let first = times().map(|(at, _)| at).min().unwrap_or_default();
+            let last = times().map(|(_, until)| until).max().unwrap_or_default();
+            let (node, (from, to)) = (history.node, (Calendar(first), Calendar(last)));
+            sources.push(format!("node {node} ({name}), history from {from} to {to}"));
+            // Copies of one history overlap, and a later one may end what an earlier one left open.
+            let (known, end) = notes.entry(node).or_default();
+            let seen: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
+            let place = if last >= *end { known.len() } else { 0 };
+            let new = history
+                .notes
+                .into_iter()
+                .filter(|note| note.kind != Kind::Running && !seen.contains(&note.to_string()));
+            known.splice(place..place, new);
+            *end = last.max(*end);
+        }
+        let with_history: BTreeSet<NodeId> = notes.keys().copied().collect();
+        let mut replays: Vec<_> = nodes
+            .iter()
+            .zip(&shifts)
+            .filter(|(node, _)| !with_history.contains(&node.node))
+            .collect();
+        replays.sort_by_key(|(node, _)| (node.boot, node.last));
+        for (node, shift) in replays {
+            let common = |at: Time| summary::moment(shift.common(at)).0;
+            let (known, end) = notes.entry(node.node).or_default();
+            known.extend(node.notes.iter().cloned().map(|mut note| {
+                note.at = common(note.at);
+                note
+            }));
+            *end = common(node.last);
+        }
+        sources.extend(
+            archive
+                .unreadable
+                .iter()
+                .map(|(name, error)| format!("left out ({name}): {error}")),
+        );
         Self {
+            bad_links: links::bad_links(&messages),
+            outages: outages::outages(&notes),
             recordings,
             nodes,
             shifts,
             messages,
-            outages,
+            notes,
+            sources,
         }
+    }
+
+    /// Returns the periods in which clients were not served, in the order of time.
+    #[must_use]
+    pub fn outages(&self) -> &[Outage] {
+        &self.outages
     }
 
     /// Returns whether every replay did what its node did, and no rule was broken.

@@ -63,7 +63,7 @@ impl Incident {
             trace.note(time(at), what);
         }
         let highest = self.nodes.iter().map(|node| node.node.0).max();
-        let begins = super::summary::Moment(start);
+        let begins = super::summary::moment(start);
         let subtitle = format!("begins at {begins} UTC; messages around changes and alerts only");
         Timeline {
             title,
@@ -78,7 +78,7 @@ impl Incident {
     /// Returns when links stopped delivering messages, and when they began again.
     fn cuts(&self) -> Vec<(i128, Happening)> {
         let mut all = Vec::new();
-        for outage in &self.outages {
+        for outage in &self.bad_links {
             let (from, to) = (outage.from, outage.to);
             let links = vec![(from, to)];
             let text = format!("messages from node {from} to node {to} are lost or late");

@@ -1,12 +1,12 @@
 //! The actions of one recorded node, from its replay. Times are those of the node's own clock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use raft_core::record::{Call, Recording, Step};
+use raft_core::record::{Call, Journal, Kind, Note, Recording, Step};
 use raft_core::{
     Action, Boot, ClusterId, Envelope, Input, LeaderChange, NodeId, Observation, Outcome, RoleKind,
-    Term, Time,
+    Status, Term, Time,
 };
 
 use super::promises::Promises;
@@ -47,8 +47,8 @@ pub(super) struct Replayed {
     pub(super) changes_members: bool,
     /// The terms that the node led.
     pub(super) led: Vec<(ClusterId, Term)>,
-    /// Failed requests by their error.
-    pub(super) failures: BTreeMap<String, u64>,
+    /// The history, as far as the replay shows it.
+    pub(super) notes: Vec<Note>,
     /// Broken rules.
     pub(super) broken: Vec<String>,
 }
@@ -70,7 +70,7 @@ impl Replayed {
         if status.role == RoleKind::Leader {
             replayed.led.push((status.identity.cluster, status.term));
         }
-        let mut promises = Promises::new(&status);
+        let (mut promises, mut journal) = (Promises::new(&status), None);
         loop {
             let step = match crate::panics::caught(|| replay.next()) {
                 Ok(Some(step)) => step,
@@ -82,6 +82,9 @@ impl Replayed {
             };
             replayed.take(&step, &mut promises);
             let status = replay.node().status();
+            if replayed.last > replayed.known {
+                replayed.keep_journal(&mut journal, &step, &status);
+            }
             let leads = (status.identity.cluster, status.term);
             if leads.0 != ClusterId::NONE && !replayed.clusters.contains(&leads.0) {
                 replayed.clusters.insert(leads.0);
@@ -94,7 +97,31 @@ impl Replayed {
                 replayed.changes.push(change.clone());
             }
         }
+        replayed.notes.extend(
+            journal
+                .into_iter()
+                .flat_map(|mut journal| journal.take(replayed.last, true)),
+        );
+        // The node may have started long before.
+        if let Some(first) = replayed.notes.first_mut() {
+            first.text = format!("its recording begins, of boot {}", boot.0);
+        }
         replayed
+    }
+
+    fn keep_journal(&mut self, journal: &mut Option<Journal>, step: &Step, status: &Status<'_>) {
+        let now = self.last;
+        let journal = journal.get_or_insert_with(|| Journal::new(status, now));
+        journal.observe(status, now, None, None);
+        // Only a server's own history has alerts, orders and slow calls.
+        self.notes.extend(journal.take(now, false));
+        for action in &step.actions {
+            if let Action::Resolve { outcome, .. } = action
+                && let Some(error) = failure(outcome)
+            {
+                journal.note(now, Kind::Failed, error);
+            }
+        }
     }
 
     /// Returns whether this is the process that a node started as its boot with this number.
@@ -175,10 +202,6 @@ impl Replayed {
             self.note(Happening::alert(node, alert));
         } else if let Action::Halt(reason) = action {
             self.note(Happening::down(node, &format!("halts: {reason}")));
-        } else if let Action::Resolve { outcome, .. } = action
-            && let Some(error) = failure(outcome)
-        {
-            *self.failures.entry(error).or_default() += 1;
         }
     }
 }

@@ -1,100 +1,177 @@
 //! The summary of an incident for operators.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use raft_core::{LeaderChange, LeaderChangeReason, NodeId, Term, TransferCause};
+use raft_core::record::{Calendar, Kind, Note};
+use raft_core::{LeaderChangeReason, NodeId, Span, Time};
 
-use super::Incident;
-use super::links;
-use super::replayed::Replayed;
+use super::{Incident, Outage, links};
 
 /// The number of broken rules that are listed.
 const BROKEN_MAX: usize = 20;
 /// The number of links with lost messages that are listed.
-const OUTAGES_MAX: usize = 40;
+const LINKS_MAX: usize = 40;
+/// The number of causes that are listed for an outage.
+const CAUSES_MAX: usize = 4;
 
-/// A common time: of day, if the calendar is known.
-pub(super) struct Moment(pub(super) i128);
+/// Returns a common time as date and time of day. Without a calendar, the date is in 1970.
+pub(super) fn moment(common: i128) -> Calendar {
+    Calendar(Time(u64::try_from(common).unwrap_or(0)))
+}
 
-impl fmt::Display for Moment {
+/// Returns a length of time in the unit that suits it.
+fn length(span: Span) -> String {
+    match span.0 / 1_000_000 {
+        millis @ ..1_000 => format!("{millis} ms"),
+        millis @ ..120_000 => format!("{}.{} s", millis / 1_000, millis / 100 % 10),
+        millis => format!("{} h {} min", millis / 3_600_000, millis / 60_000 % 60),
+    }
+}
+
+impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let millis = self.0.div_euclid(1_000_000);
-        let (seconds, millis) = (millis.div_euclid(1_000), millis.rem_euclid(1_000));
-        let of_day = seconds.rem_euclid(86_400);
-        let (hours, minutes) = (of_day / 3_600, of_day / 60 % 60);
-        write!(f, "{hours:02}:{minutes:02}:{:02}.{millis:03}", of_day % 60)
+        let (since, open) = (
+            Calendar(self.since),
+            if self.is_open {
+                ", and has not ended"
+            } else {
+                ""
+            },
+        );
+        let mut causes = self.causes.iter().take(CAUSES_MAX);
+        let first = causes.next().map_or("", String::as_str);
+        write!(
+            f,
+            "{since} for {}{open}: {first}",
+            length(self.until - self.since)
+        )?;
+        causes.try_for_each(|cause| write!(f, "\n    also: {cause}"))?;
+        let nodes = self.nodes.iter().map(|(node, (since, until))| {
+            format!("at node {node} for {}", length(*until - *since))
+        });
+        let details: Vec<String> = nodes
+            .chain([format!("failed requests: {}", self.failed)])
+            .collect();
+        write!(f, "\n    {}", details.join(", "))
     }
-}
-
-/// A change of leader, as the recorded nodes have seen it.
-#[derive(Default)]
-struct Change {
-    at: Option<i128>,
-    /// Reasons in words, each with its weight.
-    reasons: Vec<(u8, String)>,
-}
-
-/// Returns how much a reason tells. Those that tell less follow from the others.
-const fn weight(reason: &LeaderChangeReason) -> u8 {
-    if matches!(reason, LeaderChangeReason::LaterTerm(_)) {
-        return 0;
-    }
-    let is_unknown = matches!(
-        reason,
-        LeaderChangeReason::Transferred(TransferCause::Unknown)
-    );
-    if is_unknown { 1 } else { 2 }
 }
 
 impl Incident {
-    /// Returns the changes of leader, by the leaders before and after and the term.
-    fn changes(&self) -> BTreeMap<(Term, NodeId, Option<NodeId>), Change> {
-        let mut all = BTreeMap::<_, Change>::new();
-        for (node, shift) in self.nodes.iter().zip(&self.shifts) {
-            for seen in node.changes.iter().filter(|change| change.to.is_some()) {
-                let change = all.entry((seen.term, seen.from, seen.to)).or_default();
-                let at = shift.common(seen.at);
-                change.at = Some(change.at.map_or(at, |before| before.min(at)));
-                let reason = self.explain(node.node, at, seen);
-                if !change.reasons.contains(&reason) {
-                    change.reasons.push(reason);
-                }
+    fn notes_of(&self, kinds: impl Fn(Kind) -> bool) -> Vec<(NodeId, &Note)> {
+        let all = self
+            .notes
+            .iter()
+            .flat_map(|(node, (notes, _))| notes.iter().map(|note| (*node, note)));
+        let mut notes: Vec<_> = all.filter(|(_, note)| kinds(note.kind)).collect();
+        notes.sort_by_key(|(_, note)| note.at);
+        notes
+    }
+
+    /// Returns the changes of leader, each with the reasons of the nodes that know most about it.
+    fn changes(&self) -> Vec<(Time, String)> {
+        let mut all = BTreeMap::<&str, (Time, Kind, Vec<String>)>::new();
+        for (_, note) in self.notes_of(|kind| matches!(kind, Kind::Leader | Kind::LeaderHeard)) {
+            let (subject, reason) = note.text.split_once(": ").unwrap_or((&note.text, ""));
+            let (_, kind, reasons) = all
+                .entry(subject)
+                .or_insert((note.at, note.kind, Vec::new()));
+            if note.kind < *kind {
+                (*kind, *reasons) = (note.kind, Vec::new());
+            }
+            if note.kind == *kind && !reasons.iter().any(|known| known == reason) {
+                reasons.push(reason.to_string());
             }
         }
-        all
-    }
-
-    /// Returns the reason that a node has seen, with its weight. Silence whose cause is known tells most.
-    fn explain(&self, node: NodeId, at: i128, seen: &LeaderChange) -> (u8, String) {
-        let reason = seen.explain(node);
-        if let LeaderChangeReason::Silence(silence) = seen.reason
-            && let Some(held) = links::held(&self.messages, (seen.from, node), at, silence)
-        {
-            let reason = format!("{reason}, because {held} messages were lost or late");
-            return (3, reason);
-        }
-        (weight(&seen.reason), reason)
-    }
-
-    fn write_outages(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines = self.outages.iter().map(|outage| {
-            let (since, until) = (Moment(outage.since), Moment(outage.until));
-            let (from, to, (arrived, back)) = (outage.from, outage.to, outage.back);
-            format!(
-                "{since} to {until} node {from} to node {to}: {}, while {arrived} of {back} in the other direction \
-                 arrived in time",
-                outage.held
-            )
+        let changes = all.into_iter().map(|(subject, (at, _, reasons))| {
+            let reason = self
+                .lost_messages(subject)
+                .unwrap_or_else(|| reasons.join("; "));
+            (at, format!("leader: {subject}: {reason}"))
         });
-        let title = "links whose messages were lost or late";
-        write_list(f, title, lines, OUTAGES_MAX)
+        changes.collect()
+    }
+
+    /// Returns the reason for a change of leader, if the replays show why a node heard nothing.
+    fn lost_messages(&self, subject: &str) -> Option<String> {
+        self.nodes
+            .iter()
+            .zip(&self.shifts)
+            .find_map(|(node, shift)| {
+                node.changes.iter().find_map(|seen| {
+                    let (LeaderChangeReason::Silence(silence), Some(to)) = (&seen.reason, seen.to)
+                    else {
+                        return None;
+                    };
+                    let is_it =
+                        subject == format!("node {} to node {to}, term {}", seen.from, seen.term);
+                    let held = is_it.then(|| {
+                        links::held(
+                            &self.messages,
+                            (seen.from, node.node),
+                            shift.common(seen.at),
+                            *silence,
+                        )
+                    })??;
+                    Some(format!(
+                        "{}, because {held} messages were lost or late",
+                        seen.explain(node.node)
+                    ))
+                })
+            })
+    }
+
+    /// Returns all events besides outages and failed requests, in the order of time.
+    pub(super) fn events(&self) -> Vec<(Time, String)> {
+        let mut events = self.changes();
+        let mut configurations = BTreeSet::new();
+        let kinds = [
+            Kind::Started,
+            Kind::Stopped,
+            Kind::Ended,
+            Kind::Members,
+            Kind::Disk,
+            Kind::Order,
+            Kind::Remark,
+        ];
+        for (node, note) in self.notes_of(|kind| kinds.contains(&kind)) {
+            if note.kind != Kind::Members {
+                let times = (note.count > 1)
+                    .then(|| format!(" ({} times in {})", note.count, length(note.length)));
+                events.push((
+                    note.at,
+                    format!("node {node}: {}{}", note.text, times.unwrap_or_default()),
+                ));
+            } else if configurations.insert(&note.text) {
+                events.push((note.at, format!("members: {}", note.text)));
+            }
+        }
+        events.extend(self.bad_links.iter().take(LINKS_MAX).map(|link| {
+            let (from, to, (arrived, back)) = (link.from, link.to, link.back);
+            let (since, until) = (moment(link.since).0, moment(link.until).0);
+            let text = format!(
+                "link: {} messages from node {from} to node {to} were lost or late in {}, while {arrived} of {back} in the \
+                 other direction arrived in time",
+                link.held,
+                length(until - since)
+            );
+            (since, text)
+        }));
+        if let Some(link) = self.bad_links.get(LINKS_MAX) {
+            let text = format!(
+                "link: {} further periods with lost or late messages",
+                self.bad_links.len() - LINKS_MAX
+            );
+            events.push((moment(link.since).0, text));
+        }
+        events.sort_by_key(|(at, _)| *at);
+        events
     }
 
     fn write_node(&self, place: usize, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (node, shift) = (&self.nodes[place], self.shifts[place]);
         let (first, last) = (shift.common(node.first), shift.common(node.last));
-        let (from, to) = (Moment(first), Moment(last));
+        let (from, to) = (moment(first), moment(last));
         writeln!(f, "node {} ({}), {from} to {to}", node.node, node.name)?;
         let reason = &self.recordings[place].occasion().reason;
         writeln!(f, "  saved because: {reason}")?;
@@ -127,24 +204,32 @@ impl Incident {
 
 impl fmt::Display for Incident {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for place in 0..self.nodes.len() {
-            self.write_node(place, f)?;
+        let outages = self.outages.iter().map(Outage::to_string);
+        write_list(f, "outages (times in UTC)", outages, usize::MAX)?;
+        let events = self
+            .events()
+            .into_iter()
+            .map(|(at, text)| format!("{} {text}", Calendar(at)));
+        write_list(f, "\nevents", events, usize::MAX)?;
+        let failed = self
+            .notes_of(|kind| kind == Kind::Failed)
+            .into_iter()
+            .map(|(node, note)| {
+                format!(
+                    "{} {} in {} at node {node}: {}",
+                    Calendar(note.at),
+                    note.count,
+                    length(note.length),
+                    note.text
+                )
+            });
+        write_list(f, "\nfailed requests", failed, usize::MAX)?;
+        write_list(f, "\nbroken rules", self.broken().into_iter(), BROKEN_MAX)?;
+        writeln!(f)?;
+        for line in &self.sources {
+            writeln!(f, "{line}")?;
         }
-        let mut changes: Vec<_> = self.changes().into_iter().collect();
-        changes.sort_by_key(|(_, change)| change.at);
-        let changes = changes.into_iter().map(|((term, from, to), change)| {
-            let (at, to) = (Moment(change.at.unwrap_or(0)), to.unwrap_or_default());
-            let most = change.reasons.iter().map(|(weight, _)| *weight).max();
-            let reasons = change.reasons.iter();
-            let reasons = reasons.filter(|(weight, _)| Some(*weight) == most);
-            let reasons: Vec<&str> = reasons.map(|(_, reason)| reason.as_str()).collect();
-            let reasons = reasons.join("; ");
-            format!("{at} node {from} to node {to}, term {term}: {reasons}")
-        });
-        write_list(f, "changes of leader (times in UTC)", changes, usize::MAX)?;
-        self.write_outages(f)?;
-        write_failures(&self.nodes, f)?;
-        write_list(f, "broken rules", self.broken().into_iter(), BROKEN_MAX)
+        (0..self.nodes.len()).try_for_each(|place| self.write_node(place, f))
     }
 }
 
@@ -155,7 +240,7 @@ fn write_list(
     lines: impl ExactSizeIterator<Item = String>,
     most: usize,
 ) -> fmt::Result {
-    writeln!(f, "\n{title}")?;
+    writeln!(f, "{title}")?;
     let count = lines.len();
     for line in lines.take(most) {
         writeln!(f, "  {line}")?;
@@ -164,30 +249,5 @@ fn write_list(
         0 => writeln!(f, "  none"),
         _ if count > most => writeln!(f, "  and {} more", count - most),
         _ => Ok(()),
-    }
-}
-
-fn write_failures(nodes: &[Replayed], f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    // A node that was restarted has several recordings.
-    let mut all = BTreeMap::<(NodeId, &str), u64>::new();
-    for node in nodes {
-        for (error, times) in &node.failures {
-            *all.entry((node.node, error)).or_default() += times;
-        }
-    }
-    let line = |((node, error), times)| format!("{times} at node {node}: {error}");
-    write_list(f, "failed requests", all.into_iter().map(line), usize::MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Moment;
-
-    #[test]
-    fn moments_are_shown_as_time_of_day() {
-        // 2026-12-22 14:02:11.123 UTC.
-        let nanos = 1_797_948_131_123_456_789;
-        assert_eq!(Moment(nanos).to_string(), "14:02:11.123");
-        assert_eq!(Moment(-1).to_string(), "23:59:59.999");
     }
 }

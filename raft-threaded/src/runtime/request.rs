@@ -117,6 +117,8 @@ pub(crate) enum LocalOp {
     ReadSnapshot(EntryId, u64),
     /// Return the latest calls of the node.
     Record,
+    /// Return the attachment with this number: the history, or a recording that the node has saved.
+    History(usize),
     /// Change a setting of this server.
     Set(Setting),
 }

@@ -310,7 +310,8 @@ where
         self.client().status()
     }
 
-    /// Saves the latest calls of the node to a new file, to find out later what happened.
+    /// Saves the latest calls of the node to a new file for `raft-sim incident`, with its history and the recordings in its data
+    /// folder.
     ///
     /// Every server records itself in 32 MiB of memory. [`raft_core::record`] says what a recording contains, and how to
     /// replay it.
@@ -319,7 +320,16 @@ where
     ///
     /// If the server has stopped, or the file exists or cannot be written.
     pub fn record(&self, to: &Path) -> Result<(), RecordError> {
-        let pieces = self.client().requests.record().wait()?;
+        let requests = self.client().requests;
+        let mut pieces = requests.record(None).wait()?;
+        for number in 0.. {
+            match requests.record(Some(number)).wait() {
+                Ok(more) if !more.is_empty() => pieces.extend(more),
+                // A server in memory has no history.
+                Ok(_) | Err(ClientError::Overloaded) => break,
+                Err(error) => return Err(error.into()),
+            }
+        }
         save_recording(to, &pieces)
     }
 

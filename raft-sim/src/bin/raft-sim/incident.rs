@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use raft_core::Bytes;
-use raft_core::record::{Recording, RecordingError};
+use raft_core::record::{Archive, RecordingError};
 use raft_sim::incident::Incident;
 
 use crate::{Ending, Failure, scope};
@@ -11,14 +11,14 @@ use crate::{Ending, Failure, scope};
 /// Replay recordings of production nodes, and say what happened
 ///
 /// The files come from `raft-kv record`, or from the folder `recordings` in the data folder of a node. Any subset of the
-/// nodes is enough. The summary says who led when, why each leader was replaced, which requests failed, and whether a node
-/// broke a rule.
+/// nodes is enough. The summary says when clients were not served and why, what happened to leaders, disks and links, who
+/// gave which orders, and whether a node broke a rule.
 ///
-/// Example: raft-sim incident db1.rec db2.rec db3.rec --html incident.html
+/// Example: raft-sim incident night.rec --html incident.html
 #[derive(Debug, clap::Args)]
 #[command(verbatim_doc_comment)]
 pub(crate) struct Arguments {
-    /// Recordings.
+    /// Recordings and histories.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// File to write a timeline to.
@@ -37,8 +37,12 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     arguments.planting.plant()?;
-    let recordings = arguments.files.iter().map(|file| read(file));
-    let incident = Incident::new(recordings.collect::<Result<Vec<_>, _>>()?);
+    let mut archive = Archive::default();
+    arguments
+        .files
+        .iter()
+        .try_for_each(|file| read(file, &mut archive))?;
+    let incident = Incident::of(archive);
     if let Some((one, other)) = incident.strangers() {
         let text = format!("{one} and {other} are from different clusters: replay them separately");
         return Err(Failure::Usage(text));
@@ -75,20 +79,21 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     })
 }
 
-fn read(path: &Path) -> Result<(String, Recording), Failure> {
+fn read(path: &Path, archive: &mut Archive) -> Result<(), Failure> {
     let name = path.display();
     if path.is_dir() {
-        let text = format!("{name} is a folder: name the files in it, such as {name}/*.rec");
+        let text = format!(
+            "{name} is a folder: name the files in it, such as {name}/*.rec, or collect a data folder with `raft-kv record --data`"
+        );
         return Err(Failure::Usage(text));
     }
     let file = std::fs::read(path).map_err(|error| Failure::reading(path, &error))?;
     let file = Bytes::from(file);
-    let recording = Recording::read(&file).map_err(|error| {
+    archive.add(&name.to_string(), &file).map_err(|error| {
         let is_foreign = error == RecordingError::Foreign;
         let hint = if is_foreign { looks_like(&file) } else { "" };
         Failure::Usage(format!("{name}: {error}{hint}"))
-    })?;
-    Ok((name.to_string(), recording))
+    })
 }
 
 /// Says what a file is that people often have instead of a recording.
@@ -118,19 +123,19 @@ fn test_of(arguments: &Arguments) -> String {
     format!(
         "//! Replays recorded nodes. It needs `raft-core` and `raft-sim` as dependencies.
 
-use raft_core::record::Recording;
+use raft_core::record::Archive;
 use raft_sim::incident::Incident;
 
 #[test]
 fn the_recorded_nodes_keep_the_rules() {{
 {planting}    let files = [
 {files}    ];
-    let recordings = files.map(|file| {{
+    let mut archive = Archive::default();
+    for file in files {{
         let bytes = std::fs::read(file).expect(\"the recording exists\");
-        let recording = Recording::read(&bytes.into()).expect(\"it is from this version\");
-        (file.to_string(), recording)
-    }});
-    let incident = Incident::new(recordings);
+        archive.add(file, &bytes.into()).expect(\"it is from this version\");
+    }}
+    let incident = Incident::of(archive);
     assert!(incident.broken().is_empty(), \"{{incident}}\");
 }}
 "

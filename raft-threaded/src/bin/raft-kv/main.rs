@@ -150,7 +150,7 @@ Example:
     Backup(backup::Backup),
     /// Create a new cluster from a backup.
     Restore(backup::Restore),
-    /// Save the latest events of a running node to a file, to find out later what happened.
+    /// Collect the history and the recordings of nodes in a file, to find out what happened.
     #[command(mut_arg("to", of_that_node))]
     Record(record::Arguments),
     /// Make a node a cluster of its own after the permanent loss of a majority.

@@ -133,6 +133,10 @@ const TABLE: &[Spec] = &[
     admin_op("RAFT.RECORD", 1, |_| {
         Ok(Parsed::Admin(AdminOp::Local(LocalOp::Record)))
     }),
+    admin_op("RAFT.HISTORY", 2, |a| {
+        let number = number(&a[1]).ok_or_else(not_an_integer)?;
+        Ok(Parsed::Admin(AdminOp::Local(LocalOp::History(number))))
+    }),
     spec("RAFT.SESSION", 1, WRITE, (0, 0, 0), |_| Ok(Parsed::Session)),
     spec("RAFT.ONCE", -4, WRITE, (0, 0, 0), sessions::once),
     spec("RAFT.STALE", -2, READ, (0, 0, 0), consistency::stale),

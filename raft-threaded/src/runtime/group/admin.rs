@@ -20,7 +20,8 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             io.view(self.replica.status()),
             self.front.client_of(request),
         );
-        self.reporter.audit.note_order(&view, request, &op, client);
+        let text = self.reporter.audit.note_order(&view, request, &op, client);
+        self.reporter.note_order(io.now, text);
         let begun = match op {
             AdminOp::Members(op) => self.change_members(io, request, op),
             AdminOp::Leader(op) => return self.change_leader(io, request, &op),
@@ -122,6 +123,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 let pieces = self.recording("an operator asked for it");
                 self.answer_admin(io, request, Ok(AdminOutcome::Recorded(pieces)));
             }
+            LocalOp::History(number) => self.read_history(io, request, number)?,
             LocalOp::Set(setting) => {
                 match setting {
                     Setting::WholeCommands => self.replica.record_commands(),

@@ -1,5 +1,6 @@
 //! Calls from other threads to a group.
 
+use bytes::Bytes;
 use raft_core::replica::StateMachine;
 use raft_core::{ClusterId, RequestId};
 
@@ -10,7 +11,7 @@ use super::{Group, Hosted};
 use crate::runtime::front::Front;
 use crate::runtime::host::io::Io;
 use crate::runtime::leadership::Subscriber;
-use crate::runtime::request::Request;
+use crate::runtime::request::{AdminOutcome, Request};
 use crate::types::status::ServerStatus;
 
 /// A call from another thread.
@@ -26,6 +27,8 @@ pub(crate) enum Call<S: StateMachine> {
         cluster: ClusterId,
         asked: Asked,
     },
+    /// Answer a request with these pieces of the history.
+    Read(RequestId, Vec<Bytes>),
     /// Return the status.
     Status(Completion<ServerStatus>),
     /// Report changes of leadership from now on.
@@ -47,6 +50,9 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 cluster,
                 asked,
             } => self.on_asked(io, request, cluster, asked),
+            Call::Read(request, pieces) => {
+                self.answer_admin(io, request, Ok(AdminOutcome::Recorded(pieces)))
+            }
             Call::Status(answer) => {
                 let (served, needed) = (self.front.served(), self.backoff.needed_bytes());
                 let replica = (&self.replica).into();

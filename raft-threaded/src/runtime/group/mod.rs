@@ -4,6 +4,7 @@
 
 mod admin;
 pub(crate) mod calls;
+mod history;
 pub(crate) mod machine_calls;
 mod membership;
 mod peers;
@@ -27,6 +28,7 @@ use raft_core::{
 use tracing::{error, info};
 
 use self::calls::Call;
+use self::history::Autosave;
 use self::machine_calls::MachineReads;
 use self::replies::Waiter;
 use crate::base::clock;
@@ -70,6 +72,7 @@ pub(crate) struct Group<S: StateMachine, F> {
     backoff: SnapshotBackoff,
     admin: Admin,
     reporter: Reporter,
+    autosave: Autosave,
     leadership: Subscribers,
     calls: Inbox<Call<S>>,
     /// For clients, and for threads that query other nodes.
@@ -116,6 +119,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             snapshots,
             backoff: SnapshotBackoff::new(&options),
             admin: Admin::new(&options, LEADER_TIMEOUT),
+            autosave: Autosave::default(),
             leadership: Subscribers::default(),
             calls,
             outlet,
@@ -208,6 +212,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             Action::Observed(observation) => {
                 self.reporter
                     .observe(&io.view(self.replica.status()), &observation);
+                self.keep_history(io);
                 if let Observation::Configuration { id, configuration } = observation {
                     self.admin.configured(id, &configuration);
                     io.transport.set_members(&configuration, io.now);
@@ -312,6 +317,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
         }
         if self.reporter.is_due(io.now) {
             self.reporter.check(&io.view(self.replica.status()));
+            self.keep_history(io);
         }
         taken == CALLS
     }
@@ -375,6 +381,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
         self.reporter
             .note_turn(start, self.replica.take_longest_call());
         if io.stopping.is_some() {
+            self.end_history(io);
             self.front.flush(&io.registry);
         }
         has_messages || self.may_release_held() || at_hand && self.front.has_work()
@@ -388,6 +395,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
             self.backoff.next_deadline(),
             self.admin.next_deadline(),
             self.leadership.next_deadline(),
+            self.reporter.next_deadline(self.autosave.next.is_some()),
             front.filter(|due| !self.replica.is_calling() || *due > now),
         ];
         deadlines.into_iter().flatten().min()

@@ -125,14 +125,15 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
 
     /// Sends an error to the client, for any type of request.
     pub(super) fn fail(&mut self, io: &Io, request: RequestId, error: ClientError) {
-        let (view, audit) = (io.view(self.replica.status()), &mut self.reporter.audit);
+        let (view, audit) = (io.view(self.replica.status()), &self.reporter.audit);
         let error = audit
             .no_majority_left(&view, request, &error)
             .unwrap_or(error);
         if let ClientError::Panicked(panic) = &error {
             error!("a request has failed: {panic}");
         }
-        audit.note_failed(request, &error, io.now);
+        self.reporter.note_failed(request, &error, io.now);
+        let audit = &self.reporter.audit;
         if let Some(waiter) = self.waiters.remove(request) {
             waiter.end(Err(error));
         } else if let Some(explained) = audit.explain_change(&view, &error) {
@@ -152,7 +153,8 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         self.admin.cancel(request);
         match result {
             Ok(outcome) => {
-                self.reporter.audit.note_done(request, &outcome);
+                let text = self.reporter.audit.note_done(request, &outcome);
+                self.reporter.note_order(io.now, text);
                 self.answer(request, Answer::Admin(outcome));
             }
             Err(error) => self.fail(io, request, error),

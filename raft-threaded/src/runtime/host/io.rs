@@ -9,6 +9,7 @@ use raft_core::{Envelope, Input, Member, Refusal, Status, Time};
 
 use crate::base::clock;
 use crate::runtime::report::View;
+use crate::runtime::report::recorder::Recorder;
 use crate::runtime::resources::Resources;
 use crate::storage::log::writer::{LogEvent, LogJob};
 use crate::transport::{Transport, TransportEvent};
@@ -31,6 +32,7 @@ pub(crate) struct Io {
     pub(crate) log_jobs: Vec<LogJob>,
     pub(crate) log_stats: LogStats,
     pub(crate) resources: Resources,
+    pub(crate) recorder: Recorder,
     pub(crate) stopping: Option<Result<(), StopError>>,
 }
 
@@ -40,7 +42,12 @@ impl Io {
         transport: Box<dyn Transport>,
         resources: Resources,
     ) -> Self {
+        let node = transport.identity().member.node;
+        let recorder = resources
+            .data()
+            .map(|data| Recorder::start(data.to_path_buf(), node));
         Self {
+            recorder: recorder.unwrap_or_default(),
             now: clock::now(),
             registry,
             transport,

@@ -1,5 +1,6 @@
 //! Log lines about alerts and observations of the node, with advice for operators.
 
+use raft_core::record::Kind;
 use raft_core::replica::Divergence;
 use raft_core::{
     Alert, Configuration, DiskHealth, HaltReason, Member, Observation, Refusal, RoleKind, Span,
@@ -54,6 +55,10 @@ impl Reporter {
         if *alert == Alert::DiskStalled && disk == DiskHealth::Stalled {
             self.stall = Some(Stall::Found(view.now));
             return;
+        }
+        if urgency(alert) != Level::DEBUG {
+            self.journal
+                .note(view.now, Kind::Remark, format!("alert: {alert}"));
         }
         if let Alert::StatesDiffer { .. } = alert
             && let Some(divergence) = divergence

@@ -1,6 +1,6 @@
 //! The audit log: who ordered which change of membership, leadership or store at this node, and the result.
 //!
-//! The other nodes log only the resulting configuration. Its entry connects their lines with these.
+//! Each method that logs also returns a sentence for the history. The other nodes log only the resulting configuration. Its entry connects their lines with these.
 
 use std::collections::BTreeMap;
 
@@ -89,10 +89,8 @@ impl Audit {
         request: RequestId,
         order: &AdminOp,
         client: Option<String>,
-    ) {
-        let Some(what) = describe(order) else {
-            return;
-        };
+    ) -> Option<String> {
+        let what = describe(order)?;
         let by = client.unwrap_or_else(|| "this program".to_string());
         let ordered = Ordered {
             by,
@@ -101,10 +99,11 @@ impl Audit {
             resumed: None,
             remaining: remaining(order, view.status.configuration).unwrap_or_default(),
         };
-        if self.add(request, ordered.clone(), view.now) {
-            let Ordered { by, what, .. } = ordered;
-            info!(by, "ordered: {what}");
-        }
+        let Ordered { by, what, .. } = self
+            .add(request, ordered.clone(), view.now)
+            .then_some(ordered)?;
+        info!(by, "ordered: {what}");
+        Some(format!("{by} ordered: {what}"))
     }
 
     /// Logs that an attachment is repeated on top of a configuration, once for each.
@@ -119,11 +118,15 @@ impl Audit {
         }
     }
 
-    pub(crate) fn note_done(&mut self, request: RequestId, outcome: &AdminOutcome) {
-        if let Some(Ordered { by, what, .. }) = self.done(request) {
-            let configuration = configuration(outcome).map(tracing::field::display);
-            info!(by, configuration, "done: {what}");
-        }
+    pub(crate) fn note_done(
+        &mut self,
+        request: RequestId,
+        outcome: &AdminOutcome,
+    ) -> Option<String> {
+        let Ordered { by, what, .. } = self.done(request)?;
+        let configuration = configuration(outcome).map(tracing::field::display);
+        info!(by, configuration, "done: {what}");
+        Some(format!("done: {what}"))
     }
 
     /// Returns the error for a removal that the leader refused because it has no contact with a remaining voter. The
@@ -205,10 +208,12 @@ impl Audit {
     }
 
     /// Logs why an order failed, or that it may still be carried out. Without effect for other requests.
-    pub(crate) fn note_failed(&mut self, request: RequestId, error: &ClientError, now: Time) {
-        if !self.open.contains_key(&request) {
-            return;
-        }
+    pub(super) fn note_failed(
+        &mut self,
+        request: RequestId,
+        error: &ClientError,
+        now: Time,
+    ) -> Option<String> {
         let outcome = match error.failure() {
             Failure::Unknown | Failure::Stopped => "unknown outcome",
             Failure::NotDone
@@ -218,9 +223,13 @@ impl Audit {
             | Failure::SessionEnded => "failed",
         };
         let error = error.to_string();
-        if let Some(Ordered { by, what, .. }) = self.failed(request, &error, now) {
-            info!(by, %error, "{outcome}: {what}");
-        }
+        let Ordered { by, what, .. } = self.failed(request, &error, now)?;
+        info!(by, %error, "{outcome}: {what}");
+        Some(format!("{outcome}: {what}: {error}"))
+    }
+
+    pub(super) fn is_order(&self, request: RequestId) -> bool {
+        self.open.contains_key(&request)
     }
 }
 
@@ -289,7 +298,7 @@ fn describe(order: &AdminOp) -> Option<String> {
         // `Server::stopper` logs it.
         AdminOp::Leader(LeaderOp::Retire) => return None,
         AdminOp::Local(LocalOp::ReadSnapshot(..))
-        | AdminOp::Local(LocalOp::Record)
+        | AdminOp::Local(LocalOp::Record | LocalOp::History(_))
         | AdminOp::Local(LocalOp::Set(_)) => return None,
     })
 }

@@ -78,7 +78,7 @@ pub(crate) fn occasion(reason: &str) -> Occasion {
     clippy::disallowed_methods,
     reason = "people compare recordings with logs and other machines"
 )]
-fn unix_nanos() -> u64 {
+pub(super) fn unix_nanos() -> u64 {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     now.map_or(0, |now| u64::try_from(now.as_nanos()).unwrap_or(0))
 }

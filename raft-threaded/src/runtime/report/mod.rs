@@ -7,19 +7,26 @@ mod audit;
 pub(crate) mod diagnosis;
 pub(crate) mod incidents;
 mod leader_changes;
+pub(crate) mod recorder;
 mod slow_calls;
 mod status;
 
-use raft_core::{ClusterId, RoleKind, Span, Status, Time};
+use raft_core::record::{Journal, Kind};
+use raft_core::replica::RequestError;
+use raft_core::{ClusterId, RequestId, RoleKind, Span, Status, Time};
 use tracing::{info, warn};
 
 use self::alerts::Stall;
 use self::audit::Audit;
+use self::diagnosis::{troubles, why_no_leader};
 use self::leader_changes::{Flapping, LeaderChanges, Outage};
 use self::slow_calls::Busy;
 use self::status::SnapshotFailure;
 use crate::base::advice::Advised;
+use crate::base::clock;
 use crate::transport::Transport;
+use crate::types::error::ClientError;
+use crate::types::retry::Failure;
 
 /// A node and its connections at one time.
 pub(crate) struct View<'a> {
@@ -32,6 +39,7 @@ pub(crate) struct View<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Reporter {
     pub(crate) audit: Audit,
+    pub(crate) journal: Journal,
     pub(crate) leader_changes: LeaderChanges,
     election_timeout: Span,
     /// Whether the latest configuration contains this node.
@@ -69,6 +77,7 @@ impl Reporter {
         Self {
             election_timeout,
             is_member,
+            journal: Journal::new(status, clock::now()),
             ..Self::default()
         }
     }
@@ -76,6 +85,52 @@ impl Reporter {
     /// Returns whether [`Reporter::check`] has anything to do.
     pub(crate) fn is_due(&self, now: Time) -> bool {
         now >= self.outage.check_at || self.stall.is_some()
+    }
+
+    /// Returns when to check even if the node is idle, because the history waits for something.
+    pub(crate) fn next_deadline(&self, has_incident: bool) -> Option<Time> {
+        (has_incident || self.journal.is_pending()).then_some(self.outage.check_at)
+    }
+
+    /// Shows the node to the journal, with what this server knows about it.
+    pub(crate) fn update_journal(&mut self, view: &View<'_>, no_room: Option<&str>) {
+        let status = &view.status;
+        let why = status
+            .leader
+            .is_none()
+            .then(|| why_no_leader(status, &troubles(status, view.transport, view.now)));
+        let trouble = why
+            .as_ref()
+            .map_or(self.outage.writes_fail().or(no_room), Option::as_deref);
+        let reason = status
+            .leader_change
+            .and_then(|change| self.leader_changes.reason_of(change));
+        self.journal.observe(status, view.now, reason, trouble);
+    }
+
+    pub(crate) fn note_order(&mut self, now: Time, text: Option<String>) {
+        text.into_iter()
+            .for_each(|text| self.journal.note(now, Kind::Order, text));
+    }
+
+    /// Reports a failed order, or counts a request that failed because of the cluster and not of its content.
+    pub(crate) fn note_failed(&mut self, request: RequestId, error: &ClientError, now: Time) {
+        if self.audit.is_order(request) {
+            let text = self.audit.note_failed(request, error, now);
+            self.note_order(now, text);
+        } else if let ClientError::Request(RequestError::Superseded(_)) = error {
+            // Without the entry, so that repetitions are equal.
+            self.journal.note(
+                now,
+                Kind::Failed,
+                "another leader's entry was committed in its place",
+            );
+        } else if matches!(
+            error.failure(),
+            Failure::NotDone | Failure::NotHere | Failure::Unknown
+        ) {
+            self.journal.note(now, Kind::Failed, error.to_string());
+        }
     }
 
     /// Logs outages and stalls that last.

@@ -3,6 +3,7 @@
 
 use core::fmt;
 
+use raft_core::record::Kind;
 use raft_core::replica::MachineCall;
 use raft_core::{Span, Time};
 use tracing::warn;
@@ -61,18 +62,23 @@ impl Reporter {
             warn!(
                 "{busy}; that is longer than the election timeout, and a leader loses its leadership by that"
             );
+            self.journal.note(start, Kind::Remark, busy.to_string());
             self.busy = Some(busy);
         } else if let Some(call) = call
             && call.took >= long
             && until >= self.quiet_until
         {
             self.quiet_until = until + QUIET;
-            warn!(
-                "`StateMachine::{}` took {} ms, up to entry {}; commands and queries had to wait",
-                call.method,
-                call.took.0 / 1_000_000,
-                call.applied
+            let text = format!(
+                "{}; commands and queries had to wait",
+                Busy {
+                    until,
+                    took: call.took,
+                    call: Some(call)
+                }
             );
+            warn!("{text}");
+            self.journal.note(until, Kind::Remark, text);
         }
     }
 }

@@ -263,9 +263,9 @@ impl<S: StateMachine> AsyncClient<S> {
     }
 
     /// Returns the latest calls of the node, as the pieces of a recording.
-    pub(crate) fn record(&self) -> Pending<Vec<Bytes>> {
+    pub(crate) fn record(&self, attachment: Option<usize>) -> Pending<Vec<Bytes>> {
         let read = reader!("a recording", AdminOutcome::Recorded(pieces) => pieces);
-        self.local(LocalOp::Record, read)
+        self.local(attachment.map_or(LocalOp::Record, LocalOp::History), read)
     }
 
     /// Records the content of commands from now on.

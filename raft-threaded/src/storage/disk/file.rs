@@ -15,7 +15,7 @@ use crate::storage::disk::private;
 use crate::types::error::StartError;
 use crate::types::status::SpaceStatus;
 
-const LOCK_NAME: &str = "lock";
+pub(crate) const LOCK_NAME: &str = "lock";
 /// Bytes that a snapshot thread writes between two syncs. Small enough to delay a concurrent sync of the log by only
 /// a few milliseconds, and large enough to write at the speed of the device.
 const STEP_BYTES: u64 = 1 << 20;

@@ -1,6 +1,7 @@
 //! Data folders: creating them, and reading the identity in them.
 
 pub(crate) mod backup;
+pub(crate) mod history;
 pub(crate) mod offline;
 pub(crate) mod recordings;
 pub(crate) mod salvage;

@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use raft_core::record::Archive;
 use raft_threaded::resp::Reply;
-use raft_threaded::save_recording;
+use raft_threaded::{collect_history, save_recording};
 
+use crate::args;
 use crate::failure::Failure;
 use crate::request::CallError;
 use crate::request::target::Target;
@@ -13,27 +15,83 @@ use crate::request::target::Target;
 /// Arguments of `record`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Each node keeps its latest messages, elections, writes and requests in 32 MiB of memory. The file has the addresses of the
-nodes and the sizes of commands, but keys and values only if the node runs with --record-commands. Nodes also save a recording
-themselves when they halt, or when the data or the promises of nodes contradict each other: `raft-kv status` names the files.
+The file has the history of each node, the recordings of incidents that it has saved, and its latest messages, elections, writes
+and requests. `raft-sim incident FILE` says what happened. The file has the addresses of nodes and of operators, but keys and
+values only if a node runs with --record-commands.
 
-Example:
-  raft-kv record --to db2:6379 db2.rec")]
+If a node does not answer, the file has the others, and the exit code is 1.
+
+Examples:
+  raft-kv record --from db1:6379,db2:6379,db3:6379 night.rec
+  raft-kv record --data /var/lib/raft-kv/node-2 db2.rec")]
 pub(crate) struct Arguments {
     #[command(flatten)]
     to: Target,
+    /// The client addresses of several nodes, instead of --to.
+    #[arg(long, value_name = "HOST:PORT", value_parser = args::host_port, value_delimiter = ',', conflicts_with = "to")]
+    from: Vec<String>,
+    /// The data folder of a node, which need not run. It can be given several times, also with --from.
+    #[arg(long, value_name = "DIR", conflicts_with = "to")]
+    data: Vec<PathBuf>,
     /// The file to create, on this machine.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let Arguments { to, file } = arguments;
-    let pieces = pieces(to.order(&["RAFT.RECORD".to_string()])?)?;
-    save_recording(file, &pieces)?;
-    let bytes: usize = pieces.iter().map(Bytes::len).sum();
-    println!("{} has the latest {bytes} bytes of events", file.display());
-    Ok(())
+    let Arguments {
+        to,
+        from,
+        data,
+        file,
+    } = arguments;
+    let targets = to
+        .or_each(from)
+        .into_iter()
+        .filter(|_| data.is_empty() || !from.is_empty());
+    let asked = targets.map(|(name, target)| (name, ask(&target)));
+    let read = data.iter().map(|data| {
+        (
+            data.display().to_string(),
+            collect_history(data).map_err(Failure::from),
+        )
+    });
+    let (mut all, mut failures) = (Vec::new(), Vec::new());
+    for (name, pieces) in asked.chain(read) {
+        match pieces {
+            // The file of one node begins with its recording, which is all that some programs read.
+            Ok(pieces) if from.len() + data.len() <= 1 => all = pieces,
+            Ok(pieces) => all.extend(Archive::attachment(&name, pieces)),
+            Err(error) => failures.push(error.to_string()),
+        }
+    }
+    if !all.is_empty() || failures.is_empty() {
+        save_recording(file, &all)?;
+        let bytes: usize = all.iter().map(Bytes::len).sum();
+        println!("{} has the latest {bytes} bytes of events", file.display());
+    }
+    if failures.is_empty() {
+        return Ok(());
+    }
+    Err(failures.join("; ").into())
+}
+
+/// Returns the recording of a node, and its attachments.
+fn ask(target: &Target) -> Result<Vec<Bytes>, Failure> {
+    let mut all = pieces(target.order(&["RAFT.RECORD".to_string()])?)?;
+    for number in 0_usize.. {
+        let more = target.order(&["RAFT.HISTORY".to_string(), number.to_string()]);
+        match more.and_then(|reply| Ok(pieces(reply)?)) {
+            Ok(more) if more.is_empty() => break,
+            Ok(more) => all.extend(more),
+            // The node runs an earlier version, or its disk does not answer. Its recording is worth most then.
+            Err(error) => {
+                eprintln!("raft-kv: warning: the saved files are missing or incomplete: {error}");
+                break;
+            }
+        }
+    }
+    Ok(all)
 }
 
 fn pieces(reply: Reply) -> Result<Vec<Bytes>, CallError> {

@@ -3,7 +3,7 @@
 use super::{PASSWORD, TLS_CA};
 
 /// RESP commands, and the `raft-kv` commands that send them.
-const VERBS: [(&str, &str); 16] = [
+const VERBS: [(&str, &str); 17] = [
     ("RAFT.INIT", "init"),
     ("RAFT.ATTACH", "attach"),
     ("RAFT.DETACH", "detach"),
@@ -16,6 +16,7 @@ const VERBS: [(&str, &str); 16] = [
     ("RAFT.SNAPSHOT", "snapshot"),
     ("RAFT.AGREE", "agree"),
     ("RAFT.RECORD", "record"),
+    ("RAFT.HISTORY", "record"),
     ("RAFT.SOLO", "solo"),
     ("RAFT.RESET", "reset"),
     ("RAFT.MEMBERS", "members"),

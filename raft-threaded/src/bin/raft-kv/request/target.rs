@@ -63,6 +63,25 @@ fn next(verb: &str) -> &'static str {
 }
 
 impl Target {
+    /// Returns a target for each of these addresses, or this one if there are none.
+    pub(crate) fn or_each(&self, addresses: &[String]) -> Vec<(String, Self)> {
+        let addresses = if addresses.is_empty() {
+            std::slice::from_ref(&self.to)
+        } else {
+            addresses
+        };
+        let target = |to: &String| {
+            (
+                to.clone(),
+                Self {
+                    to: to.clone(),
+                    timeout: self.timeout,
+                },
+            )
+        };
+        addresses.iter().map(target).collect()
+    }
+
     /// Sends a request and waits for its outcome.
     pub(crate) fn order(&self, words: &[String]) -> Result<Reply, Failure> {
         let to = &self.to;

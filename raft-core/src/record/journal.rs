@@ -1,0 +1,294 @@
+//! Finds the notable events of a node in its status, and merges repetitions.
+//!
+//! Invariant: the first of equal events is reported at once. Repetitions follow as one note, less and less often.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use super::history::{Kind, Note};
+use crate::types::{ClusterId, EntryId, Index, NodeId, Span, Time};
+use crate::{DiskHealth, HandOverReason, LeaderChange, LeaderChangeReason, Status, TransferCause};
+
+const SECOND: Span = Span::from_millis(1_000);
+/// The longest time for which repetitions are only counted.
+const INTERVAL_MAX: Span = Span::from_millis(600_000);
+/// The time without a repetition that ends a series: of failed requests, whose periods matter, and of other events.
+const QUIET: [Span; 2] = [Span::from_millis(2_000), Span::from_millis(60_000)];
+/// The maximum number of series. Further texts of a kind form one.
+const SERIES_MAX: usize = 32;
+
+/// Produces the [`Note`]s of one node. A driver calls [`Journal::observe`] after each [`Action::Observed`](crate::Action) and a
+/// few times a second, adds what only it knows, and stores what [`Journal::take`] returns.
+#[derive(Debug, Default)]
+pub struct Journal {
+    notes: Vec<Note>,
+    series: BTreeMap<(Kind, String), Series>,
+    /// The latest change of leader: when it began, and its new leader.
+    change: Option<(Time, Option<NodeId>)>,
+    members: (ClusterId, EntryId),
+    disk: DiskHealth,
+    /// The commit index, and since when later entries wait for it to grow.
+    uncommitted: Option<(Index, Time)>,
+    outage: Option<Outage>,
+    /// The start, or the end of the last outage.
+    served_at: Time,
+    incident: Option<(Time, String)>,
+}
+
+/// An event that was reported, and its repetitions that were not.
+#[derive(Debug)]
+struct Series {
+    repeated: Option<Note>,
+    last: Time,
+    due: Time,
+    interval: Span,
+}
+
+#[derive(Debug)]
+struct Outage {
+    since: Time,
+    /// When this node noticed it.
+    noticed: Time,
+    /// How the leader was lost, if it was.
+    loss: Option<String>,
+    cause: String,
+    /// The cause that was reported, and the time before which no other one is.
+    told: (String, Time),
+}
+
+impl Journal {
+    /// Begins the journal of a node that starts.
+    #[must_use]
+    pub fn new(status: &Status<'_>, now: Time) -> Self {
+        let text = format!("started in term {}", status.term);
+        Self {
+            notes: Vec::from([Note::new(now, Kind::Started, text)]),
+            members: (status.identity.cluster, status.configured),
+            served_at: now,
+            ..Self::default()
+        }
+    }
+
+    /// Looks at the node. The driver may know more than it: the `reason` of its last change of leader, and the `trouble`
+    /// for which it has no leader or its writes fail.
+    pub fn observe(
+        &mut self,
+        status: &Status<'_>,
+        now: Time,
+        reason: Option<&str>,
+        trouble: Option<&str>,
+    ) {
+        let own = status.identity.member;
+        let is_news = |change: &&LeaderChange| {
+            self.change
+                .is_none_or(|(at, to)| change.at > at || change.at == at && change.to != to)
+        };
+        if let Some(change) = status.leader_change.filter(is_news) {
+            self.leader_changed(
+                change,
+                reason.map_or_else(|| change.explain(own.node), str::to_string),
+                now,
+            );
+        }
+        let members = (status.identity.cluster, status.configured);
+        if core::mem::replace(&mut self.members, members) != members {
+            let text = format!(
+                "cluster {:.8} has {} since entry {}",
+                members.0.to_string(),
+                status.configuration,
+                members.1
+            );
+            self.note(now, Kind::Members, text);
+        }
+        if core::mem::replace(&mut self.disk, status.disk) != status.disk {
+            self.note(
+                now,
+                Kind::Disk,
+                format!("its disk is {}", status.disk.as_str()),
+            );
+        }
+        let waits = status.last.index > status.commit_index && status.last.term == status.term;
+        let before = self
+            .uncommitted
+            .filter(|(index, _)| *index == status.commit_index);
+        self.uncommitted = waits.then(|| before.unwrap_or((status.commit_index, now)));
+        let stuck = self
+            .uncommitted
+            .map(|(_, since)| since)
+            .filter(|since| now >= *since + SECOND);
+        let failure = match (status.leader, trouble) {
+            _ if !status.configuration.contains(own) => None,
+            (None, _) => Some(("no leader", now)),
+            (Some(_), Some(_)) => Some(("writes fail", stuck.unwrap_or(now))),
+            (Some(_), None) => stuck.map(|since| ("writes fail: entries are not committed", since)),
+        };
+        match failure {
+            Some((state, since)) => self.go_on_failing(state, since, trouble, now),
+            None => self.recover(now),
+        }
+    }
+
+    fn leader_changed(&mut self, change: &LeaderChange, reason: String, now: Time) {
+        use {LeaderChangeReason as Reason, TransferCause as Cause};
+        self.change = Some((change.at, change.to));
+        let (unnoticed, is_unplanned, kind) = match change.reason {
+            Reason::Silence(span) | Reason::Delayed(span) => (span, true, Kind::Leader),
+            Reason::Transferred(Cause::HandOver(why)) => {
+                (Span(0), why != HandOverReason::Priority, Kind::Leader)
+            }
+            Reason::LeaderDown
+            | Reason::NoMajority { .. }
+            | Reason::Transferred(Cause::WrongState) => (Span(0), true, Kind::Leader),
+            Reason::LaterTerm(_) | Reason::Transferred(Cause::Unknown) => {
+                (Span(0), false, Kind::LeaderHeard)
+            }
+            Reason::Transferred(_) | Reason::Campaign | Reason::Left => {
+                (Span(0), false, Kind::Leader)
+            }
+        };
+        let since = Time(change.at.0.saturating_sub(unnoticed.0));
+        if let Some(to) = change.to {
+            let text = format!(
+                "node {} to node {to}, term {}: {reason}",
+                change.from, change.term
+            );
+            self.notes.push(Note::new(now, kind, text));
+        }
+        if is_unplanned {
+            self.incident.get_or_insert_with(|| (since, reason.clone()));
+        }
+        let outage = self.outage_since(since, now);
+        if outage.loss.is_none() && outage.cause.is_empty() {
+            outage.cause = format!("no leader: {reason}");
+        }
+        outage.loss.get_or_insert(reason);
+    }
+
+    fn outage_since(&mut self, since: Time, noticed: Time) -> &mut Outage {
+        let since = since.max(self.served_at);
+        let (loss, cause, told) = (None, String::new(), (String::new(), since + SECOND));
+        self.outage.get_or_insert(Outage {
+            since,
+            noticed,
+            loss,
+            cause,
+            told,
+        })
+    }
+
+    /// Reports an outage once it lasts, so that it is known even if the process is killed, and again with each new cause.
+    fn go_on_failing(&mut self, state: &str, since: Time, trouble: Option<&str>, now: Time) {
+        let is_start = self.change.is_none() && state == "no leader";
+        let outage = self.outage_since(since, now);
+        // During an election, the driver has nothing to add to the loss of the leader.
+        let trouble = trouble.filter(|_| outage.loss.is_none() || now >= outage.noticed + SECOND);
+        let reasons: Vec<&str> = outage.loss.as_deref().into_iter().chain(trouble).collect();
+        outage.cause = if reasons.is_empty() {
+            state.to_string()
+        } else {
+            format!("{state}: {}", reasons.join("; "))
+        };
+        if now < outage.told.1 || outage.told.0 == outage.cause {
+            return;
+        }
+        let (is_first, since, cause) =
+            (outage.told.0.is_empty(), outage.since, outage.cause.clone());
+        outage.told = (
+            cause.clone(),
+            now + Span((now - since).0 / 2).min(INTERVAL_MAX),
+        );
+        if is_first && !is_start {
+            self.incident.get_or_insert_with(|| (since, cause.clone()));
+        }
+        self.notes.push(Note::new(since, Kind::Outage, cause));
+    }
+
+    fn recover(&mut self, now: Time) {
+        let Some(Outage {
+            since,
+            cause,
+            told: (told, _),
+            loss,
+            ..
+        }) = self.outage.take()
+        else {
+            return;
+        };
+        self.served_at = now;
+        let length = now - since;
+        if !told.is_empty() {
+            // The cause shortly before the end may only describe the recovery.
+            self.notes.push(Note {
+                length,
+                ..Note::new(since, Kind::Recovered, told)
+            });
+        } else if loss.is_some() || self.change.is_some() {
+            self.merge(Note {
+                length,
+                ..Note::new(since, Kind::Recovered, cause)
+            });
+        }
+    }
+
+    /// Adds an event that the status does not show. The text must not contain data of clients.
+    pub fn note(&mut self, now: Time, kind: Kind, text: impl Into<String>) {
+        self.merge(Note::new(now, kind, text));
+    }
+
+    fn merge(&mut self, mut note: Note) {
+        let end = note.at + note.length;
+        if self.series.len() >= SERIES_MAX
+            && !self.series.contains_key(&(note.kind, note.text.clone()))
+        {
+            note.text = "further events of this kind".to_string();
+        }
+        let key = (note.kind, note.text.clone());
+        let Some(series) = self.series.get_mut(&key) else {
+            self.series.insert(
+                key,
+                Series {
+                    repeated: None,
+                    last: end,
+                    due: end + SECOND,
+                    interval: SECOND,
+                },
+            );
+            return self.notes.push(note);
+        };
+        series.last = end;
+        match &mut series.repeated {
+            Some(first) => (first.length, first.count) = (end - first.at, first.count + 1),
+            None => series.repeated = Some(note),
+        }
+    }
+
+    /// Returns the new notes. With `all`, repetitions do not wait for further ones.
+    pub fn take(&mut self, now: Time, all: bool) -> Vec<Note> {
+        self.series.retain(|(kind, _), series| {
+            let is_over = now >= series.last + QUIET[usize::from(*kind != Kind::Failed)];
+            if let Some(note) = series
+                .repeated
+                .take_if(|_| all || is_over || now >= series.due)
+            {
+                series.interval = series.interval.times(2).min(INTERVAL_MAX);
+                series.due = now + series.interval;
+                self.notes.push(note);
+            }
+            !is_over
+        });
+        core::mem::take(&mut self.notes)
+    }
+
+    /// Whether there are notes or repetitions, so that [`Journal::take`] has to be called even if the node is idle.
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        !self.notes.is_empty() || self.series.values().any(|series| series.repeated.is_some())
+    }
+
+    /// Returns the beginning and the cause of an unplanned change of leader or of a lasting outage, once.
+    pub const fn take_incident(&mut self) -> Option<(Time, String)> {
+        self.incident.take()
+    }
+}

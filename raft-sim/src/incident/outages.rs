@@ -1,0 +1,150 @@
+//! The periods in which clients were not served, from the notes of all nodes.
+
+use std::collections::BTreeMap;
+
+use raft_core::record::{Kind, Note};
+use raft_core::{NodeId, Span, Time};
+
+/// The gap up to which periods count as one.
+const GAP: Span = Span::from_millis(500);
+/// The length below which a period without failed requests is not listed. A planned transfer of leadership is shorter.
+const NOTICEABLE: Span = Span::from_millis(100);
+
+/// The beginning of a cause that only repeats an error of requests.
+const FAILED: &str = "requests failed: ";
+
+/// A period in which a node had no leader, its writes failed, or none of the recorded nodes ran.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outage {
+    /// The beginning, in nanoseconds since 1970. Without a calendar, it is on the clock of the first recording.
+    pub since: Time,
+    /// The end, or the last time that the files cover.
+    pub until: Time,
+    /// Whether it had not ended then.
+    pub is_open: bool,
+    /// The beginning and the end at each affected node.
+    pub nodes: BTreeMap<NodeId, (Time, Time)>,
+    /// The causes that the nodes have seen, in the order of time, and then the errors of requests.
+    pub causes: Vec<String>,
+    /// The number of requests that failed.
+    pub failed: u64,
+}
+
+/// The notes of each node, and the last time that they cover.
+pub(super) type Notes = BTreeMap<NodeId, (Vec<Note>, Time)>;
+
+pub(super) fn outages(notes: &Notes) -> Vec<Outage> {
+    let periods = notes
+        .iter()
+        .flat_map(|(node, (notes, end))| periods(*node, notes, *end));
+    let mut periods: Vec<Outage> = periods.chain(all_down(notes)).collect();
+    periods.sort_by_key(|period| period.since);
+    let mut all: Vec<Outage> = Vec::new();
+    for period in periods {
+        match all
+            .last_mut()
+            .filter(|last| period.since <= last.until + GAP)
+        {
+            Some(last) => last.join(period),
+            None => all.push(period),
+        }
+    }
+    all.iter_mut()
+        .for_each(|outage| outage.causes.sort_by_key(|cause| cause.starts_with(FAILED)));
+    all.retain(|outage| {
+        outage.is_open || outage.failed > 0 || outage.until - outage.since >= NOTICEABLE
+    });
+    all
+}
+
+impl Outage {
+    fn join(&mut self, next: Self) {
+        // The later end decides: others may have recovered after the files of one node end.
+        if next.until >= self.until {
+            (self.until, self.is_open) = (next.until, next.is_open);
+        }
+        self.failed = self.failed.saturating_add(next.failed);
+        for (node, (since, until)) in next.nodes {
+            let known = self.nodes.entry(node).or_insert((since, until));
+            known.1 = known.1.max(until);
+        }
+        for cause in next.causes {
+            if !self.causes.contains(&cause) {
+                self.causes.push(cause);
+            }
+        }
+    }
+}
+
+/// Returns the periods of one node.
+fn periods(node: NodeId, notes: &[Note], end: Time) -> Vec<Outage> {
+    let period = |note: &Note, until: Time| Outage {
+        since: note.at,
+        until,
+        nodes: [(node, (note.at, until))].into(),
+        causes: vec![note.text.clone()],
+        ..Outage::default()
+    };
+    let (mut all, mut open) = (Vec::new(), None::<&Note>);
+    for note in notes {
+        let until = note.at + note.length;
+        if note.kind == Kind::Outage {
+            open = Some(note);
+        } else if note.kind == Kind::Recovered {
+            open.take_if(|open| open.at <= until);
+            let mut period = period(note, until);
+            if note.count > 1 {
+                period.causes[0] = format!(
+                    "{} times, each for less than a second: {}",
+                    note.count, note.text
+                );
+            }
+            all.push(period);
+        } else if note.kind == Kind::Failed {
+            all.push(Outage {
+                failed: note.count,
+                causes: vec![format!("{FAILED}{}", note.text)],
+                ..period(note, until)
+            });
+        } else if matches!(note.kind, Kind::Started | Kind::Stopped | Kind::Ended) {
+            all.extend(open.take().map(|open| period(open, note.at.max(open.at))));
+        }
+    }
+    all.extend(open.map(|open| Outage {
+        is_open: true,
+        ..period(open, end.max(open.at))
+    }));
+    all
+}
+
+/// Returns the periods between the end of the last running node and the next start, if there are several nodes.
+fn all_down(notes: &Notes) -> Vec<Outage> {
+    let changes = notes.iter().flat_map(|(node, (notes, _))| {
+        let changes = notes
+            .iter()
+            .filter(|note| matches!(note.kind, Kind::Started | Kind::Stopped | Kind::Ended));
+        changes.map(|note| (note.at, note.kind == Kind::Started, *node))
+    });
+    let mut changes: Vec<_> = changes.collect();
+    changes.sort_unstable();
+    let (mut down, mut all) = (BTreeMap::new(), Vec::<Outage>::new());
+    for (at, is_start, node) in changes {
+        down.insert(node, !is_start);
+        if let Some(last) = all.last_mut().filter(|last| last.is_open && is_start) {
+            (last.until, last.is_open) = (at, false);
+        } else if notes.len() > 1
+            && down.values().filter(|is_down| **is_down).count() == notes.len()
+        {
+            let causes = vec!["none of the recorded nodes ran".to_string()];
+            all.push(Outage {
+                since: at,
+                until: at,
+                is_open: true,
+                causes,
+                ..Outage::default()
+            });
+        }
+    }
+    all
+}

@@ -1,0 +1,194 @@
+//! The folder `history` in a data folder: the notes of a node, and the recordings of its incidents and stops.
+//!
+//! Read first: [`raft_core::record::History`], for the format of notes. The time at which the newest file of notes was
+//! modified is the last one at which the process is known to have run.
+//!
+//! Invariant: each kind of file has a budget of its own, so routine events never displace an incident.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use raft_core::record::{Archive, History, Kind, Note};
+use raft_core::{NodeId, Time};
+
+use super::recordings::{RecordError, save_recording, saved};
+use crate::base::clock::span;
+use crate::storage::disk::file::{LOCK_NAME, space_of};
+use crate::storage::disk::private;
+
+const FOLDER: &str = "history";
+/// The ends of the names of files. Their starts are in the order of time.
+const NOTES: &str = ".log";
+pub(crate) const INCIDENT: &str = "-incident.rec";
+pub(crate) const STOP: &str = "-stop.rec";
+
+/// The number of files of notes, and the size of each.
+const NOTES_MAX: (usize, u64) = (4, 1 << 20);
+/// The number of recordings of incidents and of stops, and the size of all of one kind. They take at most a twentieth of the disk.
+const INCIDENTS_MAX: (usize, u64) = (32, 128 << 20);
+const STOPS_MAX: (usize, u64) = (2, 32 << 20);
+
+/// Returns the files whose names end like this, oldest first.
+fn files(data: &Path, end: &str) -> Vec<PathBuf> {
+    let files = fs::read_dir(data.join(FOLDER))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let files = files.filter(|file| file.file_name().to_string_lossy().ends_with(end));
+    let mut files: Vec<PathBuf> = files.map(|file| file.path()).collect();
+    files.sort_unstable();
+    files
+}
+
+/// Returns the path of a new file, whose name follows those of the others even if the calendar was set back.
+fn next_file(data: &Path, end: &str) -> io::Result<PathBuf> {
+    // Without its parents: a data folder that was deleted must stay so.
+    let made = fs::DirBuilder::new().mode(0o700).create(data.join(FOLDER));
+    made.or_else(|error| {
+        if data.join(FOLDER).is_dir() {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    })?;
+    let number = |file: &PathBuf| file.file_name()?.to_str()?.strip_suffix(end)?.parse().ok();
+    let last: u64 = files(data, end)
+        .iter()
+        .filter_map(number)
+        .max()
+        .unwrap_or(0);
+    Ok(data.join(FOLDER).join(format!("{:08}{end}", last + 1)))
+}
+
+/// Appends a note, whose time is that of the calendar. It survives the end of the process, but is not synced.
+pub(crate) fn append(data: &Path, node: NodeId, note: &Note) -> io::Result<()> {
+    let (line, mut all) = (format!("{note}\n"), files(data, NOTES));
+    let fits = |file: &PathBuf| {
+        file.metadata()
+            .is_ok_and(|it| it.len() + (line.len() as u64) < NOTES_MAX.1)
+    };
+    let newest = all
+        .pop_if(|file| fits(file))
+        .map_or_else(|| next_file(data, NOTES), Ok)?;
+    all.iter()
+        .rev()
+        .skip(NOTES_MAX.0 - 1)
+        .try_for_each(fs::remove_file)?;
+    let mut file = private::options().append(true).create(true).open(newest)?;
+    let start = match file.metadata()?.len() {
+        0 => History::header(node),
+        // The previous process may have ended within a line.
+        _ if matches!(note.kind, Kind::Started | Kind::Ended) => "\n".to_string(),
+        _ => String::new(),
+    };
+    file.write_all((start + &line).as_bytes())
+}
+
+/// Notes that the process still runs.
+pub(crate) fn touch(data: &Path, now: SystemTime) -> io::Result<()> {
+    files(data, NOTES).last().map_or(Ok(()), |file| {
+        private::options().open(file)?.set_modified(now)
+    })
+}
+
+/// Returns a note about the last process, unless it has stopped: that it is still running, or that it has ended.
+pub(crate) fn ending(data: &Path, is_running: bool) -> Option<Note> {
+    let file = files(data, NOTES).pop()?;
+    let last = History::read(&fs::read(&file).ok()?).ok()?.notes.pop()?;
+    let modified = file.metadata().and_then(|it| it.modified()).ok()?;
+    let at = Time(span(modified.duration_since(SystemTime::UNIX_EPOCH).ok()?).0).max(last.at);
+    let (kind, text) = if is_running {
+        (Kind::Running, "")
+    } else {
+        (
+            Kind::Ended,
+            "its process ended without a stop, within a second of this",
+        )
+    };
+    (!matches!(last.kind, Kind::Stopped | Kind::Ended)).then(|| Note::new(at, kind, text))
+}
+
+/// Saves the recording of an [`INCIDENT`] or a [`STOP`]. Returns its file, and those that were removed to make room.
+pub(crate) fn save(
+    data: &Path,
+    end: &str,
+    pieces: &[Bytes],
+) -> io::Result<(PathBuf, Vec<PathBuf>)> {
+    let (count_max, bytes_max) = if end == STOP {
+        STOPS_MAX
+    } else {
+        INCIDENTS_MAX
+    };
+    let mut bytes = pieces.iter().map(Bytes::len).sum::<usize>() as u64;
+    let space = space_of(data, bytes)?;
+    let bytes_max = bytes_max.min(space.total_bytes / 20);
+    if bytes > bytes_max || space.almost_full || space.free_bytes < 10 * bytes {
+        return Err(io::Error::other("the disk has too little space"));
+    }
+    let (mut older, file) = (files(data, end), next_file(data, end)?);
+    save_recording(&file, pieces).map_err(io::Error::other)?;
+    let kept = older.iter().rev().take(count_max - 1).take_while(|file| {
+        bytes += file.metadata().map_or(0, |it| it.len());
+        bytes <= bytes_max
+    });
+    older.truncate(older.len() - kept.count());
+    older.iter().try_for_each(fs::remove_file)?;
+    Ok((file, older))
+}
+
+/// Returns the attachment with this number: first the notes, then each recording. There are no pieces after the last.
+pub(crate) fn attachment(data: &Path, number: usize, is_running: bool) -> io::Result<Vec<Bytes>> {
+    let notes = Some(files(data, NOTES)).filter(|notes| !notes.is_empty());
+    let Some(number) = number.checked_sub(usize::from(notes.is_some())) else {
+        let texts = notes
+            .iter()
+            .flatten()
+            .map(|file| fs::read(file).map(|text| [text.into(), "\n".into()]));
+        let mut texts: Vec<Bytes> = texts.collect::<io::Result<Vec<[Bytes; 2]>>>()?.concat();
+        texts.extend(ending(data, is_running).map(|note| note.to_string().into()));
+        return Ok(Archive::attachment(FOLDER, texts));
+    };
+    let mut recordings = saved(data)
+        .into_iter()
+        .map(PathBuf::from)
+        .chain(files(data, ".rec"));
+    let Some(file) = recordings.nth(number) else {
+        return Ok(Vec::new());
+    };
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    Ok(Archive::attachment(&name, vec![fs::read(&file)?.into()]))
+}
+
+/// Returns the pieces of a file for `raft-sim incident` with the history and the saved recordings of a data folder. Its node
+/// need not run. [`save_recording`] writes the file.
+///
+/// # Errors
+///
+/// If the folder has no such files, or one cannot be read.
+pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
+    let lock = File::open(data.join(LOCK_NAME));
+    let is_running = lock.is_ok_and(|lock| lock.try_lock_shared().is_err());
+    let all = (0..).map(|number| attachment(data, number, is_running));
+    let all: io::Result<Vec<_>> = all
+        .take_while(|pieces| !pieces.as_ref().is_ok_and(Vec::is_empty))
+        .collect();
+    let none = || {
+        io::Error::new(
+            io::ErrorKind::NotFound,
+            "expected the data folder of a node that has run, found no history",
+        )
+    };
+    let pieces = all.and_then(|all| {
+        Some(all.concat())
+            .filter(|all| !all.is_empty())
+            .ok_or_else(none)
+    });
+    pieces.map_err(|error| RecordError::File {
+        file: data.to_path_buf(),
+        error,
+    })
+}
