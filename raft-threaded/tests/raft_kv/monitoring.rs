@@ -1,4 +1,4 @@
-//! What the metrics, `members` and the log show of failures and of removed keys.
+//! Failures and removed keys in the metrics, in `members` and in the log.
 
 use crate::support::{
     Client, Cluster, Value, check, done, eventually, free_port, get, let_lead, set,

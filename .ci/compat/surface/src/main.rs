@@ -13,7 +13,7 @@ use rustdoc_types::{Crate, Id, ItemEnum, StructKind};
 
 /// Structs that may gain fields: options, which programs build from a default or `new`, and statuses and reports, which
 /// they only read.
-const GROWING_STRUCTS: [&str; 16] = [
+const GROWING_STRUCTS: [&str; 17] = [
     "raft_core::Options",
     "raft_core::Status",
     "raft_core::wal::Salvaged",
@@ -29,6 +29,7 @@ const GROWING_STRUCTS: [&str; 16] = [
     "raft_threaded::ServerOptions",
     "raft_threaded::ServerStatus",
     "raft_threaded::SpaceStatus",
+    "raft_threaded::kv::ClientLimits",
     "raft_threaded::kv::KvClientOptions",
 ];
 /// Enums that may gain variants although they are neither errors, alerts nor `non_exhaustive`: messages between nodes,
