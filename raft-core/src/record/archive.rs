@@ -54,6 +54,16 @@ impl Archive {
                         .push((name.to_string(), History::read(&rest)?));
                     return Ok(());
                 }
+                // The history after a recording outlives its version.
+                Err(error @ RecordingError::Version { .. }) => {
+                    let is_attachment = |place: &usize| {
+                        rest[*place..].starts_with(MAGIC)
+                            && section(&mut rest.slice(place + MAGIC.len()..), "").is_ok()
+                    };
+                    let place = (0..rest.len()).find(is_attachment);
+                    rest = rest.slice(place.ok_or_else(|| error.clone())?..);
+                    self.unreadable.push((name.to_string(), error));
+                }
                 taken => {
                     let (recording, after) = taken?;
                     self.recordings.push((name.to_string(), recording));

@@ -14,9 +14,9 @@ use crate::{DiskHealth, HandOverReason, LeaderChange, LeaderChangeReason, Status
 const SECOND: Span = Span::from_millis(1_000);
 /// The longest time for which repetitions are only counted.
 const INTERVAL_MAX: Span = Span::from_millis(600_000);
-/// The time without a repetition that ends a series: of failed requests, whose periods matter, and of other events.
+/// The time without a repetition that ends a series: of failed requests and outages, whose periods matter, and of other events.
 const QUIET: [Span; 2] = [Span::from_millis(2_000), Span::from_millis(60_000)];
-/// The maximum number of series. Further texts of a kind form one.
+/// The maximum number of series of one kind. Its further texts form one.
 const SERIES_MAX: usize = 32;
 
 /// Produces the [`Note`]s of one node. A driver calls [`Journal::observe`] after each [`Action::Observed`](crate::Action) and a
@@ -239,9 +239,8 @@ impl Journal {
 
     fn merge(&mut self, mut note: Note) {
         let end = note.at + note.length;
-        if self.series.len() >= SERIES_MAX
-            && !self.series.contains_key(&(note.kind, note.text.clone()))
-        {
+        let others = |(kind, text): &&(Kind, String)| *kind == note.kind && *text != note.text;
+        if self.series.keys().filter(others).count() > SERIES_MAX {
             note.text = "further events of this kind".to_string();
         }
         let key = (note.kind, note.text.clone());
@@ -267,7 +266,9 @@ impl Journal {
     /// Returns the new notes. With `all`, repetitions do not wait for further ones.
     pub fn take(&mut self, now: Time, all: bool) -> Vec<Note> {
         self.series.retain(|(kind, _), series| {
-            let is_over = now >= series.last + QUIET[usize::from(*kind != Kind::Failed)];
+            let is_over = now
+                >= series.last
+                    + QUIET[usize::from(!matches!(kind, Kind::Failed | Kind::Recovered))];
             if let Some(note) = series
                 .repeated
                 .take_if(|_| all || is_over || now >= series.due)

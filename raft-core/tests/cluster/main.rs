@@ -2,6 +2,7 @@
 
 mod api;
 mod faults;
+mod histories;
 mod journals;
 mod operators;
 #[cfg(feature = "processors")]

@@ -15,6 +15,8 @@ use crate::trace::Fate;
 const PATIENCE: i128 = 500_000_000;
 /// The time on the way from which a message is late.
 const LATE: i128 = 100_000_000;
+/// The time without messages after which nothing is known about a link, for example between two recordings.
+const UNKNOWN: i128 = 5_000_000_000;
 /// The number of messages in a row that must be lost or late for a link to be listed. A few are lost with every connection.
 const HELD_MIN: usize = 3;
 
@@ -111,12 +113,15 @@ pub(super) fn bad_links(messages: &[Passed]) -> Vec<BadLink> {
     let mut all = Vec::new();
     for ((from, to), passed) in &links {
         let mut start = 0;
-        for run in passed.chunk_by(|one, next| one.is_held() == next.is_held()) {
+        for run in passed
+            .chunk_by(|one, next| one.is_held() == next.is_held() && next.sent - one.sent < UNKNOWN)
+        {
             let end = start + run.len();
             if run[0].is_held() && run.len() >= HELD_MIN {
                 let (since, last) = (run[0].sent, run[run.len() - 1].sent);
                 let late = run.iter().filter(|it| it.fate == Fate::Delivered);
-                let next = late.chain(passed.get(end)).map(|it| it.at).min();
+                let after = passed.get(end).filter(|it| it.sent - last < UNKNOWN);
+                let next = late.chain(after).map(|it| it.at).min();
                 let until = next.unwrap_or(last);
                 let back = links.get(&(*to, *from));
                 let back = back.map_or((0, 0), |back| arrived(back, since, until));

@@ -7,6 +7,8 @@ use raft_core::{NodeId, Span, Time};
 
 /// The gap up to which periods count as one.
 const GAP: Span = Span::from_millis(500);
+/// The number of earlier outages that a period may belong to.
+const OVERLAPPING_MAX: usize = 16;
 /// The length below which a period without failed requests is not listed. A planned transfer of leadership is shorter.
 const NOTICEABLE: Span = Span::from_millis(100);
 
@@ -42,10 +44,8 @@ pub(super) fn outages(notes: &Notes) -> Vec<Outage> {
     periods.sort_by_key(|period| period.since);
     let mut all: Vec<Outage> = Vec::new();
     for period in periods {
-        match all
-            .last_mut()
-            .filter(|last| period.since <= last.until + GAP)
-        {
+        let mut latest = all.iter_mut().rev().take(OVERLAPPING_MAX);
+        match latest.find(|outage| outage.goes_on_with(&period)) {
             Some(last) => last.join(period),
             None => all.push(period),
         }
@@ -59,6 +59,12 @@ pub(super) fn outages(notes: &Notes) -> Vec<Outage> {
 }
 
 impl Outage {
+    /// A node that has served meanwhile begins another outage, even if a node that is cut off prolongs this one.
+    fn goes_on_with(&self, next: &Self) -> bool {
+        let own = next.nodes.keys().find_map(|node| self.nodes.get(node));
+        next.since <= own.map_or(self.until, |(_, until)| *until) + GAP
+    }
+
     fn join(&mut self, next: Self) {
         // The later end decides: others may have recovered after the files of one node end.
         if next.until >= self.until {

@@ -1,5 +1,6 @@
 //! Recordings of several nodes, replayed and put together.
 
+use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use raft_core::record::{Occasion, RecordedNode, Recording};
@@ -7,8 +8,8 @@ use raft_core::{
     Bytes, ClusterId, Configuration, Event, GroupId, Identity, Input, Member, Node, NodeId,
     Options, Restored, Span, StorageId, Time,
 };
-use raft_sim::incident::{Incident, ScheduleRefusal};
-use raft_sim::{Profile, RegisterWorkload, Simulation};
+use raft_sim::incident::{Incident, Outage, ScheduleRefusal};
+use raft_sim::{FaultKind, Happening, Profile, RegisterWorkload, Simulation, Trace};
 
 fn named((node, file): &(NodeId, Bytes)) -> (String, Recording) {
     let recording = Recording::read(file).expect("a recording that was just made");
@@ -68,8 +69,8 @@ fn overlapping_recordings_count_once() {
     let (_, files) = simulation.recordings(1, 32 << 20);
     let without_files = |incident: Incident| {
         let summary = incident.to_string();
-        let changes = summary.split_once("\nchanges of leader");
-        changes.expect("a summary").1.to_string()
+        let changes = summary.split_once("\nbroken rules");
+        changes.expect("a summary").0.to_string()
     };
     let once = Incident::new(files.iter().map(named));
     let twice = Incident::new(files.iter().chain(&files).map(named));
@@ -125,4 +126,122 @@ fn a_schedule_repeats_a_run_without_faults() {
         without_first.err(),
         Some(ScheduleRefusal::Missing(NodeId(1)))
     );
+}
+
+/// By how much the ends of an outage may differ from what clients saw. Periods with shorter gaps count as one.
+const TOLERANCE: Span = Span::from_millis(500);
+/// The time for which a node waits for a commit before it reports an outage. A write may have waited so long before one.
+const PATIENCE: Span = Span::from_millis(1_000);
+
+/// A write as its client saw it.
+#[derive(Debug)]
+struct Write {
+    node: NodeId,
+    asked: Time,
+    /// When it was answered, and whether it succeeded.
+    answer: Option<(Time, bool)>,
+}
+
+fn writes(trace: &Trace) -> Vec<Write> {
+    let (mut all, mut open) = (Vec::new(), BTreeMap::new());
+    for event in &trace.events {
+        if let Happening::Ask { node, op, text } = &event.what
+            && !text.ends_with('?')
+        {
+            open.insert((*node, *op), all.len());
+            let (node, asked, answer) = (*node, event.at, None);
+            all.push(Write {
+                node,
+                asked,
+                answer,
+            });
+        } else if let Happening::Answer { node, op, text } = &event.what
+            && let Some(place) = open.remove(&(*node, *op))
+        {
+            all[place].answer = Some((event.at, text.contains(", as of entry ")));
+        }
+    }
+    // The run ends before its last writes can be judged.
+    let end = trace.events.last().map_or(Time(0), |event| event.at);
+    all.retain(|write| {
+        write.asked + PATIENCE + TOLERANCE <= end
+            || write.answer.is_some_and(|(_, is_done)| is_done)
+    });
+    all
+}
+
+/// Returns the writes outside of all outages during which no write succeeded at any node for long.
+fn unreported<'a>(outages: &[Outage], writes: &'a [Write]) -> Vec<&'a Write> {
+    let is_stalled = |write: &&Write| {
+        let during = write.asked..=write.asked + PATIENCE + TOLERANCE;
+        let mut answers = writes.iter().filter_map(|other| other.answer);
+        !answers.any(|(at, is_done)| is_done && during.contains(&at))
+    };
+    let is_reported = |write: &&Write| {
+        let near =
+            |it: &Outage| it.since <= write.asked + PATIENCE && write.asked <= it.until + TOLERANCE;
+        outages.iter().any(near)
+    };
+    let stalled = writes.iter().filter(is_stalled);
+    stalled.filter(|write| !is_reported(write)).collect()
+}
+
+/// Returns the writes during an outage although all writes around them succeeded soon.
+fn invented<'a>(outages: &[Outage], writes: &'a [Write]) -> Vec<&'a Write> {
+    let is_within = |write: &&Write| {
+        let mut periods = outages.iter().filter_map(|it| it.nodes.get(&write.node));
+        periods.any(|(since, until)| {
+            *since + TOLERANCE < write.asked && write.asked + TOLERANCE < *until
+        })
+    };
+    let is_fine = |write: &&Write| {
+        // Failures that are up to two seconds apart form one period.
+        let reach = Span(PATIENCE.0 + TOLERANCE.0);
+        let mut around = writes.iter().filter(|other| {
+            let end = other.answer.map_or(other.asked, |(at, _)| at);
+            other.asked <= write.asked + reach && write.asked <= end + reach
+        });
+        around.all(|it| {
+            it.answer
+                .is_some_and(|(at, ok)| ok && at <= it.asked + TOLERANCE)
+        })
+    };
+    writes.iter().filter(is_within).filter(is_fine).collect()
+}
+
+#[test]
+fn the_outages_agree_with_what_clients_saw() {
+    let simulation = Simulation::new(RegisterWorkload)
+        .nodes(3)
+        .time(Span::from_millis(10_000))
+        .profile(Profile::Tolerated);
+    // A trace has the true time, and a recording that of its node.
+    let has_true_clocks = |seed: &u64| {
+        let mut kinds = simulation.plan(*seed).faults.into_iter().map(|it| it.kind);
+        !kinds.any(|it| {
+            matches!(
+                it,
+                FaultKind::ClockRate { .. } | FaultKind::ClockJump { .. }
+            )
+        })
+    };
+    let (mut stalled, mut fine) = (0, 0);
+    for seed in (0..).filter(has_true_clocks).take(6) {
+        let writes = writes(&simulation.trace(seed).1);
+        let (_, files) = simulation.recordings(seed, 32 << 20);
+        let incident = Incident::new(files.iter().map(named));
+        let outages = incident.outages();
+        let wrong = (unreported(outages, &writes), invented(outages, &writes));
+        let agrees = wrong.0.is_empty() && wrong.1.is_empty();
+        assert!(agrees, "seed {seed}: {wrong:?}\n{incident}");
+        // Both comparisons can fail: for a summary without outages, and for one with an endless outage.
+        let mut endless = Outage::default();
+        let always = (Time(0), Time(u64::MAX / 2));
+        endless
+            .nodes
+            .extend((1..=3).map(|node| (NodeId(node), always)));
+        stalled += unreported(&[], &writes).len();
+        fine += invented(&[endless], &writes).len();
+    }
+    assert!(stalled > 20 && fine > 20, "{stalled} and {fine} writes");
 }

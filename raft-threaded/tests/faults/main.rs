@@ -8,6 +8,7 @@
 )]
 
 mod clients;
+mod histories;
 mod logged;
 mod recordings;
 mod simulated_kv;

@@ -7,7 +7,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -79,11 +79,12 @@ pub(crate) fn append(data: &Path, node: NodeId, note: &Note) -> io::Result<()> {
         .skip(NOTES_MAX.0 - 1)
         .try_for_each(fs::remove_file)?;
     let mut file = private::options().append(true).create(true).open(newest)?;
+    let mut last = [0];
     let start = match file.metadata()?.len() {
         0 => History::header(node),
-        // The previous process may have ended within a line.
-        _ if matches!(note.kind, Kind::Started | Kind::Ended) => "\n".to_string(),
-        _ => String::new(),
+        length if file.read_at(&mut last, length - 1).is_ok() && last == *b"\n" => String::new(),
+        // A full disk or the end of a process has cut a line.
+        _ => "\n".to_string(),
     };
     file.write_all((start + &line).as_bytes())
 }
