@@ -83,7 +83,7 @@ pub struct Note {
     pub count: u64,
     /// Its kind.
     pub kind: Kind,
-    /// What happened, for operators.
+    /// A description for operators.
     pub text: String,
 }
 
