@@ -34,7 +34,8 @@ pub enum Fate {
 }
 
 /// An event of a run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(untagged)]
 #[expect(
     missing_docs,
     reason = "the documentation of the variants covers the fields"

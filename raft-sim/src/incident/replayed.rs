@@ -2,15 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::RangeInclusive;
 
 use raft_core::record::{Call, Journal, Kind, Note, Recording, Step};
 use raft_core::{
-    Action, Boot, ClusterId, Envelope, Input, LeaderChange, NodeId, Observation, Outcome, RoleKind,
-    Status, Term, Time,
+    Action, Boot, ClusterId, Envelope, Input, LeaderChange, NodeId, Outcome, RoleKind, Status,
+    Term, Time,
 };
 
 use super::promises::Promises;
 use crate::trace::{Happening, message_name, message_text};
+
+/// The beginning of the first note of a replay.
+pub(super) const BEGINS: &str = "its recording begins";
 
 /// A message that a node sent or received.
 #[derive(Clone, Debug)]
@@ -37,8 +41,10 @@ pub(super) struct Replayed {
     pub(super) panic: Option<String>,
     pub(super) first: Time,
     pub(super) last: Time,
-    /// The end of another recording of the same process, which has all events up to there.
-    known: Time,
+    /// The periods whose events are in other recordings of the same process.
+    known: Vec<RangeInclusive<Time>>,
+    /// The role and the term at the end, if the node had a leader then.
+    pub(super) settled: Option<(RoleKind, Term)>,
     pub(super) events: Vec<(Time, Happening)>,
     pub(super) sent: Vec<Message>,
     pub(super) received: Vec<Message>,
@@ -64,13 +70,13 @@ impl Replayed {
             node,
             boot,
             name: name.to_string(),
-            known: same.map(|other| other.last).max().unwrap_or_default(),
+            known: same.map(|other| other.first..=other.last).collect(),
             ..Self::default()
         };
         if status.role == RoleKind::Leader {
             replayed.led.push((status.identity.cluster, status.term));
         }
-        let (mut promises, mut journal) = (Promises::new(&status), None);
+        let (mut promises, mut journal, mut drawn) = (Promises::new(&status), None, None);
         loop {
             let step = match crate::panics::caught(|| replay.next()) {
                 Ok(Some(step)) => step,
@@ -82,7 +88,14 @@ impl Replayed {
             };
             replayed.take(&step, &mut promises);
             let status = replay.node().status();
-            if replayed.last > replayed.known {
+            let (role, term) = (status.role, status.term);
+            if replayed.is_new() && drawn.replace((role, term)) != Some((role, term)) {
+                replayed.note(Happening::Role { node, role, term });
+            }
+            drawn = drawn.filter(|_| replayed.is_new());
+            replayed.settled = status.leader.map(|_| (role, term));
+            let mut known = replayed.known.iter();
+            if known.all(|known| replayed.last > *known.end()) && replayed.is_new() {
                 replayed.keep_journal(&mut journal, &step, &status);
             }
             let leads = (status.identity.cluster, status.term);
@@ -104,7 +117,7 @@ impl Replayed {
         );
         // The node may have started long before.
         if let Some(first) = replayed.notes.first_mut() {
-            first.text = format!("its recording begins, of boot {}", boot.0);
+            first.text = format!("{BEGINS}, of boot {}", boot.0);
         }
         replayed
     }
@@ -129,6 +142,11 @@ impl Replayed {
         (self.node, self.boot) == (node, boot)
     }
 
+    /// Returns whether the current call has a time, and is in no other recording.
+    fn is_new(&self) -> bool {
+        self.last > Time(0) && !self.known.iter().any(|known| known.contains(&self.last))
+    }
+
     fn take(&mut self, step: &Step, promises: &mut Promises) {
         self.calls += 1;
         if !step.is_same {
@@ -140,13 +158,13 @@ impl Replayed {
                 self.first = event.at;
             }
             promises.hear(&event.input);
-            if self.last > self.known {
+            if self.is_new() {
                 self.hear(&event.input);
             }
         }
         for action in &step.actions {
             let broken = promises.check(action);
-            if self.last > self.known {
+            if self.is_new() {
                 self.act(action);
                 self.broken.extend(broken);
             }
@@ -195,9 +213,6 @@ impl Replayed {
         {
             let message = self.message(envelope.to.node, envelope);
             self.sent.push(message);
-        } else if let Action::Observed(Observation::Role { term, role }) = action {
-            let (term, role) = (*term, *role);
-            self.note(Happening::Role { node, role, term });
         } else if let Action::Alert(alert) = action {
             self.note(Happening::alert(node, alert));
         } else if let Action::Halt(reason) = action {

@@ -7,6 +7,7 @@ mod courses;
 mod explorer;
 mod graphs;
 mod incident;
+mod incident_page;
 mod mangled;
 mod own_code;
 mod salvage;
