@@ -110,15 +110,19 @@ impl Incident {
             let role = settled.filter(|_| has_history && at < end && is_calm);
             roles.push(derived(period.end, node, role));
         }
+        let mut elected = 0;
         for note in notes.iter().filter(|note| !note.text.starts_with(BEGINS)) {
             let (at, text) = (i128::from(note.at.0), note.text.clone());
             if matches!(note.kind, Kind::Leader | Kind::LeaderHeard) && has_history {
                 // A loss of less than a millisecond has the same time, and came before.
-                roles.push(derived(at + 1, node, role_after(node, &text)));
+                elected = at + 1;
+                roles.push(derived(elected, node, role_after(node, &text)));
             }
-            if matches!(note.kind, Kind::Outage | Kind::Recovered) {
-                let is_instant = note.kind == Kind::Recovered && note.length.0 == 0;
-                roles.push(derived(if is_instant { at } else { at + 2 }, node, None));
+            if note.kind == Kind::Outage {
+                // It can outlast an election, whose leader may be lost again without a note.
+                roles.push(derived(at.max(elected), node, None));
+            } else if note.kind == Kind::Recovered {
+                roles.push(derived(at + i128::from(note.length.0 > 0), node, None));
             } else if matches!(note.kind, Kind::Stopped | Kind::Ended) {
                 let at = recorded(at).unwrap_or(at);
                 marks.push(drawn(at, &Happening::down(node, &text)));

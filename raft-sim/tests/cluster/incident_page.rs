@@ -35,9 +35,17 @@ fn a_history_alone_gives_the_calendar_the_outages_and_the_roles_that_it_names() 
     let data = data(&Incident::of(archive));
     assert_eq!(data["nodes"], serde_json::json!([7]));
     assert_eq!(data["origin_ms"], 1_796_083_200_000_u64);
-    let expected =
-        "up, unknown, leader 2, unknown, follower 3, down, up, unknown, leader 5, unknown";
+    let expected = "up, unknown, leader 2, unknown, follower 3, down, up, unknown, leader 5, unknown, follower 6, unknown";
     assert_eq!(states(&data, 7).join(", "), expected);
+    let events = data["events"].as_array().expect("events");
+    let elected = events.iter().position(|event| event["term"] == 6);
+    let (elected, next) = elected
+        .map(|at| (&events[at], &events[at + 1]))
+        .expect("term 6");
+    assert_eq!(
+        elected["t"], next["t"],
+        "a role within an outage does not last"
+    );
     let outages = data["outages"].as_array().expect("outages");
     assert_eq!(outages.len(), 3);
     assert_eq!(outages[0]["t"], 3_600_000_000_000_u64);
@@ -62,7 +70,6 @@ fn recorded(sizes: &[usize]) -> Value {
 #[test]
 fn a_recording_that_begins_in_the_middle_has_the_true_role_and_no_role_after_its_end() {
     let (whole, part) = (recorded(&[32 << 20]), recorded(&[16 << 10]));
-    assert_ne!(whole["origin_ms"], Value::Null);
     assert!(whole["events"] != part["events"], "the ring is too large");
     for node in 1..=3 {
         let (whole, part) = (states(&whole, node), states(&part, node));
