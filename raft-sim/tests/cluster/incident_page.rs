@@ -57,7 +57,7 @@ fn a_history_alone_gives_the_calendar_the_outages_and_the_roles_that_it_names() 
 fn recorded(sizes: &[usize]) -> Value {
     let simulation = Simulation::new(RegisterWorkload)
         .nodes(3)
-        .time(Span::from_millis(3_000));
+        .time(Span::from_millis(30_000));
     let files = sizes.iter().map(|size| simulation.recordings(1, *size).1);
     let recordings = files.flatten().map(|(node, file)| {
         let recording = Recording::read(&file).expect("a recording");
