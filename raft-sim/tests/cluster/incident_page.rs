@@ -3,7 +3,7 @@
 use raft_core::record::{Archive, Recording};
 use raft_core::{Bytes, Span};
 use raft_sim::incident::Incident;
-use raft_sim::{RegisterWorkload, Simulation};
+use raft_sim::{Profile, RegisterWorkload, Simulation};
 use serde_json::Value;
 
 fn data(incident: &Incident) -> Value {
@@ -57,7 +57,8 @@ fn a_history_alone_gives_the_calendar_the_outages_and_the_roles_that_it_names() 
 fn recorded(sizes: &[usize]) -> Value {
     let simulation = Simulation::new(RegisterWorkload)
         .nodes(3)
-        .time(Span::from_millis(30_000));
+        .time(Span::from_millis(120_000))
+        .profile(Profile::Quiet);
     let files = sizes.iter().map(|size| simulation.recordings(1, *size).1);
     let recordings = files.flatten().map(|(node, file)| {
         let recording = Recording::read(&file).expect("a recording");
