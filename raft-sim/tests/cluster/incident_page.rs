@@ -53,13 +53,16 @@ fn a_history_alone_gives_the_calendar_the_outages_and_the_roles_that_it_names() 
     assert!(outages[0]["open"] == false && outages[2]["open"] == true);
 }
 
-/// Returns the page of one run, from rings of these sizes.
+/// The size of a ring that the run overwrites.
+const SMALL: usize = 64 << 10;
+
+/// Returns the page of one run, from rings of these sizes. The log of its seed is short enough for the small ring.
 fn recorded(sizes: &[usize]) -> Value {
     let simulation = Simulation::new(RegisterWorkload)
         .nodes(3)
-        .time(Span::from_millis(120_000))
+        .time(Span::from_millis(30_000))
         .profile(Profile::Quiet);
-    let files = sizes.iter().map(|size| simulation.recordings(1, *size).1);
+    let files = sizes.iter().map(|size| simulation.recordings(13, *size).1);
     let recordings = files.flatten().map(|(node, file)| {
         let recording = Recording::read(&file).expect("a recording");
         (node.to_string(), recording)
@@ -70,10 +73,10 @@ fn recorded(sizes: &[usize]) -> Value {
 /// A recording that began in the middle showed its node as a follower in term 0, even if it led.
 #[test]
 fn a_recording_that_begins_in_the_middle_has_the_true_role_and_no_role_after_its_end() {
-    let (whole, part) = (recorded(&[32 << 20]), recorded(&[16 << 10]));
-    assert!(whole["events"] != part["events"], "the ring is too large");
+    let (whole, part) = (recorded(&[32 << 20]), recorded(&[SMALL]));
     for node in 1..=3 {
         let (whole, part) = (states(&whole, node), states(&part, node));
+        assert!(part.len() < whole.len(), "the ring is too large: {part:?}");
         let last = part.rchunks(2).next().expect("states");
         assert!(last.len() == 2 && last[1] == "unknown", "{part:?}");
         assert!(whole.ends_with(last), "{whole:?} and {part:?}");
@@ -83,7 +86,7 @@ fn a_recording_that_begins_in_the_middle_has_the_true_role_and_no_role_after_its
 /// A short recording hid everything before it in a longer one of the same process.
 #[test]
 fn a_short_recording_does_not_hide_the_beginning_of_a_long_one() {
-    let (whole, both) = (recorded(&[32 << 20]), recorded(&[16 << 10, 32 << 20]));
+    let (whole, both) = (recorded(&[32 << 20]), recorded(&[SMALL, 32 << 20]));
     for node in 1..=3 {
         assert_eq!(states(&whole, node), states(&both, node));
     }

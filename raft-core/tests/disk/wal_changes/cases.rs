@@ -185,7 +185,6 @@ fn kept_files_give_way_to_the_next_snapshot() {
     let used = store.disk.used();
     while store.wal.maintain().unwrap() {}
     assert!(store.disk.used() < used, "a kept file was deleted");
-    store.take_snapshot(index);
 }
 
 /// The log cannot replace the missing state, so this counts as damage, like a missing segment.

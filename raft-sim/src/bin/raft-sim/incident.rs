@@ -83,7 +83,7 @@ fn read(path: &Path, archive: &mut Archive) -> Result<(), Failure> {
     let name = path.display();
     if path.is_dir() {
         let text = format!(
-            "{name} is a folder: name the files in it, such as {name}/*.rec, or collect a data folder with `raft-kv record --data`"
+            "{name} is a folder: name the files in it, such as {name}/*, or collect a data folder with `raft-kv record --data`"
         );
         return Err(Failure::Usage(text));
     }

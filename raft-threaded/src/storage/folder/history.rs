@@ -180,7 +180,7 @@ pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
     let none = || {
         io::Error::new(
             io::ErrorKind::NotFound,
-            "expected the data folder of a node that has run, found no history",
+            "expected the data folder of a node that has run (as in serve --data), found no history",
         )
     };
     let pieces = all.and_then(|all| {

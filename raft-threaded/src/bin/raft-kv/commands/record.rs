@@ -45,6 +45,14 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         data,
         file,
     } = arguments;
+    let name = file.to_string_lossy();
+    let port = name.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
+    if !from.is_empty() && matches!(port, Some(Ok(_))) {
+        return Err(format!(
+            "expected a file name, found the address {name}: separate addresses with commas"
+        )
+        .into());
+    }
     let targets = to
         .or_each(from)
         .into_iter()
