@@ -27,6 +27,7 @@ pub struct Journal {
     series: BTreeMap<(Kind, String), Series>,
     /// The latest change of leader: when it began, and its new leader.
     change: Option<(Time, Option<NodeId>)>,
+    knew_leader: bool,
     members: (ClusterId, EntryId),
     disk: DiskHealth,
     /// The commit index, and since when later entries wait for it to grow.
@@ -53,6 +54,8 @@ struct Outage {
     noticed: Time,
     /// How the leader was lost, if it was.
     loss: Option<String>,
+    /// The latest trouble that the driver knew of. It may end shortly before the outage does.
+    trouble: Option<String>,
     cause: String,
     /// The cause that was reported, and the time before which no other one is.
     told: (String, Time),
@@ -67,6 +70,7 @@ impl Journal {
             notes: Vec::from([Note::new(now, Kind::Started, text)]),
             members: (status.identity.cluster, status.configured),
             served_at: now,
+            knew_leader: status.leader.is_some(),
             ..Self::default()
         }
     }
@@ -91,6 +95,16 @@ impl Journal {
                 reason.map_or_else(|| change.explain(own.node), str::to_string),
                 now,
             );
+        }
+        if let Some(leader) = status.leader
+            && !core::mem::replace(&mut self.knew_leader, true)
+            && self.change.is_none()
+        {
+            let text = format!(
+                "node {}, term {}: the first that a node knew after its start",
+                leader.node, status.term
+            );
+            self.notes.push(Note::new(now, Kind::LeaderHeard, text));
         }
         let members = (status.identity.cluster, status.configured);
         if core::mem::replace(&mut self.members, members) != members {
@@ -173,6 +187,7 @@ impl Journal {
             since,
             noticed,
             loss,
+            trouble: None,
             cause,
             told,
         })
@@ -184,7 +199,9 @@ impl Journal {
         let outage = self.outage_since(since, now);
         // During an election, the driver has nothing to add to the loss of the leader.
         let trouble = trouble.filter(|_| outage.loss.is_none() || now >= outage.noticed + SECOND);
-        let reasons: Vec<&str> = outage.loss.as_deref().into_iter().chain(trouble).collect();
+        outage.trouble = trouble.map(str::to_string).or(outage.trouble.take());
+        let reasons = outage.loss.iter().chain(&outage.trouble);
+        let reasons: Vec<&str> = reasons.map(String::as_str).collect();
         outage.cause = if reasons.is_empty() {
             state.to_string()
         } else {

@@ -164,9 +164,10 @@ fn derived(at: i128, node: NodeId, role: Option<(RoleKind, Term)>) -> Drawn {
     (at, event)
 }
 
-/// Returns the role of a node after its note `node 1 to node 3, term 2: …`.
+/// Returns the role of a node after its note `node 1 to node 3, term 2: …` or `node 3, term 2: …`.
 fn role_after(node: NodeId, text: &str) -> Option<(RoleKind, Term)> {
-    let (leader, rest) = text.split_once(" to node ")?.1.split_once(", term ")?;
+    let (nodes, rest) = text.split_once(", term ")?;
+    let leader = nodes.rsplit(' ').next()?;
     let term = Term(rest.split(':').next()?.parse().ok()?);
     if leader.parse() == Ok(node.0) {
         return Some((RoleKind::Leader, term));

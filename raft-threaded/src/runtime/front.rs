@@ -96,6 +96,11 @@ pub(crate) trait Front<S: StateMachine>: Send {
         Served::default()
     }
 
+    /// Returns the errors of the requests that it has refused for lack of room since the last call.
+    fn take_failed(&mut self) -> Vec<&'static str> {
+        Vec::new()
+    }
+
     /// Returns whether another call of `take_requests` would return requests immediately.
     fn has_work(&self) -> bool;
 

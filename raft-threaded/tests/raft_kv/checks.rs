@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, Ran, eventually, run};
+use crate::support::{Cluster, Ran, eventually, free_port, run};
 
 fn check(nodes: &[String]) -> Ran {
     run(&["check", &nodes.join(",")])
@@ -89,4 +89,13 @@ fn each_problem_of_one_node_fails_the_check() {
     ] {
         expect_problem(&check_with(":0", &changes), problem);
     }
+}
+
+/// Regression: the second address became the name of the file, and the command succeeded.
+#[test]
+fn record_takes_no_address_for_its_file() {
+    let [first, second] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let ran = run(&["record", "--from", &first, &second]);
+    assert_eq!(ran.code, Some(1));
+    assert!(ran.err.contains("with commas"), "{}", ran.err);
 }

@@ -98,3 +98,18 @@ fn a_long_pipeline_waits_instead_of_failing() {
         assert_eq!(shown(&client.receive().unwrap()), "OK");
     }
 }
+
+/// Regression: the history had neither the refused writes, nor the leader after a start.
+#[test]
+fn the_history_counts_refused_writes() {
+    let (cluster, mut client) = with_quota(1);
+    says(&mut client, &format!("SET a {}", "x".repeat(1 << 20)));
+    eventually("a refused write in the history", || {
+        says(&mut client, "SET b 1");
+        let files = std::fs::read_dir(cluster.folder.path().join("node-1/history")).ok()?;
+        let texts = files.filter_map(|file| std::fs::read_to_string(file.ok()?.path()).ok());
+        let text: String = texts.collect();
+        (text.contains(" failed OOM ") && text.contains(" leader-heard node 1, term "))
+            .then_some(())
+    });
+}

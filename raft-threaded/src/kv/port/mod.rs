@@ -616,6 +616,10 @@ impl Front<KvStore> for RespFront {
         }
     }
 
+    fn take_failed(&mut self) -> Vec<&'static str> {
+        core::mem::take(&mut self.quota.failed)
+    }
+
     fn has_work(&self) -> bool {
         !self.due.ready.is_empty() || self.programs.has_work()
     }
@@ -642,10 +646,12 @@ impl Front<KvStore> for RespFront {
         self.quota
             .settled(replica.machine().bytes(), &status, peers, self.due.now);
         for (request, error) in core::mem::take(&mut self.quota.refused) {
+            let mut failed = None;
             self.deliver(request, Effect::None, |asked| {
                 let earlier = asked.about.earlier_reply(replica);
-                earlier.unwrap_or_else(|| Reply::Error(error.to_string()))
+                earlier.unwrap_or_else(|| Reply::Error(failed.insert(error).to_string()))
             });
+            self.quota.failed.extend(failed);
         }
         let replayed = *self.replayed.get_or_insert(status.last.index);
         self.facts.look_at(replica.machine());

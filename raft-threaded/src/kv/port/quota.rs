@@ -49,6 +49,8 @@ pub(super) struct Quota {
     in_flight_bytes: u64,
     /// The writes that were taken out of the requests, with their errors.
     pub(super) refused: Vec<(RequestId, &'static str)>,
+    /// The errors that clients received, until the history counts them.
+    pub(super) failed: Vec<&'static str>,
     /// The peers without room, and until when that counts.
     peers: BTreeMap<Member, (Shortage, Time)>,
     /// The shortage that leaves no majority of voters with room.

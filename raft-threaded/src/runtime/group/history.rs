@@ -36,6 +36,9 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         let (now, view) = (io.now, io.view(self.replica.status()));
         self.reporter
             .update_journal(&view, self.front.served().no_room);
+        for error in self.front.take_failed() {
+            self.reporter.journal.note(now, Kind::Failed, error);
+        }
         if let Some((since, cause)) = self.reporter.journal.take_incident() {
             self.autosave
                 .next

@@ -12,6 +12,9 @@ use crate::transport::{Contact, Transport};
 use crate::types::error::names;
 use crate::types::standing;
 
+/// Why there is no leader, if this node sees no fault.
+pub(super) const NO_KNOWN_CAUSE: &str = "this node hears from none; the status of the other nodes shows whether they have one, or why they cannot vote";
+
 /// The silence after which a connected member is reported. Heartbeats and requests for votes are answered more often.
 const SILENCE_MAX: Span = Span::from_millis(5_000);
 
@@ -121,8 +124,7 @@ pub(crate) fn why_no_leader(
     };
     let found: Vec<String> = own.map(str::to_string).into_iter().chain(listed).collect();
     Some(if found.is_empty() {
-        "this node hears from none; the status of the other nodes shows whether they have one, or why they cannot vote"
-            .to_string()
+        NO_KNOWN_CAUSE.to_string()
     } else {
         found.join("; ")
     })

@@ -18,7 +18,7 @@ use tracing::{info, warn};
 
 use self::alerts::Stall;
 use self::audit::Audit;
-use self::diagnosis::{troubles, why_no_leader};
+use self::diagnosis::{NO_KNOWN_CAUSE, troubles, why_no_leader};
 use self::leader_changes::{Flapping, LeaderChanges, Outage};
 use self::slow_calls::Busy;
 use self::status::SnapshotFailure;
@@ -101,7 +101,8 @@ impl Reporter {
             .then(|| why_no_leader(status, &troubles(status, view.transport, view.now)));
         let trouble = why
             .as_ref()
-            .map_or(self.outage.writes_fail().or(no_room), Option::as_deref);
+            .map_or(self.outage.writes_fail().or(no_room), Option::as_deref)
+            .filter(|trouble| *trouble != NO_KNOWN_CAUSE);
         let reason = status
             .leader_change
             .and_then(|change| self.leader_changes.reason_of(change));
