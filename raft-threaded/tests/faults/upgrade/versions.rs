@@ -68,7 +68,9 @@ fn released_nodes_ignore_a_version_agreement_and_continue() {
 fn features(program: &Path) -> usize {
     let help = Command::new(program).args(["agree", "--help"]).output();
     let help = String::from_utf8(help.unwrap().stdout).unwrap();
-    let list = help.lines().skip_while(|line| *line != "It enables:");
+    let list = help
+        .lines()
+        .skip_while(|line| !line.starts_with("It enables"));
     list.skip(1).take_while(|line| !line.is_empty()).count()
 }
 
@@ -78,7 +80,9 @@ fn released_nodes_take_part_until_the_operator_enables_new_features() {
     const TIME: &str = "4102444800123";
     let mut cluster = Cluster::new(3);
     let released = &programs()[0];
-    let is_outdated = features(released) < features(Path::new(RAFT_KV));
+    let known = features(Path::new(RAFT_KV));
+    assert!(known > 0, "the help of `agree` has no list of features");
+    let is_outdated = features(released) < known;
     for (place, node) in cluster.nodes.iter_mut().enumerate() {
         if place > 0 {
             node.program.clone_from(released);
