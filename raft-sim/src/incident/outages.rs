@@ -59,10 +59,11 @@ pub(super) fn outages(notes: &Notes) -> Vec<Outage> {
 }
 
 impl Outage {
-    /// A node that has served meanwhile begins another outage, even if a node that is cut off prolongs this one.
+    /// A node that has served meanwhile begins another outage, even if a node that is cut off prolongs this one. So does the
+    /// end of all nodes, which is a period of none.
     fn goes_on_with(&self, next: &Self) -> bool {
         let own = next.nodes.keys().find_map(|node| self.nodes.get(node));
-        next.since <= own.map_or(self.until, |(_, until)| *until) + GAP
+        !next.nodes.is_empty() && next.since <= own.map_or(self.until, |(_, until)| *until) + GAP
     }
 
     fn join(&mut self, next: Self) {
