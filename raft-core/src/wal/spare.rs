@@ -71,14 +71,16 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Deletes kept files while the next snapshot may need their space.
-    pub(super) fn release_kept(&mut self) -> Result<(), DiskError> {
+    fn release_kept(&mut self) -> Result<(), DiskError> {
         let (_, since_snapshot) = self.since_snapshot.limits();
         while let Some(name) = self.kept.last() {
-            match check_room(&mut self.disk, 0, since_snapshot) {
-                Err(DiskError::Full { .. }) => self.disk.remove(name)?,
+            let removed = match check_room(&mut self.disk, 0, since_snapshot) {
+                Err(DiskError::Full { .. }) => self.disk.remove(name),
                 checked => return checked,
-            }
+            };
+            // Also after an error, which could repeat for ever. The next start removes what is left.
             self.kept.pop();
+            removed?;
         }
         Ok(())
     }

@@ -103,6 +103,17 @@ impl Store {
         store
     }
 
+    /// Writes entries until the next segment begins.
+    fn fill_segment(&mut self) {
+        let before = self.segments().len();
+        let mut index = self.model().last().index.0;
+        while self.segments().len() == before {
+            index += 1;
+            self.write(None, vec![command(1, index)]);
+            self.sync().unwrap();
+        }
+    }
+
     fn segments(&self) -> Vec<String> {
         let mut names = self.disk.names();
         names.retain(|name| name.ends_with(".wal"));
@@ -156,13 +167,7 @@ fn dropped_segments_are_reused_until_the_next_start() {
         panic!("two are kept: {:?}", store.disk.names());
     };
     let bytes = store.disk.file(second).unwrap();
-    let before = store.segments().len();
-    let mut index = store.model().last().index.0;
-    while store.segments().len() == before {
-        index += 1;
-        store.write(None, vec![command(1, index)]);
-        store.sync().unwrap();
-    }
+    store.fill_segment();
     while store.wal.maintain().unwrap() {}
     assert_eq!(kept(&store), std::slice::from_ref(first));
     assert_eq!(store.disk.file("spare").unwrap(), bytes, "not filled again");
@@ -175,16 +180,24 @@ fn dropped_segments_are_reused_until_the_next_start() {
 fn kept_files_give_way_to_the_next_snapshot() {
     let mut store = Store::compacted_keeping(2);
     store.disk.set_capacity(Some(store.disk.used()));
-    let before = store.segments().len();
-    let mut index = store.model().last().index.0;
-    while store.segments().len() == before {
-        index += 1;
-        store.write(None, vec![command(1, index)]);
-        store.sync().unwrap();
-    }
+    store.fill_segment();
     let used = store.disk.used();
     while store.wal.maintain().unwrap() {}
     assert!(store.disk.used() < used, "a kept file was deleted");
+}
+
+/// Regression: after an operator had deleted a kept file, the log tried to delete it again and again.
+#[test]
+fn a_kept_file_that_is_missing_fails_only_once() {
+    let mut store = Store::compacted_keeping(1);
+    let mut names = store.disk.names().into_iter();
+    let kept = names.find(|name| name.starts_with("spare-")).unwrap();
+    store.disk.clone().remove(&kept).unwrap();
+    store.disk.set_capacity(Some(store.disk.used()));
+    store.fill_segment();
+    store.wal.maintain().unwrap_err();
+    let error = store.wal.maintain().unwrap_err();
+    assert!(matches!(error, DiskError::Full { .. }), "{error}");
 }
 
 /// The log cannot replace the missing state, so this counts as damage, like a missing segment.
