@@ -1,5 +1,6 @@
 //! The server for RESP clients, which runs in the replica thread.
 
+mod accept;
 pub(crate) mod commands;
 pub(crate) mod connection;
 mod dispatch;
@@ -11,13 +12,12 @@ mod reserve;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use mio::event::Event;
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
 use raft_core::replica::Replica;
 use raft_core::{Consistency, Index, Member, RequestId, Span, Time};
@@ -27,9 +27,9 @@ use self::commands::info::Facts;
 use self::commands::slowlog::SlowLog;
 use self::commands::wait::{Progress, Waits};
 use self::commands::{NodeView, client};
-use self::connection::access::{Access, Permission};
+use self::connection::access::Access;
 use self::connection::logged_reads::Effect;
-use self::connection::{Connection, Slot, Waiting, is_local};
+use self::connection::{Connection, Slot, Waiting};
 use self::dispatch::{About, Asked, log_flush, next, send};
 use self::due_connections::Due;
 use self::errors::refuse_with;
@@ -45,8 +45,6 @@ use crate::kv::parse::{Item, Local, Parsed, Program};
 use crate::kv::resp::{Limits, Reply};
 use crate::kv::store::{KvCommand, KvReply, KvStore, Step};
 use crate::net::client_memory::Excess;
-use crate::net::listener::accept;
-use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
 use crate::runtime::front::{FRONT_TOKENS, Front, Peers, Served};
 use crate::runtime::request::{Answer, Request, RequestIds};
@@ -65,8 +63,6 @@ const TURN_COMMANDS: usize = 1_024;
 
 /// The error for a client above the limit; the connection then closes.
 pub(super) const FULL: &str = "ERR max number of clients reached";
-/// The interval between log lines about refused clients.
-const REFUSED_QUIET: Span = Span::from_millis(10_000);
 /// The maximum number of TLS handshakes per round. Each costs a signature, which delays the node's other work.
 const HANDSHAKES_MAX: usize = 32;
 
@@ -197,80 +193,6 @@ impl RespFront {
             removed_all: Index(0),
             replayed: None,
         }
-    }
-
-    fn accept(&mut self, registry: &Registry) {
-        self.accept_again = false;
-        loop {
-            if self.is_crowded() {
-                self.accept_again = true;
-                return;
-            }
-            match accept(&self.listener) {
-                Ok(Some((stream, from))) => {
-                    self.accept_failed = false;
-                    self.add_connection(stream, from, registry);
-                }
-                Ok(None) => return,
-                Err(error) => {
-                    if !core::mem::replace(&mut self.accept_failed, true) {
-                        warn!(%error, "cannot accept a client connection; trying again");
-                    }
-                    self.accept_again = true;
-                    return;
-                }
-            }
-        }
-    }
-
-    fn add_connection(&mut self, mut stream: TcpStream, from: SocketAddr, registry: &Registry) {
-        let place = self.make_room(registry);
-        self.last_token += 1;
-        let token = Token(self.last_token);
-        let interest = Interest::READABLE | Interest::WRITABLE;
-        let set_up = prepare_client(&stream)
-            .and_then(|()| registry.register(&mut stream, token, interest))
-            .and_then(|()| self.security.accept_client(stream));
-        let stream = match set_up {
-            Ok(stream) => stream,
-            Err(error) => {
-                warn!(%error, "cannot set up a client connection");
-                return;
-            }
-        };
-        let id = (self.last_token - FRONT_TOKENS) as u64;
-        let permission = self
-            .access
-            .initial_permission(is_local(from, stream.socket()));
-        let connection = Connection::new(id, stream, from, self.limits, permission, self.due.now);
-        let connection = self.connections.entry(token).or_insert(connection);
-        if place != Place::Regular {
-            connection.reserve(place);
-            self.reserve.push(token);
-        }
-        self.due.note(token, connection);
-    }
-
-    fn note_refused(&mut self) {
-        self.refused += 1;
-        if self.due.now >= self.refused_quietly {
-            self.refused_quietly = self.due.now + REFUSED_QUIET;
-            let clients = self.clients_max;
-            warn!(
-                clients,
-                "refusing clients: all places are taken; close unused connections, or allow the process more open files"
-            );
-        }
-    }
-
-    /// Returns the oldest connection in a regular place that has not authenticated, if there is one.
-    fn unauthenticated(&self) -> Option<Token> {
-        let connections = self.connections.iter();
-        let mut connections = connections.filter(|(_, it)| it.place == Place::Regular);
-        let unauthenticated = connections.find(|(_, connection)| {
-            connection.is_shaking_hands() || connection.permission() == Permission::Unauthenticated
-        });
-        unauthenticated.map(|(token, _)| *token)
     }
 
     /// Passes on the reply to a request.

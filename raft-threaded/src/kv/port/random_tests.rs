@@ -13,6 +13,7 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use mio::net::TcpStream;
 use mio::{Events, Poll};
 use quickcheck::{Arbitrary, Gen};
 use raft_core::replica::{RequestError, SessionId, Stale};

@@ -110,8 +110,9 @@ impl Reporter {
     }
 
     pub(crate) fn note_order(&mut self, now: Time, text: Option<String>) {
-        text.into_iter()
-            .for_each(|text| self.journal.note(now, Kind::Order, text));
+        if let Some(text) = text {
+            self.journal.note(now, Kind::Order, text);
+        }
     }
 
     /// Reports a failed order, or counts a request that failed because of the cluster and not of its content.
