@@ -3,6 +3,7 @@
 //! A reply is a message of its own that echoes the [`Session`] of the request.
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -247,6 +248,13 @@ pub enum Body {
         /// The entry after which its state differed from that of a majority of the voters.
         index: Index,
     },
+    /// Tells a replica where the sender serves clients. Since minor version 4 of the format.
+    ClientAddress {
+        /// The address, which is empty if the sender serves none.
+        address: String,
+        /// Whether this is a reply. Otherwise the receiver replies with its own address.
+        is_reply: bool,
+    },
 }
 
 impl Body {
@@ -274,8 +282,8 @@ impl Body {
         )
     }
 
-    /// Returns whether this message belongs to the transfer of a snapshot or to a comparison of states, which do not
-    /// depend on terms.
+    /// Returns whether this message belongs to the transfer of a snapshot, a comparison of states or the exchange of
+    /// addresses for clients, which do not depend on terms.
     #[must_use]
     pub const fn is_between_replicas(&self) -> bool {
         matches!(
@@ -286,6 +294,7 @@ impl Body {
                 | Self::CompareStates { .. }
                 | Self::StateHash { .. }
                 | Self::StateWrong { .. }
+                | Self::ClientAddress { .. }
         )
     }
 

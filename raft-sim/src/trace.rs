@@ -345,6 +345,7 @@ pub(crate) const fn message_name(body: &Body) -> &'static str {
         Body::CompareStates { .. } => "CompareStates",
         Body::StateHash { .. } => "StateHash",
         Body::StateWrong { .. } => "StateWrong",
+        Body::ClientAddress { .. } => "ClientAddress",
         Body::Fitness { .. } => "Fitness",
     }
 }
@@ -424,7 +425,7 @@ pub(crate) fn message_text(envelope: &Envelope) -> String {
             id(*of),
             bytes.len()
         ),
-        Body::NoSnapshot => String::new(),
+        Body::NoSnapshot | Body::ClientAddress { .. } => String::new(),
         Body::KnownVersions { versions } => format!("term={term} {versions}"),
         Body::CompareStates { index } | Body::StateWrong { index } => format!("after={index}"),
         Body::Fitness {

@@ -8,6 +8,7 @@
 //! | [`testing`] | test your state machine under crashes and partitions |
 //! | [`membership`] | add, replace and remove nodes |
 //! | [`reads`] | guarantees and costs of reads |
+//! | [`watching`] | events of the state machine, and their subscribers |
 //! | [`snapshots`] | when snapshots are taken, how they are sent, large states |
 //! | [`log_format`] | the format of the log files |
 //! | [`from_raft_rs`] | a comparison with the crate `raft` and etcd's raft |
@@ -35,6 +36,9 @@ pub mod membership {}
 
 #[doc = include_str!("reads.md")]
 pub mod reads {}
+
+#[doc = include_str!("watching.md")]
+pub mod watching {}
 
 #[doc = include_str!("snapshots.md")]
 pub mod snapshots {}

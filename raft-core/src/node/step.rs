@@ -352,7 +352,8 @@ impl Node {
             | Body::NoSnapshot
             | Body::CompareStates { .. }
             | Body::StateHash { .. }
-            | Body::StateWrong { .. } => {}
+            | Body::StateWrong { .. }
+            | Body::ClientAddress { .. } => {}
         }
     }
 

@@ -9,6 +9,8 @@
 mod admin;
 mod apply;
 mod comparison;
+mod directory;
+mod events;
 mod machine;
 mod output;
 mod requests;
@@ -34,6 +36,8 @@ pub use self::apply::task::{Done, Task};
 use self::comparison::Comparison;
 pub use self::comparison::Divergence;
 pub use self::comparison::frozen::{FrozenState, StateHash};
+use self::directory::Directory;
+pub use self::events::{Batch, Emitted, EventLog, Filter, Outbox, Position, WatchRefusal};
 pub use self::machine::command::{Command, CommandError, Serde, decode_reply, encode_reply};
 pub use self::machine::deadlines::{Deadline, DeadlineQueue, Deadlines};
 #[cfg(feature = "described")]
@@ -43,6 +47,7 @@ use self::machine::durable::{self, Store};
 pub use self::machine::image::{
     Image, ImageError, Sink, Source, Verified, read_exact, read_part, write_part,
 };
+pub use self::machine::interface::Interface;
 #[cfg(feature = "processors")]
 pub use self::machine::processors::{
     Call, EnqueueError, Failure, ProcessorReply, Processors, ReplyError,
@@ -55,6 +60,7 @@ use self::requests::arena::Arena;
 pub use self::requests::encoding::{ReplicatedRequest, command_of};
 use self::requests::encoding::{put_in_session, put_plain};
 use self::requests::held_commands::Held;
+use self::requests::positions::ReadIndexes;
 pub use self::requests::stale_reads::Stale;
 use self::requests::waiting::{Committed, Waiting};
 pub use self::sessions::client::{ClientSession, SESSION_WINDOW, Sequence, Serial, SessionId};
@@ -71,7 +77,7 @@ pub use self::snapshots::table::{SnapshotTable, TableSnapshots};
 pub use self::snapshots::transfer::ReadChunk;
 use self::snapshots::transfer::Transfer;
 
-use crate::action::{Action, Outcome, Quota, Refusal, Rejection};
+use crate::action::{Action, Observation, Outcome, Quota, Refusal, Rejection};
 use crate::entry::Entry;
 use crate::error::RestoreError;
 use crate::event::{Consistency, Event, Input};
@@ -130,6 +136,10 @@ pub struct Replica<S: StateMachine> {
     /// The calls of the state machine before the present task.
     machine_calls: MachineCalls,
     failures: Failures,
+    /// The latest events, if the state machine emits any.
+    events: Option<Box<EventLog>>,
+    reads: ReadIndexes,
+    directory: Option<Box<Directory>>,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -156,6 +166,10 @@ impl<S: StateMachine> Replica<S> {
         let canonical = named("StateMachine::canonical_image", None, || {
             machine.canonical_image()
         });
+        let events = EventLog::of(
+            &mut machine,
+            Position::after(node.identity(), durable.holds()),
+        );
         let mut executor = Executor::new(at, machine, sessions, versions, durable);
         executor.is_sound_after("StateMachine::durable");
         Ok(Self {
@@ -187,6 +201,9 @@ impl<S: StateMachine> Replica<S> {
             is_wrong: false,
             machine_calls: MachineCalls::default(),
             failures: Failures::default(),
+            events,
+            reads: ReadIndexes::default(),
+            directory: None,
         })
     }
 
@@ -301,6 +318,7 @@ impl<S: StateMachine> Replica<S> {
             self.snapshots.retry,
             self.held.next_deadline(),
             time,
+            self.directory.as_ref().and_then(|it| it.ask_at),
         ];
         Some(others.into_iter().flatten().fold(node, Time::min))
     }
@@ -419,7 +437,9 @@ impl<S: StateMachine> Replica<S> {
     pub fn drain(&mut self, outputs: &mut Vec<Output<S>>) {
         let first = outputs.len();
         self.arena.end_batch();
+        self.follow_cluster();
         self.drive_comparison();
+        self.ask_for_addresses();
         outputs.append(&mut self.refused);
         outputs.append(&mut self.results);
         outputs.append(&mut self.begun);
@@ -435,6 +455,10 @@ impl<S: StateMachine> Replica<S> {
                     Action::Apply { entries } => self.apply(entries, outputs),
                     Action::Resolve { request, outcome } => {
                         self.resolve(request, outcome, outputs);
+                    }
+                    Action::Observed(Observation::Configuration { .. }) => {
+                        self.update_directory();
+                        outputs.push(Output::Action(action));
                     }
                     Action::Send(_)
                     | Action::Persist(_)
@@ -479,6 +503,7 @@ impl<S: StateMachine> Replica<S> {
         if self.is_wrong {
             Self::withhold_replies(&mut outputs[first..]);
         }
+        self.reads.end_drain();
         self.withhold_if_failed(outputs, first);
     }
 
@@ -529,8 +554,9 @@ impl<S: StateMachine> Replica<S> {
                 RequestError::Rejected(Rejection::OwnStorageFull)
             }
             Outcome::ReadReady(index) => {
-                if let Some(query) = self.asked.remove(&request) {
-                    self.answer_from(index, request, query, outputs);
+                match self.asked.remove(&request) {
+                    Some(query) => self.answer_from(index, request, query, outputs),
+                    None => outputs.push(Output::Done { request, outcome }),
                 }
                 return;
             }
@@ -558,7 +584,7 @@ impl<S: StateMachine> Replica<S> {
     fn fail_all(&mut self, outputs: &mut Vec<Output<S>>) {
         self.session_requests.clear();
         self.deadlines.clear();
-        self.waiting.fail(outputs);
+        self.queries -= self.waiting.fail(outputs);
         self.note_answered();
         self.fail_held(outputs);
     }

@@ -29,12 +29,11 @@ pub enum Output<S: StateMachine> {
         result: Result<S::Reply, RequestError>,
     },
     /// A request to the node itself took effect: a change of membership, an agreement on a version, a leadership
-    /// transfer, solo or reset. If it
-    /// fails, the output is a `Reply` with the error.
+    /// transfer, solo, reset or [`Replica::read_index`]. If it fails, the output is a `Reply` with the error.
     Done {
         /// The request.
         request: RequestId,
-        /// The outcome: `Changed`, `Transferred`, `Alone` or `Emptied`.
+        /// The outcome: `Changed`, `Transferred`, `Alone`, `Emptied` or `ReadReady`.
         outcome: Outcome,
     },
     /// A session that was requested with [`Replica::register`] has begun, or one has ended after

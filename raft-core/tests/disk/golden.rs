@@ -302,6 +302,14 @@ fn messages_of_minor_version_2_keep_their_bytes() {
     );
 }
 
+/// Both released versions ignore this message.
+#[test]
+fn the_message_of_minor_version_4_keeps_its_bytes() {
+    let (address, is_reply) = (":72".to_string(), true);
+    let told = Body::ClientAddress { address, is_reply };
+    check("address", "1d033a373201", &without_envelopes([told]));
+}
+
 #[test]
 fn a_segment_keeps_its_bytes() {
     let mut disk = MemoryDisk::new();

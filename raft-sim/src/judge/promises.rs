@@ -66,6 +66,7 @@ impl<S: Machine> Judge<S> {
             | Body::CompareStates { .. }
             | Body::StateHash { .. }
             | Body::StateWrong { .. }
+            | Body::ClientAddress { .. }
             | Body::Fitness { .. } => {}
         }
     }

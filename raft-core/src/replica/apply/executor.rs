@@ -7,6 +7,8 @@
 
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
 use crate::entry::{Entry, Payload};
 use crate::types::{EntryId, Index, RequestId, Span, Time};
 use crate::versions::Versions;
@@ -16,6 +18,7 @@ use super::failure::{Caught, Failures, contain, named};
 use super::replicated_clock::Elapsed;
 use super::stopwatch::{Method, Stopwatch};
 use crate::replica::comparison::frozen::Freezer;
+use crate::replica::events::take_events;
 use crate::replica::machine::durable::Store;
 use crate::replica::requests::encoding::commands_of;
 use crate::replica::requests::waiting::Waiting;
@@ -49,6 +52,8 @@ pub(crate) struct Executor<S: StateMachine> {
     pub(crate) deadline: Option<Span>,
     pub(crate) freezer: Freezer<S>,
     pub(crate) failures: Failures,
+    /// The keys and values of the events that the replica has not taken yet, by entry.
+    pub(crate) emitted: Vec<(Index, Vec<(Bytes, Bytes)>)>,
 }
 
 /// The effects of calls of the state machine that concern the node.
@@ -91,6 +96,7 @@ impl<S: StateMachine> Executor<S> {
                 frozen: None,
             },
             failures: Failures::default(),
+            emitted: Vec::new(),
         }
     }
 
@@ -154,6 +160,7 @@ impl<S: StateMachine> Executor<S> {
                     return;
                 };
                 self.applied = entry.id.index;
+                self.collect_events();
                 progress.last = Some(entry.id);
                 progress.bytes = progress.bytes.saturating_add(entry.memory_bytes());
                 self.answer_applied(Some((entry.id, result)), waiting, outputs);
@@ -191,6 +198,8 @@ impl<S: StateMachine> Executor<S> {
         self.sessions = image.sessions;
         self.agreed = image.agreed;
         tell_restored(&mut self.machine, id, image.agreed);
+        // Events of a restore belong to no entry.
+        take_events(&mut self.machine, Some(id.index));
         self.elapsed.restored(self.now);
         if self.is_sound_after("StateMachine::restore") {
             self.settle(id);
@@ -252,7 +261,7 @@ impl<S: StateMachine> Executor<S> {
             for (request, query, _) in queries {
                 let result = self.answer_request(request, query);
                 outputs.push(Output::Reply { request, result });
-                waiting.answered += 1;
+                waiting.answered.push((request, self.applied));
             }
         }
         self.stopwatch.ended(Method::Query, self.applied);

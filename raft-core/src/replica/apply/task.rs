@@ -269,6 +269,7 @@ impl<S: StateMachine> Replica<S> {
     pub(crate) fn progressed(&mut self, applied: Index, progress: Progress) {
         self.halt_if_failed();
         self.applied = applied;
+        self.keep_emitted();
         self.snapshots.applied(progress.bytes);
         self.note_agreed(progress.outdated);
         self.unknown = progress.unknown;

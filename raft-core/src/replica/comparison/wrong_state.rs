@@ -32,6 +32,7 @@ impl<S: StateMachine> Replica<S> {
             return;
         }
         self.tell(Input::StateJudged { is_wrong });
+        self.forget_events();
         if is_wrong {
             self.snapshots.discard();
         } else if let Some(id) = self.node.latest_snapshot()

@@ -33,6 +33,16 @@ pub trait Command: Sized {
     ///
     /// If the bytes are not a command of this program, for instance because a later version wrote them.
     fn decode(bytes: &Bytes) -> Result<Self, CommandError>;
+
+    /// Decodes an event or a reply in a client, which may ignore what a later version has added. By default this is
+    /// [`Command::decode`].
+    ///
+    /// # Errors
+    ///
+    /// If the bytes are not a value of this type.
+    fn decode_leniently(bytes: &Bytes) -> Result<Self, CommandError> {
+        Self::decode(bytes)
+    }
 }
 
 /// The bytes are not a command of this program.

@@ -39,6 +39,10 @@ impl<T: Serialize + DeserializeOwned> Command for Described<T> {
     fn decode(bytes: &Bytes) -> Result<Self, CommandError> {
         decode(bytes).map(Self).map_err(CommandError)
     }
+
+    fn decode_leniently(bytes: &Bytes) -> Result<Self, CommandError> {
+        decode_leniently(bytes).map(Self).map_err(CommandError)
+    }
 }
 
 impl<T: Serialize + DeserializeOwned + Send + 'static> Image for Described<T> {

@@ -6,6 +6,7 @@ pub(crate) mod deadlines;
 pub(crate) mod described;
 pub(crate) mod durable;
 pub(crate) mod image;
+pub(crate) mod interface;
 #[cfg(feature = "processors")]
 pub(crate) mod processors;
 #[cfg(feature = "described")]
@@ -20,6 +21,7 @@ use crate::types::{EntryId, Span};
 use self::command::Command;
 use self::durable::Durable;
 use self::image::Image;
+use super::events::Outbox;
 
 /// A replicated state machine: commands change it, queries read it.
 ///
@@ -159,6 +161,14 @@ pub trait StateMachine {
     /// yet: up to ten election timeouts.
     fn elapsed(&mut self, id: EntryId, clock: Span) {
         let _ = (id, clock);
+    }
+
+    /// Returns the field into which the machine [emits events](crate::guide::watching) while it applies a command or handles
+    /// time or an agreement. The replica empties it after each entry. Events must be as deterministic as the state.
+    ///
+    /// Return it always or never. By default the machine emits no events.
+    fn outbox(&mut self) -> Option<&mut Outbox> {
+        None
     }
 
     /// Encodes a reply, which is kept in case the command is sent again in a session. Equal replies must have equal

@@ -5,7 +5,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::types::{EntryId, Span};
 
-use super::{Applied, StateMachine, described::Described};
+use super::{Applied, Outbox, StateMachine, described::Described};
 
 /// A state machine of serde types. [`Simple`] makes it a [`StateMachine`], which explains the methods, and has further
 /// ones: for other encodings, queries that read the clock, comparisons of states, and durable stores and their errors.
@@ -44,6 +44,10 @@ pub trait SimpleMachine {
     }
     /// See [`StateMachine::elapsed`].
     fn elapsed(&mut self, _id: EntryId, _clock: Span) {}
+    /// See [`StateMachine::outbox`].
+    fn outbox(&mut self) -> Option<&mut Outbox> {
+        None
+    }
 }
 
 /// The [`StateMachine`] of a [`SimpleMachine`]. Commands, queries, replies and images are encoded as [`Described`].
@@ -89,5 +93,8 @@ impl<M: SimpleMachine> StateMachine for Simple<M> {
     }
     fn elapsed(&mut self, id: EntryId, clock: Span) {
         self.0.elapsed(id, clock);
+    }
+    fn outbox(&mut self) -> Option<&mut Outbox> {
+        self.0.outbox()
     }
 }

@@ -20,8 +20,8 @@ pub(crate) struct Waiting<S: StateMachine> {
     /// Committed proposals of this node, in the order of their entries.
     committed: VecDeque<Committed>,
     queries: BTreeMap<Index, Queries<S::Query>>,
-    /// Number of queries that were answered and are not subtracted from the replica's yet.
-    pub(crate) answered: usize,
+    /// Queries that were answered and that the replica has not noted yet, with the last entry that they saw.
+    pub(crate) answered: Vec<(RequestId, Index)>,
 }
 
 /// A committed proposal whose entry is not applied yet.
@@ -39,7 +39,7 @@ impl<S: StateMachine> Default for Waiting<S> {
         Self {
             committed: VecDeque::new(),
             queries: BTreeMap::new(),
-            answered: 0,
+            answered: Vec::new(),
         }
     }
 }
@@ -97,7 +97,7 @@ impl<S: StateMachine> Waiting<S> {
 
     /// Takes back requests that could not be answered.
     pub(crate) fn take_back(&mut self, other: &mut Self) {
-        self.answered += core::mem::take(&mut other.answered);
+        self.answered.append(&mut other.answered);
         for committed in other.committed.drain(..) {
             self.add_committed(committed);
         }
@@ -106,15 +106,16 @@ impl<S: StateMachine> Waiting<S> {
         }
     }
 
-    /// Removes all requests, and answers them with the reason why they have no reply.
-    pub(crate) fn fail(&mut self, outputs: &mut Vec<Output<S>>) {
+    /// Removes all requests, and answers them with the reason why they have no reply. Returns the number of queries.
+    pub(crate) fn fail(&mut self, outputs: &mut Vec<Output<S>>) -> usize {
         for committed in core::mem::take(&mut self.committed) {
             outputs.push(Output::failed(committed.request, RequestError::Unknown));
         }
+        let before = outputs.len();
         for (request, ..) in core::mem::take(&mut self.queries).into_values().flatten() {
             outputs.push(Output::failed(request, Rejection::Halted));
-            self.answered += 1;
         }
+        outputs.len() - before
     }
 }
 
@@ -141,6 +142,7 @@ impl<S: StateMachine> Replica<S> {
         {
             let result = executor.measure_query(|it| it.answer_request(request, query));
             self.queries -= 1;
+            self.reads.answers.push((request, self.applied));
             outputs.push(Output::Reply { request, result });
         } else {
             let deadline = self.wait_for(index);
@@ -151,7 +153,10 @@ impl<S: StateMachine> Replica<S> {
 
     /// Counts the queries that were answered, and drops the deadlines of requests whose entry is applied.
     pub(crate) fn note_answered(&mut self) {
-        self.queries -= core::mem::take(&mut self.waiting.answered);
+        if !self.waiting.answered.is_empty() {
+            self.queries -= self.waiting.answered.len();
+            self.reads.answers.append(&mut self.waiting.answered);
+        }
         while let Some((_, index)) = self.deadlines.front()
             && *index <= self.applied
         {

@@ -304,6 +304,7 @@ impl<S: StateMachine> Replica<S> {
             (self.snapshots.restoring, self.snapshots.bytes) = (None, 0);
         }
         self.applied = id.index;
+        self.forget_events();
         self.note_agreed(None);
         self.tell(Input::SnapshotRestored { id });
     }

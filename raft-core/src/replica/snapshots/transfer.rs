@@ -110,6 +110,8 @@ impl<S: StateMachine> Replica<S> {
         }
         if compares {
             self.receive_comparison(from, &envelope.body);
+        } else if let Body::ClientAddress { address, is_reply } = &envelope.body {
+            self.receive_address(&envelope, address, *is_reply);
         } else if let Body::ForwardProposals { commands } = &envelope.body {
             let Some(outcomes) = self.refusals(commands) else {
                 return Some(envelope);

@@ -1,0 +1,124 @@
+//! The addresses at which the members serve clients, so that clients can follow changes of the membership.
+//!
+//! The addresses are not in the log. A replica that has one asks each member until it knows that member's, and tells its
+//! own with each question. A replica that restarts knows none, so all others learn its address again.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::membership::change::ADDRESS_BYTES_MAX;
+use crate::message::{Body, Envelope, Session};
+use crate::types::{Boot, Member, Time};
+
+use super::{Replica, StateMachine};
+
+/// The addresses that a replica with an address of its own knows.
+#[derive(Debug)]
+pub(super) struct Directory {
+    own: String,
+    /// The address of each other member that has answered, which is empty if it serves no clients.
+    known: BTreeMap<Member, (Boot, String)>,
+    /// When to ask the members that have not answered.
+    pub(super) ask_at: Option<Time>,
+    /// Whether this node was in the last configuration.
+    is_member: bool,
+    has_changed: bool,
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Tells the other members the address at which this node serves clients, and learns theirs. The address can have any
+    /// form, and the [length](crate::ADDRESS_BYTES_MAX) of an address for peers. Nodes with a message format before 1.4 do not answer.
+    pub fn advertise(&mut self, at: Time, address: String) {
+        let directory = Directory {
+            own: address,
+            known: BTreeMap::new(),
+            ask_at: Some(at),
+            is_member: false,
+            has_changed: true,
+        };
+        self.directory = Some(directory.into());
+    }
+
+    /// Returns the members with their [advertised](Replica::advertise) addresses, as far as they are known, if anything has
+    /// changed since the last call.
+    pub fn take_directory(&mut self) -> Option<Vec<(Member, Option<String>)>> {
+        let directory = self.directory.as_mut().filter(|it| it.has_changed)?;
+        directory.has_changed = false;
+        let status = self.node.status();
+        let members = status.configuration.members().into_iter().map(|member| {
+            let own = (member == status.identity.member).then_some(&directory.own);
+            let address = own.or(directory.known.get(&member).map(|(_, address)| address));
+            (member, address.filter(|it| !it.is_empty()).cloned())
+        });
+        Some(members.collect())
+    }
+
+    /// Handles a new configuration. A new member asks first, because it refuses messages until it has joined.
+    pub(super) fn update_directory(&mut self) {
+        let Some(directory) = &mut self.directory else {
+            return;
+        };
+        let status = self.node.status();
+        let configuration = status.configuration;
+        directory
+            .known
+            .retain(|member, _| configuration.contains(*member));
+        let is_member = configuration.contains(status.identity.member);
+        let was_member = core::mem::replace(&mut directory.is_member, is_member);
+        let later = self.now + self.options.election_timeout;
+        directory.ask_at = Some(if was_member {
+            directory.ask_at.unwrap_or(later)
+        } else {
+            self.now
+        });
+        directory.has_changed = true;
+    }
+
+    /// Asks the members whose address is not known, if that is due.
+    #[inline]
+    pub(super) fn ask_for_addresses(&mut self) {
+        let is_due = |it: &&mut Directory| it.ask_at.is_some_and(|at| at <= self.now);
+        let Some(directory) = self.directory.as_deref_mut().filter(is_due) else {
+            return;
+        };
+        let mut unknown = self.node.status().configuration.members();
+        directory.is_member = unknown.remove(&self.node.identity().member);
+        unknown.retain(|member| directory.is_member && !directory.known.contains_key(member));
+        directory.ask_at = (!unknown.is_empty()).then(|| self.now + self.options.election_timeout);
+        for member in unknown {
+            let (address, is_reply) = (directory.own.clone(), false);
+            self.node.say(
+                member,
+                Session::default(),
+                Body::ClientAddress { address, is_reply },
+            );
+        }
+    }
+
+    pub(super) fn receive_address(&mut self, envelope: &Envelope, address: &str, is_reply: bool) {
+        let from = envelope.from.member;
+        if address.len() > ADDRESS_BYTES_MAX {
+            return self.node.refuse_malformed(from);
+        }
+        if !is_reply {
+            let address = self.directory.as_ref().map(|it| it.own.clone());
+            let (address, is_reply) = (address.unwrap_or_default(), true);
+            self.node.say(
+                from,
+                Session::default(),
+                Body::ClientAddress { address, is_reply },
+            );
+        }
+        if let Some(directory) = &mut self.directory
+            && self.node.status().configuration.contains(from)
+        {
+            let (boot, known) = directory.known.entry(from).or_default();
+            // A late message must not replace the address of a later boot, or remove that of the same one.
+            if *boot < envelope.boot || *boot == envelope.boot && !address.is_empty() {
+                (*boot, *known) = (envelope.boot, address.into());
+                directory.has_changed = true;
+            }
+        }
+    }
+}

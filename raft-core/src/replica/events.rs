@@ -1,0 +1,443 @@
+//! Events that a state machine emits, and the latest of them, which a replica keeps for subscribers.
+//!
+//! Read first: [the guide](crate::guide::watching).
+//!
+//! Invariant: an [`EventLog`] has every event between its start and its end. All replicas of a cluster emit the same
+//! events at the same positions, so a subscriber can continue at any of them.
+
+use alloc::boxed::Box;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use core::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::types::{ClusterId, GroupId, Identity, Index, Span, Time};
+
+use super::apply::executor::Executor;
+use super::apply::failure::named;
+use super::{Command, Replica, StateMachine};
+
+/// The memory for events, unless [`Replica::keep_events`] sets another limit.
+const KEPT_BYTES: usize = 64 << 20;
+/// The memory that counts for an event besides its key and value. It covers the places in a log and in a copy of it.
+const EVENT_BYTES: usize = 512;
+/// The size of a batch from [`Replica::events`].
+const BATCH_BYTES: usize = 1 << 20;
+/// The age of its state, in election timeouts, from which a replica sends subscribers elsewhere. An election takes less.
+const CUT_OFF_TIMEOUTS: u64 = 4;
+
+/// A place in the history of a cluster: after an entry, or between two events of one entry.
+///
+/// It means the same at every node, and can be stored. Positions of one cluster are ordered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Position {
+    /// The cluster. A cluster that was restored from a backup has another id.
+    pub cluster: ClusterId,
+    /// The consensus group.
+    pub group: GroupId,
+    /// The entry.
+    pub index: Index,
+    /// The number of this entry's events before the position, or `u32::MAX` if no further one follows.
+    pub events: u32,
+}
+
+impl Position {
+    /// Returns the position after an entry and all its events.
+    #[must_use]
+    pub const fn after(identity: Identity, index: Index) -> Self {
+        Self {
+            cluster: identity.cluster,
+            group: identity.group,
+            index,
+            events: u32::MAX,
+        }
+    }
+
+    fn has_history_of(self, other: Self) -> bool {
+        (self.cluster, self.group) == (other.cluster, other.group)
+    }
+}
+
+/// The events that a state machine has emitted for the present entry. It is a field of the machine, and no part of its
+/// image: see [`StateMachine::outbox`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outbox(Vec<(Bytes, Bytes)>);
+
+impl Outbox {
+    /// Emits an event. Subscribers [select](Filter) events by the key, and decode the value as the same type.
+    pub fn emit(&mut self, key: impl AsRef<[u8]>, value: &impl Command) {
+        let mut bytes = key.as_ref().to_vec();
+        let key_bytes = bytes.len();
+        value.encode_into(&mut bytes);
+        // Without spare capacity, which the limit on memory would miss.
+        let mut value = Bytes::from(bytes.into_boxed_slice());
+        self.0.push((value.split_to(key_bytes), value));
+    }
+
+    /// Removes the keys and encoded values. A replica does so after each entry; tests of a machine can, too.
+    pub fn take(&mut self) -> Vec<(Bytes, Bytes)> {
+        core::mem::take(&mut self.0)
+    }
+}
+
+/// An event of a committed entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Emitted<E = Bytes> {
+    /// The position just after this event.
+    pub position: Position,
+    /// The key, by which filters select it.
+    pub key: Bytes,
+    /// The value.
+    pub value: E,
+}
+
+impl Emitted {
+    fn memory_bytes(&self) -> usize {
+        EVENT_BYTES + self.key.len() + self.value.len()
+    }
+}
+
+/// Selects events by their keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Filter {
+    /// Events with this key.
+    Key(Bytes),
+    /// Events whose key begins with these bytes.
+    Prefix(Bytes),
+}
+
+impl Filter {
+    /// Selects all events.
+    pub const ALL: Self = Self::Prefix(Bytes::new());
+
+    /// Selects the events with this key.
+    pub fn key(key: impl AsRef<[u8]>) -> Self {
+        Self::Key(Bytes::copy_from_slice(key.as_ref()))
+    }
+
+    /// Selects the events whose key begins with these bytes.
+    pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
+        Self::Prefix(Bytes::copy_from_slice(prefix.as_ref()))
+    }
+
+    /// Returns whether events with this key are selected.
+    #[must_use]
+    pub fn matches(&self, key: &[u8]) -> bool {
+        match self {
+            Self::Key(wanted) => wanted == key,
+            Self::Prefix(prefix) => key.starts_with(prefix),
+        }
+    }
+}
+
+/// All selected events between two positions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    /// The events, in order.
+    pub events: Vec<Emitted>,
+    /// The position from which to continue. It advances even if no event is selected.
+    pub end: Position,
+    /// Whether the log goes on after `end`. Otherwise further events come only with new entries.
+    pub has_more: bool,
+}
+
+/// The reason why a node has no events for a subscriber. Another node may have them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum WatchRefusal {
+    /// The events after the position are no longer kept, or precede the node's start or its last restored snapshot.
+    #[error(
+        "the subscriber is at entry {}, and events are kept only after entry {}: read the state again, and watch from the \
+         position of that read",
+        after.index, start.index
+    )]
+    Behind {
+        /// The position of the subscriber.
+        after: Position,
+        /// The earliest position from which this node can continue.
+        start: Position,
+    },
+    /// The position belongs to another cluster or group.
+    #[error(
+        "the position belongs to group {} of cluster {}, found group {} of cluster {}: check the addresses; after a restore \
+         or `solo`, read the state again, and watch from the position of that read",
+        after.group, after.cluster, start.group, start.cluster
+    )]
+    OtherCluster {
+        /// The position of the subscriber.
+        after: Position,
+        /// The earliest position from which this node can continue.
+        start: Position,
+    },
+    /// The state machine has no [outbox](StateMachine::outbox).
+    #[error("the state machine emits no events: it does not implement the method `outbox`")]
+    NoEvents,
+    /// The subscriber has all events of this node, which may lack later ones: see [`Replica::current_until`].
+    #[error("the node has no contact with a leader, or does not keep up with it")]
+    CutOff,
+    /// The state of this node [is wrong](Replica::is_wrong).
+    #[error("the state of the node differs from that of the majority")]
+    WrongState,
+}
+
+/// The latest events of a replica. A driver can keep a copy, to serve subscribers on another thread.
+pub struct EventLog {
+    start: Position,
+    end: Position,
+    events: VecDeque<Emitted>,
+    bytes: usize,
+    bytes_max: usize,
+}
+
+impl fmt::Debug for EventLog {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} events after {:?}", self.events.len(), self.start)
+    }
+}
+
+impl EventLog {
+    /// Creates an empty log without a limit.
+    #[must_use]
+    pub const fn new(start: Position) -> Self {
+        Self {
+            start,
+            end: start,
+            events: VecDeque::new(),
+            bytes: 0,
+            bytes_max: usize::MAX,
+        }
+    }
+
+    /// Returns the position after which all events are kept.
+    #[must_use]
+    pub const fn start(&self) -> Position {
+        self.start
+    }
+
+    /// Returns the position of the latest event, or the start.
+    #[must_use]
+    pub fn latest(&self) -> Position {
+        self.events.back().map_or(self.start, |it| it.position)
+    }
+
+    /// Returns the memory that counts for the kept events: their keys and values, and 512 bytes for each.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the selected events after a position. It looks at events of about `bytes_max` bytes, and at least at one.
+    /// `is_current` tells whether the time is before [`Replica::current_until`].
+    ///
+    /// # Errors
+    ///
+    /// If the subscriber has to continue at another node.
+    pub fn read(
+        &self,
+        after: Position,
+        filter: &Filter,
+        bytes_max: usize,
+        is_current: bool,
+    ) -> Result<Batch, WatchRefusal> {
+        let start = self.start;
+        if start.cluster == ClusterId::NONE {
+            return Err(WatchRefusal::CutOff);
+        } else if !after.has_history_of(start) {
+            return Err(WatchRefusal::OtherCluster { after, start });
+        } else if after < start {
+            return Err(WatchRefusal::Behind { after, start });
+        }
+        let first = self.events.partition_point(|it| it.position <= after);
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        for event in self.events.range(first..) {
+            if filter.matches(&event.key) {
+                events.push(event.clone());
+            }
+            bytes += event.memory_bytes();
+            if bytes >= bytes_max {
+                let (end, has_more) = (event.position, true);
+                return Ok(Batch {
+                    events,
+                    end,
+                    has_more,
+                });
+            }
+        }
+        if events.is_empty() && !is_current {
+            return Err(WatchRefusal::CutOff);
+        }
+        // The subscriber may come from a node that is further.
+        let (end, has_more) = (self.end.max(after), false);
+        Ok(Batch {
+            events,
+            end,
+            has_more,
+        })
+    }
+
+    /// Appends all events between the end of this log and `end`, and removes the oldest ones beyond the limit.
+    pub fn extend(&mut self, events: impl IntoIterator<Item = Emitted>, end: Position) {
+        for event in events {
+            self.bytes += event.memory_bytes();
+            self.events.push_back(event);
+        }
+        self.end = self.end.max(end);
+        while self.bytes > self.bytes_max {
+            self.remove_oldest();
+        }
+    }
+
+    /// Removes the events up to a position, which may be after the end, or in another cluster.
+    pub fn forget(&mut self, up_to: Position) {
+        if !up_to.has_history_of(self.start) || up_to >= self.end {
+            (self.start, self.end, self.events, self.bytes) = (up_to, up_to, VecDeque::new(), 0);
+        }
+        while self.events.front().is_some_and(|it| it.position <= up_to) {
+            self.remove_oldest();
+        }
+        self.start = self.start.max(up_to);
+    }
+
+    fn remove_oldest(&mut self) {
+        if let Some(oldest) = self.events.pop_front() {
+            self.bytes -= oldest.memory_bytes();
+            self.start = oldest.position;
+        }
+    }
+
+    /// Returns the log of a replica that starts, if its machine emits events. Entries up to `stored` are in the machine's own
+    /// store, and are not applied again.
+    pub(super) fn of(machine: &mut impl StateMachine, stored: Position) -> Option<Box<Self>> {
+        take_events(machine, None)?;
+        let mut log = Box::new(Self::new(stored));
+        log.bytes_max = KEPT_BYTES;
+        Some(log)
+    }
+}
+
+/// Empties the outbox of a machine, if it has one.
+#[inline]
+pub(super) fn take_events(
+    machine: &mut impl StateMachine,
+    entry: Option<Index>,
+) -> Option<Vec<(Bytes, Bytes)>> {
+    named("StateMachine::outbox", entry, || machine.outbox()).map(Outbox::take)
+}
+
+impl<S: StateMachine> Executor<S> {
+    /// Collects the events of the entry that was just applied.
+    #[inline]
+    pub(super) fn collect_events(&mut self) {
+        let events = take_events(&mut self.machine, Some(self.applied));
+        if let Some(events) = events.filter(|events| !events.is_empty()) {
+            self.emitted.push((self.applied, events));
+        }
+    }
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Returns a batch of the selected events after a position. Call it again with [`Batch::end`]: at once if the batch
+    /// [has more](Batch::has_more), otherwise after the next drain.
+    ///
+    /// # Errors
+    ///
+    /// If the subscriber has to continue at another node.
+    pub fn events(
+        &self,
+        at: Time,
+        after: Position,
+        filter: &Filter,
+    ) -> Result<Batch, WatchRefusal> {
+        let is_current = at < self.current_until();
+        self.event_log()?
+            .read(after, filter, BATCH_BYTES, is_current)
+    }
+
+    /// Returns the latest events.
+    ///
+    /// # Errors
+    ///
+    /// If the state machine emits none, or its state is wrong.
+    pub fn event_log(&self) -> Result<&EventLog, WatchRefusal> {
+        let log = self.events.as_deref().ok_or(WatchRefusal::NoEvents)?;
+        (!self.is_wrong)
+            .then_some(log)
+            .ok_or(WatchRefusal::WrongState)
+    }
+
+    /// Sets the [memory](EventLog::bytes) for the latest events, from the next entry on. The default is 64 MiB.
+    pub fn keep_events(&mut self, bytes_max: usize) {
+        if let Some(log) = &mut self.events {
+            log.bytes_max = bytes_max;
+        }
+    }
+
+    /// Returns the time from which this node counts as cut off, unless it hears from a leader: when its state is four
+    /// election timeouts [old](Replica::staleness).
+    #[must_use]
+    pub fn current_until(&self) -> Time {
+        let limit = self
+            .options
+            .election_timeout
+            .0
+            .saturating_mul(CUT_OFF_TIMEOUTS);
+        let left = self
+            .staleness(self.now)
+            .and_then(|age| limit.checked_sub(age.0));
+        left.map_or(Time(0), |left| self.now + Span(left))
+    }
+
+    /// Keeps the events of the entries that were just applied, unless the state machine has failed.
+    #[inline]
+    pub(super) fn keep_emitted(&mut self) {
+        let (Some(log), Some(executor)) = (&mut self.events, &mut self.executor) else {
+            return;
+        };
+        let emitted = core::mem::take(&mut executor.emitted);
+        if self.failures.fatal.is_some() {
+            return;
+        }
+        let start = log.start;
+        let after = |index, events| Position {
+            index,
+            events,
+            ..start
+        };
+        let events = emitted.into_iter().flat_map(|(index, events)| {
+            let last = events.len();
+            (1..)
+                .zip(events)
+                .map(move |(number, (key, value))| Emitted {
+                    position: after(
+                        index,
+                        if number as usize == last {
+                            u32::MAX
+                        } else {
+                            number
+                        },
+                    ),
+                    key,
+                    value,
+                })
+        });
+        log.extend(events, after(self.applied, u32::MAX));
+    }
+
+    /// Forgets all events, because the state was replaced or cannot be trusted.
+    pub(super) fn forget_events(&mut self) {
+        if let Some(log) = &mut self.events {
+            let index = self.applied.max(self.durable.holds());
+            log.forget(Position::after(self.node.identity(), index));
+        }
+    }
+
+    /// Begins another history if the node has joined or left a cluster.
+    #[inline]
+    pub(super) fn follow_cluster(&mut self) {
+        let cluster = self.events.as_ref().map(|log| log.start.cluster);
+        if cluster.is_some_and(|cluster| cluster != self.node.identity().cluster) {
+            self.forget_events();
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! The positions of the states that queries have read, so that a subscriber can continue from a read.
+
+use alloc::vec::Vec;
+
+use crate::event::{Consistency, Event, Input};
+use crate::replica::{Position, Replica, StateMachine};
+use crate::types::{Index, RequestId, Time};
+
+/// The last applied entry at the time of each answer to a query.
+#[derive(Debug, Default)]
+pub(crate) struct ReadIndexes {
+    pub(crate) answers: Vec<(RequestId, Index)>,
+    /// The number of answers that the last drain has returned. They come first, ordered by request.
+    drained: usize,
+}
+
+impl ReadIndexes {
+    /// Ends a drain, and forgets the answers of the one before.
+    #[inline]
+    pub(crate) fn end_drain(&mut self) {
+        if !self.answers.is_empty() {
+            self.answers.drain(..self.drained);
+            self.answers.sort_unstable();
+            self.drained = self.answers.len();
+        }
+    }
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Returns the position of the state that a query has read, if the last [`Replica::drain`] has returned its reply. The
+    /// [events](Replica::events) after it are exactly the changes that the reply lacks.
+    #[must_use]
+    pub fn position_of(&self, query: RequestId) -> Option<Position> {
+        let drained = &self.reads.answers[..self.reads.drained];
+        let place = drained.binary_search_by_key(&query, |(request, _)| *request);
+        Some(Position::after(self.identity(), drained[place.ok()?].1))
+    }
+
+    /// Asks for an index that is at or after every command that was acknowledged before, without a query. A later
+    /// [`Replica::drain`] returns it as `Output::Done` with `Outcome::ReadReady`. This node may not have applied it yet.
+    pub fn read_index(&mut self, at: Time, request: RequestId) {
+        let consistency = Consistency::Linearizable;
+        let input = Input::Read {
+            request,
+            consistency,
+        };
+        self.handle(Event { at, input });
+    }
+}
