@@ -3,6 +3,7 @@
 //! | question | page |
 //! | --- | --- |
 //! | How do I replicate my own state machine? | [`embedding`] |
+//! | How do programs learn of changes at once? | [`watching`] |
 //! | What happens if my code panics, fails or hangs? | [`failures`] |
 //! | What do nodes need, and what to do after a failure? | [`operations`] |
 //! | What do the health checks, metrics and log messages mean? | [`monitoring`] |
@@ -15,12 +16,16 @@
 
 // Link targets within rustdoc. The pages have their own definitions for readers of the files.
 /// [failures]: failures
+/// [watching]: watching
 /// [encrypt]: procedures#turn-on-encryption
 /// [leases]: raft_kv#leases
 /// [different-data]: operations#different-data-on-the-nodes
 #[doc = ""]
 #[doc = include_str!("../docs/embedding.md")]
 pub mod embedding {}
+
+#[doc = include_str!("../docs/watching.md")]
+pub mod watching {}
 
 #[doc = include_str!("../docs/failures.md")]
 pub mod failures {}

@@ -57,6 +57,8 @@
 //! | create a cluster | [`init`], [`Seat`] |
 //! | run a node | [`Server`], [`ServerOptions`], [`ServerStatus`] |
 //! | send commands and queries | [`Client`], [`Session`], [`RemoteClient`], [`ClientError`] |
+//! | learn of changes | [`Client::watch`], [`RemoteClient::watch`], [`Watch`] |
+//! | operate a cluster from another process | [`RemoteAdmin`] |
 //! | add a node | [`init_joiner`], [`Joiner`] |
 //! | test without sockets and files | [`Network`] |
 //!
@@ -78,13 +80,13 @@
 //!
 //! # Examples
 //!
-//! The folder `examples` has a replicated counter, an async service, a periodic job, a lock service, a job queue with
+//! The folder `examples` has a replicated counter, an async service, a periodic job, a lock service, a service registry, a job queue with
 //! workers in other processes, state that is larger than memory, the script of the Python library *consensual*, and a
 //! custom transport over HTTP. The [`guide`] covers embedding and operations.
 //!
 //! # Threads
 //!
-//! A server starts six threads. Optional parts such as metrics, a client port or name lookups add their own.
+//! A server starts six threads. Optional parts such as metrics, a client port, subscribers or name lookups add their own.
 //!
 //! | thread | work |
 //! | --- | --- |
@@ -168,7 +170,10 @@ pub use self::net::password::{Password, PasswordError};
 pub use self::net::tls::TlsOptions;
 #[doc(hidden)]
 pub use self::remote::check_client_frames;
-pub use self::remote::{AsyncRemoteClient, ClientPort, RemoteClient, RemoteError, RemoteOptions};
+pub use self::remote::{
+    AsyncRemoteClient, ClientPort, RemoteAdmin, RemoteClient, RemoteError, RemoteMember,
+    RemoteOptions, RemoteStatus,
+};
 pub use self::runtime::leadership::LeadershipEvents;
 pub use self::server::client::Client;
 pub use self::server::client::futures::AsyncClient;
@@ -176,6 +181,7 @@ pub use self::server::client::pending::Pending;
 pub use self::server::client::processors::CallError;
 pub use self::server::client::queue::Queue;
 pub use self::server::client::session::Session;
+pub use self::server::client::watch::{Watch, WatchError};
 #[cfg(feature = "metrics")]
 pub use self::server::metrics::{serve_metrics, serve_metrics_with_reads};
 pub use self::server::network::{Network, NetworkOptions};

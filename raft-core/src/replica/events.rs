@@ -227,8 +227,8 @@ impl EventLog {
         self.bytes
     }
 
-    /// Returns the selected events after a position. It looks at events of about `bytes_max` bytes, and at least at one.
-    /// `is_current` tells whether the time is before [`Replica::current_until`].
+    /// Returns the selected events after a position. The batch ends after about `bytes_max` bytes, of which each event that
+    /// is left out takes 512. `is_current` tells whether the time is before [`Replica::current_until`].
     ///
     /// # Errors
     ///
@@ -253,8 +253,9 @@ impl EventLog {
         for event in self.events.range(first..) {
             if filter.matches(&event.key) {
                 events.push(event.clone());
+                bytes += event.key.len() + event.value.len();
             }
-            bytes += event.memory_bytes();
+            bytes += EVENT_BYTES;
             if bytes >= bytes_max {
                 let (end, has_more) = (event.position, true);
                 return Ok(Batch {
@@ -264,7 +265,7 @@ impl EventLog {
                 });
             }
         }
-        if events.is_empty() && !is_current {
+        if self.end <= after && !is_current {
             return Err(WatchRefusal::CutOff);
         }
         // The subscriber may come from a node that is further.

@@ -5,6 +5,11 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
+use std::time::Duration;
+
+use raft_core::Time;
+
+use crate::base::clock::until;
 
 /// A value, and the waker of the thread or task that waits for it.
 #[derive(Debug)]
@@ -74,13 +79,25 @@ impl<T> Slot<T> {
         if let Some(found) = self.look(&mut take) {
             return found;
         }
-        let waker = Waker::from(Arc::new(Unpark(thread::current())));
-        let context = Context::from_waker(&waker);
-        loop {
-            if let Poll::Ready(found) = self.poll(&context, &mut take) {
-                return found;
-            }
-            thread::park();
+        let found = block_on(None, |context| self.poll(context, &mut take));
+        found.unwrap_or_else(|| unreachable!("there is no deadline"))
+    }
+}
+
+/// Blocks the thread until `poll` is ready. Returns `None` at the deadline.
+pub(crate) fn block_on<R>(
+    deadline: Option<Time>,
+    mut poll: impl FnMut(&mut Context<'_>) -> Poll<R>,
+) -> Option<R> {
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    loop {
+        if let Poll::Ready(found) = poll(&mut Context::from_waker(&waker)) {
+            return Some(found);
+        }
+        match deadline.map(until) {
+            None => thread::park(),
+            Some(Duration::ZERO) => return None,
+            Some(left) => thread::park_timeout(left),
         }
     }
 }

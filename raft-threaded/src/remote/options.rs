@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::net::password::Password;
+use crate::types::address::parse_address;
 
 /// The options of a port for [`RemoteClient`](crate::RemoteClient), see
 /// [`Server::serve_clients`](crate::Server::serve_clients).
@@ -26,6 +27,17 @@ pub struct ClientPort {
     ///
     /// Default: none.
     pub password: Option<Password>,
+    /// The password of a [`RemoteAdmin`](crate::RemoteAdmin), which must differ from that of clients. It also allows commands
+    /// and queries.
+    ///
+    /// Default: none, which turns remote administration off.
+    pub admin_password: Option<Password>,
+    /// The address at which clients reach this port, as `host:port`. They learn it from any member, so it must be valid for the
+    /// certificate, too.
+    ///
+    /// Default: the address that the port listens on. If that is `0.0.0.0` or `[::]`, the host is the one at which peers reach
+    /// this node.
+    pub advertise: Option<String>,
     /// The maximum number of clients. Another one is refused, and tries the next server.
     ///
     /// Default: 1,024. Each client needs a file descriptor.
@@ -56,7 +68,8 @@ pub struct ClientPort {
     ///
     /// Default: 10 s.
     pub handshake_timeout: Duration,
-    /// The time after which a connection without traffic is closed. Its client connects again when it needs to.
+    /// The time after which a connection without traffic is closed. Its client connects again when it needs to. A client that
+    /// follows the members or watches events is never idle.
     ///
     /// Default: 10 min.
     pub idle_timeout: Duration,
@@ -69,6 +82,8 @@ impl ClientPort {
         Self {
             listen,
             password: None,
+            admin_password: None,
+            advertise: None,
             clients_max: 1_024,
             request_bytes_max: 16 << 20,
             requests_max: 1_024,
@@ -76,6 +91,43 @@ impl ClientPort {
             memory_bytes_max: 256 << 20,
             handshake_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(600),
+        }
+    }
+
+    /// Returns why no port can be opened with these options, if so.
+    pub(super) fn check(&self) -> Result<(), String> {
+        if self.clients_max == 0 || self.handshake_timeout.is_zero() || self.idle_timeout.is_zero()
+        {
+            return Err(
+                "`clients_max`, `handshake_timeout` and `idle_timeout` must be above zero"
+                    .to_string(),
+            );
+        }
+        if let (Some(admin), Some(client)) = (&self.admin_password, &self.password)
+            && client.is(&admin.first())
+        {
+            return Err(
+                "`admin_password` must differ from `password`, or every client could administer"
+                    .to_string(),
+            );
+        }
+        let invalid = self
+            .advertise
+            .as_ref()
+            .and_then(|it| Some((it, parse_address(it).err()?)));
+        invalid.map_or(Ok(()), |(it, error)| {
+            Err(format!(
+                "`advertise` is '{it}', which is no address: {error}"
+            ))
+        })
+    }
+
+    /// Returns the address for the other members of a port that listens at `bound`. Without a host, it is that for peers.
+    pub(super) fn advertised(&self, bound: SocketAddr) -> String {
+        match &self.advertise {
+            Some(address) => address.clone(),
+            None if bound.ip().is_unspecified() => format!(":{}", bound.port()),
+            None => bound.to_string(),
         }
     }
 }
@@ -95,6 +147,11 @@ pub struct RemoteOptions {
     /// The addresses of the client ports, preferably all. Any server accepts any request; the client stays with one
     /// until it fails.
     pub nodes: Vec<String>,
+    /// Whether the client learns the addresses of all members, and of new ones, once it has connected. It then keeps a
+    /// connection even while it is idle, and survives the replacement of all servers in `nodes`.
+    ///
+    /// Default: true.
+    pub follows_members: bool,
     /// The password, if the servers require one.
     pub password: Option<Password>,
     /// The file with the certificates of the authority, if the servers encrypt. Each server's certificate must be valid
@@ -122,6 +179,7 @@ impl RemoteOptions {
     pub fn new<A: Into<String>>(nodes: impl IntoIterator<Item = A>) -> Self {
         Self {
             nodes: nodes.into_iter().map(Into::into).collect(),
+            follows_members: true,
             password: None,
             #[cfg(feature = "tls")]
             tls_ca: None,

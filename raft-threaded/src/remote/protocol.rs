@@ -1,4 +1,4 @@
-//! The messages between a [`RemoteClient`](super::RemoteClient) and the client port of a server: format "client 1.1".
+//! The messages between a [`RemoteClient`](super::RemoteClient) and the client port of a server: format "client 1.2".
 //!
 //! Both directions are streams of frames: the length of the body and its CRC-32 (`u32` each), then the body. All
 //! numbers are little-endian.
@@ -6,7 +6,7 @@
 //! | body | fields |
 //! | --- | --- |
 //! | hello, the client's first | magic `raft-cli`, major and minor version (`u16` each), length of the password (`u16`), password |
-//! | welcome, the server's first | magic, major and minor version, 0, longest request (`u64`), most requests without an answer (`u32`) |
+//! | welcome, the server's first | magic, major and minor version, 0, longest request (`u64`), most requests without an answer (`u32`); since 1.2 the node's id and its roster, as a value of [`super::calls`] |
 //! | refusal, instead of it or before the end | magic, major and minor version, code of the failure (`u8`), text in UTF-8 |
 //! | request | id (`u64`), kind (`u8`), fields |
 //! | answer, in any order | id of the request, kind (`u8`), fields |
@@ -17,6 +17,7 @@
 //! | command | 1 | session as term and index, sequence, lowest sequence without a reply (`u64` each), encoded command |
 //! | query | 2 | consistency (`u8`): 0 linearizable, 1 with a lease; encoded query |
 //! | end a session, since 1.1 | 3 | term and index (`u64` each); the answer is an empty reply |
+//! | call, since 1.2 | 4 | see [`super::calls`] |
 //!
 //! | answer | kind | fields |
 //! | --- | --- | --- |
@@ -34,16 +35,18 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use raft_core::replica::{Sequence, Serial, SessionId};
-use raft_core::{Consistency, EntryId, Index, Term};
+use raft_core::{Consistency, EntryId, Index, NodeId, Term};
 
 use crate::net::client_memory::Excess;
 use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, take_frame};
 use crate::net::wrong_protocol::{is_http, is_tls, refuse_http};
+use crate::remote::calls::{self, CALLS_MINOR};
 use crate::types::retry::Failure;
+use crate::types::roster::Roster;
 
 const MAGIC: [u8; 8] = *b"raft-cli";
 /// The major and the minor version of the format.
-pub(super) const VERSION: (u16, u16) = (1, 1);
+pub(super) const VERSION: (u16, u16) = (1, 2);
 
 /// The longest hello or welcome: a hello with the longest password.
 pub(super) const HELLO_BYTES_MAX: u64 = 14 + u16::MAX as u64;
@@ -67,13 +70,15 @@ pub(super) enum Welcome {
     Refused(Failure, String),
 }
 
-/// The limits of a server for one connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The limits of a server for one connection, and its place in the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Terms {
     /// The longest command or query.
     pub(super) request_bytes_max: u64,
-    /// The number of requests that may be without an answer.
+    /// The number of requests that may be without an answer, besides polls.
     pub(super) requests_max: u32,
+    /// The node and its members; `None` for a server before 1.2, which knows no calls.
+    pub(super) member: Option<(NodeId, Roster)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,6 +87,7 @@ pub(super) enum Request {
     Command(Serial, Bytes),
     Query(Consistency, Bytes),
     End(SessionId),
+    Call(Bytes),
     /// A request of a later minor version.
     Other(u8),
 }
@@ -287,6 +293,10 @@ impl Welcome {
                 out.put_u8(0);
                 out.put_u64_le(terms.request_bytes_max);
                 out.put_u32_le(terms.requests_max);
+                terms
+                    .member
+                    .iter()
+                    .for_each(|member| out.put_slice(&calls::encode(member, &[])));
             }
             Self::Refused(failure, why) => {
                 out.put_u8(code(*failure));
@@ -296,11 +306,12 @@ impl Welcome {
     }
 
     pub(super) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
-        take_prefix(&mut body)?;
+        let minor = take_prefix(&mut body)?;
         match body.try_get_u8()? {
             0 => Ok(Self::Accepted(Terms {
                 request_bytes_max: body.try_get_u64_le()?,
                 requests_max: body.try_get_u32_le()?,
+                member: calls::take(&mut body).filter(|_| minor >= CALLS_MINOR),
             })),
             code => Ok(Self::Refused(failure(code)?, text(&body))),
         }
@@ -331,6 +342,10 @@ impl Request {
                 out.put_u8(3);
                 put_session(*session, out);
             }
+            Self::Call(call) => {
+                out.put_u8(4);
+                out.put_slice(call);
+            }
             Self::Other(kind) => out.put_u8(*kind),
         }
     }
@@ -356,6 +371,7 @@ impl Request {
                 Self::Query(consistency, body)
             }
             3 => Self::End(take_session(&mut body)?),
+            4 => Self::Call(body),
             kind => Self::Other(kind),
         };
         Ok((id, request))
@@ -363,6 +379,15 @@ impl Request {
 }
 
 impl Answer {
+    /// Returns the answer with a reply, or with `failure` if that is too long.
+    pub(super) fn reply(reply: Bytes, failure: Failure) -> Self {
+        if reply.len() as u64 <= ANSWER_BYTES_MAX / 2 {
+            return Self::Reply(reply);
+        }
+        let why = format!("a reply of {} bytes is too long to be sent", reply.len());
+        Self::Failed(failure, why)
+    }
+
     pub(super) fn put(&self, id: u64, out: &mut BytesMut) {
         out.put_u64_le(id);
         match self {

@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::calls::{Call, decode_events, encode, encode_events, take};
 use super::protocol::{
     Answer, Hello, Intake, Received, Refusal, Request, Welcome, frame, put_frame,
 };
@@ -38,6 +39,12 @@ pub fn check_client_frames(bytes: &[u8], piece: usize) {
     if let Ok((id, answer)) = Answer::decode(body.clone()) {
         let again = Answer::decode(written(&|out| answer.put(id, out)));
         assert_eq!(again, Ok((id, answer)));
+    }
+    if let Some(call) = take::<Call>(&mut body.clone()) {
+        assert_eq!(take(&mut encode(&call, &[])), Some(call));
+    }
+    if let Some(events) = decode_events(body.clone()) {
+        assert_eq!(decode_events(encode_events(&events)), Some(events));
     }
     if let Ok(welcome) = Welcome::decode(body) {
         let again = Welcome::decode(written(&|out| welcome.put(out)));

@@ -4,8 +4,10 @@ use quickcheck::{Arbitrary, Gen};
 
 use super::*;
 use crate::base::fixtures::entry_id;
+use crate::remote::calls::{Call, Order, decode_events, encode_events};
 use crate::remote::protocol_check::{check_client_frames, read};
 use crate::transport::handshake::Opening;
+use crate::types::membership::{Joiner, Part};
 
 const SEEDS: u64 = 500;
 
@@ -15,7 +17,7 @@ fn entry(choices: &mut Gen) -> EntryId {
 
 fn request(choices: &mut Gen) -> Request {
     let bytes = Bytes::from(Vec::<u8>::arbitrary(choices));
-    match u8::arbitrary(choices) % 4 {
+    match u8::arbitrary(choices) % 5 {
         0 => Request::Register,
         1 => {
             let serial = Serial {
@@ -26,6 +28,7 @@ fn request(choices: &mut Gen) -> Request {
             Request::Command(serial, bytes)
         }
         2 => Request::Query(Consistency::Lease, bytes),
+        3 => Request::Call(bytes),
         _ => Request::Query(Consistency::Linearizable, bytes),
     }
 }
@@ -138,6 +141,7 @@ fn the_encoding_of_version_1_0_is_stable() {
     let terms = Terms {
         request_bytes_max: 1 << 24,
         requests_max: 1_024,
+        member: None,
     };
     let serial = Serial {
         session: SessionId(entry_id(2, 5)),
@@ -149,11 +153,11 @@ fn the_encoding_of_version_1_0_is_stable() {
     let check = |put: &dyn Fn(&mut BytesMut), expected: &[u8]| assert_eq!(frame(put), expected);
     check(
         &|out| hello().put(out),
-        b"\x14\0\0\0\xe4\x6e\xbc\x99raft-cli\x01\0\x01\0\x06\0sesame",
+        b"\x14\0\0\0\xe7\xd5\x8b\x72raft-cli\x01\0\x02\0\x06\0sesame",
     );
     check(
-        &|out| Welcome::Accepted(terms).put(out),
-        b"\x19\0\0\0\x68\x54\xe6\x2braft-cli\x01\0\x01\0\0\0\0\0\x01\0\0\0\0\0\x04\0\0",
+        &|out| Welcome::Accepted(terms.clone()).put(out),
+        b"\x19\0\0\0\x11\x3e\x9b\x3araft-cli\x01\0\x02\0\0\0\0\0\x01\0\0\0\0\0\x04\0\0",
     );
     check(
         &|out| command.put(7, out),
@@ -164,4 +168,86 @@ fn the_encoding_of_version_1_0_is_stable() {
         &|out| refused.put(7, out),
         b"\x0b\0\0\0\x0a\x88\x80a\x07\0\0\0\0\0\0\0\x07no",
     );
+}
+
+/// Variants of calls are only appended, and the fields of their types never change.
+#[test]
+fn the_encoding_of_version_1_2_is_stable() {
+    use raft_core::replica::{Batch, Emitted, Position, WatchRefusal};
+    use raft_core::{ClusterId, GroupId, Span};
+
+    let (cluster, group, index, events) = (ClusterId(9), GroupId(8), Index(7), 6);
+    let (after, wait, node) = (
+        Position {
+            cluster,
+            group,
+            index,
+            events,
+        },
+        Span(5),
+        NodeId(4),
+    );
+    let joiner = Joiner {
+        node,
+        address: "a".into(),
+        part: Part::Learner,
+    };
+    for (call, expected) in [
+        (Call::Stale, &b"\0"[..]),
+        (Call::Position, b"\x02"),
+        (
+            Call::Events {
+                after,
+                is_prefix: true,
+                wait,
+            },
+            b"\x03\x09\x08\x07\x06\x01\x05",
+        ),
+        (Call::Roster { known: 3, wait }, b"\x04\x03\x05"),
+        (
+            Call::Order(None, Order::Attach(vec![joiner])),
+            b"\x05\0\x03\x01\x04\x01a\x01",
+        ),
+        (
+            Call::Order(Some(node), Order::Record(None)),
+            b"\x05\x01\x04\x09\0",
+        ),
+    ] {
+        assert_eq!(calls::encode(&call, &[]), expected, "{call:?}");
+    }
+    let roster = Roster {
+        cluster,
+        is_current: true,
+        members: vec![(node, Some("a".into()))],
+    };
+    assert_eq!(
+        calls::encode(&roster, &[]),
+        &b"\x09\x01\x01\x04\x01\x01a"[..]
+    );
+    let events = vec![Emitted {
+        position: after,
+        key: "k".into(),
+        value: "va".into(),
+    }];
+    for (reply, expected) in [
+        (
+            Ok(Batch {
+                events,
+                end: after,
+                has_more: false,
+            }),
+            &b"\0\x09\x08\x07\x06\x07\0\0\0\0\0\0\0\x06\0\0\0\x01\0\0\0\x02\0\0\0kva"[..],
+        ),
+        (
+            Err(WatchRefusal::OtherCluster {
+                after,
+                start: after,
+            }),
+            b"\x01\x01\x09\x08\x07\x06\x09\x08\x07\x06",
+        ),
+    ] {
+        assert_eq!(encode_events(&reply), expected);
+        assert_eq!(decode_events(expected.into()), Some(reply));
+        assert_eq!(decode_events(expected[..expected.len() - 1].into()), None);
+    }
 }

@@ -1,7 +1,7 @@
 //! Requests to a replica, and their answers. Clients in this process and [fronts](super::front) use the same ones.
 
 use bytes::Bytes;
-use raft_core::replica::{Serial, SessionId, Stale, StateMachine};
+use raft_core::replica::{Position, Serial, SessionId, Stale, StateMachine};
 use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{
     ClusterId, Consistency, EntryId, MemberChange, MembershipChange, NodeId, Outcome, RequestId,
@@ -27,6 +27,8 @@ pub(crate) enum Request<S: StateMachine> {
     Query(Consistency, S::Query),
     /// Answer a query immediately from the state of this node, which may be stale.
     QueryStale(S::Query),
+    /// Return a position at or after all acknowledged commands.
+    Position,
     /// Carry out an administrative request.
     Admin(AdminOp),
 }
@@ -130,6 +132,8 @@ pub(crate) enum Setting {
     WholeCommands,
     /// Compare the states of the members at this interval.
     CompareInterval(Span),
+    /// Keep events in this much memory.
+    EventBytes(usize),
 }
 
 impl MemberOp {
@@ -184,6 +188,8 @@ pub(crate) enum AdminOutcome {
     Part(Result<Chunk, SnapshotError>),
     /// The pieces of a recording.
     Recorded(Vec<Bytes>),
+    /// The answer to [`Request::Position`].
+    Position(Position),
     /// A setting of this server was changed.
     Set,
 }

@@ -4,6 +4,7 @@ pub(crate) mod client;
 pub mod conformance;
 #[cfg(test)]
 mod counter;
+pub(crate) mod feed;
 #[cfg(feature = "metrics")]
 pub(crate) mod metrics;
 pub(crate) mod network;
@@ -37,6 +38,7 @@ use crate::runtime::host::io::Io;
 use crate::runtime::host::threads::{self, Threads};
 use crate::runtime::host::{Host, TCP_TOKENS};
 use crate::runtime::leadership::{LeadershipEvents, reports};
+use crate::runtime::request::Setting;
 use crate::runtime::resources::Resources;
 use crate::server::client::Client;
 use crate::server::ports::Ports;
@@ -325,7 +327,7 @@ where
         for number in 0.. {
             match requests.record(Some(number)).wait() {
                 Ok(more) if !more.is_empty() => pieces.extend(more),
-                // A server in memory has no history.
+                // The recording is of use even if the disk is too slow for the history.
                 Ok(_) | Err(ClientError::Overloaded) => break,
                 Err(error) => return Err(error.into()),
             }
@@ -340,7 +342,7 @@ where
     ///
     /// If the server has stopped.
     pub fn record_commands(&self) -> Result<(), ClientError> {
-        self.client().requests.record_commands().wait()
+        self.client().requests.set(Setting::WholeCommands).wait()
     }
 
     /// Sets the interval at which the members compare their states, if the state machine has a
@@ -354,8 +356,21 @@ where
     ///
     /// If the server has stopped.
     pub fn compare_states(&self, interval: Duration) -> Result<(), ClientError> {
-        let interval = clock::span(interval);
-        self.client().requests.compare_states(interval).wait()
+        let setting = Setting::CompareInterval(clock::span(interval));
+        self.client().requests.set(setting).wait()
+    }
+
+    /// Sets the memory for the latest [events](crate::guide::watching) of the state machine, which decides how far subscribers
+    /// may fall behind. Default 64 MiB.
+    ///
+    /// # Errors
+    ///
+    /// If the server has stopped.
+    pub fn keep_events(&self, bytes_max: usize) -> Result<(), ClientError> {
+        self.client()
+            .requests
+            .set(Setting::EventBytes(bytes_max))
+            .wait()
     }
 
     /// Reports changes of role, term and leader, to act only while this node leads. Each call creates a receiver of its

@@ -16,6 +16,7 @@ use crate::runtime::group::{Group, Hosted};
 use crate::runtime::host::WAKER;
 use crate::runtime::host::io::AnyGroup;
 use crate::runtime::host::shared::SharedThread;
+use crate::server::feed::Feed;
 use crate::server::ports::Counts;
 use crate::storage::snapshots::{AbortableStore, SnapshotThreads, SnapshotWorkers};
 use crate::types::error::StartError;
@@ -30,6 +31,7 @@ pub(crate) struct ServerHandle<S: StateMachine> {
     pub(crate) shared: Option<Arc<SharedThread>>,
     /// Counters of the ports for clients in other processes.
     pub(crate) counts: Arc<Counts>,
+    pub(crate) feed: Arc<Feed>,
 }
 
 impl<S: StateMachine> Clone for ServerHandle<S> {
@@ -38,6 +40,7 @@ impl<S: StateMachine> Clone for ServerHandle<S> {
             calls: self.calls.clone(),
             shared: self.shared.clone(),
             counts: Arc::clone(&self.counts),
+            feed: Arc::clone(&self.feed),
         }
     }
 }
@@ -93,6 +96,7 @@ pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Se
         calls: group.outlet.clone(),
         shared,
         counts: Arc::default(),
+        feed: Arc::default(),
     };
     Ok((Box::new(group), handle, threads))
 }

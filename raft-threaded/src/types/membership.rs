@@ -1,6 +1,7 @@
 //! Types for changes of membership.
 
 use raft_core::{ClusterId, MemberChange, NodeId, StorageId};
+use serde::{Deserialize, Serialize};
 
 /// A node that is to join a cluster. Either it runs on an empty store ([`crate::init_joiner`]) and waits, or it is a
 /// former member that joins again with its data.
@@ -11,7 +12,7 @@ use raft_core::{ClusterId, MemberChange, NodeId, StorageId};
 ///
 /// let joiner = Joiner { node: NodeId(4), address: "db4:7104".into(), part: Part::Voter };
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Joiner {
     /// The node's id.
     pub node: NodeId,
@@ -23,7 +24,7 @@ pub struct Joiner {
 
 /// The role of a member in its cluster: voter or learner.
 #[doc(alias("Role", "suffrage"))]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Part {
     /// Receives all entries and votes, after it has caught up.
     Voter,

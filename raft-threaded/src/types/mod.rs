@@ -6,5 +6,6 @@ pub(crate) mod log_stats;
 pub(crate) mod membership;
 pub(crate) mod remote_error;
 pub(crate) mod retry;
+pub(crate) mod roster;
 pub(crate) mod standing;
 pub(crate) mod status;

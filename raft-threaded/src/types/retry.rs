@@ -58,8 +58,8 @@ const PAUSES: [Span; 2] = [Span::from_millis(2), Span::from_millis(200)];
 /// The attempts at one request.
 #[derive(Debug)]
 pub(crate) struct Attempts {
-    /// The number of nodes that can be asked.
-    nodes: usize,
+    /// The number of nodes that can be asked, at least 1.
+    pub(crate) nodes: usize,
     until: Time,
     /// Whether the request can take effect, so that its outcome matters.
     has_effect: bool,

@@ -16,3 +16,4 @@ mod simulated_kv;
 mod support;
 mod torture;
 mod upgrade;
+mod watchers;

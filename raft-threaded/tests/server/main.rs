@@ -4,10 +4,13 @@
 
 mod embedded;
 mod failures;
+mod following;
 mod futures;
 mod leadership;
+mod ledgers;
 mod network;
 mod remote;
+mod remote_admin;
 mod remote_limits;
 mod restores;
 mod sessions;
@@ -17,3 +20,4 @@ mod submitted;
 mod support;
 mod transports;
 mod types;
+mod watching;

@@ -222,7 +222,9 @@ fn a_refused_client_gets_the_reason() {
     assert_eq!(refused(), Some(6));
 
     // The first server is full, so the second client finds another one.
-    let one = client(at(first, "sesame"));
+    let mut staying = at(first, "sesame");
+    staying.follows_members = false;
+    let one = client(staying);
     one.propose(&Serde(1)).unwrap();
     let mut options = nodes.options();
     options.password = Password::new("sesame");

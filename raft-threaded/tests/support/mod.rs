@@ -8,6 +8,7 @@
 )]
 
 mod counter;
+mod ledger;
 #[cfg(feature = "raft-kv")]
 mod log;
 #[cfg(feature = "raft-kv")]
@@ -23,6 +24,7 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Socket, Type};
 
 pub use self::counter::{Counter, add, leader, sum};
+pub use self::ledger::*;
 #[cfg(feature = "raft-kv")]
 pub use self::log::log;
 #[cfg(feature = "raft-kv")]

@@ -162,7 +162,10 @@ pub(crate) fn outcome(outcome: AdminOutcome) -> Reply {
             | Outcome::Rejected(_)
             | Outcome::Superseded(_)
             | Outcome::Unknown,
-        ) => unreachable!("an administrative request succeeds or ends in an error"),
+        )
+        | AdminOutcome::Position(_) => {
+            unreachable!("an administrative request succeeds or ends in an error")
+        }
     }
 }
 

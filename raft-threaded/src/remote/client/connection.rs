@@ -1,13 +1,13 @@
 //! A client's connection to one server.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mio::{Registry, Token};
-use raft_core::Time;
+use raft_core::{NodeId, Time};
 
 use crate::base::clock::{self, span};
 use crate::net::dial::dial;
@@ -27,6 +27,10 @@ use crate::types::retry::Failure;
 #[derive(Debug, Default)]
 pub(super) struct Node {
     pub(crate) address: String,
+    /// The node that answered there last, if it told its id.
+    pub(super) id: Option<NodeId>,
+    /// Whether the last attempt to connect has failed.
+    pub(super) is_unreachable: bool,
     pub(super) link: Link,
     /// Requests that wait for the connection, or for the answers to others.
     pub(super) queue: VecDeque<u64>,
@@ -46,6 +50,18 @@ pub(super) enum Link {
 }
 
 impl Node {
+    pub(super) fn at(address: &str) -> Self {
+        Self {
+            address: address.to_string(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the server has a connection, and no request.
+    pub(super) fn is_unused(&self) -> bool {
+        matches!(&self.link, Link::Open(open) if open.sent.is_empty()) && self.queue.is_empty()
+    }
+
     /// Returns whether queued requests can be sent, or need a connection.
     pub(super) fn can_send(&self) -> bool {
         let can_send = match &self.link {
@@ -74,9 +90,11 @@ impl Link {
 pub(crate) struct Open {
     pub(crate) stream: Framed,
     input: BytesMut,
-    pub(super) terms: Terms,
+    pub(super) terms: Box<Terms>,
     /// The requests without an answer, by the number of their attempt.
     pub(crate) sent: BTreeMap<u64, u64>,
+    /// The polls among these attempts, which do not count for the server's limit.
+    pub(super) polls: BTreeSet<u64>,
     /// When anything was last received.
     pub(super) heard: Time,
     /// When anything was last received or sent.
@@ -87,7 +105,7 @@ pub(crate) struct Open {
 #[derive(Debug)]
 pub(crate) struct Accepted {
     stream: Stream<TcpStream>,
-    terms: Terms,
+    pub(super) terms: Terms,
 }
 
 /// A failed attempt.
@@ -209,8 +227,9 @@ impl Open {
         Ok(Self {
             stream: Framed::new(stream, registry, token)?,
             input: BytesMut::new(),
-            terms,
+            terms: terms.into(),
             sent: BTreeMap::new(),
+            polls: BTreeSet::new(),
             heard: clock::now(),
             moved: clock::now(),
         })
@@ -218,7 +237,7 @@ impl Open {
 
     /// Returns whether another request can be sent now.
     pub(crate) fn has_room(&self) -> bool {
-        self.sent.len() < self.terms.requests_max as usize
+        self.sent.len() - self.polls.len() < self.terms.requests_max as usize
             && self.stream.output.len() < OUTPUT_BYTES_MAX
     }
 

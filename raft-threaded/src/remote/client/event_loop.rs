@@ -12,22 +12,26 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
 use mio::{Events, Poll, Registry, Token};
-use raft_core::replica::{MachineFailure, Serial};
-use raft_core::{Bytes, Span, Time};
+use raft_core::replica::{MachineFailure, Position, Serial, WatchRefusal};
+use raft_core::{Bytes, NodeId, Span, Time};
 use tracing::error;
 
-use super::connection::{Accepted, Cause, Failed, Link, Node, Open, connect};
+use super::connection::{Accepted, Cause, Failed, Link, Open, connect};
 use super::handle::{Counts, Done, Submission, Task};
+use super::servers::Servers;
 use super::sessions::Sessions;
-use crate::base::clock::{self, after, span};
+use crate::base::clock::{self, span};
 use crate::base::inbox::Wakeup;
+use crate::remote::calls::{Call, WAIT_MAX, encode, take};
 use crate::remote::options::RemoteOptions;
-use crate::remote::protocol::{Answer, Request, put_frame};
+use crate::remote::protocol::{Answer, Request, Terms, put_frame};
 use crate::types::remote_error::RemoteError;
 use crate::types::retry::{Attempts, Failure};
 
 pub(crate) const WAKER: Token = Token(0);
 const FIRST_NODE: usize = 1;
+/// The length of the serial number of a command, which a call may use besides the limit for requests.
+const SERIAL_BYTES: usize = 32;
 const SCRATCH_BYTES: usize = 64 << 10;
 /// The number of silent connections to one server that are kept for late replies.
 const SILENT_MAX: usize = 4;
@@ -51,6 +55,12 @@ struct Ask {
     stage: Stage,
     /// The index of the server to ask.
     server: usize,
+    /// The servers that have failed in this round.
+    tried: BTreeSet<usize>,
+    /// The latest refusal of a call, which says nothing about other requests to that server.
+    refusal: Option<String>,
+    /// The nodes that lack the events for this poll, and the reply of one. It is the result unless another node has them.
+    gap: (BTreeSet<NodeId>, Option<Bytes>),
     /// When something has to happen even without an answer.
     due: Time,
 }
@@ -77,7 +87,9 @@ pub(super) struct Driver {
     counts: Arc<Counts>,
     /// For threads that connect.
     connected: (Sender<Connected>, Receiver<Connected>),
-    nodes: Vec<Node>,
+    nodes: Servers,
+    /// Whether a poll for the members is under way.
+    is_following: bool,
     /// The index of the server for new requests.
     server: usize,
     asks: BTreeMap<u64, Ask>,
@@ -102,12 +114,9 @@ impl Driver {
         orders: Receiver<Submission>,
         counts: Arc<Counts>,
     ) -> Self {
-        let node = |address: &String| Node {
-            address: address.clone(),
-            ..Node::default()
-        };
         Self {
-            nodes: options.nodes.iter().map(node).collect(),
+            nodes: Servers::new(&options.nodes),
+            is_following: false,
             options: Arc::new(options),
             registry,
             wakeup,
@@ -202,7 +211,10 @@ impl Driver {
                 Ok((task, timeout, done)) => self.begin(task, timeout, Some(done)),
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {
-                    self.is_closing = true;
+                    if !core::mem::replace(&mut self.is_closing, true) {
+                        self.asks.retain(|_, ask| !ask.task.is_poll());
+                        self.timers.retain(|(_, id)| self.asks.contains_key(id));
+                    }
                     return;
                 }
             }
@@ -210,11 +222,28 @@ impl Driver {
     }
 
     fn begin(&mut self, task: Task, timeout: Duration, done: Option<Done>) {
-        let (nodes, until) = (self.nodes.len(), after(timeout));
-        let attempts = match task {
-            Task::Command(_) => Attempts::at_command(nodes, until),
-            Task::Register | Task::End(_) | Task::Query(..) => Attempts::at_query(nodes, until),
-        };
+        let id = self.insert(task, timeout, done);
+        self.advance(id);
+    }
+
+    /// Polls for other members than those with this checksum, after a pause.
+    fn follow(&mut self, known: u32, pause: Span) {
+        self.is_following = true;
+        if !self.is_closing {
+            let wait = span(self.options.patience * 5).min(WAIT_MAX);
+            let id = self.insert(
+                Task::Call(Call::Roster { known, wait }, Bytes::new()),
+                Duration::MAX,
+                None,
+            );
+            self.set_due(id, self.now + pause);
+        }
+    }
+
+    /// Adds a request that is paused, and returns its id.
+    fn insert(&mut self, task: Task, timeout: Duration, done: Option<Done>) -> u64 {
+        let attempts = task.attempts(timeout);
+        let until = attempts.until();
         self.next_id += 1;
         let ask = Ask {
             task,
@@ -226,11 +255,14 @@ impl Driver {
             lost: None,
             stage: Stage::Paused,
             server: self.server,
+            tried: BTreeSet::new(),
+            refusal: None,
+            gap: (BTreeSet::new(), None),
             due: until,
         };
         self.timers.insert((until, self.next_id));
         self.asks.insert(self.next_id, ask);
-        self.advance(self.next_id);
+        self.next_id
     }
 
     /// Prepares the next attempt at a request. [`Driver::send`] sends it.
@@ -294,7 +326,18 @@ impl Driver {
             let Some(ask) = self.asks.get_mut(&id) else {
                 continue;
             };
+            let mut wait = span(self.options.patience);
             let (request, bytes) = match &ask.task {
+                Task::Call(call, rest) => {
+                    if let Some(why) = unfit(call, &open.terms) {
+                        refused.push((id, Failed(Failure::NotHere, Cause::Refusal(why))));
+                        continue;
+                    }
+                    wait = Span(wait.0.saturating_add(call.wait().0));
+                    let call = encode(call, rest);
+                    let bytes = call.len().saturating_sub(SERIAL_BYTES);
+                    (Request::Call(call), bytes)
+                }
                 Task::Register => (Request::Register, 0),
                 Task::End(session) => (Request::End(*session), 0),
                 Task::Query(consistency, query) => {
@@ -319,10 +362,10 @@ impl Driver {
             let attempt = self.next_attempt;
             put_frame(&mut open.stream.output, |out| request.put(attempt, out));
             open.sent.insert(attempt, id);
+            open.polls.extend(ask.task.is_poll().then_some(attempt));
             ask.unanswered += 1;
             ask.stage = Stage::Sent(attempt, self.now);
-            let due = self.now + span(self.options.patience);
-            sent.push((id, due.min(ask.attempts.until())));
+            sent.push((id, (self.now + wait).min(ask.attempts.until())));
         }
         for (id, due) in sent {
             self.set_due(id, due);
@@ -358,10 +401,31 @@ impl Driver {
     fn connected(&mut self, server: usize, result: Result<Accepted, Failed>) {
         let token = Token(FIRST_NODE + server);
         let open = result.and_then(|accepted| {
+            let cluster = accepted
+                .terms
+                .member
+                .as_ref()
+                .map(|(_, roster)| roster.cluster);
+            if let Some(why) = self.nodes.refusal(server, cluster) {
+                return Err(Failed(Failure::NotHere, Cause::Broken(why)));
+            }
             Open::new(accepted, &self.registry, token, self.options.patience).map_err(Failed::from)
         });
+        self.nodes[server].is_unreachable = open.is_err();
         match open {
-            Ok(open) => self.nodes[server].link = Link::Open(open),
+            Ok(open) => {
+                let member = open.terms.member.clone();
+                self.nodes[server].id = member.as_ref().map(|(node, _)| *node);
+                self.nodes[server].link = Link::Open(open);
+                if let Some((_, mut roster)) = member.filter(|_| self.options.follows_members) {
+                    // It may be incomplete, or older than the reply to the last poll.
+                    roster.is_current = false;
+                    self.nodes.learn(roster);
+                    if !self.is_following {
+                        self.follow(0, Span(0));
+                    }
+                }
+            }
             Err(failed) => {
                 self.nodes[server].link = Link::Idle;
                 self.fail_queued(server, &failed);
@@ -397,6 +461,7 @@ impl Driver {
         loop {
             match open.receive(&mut self.scratch, self.now) {
                 Ok(Some((attempt, answer))) => {
+                    open.polls.remove(&attempt);
                     // The request may have reached its deadline, or been sent to another server.
                     if let Some(id) = open.sent.remove(&attempt) {
                         self.answered(server, id, attempt, answer);
@@ -410,8 +475,14 @@ impl Driver {
     }
 
     fn answered(&mut self, server: usize, id: u64, attempt: u64, answer: Answer) {
-        if !matches!(answer, Answer::Failed(..)) {
+        let task = self.asks.get(&id).map(|ask| &ask.task);
+        if !matches!(answer, Answer::Failed(..)) && !task.is_some_and(Task::is_roster) {
             self.nodes[server].failed = None;
+        }
+        if let (Some(Task::Call(Call::Events { .. }, _)), Answer::Reply(reply)) = (task, &answer)
+            && let Some(Err(refusal)) = take::<Result<Position, WatchRefusal>>(&mut reply.clone())
+        {
+            return self.lacks_events(server, id, attempt, refusal, reply.clone());
         }
         match answer {
             // This is the result even if the request was sent to another server since.
@@ -427,6 +498,37 @@ impl Driver {
                 self.attempt_over(id);
             }
         }
+    }
+
+    /// Handles a server that does not have the events for a poll. The subscriber learns that once no member may have them.
+    fn lacks_events(
+        &mut self,
+        server: usize,
+        id: u64,
+        attempt: u64,
+        refusal: WatchRefusal,
+        reply: Bytes,
+    ) {
+        let Some(Ask {
+            gap: (nodes, kept), ..
+        }) = self.asks.get_mut(&id)
+        else {
+            return;
+        };
+        nodes.extend(self.nodes[server].id);
+        // An address from the options may belong to another cluster by now.
+        if kept.is_none() || matches!(refusal, WatchRefusal::Behind { .. }) {
+            *kept = Some(reply);
+        }
+        if self.nodes.are_all(nodes) {
+            return self.end(id, Err(RemoteError::Refused(refusal.to_string())));
+        }
+        self.answered(
+            server,
+            id,
+            attempt,
+            Answer::Failed(Failure::NotHere, refusal.to_string()),
+        );
     }
 
     /// Notes that an attempt will bring no reply. The reply is lost if that was the last hope for it.
@@ -509,20 +611,27 @@ impl Driver {
                     self.end(id, Err(RemoteError::ReplyLost(why)));
                 }
                 Stage::Paused | Stage::Queued | Stage::NoSession => {
-                    self.end_unless_again(id, Failure::NotDone, &self.cause(server));
+                    self.end_unless_again(id, Failure::NotDone, &self.cause(id));
                 }
             }
         }
     }
 
-    /// Returns the most useful of the servers' latest errors. Among equal ones, it prefers that of `server`.
-    fn cause(&self, server: usize) -> String {
-        let nodes = self.nodes.iter().chain([&self.nodes[server]]);
+    /// Returns the most useful of the servers' latest errors, after the refusal of the request itself. Among equal ones, it
+    /// prefers that of the request's server.
+    fn cause(&self, id: u64) -> String {
+        let ask = &self.asks[&id];
+        let nodes = self
+            .nodes
+            .after(ask.server)
+            .map(|server| &self.nodes[server]);
         let failures = nodes.filter_map(|node| Some((&node.address, node.failed.as_ref()?)));
-        match failures.max_by_key(|(_, failed)| failed.weight()) {
-            Some((address, Failed(_, cause))) => format!("{address}: {cause}"),
-            None => Cause::Silence.to_string(),
-        }
+        let worst = failures.max_by_key(|(_, failed)| failed.weight());
+        let worst = worst.map(|(address, Failed(_, cause))| format!("{address}: {cause}"));
+        let causes = ask.refusal.clone().into_iter().chain(worst);
+        causes
+            .reduce(|own, other| format!("{own}; {other}"))
+            .unwrap_or_else(|| Cause::Silence.to_string())
     }
 
     /// Handles a failed attempt.
@@ -546,12 +655,17 @@ impl Driver {
             Failure::Refused => {}
             Failure::NotDone | Failure::NotHere | Failure::Unknown | Failure::Stopped => {
                 // Another server may be better, also for new requests.
-                ask.server = (server + 1) % self.nodes.len();
+                ask.server = self.nodes.next(server, &mut ask.tried);
+                ask.attempts.nodes = self.nodes.after(server).count();
                 if self.server == server {
                     self.server = ask.server;
                 }
-                self.nodes[server].failed = Some(failed);
-                why = self.cause(server);
+                if failure == Failure::NotHere && matches!(ask.task, Task::Call(..)) {
+                    ask.refusal = Some(why);
+                } else {
+                    self.nodes[server].failed = Some(failed);
+                }
+                why = self.cause(id);
             }
         }
         self.end_unless_again(id, failure, &why);
@@ -563,8 +677,13 @@ impl Driver {
         };
         let next = ask.attempts.failed(failure, self.now);
         match RemoteError::unless_again(next, failure, ask.timeout, why) {
-            Ok(pause) => {
-                self.counts.retried();
+            Ok(mut pause) => {
+                if !ask.task.is_roster() {
+                    self.counts.retried();
+                } else if !pause.is_zero() {
+                    // The client may be idle, and all servers down for long.
+                    pause = self.options.patience / 2;
+                }
                 ask.stage = Stage::Paused;
                 let due = self.now + span(pause);
                 self.set_due(id, due);
@@ -583,15 +702,35 @@ impl Driver {
         }
         match ask.done {
             Some(done) => {
-                self.counts.ended();
+                if !ask.task.is_poll() {
+                    self.counts.ended();
+                }
+                let result = result.or_else(|error| ask.gap.1.ok_or(error));
                 if let Err(panic) = MachineFailure::catch("callback", || done(result)) {
                     error!("cannot pass a result to a client: {panic}");
                 }
             }
             None if matches!(ask.task, Task::End(_)) => {}
+            None if ask.task.is_roster() => self.roster_arrived(result.unwrap_or_default()),
             None => self.session_opened(result.err()),
         }
         self.has_room = !self.without_session.is_empty();
+    }
+
+    /// Learns the members from a reply, and polls again. After a refusal by all servers, the reply is empty.
+    fn roster_arrived(&mut self, mut reply: Bytes) {
+        let checksum = crc32fast::hash(&reply);
+        let Some(roster) = take(&mut reply) else {
+            return self.follow(0, span(self.options.patience));
+        };
+        self.nodes.learn(roster);
+        // Connections that earlier attempts have left occupy places at their servers.
+        for server in 0..self.nodes.len() {
+            if server != self.server && self.nodes[server].is_unused() {
+                self.disconnect(server, &Cause::Silence);
+            }
+        }
+        self.follow(checksum, Span(0));
     }
 
     /// Continues after a session was opened, or could not be.
@@ -604,4 +743,18 @@ impl Driver {
             }
         }
     }
+}
+
+/// Returns why a server cannot take a call, if so.
+fn unfit(call: &Call, terms: &Terms) -> Option<String> {
+    let Some((found, _)) = &terms.member else {
+        return Some(
+            "the server runs an earlier release of this library, which lacks this call: upgrade it"
+                .to_string(),
+        );
+    };
+    let Call::Order(Some(expected), _) = call else {
+        return None;
+    };
+    (expected != found).then(|| format!("expected node {expected}, found node {found}"))
 }

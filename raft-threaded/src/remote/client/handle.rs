@@ -13,11 +13,14 @@ use raft_core::{Bytes, Consistency};
 use serde::Serialize;
 
 use super::event_loop::{Driver, WAKER};
+use crate::base::clock::after;
 use crate::base::inbox::Wakeup;
 use crate::base::serving::Service;
 use crate::base::slot::Outcome;
+use crate::remote::calls::Call;
 use crate::remote::options::RemoteOptions;
 use crate::types::remote_error::RemoteError;
+use crate::types::retry::Attempts;
 
 /// The maximum time for which dropping the last client waits for the end of its sessions.
 const DROP_WAIT: Duration = Duration::from_millis(200);
@@ -52,13 +55,14 @@ impl<T> Drop for Answered<T> {
 
 /// The content of a request.
 #[derive(Debug)]
-pub(crate) enum Task {
+pub(super) enum Task {
     /// Begin a session, for the driver itself.
     Register,
     /// End a session, after the last client was dropped.
     End(SessionId),
     Command(Bytes),
     Query(Consistency, Bytes),
+    Call(Call, Bytes),
 }
 
 impl Task {
@@ -68,6 +72,34 @@ impl Task {
 
     pub(crate) fn query(consistency: Consistency, query: &impl Serialize) -> Self {
         Self::Query(consistency, encode_reply(query))
+    }
+
+    /// Returns whether the server keeps the request until it has news. No caller waits for a poll of a dropped client.
+    pub(super) const fn is_poll(&self) -> bool {
+        matches!(
+            self,
+            Self::Call(Call::Events { .. } | Call::Roster { .. }, _)
+        )
+    }
+
+    /// Returns whether the request is the driver's own poll for the members.
+    pub(super) const fn is_roster(&self) -> bool {
+        matches!(self, Self::Call(Call::Roster { .. }, _))
+    }
+
+    /// Returns the attempts at this request, which end after a timeout.
+    pub(super) fn attempts(&self, timeout: Duration) -> Attempts {
+        let until = after(timeout);
+        match self {
+            Self::Command(_) => Attempts::at_command(1, until),
+            Self::Call(Call::Order(_, order), _) if order.has_effect() => {
+                Attempts::at_command(1, until)
+            }
+            Self::Call(call, _) if self.is_poll() => Attempts::at_query(1, until + call.wait()),
+            Self::Register | Self::End(_) | Self::Query(..) | Self::Call(..) => {
+                Attempts::at_query(1, until)
+            }
+        }
     }
 }
 
@@ -81,13 +113,14 @@ pub(super) struct Handle {
     wakeup: Arc<Wakeup>,
     counts: Arc<Counts>,
     requests_max: usize,
+    pub(super) patience: Duration,
     /// The thread of the driver, and a channel that closes when it ends.
     driver: (ThreadId, Receiver<()>),
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
-    /// Requests of the program without a reply.
+    /// Requests of the program without a reply, besides polls.
     waiting: AtomicUsize,
     retries: AtomicU64,
 }
@@ -109,7 +142,7 @@ impl Handle {
         let wakeup = Wakeup::new(&registry, WAKER)?;
         let (sender, orders) = unbounded();
         let counts = Arc::new(Counts::default());
-        let requests_max = options.requests_max;
+        let (requests_max, patience) = (options.requests_max, options.patience);
         let driver = Driver::new(options, registry, wakeup.clone(), orders, counts.clone());
         let (runs, ended) = bounded(0);
         let service = Service::of(&wakeup);
@@ -125,6 +158,7 @@ impl Handle {
             wakeup,
             counts,
             requests_max,
+            patience,
             driver: (thread.thread().id(), ended),
         })
     }
@@ -135,13 +169,14 @@ impl Handle {
 
     /// Starts a request. `done` is called once, on the thread of the driver.
     pub(super) fn ask(&self, task: Task, timeout: Duration, done: Done) -> Result<(), RemoteError> {
-        let waiting = self.counts.waiting.fetch_add(1, Ordering::Relaxed);
+        let counted = usize::from(!task.is_poll());
+        let waiting = self.counts.waiting.fetch_add(counted, Ordering::Relaxed);
         let refused = |last: String| {
-            self.counts.ended();
+            self.counts.waiting.fetch_sub(counted, Ordering::Relaxed);
             let timeout = Duration::ZERO;
             Err(RemoteError::NotDone { timeout, last })
         };
-        if waiting >= self.requests_max {
+        if counted > 0 && waiting >= self.requests_max {
             return refused(format!("{waiting} requests of this client wait already"));
         }
         let order = (task, timeout, done);

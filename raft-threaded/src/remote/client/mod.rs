@@ -1,32 +1,47 @@
 //! Clients of a replicated state machine in other processes: [`RemoteClient`] blocks, [`AsyncRemoteClient`] is awaited.
 
+pub(super) mod admin;
 mod connection;
 mod event_loop;
 mod handle;
+mod servers;
 mod sessions;
+mod watch;
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::replica::{MachineFailure, StateMachine};
+use raft_core::replica::{
+    Command, Filter, MachineFailure, Position, Stale, StateMachine, encode_reply,
+};
 use raft_core::{Bytes, Consistency};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use self::handle::{Answered, Handle, Task};
+use self::watch::Remote;
+use super::calls::{Call, WAIT_MAX, take};
 use super::options::RemoteOptions;
+use crate::base::clock::span;
 use crate::base::serving::WOULD_DEADLOCK;
 use crate::base::slot::Slot;
 use crate::server::client::pending::Pending;
+use crate::server::client::watch::Watch;
 use crate::types::address::parse_address;
 use crate::types::remote_error::RemoteError;
+
+/// The error for the reply to a call that does not have the format.
+const INVALID: &str = "the server sent an invalid reply";
 
 /// A client of a replicated state machine in other processes, see
 /// [`Server::serve_clients`](crate::Server::serve_clients).
 ///
 /// It sends each request to one server after another until it has the reply or the timeout has passed. A command takes
 /// effect at most once, however often it is sent: the client opens sessions for its commands.
+///
+/// `S` is the state machine, or an [`Interface`](raft_core::replica::Interface) with only its types.
 ///
 /// Clones share connections and sessions, and can be used from any thread. They can have many requests in flight, which
 /// take effect in any order: wait for the reply to a command before you send one that depends on it.
@@ -116,6 +131,60 @@ impl<S> RemoteClient<S> {
     pub fn retries(&self) -> u64 {
         self.driver.retries()
     }
+
+    /// Returns the present position, as [`Client::position`](crate::Client::position).
+    ///
+    /// # Errors
+    ///
+    /// As [`RemoteClient::query`].
+    pub fn position(&self) -> Result<Position, RemoteError> {
+        Ok(split(self.wait(Task::Call(Call::Position, Bytes::new()))?)?.0)
+    }
+
+    /// Subscribes to the selected [events](crate::guide::watching) after a position. The server applies the filter, which
+    /// can have up to 4 KiB.
+    ///
+    /// The subscriber continues at another server if its own fails, is cut off, or no longer has the events. It gets an error
+    /// if none serves it within the timeout.
+    pub fn watch<E: Command>(&self, after: Position, filter: Filter) -> Watch<E> {
+        let (driver, timeout) = (Arc::clone(&self.driver), self.timeout);
+        let source = Remote {
+            wait: span(driver.patience / 2).min(WAIT_MAX),
+            client: RemoteClient {
+                driver,
+                timeout,
+                machine: PhantomData,
+            },
+            polled: None,
+        };
+        Watch::new((Box::new(source), self.driver.service()), after, filter)
+    }
+
+    /// Waits for the encoded reply to a request.
+    fn wait(&self, task: Task) -> Result<Bytes, RemoteError> {
+        if self.driver.service().would_deadlock() {
+            return Err(RemoteError::Refused(WOULD_DEADLOCK.to_string()));
+        }
+        self.pend(task, Ok).wait()
+    }
+
+    /// Starts a request whose reply can be awaited. `read` decodes it on the thread that serves all clones.
+    fn pend<T: Send + 'static>(&self, task: Task, read: Read<T>) -> Pending<T, RemoteError> {
+        let outcome = Arc::new(Slot::new(None));
+        let mut answered = Answered {
+            outcome: Some(Arc::clone(&outcome)),
+            timeout: self.timeout,
+        };
+        let done = move |reply: Result<Bytes, RemoteError>| answered.with(reply.and_then(read));
+        if let Err(error) = self.driver.ask(task, self.timeout, Box::new(done)) {
+            outcome.change(|slot| *slot = Some(Err(error)));
+        }
+        let refuse = || RemoteError::Unknown {
+            timeout: Duration::ZERO,
+            last: WOULD_DEADLOCK.to_string(),
+        };
+        Pending::new(outcome, None, self.driver.service(), refuse)
+    }
 }
 
 impl<S: StateMachine> RemoteClient<S> {
@@ -125,7 +194,7 @@ impl<S: StateMachine> RemoteClient<S> {
     ///
     /// [`RemoteError::retry`] tells whether the command may be sent again.
     pub fn propose(&self, command: &S::Command) -> Result<S::Reply, RemoteError> {
-        self.wait(Task::command(command))
+        executed::<S>(self.wait(Task::command(command))?)
     }
 
     /// Answers a linearizable query: it sees every command that any server answered before.
@@ -153,7 +222,32 @@ impl<S: StateMachine> RemoteClient<S> {
     where
         S::Query: Serialize,
     {
-        self.wait(Task::query(consistency, query))
+        answered::<S>(self.wait(Task::query(consistency, query))?)
+    }
+
+    /// Answers a query from the state of one server, as [`Client::query_stale`](crate::Client::query_stale). It needs no
+    /// leader. After a change of the server, the state may be older than that of an earlier reply.
+    ///
+    /// # Errors
+    ///
+    /// As [`RemoteClient::query`].
+    pub fn query_stale(&self, query: &S::Query) -> Result<Stale<S::Reply>, RemoteError>
+    where
+        S::Query: Serialize,
+    {
+        stale::<S>(self.wait(Task::Call(Call::Stale, encode_reply(query)))?)
+    }
+
+    /// Answers a query with the position of the state, as [`Client::query_with_position`](crate::Client::query_with_position).
+    ///
+    /// # Errors
+    ///
+    /// As [`RemoteClient::query`].
+    pub fn query_with_position(&self, query: &S::Query) -> Result<(S::Reply, Position), RemoteError>
+    where
+        S::Query: Serialize,
+    {
+        positioned::<S>(self.wait(Task::Call(Call::Read, encode_reply(query)))?)
     }
 
     /// Replicates a command without waiting. Calls `done` exactly once, with the state machine's reply or an error.
@@ -170,7 +264,7 @@ impl<S: StateMachine> RemoteClient<S> {
         S: 'static,
         F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
     {
-        self.start(Task::command(command), done)
+        self.start(Task::command(command), executed::<S>, done)
     }
 
     /// Answers a query without waiting, like [`RemoteClient::submit`].
@@ -189,66 +283,53 @@ impl<S: StateMachine> RemoteClient<S> {
         S::Query: Serialize,
         F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
     {
-        self.start(Task::query(consistency, query), done)
+        self.start(Task::query(consistency, query), answered::<S>, done)
     }
 
-    fn start<F>(&self, task: Task, done: F) -> Result<(), RemoteError>
+    fn start<F>(&self, task: Task, read: Read<S::Reply>, done: F) -> Result<(), RemoteError>
     where
         S: 'static,
         F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
     {
-        let read = reader::<S>(&task);
         let done = move |reply: Result<Bytes, RemoteError>| done(reply.and_then(read));
         self.driver.ask(task, self.timeout, Box::new(done))
     }
-
-    fn wait(&self, task: Task) -> Result<S::Reply, RemoteError> {
-        if self.driver.service().would_deadlock() {
-            return Err(RemoteError::Refused(WOULD_DEADLOCK.to_string()));
-        }
-        let read = reader::<S>(&task);
-        read(self.pend(task, Ok).wait()?)
-    }
-
-    /// Starts a request whose reply can be awaited. `read` decodes it on the thread that serves all clones.
-    fn pend<T: Send + 'static>(
-        &self,
-        task: Task,
-        read: fn(Bytes) -> Result<T, RemoteError>,
-    ) -> Pending<T, RemoteError> {
-        let outcome = Arc::new(Slot::new(None));
-        let mut answered = Answered {
-            outcome: Some(Arc::clone(&outcome)),
-            timeout: self.timeout,
-        };
-        let done = move |reply: Result<Bytes, RemoteError>| answered.with(reply.and_then(read));
-        if let Err(error) = self.driver.ask(task, self.timeout, Box::new(done)) {
-            outcome.change(|slot| *slot = Some(Err(error)));
-        }
-        let refuse = || RemoteError::Unknown {
-            timeout: Duration::ZERO,
-            last: WOULD_DEADLOCK.to_string(),
-        };
-        Pending::new(outcome, None, self.driver.service(), refuse)
-    }
 }
 
-/// Returns a function that decodes the reply to a request.
-fn reader<S: StateMachine>(task: &Task) -> fn(Bytes) -> Result<S::Reply, RemoteError> {
+/// Decodes the reply to a request.
+type Read<T> = fn(Bytes) -> Result<T, RemoteError>;
+
+fn decode<S: StateMachine>(reply: &Bytes) -> Result<S::Reply, String> {
     const OTHER: &str = "this program cannot read the reply: run the same version on clients and servers, and check that \
                          `StateMachine::decode_reply` reads what `encode_reply` writes for it";
-    fn decode<S: StateMachine>(reply: &Bytes) -> Result<S::Reply, String> {
-        let reply = MachineFailure::catch("StateMachine::decode_reply", || S::decode_reply(reply));
-        reply
-            .map_err(|panic| panic.to_string())?
-            .ok_or_else(|| OTHER.to_string())
-    }
-    match task {
-        Task::Command(_) | Task::Register | Task::End(_) => {
-            |reply| decode::<S>(&reply).map_err(RemoteError::ReplyLost)
-        }
-        Task::Query(..) => |reply| decode::<S>(&reply).map_err(RemoteError::Refused),
-    }
+    let reply = MachineFailure::catch("StateMachine::decode_reply", || S::decode_reply(reply));
+    reply
+        .map_err(|panic| panic.to_string())?
+        .ok_or_else(|| OTHER.to_string())
+}
+
+fn executed<S: StateMachine>(reply: Bytes) -> Result<S::Reply, RemoteError> {
+    decode::<S>(&reply).map_err(RemoteError::ReplyLost)
+}
+
+fn answered<S: StateMachine>(reply: Bytes) -> Result<S::Reply, RemoteError> {
+    decode::<S>(&reply).map_err(RemoteError::Refused)
+}
+
+fn stale<S: StateMachine>(reply: Bytes) -> Result<Stale<S::Reply>, RemoteError> {
+    let (age, reply) = split(reply)?;
+    answered::<S>(reply).map(|reply| Stale { reply, age })
+}
+
+fn positioned<S: StateMachine>(reply: Bytes) -> Result<(S::Reply, Position), RemoteError> {
+    let (position, reply) = split(reply)?;
+    Ok((answered::<S>(reply)?, position))
+}
+
+/// Returns the value in the reply to a call, and the bytes after it.
+fn split<T: DeserializeOwned>(mut reply: Bytes) -> Result<(T, Bytes), RemoteError> {
+    let value = take(&mut reply).ok_or_else(|| RemoteError::Refused(INVALID.to_string()))?;
+    Ok((value, reply))
 }
 
 /// A [`RemoteClient`] whose requests return a [`Pending`], which can be awaited on any executor.
@@ -287,7 +368,7 @@ where
 {
     /// Replicates a command, as [`RemoteClient::propose`].
     pub fn propose(&self, command: &S::Command) -> Pending<S::Reply, RemoteError> {
-        self.send(Task::command(command))
+        self.0.pend(Task::command(command), executed::<S>)
     }
 
     /// Answers a linearizable query, as [`RemoteClient::query`].
@@ -307,11 +388,40 @@ where
     where
         S::Query: Serialize,
     {
-        self.send(Task::query(consistency, query))
+        self.0.pend(Task::query(consistency, query), answered::<S>)
     }
 
-    fn send(&self, task: Task) -> Pending<S::Reply, RemoteError> {
-        let read = reader::<S>(&task);
-        self.0.pend(task, read)
+    /// Answers a query from the state of one server, as [`RemoteClient::query_stale`].
+    pub fn query_stale(&self, query: &S::Query) -> Pending<Stale<S::Reply>, RemoteError>
+    where
+        S::Query: Serialize,
+    {
+        self.0
+            .pend(Task::Call(Call::Stale, encode_reply(query)), stale::<S>)
+    }
+
+    /// Answers a query with the position of the state, as [`RemoteClient::query_with_position`].
+    pub fn query_with_position(
+        &self,
+        query: &S::Query,
+    ) -> Pending<(S::Reply, Position), RemoteError>
+    where
+        S::Query: Serialize,
+    {
+        self.0
+            .pend(Task::Call(Call::Read, encode_reply(query)), positioned::<S>)
+    }
+
+    /// Returns the present position, as [`RemoteClient::position`].
+    pub fn position(&self) -> Pending<Position, RemoteError> {
+        self.0
+            .pend(Task::Call(Call::Position, Bytes::new()), |reply| {
+                Ok(split(reply)?.0)
+            })
+    }
+
+    /// Subscribes to events, as [`RemoteClient::watch`].
+    pub fn watch<E: Command>(&self, after: Position, filter: Filter) -> Watch<E> {
+        self.0.watch(after, filter)
     }
 }

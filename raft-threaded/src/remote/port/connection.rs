@@ -4,16 +4,21 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
-use raft_core::replica::{MachineFailure, SessionId, StateMachine};
+use raft_core::replica::{MachineFailure, StateMachine};
 use raft_core::{Bytes, Time};
 
+use super::orders;
 use crate::base::clock::span;
-use crate::net::client_memory::{FAREWELL, Use};
+use crate::net::client_memory::{Budget, FAREWELL, Use};
+use crate::remote::calls;
 use crate::remote::framed::Framed;
 use crate::remote::options::ClientPort;
-use crate::remote::protocol::{ANSWER_BYTES_MAX, Answer, Intake, Received, Refusal, put_frame};
+use crate::remote::protocol::{Answer, Intake, Received, Refusal, put_frame};
+use crate::runtime::request::AdminOutcome;
 use crate::types::error::ClientError;
 use crate::types::retry::Failure;
+use crate::types::roster::Roster;
+use crate::types::status::ServerStatus;
 
 /// The input buffer that is kept for later.
 const KEPT_BYTES: usize = 16 << 10;
@@ -30,6 +35,10 @@ pub(super) struct Connection {
     /// The requests without an answer, and their size.
     waiting: u32,
     waiting_bytes: usize,
+    /// The memory of the polls without an answer.
+    pub(super) poll_bytes: usize,
+    /// Whether the client has sent the password for administration.
+    pub(super) is_admin: bool,
     /// The size of the largest recent answer.
     answer_bytes: usize,
     /// The memory that the connection may occupy before no more requests are read.
@@ -80,6 +89,8 @@ impl Connection {
             active: now,
             waiting: 0,
             waiting_bytes: 0,
+            poll_bytes: 0,
+            is_admin: false,
             answer_bytes: 0,
             share: 0,
             counted: 0,
@@ -154,12 +165,14 @@ impl Connection {
 
     /// Returns the memory that the connection occupies, and needs for a request that it has begun.
     pub(crate) fn bytes(&self) -> usize {
-        self.admitted + self.waiting_bytes + self.stream.output.len()
+        self.admitted + self.waiting_bytes + self.poll_bytes + self.stream.output.len()
     }
 
-    /// Returns whether the client has answers that it does not read.
-    pub(super) const fn needs_watch(&self) -> bool {
-        self.unread.is_some()
+    /// Counts the memory of the connection, and notes how much it may occupy. Returns whether it has released any.
+    pub(super) fn count(&mut self, budget: &mut Budget, now: Time) -> bool {
+        let (bytes, before) = (self.bytes(), self.counted);
+        self.share = budget.count(&mut self.counted, bytes, self.unread.is_some(), now);
+        bytes < before
     }
 
     /// Returns the state that decides whether the connection of a client must end.
@@ -239,7 +252,9 @@ impl Connection {
             Stage::Stranger { since } => since + span(options.handshake_timeout),
             Stage::Refused { since } => since + FAREWELL,
             // The node answers every request in time.
-            Stage::Client if self.waiting > 0 => now + span(options.idle_timeout),
+            Stage::Client if self.waiting > 0 || self.poll_bytes > 0 => {
+                now + span(options.idle_timeout)
+            }
             Stage::Client => self.active + span(options.idle_timeout),
         }
     }
@@ -248,9 +263,11 @@ impl Connection {
 /// The result of a successful request.
 pub(crate) enum Outcome<R> {
     Executed(R),
-    Answered(R),
-    Registered(SessionId),
-    Ended,
+    /// The reply to a query, and the bytes that precede it in the answer.
+    Answered(Bytes, R),
+    Ordered(AdminOutcome),
+    Status(Box<ServerStatus>),
+    Other(Answer),
 }
 
 /// The reason if the state machine encodes no reply.
@@ -261,14 +278,19 @@ pub(super) const NO_ENCODING: &str =
 pub(crate) fn answer<S: StateMachine>(
     result: Result<Outcome<S::Reply>, ClientError>,
     encodes: &mut Option<bool>,
+    roster: &Roster,
 ) -> Answer {
-    let (reply, failure) = match result {
-        Ok(Outcome::Registered(session)) => return Answer::Registered(session),
-        Ok(Outcome::Ended) => return Answer::Reply(Bytes::new()),
-        Ok(Outcome::Executed(reply)) => (reply, Failure::ReplyLost),
+    let (prefix, reply, failure) = match result {
+        Ok(Outcome::Other(answer)) => return answer,
+        Ok(Outcome::Ordered(outcome)) => return orders::answer(outcome),
+        Ok(Outcome::Status(status)) => {
+            let json = serde_json::to_vec(&status).unwrap_or_default();
+            return Answer::Reply(calls::encode(roster, &json));
+        }
+        Ok(Outcome::Executed(reply)) => (Bytes::new(), reply, Failure::ReplyLost),
         // A query has no effect.
-        Ok(Outcome::Answered(reply)) => (reply, Failure::Refused),
-        Err(error) => return Answer::Failed(error.failure(), error.to_string()),
+        Ok(Outcome::Answered(prefix, reply)) => (prefix, reply, Failure::Refused),
+        Err(error) => return Answer::Failed(orders::failure(&error), error.to_string()),
     };
     let encode = move || S::encode_reply(&reply);
     let encoded: Option<Bytes> = match MachineFailure::catch("StateMachine::encode_reply", encode) {
@@ -277,11 +299,8 @@ pub(crate) fn answer<S: StateMachine>(
     };
     *encodes = Some(encoded.is_some()).max(*encodes);
     match encoded {
-        Some(reply) if reply.len() as u64 <= ANSWER_BYTES_MAX / 2 => Answer::Reply(reply),
-        Some(reply) => {
-            let why = format!("a reply of {} bytes is too long to be sent", reply.len());
-            Answer::Failed(failure, why)
-        }
+        Some(reply) if prefix.is_empty() => Answer::reply(reply, failure),
+        Some(reply) => Answer::reply([prefix, reply].concat().into(), failure),
         None => Answer::Failed(failure, NO_ENCODING.to_string()),
     }
 }

@@ -12,32 +12,29 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
-use raft_core::replica::{Command, MachineFailure, StateMachine, decode_reply};
-use raft_core::{Span, Time};
+use raft_core::replica::{MachineFailure, StateMachine};
+use raft_core::{NodeId, Span, Time};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::{error, warn};
 
-use super::connection::{Connection, NO_ENCODING, Outcome, Stage, Taken, answer};
+use super::connection::{Connection, Outcome, Stage, Taken, answer};
+use super::polls::Polls;
 use crate::base::clock;
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
 use crate::net::client_memory::Budget;
 use crate::net::listener::{accept, listen};
+use crate::net::password::Password;
 use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
 use crate::remote::framed::Framed;
 use crate::remote::options::ClientPort;
-use crate::remote::protocol::{
-    Answer, Hello, Received, Refusal, Request, Terms, VERSION, Welcome, put_frame,
-};
-use crate::runtime::group::calls::Call;
-use crate::runtime::group::replies::{Completion, Waiter};
-use crate::runtime::request;
+use crate::remote::protocol::{Hello, Received, Refusal, Terms, Welcome, put_frame};
 use crate::server::client::futures::AsyncClient;
 use crate::server::ports::Counts;
 use crate::types::error::{ClientError, StartError};
-use crate::types::retry::Failure;
+use crate::types::roster::Roster;
 
 const WAKER: Token = Token(0);
 const LISTENER: Token = Token(1);
@@ -54,22 +51,28 @@ const REQUEST_BYTES_MAX: u64 = 256 << 20;
 const SCRATCH_BYTES: usize = 64 << 10;
 /// The memory for clients besides the largest request.
 const SPARE_BYTES: usize = 64 << 10;
+/// The unsent output of a connection from which no more events are added to it.
+const EVENT_OUTPUT_BYTES: usize = 256 << 10;
+/// The number of members whose addresses always fit into a welcome.
+const WELCOME_MEMBERS_MAX: usize = 60;
 
 /// The result of a request for the thread of the port, after its connection, its id and its size.
-type Done<R> = (Token, u64, usize, Result<Outcome<R>, ClientError>);
+pub(super) type Done<R> = (Token, u64, usize, Result<Outcome<R>, ClientError>);
 
 pub(super) struct Port<S: StateMachine> {
-    options: ClientPort,
-    client: AsyncClient<S>,
+    pub(super) options: ClientPort,
+    pub(super) client: AsyncClient<S>,
+    node: NodeId,
+    pub(super) polls: Polls,
     security: Security,
     poll: Poll,
-    pub(super) listener: TcpListener,
+    listener: TcpListener,
     /// When to accept connections, unless there are none.
     accept_at: Option<Time>,
     pub(super) wakeup: Arc<Wakeup>,
     results: Receiver<Done<S::Reply>>,
     /// For the completions of requests.
-    to_results: Sender<Done<S::Reply>>,
+    pub(super) to_results: Sender<Done<S::Reply>>,
     connections: BTreeMap<Token, Connection>,
     next_token: usize,
     /// Connections that may have work to do.
@@ -82,35 +85,35 @@ pub(super) struct Port<S: StateMachine> {
     /// The use and the limit of memory in the counters.
     published: [u64; 2],
     /// Whether the server has to be woken for requests.
-    has_passed_on: bool,
+    pub(super) has_passed_on: bool,
     /// No connection ends on its own before this time.
     look_at: Time,
     /// Whether the state machine has encoded any reply; `None` before the first one.
-    encodes: Option<bool>,
+    pub(super) encodes: Option<bool>,
     refusals: LogLimit,
-    counts: Arc<Counts>,
+    pub(super) counts: Arc<Counts>,
     scratch: Vec<u8>,
-    now: Time,
+    pub(super) now: Time,
 }
 
 impl<S> Port<S>
 where
-    S: StateMachine + 'static,
-    S::Query: Serialize + DeserializeOwned,
-    S::Reply: Send,
+    S: StateMachine<Command: Send, Reply: Send> + 'static,
+    S::Query: Serialize + DeserializeOwned + Send,
 {
+    /// Opens and advertises a port, and returns it with its address.
     pub(super) fn open(
         mut options: ClientPort,
+        node: NodeId,
         client: AsyncClient<S>,
         security: Security,
-        counts: Arc<Counts>,
-    ) -> Result<Self, StartError> {
-        let times = [options.handshake_timeout, options.idle_timeout];
-        if options.clients_max == 0 || times.contains(&Duration::ZERO) {
-            let why = "`clients_max`, `handshake_timeout` and `idle_timeout` must be above zero";
-            let error = io::Error::new(ErrorKind::InvalidInput, why);
-            return Err(StartError::system("cannot open the client port")(error));
-        }
+    ) -> Result<(Self, SocketAddr), StartError> {
+        options.check().map_err(|why| {
+            StartError::system("cannot open the client port")(io::Error::new(
+                ErrorKind::InvalidInput,
+                why,
+            ))
+        })?;
         let mut listener = listen(options.listen, "clients")?;
         let system = StartError::system("cannot poll the client port");
         let poll = Poll::new().map_err(system)?;
@@ -126,9 +129,15 @@ where
         let memory = options.memory_bytes_max;
         let memory = memory.max(request_bytes_max.saturating_add(SPARE_BYTES));
         let (to_results, results) = unbounded();
-        Ok(Self {
+        let address = listener.local_addr().map_err(system)?;
+        let subscription = client.subscribe().map_err(system)?;
+        client.advertise(options.advertised(address));
+        let port = Self {
             options,
+            counts: client.counts(),
             client,
+            node,
+            polls: Polls::new(subscription, &wakeup),
             security,
             poll,
             listener,
@@ -147,10 +156,10 @@ where
             look_at: Time(u64::MAX),
             encodes: None,
             refusals: LogLimit::default(),
-            counts,
             scratch: vec![0; SCRATCH_BYTES],
             now: clock::now(),
-        })
+        };
+        Ok((port, address))
     }
 
     /// Serves clients until `stopping` is set, which happens after the server has completed all requests.
@@ -172,6 +181,7 @@ where
                 error!("cannot drop the reply to a remote client: {panic}");
             }
             self.accept();
+            self.answer_polls();
             for token in core::mem::take(&mut self.ready) {
                 self.serve(token);
             }
@@ -185,6 +195,9 @@ where
             self.end_excessive();
             if core::mem::take(&mut self.has_freed) {
                 self.ready.append(&mut self.without_memory);
+                if self.polls.lacks_room {
+                    self.polls.look_at = Some(Time(0));
+                }
             }
             self.counts
                 .occupied(&mut self.published, self.budget.in_use());
@@ -197,9 +210,18 @@ where
     }
 
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
-        let dues = [Some(self.look_at), self.accept_at, self.budget.next_check()];
+        let dues = [
+            Some(self.look_at),
+            self.accept_at,
+            self.budget.next_check(),
+            self.polls.look_at,
+        ];
         let due = dues.into_iter().flatten().min().unwrap_or(self.look_at);
-        let timeout = if !self.ready.is_empty() || !self.wakeup.sleep() {
+        let timeout = if !self.ready.is_empty()
+            || !self.polls.fresh.is_empty()
+            || due <= self.now
+            || !self.wakeup.sleep()
+        {
             Some(Duration::ZERO)
         } else if due == Time(u64::MAX) {
             None
@@ -263,7 +285,7 @@ where
         let Some(mut connection) = self.connections.remove(&token) else {
             return;
         };
-        self.count(&mut connection);
+        self.has_freed |= connection.count(&mut self.budget, self.now);
         let (mut is_in_use, mut is_full) = (true, false);
         let mut taken = 0;
         while taken < TURN_MESSAGES && !matches!(connection.stage, Stage::Refused { .. }) {
@@ -296,7 +318,7 @@ where
             }
         }
         is_in_use &= connection.flush(self.now).is_ok();
-        self.count(&mut connection);
+        self.has_freed |= connection.count(&mut self.budget, self.now);
         let has_more = match connection.stage {
             Stage::Refused { .. } => connection.discard(&mut self.scratch),
             // Sent answers make room.
@@ -315,9 +337,12 @@ where
     }
 
     fn admit(&self, connection: &mut Connection, hello: &Hello) -> Result<(), Refusal> {
-        if let Some(password) = &self.options.password
-            && !password.is(&hello.password)
-        {
+        let is = |password: &Option<Password>| password.as_ref().map(|it| it.is(&hello.password));
+        let is_client = is(&self.options.password);
+        // The file of either password may have changed since the start.
+        connection.is_admin =
+            is(&self.options.admin_password) == Some(true) && is_client != Some(true);
+        if is_client == Some(false) && !connection.is_admin {
             return Err(if hello.password.is_empty() {
                 Refusal::NoPassword
             } else {
@@ -330,7 +355,10 @@ where
         }
         connection.stage = Stage::Client;
         self.counts.connected();
+        let mut roster = Roster::clone(&self.polls.roster);
+        roster.members.truncate(WELCOME_MEMBERS_MAX);
         let terms = Terms {
+            member: Some((self.node, roster)),
             request_bytes_max: self.options.request_bytes_max,
             requests_max: self.options.requests_max,
         };
@@ -357,98 +385,48 @@ where
         self.look_at = self.look_at.min(ends_at);
     }
 
-    /// Passes a request on to the server, or answers it if that is impossible.
-    fn pass_on(&mut self, token: Token, connection: &mut Connection, id: u64, request: Request) {
-        self.counts.asked();
-        let passed = match self.call(token, id, request) {
-            Err(why) => Err(Answer::Failed(Failure::Refused, why)),
-            Ok((call, bytes)) => match self.client.put(call) {
-                Ok(()) => Ok(bytes),
-                // It was not accepted, so it has no effect.
-                Err(error) => Err(Answer::Failed(Failure::NotDone, error.to_string())),
-            },
-        };
-        self.has_passed_on |= passed.is_ok();
-        match passed {
-            Ok(bytes) => connection.asked(bytes),
-            Err(answer) => connection.answer(id, &answer),
-        }
-    }
-
-    /// Returns the call for a request and its size, or why it is refused.
-    fn call(&self, token: Token, id: u64, request: Request) -> Result<(Call<S>, usize), String> {
-        use request::Request::{EndSession, ProposeIn, Query, Register};
-        let unreadable = |what: &str, error: &dyn std::fmt::Display| {
-            format!(
-                "the server's program cannot read the {what}: {error}; run the same version on clients and servers"
-            )
-        };
-        let of_session = |request, outcome| {
-            let done = self.completion(token, id, 0, outcome);
-            Ok((Call::Request(request, Waiter::Session(done)), 0))
-        };
-        let with_reply = |request, bytes, outcome| {
-            let done = self.completion(token, id, bytes, outcome);
-            Ok((Call::Request(request, Waiter::Reply(done)), bytes))
-        };
-        match request {
-            Request::Register => of_session(Register, Outcome::Registered),
-            Request::End(session) => of_session(EndSession(session), |_| Outcome::Ended),
-            Request::Command(..) if self.encodes == Some(false) => Err(NO_ENCODING.to_string()),
-            Request::Command(serial, bytes) => {
-                let command =
-                    MachineFailure::catch("Command::decode", || S::Command::decode(&bytes));
-                let command = command.map_err(|panic| panic.to_string())?;
-                let command = command.map_err(|error| unreadable("command", &error))?;
-                with_reply(ProposeIn(serial, command), bytes.len(), Outcome::Executed)
-            }
-            Request::Query(consistency, bytes) => {
-                let query = MachineFailure::catch("Query::deserialize", || decode_reply(&bytes));
-                let query = query.map_err(|panic| panic.to_string())?;
-                let other = "it is of another type, or does not survive its encoding";
-                let query = query.ok_or_else(|| unreadable("query", &other))?;
-                with_reply(Query(consistency, query), bytes.len(), Outcome::Answered)
-            }
-            Request::Other(kind) => {
-                let (major, minor) = VERSION;
-                Err(format!(
-                    "the server has format client {major}.{minor}, which has no request of kind {kind}"
-                ))
-            }
-        }
-    }
-
-    /// Returns a completion that passes a result to the thread of this port.
-    fn completion<T: 'static>(
-        &self,
-        token: Token,
-        id: u64,
-        bytes: usize,
-        outcome: fn(T) -> Outcome<S::Reply>,
-    ) -> Completion<T> {
-        let (results, wakeup) = (self.to_results.clone(), Arc::clone(&self.wakeup));
-        Completion::call(move |result: Result<T, ClientError>| {
-            // The port may be closed.
-            let _ = results.send((token, id, bytes, result.map(outcome)));
-            wakeup.notify();
-        })
-    }
-
     fn take_results(&mut self) {
         while let Ok((token, id, bytes, result)) = self.results.try_recv() {
             // The client may have disconnected.
             if let Some(connection) = self.connections.get_mut(&token) {
                 connection.answered(bytes);
                 if connection.stage == Stage::Client {
-                    connection.answer(id, &answer::<S>(result, &mut self.encodes));
+                    connection.answer(
+                        id,
+                        &answer::<S>(result, &mut self.encodes, &self.polls.roster),
+                    );
                 }
                 self.ready.insert(token);
             }
         }
     }
 
+    /// Answers the polls that have news, as far as there is memory.
+    fn answer_polls(&mut self) {
+        for mut poll in self.polls.take_due(self.now) {
+            let Some(connection) = self.connections.get_mut(&poll.token) else {
+                continue;
+            };
+            let has_room =
+                connection.stream.output.len() < EVENT_OUTPUT_BYTES && self.budget.share() > 0;
+            let Some(answer) = self.polls.answer(&mut poll, has_room, self.now) else {
+                self.polls.park(poll);
+                continue;
+            };
+            connection.poll_bytes -= poll.bytes();
+            if connection.stage == Stage::Client {
+                connection.answer(poll.id, &answer);
+            }
+            self.has_freed |= connection.count(&mut self.budget, self.now);
+            self.ready.insert(poll.token);
+        }
+    }
+
     fn end(&mut self, token: Token) {
         if let Some(mut connection) = self.connections.remove(&token) {
+            if connection.poll_bytes > 0 {
+                self.polls.parked.retain(|poll| poll.token != token);
+            }
             connection.stream.close(self.poll.registry());
             self.budget.release(connection.counted);
             self.without_memory.remove(&token);
@@ -457,14 +435,6 @@ where
                 self.counts.disconnected();
             }
         }
-    }
-
-    /// Counts the memory of a connection, and tells it how much it may occupy.
-    fn count(&mut self, connection: &mut Connection) {
-        let (bytes, needs_watch) = (connection.bytes(), connection.needs_watch());
-        self.has_freed |= bytes < connection.counted;
-        let counted = &mut connection.counted;
-        connection.share = self.budget.count(counted, bytes, needs_watch, self.now);
     }
 
     /// Ends the connections of clients that do not read, or that occupy too much memory.

@@ -2,6 +2,9 @@
 
 mod connection;
 mod event_loop;
+mod orders;
+mod polls;
+mod requests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,7 +29,8 @@ where
     S::Reply: Send,
 {
     /// Opens a port for clients in other processes, and returns the address that it listens on. It closes when the
-    /// server stops. Any server of the cluster accepts any request.
+    /// server stops. Any server of the cluster accepts any request. Of several ports, the last one is
+    /// [advertised](ClientPort::advertise).
     ///
     /// Connections are encrypted if those between the servers are ([`ServerOptions::tls`]). Clients check the
     /// certificate, which must be valid for the host name that they use.
@@ -59,21 +63,19 @@ where
     ///
     /// # Errors
     ///
-    /// If the address is in use, or an option allows no client.
+    /// If the address is in use, an option allows no client, or both passwords are the same.
     pub fn serve_clients(&self, port: ClientPort) -> Result<SocketAddr, StartError>
     where
         S::Query: Serialize + DeserializeOwned,
     {
         let ports = self.ports();
-        if port.password.is_some() {
+        if port.password.is_some() || port.admin_password.is_some() {
             ports.warn_of_open_peer_port();
         }
         let client = self.client().to_async();
-        let counts = client.counts();
-        counts.exist.store(true, Ordering::Relaxed);
-        let port = Port::open(port, client, ports.security.clone(), counts)?;
-        let address = port.listener.local_addr();
-        let address = address.map_err(StartError::system("cannot read an address"))?;
+        client.counts().exist.store(true, Ordering::Relaxed);
+        let node = self.identity().member.node;
+        let (port, address) = Port::open(port, node, client, ports.security.clone())?;
         let stopping = Arc::new(AtomicBool::new(false));
         let (wakeup, flag) = (Arc::clone(&port.wakeup), Arc::clone(&stopping));
         let thread = thread::Builder::new()

@@ -128,6 +128,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 match setting {
                     Setting::WholeCommands => self.replica.record_commands(),
                     Setting::CompareInterval(interval) => self.replica.compare_states(interval),
+                    Setting::EventBytes(bytes) => self.replica.keep_events(bytes),
                 }
                 self.answer_admin(io, request, Ok(AdminOutcome::Set));
             }

@@ -6,6 +6,7 @@ use raft_core::{ClusterId, RequestId};
 
 use super::machine_calls::Inspect;
 use super::membership::Asked;
+use super::publisher::Update;
 use super::replies::{Completion, Waiter};
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
@@ -33,6 +34,10 @@ pub(crate) enum Call<S: StateMachine> {
     Status(Completion<ServerStatus>),
     /// Report changes of leadership from now on.
     ReportLeadership(Subscriber),
+    /// Return the next update for subscribers.
+    Publish(Completion<Update>),
+    /// Tell the other members this address of a client port.
+    Advertise(String),
     /// Shut down cleanly.
     Shutdown,
 }
@@ -59,6 +64,8 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 answer.end(Ok(self.reporter.status(io, replica, served, needed)));
             }
             Call::ReportLeadership(subscriber) => self.leadership.add(subscriber),
+            Call::Publish(answer) => self.publisher.waiting = Some(answer),
+            Call::Advertise(address) => self.replica.advertise(io.now, address),
             Call::Shutdown => io.stopping = Some(Ok(())),
         }
     }

@@ -11,6 +11,7 @@ use crate::runtime::front::Front;
 use crate::runtime::host::io::Io;
 use crate::runtime::report::incidents::occasion;
 use crate::runtime::report::recorder::Job;
+use crate::runtime::request::AdminOutcome;
 use crate::storage::folder::history::{self, INCIDENT, STOP};
 use crate::types::error::{ClientError, StopError};
 
@@ -111,6 +112,11 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         request: RequestId,
         number: usize,
     ) -> Result<(), ClientError> {
+        if io.resources.data().is_none() {
+            // A server in memory has no history.
+            self.answer_admin(io, request, Ok(AdminOutcome::Recorded(Vec::new())));
+            return Ok(());
+        }
         self.write_notes(io, true);
         let outlet = self.outlet.clone();
         let read = move |data: &Path| {

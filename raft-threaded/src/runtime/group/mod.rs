@@ -8,6 +8,7 @@ mod history;
 pub(crate) mod machine_calls;
 mod membership;
 mod peers;
+pub(crate) mod publisher;
 pub(crate) mod replies;
 mod requests;
 mod snapshots;
@@ -17,19 +18,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mio::Registry;
 use raft_core::replica::{
-    Admin, MachineFailure, Output, Replica, RequestError, SnapshotBackoff, SnapshotJob,
+    Admin, MachineFailure, Output, Position, Replica, RequestError, SnapshotBackoff, SnapshotJob,
     StateMachine,
 };
 use raft_core::wal::{DiskError, LogTask};
 use raft_core::{
-    Action, Body, Envelope, Event, Input, Member, Observation, Options, Refusal, RequestId,
-    RestoreError, Restored, Span, Time,
+    Action, Body, Envelope, Event, Input, Member, Observation, Options, Outcome, Refusal,
+    RequestId, RestoreError, Restored, Span, Time,
 };
 use tracing::{error, info};
 
 use self::calls::Call;
 use self::history::Autosave;
 use self::machine_calls::MachineReads;
+use self::publisher::Publisher;
 use self::replies::Waiter;
 use crate::base::clock;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
@@ -74,6 +76,7 @@ pub(crate) struct Group<S: StateMachine, F> {
     reporter: Reporter,
     autosave: Autosave,
     leadership: Subscribers,
+    publisher: Publisher,
     calls: Inbox<Call<S>>,
     /// For clients, and for threads that query other nodes.
     pub(crate) outlet: Outlet<Call<S>>,
@@ -121,6 +124,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             admin: Admin::new(&options, LEADER_TIMEOUT),
             autosave: Autosave::default(),
             leadership: Subscribers::default(),
+            publisher: Publisher::new(&options),
             calls,
             outlet,
             ids: RequestIds::default(),
@@ -176,6 +180,13 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 }
                 Err(error) => self.finished(io, request, Err(error)),
             },
+            Output::Done {
+                request,
+                outcome: Outcome::ReadReady(index),
+            } => {
+                let position = Position::after(self.replica.identity(), index);
+                self.answer(request, Answer::Admin(AdminOutcome::Position(position)));
+            }
             Output::Done { request, outcome } => self.finished(io, request, Ok(outcome)),
             Output::Registered { request, session } => {
                 self.answer(request, Answer::Session(session))
@@ -345,6 +356,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
     fn carry_out(&mut self, io: &mut Io) -> bool {
         self.takes_writes = false;
         let mut outputs = core::mem::take(&mut self.outputs);
+        self.publisher.share_commit(io.now, &mut self.replica);
         self.replica.drain(&mut outputs);
         if let Some(failure) = self.replica.machine_failure() {
             self.lose_machine(io, Box::new(failure.clone()));
@@ -362,6 +374,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
             self.on_output(io, output);
         }
         self.outputs = outputs;
+        self.publisher.publish(io.now, &mut self.replica);
         has_outputs
     }
 
@@ -395,6 +408,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
             self.backoff.next_deadline(),
             self.admin.next_deadline(),
             self.leadership.next_deadline(),
+            self.publisher.next_deadline(),
             self.reporter.next_deadline(self.autosave.next.is_some()),
             front.filter(|due| !self.replica.is_calling() || *due > now),
         ];

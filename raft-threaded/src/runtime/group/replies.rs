@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crossbeam_channel::Sender;
 use raft_core::RequestId;
-use raft_core::replica::{MachineFailure, SessionId, Stale};
+use raft_core::replica::{MachineFailure, Position, SessionId, Stale};
 use tracing::error;
 
 use super::{Group, Hosted};
@@ -56,7 +56,7 @@ impl<R> Completion<R> {
         Self(Some(Complete::Pending(outcome)))
     }
 
-    fn forget(mut self) {
+    pub(crate) fn forget(mut self) {
         self.0 = None;
     }
 
@@ -80,6 +80,8 @@ impl<R> Drop for Completion<R> {
 pub(crate) enum Waiter<R> {
     /// Waits for a reply of the state machine.
     Reply(Completion<R>),
+    /// Waits for the reply to a query, and the position of the state that it read.
+    Read(Completion<(R, Position)>),
     /// Waits for a reply from the state of this node, which may be stale.
     Stale(Completion<Stale<R>>),
     /// Waits for a new session.
@@ -93,6 +95,7 @@ impl<R> Waiter<R> {
     pub(crate) fn forget(self) {
         match self {
             Self::Reply(client) => client.forget(),
+            Self::Read(client) => client.forget(),
             Self::Stale(client) => client.forget(),
             Self::Session(client) => client.forget(),
             Self::Admin(client) => client.forget(),
@@ -107,6 +110,7 @@ impl<R> Waiter<R> {
             (Self::Admin(client), Ok(Answer::Admin(carried))) => client.end(Ok(carried)),
             (_, Ok(_)) => unreachable!("an answer has the type of its request"),
             (Self::Reply(client), Err(error)) => client.end(Err(error)),
+            (Self::Read(client), Err(error)) => client.end(Err(error)),
             (Self::Stale(client), Err(error)) => client.end(Err(error)),
             (Self::Session(client), Err(error)) => client.end(Err(error)),
             (Self::Admin(client), Err(error)) => client.end(Err(error)),
@@ -117,9 +121,16 @@ impl<R> Waiter<R> {
 impl<S: Hosted, F: Front<S>> Group<S, F> {
     /// Sends the result of a request that has succeeded.
     pub(super) fn answer(&mut self, request: RequestId, answer: Answer<S::Reply>) {
-        match self.waiters.remove(request) {
-            Some(waiter) => waiter.end(Ok(answer)),
-            None => self.front.answer(request, Ok(answer)),
+        match (self.waiters.remove(request), answer) {
+            (Some(Waiter::Read(client)), Answer::Reply(reply)) => {
+                let position = self.replica.position_of(request);
+                client.end(Ok((
+                    reply,
+                    position.expect("the last drain has answered the query"),
+                )));
+            }
+            (Some(waiter), answer) => waiter.end(Ok(answer)),
+            (None, answer) => self.front.answer(request, Ok(answer)),
         }
     }
 

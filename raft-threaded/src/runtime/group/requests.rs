@@ -54,6 +54,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 let busy = Rejection::Busy(Quota::StateMachine);
                 self.fail(io, id, busy.into());
             }
+            Request::Position => self.replica.read_index(now, id),
             Request::Admin(order) => self.on_admin(io, id, order),
         }
     }
@@ -77,7 +78,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 refusal
             }
             // Lost queries can be repeated.
-            Request::Query(..) | Request::QueryStale(..) => outside,
+            Request::Query(..) | Request::QueryStale(..) | Request::Position => outside,
             Request::Admin(order) => outside.filter(|_| !matches!(order, AdminOp::Local(_))),
         }
     }

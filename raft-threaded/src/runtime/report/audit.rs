@@ -260,6 +260,7 @@ const fn configuration(outcome: &AdminOutcome) -> Option<EntryId> {
         | AdminOutcome::Snapshot(_)
         | AdminOutcome::Part(_)
         | AdminOutcome::Recorded(_)
+        | AdminOutcome::Position(_)
         | AdminOutcome::Set => None,
     }
 }

@@ -1,14 +1,15 @@
 //! Requests to a server in the same process that do not block.
 
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use crossbeam_channel::TrySendError;
-use raft_core::replica::{Serial, SessionId, Stale, StateMachine};
+use raft_core::replica::{Command, Filter, Position, Serial, SessionId, Stale, StateMachine};
 use raft_core::wal::{Chunk, SnapshotError};
 use raft_core::{
-    ClusterId, Consistency, EntryId, MemberChange, MembershipChange, NodeId, Outcome, Span, Term,
+    ClusterId, Consistency, EntryId, MemberChange, MembershipChange, NodeId, Outcome, Term,
 };
 
 use crate::base::slot::Slot;
@@ -18,6 +19,8 @@ use crate::runtime::request::{
     AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp, Request, Setting,
 };
 use crate::server::client::pending::Pending;
+use crate::server::client::watch::{Local, Source, Watch, WatchError};
+use crate::server::feed::Subscription;
 use crate::server::ports::Counts;
 use crate::server::start::ServerHandle;
 use crate::types::error::ClientError;
@@ -126,6 +129,47 @@ impl<S: StateMachine> AsyncClient<S> {
     /// Answers a query from the state of this server, as [`Client::query_stale`](crate::Client::query_stale).
     pub fn query_stale(&self, query: S::Query) -> Pending<Stale<S::Reply>> {
         self.request(Request::QueryStale(query), Waiter::Stale)
+    }
+
+    /// Answers a query with the position of the state, as [`Client::query_with_position`](crate::Client::query_with_position).
+    pub fn query_with_position(&self, query: S::Query) -> Pending<(S::Reply, Position)> {
+        self.request(
+            Request::Query(Consistency::Linearizable, query),
+            Waiter::Read,
+        )
+    }
+
+    /// Returns the present position, as [`Client::position`](crate::Client::position).
+    pub fn position(&self) -> Pending<Position> {
+        let read = reader!("a position", AdminOutcome::Position(position) => position);
+        self.administer(Request::Position, read)
+    }
+
+    /// Subscribes to events, as [`Client::watch`](crate::Client::watch).
+    pub fn watch<E: Command>(&self, after: Position, filter: Filter) -> Watch<E>
+    where
+        S: StateMachine<Command: Send, Query: Send, Reply: Send> + 'static,
+    {
+        let source: Box<dyn Source> = match self.subscribe() {
+            Ok(subscription) => Box::new(Local {
+                subscription,
+                unavailable: None,
+            }),
+            Err(error) => Box::new(WatchError::Refused(format!(
+                "cannot start the thread for events: {error}"
+            ))),
+        };
+        Watch::new((source, self.handle.calls.service()), after, filter)
+    }
+
+    pub(crate) fn subscribe(&self) -> io::Result<Subscription>
+    where
+        S: StateMachine<Command: Send, Query: Send, Reply: Send> + 'static,
+    {
+        let calls = self.handle.calls.clone();
+        self.handle.feed.subscribe(move |answer| {
+            calls.send(Call::Publish(answer));
+        })
     }
 
     /// Returns the status of the server, or an error once it has stopped.
@@ -268,14 +312,13 @@ impl<S: StateMachine> AsyncClient<S> {
         self.local(attachment.map_or(LocalOp::Record, LocalOp::History), read)
     }
 
-    /// Records the content of commands from now on.
-    pub(crate) fn record_commands(&self) -> Pending<()> {
-        self.local(LocalOp::Set(Setting::WholeCommands), |_| ())
+    /// Tells the other members the address of a client port.
+    pub(crate) fn advertise(&self, address: String) {
+        self.handle.calls.send(Call::Advertise(address));
     }
 
-    /// Sets the interval at which the members compare their states.
-    pub(crate) fn compare_states(&self, interval: Span) -> Pending<()> {
-        let setting = Setting::CompareInterval(interval);
+    /// Changes a setting of the server.
+    pub(crate) fn set(&self, setting: Setting) -> Pending<()> {
         self.local(LocalOp::Set(setting), |_| ())
     }
 
@@ -284,7 +327,15 @@ impl<S: StateMachine> AsyncClient<S> {
     }
 
     fn order<T: Send + 'static>(&self, order: AdminOp, read: fn(AdminOutcome) -> T) -> Pending<T> {
-        self.request(Request::Admin(order), |answer| {
+        self.administer(Request::Admin(order), read)
+    }
+
+    fn administer<T: Send + 'static>(
+        &self,
+        request: Request<S>,
+        read: fn(AdminOutcome) -> T,
+    ) -> Pending<T> {
+        self.request(request, |answer| {
             Waiter::Admin(Completion::call(move |result| answer.end(result.map(read))))
         })
     }
@@ -346,6 +397,8 @@ impl<S: StateMachine> AsyncClient<S> {
         };
         if let Call::Request(_, waiter) = call {
             waiter.forget();
+        } else if let Call::Status(answer) = call {
+            answer.forget();
         }
         Err(error)
     }

@@ -6,17 +6,19 @@ pub(crate) mod pending;
 pub(crate) mod processors;
 pub(crate) mod queue;
 pub(crate) mod session;
+pub(crate) mod watch;
 
 use std::fmt;
 use std::time::Duration;
 
-use raft_core::replica::{Serial, SessionId, Stale, StateMachine};
+use raft_core::replica::{Command, Filter, Position, Serial, SessionId, Stale, StateMachine};
 use raft_core::{Consistency, Term};
 
 use crate::runtime::group::replies::Completion;
 use crate::server::client::futures::AsyncClient;
 use crate::server::client::queue::Queue;
 use crate::server::client::session::Session;
+use crate::server::client::watch::Watch;
 use crate::server::start::ServerHandle;
 use crate::types::error::ClientError;
 use crate::types::status::ServerStatus;
@@ -202,6 +204,39 @@ impl<S: StateMachine> Client<S> {
     /// If the server has stopped, is overloaded, belongs to no cluster, or has a state that is known to be wrong.
     pub fn query_stale(&self, query: S::Query) -> Result<Stale<S::Reply>, ClientError> {
         self.requests.query_stale(query).wait()
+    }
+
+    /// Answers a linearizable query, and returns the position of the state that it read. The events after that position are
+    /// exactly the changes that the reply lacks.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::query`].
+    pub fn query_with_position(
+        &self,
+        query: S::Query,
+    ) -> Result<(S::Reply, Position), ClientError> {
+        self.requests.query_with_position(query).wait()
+    }
+
+    /// Returns the present position: after all commands that were acknowledged before, and before all that are sent later.
+    ///
+    /// # Errors
+    ///
+    /// As [`Client::query`].
+    pub fn position(&self) -> Result<Position, ClientError> {
+        self.requests.position().wait()
+    }
+
+    /// Subscribes to the selected [events](crate::guide::watching) after a position, which may come from any node.
+    ///
+    /// If this node stays cut off for the request timeout (5 s by default), the subscriber gets an error, or continues
+    /// [elsewhere](Watch::or).
+    pub fn watch<E: Command>(&self, after: Position, filter: Filter) -> Watch<E>
+    where
+        S: StateMachine<Command: Send, Query: Send, Reply: Send> + 'static,
+    {
+        self.requests.watch(after, filter)
     }
 
     /// Returns the status of the server, or `None` once it has stopped.

@@ -159,6 +159,7 @@ mod tests {
             calls: outlet,
             shared: None,
             counts: Arc::default(),
+            feed: Arc::default(),
         };
         Subject {
             queue: Client::new(handle).queue(),

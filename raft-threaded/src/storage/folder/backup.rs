@@ -21,6 +21,7 @@ use crate::storage::folder::salvage::Target;
 use crate::storage::identity::{identity_in, new_member};
 use crate::types::address::parse_address;
 use crate::types::error::{ClientError, StartError};
+use crate::types::remote_error::RemoteError;
 
 /// The bytes of a snapshot that are read at a time.
 pub(crate) const PART_BYTES: u64 = 1 << 20;
@@ -32,6 +33,9 @@ pub enum BackupError {
     /// The node took no snapshot or stopped, or the address for a new one is invalid.
     #[error(transparent)]
     Node(#[from] ClientError),
+    /// The node in another process refused, or did not answer.
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
     /// The snapshot cannot be read, or is damaged.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),

@@ -14,6 +14,7 @@ use raft_core::NodeId;
 use crate::storage::disk::new_file::NewFile;
 use crate::storage::disk::private;
 use crate::types::error::ClientError;
+use crate::types::remote_error::RemoteError;
 
 /// The number of files that a server keeps.
 const FILES_MAX: usize = 4;
@@ -27,6 +28,9 @@ pub enum RecordError {
     /// The server has stopped.
     #[error(transparent)]
     Node(#[from] ClientError),
+    /// The node in another process refused, or did not answer.
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
     /// There is no recording, because the state of the node takes too much memory.
     #[error("the node records nothing at the moment, because too many entries wait in its memory")]
     Nothing,

@@ -72,8 +72,8 @@ impl Links {
         cluster
     }
 
-    /// Starts a proxy to a node that listens on `peer`, and returns its port.
-    fn door(&self, node: u64, peer: u16) -> u16 {
+    /// Starts a proxy to a node that listens on `peer`, and returns its port. Clients have the id 0.
+    pub(crate) fn door(&self, node: u64, peer: u16) -> u16 {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = listener.local_addr().unwrap().port();
         let links = self.clone();

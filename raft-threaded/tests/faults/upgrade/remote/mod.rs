@@ -6,6 +6,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use raft_core::Bytes;
+use raft_core::replica::{Filter, Position};
+use raft_threaded::{Password, RemoteAdmin, RemoteClient, RemoteOptions};
+
 use super::released;
 use crate::support::{Authority, Promise, free_port};
 
@@ -38,6 +42,40 @@ fn command(program: &Path, verb: &str, folder: &Path, address: SocketAddr) -> Co
     command
 }
 
+fn later_calls_fail_with_the_reason(folder: &Path, server: SocketAddr) {
+    let mut options = RemoteOptions::new([server.to_string()]);
+    options.password = Password::new("sesame");
+    options.tls_ca = Some(folder.join("ca.pem")).filter(|file| file.exists());
+    let client = RemoteClient::<program::Notes>::new(options.clone()).unwrap();
+    let (cluster, group, index) = Default::default();
+    let after = Position {
+        cluster,
+        group,
+        index,
+        events: 0,
+    };
+    for error in [
+        client.query_stale(&0).unwrap_err().to_string(),
+        client.query_with_position(&0).unwrap_err().to_string(),
+        client
+            .watch::<Bytes>(after, Filter::ALL)
+            .wait()
+            .unwrap_err()
+            .to_string(),
+        RemoteAdmin::new(options)
+            .unwrap()
+            .members()
+            .unwrap_err()
+            .to_string(),
+    ] {
+        assert!(
+            error.ends_with("earlier release of this library, which lacks this call: upgrade it"),
+            "{error}"
+        );
+    }
+    client.query(&0).unwrap();
+}
+
 /// Without a released program, this checks that [`program`] itself works.
 #[test]
 fn remote_clients_work_with_the_servers_of_the_other_version() {
@@ -56,6 +94,7 @@ fn remote_clients_work_with_the_servers_of_the_other_version() {
         let mut server = command(&released, "serve", folder, address);
         let mut server = server.stdin(Stdio::piped()).spawn().unwrap();
         program::check(folder, address);
+        later_calls_fail_with_the_reason(folder, address);
         // This closes its standard input.
         assert!(server.wait().unwrap().success());
     });

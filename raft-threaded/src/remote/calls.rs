@@ -1,0 +1,177 @@
+//! The requests of format "client 1.2", and their replies. They share the kind 4 of [`super::protocol`].
+//!
+//! A request is a [`Call`], followed by bytes. A reply is a value, followed by bytes. Calls and values have the standard
+//! encoding of bincode, and at most 128 KiB. Variants are only appended; a server refuses those that it does not know.
+//!
+//! | call | bytes after it | value of the reply | bytes after that |
+//! | --- | --- | --- | --- |
+//! | `Stale` | query | age in nanoseconds, if known | reply |
+//! | `Read` | query | position | reply |
+//! | `Position` | | position | |
+//! | `Events` | key or prefix, at most 4 KiB | the end of the batch, or a refusal | for each event: index (`u64`); number, length of key and of value (`u32` each); key, value |
+//! | `Roster` | | roster | |
+//! | `Order` | | see [`Order`] | |
+//!
+//! `Events` and `Roster` are *polls*: the server keeps them until it has news, or until their time is over. A client that
+//! does not poll again costs it nothing.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
+use raft_core::replica::{Batch, Emitted, Position, WatchRefusal};
+use raft_core::{EntryId, Index, MembershipChange, NodeId, Span};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::types::membership::Joiner;
+
+/// The minor version of the format that has calls.
+pub(super) const CALLS_MINOR: u16 = 2;
+/// The longest key or prefix of a filter.
+pub(super) const FILTER_BYTES_MAX: usize = 4 << 10;
+/// The longest time for which a server keeps a poll.
+pub(super) const WAIT_MAX: Span = Span::from_millis(30_000);
+const VALUE_BYTES_MAX: usize = 128 << 10;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Call {
+    /// Answer a query from the state of this node.
+    Stale,
+    /// Answer a linearizable query, with the position of the state.
+    Read,
+    /// Return a position at or after all acknowledged commands.
+    Position,
+    Events {
+        after: Position,
+        is_prefix: bool,
+        wait: Span,
+    },
+    /// Return the roster when its checksum is another than this one.
+    Roster { known: u32, wait: Span },
+    /// Administration. The client sends it only to that node, if it names one.
+    Order(Option<NodeId>, Order),
+}
+
+/// A request of an administrator. The reply to a change is its entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Order {
+    /// The reply is the roster, followed by the status in JSON.
+    Status,
+    /// The same, from a node that has contact with a leader.
+    Members,
+    /// The reply tells whether the cluster is new.
+    Init(NodeId, String),
+    Attach(Vec<Joiner>),
+    Change(MembershipChange),
+    AgreeVersion(u32),
+    /// The reply is a term.
+    Transfer(Option<NodeId>),
+    /// The reply is the last entry in the snapshot.
+    Snapshot,
+    /// The reply is the length of the snapshot, followed by its bytes from the offset on.
+    ReadSnapshot(EntryId, u64),
+    /// The reply has no value. Its bytes are the recording, or the attachment with this number; none after the last one.
+    Record(Option<u32>),
+}
+
+impl Order {
+    /// Returns whether the order changes the cluster, so that its outcome matters.
+    pub(super) const fn has_effect(&self) -> bool {
+        match self {
+            Self::Init(..)
+            | Self::Attach(_)
+            | Self::Change(_)
+            | Self::AgreeVersion(_)
+            | Self::Transfer(_) => true,
+            Self::Status
+            | Self::Members
+            | Self::Snapshot
+            | Self::ReadSnapshot(..)
+            | Self::Record(_) => false,
+        }
+    }
+}
+
+impl Call {
+    /// Returns how long a server may take, besides the time for an ordinary request.
+    pub(super) const fn wait(&self) -> Span {
+        match self {
+            Self::Events { wait, .. } | Self::Roster { wait, .. } => *wait,
+            Self::Stale
+            | Self::Read
+            | Self::Position
+            | Self::Order(_, Order::Status | Order::Members) => Span(0),
+            // It may take minutes, and another server would refuse it meanwhile.
+            Self::Order(..) => Span(u64::MAX),
+        }
+    }
+}
+
+/// Returns the encoding of a value, followed by bytes.
+pub(super) fn encode(value: &impl Serialize, rest: &[u8]) -> Bytes {
+    let encoded = bincode::serde::encode_to_vec(value, bincode::config::standard());
+    let mut out =
+        encoded.unwrap_or_else(|error| unreachable!("encoding into memory failed: {error}"));
+    out.extend_from_slice(rest);
+    out.into()
+}
+
+/// Removes the value at the start of a message.
+pub(super) fn take<T: DeserializeOwned>(message: &mut Bytes) -> Option<T> {
+    let config = bincode::config::standard().with_limit::<VALUE_BYTES_MAX>();
+    let (value, length) = bincode::serde::decode_from_slice(message, config).ok()?;
+    message.advance(length);
+    Some(value)
+}
+
+/// Returns the reply to [`Call::Events`].
+pub(super) fn encode_events(batch: &Result<Batch, WatchRefusal>) -> Bytes {
+    let mut out = BytesMut::from(encode(&batch.as_ref().map(|batch| batch.end), &[]));
+    for event in batch.iter().flat_map(|batch| &batch.events) {
+        out.put_u64_le(event.position.index.0);
+        out.put_u32_le(event.position.events);
+        for part in [&event.key, &event.value] {
+            // A reply that long is not sent.
+            out.put_u32_le(u32::try_from(part.len()).unwrap_or(u32::MAX));
+        }
+        out.put_slice(&event.key);
+        out.put_slice(&event.value);
+    }
+    out.freeze()
+}
+
+/// Decodes the reply to [`Call::Events`].
+pub(super) fn decode_events(mut reply: Bytes) -> Option<Result<Batch, WatchRefusal>> {
+    let end: Position = match take(&mut reply)? {
+        Ok(end) => end,
+        Err(refusal) => return Some(Err(refusal)),
+    };
+    let mut events = Vec::new();
+    while !reply.is_empty() {
+        events.push(take_event(&mut reply, end).ok()?);
+    }
+    Some(Ok(Batch {
+        events,
+        end,
+        has_more: false,
+    }))
+}
+
+fn take_event(reply: &mut Bytes, end: Position) -> Result<Emitted, TryGetError> {
+    let (index, events) = (Index(reply.try_get_u64_le()?), reply.try_get_u32_le()?);
+    let lengths = [reply.try_get_u32_le()?, reply.try_get_u32_le()?];
+    let [key, value] = lengths.map(|length| match (length as usize, reply.len()) {
+        (requested, available) if requested > available => Err(TryGetError {
+            requested,
+            available,
+        }),
+        (length, _) => Ok(reply.split_to(length)),
+    });
+    Ok(Emitted {
+        position: Position {
+            index,
+            events,
+            ..end
+        },
+        key: key?,
+        value: value?,
+    })
+}

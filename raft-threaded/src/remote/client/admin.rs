@@ -1,0 +1,196 @@
+//! Administration of a cluster from another process.
+
+use std::path::Path;
+use std::time::Duration;
+
+use raft_core::replica::Position;
+use raft_core::wal::Chunk;
+use raft_core::{Bytes, EntryId, MemberChange, MembershipChange, NodeId, Term};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::handle::Task;
+use super::{RemoteClient, split};
+use crate::base::clock::{self, after};
+use crate::remote::calls::{Call, Order};
+use crate::remote::options::RemoteOptions;
+use crate::storage::folder::backup::{BackupError, save_backup};
+use crate::storage::folder::recordings::{RecordError, save_recording};
+use crate::types::membership::Joiner;
+use crate::types::remote_error::RemoteError;
+use crate::types::roster::Roster;
+
+/// The pause between two looks at a node that has to catch up.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// The status of a node in another process. The fields are those of [`ServerStatus`](crate::ServerStatus).
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct RemoteStatus {
+    /// The node's id.
+    pub id: NodeId,
+    /// `follower`, `pre-candidate`, `candidate` or `leader`.
+    pub role: String,
+    /// The node's current term.
+    pub term: Term,
+    /// The leader of that term, if the node knows it.
+    pub leader: Option<NodeId>,
+    /// The last entry applied to the state machine.
+    pub applied_index: u64,
+    /// The members according to the node's log.
+    pub members: Vec<RemoteMember>,
+    /// The whole status in JSON, as `raft-kv status --json` prints it.
+    #[serde(skip)]
+    pub json: String,
+}
+
+/// A member of a cluster in other processes.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct RemoteMember {
+    /// The member's id.
+    pub id: NodeId,
+    /// `voter`, `learner`, or `outgoing` for a voter that is being removed or demoted.
+    pub role: String,
+    /// Whether the member is the leader.
+    pub leader: bool,
+    /// Its address for peers, if the configuration has one.
+    pub address: Option<String>,
+    /// Its address for clients, if it has advertised one.
+    #[serde(skip)]
+    pub client_address: Option<String>,
+}
+
+/// Administers a cluster with any state machine from another process. Its servers need a
+/// [`ClientPort::admin_password`](crate::ClientPort::admin_password).
+///
+/// The calls block, and mean the same as those of [`Client`](crate::Client). They find a server like those of a
+/// [`RemoteClient`]. Raise the timeout for changes that take longer: after [`RemoteError::Unknown`], look at the members.
+#[derive(Clone, Debug)]
+pub struct RemoteAdmin(RemoteClient<()>);
+
+#[expect(
+    clippy::missing_errors_doc,
+    reason = "the type describes the errors of all its calls"
+)]
+impl RemoteAdmin {
+    /// Creates an administrator, as [`RemoteClient::new`]. The password in the options is that for administration.
+    pub fn new(options: RemoteOptions) -> Result<Self, RemoteError> {
+        RemoteClient::new(options).map(Self)
+    }
+
+    /// Returns an administrator with another timeout, which shares connections with this one.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
+        Self(self.0.with_timeout(timeout))
+    }
+
+    /// Returns the status of a node. It has to be a member, or be named in the options.
+    pub fn status(&self, node: NodeId) -> Result<RemoteStatus, RemoteError> {
+        self.read_status(Some(node), Order::Status)
+    }
+
+    /// Returns the members according to a node that has contact with the leader. It may not know of the very latest change.
+    pub fn members(&self) -> Result<Vec<RemoteMember>, RemoteError> {
+        Ok(self.read_status(None, Order::Members)?.members)
+    }
+
+    /// Creates a cluster with one node, as [`Client::init`](crate::Client::init). `address` is that for its peers.
+    pub fn init(&self, node: NodeId, address: impl Into<String>) -> Result<bool, RemoteError> {
+        Ok(self.order(Some(node), Order::Init(node, address.into()))?.0)
+    }
+
+    /// Adds nodes, as [`Client::attach`](crate::Client::attach).
+    pub fn attach(&self, joiners: Vec<Joiner>) -> Result<EntryId, RemoteError> {
+        Ok(self.order(None, Order::Attach(joiners))?.0)
+    }
+
+    /// Removes nodes, as [`Client::detach`](crate::Client::detach).
+    pub fn detach(&self, nodes: &[NodeId]) -> Result<EntryId, RemoteError> {
+        let changes = nodes
+            .iter()
+            .map(|node| MemberChange::Remove { node: *node });
+        self.change_membership(MembershipChange::new(changes))
+    }
+
+    /// Promotes, demotes or moves members, as [`Client::change_membership`](crate::Client::change_membership).
+    pub fn change_membership(&self, change: MembershipChange) -> Result<EntryId, RemoteError> {
+        Ok(self.order(None, Order::Change(change))?.0)
+    }
+
+    /// Lets the members agree on a version, as [`Client::agree_version`](crate::Client::agree_version).
+    pub fn agree_version(&self, version: u32) -> Result<EntryId, RemoteError> {
+        Ok(self.order(None, Order::AgreeVersion(version))?.0)
+    }
+
+    /// Transfers leadership, as [`Client::transfer_leadership`](crate::Client::transfer_leadership).
+    pub fn transfer_leadership(&self, to: Option<NodeId>) -> Result<Term, RemoteError> {
+        Ok(self.order(None, Order::Transfer(to))?.0)
+    }
+
+    /// Writes a backup of a node's state to a new file on this machine, and returns the last entry in it. It has all writes
+    /// that were acknowledged before the call, so it needs a leader.
+    pub fn backup(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
+        let (timeout, until) = (self.0.timeout, after(self.0.timeout));
+        let Position { index, .. } = self.0.position()?;
+        while let applied = self.status(node)?.applied_index
+            && applied < index.0
+        {
+            if clock::now() >= until {
+                let last = format!(
+                    "node {node} has applied entry {applied}, expected {index}: name another node"
+                );
+                return Err(RemoteError::NotDone { timeout, last }.into());
+            }
+            clock::sleep(PAUSE);
+        }
+        self.backup_stale(node, to)
+    }
+
+    /// Writes a backup of what a node has applied, even without a leader. Acknowledged writes may be missing.
+    pub fn backup_stale(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
+        let (id, _) = self.order(Some(node), Order::Snapshot)?;
+        save_backup(to, |offset| {
+            let (total, bytes) = self.order(Some(node), Order::ReadSnapshot(id, offset))?;
+            Ok::<_, BackupError>(Chunk { total, bytes })
+        })?;
+        Ok(id)
+    }
+
+    /// Saves the recording of a node to a new file on this machine, as [`Server::record`](crate::Server::record).
+    pub fn record(&self, node: NodeId, to: &Path) -> Result<(), RecordError> {
+        let mut pieces = Vec::new();
+        for attachment in [None].into_iter().chain((0..).map(Some)) {
+            let ((), piece) = self.order(Some(node), Order::Record(attachment))?;
+            if !piece.is_empty() {
+                pieces.push(piece);
+            } else if attachment.is_some() {
+                break;
+            }
+        }
+        save_recording(to, &pieces)
+    }
+
+    fn read_status(&self, node: Option<NodeId>, order: Order) -> Result<RemoteStatus, RemoteError> {
+        let (roster, json): (Roster, _) = self.order(node, order)?;
+        let mut status: RemoteStatus = serde_json::from_slice(&json)
+            .map_err(|error| RemoteError::Refused(format!("cannot read the status: {error}")))?;
+        for member in &mut status.members {
+            let known = roster.members.iter().find(|it| it.0 == member.id);
+            member.client_address = known.and_then(|it| it.1.clone());
+        }
+        status.json = String::from_utf8_lossy(&json).into_owned();
+        Ok(status)
+    }
+
+    fn order<T: DeserializeOwned>(
+        &self,
+        node: Option<NodeId>,
+        order: Order,
+    ) -> Result<(T, Bytes), RemoteError> {
+        split(
+            self.0
+                .wait(Task::Call(Call::Order(node, order), Bytes::new()))?,
+        )
+    }
+}

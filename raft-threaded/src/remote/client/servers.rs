@@ -1,0 +1,143 @@
+//! The servers that a client knows: those in its options, and the members that it has learned from them.
+//!
+//! Invariant: the addresses in the options are never forgotten. A learned one is used only for the cluster that named it.
+
+use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut};
+
+use raft_core::{ClusterId, NodeId};
+
+use super::connection::{Link, Node};
+use crate::types::roster::Roster;
+
+/// The servers by their index, which stays the same while a server is in use.
+pub(super) struct Servers {
+    nodes: Vec<Node>,
+    /// The number of servers from the options, which come first.
+    given: usize,
+    /// The members, as far as the servers have told them.
+    roster: Roster,
+}
+
+impl Deref for Servers {
+    type Target = [Node];
+
+    fn deref(&self) -> &[Node] {
+        &self.nodes
+    }
+}
+
+impl DerefMut for Servers {
+    fn deref_mut(&mut self) -> &mut [Node] {
+        &mut self.nodes
+    }
+}
+
+impl Servers {
+    pub(super) fn new(addresses: &[String]) -> Self {
+        Self {
+            nodes: addresses.iter().map(|address| Node::at(address)).collect(),
+            given: addresses.len(),
+            roster: Roster::default(),
+        }
+    }
+
+    /// Returns the servers that may be asked, beginning after one of them.
+    pub(super) fn after(&self, server: usize) -> impl Iterator<Item = usize> {
+        let all = (server + 1..self.len()).chain(0..=server);
+        all.filter(|server| self.is_in_use(*server))
+    }
+
+    /// Returns the server for the next attempt at a request, after `failed`. Each has its turn once in a round. Those that were
+    /// unreachable or have left the cluster come last.
+    pub(super) fn next(&self, failed: usize, tried: &mut BTreeSet<usize>) -> usize {
+        tried.insert(failed);
+        if self.after(failed).all(|server| tried.contains(&server)) {
+            tried.clear();
+        }
+        let is_doubtful = |server: &usize| {
+            let (node, members) = (&self[*server], &self.roster.members);
+            node.is_unreachable
+                || node
+                    .id
+                    .is_some_and(|id| members.iter().all(|it| it.0 != id))
+        };
+        let untried = self.after(failed).filter(|server| !tried.contains(server));
+        untried.min_by_key(is_doubtful).unwrap_or(0)
+    }
+
+    /// Returns whether all members that serve clients are among these nodes.
+    pub(super) fn are_all(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let mut serving = self
+            .roster
+            .members
+            .iter()
+            .filter(|it| it.1.is_some())
+            .peekable();
+        serving.peek().is_some() && serving.all(|(node, _)| nodes.contains(node))
+    }
+
+    /// Returns why a server that belongs to a cluster must not be used, if so.
+    pub(super) fn refusal(&self, server: usize, found: Option<ClusterId>) -> Option<String> {
+        let expected = self.roster.cluster;
+        (server >= self.given && found != Some(expected)).then(|| {
+            format!("a member of cluster {expected} has advertised this address, but another server answers there")
+        })
+    }
+
+    /// Learns the members from a server. One that is cut off may know former members only, so it removes none.
+    pub(super) fn learn(&mut self, mut roster: Roster) {
+        if roster.cluster == self.roster.cluster {
+            for (node, address) in &self.roster.members {
+                match roster.members.iter_mut().find(|it| it.0 == *node) {
+                    Some((_, told))
+                        if told.is_none() || !roster.is_current && address.is_some() =>
+                    {
+                        told.clone_from(address)
+                    }
+                    None if !roster.is_current => roster.members.push((*node, address.clone())),
+                    Some(_) | None => {}
+                }
+            }
+        } else if !roster.is_current && !self.roster.members.is_empty() {
+            return;
+        }
+        self.roster = roster;
+        for address in self
+            .roster
+            .members
+            .clone()
+            .into_iter()
+            .filter_map(|it| it.1)
+        {
+            self.add(&address);
+        }
+    }
+
+    /// Adds a server, in the place of a former member if there is one.
+    fn add(&mut self, address: &str) {
+        if self.iter().any(|node| node.address == address) {
+            return;
+        }
+        let is_free = |server: &usize| {
+            let node = &self[*server];
+            let is_idle =
+                matches!(node.link, Link::Idle) && node.queue.is_empty() && node.silent.is_empty();
+            is_idle && !self.is_in_use(*server)
+        };
+        match (0..self.len()).find(is_free) {
+            Some(free) => self[free] = Node::at(address),
+            None => self.nodes.push(Node::at(address)),
+        }
+    }
+
+    fn is_in_use(&self, server: usize) -> bool {
+        let address = Some(&self[server].address);
+        server < self.given
+            || self
+                .roster
+                .members
+                .iter()
+                .any(|it| it.1.as_ref() == address)
+    }
+}

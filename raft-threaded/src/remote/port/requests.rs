@@ -1,0 +1,276 @@
+//! Turns the requests of remote clients into calls of the server, or into polls.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mio::Token;
+use raft_core::Consistency;
+use raft_core::replica::{
+    Command, Filter, MachineFailure, Stale, StateMachine, WatchRefusal, decode_reply,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tracing::info;
+
+use super::connection::{Connection, NO_ENCODING, Outcome};
+use super::event_loop::Port;
+use super::orders;
+use super::polls::{Poll, Wanted};
+use crate::remote::calls::{self, FILTER_BYTES_MAX, Order, encode};
+use crate::remote::protocol::{Answer, Request, VERSION};
+use crate::runtime::group::calls::Call;
+use crate::runtime::group::replies::{Completion, Waiter};
+use crate::runtime::request::Request::{
+    Admin, EndSession, Position, ProposeIn, Query, QueryStale, Register,
+};
+use crate::types::error::ClientError;
+use crate::types::retry::Failure;
+
+/// The connection of a request, its id, and its size.
+type Asked = (Token, u64, usize);
+
+impl<S> Port<S>
+where
+    S: StateMachine<Command: Send, Reply: Send> + 'static,
+    S::Query: Serialize + DeserializeOwned + Send,
+{
+    /// Passes a request on to the server, or answers it if that is impossible.
+    pub(super) fn pass_on(
+        &mut self,
+        token: Token,
+        connection: &mut Connection,
+        id: u64,
+        request: Request,
+    ) {
+        let bytes = match &request {
+            Request::Command(_, bytes) | Request::Query(_, bytes) | Request::Call(bytes) => {
+                bytes.len()
+            }
+            Request::Register | Request::End(_) | Request::Other(_) => 0,
+        };
+        let Some(call) = self
+            .call((token, id, bytes), connection, request)
+            .transpose()
+        else {
+            return;
+        };
+        self.counts.asked();
+        // A call that was not accepted has no effect.
+        let not_done = |error: ClientError| Answer::Failed(Failure::NotDone, error.to_string());
+        match call.and_then(|call| self.client.put(call).map_err(not_done)) {
+            Ok(()) => {
+                self.has_passed_on = true;
+                connection.asked(bytes);
+            }
+            Err(answer) => connection.answer(id, &answer),
+        }
+    }
+
+    /// Returns the call of the server for a request, or its refusal; `None` for a poll.
+    fn call(
+        &mut self,
+        asked: Asked,
+        connection: &mut Connection,
+        request: Request,
+    ) -> Result<Option<Call<S>>, Answer> {
+        let (request, waiter) = match request {
+            Request::Register => {
+                let registered = |session| Outcome::Other(Answer::Registered(session));
+                (
+                    Register,
+                    Waiter::Session(self.completion(asked, registered)),
+                )
+            }
+            Request::End(session) => {
+                let ended = |_| Outcome::Other(Answer::Reply(Bytes::new()));
+                (
+                    EndSession(session),
+                    Waiter::Session(self.completion(asked, ended)),
+                )
+            }
+            Request::Command(..) if self.encodes == Some(false) => {
+                return Err(refused(NO_ENCODING));
+            }
+            Request::Command(serial, bytes) => {
+                let command =
+                    MachineFailure::catch("Command::decode", || S::Command::decode(&bytes));
+                let command = command
+                    .map_err(refused)?
+                    .map_err(|error| unreadable("command", error))?;
+                (
+                    ProposeIn(serial, command),
+                    Waiter::Reply(self.completion(asked, Outcome::Executed)),
+                )
+            }
+            Request::Query(consistency, bytes) => {
+                let answered = |reply| Outcome::Answered(Bytes::new(), reply);
+                (
+                    Query(consistency, query::<S>(&bytes)?),
+                    Waiter::Reply(self.completion(asked, answered)),
+                )
+            }
+            Request::Call(bytes) => return self.later_call(asked, connection, bytes),
+            Request::Other(kind) => {
+                return Err(refused(unknown(format!("request of kind {kind}"))));
+            }
+        };
+        Ok(Some(Call::Request(request, waiter)))
+    }
+
+    /// The same for the requests of [`calls`].
+    fn later_call(
+        &mut self,
+        asked: Asked,
+        connection: &mut Connection,
+        mut bytes: Bytes,
+    ) -> Result<Option<Call<S>>, Answer> {
+        let call = calls::take(&mut bytes);
+        let (request, waiter) = match call
+            .ok_or_else(|| Answer::Failed(Failure::NotHere, unknown("such call")))?
+        {
+            calls::Call::Stale => {
+                let answered = |Stale { reply, age }| Outcome::Answered(encode(&age, &[]), reply);
+                (
+                    QueryStale(query::<S>(&bytes)?),
+                    Waiter::Stale(self.completion(asked, answered)),
+                )
+            }
+            calls::Call::Read => {
+                let answered = |(reply, position)| Outcome::Answered(encode(&position, &[]), reply);
+                let query = Query(Consistency::Linearizable, query::<S>(&bytes)?);
+                (query, Waiter::Read(self.completion(asked, answered)))
+            }
+            calls::Call::Position => (
+                Position,
+                Waiter::Admin(self.completion(asked, Outcome::Ordered)),
+            ),
+            calls::Call::Events { .. } if bytes.len() > FILTER_BYTES_MAX => {
+                let length = bytes.len();
+                return Err(refused(format!(
+                    "a filter of {length} bytes exceeds the limit of {FILTER_BYTES_MAX}"
+                )));
+            }
+            calls::Call::Events {
+                after,
+                is_prefix,
+                wait,
+            } => {
+                // A copy, which does not keep the whole input in memory.
+                let filter = if is_prefix {
+                    Filter::prefix(bytes)
+                } else {
+                    Filter::key(bytes)
+                };
+                let poll = Poll::new(
+                    asked.0,
+                    asked.1,
+                    Wanted::Events(after, filter),
+                    wait,
+                    self.now,
+                );
+                return self.keep(connection, poll).map(|()| None);
+            }
+            calls::Call::Roster { known, wait } => {
+                let poll = Poll::new(asked.0, asked.1, Wanted::Roster(known), wait, self.now);
+                return self.keep(connection, poll).map(|()| None);
+            }
+            calls::Call::Order(_, order) => return self.order(asked, connection, order).map(Some),
+        };
+        Ok(Some(Call::Request(request, waiter)))
+    }
+
+    /// Keeps a poll until there is news, if there is memory for it.
+    fn keep(&mut self, connection: &mut Connection, poll: Poll) -> Result<(), Answer> {
+        let limit = self.options.waiting_bytes_max.min(connection.share / 2);
+        if connection.poll_bytes > limit {
+            let why = format!(
+                "the subscribers of this client exceed its {limit} bytes of memory at the server"
+            );
+            return Err(Answer::Failed(Failure::NotDone, why));
+        }
+        connection.poll_bytes += poll.bytes();
+        self.polls.fresh.push(poll);
+        Ok(())
+    }
+
+    fn order(
+        &self,
+        asked: Asked,
+        connection: &Connection,
+        order: Order,
+    ) -> Result<Call<S>, Answer> {
+        if !connection.is_admin {
+            self.counts.refused();
+            let why = match self.options.admin_password {
+                Some(_) => "the password is not the one for administration",
+                None => {
+                    "remote administration is off: the server needs a `ClientPort::admin_password`"
+                }
+            };
+            return Err(Answer::Failed(Failure::NotHere, why.to_string()));
+        }
+        if order == Order::Members && !self.polls.roster.is_current {
+            return Err(Answer::Failed(
+                Failure::NotDone,
+                WatchRefusal::CutOff.to_string(),
+            ));
+        }
+        if order.has_effect() || matches!(order, Order::Snapshot | Order::Record(None)) {
+            info!(client = %connection.from, ?order, "a remote administrator gave an order");
+        }
+        Ok(match orders::operation(order) {
+            Some(op) => Call::Request(
+                Admin(op),
+                Waiter::Admin(self.completion(asked, Outcome::Ordered)),
+            ),
+            None => {
+                let counts = Arc::clone(&self.counts);
+                Call::Status(self.completion(asked, move |status| {
+                    Outcome::Status(counts.added_to(status).into())
+                }))
+            }
+        })
+    }
+
+    /// Returns a completion that passes a result to the thread of this port.
+    fn completion<T: 'static>(
+        &self,
+        (token, id, bytes): Asked,
+        outcome: impl FnOnce(T) -> Outcome<S::Reply> + Send + 'static,
+    ) -> Completion<T> {
+        let (results, wakeup) = (self.to_results.clone(), Arc::clone(&self.wakeup));
+        Completion::call(move |result: Result<T, ClientError>| {
+            // The port may be closed.
+            let _ = results.send((token, id, bytes, result.map(outcome)));
+            wakeup.notify();
+        })
+    }
+}
+
+fn query<S: StateMachine<Query: Serialize + DeserializeOwned>>(
+    bytes: &Bytes,
+) -> Result<S::Query, Answer> {
+    let query =
+        MachineFailure::catch("Query::deserialize", || decode_reply(bytes)).map_err(refused)?;
+    query.ok_or_else(|| {
+        unreadable(
+            "query",
+            "it is of another type, or does not survive its encoding",
+        )
+    })
+}
+
+fn refused(why: impl ToString) -> Answer {
+    Answer::Failed(Failure::Refused, why.to_string())
+}
+
+fn unreadable(what: &str, error: impl std::fmt::Display) -> Answer {
+    refused(format!(
+        "the server's program cannot read the {what}: {error}; run the same version on clients and servers"
+    ))
+}
+
+fn unknown(what: impl std::fmt::Display) -> String {
+    let (major, minor) = VERSION;
+    format!("the server has format client {major}.{minor}, which has no {what}")
+}

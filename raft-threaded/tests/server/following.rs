@@ -1,0 +1,142 @@
+//! Remote clients that learn the members of their cluster, and stale reads.
+
+use std::time::Duration;
+
+use raft_core::NodeId;
+use raft_core::replica::{Described, Filter, Interface, Serde};
+use raft_threaded::{
+    ClientPort, Network, NetworkOptions, RemoteClient, RemoteError, RemoteOptions, Seat, Server,
+    ServerOptions, init,
+};
+
+use crate::ledgers::Ledgers;
+use crate::support::{Counter, LedgerClient, append, eventually, free_port, next_number};
+
+#[test]
+fn an_idle_client_survives_the_replacement_of_all_servers() {
+    let mut cluster = Ledgers::start(1);
+    let (client, admin) = (cluster.remote(1), cluster.admin(1));
+    client.propose(&append("", 1)).unwrap();
+    let mut options = cluster.options(1);
+    (options.follows_members, options.timeout) = (false, Duration::from_millis(200));
+    let staying = LedgerClient::new(options).unwrap();
+    eventually("a reply", || staying.position().ok());
+    let subscriber = cluster.remote(1);
+    let mut numbers = subscriber.watch(client.position().unwrap(), Filter::ALL);
+    for node in 2..=4 {
+        let attached = admin.attach(vec![cluster.joiner(node)]).unwrap();
+        // The new member begins with a snapshot, and has no earlier events.
+        eventually("the subscriber to pass the snapshot", || {
+            assert_eq!(numbers.wait_timeout(Duration::ZERO), Ok(None));
+            (numbers.position().index >= attached.index).then_some(())
+        });
+        admin.transfer_leadership(Some(NodeId(node))).unwrap();
+        admin.detach(&[NodeId(node - 1)]).unwrap();
+        // The administrator, the subscriber, and the idle client.
+        eventually("the clients to leave the former member", || {
+            (cluster.servers[&node].status().unwrap().clients >= 3).then_some(())
+        });
+        cluster.servers.remove(&(node - 1));
+    }
+    client.propose(&append("", 2)).unwrap();
+    assert_eq!(next_number(&mut numbers), 2);
+    assert!(matches!(
+        staying.position(),
+        Err(RemoteError::NotDone { .. })
+    ));
+}
+
+/// For example, a node advertises a loopback address, and the client's machine runs another cluster there.
+#[test]
+fn a_learned_address_is_not_used_for_another_cluster() {
+    let (mut cluster, other) = (Ledgers::start(1), Ledgers::start(1));
+    let mut port = ClientPort::new("127.0.0.1:0".parse().unwrap());
+    port.advertise = Some(other.addresses[&1].clone());
+    cluster.servers[&1].serve_clients(port).unwrap();
+    let admin = cluster.admin(1);
+    eventually("the new address", || {
+        (admin.members().unwrap()[0].client_address.as_ref() == other.addresses.get(&1))
+            .then_some(())
+    });
+    let client = cluster.remote(1);
+    client.propose(&append("", 1)).unwrap();
+    cluster.servers.clear();
+    let error = eventually("an attempt at the other cluster", || {
+        let error = client
+            .with_timeout(Duration::from_millis(200))
+            .propose(&append("", 2))
+            .unwrap_err();
+        error
+            .to_string()
+            .contains("another server answers there")
+            .then_some(error)
+    });
+    assert!(matches!(error, RemoteError::NotDone { .. }), "{error}");
+    assert_eq!(other.remote(1).query(&Described(())), Ok(Vec::new()));
+}
+
+#[test]
+fn a_port_on_all_interfaces_is_advertised_with_the_host_for_peers() {
+    let folder = tempfile::tempdir().unwrap();
+    let (data, peers) = (folder.path().join("node"), free_port());
+    let (node, address) = (NodeId(1), format!("localhost:{peers}"));
+    init(&[Seat {
+        node,
+        data: data.clone(),
+        address,
+    }])
+    .unwrap();
+    let options = ServerOptions::new(data, ([127, 0, 0, 1], peers).into());
+    let server = Server::start(options, Counter::default()).unwrap();
+    let mut port = ClientPort::new("0.0.0.0:0".parse().unwrap());
+    port.password = raft_threaded::Password::new("client");
+    port.admin_password = raft_threaded::Password::new("admin");
+    let clients = server.serve_clients(port.clone()).unwrap().port();
+    let mut options = RemoteOptions::new([format!("127.0.0.1:{clients}")]);
+    options.password = port.admin_password;
+    let admin = raft_threaded::RemoteAdmin::new(options).unwrap();
+    let advertised = eventually("an address", || {
+        admin.members().unwrap().remove(0).client_address
+    });
+    assert_eq!(advertised, format!("localhost:{clients}"));
+}
+
+#[test]
+fn a_stale_read_needs_no_leader() {
+    let mut cluster = Ledgers::start(3);
+    let client = cluster.remote(1);
+    client.propose(&append("", 1)).unwrap();
+    eventually("the entry at node 1", || {
+        cluster.local(1).query(Described(())).ok()
+    });
+    cluster.servers.retain(|node, _| *node == 1);
+    let stale = eventually("an old state", || {
+        let stale = client
+            .to_async()
+            .query_stale(&Described(()))
+            .wait()
+            .unwrap();
+        (stale.age?.0 > 500_000_000).then_some(stale)
+    });
+    assert_eq!(stale.reply, [1]);
+    assert_eq!(client.query_stale(&Described(())).unwrap().reply, [1]);
+}
+
+#[test]
+fn a_client_needs_only_the_types_of_a_state_machine() {
+    let (network, disk) = (
+        Network::new().unwrap(),
+        Network::init(&[NodeId(1)]).unwrap().remove(0),
+    );
+    let server = network
+        .start(NetworkOptions::default(), disk, Counter::default())
+        .unwrap();
+    let address = server
+        .serve_clients(ClientPort::new("127.0.0.1:0".parse().unwrap()))
+        .unwrap();
+    let options = RemoteOptions::new([address.to_string()]);
+    let client =
+        RemoteClient::<Interface<Serde<u64>, (), Serde<(u64, u64)>>>::new(options).unwrap();
+    assert_eq!(client.propose(&Serde(5)), Ok(Serde((5, 1))));
+    assert_eq!(client.query(&()), Ok(Serde((5, 1))));
+}

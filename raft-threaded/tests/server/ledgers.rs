@@ -1,0 +1,100 @@
+//! A cluster in this process whose servers emit events and have client ports.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raft_core::NodeId;
+use raft_core::replica::Simple;
+use raft_threaded::{
+    Client, ClientPort, Joiner, MemoryDisk, Network, NetworkOptions, Part, Password, RemoteAdmin,
+    RemoteClient, RemoteOptions, Server,
+};
+
+use crate::support::{Ledger, LedgerClient, eventually};
+
+pub(crate) struct Ledgers {
+    pub(crate) network: Network,
+    pub(crate) servers: BTreeMap<u64, Server<Simple<Ledger>>>,
+    pub(crate) addresses: BTreeMap<u64, String>,
+    configure: fn(&mut ClientPort),
+}
+
+impl Ledgers {
+    /// Starts a cluster, and waits until all nodes know each other's ports.
+    pub(crate) fn start(nodes: u64) -> Self {
+        let cluster = Self::with(nodes, |port| port.admin_password = Password::new("admin"));
+        for node in 1..=nodes {
+            let admin = cluster.admin(node);
+            eventually("the addresses of all members", || {
+                let members = admin.status(NodeId(node)).unwrap().members;
+                members
+                    .iter()
+                    .all(|it| it.client_address.is_some())
+                    .then_some(())
+            });
+        }
+        cluster
+    }
+
+    pub(crate) fn with(nodes: u64, configure: fn(&mut ClientPort)) -> Self {
+        let mut cluster = Self {
+            network: Network::new().unwrap(),
+            servers: BTreeMap::new(),
+            addresses: BTreeMap::new(),
+            configure,
+        };
+        let ids: Vec<_> = (1..=nodes).map(NodeId).collect();
+        for (node, disk) in (1..).zip(Network::init(&ids).unwrap()) {
+            cluster.run(node, disk);
+        }
+        eventually("a leader", || cluster.local(1).position().ok());
+        cluster
+    }
+
+    fn run(&mut self, node: u64, disk: MemoryDisk) {
+        let mut options = NetworkOptions::default();
+        options.node.request_timeout = raft_core::Span::from_millis(1_000);
+        let server = self
+            .network
+            .start(options, disk, Simple(Ledger::default()))
+            .unwrap();
+        let mut port = ClientPort::new("127.0.0.1:0".parse().unwrap());
+        (self.configure)(&mut port);
+        self.addresses
+            .insert(node, server.serve_clients(port).unwrap().to_string());
+        self.servers.insert(node, server);
+    }
+
+    /// Starts a node that waits to be attached.
+    pub(crate) fn joiner(&mut self, id: u64) -> Joiner {
+        let node = NodeId(id);
+        self.run(id, Network::init_joiner(node).unwrap());
+        let (address, part) = (Network::address(node), Part::Voter);
+        Joiner {
+            node,
+            address,
+            part,
+        }
+    }
+
+    pub(crate) fn local(&self, node: u64) -> Client<Simple<Ledger>> {
+        self.servers[&node].client()
+    }
+
+    /// Returns options with the address of only one node.
+    pub(crate) fn options(&self, node: u64) -> RemoteOptions {
+        let mut options = RemoteOptions::new([&self.addresses[&node]]);
+        options.timeout = Duration::from_secs(60);
+        options
+    }
+
+    pub(crate) fn remote(&self, node: u64) -> LedgerClient {
+        RemoteClient::new(self.options(node)).unwrap()
+    }
+
+    pub(crate) fn admin(&self, node: u64) -> RemoteAdmin {
+        let mut options = self.options(node);
+        options.password = Password::new("admin");
+        RemoteAdmin::new(options).unwrap()
+    }
+}

@@ -1,0 +1,151 @@
+//! Administration from another process.
+
+use std::time::Duration;
+
+use raft_core::record::Archive;
+use raft_core::replica::Described;
+use raft_core::{MemberChange, MembershipChange, NodeId};
+use raft_threaded::{
+    BackupError, ClientPort, Network, Password, RemoteAdmin, RemoteError, load_backup,
+};
+
+use crate::ledgers::Ledgers;
+use crate::support::{append, eventually};
+
+fn refusal<T: std::fmt::Debug>(result: Result<T, RemoteError>) -> String {
+    match result {
+        Err(RemoteError::Refused(why)) => why,
+        other => panic!("expected a refusal, got {other:?}"),
+    }
+}
+
+#[test]
+fn administration_is_off_by_default_and_has_its_own_password() {
+    let off = Ledgers::with(1, |_| ());
+    let why = refusal(off.admin(1).members());
+    assert!(why.contains("remote administration is off"), "{why}");
+
+    let on = Ledgers::with(1, |port| {
+        (port.password, port.admin_password) = (Password::new("client"), Password::new("admin"))
+    });
+    for (password, expected) in [
+        ("client", "not the one for administration"),
+        ("other", "the password is wrong"),
+        ("", "a password is required"),
+    ] {
+        let mut options = on.options(1);
+        options.password = Password::new(password);
+        let why = refusal(RemoteAdmin::new(options).unwrap().detach(&[NodeId(1)]));
+        assert!(why.contains(expected), "{why}");
+    }
+    assert_eq!(on.admin(1).members().unwrap().len(), 1);
+
+    let mut port = ClientPort::new("127.0.0.1:0".parse().unwrap());
+    (port.password, port.admin_password) = (Password::new("same"), Password::new("same"));
+    let error = on.servers[&1].serve_clients(port).unwrap_err().to_string();
+    assert!(error.contains("must differ"), "{error}");
+}
+
+#[test]
+fn a_cluster_is_created_and_changed_from_another_process() {
+    let mut cluster = Ledgers::start(1);
+    let [_, second, third] = [11, 12, 13].map(|node| cluster.joiner(node));
+    let (admin, first) = (cluster.admin(11), NodeId(11));
+    assert_eq!(admin.init(first, Network::address(first)), Ok(true));
+    assert_eq!(admin.init(first, Network::address(first)), Ok(false));
+    admin.attach(vec![second, third]).unwrap();
+    admin.agree_version(0).unwrap();
+    admin.transfer_leadership(Some(NodeId(12))).unwrap();
+    // The administrator was given only the first node.
+    let status = eventually("the new leader", || {
+        admin
+            .status(NodeId(12))
+            .ok()
+            .filter(|it| it.role == "leader")
+    });
+    assert_eq!((status.id, status.leader), (NodeId(12), Some(NodeId(12))));
+    assert!(
+        status.json.contains(r#""failures_tolerated":"#),
+        "{}",
+        status.json
+    );
+
+    let demote = MemberChange::Demote { node: NodeId(13) };
+    admin
+        .change_membership(MembershipChange::new([demote]))
+        .unwrap();
+    admin.detach(&[first]).unwrap();
+    let expected = [(12, "voter"), (13, "learner")]
+        .map(|(id, role)| (id, role.to_string(), cluster.addresses.get(&id).cloned()));
+    eventually("the remaining members", || {
+        let members = admin.members().unwrap().into_iter();
+        members
+            .map(|it| (it.id.0, it.role, it.client_address))
+            .eq(expected.clone())
+            .then_some(())
+    });
+}
+
+#[test]
+fn a_refused_order_fails_at_once_with_the_reason() {
+    let cluster = Ledgers::start(3);
+    let admin = cluster.admin(1).with_timeout(Duration::MAX);
+    let why = refusal(admin.detach(&[NodeId(9)]));
+    assert!(why.contains("node 9 is not a member"), "{why}");
+    let why = refusal(admin.transfer_leadership(Some(NodeId(9))));
+    assert!(why.contains("node 9 is not a voter"), "{why}");
+    let why = refusal(admin.status(NodeId(9)));
+    assert!(why.contains("expected node 9"), "{why}");
+}
+
+#[test]
+fn a_backup_has_all_acknowledged_writes_unless_it_may_be_stale() {
+    let (cluster, folder) = (Ledgers::start(3), tempfile::tempdir().unwrap());
+    let (client, admin) = (cluster.remote(1), cluster.admin(1));
+    let numbers_in = |name| {
+        load_backup::<Described<Vec<u64>>>(&folder.path().join(name))
+            .unwrap()
+            .1
+            .machine()
+            .0
+            .clone()
+    };
+    client.propose(&append("", 1)).unwrap();
+    admin
+        .backup(NodeId(3), &folder.path().join("first"))
+        .unwrap();
+    assert_eq!(numbers_in("first"), [1]);
+
+    cluster.network.cut_off(NodeId(3));
+    client.propose(&append("", 2)).unwrap();
+    let hasty = admin.with_timeout(Duration::from_millis(500));
+    let refused = hasty.backup(NodeId(3), &folder.path().join("second"));
+    assert!(
+        matches!(
+            refused,
+            Err(BackupError::Remote(RemoteError::NotDone { .. }))
+        ),
+        "{refused:?}"
+    );
+    admin
+        .backup_stale(NodeId(3), &folder.path().join("second"))
+        .unwrap();
+    assert_eq!(numbers_in("second"), [1]);
+    let exists = admin.backup(NodeId(2), &folder.path().join("first"));
+    assert!(
+        matches!(exists, Err(BackupError::File { .. })),
+        "{exists:?}"
+    );
+}
+
+#[test]
+fn a_recording_is_saved_from_another_process() {
+    let (cluster, folder) = (Ledgers::start(3), tempfile::tempdir().unwrap());
+    let file = folder.path().join("recording");
+    cluster.admin(1).record(NodeId(2), &file).unwrap();
+    let mut archive = Archive::default();
+    archive
+        .add("", &std::fs::read(file).unwrap().into())
+        .unwrap();
+    assert_eq!(archive.recordings.len(), 1);
+}
