@@ -1,9 +1,9 @@
 //! The addresses at which the members serve clients, so that clients can follow changes of the membership.
 //!
-//! The addresses are not in the log. A replica that has one asks each member until it knows that member's, and tells its
-//! own with each question. A replica that restarts knows none, so all others learn its address again.
+//! The addresses are not in the log. A replica that has one asks each member until that member replies, and tells its
+//! own with each question. Only a reply to a question of the present boot counts, so all others learn the address of each boot.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -17,13 +17,23 @@ use super::{Replica, StateMachine};
 #[derive(Debug)]
 pub(super) struct Directory {
     own: String,
-    /// The address of each other member that has answered, which is empty if it serves no clients.
+    /// The address of each other member that has told it, which is empty if it serves no clients.
     known: BTreeMap<Member, (Boot, String)>,
-    /// When to ask the members that have not answered.
+    /// The members that have replied to a question of this boot, and so have received its address.
+    told: BTreeSet<Member>,
+    /// When to ask the members that have not replied.
     pub(super) ask_at: Option<Time>,
     /// Whether this node was in the last configuration.
     is_member: bool,
     has_changed: bool,
+}
+
+/// Returns the session of the questions of a boot.
+fn session(boot: Boot) -> Session {
+    Session {
+        counter: boot.0,
+        ..Session::default()
+    }
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -33,6 +43,7 @@ impl<S: StateMachine> Replica<S> {
         let directory = Directory {
             own: address,
             known: BTreeMap::new(),
+            told: BTreeSet::new(),
             ask_at: Some(at),
             is_member: false,
             has_changed: true,
@@ -64,6 +75,7 @@ impl<S: StateMachine> Replica<S> {
         directory
             .known
             .retain(|member, _| configuration.contains(*member));
+        directory.told.retain(|it| configuration.contains(*it));
         let is_member = configuration.contains(status.identity.member);
         let was_member = core::mem::replace(&mut directory.is_member, is_member);
         let later = self.now + self.options.election_timeout;
@@ -75,24 +87,22 @@ impl<S: StateMachine> Replica<S> {
         directory.has_changed = true;
     }
 
-    /// Asks the members whose address is not known, if that is due.
+    /// Asks the members that have not replied, if that is due.
     #[inline]
     pub(super) fn ask_for_addresses(&mut self) {
         let is_due = |it: &&mut Directory| it.ask_at.is_some_and(|at| at <= self.now);
         let Some(directory) = self.directory.as_deref_mut().filter(is_due) else {
             return;
         };
-        let mut unknown = self.node.status().configuration.members();
+        let status = self.node.status();
+        let (mut unknown, session) = (status.configuration.members(), session(status.boot));
         directory.is_member = unknown.remove(&self.node.identity().member);
-        unknown.retain(|member| directory.is_member && !directory.known.contains_key(member));
+        unknown.retain(|member| directory.is_member && !directory.told.contains(member));
         directory.ask_at = (!unknown.is_empty()).then(|| self.now + self.options.election_timeout);
         for member in unknown {
             let (address, is_reply) = (directory.own.clone(), false);
-            self.node.say(
-                member,
-                Session::default(),
-                Body::ClientAddress { address, is_reply },
-            );
+            self.node
+                .say(member, session, Body::ClientAddress { address, is_reply });
         }
     }
 
@@ -106,18 +116,21 @@ impl<S: StateMachine> Replica<S> {
             let (address, is_reply) = (address.unwrap_or_default(), true);
             self.node.say(
                 from,
-                Session::default(),
+                envelope.session,
                 Body::ClientAddress { address, is_reply },
             );
         }
         if let Some(directory) = &mut self.directory
             && self.node.status().configuration.contains(from)
         {
+            if is_reply && envelope.session == session(self.node.status().boot) {
+                directory.told.insert(from);
+            }
             let (boot, known) = directory.known.entry(from).or_default();
             // A late message must not replace the address of a later boot, or remove that of the same one.
             if *boot < envelope.boot || *boot == envelope.boot && !address.is_empty() {
+                directory.has_changed |= known != address;
                 (*boot, *known) = (envelope.boot, address.into());
-                directory.has_changed = true;
             }
         }
     }

@@ -19,6 +19,7 @@ use crate::replica::StateMachine;
 use crate::replica::apply::executor::Executor;
 use crate::replica::apply::failure::named;
 use crate::replica::apply::stopwatch::Method;
+use crate::replica::events::take_events;
 use crate::replica::sessions::table::Sessions;
 
 /// Position and sessions in a state machine's own store.
@@ -107,6 +108,8 @@ impl<S: StateMachine> Executor<S> {
             named("StateMachine::settle", Some(id.index), || {
                 self.machine.settle(&durable)
             });
+            // Its events would depend on the batches, which differ between replicas.
+            take_events(&mut self.machine, Some(id.index));
             self.is_sound_after("StateMachine::settle");
             self.stopwatch.ended(Method::Settle, id.index);
         }

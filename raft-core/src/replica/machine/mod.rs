@@ -166,7 +166,7 @@ pub trait StateMachine {
     /// Returns the field into which the machine [emits events](crate::guide::watching) while it applies a command or handles
     /// time or an agreement. The replica empties it after each entry. Events must be as deterministic as the state.
     ///
-    /// Return it always or never. By default the machine emits no events.
+    /// Events from `restore` and `settle` are dropped. Return it always or never. By default the machine emits no events.
     fn outbox(&mut self) -> Option<&mut Outbox> {
         None
     }
