@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::fmt;
 
 use raft_core::replica::{
-    Applied, Command, CommandError, Durable, Image, ImageError, Sink, Source, StateMachine,
+    Applied, Command, CommandError, Durable, Image, ImageError, Outbox, Sink, Source, StateMachine,
     command_of, read_exact,
 };
 use raft_core::{Bytes, EntryId, Index, NodeId, Span};
@@ -330,6 +330,10 @@ impl<S: Machine> StateMachine for Watched<S> {
         naming(name, || self.machine.elapsed(id, clock));
         self.advance(id);
         self.needs_time = false;
+    }
+
+    fn outbox(&mut self) -> Option<&mut Outbox> {
+        self.machine.outbox()
     }
 
     fn encode_reply(reply: &Self::Reply) -> Option<Bytes> {

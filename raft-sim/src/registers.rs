@@ -1,10 +1,11 @@
 //! The built-in state machine: registers named by a letter.
 
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 
-use raft_core::Bytes;
-use raft_core::replica::{Applied, Command, CommandError, Serde, StateMachine};
+use raft_core::replica::{Applied, Command, CommandError, Outbox, Serde, StateMachine};
+use raft_core::{Bytes, EntryId, Span};
 
 use crate::workload::{Draw, Request, Workload};
 
@@ -12,8 +13,33 @@ use crate::workload::{Draw, Request, Workload};
 const REGISTERS: usize = 26;
 
 /// Numbers with the names `a` to `z`, initially empty.
+///
+/// A command emits the new value under the name of its register, unless a comparison fails. An addition first emits the
+/// summand, under a key like `a+`. Time and agreements emit events under `time` and `version`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Registers([Option<u64>; REGISTERS]);
+pub struct Registers([Option<u64>; REGISTERS], Events);
+
+/// The outbox, which exists once it was asked for, and is no part of the state.
+#[derive(Clone, Debug, Default, Eq)]
+struct Events(Option<Outbox>);
+
+impl Events {
+    fn emit(&mut self, key: &[u8], value: u64) {
+        if let Some(outbox) = &mut self.0 {
+            outbox.emit(key, &Serde(value));
+        }
+    }
+}
+
+impl PartialEq for Events {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Hash for Events {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
 
 /// A change of a register: `a=5`, `a+=5`, or `a:3>5` for compare-and-swap.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,13 +90,31 @@ impl StateMachine for Registers {
         let RegisterCommand { register, change } = entry.command;
         let slot = &mut self.0[place(register)];
         let before = *slot;
-        match change {
-            Change::Set(value) => *slot = Some(value),
-            Change::Add(value) => *slot = Some(before.unwrap_or(0).wrapping_add(value)),
-            Change::Swap(old, new) if before == Some(old) => *slot = Some(new),
-            Change::Swap(..) => {}
-        }
+        let name = letter(register) as u8;
+        let value = match change {
+            Change::Set(value) => value,
+            Change::Add(value) => {
+                self.1.emit(&[name, b'+'], value);
+                before.unwrap_or(0).wrapping_add(value)
+            }
+            Change::Swap(old, new) if before == Some(old) => new,
+            Change::Swap(..) => return before,
+        };
+        *slot = Some(value);
+        self.1.emit(&[name], value);
         before
+    }
+
+    fn elapsed(&mut self, id: EntryId, _: Span) {
+        self.1.emit(b"time", id.index.0);
+    }
+
+    fn version_agreed(&mut self, _: EntryId, version: u32) {
+        self.1.emit(b"version", version.into());
+    }
+
+    fn outbox(&mut self) -> Option<&mut Outbox> {
+        Some(self.1.0.get_or_insert_default())
     }
 
     fn query(&self, query: &RegisterQuery) -> RegisterReply {
@@ -231,30 +275,5 @@ impl Workload for RegisterWorkload {
             _ => Change::Swap(small, draw.below(4)),
         };
         Request::Command(RegisterCommand { register, change })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{RegisterCommand, RegisterQuery};
-    use raft_core::Bytes;
-    use raft_core::replica::Command;
-
-    #[test]
-    fn commands_survive_printing_and_encoding() {
-        for text in ["a=5", "b+=7", "z:3>18446744073709551615"] {
-            let command: RegisterCommand = text.parse().unwrap();
-            assert_eq!(command.to_string(), text);
-            assert_eq!(RegisterCommand::decode(&command.encode()).unwrap(), command);
-        }
-        for text in ["", "A=1", "a", "ab=1", "a=x", "a:1", "a=-1"] {
-            assert!(text.parse::<RegisterCommand>().is_err(), "{text}");
-        }
-        assert!("a".parse::<RegisterQuery>().is_ok());
-        assert!("aa".parse::<RegisterQuery>().is_err());
-        for length in 0..18 {
-            let short = Bytes::from(vec![0; length]);
-            assert!(RegisterCommand::decode(&short).is_err());
-        }
     }
 }

@@ -70,7 +70,8 @@ rules! {
     /// A snapshot matches the log: its last entry is committed, its configuration is the latest one at that entry,
     /// its content is the state at that entry, and restoring it gives the same state.
     I14 SnapshotsMatchLog
-    /// Linearizability: every operation takes effect at one instant between its call and its reply.
+    /// Linearizability: every operation takes effect at one instant between its call and its reply. The position of a
+    /// query is that instant.
     I15 Linearizability
     /// A request takes effect at most once.
     I16 AtMostOnce
@@ -81,7 +82,8 @@ rules! {
     /// has a token (`Leadership::token`).
     I18 LeaseReads
     /// Equal logs lead to equal states, as far as replies show: all state machines give the same reply to a command,
-    /// and each query gets the model's answer as of the same entry.
+    /// and each query gets the model's answer as of the same entry. Subscribers get the events of the committed log, in
+    /// order and without gaps or repetitions.
     I19 EqualLogsEqualStates
     /// No node panics.
     I20 NothingPanics
@@ -101,7 +103,7 @@ rules! {
     /// Membership changes complete, and joint phases end. Voters change only if the promoted ones, and a majority of the new
     /// ones, have answered recently.
     V6 MembershipChanges
-    /// A slow follower catches up.
+    /// A slow follower catches up. So does a subscriber, unless every node has a cause to refuse it.
     V7 FollowersCatchUp
     /// Recovery returns a prefix of the written records that includes everything up to the last sync.
     D1 RecoversWhatWasSynced

@@ -4,9 +4,9 @@
 //! that prefers `apply_encoded`, as nodes do. The other two keep replacing themselves by a machine that has restored their
 //! image: a new one, or one with an earlier state. Whatever they lose stays lost, until a reply shows it.
 //!
-//! Invariant: machines are compared by their replies, and by the bytes of their images only if those are canonical.
+//! Invariant: machines are compared by their replies and events, and by the bytes of their images only if those are canonical.
 
-use raft_core::replica::{Applied, Command, Image, StateMachine};
+use raft_core::replica::{Applied, Command, Image, Outbox, StateMachine};
 use raft_core::{Bytes, EntryId, Index, NodeId, Span};
 
 use super::chain::mix;
@@ -78,7 +78,9 @@ pub(crate) struct MachineCheck<S: Machine> {
     pub(crate) changes: u64,
     /// Whether the machine implements `apply_encoded`.
     has_encoded: bool,
-    is_stopped: bool,
+    pub(super) is_stopped: bool,
+    /// The original's events, with the entry and the number of their positions.
+    pub(super) events: Vec<((Index, u32), (Bytes, Bytes))>,
     pub(crate) checks_images: bool,
     pub(crate) image_bytes_max: u64,
     /// Changes for the trace, if there is one.
@@ -100,6 +102,7 @@ impl<S: Machine> MachineCheck<S> {
             changes: 0,
             has_encoded: false,
             is_stopped: false,
+            events: Vec::new(),
             checks_images: false,
             image_bytes_max: 0,
             applied: None,
@@ -123,7 +126,9 @@ impl<S: Machine> MachineCheck<S> {
         }
         // The machines are of no use after a violation.
         (self.is_stopped, self.last) = (true, id);
-        let mut answered = None;
+        let (mut answered, agreed) = (None, self.agreed.map_or(0, |(_, version)| version));
+        // Events of a constructor or a restore belong to no entry.
+        self.take_events();
         match *change {
             Change::Command(ref command) => answered = self.apply(node, id, command)?,
             Change::Time(clock) => {
@@ -142,6 +147,10 @@ impl<S: Machine> MachineCheck<S> {
                 let name = || "`version_agreed`".into();
                 self.each(name, |_, it| it.version_agreed(id, version));
             }
+        }
+        // Replicas report only an agreement that changes the version.
+        if !matches!(*change, Change::Agreed(version) if version == agreed) {
+            self.keep_events()?;
         }
         self.check_invariant()?;
         self.changes += 1;
@@ -235,6 +244,26 @@ impl<S: Machine> MachineCheck<S> {
         }
         let finding = format!("replies {found} to {name}, and the original {expected}");
         Err(self.blame(kind, &finding))
+    }
+
+    fn take_events(&mut self) -> [Vec<(Bytes, Bytes)>; KINDS] {
+        (self.machines.each_mut()).map(|it| it.outbox().map_or(Vec::new(), Outbox::take))
+    }
+
+    /// Compares the events of the last change, and keeps the original's.
+    fn keep_events(&mut self) -> Checked {
+        let events = self.take_events();
+        if let Some(kind) = first_different(&events) {
+            let [expected, found] =
+                contrasted([0, kind as usize].map(|it| format!("{:?}", events[it])));
+            let finding = format!("emits the events {found}, and the original {expected}");
+            return Err(self.blame(kind, &finding));
+        }
+        let [events, ..] = events;
+        let numbers = (1..).take(events.len().saturating_sub(1)).chain([u32::MAX]);
+        let places = numbers.map(|number| (self.last.index, number));
+        self.events.extend(places.zip(events));
+        Ok(())
     }
 
     fn check_invariant(&mut self) -> Checked {

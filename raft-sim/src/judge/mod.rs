@@ -20,9 +20,10 @@ mod state;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use raft_core::replica::Position;
 use raft_core::{
-    Consistency, Index, Member, NodeId, Options, Payload, Persist, PersistId, Restored, RoleKind,
-    Span, Status, Term, Time,
+    Bytes, Consistency, Index, Member, NodeId, Options, Payload, Persist, PersistId, Restored,
+    RoleKind, Span, Status, Term, Time,
 };
 
 pub(crate) use self::chain::mix;
@@ -447,6 +448,37 @@ impl<S: Machine> Judge<S> {
         self.check(node, result);
     }
 
+    /// Checks the position of a query that saw the entry `read` last.
+    pub(crate) fn positioned(&mut self, node: NodeId, read: Index, position: Index) {
+        let changed = self.state.changed_at(position);
+        let is_exact = changed.map_or(read <= position, |changed| changed == read);
+        if !is_exact && self.knows_events() && !self.is_stranger(node) {
+            let text = format!("a query reads entry {read}, but has the position {position}");
+            self.report(Some(node), Invariant::Linearizability, text);
+        }
+    }
+
+    /// Returns the positions, keys and values of the committed events after a position, if they are known.
+    pub(crate) fn events_after(
+        &self,
+        after: Position,
+    ) -> Option<impl Iterator<Item = (Position, &Bytes, &Bytes)> + Clone> {
+        let all = &self.machines.events;
+        let later = all[all.partition_point(|it| it.0 <= (after.index, after.events))..].iter();
+        let at = move |(index, events)| Position {
+            index,
+            events,
+            ..after
+        };
+        let is_known = self.knows_events() && after.index >= self.known_base;
+        is_known.then_some(later.map(move |(place, (key, value))| (at(*place), key, value)))
+    }
+
+    /// Whether events are checked. An excused violation would change the course of a run.
+    const fn knows_events(&self) -> bool {
+        !self.lenient && !self.machines.is_stopped
+    }
+
     /// Whether all committed entries are durable on a node.
     pub(crate) fn has_all(&self, node: NodeId) -> bool {
         let commit = self.commit_index();
@@ -489,6 +521,7 @@ impl<S: Machine> Judge<S> {
         }
         self.requests.forget_below(floor);
         self.state.forget_below(floor);
+        self.machines.events.retain(|it| it.0.0 > floor);
     }
 
     /// Returns the number of remembered facts, to test that it is bounded.

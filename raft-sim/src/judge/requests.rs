@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use raft_core::replica::{Applied, RequestError, StateMachine};
+use raft_core::replica::{Applied, Outbox, RequestError, StateMachine};
 use raft_core::{EntryId, Index, NodeId, Term, Time};
 
 use super::invariant::Invariant;
@@ -509,6 +509,7 @@ impl<S: Machine> Requests<S> {
 
     /// Forgets the entries at or below an index that no request can refer to.
     pub(super) fn forget_below(&mut self, index: Index) {
+        self.reference.outbox().map(Outbox::take);
         let index = index.min(self.executed);
         while self.base < index
             && let Some(fact) = self.facts.pop_front()

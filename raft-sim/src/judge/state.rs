@@ -92,6 +92,14 @@ impl<S: Machine> GhostState<S> {
         known.find(|(id, _)| id.index <= index).copied()
     }
 
+    /// Returns the last entry up to an index that was a command or told the time; `None` if there is none, or it is forgotten.
+    pub(super) fn changed_at(&self, index: Index) -> Option<Index> {
+        let end = self.changes.partition_point(|(id, _)| id.index <= index);
+        let mut changes = self.changes.range(..end);
+        let (id, _) = changes.rfind(|(_, change)| !matches!(change, Change::Agreed(_)))?;
+        Some(id.index)
+    }
+
     /// Returns the hash of the state at an index, or `None` if it cannot be computed any more.
     pub(super) fn hash_at(&mut self, index: Index) -> Option<u64> {
         if self.has_gap || !self.make(index) {

@@ -3,7 +3,7 @@
 //! Invariant: the limits depend on the options and on the length of the longest log, never on measured time.
 
 use raft_core::replica::Command as _;
-use raft_core::{Member, NodeId, Span, Status, Term, Time};
+use raft_core::{Index, Member, NodeId, Span, Status, Term, Time};
 
 use super::agenda::Act;
 use super::run::Run;
@@ -433,6 +433,19 @@ impl<S: Machine + 'static> Run<S> {
         electorate.others.iter().map(priority).max() <= Some(priority(&electorate.leader))
     }
 
+    /// Whether a subscriber reaches an entry at a node that is not disconnected, or is refused everywhere.
+    fn catches_up(&mut self, number: usize, committed: Index, away: &[NodeId]) -> bool {
+        let nodes = self.cluster.nodes();
+        // Each round over the nodes brings a batch, or one of the refusals after which the subscriber gives up.
+        (0..(committed.0 + 1) * (nodes.len() as u64).pow(2)).any(|_| {
+            let node = nodes[self.cluster.world.subscribers[number].place];
+            let at = self.cluster.local(node);
+            let batch = self.cluster.world.serve(at, number);
+            batch.is_some_and(|it| it.end.index >= committed && !away.contains(&node))
+                || self.cluster.world.subscribers[number].position.is_none()
+        })
+    }
+
     /// Checks that a healthy cluster keeps its leader and its term, even while some nodes are disconnected.
     fn keep_still(&mut self, nodes: &[NodeId], away: &[NodeId]) {
         self.wait(1, Self::has_converged);
@@ -443,8 +456,15 @@ impl<S: Machine + 'static> Run<S> {
         };
         for node in away {
             self.disconnect(*node);
+            self.cluster.world.subscribers[1].place = place(*node);
         }
+        let committed = self.cluster.commit_index();
         self.wait(8, |_| false);
+        for number in 0..self.cluster.world.subscribers.len() {
+            let has_caught_up = self.catches_up(number, committed, away);
+            let text = "a subscriber of a healed cluster does not catch up";
+            self.require(has_caught_up, Invariant::FollowersCatchUp, text);
+        }
         for node in away {
             self.reconnect(*node);
         }

@@ -352,7 +352,7 @@ impl<S: Machine> Cluster<S> {
         &mut self.seats[place(node)]
     }
 
-    pub(super) fn local(&self, node: NodeId) -> Time {
+    pub(crate) fn local(&self, node: NodeId) -> Time {
         self.seat(node).clock.at(self.now())
     }
 

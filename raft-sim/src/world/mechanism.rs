@@ -26,6 +26,7 @@ use super::programs::Agreements;
 use super::recordings::Recordings;
 use super::server::{Process, Server};
 use super::snapshot_lane::SnapshotLane;
+use super::subscribers::{BUDGETS, Subscriber};
 use crate::answers::Answers;
 use crate::judge::{Invariant, Judge, Violation};
 use crate::machine::{Machine, Methods, OpId, Tagged, Watched, place};
@@ -121,6 +122,9 @@ pub(crate) struct World<S: Machine> {
     pub(crate) trace: Option<Trace>,
     pub(crate) recordings: Recordings,
     pub(super) outputs: Vec<Output<Watched<S>>>,
+    pub(crate) subscribers: [Subscriber; 4],
+    pub(super) event_bytes_max: usize,
+    pub(super) drains: u64,
 }
 
 /// The initial cluster.
@@ -254,6 +258,9 @@ impl<S: Machine> World<S> {
             given_up: None,
             removed: BTreeSet::new(),
             has_versions: setup.program.is_some() && own == 0,
+            subscribers: Default::default(),
+            event_bytes_max: BUDGETS[(setup.options.seed % 3) as usize],
+            drains: 0,
             setup,
             agreements: Agreements::new(),
             answers: Answers::default(),
@@ -380,6 +387,7 @@ impl<S: Machine> World<S> {
                 if self.setup.options.seed % 8 == 5 {
                     replica.skip_numbers(NUMBERS_USED);
                 }
+                replica.keep_events(self.event_bytes_max);
                 replica.record(self.recordings.bytes_max);
                 replica.compare_states(self.setup.compare_interval);
                 let admin =

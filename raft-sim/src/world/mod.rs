@@ -18,6 +18,7 @@ mod server;
 mod sessions;
 mod snapshot_lane;
 mod steps;
+mod subscribers;
 mod traffic;
 
 mod mechanism;

@@ -45,6 +45,7 @@ impl<S: Machine> World<S> {
         }
         outputs.clear();
         self.outputs = outputs;
+        self.serve_due();
     }
 
     fn judge_outputs(&mut self, node: NodeId, outputs: &[Output<Watched<S>>]) {
@@ -191,6 +192,9 @@ impl<S: Machine> World<S> {
 
     fn answer(&mut self, node: NodeId, op: OpId, result: Answer<S>) {
         self.judge.answered(node, op, &result);
+        if let Ok(witnessed) = &result {
+            self.subscribe(node, op, witnessed.at);
+        }
         self.note(|| Happening::answer(node, op, &result));
         let result = result.map(|witnessed| witnessed.reply);
         if let Ok(reply) = &result {

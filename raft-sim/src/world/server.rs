@@ -6,11 +6,11 @@
 
 use std::collections::VecDeque;
 
-use raft_core::replica::{Admin, Replica, Task};
+use raft_core::replica::{Admin, Replica, StateMachine, Task};
 use raft_core::wal::{DiskError, LogTask, Wal};
 use raft_core::{
-    Boot, EntryId, HaltReason, Input, LogReadOutcome, Member, PersistId, ReadLog, ReadTicket,
-    StorageId, Time,
+    Boot, EntryId, HaltReason, Index, Input, LogReadOutcome, Member, PersistId, ReadLog,
+    ReadTicket, StorageId, Time,
 };
 
 use super::disk::MemoryDisk;
@@ -51,6 +51,8 @@ pub(crate) struct Process<S: Machine> {
     pub(super) call: Option<Task<Watched<S>>>,
     /// The snapshot that the state machine restores with a later call, and the hash of its image.
     pub(super) restoring: Option<(EntryId, u64)>,
+    /// The last entry whose effect came from the machine's own store or from a snapshot.
+    pub(super) since: Index,
     pub(crate) boot: Boot,
     wal: Wal<MemoryDisk>,
     /// Inputs since its last actions.
@@ -98,7 +100,7 @@ impl<S: Machine> Server<S> {
 }
 
 impl<S: Machine> Process<S> {
-    pub(crate) const fn new(
+    pub(crate) fn new(
         replica: Replica<Watched<S>>,
         admin: Admin,
         wal: Wal<MemoryDisk>,
@@ -106,6 +108,7 @@ impl<S: Machine> Process<S> {
         boot: Boot,
     ) -> Self {
         Self {
+            since: (replica.machine().durable()).map_or(Index(0), |it| it.applied.index),
             replica,
             admin,
             now: Time(0),

@@ -51,6 +51,9 @@ impl<S: Machine> World<S> {
             self.judge.freezing(node, snapshot, image);
         }
         if let Some(process) = self.process_mut(node) {
+            if let Output::RestoreSnapshot { snapshot } = &output {
+                process.since = process.since.max(snapshot.id.index);
+            }
             process.snapshots.jobs.extend(output.into_snapshot_job());
         }
     }

@@ -10,6 +10,7 @@ mod incident;
 mod incident_page;
 mod mangled;
 mod own_code;
+mod registers;
 mod salvage;
 mod scenarios;
 mod seeds;

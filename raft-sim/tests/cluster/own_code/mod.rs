@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
 
 mod clients;
+mod events;
 mod false_alarms;
 mod fuzzing;
 mod machines;
