@@ -147,7 +147,9 @@ impl<S: Machine> World<S> {
             Some((Invariant::EqualLogsEqualStates, text.into()))
         } else if !found.clone().eq(selected(end)) {
             let lists: [Vec<_>; 2] = [found.collect(), selected(end).collect()];
-            let [found, expected] = contrasted(lists.map(|it| format!("{it:?}")));
+            let named = |it: (Position, _, _)| format!("{:?}={:?} of {}", it.1, it.2, it.0.index);
+            let lists = lists.map(|it| it.into_iter().map(named).collect::<Vec<_>>().join(", "));
+            let [found, expected] = contrasted(lists.map(|it| format!("[{it}]")));
             let text = format!("gets the events {found}, and the committed log has {expected}");
             Some((Invariant::EqualLogsEqualStates, text))
         } else if exceeds(applied) {
