@@ -149,7 +149,7 @@ pub enum WatchRefusal {
     /// The events after the position are no longer kept, or precede the node's start or its last restored snapshot.
     #[error(
         "the subscriber is at entry {}, and events are kept only after entry {}: read the state again, and watch from the \
-         position of that read",
+         position of that read; `keep_events` sets how many are kept",
         after.index, start.index
     )]
     Behind {

@@ -153,14 +153,21 @@ impl Naive {
         }
         let bytes_up_to = |end| -> usize {
             let seen = self.after(after).filter(|it| it.position <= end);
-            seen.map(Self::bytes).sum()
+            let bytes = |it: &Emitted| {
+                if selects(&it.key) {
+                    Self::bytes(it)
+                } else {
+                    512
+                }
+            };
+            seen.map(bytes).sum()
         };
         let mut positions = self.after(after).map(|it| it.position);
         let full = positions.find(|end| bytes_up_to(*end) >= bytes_max);
         let (end, has_more) = (full.unwrap_or(self.end.max(after)), full.is_some());
         let selected = |it: &&Emitted| it.position <= end && selects(&it.key);
         let events: Vec<_> = self.after(after).filter(selected).cloned().collect();
-        if events.is_empty() && !has_more && !is_current {
+        if end == after && !is_current {
             return Err(WatchRefusal::CutOff);
         }
         Ok(Batch {

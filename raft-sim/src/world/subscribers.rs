@@ -155,7 +155,7 @@ impl<S: Machine> World<S> {
         } else if exceeds(applied) {
             let text = "finds more events than the budget allows";
             Some((Invariant::BoundedMemory, text.into()))
-        } else if !batch.has_more && (end < applied || (is_stale && batch.events.is_empty())) {
+        } else if !batch.has_more && (end < applied || (is_stale && end == after)) {
             let text = "is left waiting, although the node has applied more or is cut off";
             Some((Invariant::FollowersCatchUp, text.into()))
         } else {
