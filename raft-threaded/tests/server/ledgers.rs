@@ -77,6 +77,27 @@ impl Ledgers {
         }
     }
 
+    /// Cuts a node off, and lets it forget the ports of the others, as after a restart.
+    pub(crate) fn isolate(&self, node: u64) {
+        self.network.cut_off(NodeId(node));
+        let admin = self.admin(node);
+        eventually("a node that knows only its own port", || {
+            let members = admin.status(NodeId(node)).unwrap().members;
+            if members
+                .iter()
+                .filter(|it| it.client_address.is_some())
+                .count()
+                == 1
+            {
+                return Some(());
+            }
+            let mut port = ClientPort::new("127.0.0.1:0".parse().unwrap());
+            port.advertise = Some(self.addresses[&node].clone());
+            self.servers[&node].serve_clients(port).unwrap();
+            None
+        });
+    }
+
     pub(crate) fn local(&self, node: u64) -> Client<Simple<Ledger>> {
         self.servers[&node].client()
     }

@@ -366,3 +366,20 @@ fn subscribers_of_followers_do_not_wait_for_a_heartbeat() {
         assert_eq!(next_number(&mut numbers), number);
     }
 }
+
+/// A node that did not know the ports of the others counted as the whole cluster, and its subscribers had to read again.
+#[test]
+fn a_member_with_an_unknown_port_may_have_the_events() {
+    let cluster = Ledgers::start(3);
+    let writer = cluster.remote(2);
+    let start = writer.position().unwrap();
+    cluster.servers[&1].keep_events(0).unwrap();
+    writer.propose(&append("", 1)).unwrap();
+    let mut local: Numbers = cluster.local(1).watch(start, Filter::ALL);
+    assert!(matches!(local.wait(), Err(WatchError::Gap(_))));
+    cluster.isolate(1);
+    let mut options = cluster.options(1);
+    options.nodes.push(cluster.addresses[&2].clone());
+    let client = LedgerClient::new(options).unwrap();
+    assert_eq!(next_number(&mut client.watch(start, Filter::ALL)), 1);
+}

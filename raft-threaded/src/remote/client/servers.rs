@@ -66,15 +66,10 @@ impl Servers {
         untried.min_by_key(is_doubtful).unwrap_or(0)
     }
 
-    /// Returns whether all members that serve clients are among these nodes.
+    /// Returns whether all members are among these nodes. One without a known address may still serve clients.
     pub(super) fn are_all(&self, nodes: &BTreeSet<NodeId>) -> bool {
-        let mut serving = self
-            .roster
-            .members
-            .iter()
-            .filter(|it| it.1.is_some())
-            .peekable();
-        serving.peek().is_some() && serving.all(|(node, _)| nodes.contains(node))
+        let members = &self.roster.members;
+        !members.is_empty() && members.iter().all(|(node, _)| nodes.contains(node))
     }
 
     /// Returns why a server that belongs to a cluster must not be used, if so.
