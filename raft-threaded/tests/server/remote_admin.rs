@@ -149,3 +149,18 @@ fn a_recording_is_saved_from_another_process() {
         .unwrap();
     assert_eq!(archive.recordings.len(), 1);
 }
+
+/// Two refusals by one server counted as those of two, so a request failed for good while its server restarted.
+#[test]
+fn a_request_is_not_refused_while_a_server_is_down() {
+    let mut cluster = Ledgers::start(3);
+    cluster.servers.remove(&3);
+    let mut options = cluster.options(3);
+    options.nodes.push(cluster.addresses[&1].clone());
+    (options.password, options.timeout) = (Password::new("admin"), Duration::from_secs(1));
+    let result = RemoteAdmin::new(options).unwrap().status(NodeId(3));
+    assert!(
+        matches!(result, Err(RemoteError::NotDone { .. })),
+        "{result:?}"
+    );
+}

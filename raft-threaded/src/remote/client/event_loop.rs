@@ -57,6 +57,8 @@ struct Ask {
     server: usize,
     /// The servers that have failed in this round.
     tried: BTreeSet<usize>,
+    /// Whether one of them may take the request later.
+    may_succeed: bool,
     /// The latest refusal of a call, which says nothing about other requests to that server.
     refusal: Option<String>,
     /// The nodes that lack the events for this poll, and the reply of one. It is the result unless another node has them.
@@ -256,6 +258,7 @@ impl Driver {
             stage: Stage::Paused,
             server: self.server,
             tried: BTreeSet::new(),
+            may_succeed: false,
             refusal: None,
             gap: (BTreeSet::new(), None),
             due: until,
@@ -639,7 +642,7 @@ impl Driver {
         let Some(ask) = self.asks.get_mut(&id) else {
             return;
         };
-        let (failure, server) = (failed.0, ask.server);
+        let (mut failure, server) = (failed.0, ask.server);
         let mut why = format!("{}: {}", self.nodes[server].address, failed.1);
         match failure {
             Failure::ReplyLost => {
@@ -654,6 +657,8 @@ impl Driver {
             }
             Failure::Refused => {}
             Failure::NotDone | Failure::NotHere | Failure::Unknown | Failure::Stopped => {
+                ask.may_succeed =
+                    failure != Failure::NotHere || ask.may_succeed && !ask.tried.is_empty();
                 // Another server may be better, also for new requests.
                 ask.server = self.nodes.next(server, &mut ask.tried);
                 ask.attempts.nodes = self.nodes.after(server).count();
@@ -664,6 +669,10 @@ impl Driver {
                     ask.refusal = Some(why);
                 } else {
                     self.nodes[server].failed = Some(failed);
+                }
+                // The order differs between rounds, so only a whole round of refusals may end the request.
+                if failure == Failure::NotHere && ask.may_succeed {
+                    failure = Failure::NotDone;
                 }
                 why = self.cause(id);
             }
