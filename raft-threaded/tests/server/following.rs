@@ -1,5 +1,6 @@
 //! Remote clients that learn the members of their cluster, and stale reads.
 
+use std::net::TcpListener;
 use std::time::Duration;
 
 use raft_core::NodeId;
@@ -11,6 +12,16 @@ use raft_threaded::{
 
 use crate::ledgers::Ledgers;
 use crate::support::{Counter, LedgerClient, append, eventually, free_port, next_number};
+
+/// Returns a client with little patience that knows node 1, and a socket that never answers.
+fn client_with_a_silent_server(cluster: &Ledgers) -> (LedgerClient, TcpListener) {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    silent.set_nonblocking(true).unwrap();
+    let mut options = cluster.options(1);
+    options.nodes.push(silent.local_addr().unwrap().to_string());
+    options.patience = Duration::from_millis(500);
+    (LedgerClient::new(options).unwrap(), silent)
+}
 
 #[test]
 fn an_idle_client_survives_the_replacement_of_all_servers() {
@@ -139,4 +150,17 @@ fn a_client_needs_only_the_types_of_a_state_machine() {
         RemoteClient::<Interface<Serde<u64>, (), Serde<(u64, u64)>>>::new(options).unwrap();
     assert_eq!(client.propose(&Serde(5)), Ok(Serde((5, 1))));
     assert_eq!(client.query(&()), Ok(Serde((5, 1))));
+}
+
+/// An idle client went back and forth between two such servers without a pause, and never tried another one again.
+#[test]
+fn servers_without_a_leader_that_know_different_ports_do_not_hold_a_client() {
+    let mut cluster = Ledgers::start(3);
+    let (client, silent) = client_with_a_silent_server(&cluster);
+    client.position().unwrap();
+    cluster.isolate(1);
+    cluster.servers.remove(&3);
+    for _ in 0..4 {
+        eventually("an attempt at the other server", || silent.accept().ok());
+    }
 }

@@ -27,6 +27,7 @@ use crate::remote::options::RemoteOptions;
 use crate::remote::protocol::{Answer, Request, Terms, put_frame};
 use crate::types::remote_error::RemoteError;
 use crate::types::retry::{Attempts, Failure};
+use crate::types::roster::Roster;
 
 pub(crate) const WAKER: Token = Token(0);
 const FIRST_NODE: usize = 1;
@@ -482,12 +483,7 @@ impl Driver {
         if !matches!(answer, Answer::Failed(..)) && !task.is_some_and(Task::is_roster) {
             self.nodes[server].failed = None;
         }
-        if let (Some(Task::Call(Call::Events { .. }, _)), Answer::Reply(reply)) = (task, &answer)
-            && let Some(Err(refusal)) = take::<Result<Position, WatchRefusal>>(&mut reply.clone())
-        {
-            return self.lacks_events(server, id, attempt, refusal, reply.clone());
-        }
-        match answer {
+        match self.screen(server, id, answer) {
             // This is the result even if the request was sent to another server since.
             Answer::Reply(reply) => self.end(id, Ok(reply)),
             Answer::Registered(session) => {
@@ -503,35 +499,35 @@ impl Driver {
         }
     }
 
-    /// Handles a server that does not have the events for a poll. The subscriber learns that once no member may have them.
-    fn lacks_events(
-        &mut self,
-        server: usize,
-        id: u64,
-        attempt: u64,
-        refusal: WatchRefusal,
-        reply: Bytes,
-    ) {
-        let Some(Ask {
-            gap: (nodes, kept), ..
-        }) = self.asks.get_mut(&id)
-        else {
-            return;
+    /// Turns the reply to a poll into a failed attempt if the server lacks the events, or may lack the present members.
+    fn screen(&mut self, server: usize, id: u64, answer: Answer) -> Answer {
+        let (Some(ask), Answer::Reply(reply)) = (self.asks.get_mut(&id), &answer) else {
+            return answer;
         };
-        nodes.extend(self.nodes[server].id);
-        // An address from the options may belong to another cluster by now.
-        if kept.is_none() || matches!(refusal, WatchRefusal::Behind { .. }) {
-            *kept = Some(reply);
+        if ask.task.is_roster()
+            && let Some(roster) = take::<Roster>(&mut reply.clone())
+            && !roster.is_current
+        {
+            self.nodes.learn(roster);
+            return Answer::Failed(Failure::NotDone, WatchRefusal::CutOff.to_string());
         }
-        if self.nodes.are_all(nodes) {
-            return self.end(id, Err(RemoteError::Refused(refusal.to_string())));
+        if matches!(ask.task, Task::Call(Call::Events { .. }, _))
+            && let Some(Err(refusal)) = take::<Result<Position, WatchRefusal>>(&mut reply.clone())
+        {
+            let (nodes, kept) = &mut ask.gap;
+            nodes.extend(self.nodes[server].id);
+            // An address from the options may belong to another cluster by now.
+            if kept.is_none() || matches!(refusal, WatchRefusal::Behind { .. }) {
+                *kept = Some(reply.clone());
+            }
+            let failure = if self.nodes.are_all(nodes) {
+                Failure::Refused
+            } else {
+                Failure::NotHere
+            };
+            return Answer::Failed(failure, refusal.to_string());
         }
-        self.answered(
-            server,
-            id,
-            attempt,
-            Answer::Failed(Failure::NotHere, refusal.to_string()),
-        );
+        answer
     }
 
     /// Notes that an attempt will bring no reply. The reply is lost if that was the last hope for it.

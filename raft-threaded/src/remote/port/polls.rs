@@ -127,9 +127,6 @@ impl Polls {
         let refused = |failure, why: WatchRefusal| Some(Answer::Failed(failure, why.to_string()));
         let reply = |reply: Bytes| Some(Answer::reply(reply, Failure::Refused));
         let (after, filter) = match &mut poll.wanted {
-            Wanted::Roster(known) if *known == self.checksum && !self.roster.is_current => {
-                return refused(Failure::NotDone, WatchRefusal::CutOff);
-            }
             Wanted::Roster(known) if *known == self.checksum && !is_over => return None,
             Wanted::Roster(_) => return reply(encode(&*self.roster, &[])),
             Wanted::Events(after, filter) => (after, filter),
