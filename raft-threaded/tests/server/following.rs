@@ -164,3 +164,18 @@ fn servers_without_a_leader_that_know_different_ports_do_not_hold_a_client() {
         eventually("an attempt at the other server", || silent.accept().ok());
     }
 }
+
+/// The client's search for a leader directed new requests to unreachable servers, so stale reads took seconds.
+#[test]
+fn stale_reads_do_not_wait_for_unreachable_servers() {
+    let mut cluster = Ledgers::start(3);
+    let (client, silent) = client_with_a_silent_server(&cluster);
+    client.position().unwrap();
+    cluster.servers.retain(|node, _| *node == 1);
+    eventually("a read without a retry", || {
+        let _attempt = silent.accept().ok()?;
+        let before = client.retries();
+        client.query_stale(&Described(())).unwrap();
+        (client.retries() == before).then_some(())
+    });
+}

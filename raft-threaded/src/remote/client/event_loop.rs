@@ -658,7 +658,9 @@ impl Driver {
                 // Another server may be better, also for new requests.
                 ask.server = self.nodes.next(server, &mut ask.tried);
                 ask.attempts.nodes = self.nodes.after(server).count();
-                if self.server == server {
+                // The poll for the members tries unreachable servers without end. Stale reads must not wait for them.
+                let is_probe = ask.task.is_roster() && self.nodes[ask.server].is_unreachable;
+                if self.server == server && !is_probe {
                     self.server = ask.server;
                 }
                 if failure == Failure::NotHere && matches!(ask.task, Task::Call(..)) {
