@@ -3,6 +3,7 @@
 //! Invariant: the addresses in the options are never forgotten. A learned one is used only for the cluster that named it.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
 
 use raft_core::{ClusterId, NodeId};
@@ -82,6 +83,13 @@ impl Servers {
 
     /// Learns the members from a server. One that is cut off may know former members only, so it removes none.
     pub(super) fn learn(&mut self, mut roster: Roster) {
+        // The loopback address of another machine would lead to some program on this one, which would get the password.
+        let mut given = self.nodes[..self.given].iter();
+        if !given.any(|node| is_loopback(&node.address)) {
+            for (_, address) in &mut roster.members {
+                address.take_if(|it| is_loopback(it));
+            }
+        }
         if roster.cluster == self.roster.cluster {
             for (node, address) in &self.roster.members {
                 match roster.members.iter_mut().find(|it| it.0 == *node) {
@@ -134,5 +142,38 @@ impl Servers {
                 .members
                 .iter()
                 .any(|it| it.1.as_ref() == address)
+    }
+}
+
+fn is_loopback(address: &str) -> bool {
+    match address.parse::<SocketAddr>() {
+        Ok(address) => address.ip().to_canonical().is_loopback(),
+        Err(_) => address.to_ascii_lowercase().starts_with("localhost:"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether a client with one address in its options would connect to another one that a member advertises.
+    fn learns(given: &str, advertised: &str) -> bool {
+        let mut servers = Servers::new(&[given.to_string()]);
+        servers.learn(Roster {
+            cluster: ClusterId(1),
+            is_current: true,
+            members: vec![(NodeId(1), Some(advertised.to_string()))],
+        });
+        servers.after(0).count() == 2
+    }
+
+    /// Behind a proxy, a server advertises its loopback address. Its clients sent their password to that port of their own machine.
+    #[test]
+    fn only_a_client_of_a_loopback_address_learns_others() {
+        for loopback in ["127.0.0.1:7200", "[::1]:7200", "localhost:7200"] {
+            assert!(!learns("db1:7200", loopback), "{loopback}");
+            assert!(learns("127.0.0.1:7201", loopback), "{loopback}");
+        }
+        assert!(learns("db1:7200", "db2:7200"));
     }
 }
