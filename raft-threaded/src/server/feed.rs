@@ -46,27 +46,23 @@ pub(crate) struct State {
 impl State {
     /// Returns the selected events after a position.
     pub(crate) fn read(&self, after: Position, filter: &Filter) -> Result<Batch, WatchRefusal> {
+        self.log()?
+            .read(after, filter, BATCH_BYTES, self.roster.is_current)
+    }
+
+    fn log(&self) -> Result<&EventLog, WatchRefusal> {
         let log = self.log.as_ref().ok_or(WatchRefusal::CutOff)?;
-        let log = log.as_ref().map_err(|refusal| *refusal)?;
-        log.read(after, filter, BATCH_BYTES, self.roster.is_current)
+        log.as_ref().map_err(|refusal| *refusal)
     }
 
     /// Takes an update, if there is one. Returns whether subscribers have to look again.
     fn update(&mut self, update: Option<Update>) -> bool {
-        let start = |log: &Option<Result<EventLog, _>>| {
-            log.as_ref().map(|log| {
-                log.as_ref()
-                    .map(EventLog::start)
-                    .map_err(|refusal| *refusal)
-            })
-        };
-        let (mut roster, started) = (Roster::clone(&self.roster), start(&self.log));
-        let mut has_events = false;
+        let mut roster = Roster::clone(&self.roster);
+        let before = self.log().map(EventLog::latest);
         if let Some(update) = update {
             let log = self.log.take().and_then(Result::ok);
             self.log = Some(update.events.map(|(start, batch)| {
                 let mut log = log.unwrap_or(EventLog::new(start));
-                has_events = !batch.events.is_empty();
                 log.forget(start);
                 log.extend(batch.events, batch.end);
                 log
@@ -82,8 +78,8 @@ impl State {
             self.roster = Arc::new(roster);
         }
         // Subscribers of a node that is cut off or wrong count the time.
-        let is_fit = self.roster.is_current && started != Some(Err(WatchRefusal::WrongState));
-        has_events || is_new || !is_fit || started != start(&self.log)
+        let is_fit = self.roster.is_current && before != Err(WatchRefusal::WrongState);
+        is_new || !is_fit || before != self.log().map(EventLog::latest)
     }
 }
 
