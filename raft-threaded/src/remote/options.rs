@@ -33,7 +33,7 @@ pub struct ClientPort {
     /// Default: none, which turns remote administration off.
     pub admin_password: Option<Password>,
     /// The address at which clients reach this port, as `host:port`. They learn it from any member, so it must be valid for the
-    /// certificate, too.
+    /// certificate, too. A loopback address is used only by clients that were given one.
     ///
     /// Default: the address that the port listens on. If that is `0.0.0.0` or `[::]`, the host is the one at which peers reach
     /// this node.
@@ -111,15 +111,23 @@ impl ClientPort {
                     .to_string(),
             );
         }
-        let invalid = self
-            .advertise
-            .as_ref()
-            .and_then(|it| Some((it, parse_address(it).err()?)));
-        invalid.map_or(Ok(()), |(it, error)| {
-            Err(format!(
-                "`advertise` is '{it}', which is no address: {error}"
-            ))
-        })
+        let Some(text) = &self.advertise else {
+            return Ok(());
+        };
+        let address = parse_address(text)
+            .map_err(|error| format!("`advertise` is '{text}', which is no address: {error}"))?;
+        match address.parse::<SocketAddr>() {
+            Ok(address) if address.ip().is_unspecified() => Err(format!(
+                "`advertise` is '{text}', expected a host that clients can reach"
+            )),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns whether this is the password for administration. Its file may have become equal to that for clients.
+    pub(super) fn is_admin(&self, shown: &[u8]) -> bool {
+        let is = |password: &Option<Password>| password.as_ref().is_some_and(|it| it.is(shown));
+        is(&self.admin_password) && !is(&self.password)
     }
 
     /// Returns the address for the other members of a port that listens at `bound`. Without a host, it is that for peers.
@@ -158,7 +166,7 @@ pub struct RemoteOptions {
     /// for its host name; at a loopback address, that of any node is valid.
     #[cfg(feature = "tls")]
     pub tls_ca: Option<PathBuf>,
-    /// The maximum duration of a request, including retries.
+    /// The maximum duration of a request, including retries. Keep it above `patience`, or a silent server is never skipped.
     ///
     /// Default: 30 s.
     pub timeout: Duration,

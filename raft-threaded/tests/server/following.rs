@@ -7,11 +7,11 @@ use raft_core::NodeId;
 use raft_core::replica::{Described, Filter, Interface, Serde};
 use raft_threaded::{
     ClientPort, Network, NetworkOptions, RemoteClient, RemoteError, RemoteOptions, Seat, Server,
-    ServerOptions, init,
+    ServerOptions, WatchError, init,
 };
 
 use crate::ledgers::Ledgers;
-use crate::support::{Counter, LedgerClient, append, eventually, free_port, next_number};
+use crate::support::{Counter, LedgerClient, Numbers, append, eventually, free_port, next_number};
 
 /// Returns a client with little patience that knows node 1, and a socket that never answers.
 fn client_with_a_silent_server(cluster: &Ledgers) -> (LedgerClient, TcpListener) {
@@ -71,7 +71,15 @@ fn a_learned_address_is_not_used_for_another_cluster() {
     });
     let client = cluster.remote(1);
     client.propose(&append("", 1)).unwrap();
+    let start = client.position().unwrap();
     cluster.servers.clear();
+    // The other cluster may have been restored from a backup, so a subscriber must not wait for ever.
+    let mut numbers: Numbers = client
+        .with_timeout(Duration::ZERO)
+        .watch(start, Filter::ALL);
+    eventually("a gap", || {
+        matches!(numbers.wait(), Err(WatchError::Gap(_))).then_some(())
+    });
     let error = eventually("an attempt at the other cluster", || {
         let error = client
             .with_timeout(Duration::from_millis(200))
@@ -178,4 +186,20 @@ fn stale_reads_do_not_wait_for_unreachable_servers() {
         client.query_stale(&Described(())).unwrap();
         (client.retries() == before).then_some(())
     });
+}
+
+/// A client was also given the address of a second cluster. When its server stopped, its writes went there.
+#[test]
+fn a_client_changes_to_another_cluster_only_if_its_own_is_gone() {
+    let (mut cluster, other) = (Ledgers::start(3), Ledgers::start(1));
+    let mut options = cluster.options(1);
+    options.nodes.push(other.addresses[&1].clone());
+    let client = LedgerClient::new(options).unwrap();
+    client.propose(&append("", 1)).unwrap();
+    cluster.servers.remove(&1);
+    client.propose(&append("", 2)).unwrap();
+    assert_eq!(cluster.remote(2).query(&Described(())), Ok(vec![1, 2]));
+    // As after a restore at a given address.
+    cluster.servers.clear();
+    assert_eq!(client.query(&Described(())), Ok(Vec::new()));
 }

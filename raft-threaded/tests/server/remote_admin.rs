@@ -44,6 +44,10 @@ fn administration_is_off_by_default_and_has_its_own_password() {
     (port.password, port.admin_password) = (Password::new("same"), Password::new("same"));
     let error = on.servers[&1].serve_clients(port).unwrap_err().to_string();
     assert!(error.contains("must differ"), "{error}");
+    let mut port = ClientPort::new("127.0.0.1:0".parse().unwrap());
+    port.advertise = Some("0.0.0.0:7200".to_string());
+    let error = on.servers[&1].serve_clients(port).unwrap_err().to_string();
+    assert!(error.contains("expected a host"), "{error}");
 }
 
 #[test]
@@ -51,6 +55,13 @@ fn a_cluster_is_created_and_changed_from_another_process() {
     let mut cluster = Ledgers::start(1);
     let [_, second, third] = [11, 12, 13].map(|node| cluster.joiner(node));
     let (admin, first) = (cluster.admin(11), NodeId(11));
+    eventually("the advice to create a cluster", || {
+        let error = admin
+            .with_timeout(Duration::from_millis(100))
+            .members()
+            .unwrap_err();
+        error.to_string().contains("is in no cluster").then_some(())
+    });
     assert_eq!(admin.init(first, Network::address(first)), Ok(true));
     assert_eq!(admin.init(first, Network::address(first)), Ok(false));
     admin.attach(vec![second, third]).unwrap();
@@ -95,7 +106,15 @@ fn a_refused_order_fails_at_once_with_the_reason() {
     let why = refusal(admin.transfer_leadership(Some(NodeId(9))));
     assert!(why.contains("node 9 is not a voter"), "{why}");
     let why = refusal(admin.status(NodeId(9)));
-    assert!(why.contains("expected node 9"), "{why}");
+    assert!(why.contains("cannot reach node 9"), "{why}");
+    for node in 1..=3 {
+        let why = refusal(
+            RemoteAdmin::new(cluster.options(1))
+                .unwrap()
+                .status(NodeId(node)),
+        );
+        assert!(why.contains("not the one for administration"), "{why}");
+    }
 }
 
 #[test]
@@ -163,4 +182,24 @@ fn a_request_is_not_refused_while_a_server_is_down() {
         matches!(result, Err(RemoteError::NotDone { .. })),
         "{result:?}"
     );
+}
+
+/// An administrator stays connected, and must lose its rights with its password.
+#[test]
+fn a_removed_password_ends_the_rights_of_an_open_connection() {
+    let (cluster, folder) = (Ledgers::start(1), tempfile::tempdir().unwrap());
+    let file = folder.path().join("password");
+    std::fs::write(&file, "former").unwrap();
+    let mut port = ClientPort::new("127.0.0.1:0".parse().unwrap());
+    port.admin_password = Some(Password::from_file(&file).unwrap());
+    let mut options = cluster.options(1);
+    options.nodes = vec![cluster.servers[&1].serve_clients(port).unwrap().to_string()];
+    (options.password, options.follows_members) = (Password::new("former"), false);
+    let admin = RemoteAdmin::new(options).unwrap();
+    admin.members().unwrap();
+    std::fs::write(&file, "the present one").unwrap();
+    let why = refusal(eventually("a refusal", || {
+        Some(admin.members()).filter(Result::is_err)
+    }));
+    assert!(why.contains("not the one for administration"), "{why}");
 }

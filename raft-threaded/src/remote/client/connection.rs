@@ -123,6 +123,11 @@ pub(super) enum Cause {
     /// The answer of a server, or a setting, rules the request out.
     #[error("{0}")]
     Refusal(String),
+    /// The request is for this node, and the server is another one.
+    #[error(
+        "cannot reach node {0}, which has to be a member with a client port, or be named in the options"
+    )]
+    OtherNode(NodeId),
 }
 
 impl Failed {

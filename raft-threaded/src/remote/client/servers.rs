@@ -1,6 +1,7 @@
 //! The servers that a client knows: those in its options, and the members that it has learned from them.
 //!
-//! Invariant: the addresses in the options are never forgotten. A learned one is used only for the cluster that named it.
+//! Invariant: the addresses in the options are never forgotten. A learned one is used only for the cluster that named it,
+//! and a given one for another cluster only if no member of the known one can be reached.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -8,7 +9,8 @@ use std::ops::{Deref, DerefMut};
 
 use raft_core::{ClusterId, NodeId};
 
-use super::connection::{Link, Node};
+use super::connection::{Cause, Failed, Link, Node};
+use crate::types::retry::Failure;
 use crate::types::roster::Roster;
 
 /// The servers by their index, which stays the same while a server is in use.
@@ -73,12 +75,34 @@ impl Servers {
         !members.is_empty() && members.iter().all(|(node, _)| nodes.contains(node))
     }
 
-    /// Returns why a server that belongs to a cluster must not be used, if so.
-    pub(super) fn refusal(&self, server: usize, found: Option<ClusterId>) -> Option<String> {
+    /// Checks the cluster of a server that was just connected. Servers of earlier releases do not tell it.
+    pub(super) fn check(&self, server: usize, found: ClusterId) -> Result<(), Failed> {
         let expected = self.roster.cluster;
-        (server >= self.given && found != Some(expected)).then(|| {
-            format!("a member of cluster {expected} has advertised this address, but another server answers there")
-        })
+        let may_remain = |(other, node): (usize, &Node)| {
+            let is_node = |(id, address): &(_, Option<_>)| {
+                node.id == Some(*id) || address.as_ref() == Some(&node.address)
+            };
+            other != server && !node.is_unreachable && self.roster.members.iter().any(is_node)
+        };
+        let (failure, advice) = if found == expected {
+            return Ok(());
+        } else if server >= self.given {
+            (
+                Failure::NotHere,
+                "if the cluster was restored there, create a client with its addresses",
+            )
+        } else if found != ClusterId::NONE && self.iter().enumerate().any(may_remain) {
+            (
+                Failure::NotDone,
+                "give the client the addresses of one cluster",
+            )
+        } else {
+            return Ok(());
+        };
+        let why = format!(
+            "expected a member of cluster {expected}, but another server answers there: {advice}"
+        );
+        Err(Failed(failure, Cause::Broken(why)))
     }
 
     /// Learns the members from a server. One that is cut off may know former members only, so it removes none.

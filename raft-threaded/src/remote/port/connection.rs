@@ -37,8 +37,8 @@ pub(super) struct Connection {
     waiting_bytes: usize,
     /// The memory of the polls without an answer.
     pub(super) poll_bytes: usize,
-    /// Whether the client has sent the password for administration.
-    pub(super) is_admin: bool,
+    /// The password of an administrator. Each order checks it again, so that removing it from its file takes effect.
+    pub(super) admin_password: Option<Bytes>,
     /// The size of the largest recent answer.
     answer_bytes: usize,
     /// The memory that the connection may occupy before no more requests are read.
@@ -90,7 +90,7 @@ impl Connection {
             waiting: 0,
             waiting_bytes: 0,
             poll_bytes: 0,
-            is_admin: false,
+            admin_password: None,
             answer_bytes: 0,
             share: 0,
             counted: 0,

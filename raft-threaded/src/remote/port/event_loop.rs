@@ -25,7 +25,6 @@ use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
 use crate::net::client_memory::Budget;
 use crate::net::listener::{accept, listen};
-use crate::net::password::Password;
 use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
 use crate::remote::framed::Framed;
@@ -62,7 +61,7 @@ pub(super) type Done<R> = (Token, u64, usize, Result<Outcome<R>, ClientError>);
 pub(super) struct Port<S: StateMachine> {
     pub(super) options: ClientPort,
     pub(super) client: AsyncClient<S>,
-    node: NodeId,
+    pub(super) node: NodeId,
     pub(super) polls: Polls,
     security: Security,
     poll: Poll,
@@ -337,12 +336,12 @@ where
     }
 
     fn admit(&self, connection: &mut Connection, hello: &Hello) -> Result<(), Refusal> {
-        let is = |password: &Option<Password>| password.as_ref().map(|it| it.is(&hello.password));
-        let is_client = is(&self.options.password);
-        // The file of either password may have changed since the start.
-        connection.is_admin =
-            is(&self.options.admin_password) == Some(true) && is_client != Some(true);
-        if is_client == Some(false) && !connection.is_admin {
+        let is_admin = self.options.is_admin(&hello.password);
+        connection.admin_password = is_admin.then(|| hello.password.clone());
+        if let Some(password) = &self.options.password
+            && !password.is(&hello.password)
+            && !is_admin
+        {
             return Err(if hello.password.is_empty() {
                 Refusal::NoPassword
             } else {

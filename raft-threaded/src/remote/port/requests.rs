@@ -199,7 +199,8 @@ where
         connection: &Connection,
         order: Order,
     ) -> Result<Call<S>, Answer> {
-        if !connection.is_admin {
+        let password = connection.admin_password.as_ref();
+        if !password.is_some_and(|password| self.options.is_admin(password)) {
             self.counts.refused();
             let why = match self.options.admin_password {
                 Some(_) => "the password is not the one for administration",
@@ -208,6 +209,10 @@ where
                 }
             };
             return Err(Answer::Failed(Failure::NotHere, why.to_string()));
+        }
+        if order == Order::Members && self.polls.roster.members.is_empty() {
+            let why = ClientError::NoCluster { node: self.node }.to_string();
+            return Err(Answer::Failed(Failure::NotDone, why));
         }
         if order == Order::Members && !self.polls.roster.is_current {
             return Err(Answer::Failed(

@@ -216,8 +216,10 @@ impl Driver {
                 if self.server == server && !is_probe {
                     self.server = ask.server;
                 }
-                if failure == Failure::NotHere && matches!(ask.task, Task::Call(..)) {
-                    ask.refusal = Some(why);
+                if let Cause::OtherNode(_) = failed.1 {
+                    ask.refusal.get_or_insert(failed.1.to_string());
+                } else if failure == Failure::NotHere && matches!(ask.task, Task::Call(..)) {
+                    (ask.refusal, self.nodes[server].failed) = (Some(why), None);
                 } else {
                     self.nodes[server].failed = Some(failed);
                 }

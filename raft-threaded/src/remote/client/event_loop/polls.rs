@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use raft_core::replica::{Position, WatchRefusal};
-use raft_core::{Bytes, Span};
+use raft_core::{Bytes, ClusterId, Span};
 
 use super::Driver;
 use crate::base::clock::span;
-use crate::remote::calls::{Call, WAIT_MAX, take};
+use crate::remote::calls::{Call, WAIT_MAX, encode_events, take};
 use crate::remote::client::connection::Cause;
 use crate::remote::client::handle::Task;
 use crate::remote::protocol::Answer;
@@ -58,6 +58,23 @@ impl Driver {
             return Answer::Failed(failure, refusal.to_string());
         }
         answer
+    }
+
+    /// Notes for the polls that wait for a server that it belongs to another cluster, for example after a restore.
+    pub(super) fn note_other_cluster(&mut self, server: usize, cluster: ClusterId) {
+        for id in &self.nodes[server].queue {
+            if let Some(ask) = self.asks.get_mut(id).filter(|_| cluster != ClusterId::NONE)
+                && let Task::Call(Call::Events { after, .. }, _) = ask.task
+            {
+                let start = Position { cluster, ..after };
+                ask.gap
+                    .1
+                    .get_or_insert(encode_events(&Err(WatchRefusal::OtherCluster {
+                        after,
+                        start,
+                    })));
+            }
+        }
     }
 
     /// Learns the members from a reply, and polls again. After a refusal by all servers, the reply is empty.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::thread;
 
 use mio::Token;
-use raft_core::Span;
+use raft_core::{ClusterId, Span};
 
 use super::{Driver, FIRST_NODE, Stage};
 use crate::base::clock::span;
@@ -38,8 +38,8 @@ impl Driver {
             let mut wait = span(self.options.patience);
             let (request, bytes) = match &ask.task {
                 Task::Call(call, rest) => {
-                    if let Some(why) = unfit(call, &open.terms) {
-                        refused.push((id, Failed(Failure::NotHere, Cause::Refusal(why))));
+                    if let Some(cause) = unfit(call, &open.terms) {
+                        refused.push((id, Failed(Failure::NotHere, cause)));
                         continue;
                     }
                     wait = Span(wait.0.saturating_add(call.wait().0));
@@ -110,14 +110,10 @@ impl Driver {
     pub(super) fn connected(&mut self, server: usize, result: Result<Accepted, Failed>) {
         let token = Token(FIRST_NODE + server);
         let open = result.and_then(|accepted| {
-            let cluster = accepted
-                .terms
-                .member
-                .as_ref()
-                .map(|(_, roster)| roster.cluster);
-            if let Some(why) = self.nodes.refusal(server, cluster) {
-                return Err(Failed(Failure::NotHere, Cause::Broken(why)));
-            }
+            let member = accepted.terms.member.as_ref();
+            let cluster = member.map_or(ClusterId::NONE, |(_, roster)| roster.cluster);
+            let checked = self.nodes.check(server, cluster);
+            checked.inspect_err(|_| self.note_other_cluster(server, cluster))?;
             Open::new(accepted, &self.registry, token, self.options.patience).map_err(Failed::from)
         });
         self.nodes[server].is_unreachable = open.is_err();
@@ -150,7 +146,8 @@ impl Driver {
 
     /// Handles the answers of a server, and closes the silent connections for which no request waits.
     pub(super) fn receive(&mut self, server: usize) {
-        let mut link = core::mem::replace(&mut self.nodes[server].link, Link::Idle);
+        // Not `Idle`: an answer may add a member, which must not take this place.
+        let mut link = core::mem::replace(&mut self.nodes[server].link, Link::Connecting);
         let received = match &mut link {
             Link::Open(open) => self.take_answers(server, open),
             Link::Idle | Link::Connecting => Ok(()),
@@ -218,15 +215,14 @@ impl Driver {
 }
 
 /// Returns why a server cannot take a call, if so.
-fn unfit(call: &Call, terms: &Terms) -> Option<String> {
+fn unfit(call: &Call, terms: &Terms) -> Option<Cause> {
     let Some((found, _)) = &terms.member else {
-        return Some(
-            "the server runs an earlier release of this library, which lacks this call: upgrade it"
-                .to_string(),
-        );
+        let why =
+            "the server runs an earlier release of this library, which lacks this call: upgrade it";
+        return Some(Cause::Refusal(why.to_string()));
     };
     let Call::Order(Some(expected), _) = call else {
         return None;
     };
-    (expected != found).then(|| format!("expected node {expected}, found node {found}"))
+    (expected != found).then_some(Cause::OtherNode(*expected))
 }
