@@ -17,6 +17,8 @@ mod rounds;
 mod stage;
 mod systems;
 mod table;
+#[cfg(feature = "watch")]
+mod watch;
 mod writer;
 mod writes;
 
@@ -153,6 +155,22 @@ enum Other {
         #[command(flatten)]
         place: Place,
     },
+    /// Measure the delay from a write to its notification, and events per second, beside etcd's watch.
+    ///
+    /// Each system runs as three processes with default settings, and has 1 or 1,000 subscribers. Writes go to the
+    /// leader: one at a time for the delay, then 256 at a time. Every subscriber checks count and order of its events.
+    #[cfg(feature = "watch")]
+    Watch {
+        /// Number of rounds; each starts every system once.
+        #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u64).range(1..=100))]
+        rounds: u64,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Run one of our servers for `watch`, until standard input closes.
+    #[cfg(feature = "watch")]
+    #[command(hide = true)]
+    WatchServer(watch::ours::Node),
 }
 
 impl Arguments {
@@ -171,7 +189,7 @@ impl Arguments {
 }
 
 impl Place {
-    /// Builds raft-kv and creates the folder for all data.
+    /// Builds raft-kv, unless `builds` is empty, and creates the folder for all data.
     fn scene(&self, builds: &[Build]) -> Result<Scene, Failure> {
         let stage = Stage::watched()?;
         let dir = match &self.dir {
@@ -184,7 +202,11 @@ impl Place {
             .prefix("compare-")
             .tempdir_in(&dir)?;
         let with_etcd = builds.contains(&Build::WithEtcd);
-        let raft_kv = programs::raft_kv(&stage, Build::Default, folder.path())?;
+        let raft_kv = if builds.is_empty() {
+            PathBuf::new()
+        } else {
+            programs::raft_kv(&stage, Build::Default, folder.path())?
+        };
         let etcd_load =
             with_etcd.then(|| programs::raft_kv(&stage, Build::WithEtcd, folder.path()));
         Ok(Scene {
@@ -266,6 +288,13 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
             };
             growth::run(&place.scene(&[Build::Default])?, plan)
         }
+        #[cfg(feature = "watch")]
+        Some(Other::Watch { rounds, place }) => {
+            programs::require(&["etcd"])?;
+            watch::run(&place.scene(&[])?, usize::try_from(*rounds)?)
+        }
+        #[cfg(feature = "watch")]
+        Some(Other::WatchServer(node)) => node.serve(),
     }
 }
 

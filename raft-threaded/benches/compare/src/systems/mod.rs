@@ -18,7 +18,7 @@ pub(crate) const NODES: usize = 3;
 /// Time limit for a system to become ready.
 const START_PATIENCE: Duration = Duration::from_secs(60);
 /// Timeout of a status request.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
 /// Interval between two status requests.
 const LOOK: Duration = Duration::from_millis(5);
 
@@ -51,7 +51,7 @@ pub(crate) struct Scene {
     pub(crate) stage: Stage,
     /// Folder for all data, removed at the end.
     pub(crate) folder: tempfile::TempDir,
-    /// The measured build of raft-kv.
+    /// The measured build of raft-kv; empty if the run does not use it.
     pub(crate) raft_kv: PathBuf,
     /// The build that generates the load for etcd, if etcd is measured.
     pub(crate) etcd_load: Option<PathBuf>,
@@ -75,7 +75,7 @@ impl Scene {
 
 /// Returns a port that was free a moment ago. It is below the ephemeral ports, so that no outgoing connection takes it
 /// while its process is down.
-fn free_port() -> u16 {
+pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let own = u16::try_from(std::process::id() % 1_000).unwrap_or(0) * 20;
     let free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
