@@ -1,6 +1,6 @@
 //! The clock of the server: monotonic, in nanoseconds, and including the time that the machine is suspended.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use raft_core::{Span, Time};
 use rustix::time::{ClockId, clock_gettime};
@@ -25,6 +25,13 @@ pub(crate) fn now() -> Time {
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
     let nanos = u64::try_from(now.tv_nsec).unwrap_or(0);
     Time(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
+}
+
+/// Returns the time since 1970 by the calendar, which can jump.
+#[expect(clippy::disallowed_methods, reason = "people and clients name times")]
+pub(crate) fn since_1970() -> Duration {
+    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
+    since.unwrap_or_default()
 }
 
 /// Returns a duration in the unit of this clock.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: no code of an executor runs while the lock is held, so a thread that changes the value never waits.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -10,8 +10,10 @@ use std::time::Duration;
 use raft_core::Time;
 
 use crate::base::clock::until;
+use crate::base::mutex::lock;
 
-/// A value, and the waker of the thread or task that waits for it.
+/// A value, and the waker of the thread or task that waits for it. Nothing that runs under the lock leaves the state
+/// inconsistent when it panics.
 #[derive(Debug)]
 pub(crate) struct Slot<T>(Mutex<State<T>>);
 
@@ -35,14 +37,9 @@ impl<T> Slot<T> {
         Self(Mutex::new(State { value, waker: None }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
-        // Nothing that runs under the lock leaves the state inconsistent when it panics.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Changes the value, and wakes the thread or task that waits for it.
     pub(crate) fn change(&self, change: impl FnOnce(&mut T)) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         change(&mut state.value);
         let waker = state.waker.take();
         drop(state);
@@ -53,7 +50,7 @@ impl<T> Slot<T> {
 
     /// Returns what `take` finds, without waiting.
     pub(crate) fn look<R>(&self, take: impl FnOnce(&mut T) -> R) -> R {
-        take(&mut self.lock().value)
+        take(&mut lock(&self.0).value)
     }
 
     /// Returns what `take` finds. If it finds nothing, the task is woken after the next change.
@@ -66,7 +63,7 @@ impl<T> Slot<T> {
             return Poll::Ready(found);
         }
         let waker = context.waker().clone();
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         let found = take(&mut state.value);
         let former = state.waker.replace(waker);
         drop(state);

@@ -263,7 +263,7 @@ impl KvClient {
             let nobody = "ERR there is no node to ask".to_string();
             return Err(Failed(Failure::Refused, nobody));
         };
-        let left = Duration::from_nanos((until - clock::now()).0);
+        let left = clock::until(until);
         // Sockets do not accept a timeout of zero.
         let patience = left
             .min(self.options.patience)

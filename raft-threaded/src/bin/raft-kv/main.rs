@@ -133,7 +133,19 @@ Example:
     )]
     Campaign(cluster::TargetOnly),
     /// Enable the features that earlier versions do not know, after all nodes have been upgraded.
-    Agree(cluster::Agree),
+    #[command(after_help = "\
+Run this command once all nodes have been upgraded, and again after later upgrades. It fails and changes nothing if a
+node runs an earlier version than the node at --to, or does not answer. Afterwards, earlier versions refuse to run with the
+data of this cluster, so wait until you are sure that you will not go back.
+
+It enables the features that the node at --to knows. In this version, they are:
+  EXPIRETIME and PEXPIRETIME return exactly the time that EXPIREAT or SET EXAT has set.
+  A key is absent as soon as it expires, even if many others wait for their removal before it.
+  Lifetimes that RENAME, COPY or a script copies do not grow by the time of the commit.
+
+Example:
+  raft-kv agree --to db1:6379")]
+    Agree(cluster::TargetOnly),
     /// Take a snapshot on a node, so that its log can be compacted.
     #[command(
         mut_arg("to", of_that_node),

@@ -3,13 +3,12 @@
 //! Each reads and writes through an [`Overlay`], by commands that replicas know. Absolute times are converted with the
 //! wall clock of this node: the cluster agrees on elapsed time, not on the time of day.
 
-use std::time::SystemTime;
-
 use bytes::Bytes;
 use raft_core::Span;
 
 use super::decimal::{Decimal, NotDecimal};
 use super::overlay::{Overlay, Stop};
+use crate::base::clock::since_1970;
 use crate::base::random::random;
 use crate::kv::resp::Reply;
 use crate::kv::store::expiry::from_time_of_day;
@@ -411,22 +410,13 @@ fn range(value: &Bytes, first: i64, last: i64) -> Bytes {
     }
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "clients send absolute times, and only replies and lifetimes depend on it"
-)]
-fn wall_clock() -> std::time::Duration {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    since.unwrap_or_default()
-}
-
 pub(crate) fn unix_millis() -> i64 {
-    i64::try_from(wall_clock().as_millis()).unwrap_or(i64::MAX)
+    i64::try_from(since_1970().as_millis()).unwrap_or(i64::MAX)
 }
 
 /// Returns the reply to `TIME`: the seconds since 1970, and the microseconds within the second.
 pub(crate) fn time() -> Reply {
-    let now = wall_clock();
+    let now = since_1970();
     let parts = [now.as_secs(), now.subsec_micros().into()];
     Reply::Array(parts.map(|part| Reply::text(part.to_string())).into())
 }

@@ -15,8 +15,6 @@ const COMMAND_BYTES_MAX: usize = 16 << 20;
 const VALUES_MAX: usize = 1_000_000;
 /// The maximum depth of nested tables in a reply.
 const DEPTH_MAX: usize = 100;
-/// The statuses that replies can contain. Others become strings, which clients treat alike.
-const STATUSES: [&str; 6] = ["OK", "PONG", "QUEUED", "string", "none", "FULL"];
 /// The number of instructions that take as long as the conversion of a value.
 pub(super) const VALUE_INSTRUCTIONS: u32 = 50;
 
@@ -128,9 +126,7 @@ impl Conversion<'_> {
             return Ok(Reply::Error(error));
         }
         if let Value::String(status) = table.raw_get("ok")? {
-            let status = self.copy(&status)?;
-            let known = STATUSES.into_iter().find(|known| *known == status);
-            return Ok(known.map_or(Reply::Bulk(status), Reply::Simple));
+            return self.copy(&status).map(Reply::status);
         }
         if let number @ (Value::Integer(_) | Value::Number(_)) = table.raw_get("double")? {
             let text = decimal(self.lua.unpack(number)?, 17);

@@ -232,6 +232,18 @@ pub(crate) enum Code {
 }
 
 impl Script {
+    /// Returns the text of the script, if the request has it.
+    pub(crate) const fn text(&self) -> Option<&Bytes> {
+        match self {
+            Self::Load(text)
+            | Self::Run {
+                code: Code::Text(text),
+                ..
+            } => Some(text),
+            Self::Run { .. } | Self::Exists(_) | Self::Flush => None,
+        }
+    }
+
     /// Whether the request needs a fresh state and never writes.
     pub(crate) const fn only_reads(&self) -> bool {
         matches!(

@@ -14,7 +14,7 @@ const VALUES_MAX: usize = 1_200_000;
 /// The maximum depth of a message, likewise.
 const DEPTH_MAX: u8 = 110;
 /// The statuses that replies can contain. Others become strings, which clients treat alike.
-pub(crate) const STATUSES: [&str; 6] = ["OK", "PONG", "QUEUED", "string", "none", "FULL"];
+const STATUSES: [&str; 6] = ["OK", "PONG", "QUEUED", "string", "none", "FULL"];
 
 pub(crate) fn encode(reply: &Reply, out: &mut Vec<u8>) {
     let mut put = |kind: u8, number: u64, text: &[u8]| {
@@ -57,11 +57,7 @@ fn take(bytes: &mut Bytes, depth: u8, values: &mut usize) -> Option<Reply> {
         (length <= bytes.len()).then(|| Bytes::copy_from_slice(&bytes.split_to(length)))
     };
     Some(match (kind, number) {
-        (b'+', _) => {
-            let text = text()?;
-            let known = STATUSES.into_iter().find(|known| *known == text);
-            known.map_or(Reply::Bulk(text), Reply::Simple)
-        }
+        (b'+', _) => Reply::status(text()?),
         (b'-', _) => Reply::Error(String::from_utf8(text()?.into()).ok()?),
         (b'$', _) => Reply::Bulk(text()?),
         (b':', _) => Reply::Integer(number.cast_signed()),
@@ -81,6 +77,12 @@ fn take(bytes: &mut Bytes, depth: u8, values: &mut usize) -> Option<Reply> {
 }
 
 impl Reply {
+    /// Returns a status, or a string if it is not among [`STATUSES`].
+    pub(crate) fn status(text: Bytes) -> Self {
+        let known = STATUSES.into_iter().find(|known| *known == text);
+        known.map_or(Self::Bulk(text), Self::Simple)
+    }
+
     /// Returns an array of strings.
     pub(crate) fn of_words(words: &[Bytes]) -> Self {
         Self::Array(words.iter().cloned().map(Self::Bulk).collect())

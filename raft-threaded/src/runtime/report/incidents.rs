@@ -2,7 +2,6 @@
 
 use std::path::{Path, PathBuf};
 use std::thread;
-use std::time::SystemTime;
 
 use bytes::Bytes;
 use raft_core::record::Occasion;
@@ -74,11 +73,6 @@ pub(crate) fn occasion(reason: &str) -> Occasion {
     Occasion::new(reason, clock::now(), unix_nanos())
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "people compare recordings with logs and other machines"
-)]
 pub(super) fn unix_nanos() -> u64 {
-    let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-    now.map_or(0, |now| u64::try_from(now.as_nanos()).unwrap_or(0))
+    clock::span(clock::since_1970()).0
 }

@@ -77,10 +77,7 @@ impl Recorder {
                 "{} writes to its history were dropped, because the disk did not keep up",
                 self.lost
             );
-            if jobs
-                .try_send(Job::Note(vec![Note::new(clock::now(), Kind::Remark, text)]))
-                .is_ok()
-            {
+            if jobs.try_send(Job::Note(vec![remark(text)])).is_ok() {
                 self.lost = 0;
             }
         }
@@ -97,6 +94,10 @@ impl Drop for Recorder {
             let _ = ended.recv_timeout(STOP_TIME);
         }
     }
+}
+
+fn remark(text: String) -> Note {
+    Note::new(clock::now(), Kind::Remark, text)
 }
 
 struct Writer {
@@ -127,12 +128,8 @@ impl Writer {
                     .and_then(|()| history::append(data, node, note));
                 result.is_err()
             });
-            let result = result.and_then(|()| {
-                history::touch(
-                    data,
-                    SystemTime::UNIX_EPOCH + Duration::from_nanos(unix_nanos()),
-                )
-            });
+            let now = SystemTime::UNIX_EPOCH + clock::since_1970();
+            let result = result.and_then(|()| history::touch(data, now));
             if let Err(error) = result
                 && self.errors.allows(None, error.to_string(), clock::now())
             {
@@ -181,11 +178,6 @@ impl Writer {
             }
             Err(error) => vec![format!("saved no recording of the incident: {error}")],
         };
-        self.add(
-            texts
-                .into_iter()
-                .map(|text| Note::new(clock::now(), Kind::Remark, text))
-                .collect(),
-        );
+        self.add(texts.into_iter().map(remark).collect());
     }
 }

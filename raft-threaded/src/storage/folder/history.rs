@@ -188,8 +188,5 @@ pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
             .filter(|all| !all.is_empty())
             .ok_or_else(none)
     });
-    pieces.map_err(|error| RecordError::File {
-        file: data.to_path_buf(),
-        error,
-    })
+    pieces.map_err(|error| RecordError::of(data, error))
 }

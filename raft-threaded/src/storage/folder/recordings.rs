@@ -44,6 +44,13 @@ pub enum RecordError {
     },
 }
 
+impl RecordError {
+    pub(super) fn of(file: &Path, error: io::Error) -> Self {
+        let file = file.to_path_buf();
+        Self::File { file, error }
+    }
+}
+
 /// Writes the pieces of a recording to a new file.
 ///
 /// # Errors
@@ -60,10 +67,7 @@ pub fn save_recording(to: &Path, pieces: &[Bytes]) -> Result<(), RecordError> {
         }
         file.publish()
     };
-    write().map_err(|error| RecordError::File {
-        file: to.to_path_buf(),
-        error,
-    })
+    write().map_err(|error| RecordError::of(to, error))
 }
 
 /// Returns the recordings that a server has saved by itself, oldest first.
@@ -90,10 +94,7 @@ pub(crate) fn save_in(
         let mut dropped = files.iter().skip(1).take(surplus);
         dropped.try_for_each(fs::remove_file)
     });
-    made.map_err(|error| RecordError::File {
-        file: folder,
-        error,
-    })?;
+    made.map_err(|error| RecordError::of(&folder, error))?;
     save_recording(&file, pieces)?;
     Ok(file)
 }

@@ -105,7 +105,7 @@ pub(crate) fn ask(
             };
         }
         // Sockets do not accept a timeout of zero.
-        let left = Duration::from_nanos((until - clock::now()).0).max(Duration::from_millis(1));
+        let left = clock::until(until).max(Duration::from_millis(1));
         stream.socket().set_read_timeout(Some(left))?;
         let read = stream.read(&mut chunk).map_err(|error| {
             // A client port, for example, waits for the rest of a request that it does not understand.

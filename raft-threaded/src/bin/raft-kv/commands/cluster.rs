@@ -112,28 +112,9 @@ pub(crate) struct Transfer {
     node: Option<u64>,
 }
 
-/// Arguments of `step-down`, `campaign` and `snapshot`.
+/// Arguments of `step-down`, `campaign`, `agree` and `snapshot`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct TargetOnly {
-    #[command(flatten)]
-    to: Target,
-}
-
-/// Arguments of `agree`.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Run this command once all nodes have been upgraded, and again after later upgrades. It fails and changes nothing if a
-node runs an earlier version than the node at --to, or does not answer. Afterwards, earlier versions refuse to run with the
-data of this cluster, so wait until you are sure that you will not go back.
-
-It enables the features that the node at --to knows. In this version, they are:
-  EXPIRETIME and PEXPIRETIME return exactly the time that EXPIREAT or SET EXAT has set.
-  A key is absent as soon as it expires, even if many others wait for their removal before it.
-  Lifetimes that RENAME, COPY or a script copies do not grow by the time of the commit.
-
-Example:
-  raft-kv agree --to db1:6379")]
-pub(crate) struct Agree {
     #[command(flatten)]
     to: Target,
 }
@@ -223,7 +204,7 @@ pub(crate) fn campaign(arguments: &TargetOnly) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) fn agree(arguments: &Agree) -> Result<(), Failure> {
+pub(crate) fn agree(arguments: &TargetOnly) -> Result<(), Failure> {
     arguments.to.order(&words("RAFT.AGREE", None))?;
     println!("the cluster uses all features of this version");
     Ok(())

@@ -88,16 +88,10 @@ impl ScriptCache {
     /// because a transaction can name a long text very often, and each digest takes time.
     pub(crate) fn note_reply(&mut self, program: &Program, reply: &Reply) -> bool {
         match (program, reply) {
-            (
-                Program::Script(
-                    Script::Load(text)
-                    | Script::Run {
-                        code: Code::Text(text),
-                        ..
-                    },
-                ),
-                Reply::Error(error),
-            ) if error.starts_with(NOT_COMPILED) => self.remove(&sha1(text)).is_some(),
+            (Program::Script(script), Reply::Error(error)) if error.starts_with(NOT_COMPILED) => {
+                let text = script.text();
+                text.is_none_or(|text| self.remove(&sha1(text)).is_some())
+            }
             (Program::Batch(batch), Reply::Array(replies)) => {
                 batch.items.iter().zip(replies).all(|pair| match pair {
                     (Item::Program(program), reply) => self.note_reply(program, reply),

@@ -3,6 +3,8 @@
 //! Invariant: every field is true. Clients choose commands by the version, and nodes by the role.
 
 use core::fmt::Write;
+use std::fs::read_to_string;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{RoleKind, Span, Time};
@@ -150,7 +152,7 @@ fn server(fields: &mut Fields<'_>, node: &NodeView<'_>, status: &ServerStatus) {
 }
 
 fn memory(fields: &mut Fields<'_>, node: &NodeView<'_>) {
-    if let Some(bytes) = process::memory_bytes() {
+    if let Some(bytes) = memory_bytes() {
         // The allocator's own count is not known.
         fields.add("used_memory", bytes);
         fields.add("used_memory_human", format_args!("{}M", bytes >> 20));
@@ -162,7 +164,7 @@ fn memory(fields: &mut Fields<'_>, node: &NodeView<'_>) {
 }
 
 fn cpu(fields: &mut Fields<'_>) {
-    if let Some((user, system)) = process::cpu_times() {
+    if let Some((user, system)) = cpu_times() {
         for (name, time) in [("used_cpu_sys", system), ("used_cpu_user", user)] {
             let (seconds, rest) = (time.as_secs(), time.subsec_micros());
             fields.add(name, format_args!("{seconds}.{rest:06}"));
@@ -201,44 +203,23 @@ fn list(ids: &[u64]) -> String {
     ids.join(",")
 }
 
-/// Facts about this process from the operating system.
-#[cfg(target_os = "linux")]
-mod process {
-    use std::fs::read_to_string;
-    use std::time::Duration;
-
-    /// Returns the resident memory.
-    pub(super) fn memory_bytes() -> Option<u64> {
-        let pages = read_to_string("/proc/self/statm").ok()?;
-        let pages: u64 = pages.split(' ').nth(1)?.parse().ok()?;
-        Some(pages * rustix::param::page_size() as u64)
-    }
-
-    /// Returns the processor time that was spent in the program and in the kernel.
-    pub(super) fn cpu_times() -> Option<(Duration, Duration)> {
-        let stat = read_to_string("/proc/self/stat").ok()?;
-        // The name of the program, in parentheses, may contain spaces.
-        let (_, fields) = stat.rsplit_once(") ")?;
-        let mut ticks = fields.split(' ').skip(11).map(str::parse::<u64>);
-        let per_second = rustix::param::clock_ticks_per_second();
-        let mut time = || {
-            let micros = ticks.next()?.ok()? * 1_000_000 / per_second;
-            Some(Duration::from_micros(micros))
-        };
-        Some((time()?, time()?))
-    }
+/// Returns the resident memory of this process, if the system is Linux.
+fn memory_bytes() -> Option<u64> {
+    let pages = read_to_string("/proc/self/statm").ok()?;
+    let pages: u64 = pages.split(' ').nth(1)?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64)
 }
 
-/// Other systems do not tell it in a file.
-#[cfg(not(target_os = "linux"))]
-mod process {
-    use std::time::Duration;
-
-    pub(super) const fn memory_bytes() -> Option<u64> {
-        None
-    }
-
-    pub(super) const fn cpu_times() -> Option<(Duration, Duration)> {
-        None
-    }
+/// Returns the processor time that was spent in the program and in the kernel, if the system is Linux.
+fn cpu_times() -> Option<(Duration, Duration)> {
+    let stat = read_to_string("/proc/self/stat").ok()?;
+    // The name of the program, in parentheses, may contain spaces.
+    let (_, fields) = stat.rsplit_once(") ")?;
+    let mut ticks = fields.split(' ').skip(11).map(str::parse::<u64>);
+    let per_second = rustix::param::clock_ticks_per_second();
+    let mut time = || {
+        let micros = ticks.next()?.ok()? * 1_000_000 / per_second;
+        Some(Duration::from_micros(micros))
+    };
+    Some((time()?, time()?))
 }

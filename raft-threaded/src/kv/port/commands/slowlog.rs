@@ -5,12 +5,12 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use raft_core::{DiskHealth, Span, Status, Term, Time};
 use tracing::warn;
 
+use crate::base::clock::since_1970;
 use crate::kv::parse::table::{is, shown, syntax};
 use crate::kv::resp::Reply;
 use crate::kv::store::parse_number;
@@ -178,15 +178,10 @@ impl SlowLog {
             // After a pause, thousands of commands are slow. Their replies must not wait for this log.
             return;
         }
-        #[expect(
-            clippy::disallowed_methods,
-            reason = "the time is shown, and nothing depends on it"
-        )]
-        let at = SystemTime::now().duration_since(UNIX_EPOCH);
         self.entries.truncate(ENTRIES_MAX - 1);
         self.entries.push_front(Entry {
             id: self.next_id,
-            at: at.unwrap_or_default().as_secs(),
+            at: since_1970().as_secs(),
             begun,
             took: self.now - begun,
             words: words(),

@@ -123,18 +123,9 @@ fn to_command(tag: &Reply, words: Reply, has_scripts: bool) -> Option<Program> {
         (0, Parsed::Read(_) | Parsed::Program(Program::Computed(_))) => {
             Some(Program::Command(words))
         }
-        (
-            1,
-            Parsed::Program(
-                program @ Program::Script(
-                    Script::Load(_)
-                    | Script::Run {
-                        code: Code::Text(_),
-                        ..
-                    },
-                ),
-            ),
-        ) => has_scripts.then_some(program),
+        (1, Parsed::Program(Program::Script(script))) if script.text().is_some() => {
+            has_scripts.then_some(Program::Script(script))
+        }
         _ => None,
     }
 }

@@ -114,7 +114,7 @@ enum Asked {
 }
 
 /// The programs in progress.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Programs {
     scripts: Scripts,
     timeout: Span,
@@ -157,25 +157,8 @@ impl Programs {
         Self {
             scripts,
             timeout,
-            cache: ScriptCache::default(),
-            clients: BTreeMap::new(),
             last_number: random().map_or(0, |draw| u64::try_from(draw >> 66).unwrap_or(0)),
-            unrouted: Vec::new(),
-            ready: BTreeMap::new(),
-            lanes: Vec::new(),
-            slow: SlowScripts::default(),
-            whole_until: Time(0),
-            under_way: BTreeSet::new(),
-            proposals: Vec::new(),
-            queries: Vec::new(),
-            asked: BTreeMap::new(),
-            failed: Vec::new(),
-            hold: Hold::default(),
-            leader: None,
-            catching_up: BTreeSet::new(),
-            next_expiry: None,
-            replies: Vec::new(),
-            peer_replies: Vec::new(),
+            ..Self::default()
         }
     }
 
