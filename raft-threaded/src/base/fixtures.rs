@@ -1,4 +1,6 @@
-//! Identities, messages and writes for unit tests.
+//! Identities, messages, writes and sockets for unit tests.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use raft_core::{
     Body, Boot, ClusterId, Entry, EntryId, Envelope, GroupId, Identity, Index, Member, NodeId,
@@ -61,6 +63,13 @@ pub(crate) fn empty_write(id: u64, restored: &Restored) -> Persist {
         identity: None,
         entries: Vec::new().into(),
     }
+}
+
+/// Returns a listener on this machine, and its address.
+pub(crate) fn listener() -> (TcpListener, SocketAddr) {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let address = listener.local_addr().unwrap();
+    (listener, address)
 }
 
 #[track_caller]

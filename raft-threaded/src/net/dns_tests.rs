@@ -1,10 +1,10 @@
 //! Tests of names whose lookup or addresses fail.
 
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::base::fixtures::assert_contains;
+use crate::base::fixtures::{assert_contains, listener};
 
 /// Longer than any test takes.
 const LONG: Duration = Duration::from_secs(60);
@@ -45,8 +45,7 @@ fn connect(names: &Names, timeout: Duration) -> io::Result<SocketAddr> {
 /// Regression: clients waited for the name server for 10 s, although they had just used the address.
 #[test]
 fn a_silent_name_server_does_not_block_known_addresses() {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let address = listener.local_addr().unwrap();
+    let (_listener, address) = listener();
     let (names, _silence) = silent_after(vec![address]);
     for _ in 0..3 {
         assert_eq!(connect(&names, LONG).unwrap(), address);
@@ -56,29 +55,20 @@ fn a_silent_name_server_does_not_block_known_addresses() {
 #[test]
 fn an_unknown_name_fails_within_the_callers_time_limit() {
     let (names, silence) = silent_after(Vec::new());
-    let error = connect(&names, LONG).unwrap_err();
-    assert_eq!(
-        error.to_string(),
-        "cannot resolve db1:6379: it has no address"
-    );
-    let error = connect(&names, Duration::from_millis(5)).unwrap_err();
-    assert_eq!(error.to_string(), "the name server does not answer");
+    let error = |timeout| connect(&names, timeout).unwrap_err().to_string();
+    assert_eq!(error(LONG), "cannot resolve db1:6379: it has no address");
+    let short = Duration::from_millis(5);
+    assert_eq!(error(short), "the name server does not answer");
     drop(silence);
-    let error = connect(&names, LONG).unwrap_err();
-    assert_contains(&error.to_string(), "cannot resolve");
+    assert_contains(&error(LONG), "cannot resolve");
 }
 
 #[test]
 fn a_refusing_address_does_not_end_the_attempt() {
-    let refusing = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let found = [
-        refusing.local_addr().unwrap(),
-        listener.local_addr().unwrap(),
-    ];
+    let ((refusing, closed), (_listener, open)) = (listener(), listener());
     drop(refusing);
-    let names = Names::new(move |_| Ok(found.to_vec()));
-    assert_eq!(connect(&names, LONG).unwrap(), found[1]);
+    let names = Names::new(move |_| Ok(vec![closed, open]));
+    assert_eq!(connect(&names, LONG).unwrap(), open);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use raft_core::{Boot, Identity, Member, Versions};
 
 use super::{Hello, Introduction};
-pub(super) use crate::base::fixtures::{envelope, identity, identity_with, member};
+pub(super) use crate::base::fixtures::{envelope, identity, identity_with, listener, member};
 
 pub(super) fn introduction(identity: Identity) -> Introduction {
     Introduction {

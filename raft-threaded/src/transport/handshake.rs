@@ -269,10 +269,7 @@ mod tests {
     use crate::base::fixtures::assert_matches;
     use crate::transport::fixtures::{self, identity_with};
 
-    const NODE: Member = Member {
-        node: NodeId(4),
-        store: StorageId(0xa4),
-    };
+    const NODE: Member = identity_with(4, 0xa4, 7).member;
 
     fn hello(cluster: u128, to: Member) -> Hello {
         let from = identity_with(0, 0, cluster);
@@ -303,10 +300,8 @@ mod tests {
     #[test]
     fn openings_and_introductions_decode_to_themselves() {
         for opening in [Opening::WhoAreYou, Opening::Peer(hello(7, NODE))] {
-            assert_eq!(
-                Opening::decode(&opening.encode()),
-                Ok((opening, Situation::default()))
-            );
+            let bytes = opening.encode();
+            assert_eq!(Opening::decode(&bytes), Ok((opening, Situation::default())));
         }
         let opening = Opening::Peer(hello(7, NODE));
         let situation = Situation {
@@ -317,10 +312,8 @@ mod tests {
         let bytes = opening.encode_with(situation);
         assert_eq!(Opening::decode(&bytes), Ok((opening, situation)));
         let introduction = introduction(Versions::of_program(2));
-        assert_eq!(
-            Introduction::decode(&introduction.encode()),
-            Ok(introduction)
-        );
+        let bytes = introduction.encode();
+        assert_eq!(Introduction::decode(&bytes), Ok(introduction));
     }
 
     /// Nodes of the first release send no versions, and ignore them.
@@ -420,10 +413,7 @@ mod tests {
     /// A node that was created again is another member than its earlier store (P6).
     #[test]
     fn a_dialer_that_expects_another_store_is_refused() {
-        let earlier = Member {
-            store: StorageId(0xa3),
-            ..NODE
-        };
+        let earlier = identity_with(4, 0xa3, 7).member;
         let checked = hello(7, earlier).check(identity_with(4, 0xa4, 7));
         assert_matches!(checked, Err(HelloError::Misaddressed { .. }));
     }

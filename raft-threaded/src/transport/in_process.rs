@@ -261,7 +261,8 @@ mod tests {
         (exchange, poll, ports)
     }
 
-    fn send(port: &mut Port, poll: &Poll, to: Member, count: usize) -> Vec<TransportEvent> {
+    /// Sends numbered messages; returns how many of them are lost.
+    fn send(port: &mut Port, poll: &Poll, to: Member, count: usize) -> usize {
         let mut events = Vec::new();
         for counter in 0..count {
             let mut envelope = Box::new(envelope(port.identity(), to, Body::StaleTerm));
@@ -269,7 +270,10 @@ mod tests {
             port.send(envelope, &mut events);
         }
         port.flush(Time(0), poll.registry(), &mut events);
-        events
+        for event in &events {
+            assert_matches!(*event, TransportEvent::Unreachable(_));
+        }
+        events.len()
     }
 
     fn received(port: &mut Port, poll: &Poll) -> Vec<u64> {
@@ -287,24 +291,15 @@ mod tests {
         messages.collect()
     }
 
-    fn lost(events: &[TransportEvent]) -> usize {
-        let lost = events.iter();
-        lost.filter(|event| matches!(event, TransportEvent::Unreachable(_)))
-            .count()
-    }
-
     #[test]
     fn messages_arrive_in_order_and_excess_ones_are_lost() {
         let (_, poll, [mut one, mut two]) = exchange([1, 2]);
         let to = two.identity().member;
-        assert!(send(&mut one, &poll, to, 3).is_empty());
+        assert_eq!(send(&mut one, &poll, to, 3), 0);
         assert_eq!(received(&mut two, &poll), [0, 1, 2]);
-        assert_eq!(lost(&send(&mut one, &poll, to, WAITING_MAX + 2)), 2);
+        assert_eq!(send(&mut one, &poll, to, WAITING_MAX + 2), 2);
         assert_eq!(received(&mut two, &poll).len(), WAITING_MAX);
-        assert!(
-            send(&mut one, &poll, to, 1).is_empty(),
-            "the mailbox has capacity again"
-        );
+        assert_eq!(send(&mut one, &poll, to, 1), 0, "it has capacity again");
     }
 
     #[test]
@@ -313,16 +308,13 @@ mod tests {
         let to = two.identity().member;
         exchange.cut_off(NodeId(1));
         assert!(!one.reaches(to) && !two.reaches(one.identity().member));
-        assert_eq!(lost(&send(&mut one, &poll, to, 1)), 1);
+        assert_eq!(send(&mut one, &poll, to, 1), 1);
         exchange.reconnect(NodeId(1));
-        assert!(send(&mut one, &poll, to, 1).is_empty());
+        assert_eq!(send(&mut one, &poll, to, 1), 0);
         two.set_identity(identity_with(2, 99, 7), Time(0), poll.registry());
-        assert_eq!(
-            received(&mut two, &poll),
-            [0; 0],
-            "the message was for the earlier member"
-        );
-        assert_eq!(lost(&send(&mut one, &poll, to, 1)), 1);
+        // The message was for the earlier member.
+        assert_eq!(received(&mut two, &poll), [0; 0]);
+        assert_eq!(send(&mut one, &poll, to, 1), 1);
         let who_is_two = || exchange.who_is(&address_of(NodeId(2)), Duration::ZERO);
         assert_eq!(who_is_two().unwrap().identity, identity_with(2, 99, 7));
         drop(two);
@@ -334,17 +326,13 @@ mod tests {
     fn messages_in_flight_are_lost_when_a_node_is_disconnected() {
         let (exchange, poll, [mut one, mut two, mut three]) = exchange([1, 2, 3]);
         let members = [&one, &two].map(|port| port.identity().member);
-        assert!(send(&mut one, &poll, members[1], 1).is_empty());
-        assert!(send(&mut two, &poll, members[0], 2).is_empty());
-        assert!(send(&mut three, &poll, members[1], 3).is_empty());
+        assert_eq!(send(&mut one, &poll, members[1], 1), 0);
+        assert_eq!(send(&mut two, &poll, members[0], 2), 0);
+        assert_eq!(send(&mut three, &poll, members[1], 3), 0);
         exchange.cut_off(NodeId(1));
         exchange.reconnect(NodeId(1));
         assert_eq!(received(&mut one, &poll), [0; 0]);
-        assert_eq!(
-            received(&mut two, &poll),
-            [0, 1, 2],
-            "the message from node 3 was delivered"
-        );
+        assert_eq!(received(&mut two, &poll), [0, 1, 2], "those of node 3");
     }
 
     #[test]

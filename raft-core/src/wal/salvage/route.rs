@@ -136,10 +136,8 @@ mod tests {
             parts: parts.collect(),
             cut_off,
         };
-        assert_eq!(
-            find_route(&pieces.iter().collect::<Vec<_>>(), base.map(committed)),
-            expected
-        );
+        let pieces: Vec<&TermRuns> = pieces.iter().collect();
+        assert_eq!(find_route(&pieces, base.map(committed)), expected);
     }
 
     #[test]

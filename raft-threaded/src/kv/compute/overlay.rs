@@ -452,10 +452,7 @@ impl Overlay<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn set(key: &'static str, value: &'static str) -> KvCommand {
-        KvCommand::MSet(vec![(key.into(), value.into())])
-    }
+    use crate::kv::store::tests::set;
 
     /// Runs one program and returns its transaction.
     fn written(
@@ -495,10 +492,8 @@ mod tests {
         });
         let (key, value) = ("lock".into(), "other".into());
         store.apply_at(2, KvCommand::SetNx { key, value });
-        assert_eq!(
-            store.apply_at(3, release).reply,
-            Reply::Array(vec![Reply::Integer(1)])
-        );
+        let removed = Reply::Array(vec![Reply::Integer(1)]);
+        assert_eq!(store.apply_at(3, release).reply, removed);
         let blind = written(&store, |state| state.execute(set("c", "1")));
         let watched = Watched::default();
         let steps = vec![Step::Write(set("c", "1"))];

@@ -126,14 +126,10 @@ mod tests {
     #[test]
     fn computed_commands_may_be_stale_unless_they_write() {
         let told = says("RAFT.STALE GETRANGE a 0 1");
-        assert!(
-            told.starts_with("Program(Stale(Computed(GetRange"),
-            "{told}"
-        );
-        assert_eq!(
-            says("RAFT.STALE GETEX a PERSIST"),
-            "ERR 'GETEX' may write: send it without RAFT.STALE"
-        );
+        let expected = "Program(Stale(Computed(GetRange";
+        assert!(told.starts_with(expected), "{told}");
+        let refused = "ERR 'GETEX' may write: send it without RAFT.STALE";
+        assert_eq!(says("RAFT.STALE GETEX a PERSIST"), refused);
     }
 
     /// Each nested command would use stack space, and a request can hold a million of them.

@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, SocketAddr};
+use std::net::{Shutdown, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use mio::net::TcpStream;
@@ -22,7 +22,7 @@ use socket2::SockRef;
 
 use super::tests::{Issued, serve};
 use super::*;
-use crate::base::fixtures::identity_with;
+use crate::base::fixtures::{identity_with, listener};
 use crate::kv::resp::{ReplyError, read_reply, write_request};
 use crate::kv::store::{KvCommand, KvQuery, Step};
 
@@ -225,13 +225,12 @@ impl Client {
 impl World {
     fn new(seed: u64) -> Self {
         let mut random = Gen::from_size_and_seed(100, seed);
-        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let (listener, address) = listener();
         listener.set_nonblocking(true).unwrap();
         // Accepted sockets have the buffers of their listener.
         SockRef::from(&listener)
             .set_send_buffer_size(SOCKET_BYTES)
             .unwrap();
-        let address = listener.local_addr().unwrap();
         let limits = ClientLimits {
             memory_bytes_max: 1 << (17 + below(&mut random, 10)),
             // Every command is listed as slow.
@@ -265,7 +264,7 @@ impl World {
     /// Lets a client send another command, or a transaction.
     fn command(&mut self, client: usize) {
         self.commands += 1;
-        let number = self.commands;
+        let number = self.commands.to_string();
         let (kind, length) = (self.below(36), self.below(3));
         let first = self.below(7);
         let client = &mut self.clients[client];
@@ -276,11 +275,7 @@ impl World {
                 let value = "x".repeat([1, 100, 20_000][length]);
                 client.send(&format!("SET {key} {value}"), key, true);
             }
-            16 => client.send(
-                &format!("INCRBYFLOAT {key} {number}"),
-                number.to_string(),
-                true,
-            ),
+            16 => client.send(&format!("INCRBYFLOAT {key} {number}"), &number, true),
             17 => client.send(&format!("INCRBYFLOAT shared {number}"), "", true),
             18 => client.send(&format!("GETRANGE {key} 0 9"), "", true),
             19 => client.send(&format!("ECHO {key}"), key, false),

@@ -80,20 +80,12 @@ impl TestPort {
     fn requests_for(&mut self, commands: &str, count: usize) -> Vec<Issued> {
         let client = self.client.get_mut();
         client.write_all(commands.as_bytes()).unwrap();
-        let (mut requests, mut events) = (Vec::new(), Events::with_capacity(8));
+        let mut requests = Vec::new();
         while requests.len() < count {
-            let patience = if self.front.has_work() {
-                Duration::ZERO
+            if self.front.has_work() {
+                self.poll_for(Duration::ZERO);
             } else {
-                TEST_TIMEOUT
-            };
-            self.poll.poll(&mut events, Some(patience)).unwrap();
-            assert!(
-                !events.is_empty() || self.front.has_work(),
-                "expected {count} requests, found {requests:?} and no further events"
-            );
-            for event in &events {
-                self.front.on_ready(event, self.poll.registry());
+                self.handle_events(&format!("expected {count} requests, found {requests:?}"));
             }
             requests.extend(self.take_requests());
         }
@@ -149,9 +141,15 @@ impl TestPort {
 
     /// Waits for events, which `expected` describes, and passes them to the server.
     fn handle_events(&mut self, expected: &str) -> Events {
-        let mut events = Events::with_capacity(8);
-        self.poll.poll(&mut events, Some(TEST_TIMEOUT)).unwrap();
+        let events = self.poll_for(TEST_TIMEOUT);
         assert!(!events.is_empty(), "{expected}");
+        events
+    }
+
+    /// Passes the events that arrive within a time to the server.
+    fn poll_for(&mut self, patience: Duration) -> Events {
+        let mut events = Events::with_capacity(8);
+        self.poll.poll(&mut events, Some(patience)).unwrap();
         for event in &events {
             self.front.on_ready(event, self.poll.registry());
         }
@@ -304,14 +302,12 @@ fn commands_before_authentication_are_refused() {
         open_orders: true,
     });
     let long = "x".repeat(20_000);
-    let asked = port.requests_for(
-        &format!(
-            "get a\r\nraft.detach 1\r\ninfo\r\nhello 3\r\nauth wrong\r\nhello 3 auth nobody sesame\r\n\
+    let commands = format!(
+        "get a\r\nraft.detach 1\r\ninfo\r\nhello 3\r\nauth wrong\r\nhello 3 auth nobody sesame\r\n\
              *2\r\n$4\r\necho\r\n$20000\r\n{long}\r\nauth sesame\r\nreset\r\nget b\r\n\
              auth sesame\r\nget a\r\n"
-        ),
-        1,
     );
+    let asked = port.requests_for(&commands, 1);
     assert!(matches!(asked[..], [(_, Request::Query(..))]), "{asked:?}");
     port.expect_starts(["-NOAUTH "; 4]);
     port.expect_starts(["-WRONGPASS "; 2]);
@@ -356,11 +352,7 @@ fn commands_are_refused_while_another_database_is_selected() {
     let asked = port.requests_for(&commands, 1);
     assert_matches!(asked[..], [(_, Request::Query(_, KvQuery::Get(key)))] if key == "b");
     assert!(port.line().starts_with("-ERR DB index is out of range"));
-    port.expect_starts(
-        refused
-            .lines()
-            .map(|_| "-ERR this connection selected database 1"),
-    );
+    port.expect_starts(["-ERR this connection selected database 1"; 5]);
     let (aborted, refused) = ("-EXECABORT ", "-ERR DB index");
     port.expect_starts(["+OK", "-ERR this ", aborted, "+PONG"]);
     port.expect_starts(["+OK", "+OK", refused, "+QUEUED", aborted]);
@@ -498,21 +490,16 @@ fn clients_are_listed_and_killed_as_in_redis() {
     assert!(own.ends_with(expected), "{own}, expected {expected}");
     let rest = port.lines_until(":1", 20);
     assert_contains(&rest.join("|"), ":0|:0|-ERR No such client|$");
-    assert_eq!(
-        other.read_to_end(&mut Vec::new()).unwrap_or(0),
-        0,
-        "the other client is gone"
-    );
+    let unread = other.read_to_end(&mut Vec::new()).unwrap_or(0);
+    assert_eq!(unread, 0, "the other client is gone");
 }
 
 #[test]
 fn slow_commands_are_listed_with_client_and_shortened_values() {
     let mut port = TestPort::open();
     let long = "v".repeat(200);
-    let asked = port.requests_for(
-        &format!("client setname app\r\nset k {long}\r\nget k\r\nset k 2\r\n"),
-        3,
-    );
+    let commands = format!("client setname app\r\nset k {long}\r\nget k\r\nset k 2\r\n");
+    let asked = port.requests_for(&commands, 3);
     port.front.slow.now = port.front.slow.now + Span::from_millis(99);
     port.reply(&asked[1], Reply::Array(vec![Reply::Null]));
     port.front.slow.now = port.front.slow.now + Span::from_millis(1);

@@ -582,7 +582,7 @@ impl StateMachine for KvStore {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use raft_core::replica::Image;
 
     use super::*;
@@ -594,6 +594,17 @@ mod tests {
             let id = entry_id(1, index);
             self.apply(Applied { id, command })
         }
+    }
+
+    pub(crate) fn set(key: &'static str, value: impl ToString) -> KvCommand {
+        KvCommand::MSet(vec![(key.into(), value.to_string().into())])
+    }
+
+    /// Returns the image of a store as it is written.
+    fn bytes(image: &KvImage) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        image.write(&mut bytes).unwrap();
+        bytes
     }
 
     pub(super) fn with(keys: core::ops::Range<u32>) -> KvStore {
@@ -614,9 +625,7 @@ mod tests {
         store.put(b"more", b"");
         store.remove(&[Bytes::from("key:9"), Bytes::from("key:9")]);
         assert_eq!(store.len(), 4_999);
-        let mut bytes = Vec::new();
-        image.write(&mut bytes).unwrap();
-        store.restore(KvImage::read(&mut &bytes[..]).unwrap());
+        store.restore(KvImage::read(&mut &bytes(&image)[..]).unwrap());
         assert_eq!(store.len(), 5_000);
         assert_eq!(store.get(b"key:8"), Some(&b"key:8"[..]));
         assert_eq!(store.get(b"more"), None);
@@ -625,19 +634,14 @@ mod tests {
     /// Only some replicas know which keys a `FLUSHALL` removed, but all have to agree on the result of transactions.
     #[test]
     fn a_restored_replica_agrees_on_all_versions_after_a_removal_of_all_keys() {
-        fn bytes(store: &KvStore) -> Vec<u8> {
-            let mut bytes = Vec::new();
-            store.image().write(&mut bytes).unwrap();
-            bytes
-        }
         let (mut store, mut restored) = (with(0..3), KvStore::default());
         store.apply_at(4, KvCommand::FlushAll);
-        store.apply_at(5, KvCommand::MSet(vec![("a".into(), "".into())]));
-        restored.restore(KvImage::read(&mut &bytes(&store)[..]).unwrap());
+        store.apply_at(5, set("a", ""));
+        restored.restore(KvImage::read(&mut &bytes(&store.image())[..]).unwrap());
         for store in [&mut store, &mut restored] {
             store.apply_at(6, KvCommand::FlushAll);
         }
-        assert_eq!(bytes(&store), bytes(&restored));
+        assert_eq!(bytes(&store.image()), bytes(&restored.image()));
         let versions = [&b"key:1"[..], b"a", b"absent"].map(|key| {
             assert_eq!(store.version(key), restored.version(key));
             let unchanged = [4, 5].map(|since| store.is_unchanged(key, Index(since)));

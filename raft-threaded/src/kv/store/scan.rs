@@ -112,14 +112,10 @@ mod tests {
     /// Returns the next cursor and the keys of one page.
     fn next_page(values: &KvStore, cursor: u64, count: u64) -> (u64, Vec<Reply>) {
         let page = page(|hash| values.keys_from(hash), cursor, count, (None, None));
-        let Reply::Array(parts) = page else {
-            panic!("a scan answers an array");
-        };
-        let [Reply::Bulk(next), Reply::Array(keys)] = &parts[..] else {
-            panic!("a scan answers a cursor and keys");
-        };
-        let next = core::str::from_utf8(next).unwrap().parse().unwrap();
-        (next, keys.clone())
+        let [next, keys] = page.into_parts().expect("a scan answers a cursor and keys");
+        let next = next.into_bytes().expect("a cursor is a text");
+        let next = core::str::from_utf8(&next).unwrap().parse().unwrap();
+        (next, keys.into_array().expect("the keys are an array"))
     }
 
     /// Returns every key that a scan with this count finds, in order. Checks that the cursors grow, and have 53 bits.
@@ -143,10 +139,8 @@ mod tests {
         scanned(&values, 1);
         // A cursor of an earlier version is a whole hash.
         let all = scanned(&values, 10_000);
-        let Reply::Bulk(key) = &all[1_000] else {
-            panic!("a key is a text");
-        };
-        assert_eq!(next_page(&values, hash(key), 10_000).1, all[1_000..]);
+        let key = all[1_000].clone().into_bytes().expect("a key is a text");
+        assert_eq!(next_page(&values, hash(&key), 10_000).1, all[1_000..]);
     }
 
     #[test]

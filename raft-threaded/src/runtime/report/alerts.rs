@@ -233,7 +233,7 @@ mod tests {
     use raft_core::Index;
 
     use super::*;
-    use crate::base::fixtures::{entry_id, member};
+    use crate::base::fixtures::{assert_contains, entry_id, member};
 
     /// Returns the log line of node 1 about an alert.
     fn said(alert: &Alert, disk: DiskHealth) -> String {
@@ -277,9 +277,7 @@ mod tests {
         }
         let (by, configured) = (member(2), entry_id(2, 7));
         let removed = said(&Alert::Removed { by, configured }, DiskHealth::Healthy);
-        assert!(
-            removed.contains("`Client::attach`") && removed.contains("2.7"),
-            "{removed}"
-        );
+        assert_contains(&removed, "`Client::attach`");
+        assert_contains(&removed, "2.7");
     }
 }

@@ -222,11 +222,8 @@ mod tests {
     #[test]
     fn frequent_probes_cause_one_read_per_second() {
         let (read, reads) = crossbeam_channel::unbounded();
-        let mut probe = Reads::start(move || {
-            read.send(()).unwrap();
-            Ok(())
-        })
-        .unwrap();
+        let count = move || read.send(()).map_err(|_| ClientError::Stopped);
+        let mut probe = Reads::start(count).unwrap();
         for at in 0..3_000 {
             result(&mut probe, Time(SECOND + at * SECOND / 1_000));
         }

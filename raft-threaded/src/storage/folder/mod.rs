@@ -285,6 +285,7 @@ pub(crate) fn recovery(directory: &Path, error: RecoveryError) -> StartError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::fixtures::assert_contains;
 
     /// Regression: the error said that writing continues, so an operator waited for a node that had stopped.
     #[test]
@@ -292,10 +293,8 @@ mod tests {
         let name = "spare".to_string();
         let full = RecoveryError::Disk(DiskError::Full { name });
         let said = recovery(Path::new("node-1"), full).to_string();
-        assert!(
-            said.contains("node-1") && said.contains("free some space and start again"),
-            "{said}"
-        );
+        assert_contains(&said, "node-1");
+        assert_contains(&said, "free some space and start again");
     }
 
     /// Regression: a node whose log had been deleted was told to create a new cluster, or to use an empty folder.
@@ -306,7 +305,7 @@ mod tests {
         let opened = open(folder.path()).map(drop);
         for checked in [opened, check_unused(folder.path())] {
             let said = checked.unwrap_err().to_string();
-            assert!(said.contains("put the files back"), "{said}");
+            assert_contains(&said, "put the files back");
         }
     }
 

@@ -120,16 +120,20 @@ impl AddressOrder {
 mod tests {
     use super::*;
 
+    /// Starts again at a new address, as after a change of the configuration.
+    fn move_to(endpoints: &mut AddressOrder, address: &str) {
+        endpoints.set(address, None);
+        endpoints.restart();
+    }
+
     #[test]
     fn addresses_take_turns_without_duplicates() {
         let mut endpoints = AddressOrder::new("a".to_string());
         assert!(endpoints.set("a", Some("b")));
         assert_eq!(endpoints.in_turn(), ["a", "b"]);
         endpoints.next();
-        assert!(
-            endpoints.set("a", Some("b")),
-            "a connection to either is kept"
-        );
+        let is_kept = endpoints.set("a", Some("b"));
+        assert!(is_kept, "a connection to either is kept");
         assert_eq!(endpoints.in_turn(), ["b", "a"]);
         endpoints.next();
         assert!(endpoints.set("a", Some("a")));
@@ -147,29 +151,23 @@ mod tests {
         assert_eq!(endpoints.in_turn(), ["wrong", "a"]);
         endpoints.taken();
         endpoints.set("b", None);
-        assert_eq!(
-            endpoints.in_turn(),
-            ["b", "a"],
-            "any process may have accepted it"
-        );
+        // Any process may have accepted it.
+        assert_eq!(endpoints.in_turn(), ["b", "a"]);
     }
 
     #[test]
     fn an_address_that_answered_is_kept_until_another_answers() {
         let mut endpoints = AddressOrder::new("a".to_string());
         endpoints.answered();
-        endpoints.set("silent", None);
-        endpoints.restart();
+        move_to(&mut endpoints, "silent");
         endpoints.lasted();
-        endpoints.set("b", None);
-        endpoints.restart();
+        move_to(&mut endpoints, "b");
         assert_eq!(endpoints.in_turn(), ["b", "a", "silent"]);
         assert!(endpoints.is_unproved());
         endpoints.answered();
         assert!(!endpoints.is_unproved());
         assert_eq!(endpoints.in_turn(), ["b"]);
-        endpoints.set("c", None);
-        endpoints.restart();
+        move_to(&mut endpoints, "c");
         assert_eq!(endpoints.in_turn(), ["c", "b"]);
     }
 
@@ -178,12 +176,10 @@ mod tests {
         let mut endpoints = AddressOrder::new("a".to_string());
         endpoints.answered();
         for silent in ["b", "c", "d", "e"] {
-            endpoints.set(silent, None);
-            endpoints.restart();
+            move_to(&mut endpoints, silent);
             endpoints.lasted();
         }
-        endpoints.set("f", None);
-        endpoints.restart();
+        move_to(&mut endpoints, "f");
         assert_eq!(endpoints.in_turn(), ["f", "a", "d", "e"]);
     }
 }

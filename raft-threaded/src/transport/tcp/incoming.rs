@@ -324,7 +324,6 @@ impl Incoming {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, TcpListener};
 
     use raft_core::Body;
 
@@ -332,7 +331,7 @@ mod tests {
     use crate::base::fixtures::assert_matches;
     use crate::net::frame::Encoder;
     use crate::net::stream::Security;
-    use crate::transport::fixtures::{envelope, hello, identity, introduction, member};
+    use crate::transport::fixtures::{envelope, hello, identity, introduction, listener, member};
 
     fn opening() -> Vec<u8> {
         Opening::Peer(hello(identity(1), member(2), "")).encode()
@@ -348,8 +347,8 @@ mod tests {
     /// Returns how many messages are received from a peer that sends these frames, and the error that ends the
     /// connection.
     fn hear(said: &[Bytes]) -> (usize, IncomingError) {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let mut peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (listener, address) = listener();
+        let mut peer = std::net::TcpStream::connect(address).unwrap();
         peer.write_all(&said.concat()).unwrap();
         peer.shutdown(std::net::Shutdown::Write).unwrap();
         // Blocks until data arrives.

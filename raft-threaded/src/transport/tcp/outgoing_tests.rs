@@ -1,19 +1,18 @@
 //! Tests of the addresses at which a peer is tried after its connections have ended.
 
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::TcpListener;
 
 use mio::Poll;
 
 use super::*;
-use crate::base::fixtures::assert_matches;
+use crate::base::fixtures::{self, assert_matches};
 
 const SECOND: u64 = 1_000_000_000;
 
 /// Returns a listener and its address.
 fn listener() -> (TcpListener, String) {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    (listener, address)
+    let (listener, address) = fixtures::listener();
+    (listener, address.to_string())
 }
 
 fn connect(peer: &mut Outgoing, now: Time, poll: &mut Poll) {
@@ -21,10 +20,8 @@ fn connect(peer: &mut Outgoing, now: Time, poll: &mut Poll) {
     let mut events = mio::Events::with_capacity(8);
     while !peer.is_established() {
         poll.poll(&mut events, None).unwrap();
-        assert!(
-            peer.flush(now, poll.registry()),
-            "the connection is accepted"
-        );
+        let is_accepted = peer.flush(now, poll.registry());
+        assert!(is_accepted, "the connection is accepted");
     }
 }
 
@@ -108,10 +105,7 @@ fn an_error_at_a_former_address_does_not_hide_the_cause() {
     assert_eq!(peer.endpoints(), [&before, &after]);
     let refused = rustix::io::Errno::CONNREFUSED.into();
     peer.fail(&refused, now, poll.registry());
-    assert_eq!(
-        peer.reached_since(now),
-        Err(Some("it runs twice".to_string()))
-    );
+    assert_eq!(peer.reached_since(now), Err(Some(cause.to_string())));
 }
 
 /// Regression: the name server failed and then a connection, and the members had no majority until the name server
@@ -191,16 +185,18 @@ fn keep_dialing(peer: &mut Outgoing, now: Time, poll: &mut Poll) -> bool {
 }
 
 /// Returns a peer with a name that was looked up.
-fn peer_with_name(addresses: &[SocketAddr], poll: &Poll) -> Outgoing {
+fn peer_with_name(addresses: &[&str], poll: &Poll) -> Outgoing {
     let mut peer = peer_at("db1:7101");
     assert_matches!(peer.dial(Time(0), poll.registry()), Need::Resolve(_));
-    let found = Ok(addresses.to_vec());
+    let found = Ok(addresses.iter().map(|it| it.parse().unwrap()).collect());
     peer.resolved("db1:7101", &found, Time(0), poll.registry());
     peer
 }
 
-fn reset(peer: &mut Outgoing, now: Time, poll: &Poll) {
+/// Resets the connection; returns the time of the next attempt.
+fn reset(peer: &mut Outgoing, now: Time, poll: &Poll) -> Time {
     peer.fail(&ErrorKind::ConnectionReset.into(), now, poll.registry());
+    peer.retry_at().unwrap()
 }
 
 /// Regression: connections were reset while the name server did not answer, and no write succeeded for 10 s, although
@@ -209,12 +205,11 @@ fn reset(peer: &mut Outgoing, now: Time, poll: &Poll) {
 fn a_silent_name_server_does_not_keep_a_peer_disconnected() {
     let mut poll = Poll::new().unwrap();
     let (_there, address) = listener();
-    let mut peer = peer_with_name(&[address.parse().unwrap()], &poll);
+    let mut peer = peer_with_name(&[&address], &poll);
     keep_dialing(&mut peer, Time(0), &mut poll);
     // The first lookup after a reset is never answered, and so the last one.
     for (second, asks) in [(10, true), (20, false)] {
-        reset(&mut peer, Time(second * SECOND), &poll);
-        let now = peer.retry_at().unwrap();
+        let now = reset(&mut peer, Time(second * SECOND), &poll);
         let need = peer.dial(now, poll.registry());
         assert_eq!(need != Need::Nothing, asks);
         assert!(peer.is_open());
@@ -246,22 +241,18 @@ fn an_unanswered_lookup_leaves_time_for_other_addresses() {
 #[test]
 fn a_peer_is_up_while_any_address_accepts_connections() {
     let mut poll = Poll::new().unwrap();
-    let refusing = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-    let (there, address) = listener();
-    let addresses = [refusing.local_addr().unwrap(), address.parse().unwrap()];
+    let ((refusing, closed), (there, address)) = (listener(), listener());
     drop(refusing);
-    let mut peer = peer_with_name(&addresses, &poll);
+    let mut peer = peer_with_name(&[&closed, &address], &poll);
     assert!(!keep_dialing(&mut peer, Time(0), &mut poll));
     assert!(peer.is_established(), "the other address is tried at once");
     for second in 1..5 {
-        reset(&mut peer, Time(second * SECOND), &poll);
-        let now = peer.retry_at().unwrap();
+        let now = reset(&mut peer, Time(second * SECOND), &poll);
         assert!(!keep_dialing(&mut peer, now, &mut poll));
         assert!(peer.is_established());
     }
     drop(there);
-    reset(&mut peer, Time(9 * SECOND), &poll);
-    let now = peer.retry_at().unwrap();
+    let now = reset(&mut peer, Time(9 * SECOND), &poll);
     assert!(keep_dialing(&mut peer, now, &mut poll), "now both refuse");
 }
 
@@ -270,7 +261,7 @@ fn a_peer_is_up_while_any_address_accepts_connections() {
 fn a_new_address_of_a_name_is_dialed_at_once() {
     let mut poll = Poll::new().unwrap();
     let ((_before, before), (after, new)) = (listener(), listener());
-    let mut peer = peer_with_name(&[before.parse().unwrap()], &poll);
+    let mut peer = peer_with_name(&[&before], &poll);
     assert!(peer.is_open());
     let found = Ok(vec![new.parse().unwrap()]);
     peer.resolved("db1:7101", &found, Time(1), poll.registry());
@@ -284,7 +275,7 @@ fn a_new_address_of_a_name_is_dialed_at_once() {
 fn a_silent_address_leaves_time_for_the_next_one() {
     let mut poll = Poll::new().unwrap();
     let ((_silent, silent), (_there, there)) = (listener(), listener());
-    let mut peer = peer_with_name(&[silent.parse().unwrap(), there.parse().unwrap()], &poll);
+    let mut peer = peer_with_name(&[&silent, &there], &poll);
     // Its answer is not read.
     let now = peer.retry_at().unwrap();
     assert!(now <= Time(SECOND));

@@ -294,15 +294,23 @@ impl Peer {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::StorageId;
 
     use super::*;
     use crate::transport::fixtures::{self, identity, identity_with, introduction, member};
 
     const SECOND: u64 = 1_000_000_000;
 
-    fn own(cluster: u128) -> Introduction {
-        introduction(identity_with(1, 1, cluster))
+    /// Returns the peers of node 1 of a cluster, before it knows any.
+    fn empty(cluster: u128) -> Peers {
+        let own = introduction(identity_with(1, 1, cluster));
+        Peers::new(own, 1, Security::default())
+    }
+
+    /// Returns the same after a configuration with node 2.
+    fn with_member() -> Peers {
+        let mut peers = empty(7);
+        peers.set_members(&members(&[(1, "a:1"), (2, "b:1")]), Time(0), || Token(2));
+        peers
     }
 
     fn members(endpoints: &[(u64, &str)]) -> Configuration {
@@ -324,35 +332,25 @@ mod tests {
         Some(peer.connection.endpoints())
     }
 
-    fn at<const N: usize>(endpoints: [&'static str; N]) -> Option<Vec<&'static str>> {
-        Some(endpoints.to_vec())
-    }
-
     #[test]
     fn a_member_has_its_configured_and_its_announced_address() {
-        let mut peers = Peers::new(own(7), 1, Security::default());
-        let configuration = members(&[(1, "a:1"), (2, "b:1")]);
-        peers.set_members(&configuration, Time(0), || Token(2));
-        assert_eq!(
-            endpoint(&peers, 1),
-            None,
-            "a node has no connection to itself"
-        );
-        assert_eq!(endpoint(&peers, 2), at(["b:1"]));
+        let mut peers = with_member();
+        assert_eq!(endpoint(&peers, 1), None, "no connection to itself");
+        assert_eq!(endpoint(&peers, 2).unwrap(), ["b:1"]);
         peers.greeted(&hello(2, "b:2"), Time(0), || unreachable!("it is known"));
-        assert_eq!(endpoint(&peers, 2), at(["b:1", "b:2"]));
+        assert_eq!(endpoint(&peers, 2).unwrap(), ["b:1", "b:2"]);
         peers.set_members(&members(&[(1, "a:1"), (2, "b:3")]), Time(0), || Token(3));
-        assert_eq!(endpoint(&peers, 2), at(["b:3", "b:2"]));
+        assert_eq!(endpoint(&peers, 2).unwrap(), ["b:3", "b:2"]);
     }
 
     #[test]
     fn a_sender_outside_the_configuration_is_kept_until_long_silent() {
-        let mut peers = Peers::new(own(0), 1, Security::default());
+        let mut peers = empty(0);
         peers.greeted(&hello(2, ""), Time(0), || {
             unreachable!("the hello has no address")
         });
         peers.greeted(&hello(2, "b:2"), Time(0), || Token(2));
-        assert_eq!(endpoint(&peers, 2), at(["b:2"]));
+        assert_eq!(endpoint(&peers, 2).unwrap(), ["b:2"]);
         let speaking = |asked| asked == member(2);
         peers.forget_guests(Time(SECOND), speaking);
         peers.forget_guests(Time(100 * SECOND), speaking);
@@ -366,8 +364,7 @@ mod tests {
     /// A removed member still has to be notified.
     #[test]
     fn a_removed_member_is_kept_for_a_while() {
-        let mut peers = Peers::new(own(7), 1, Security::default());
-        peers.set_members(&members(&[(1, "a:1"), (2, "b:1")]), Time(0), || Token(2));
+        let mut peers = with_member();
         peers.set_members(&members(&[(1, "a:1")]), Time(0), || Token(3));
         peers.forget_guests(Time(SECOND), |_| false);
         assert!(peers.addressed(member(2)).is_some());
@@ -386,8 +383,7 @@ mod tests {
     fn a_removed_member_is_not_dialed_after_a_failed_connection() {
         let poll = mio::Poll::new().unwrap();
         let registry = poll.registry();
-        let mut peers = Peers::new(own(7), 1, Security::default());
-        peers.set_members(&members(&[(1, "a:1"), (2, "b:1")]), Time(0), || Token(2));
+        let mut peers = with_member();
         let connection = peers.get_mut(member(2)).unwrap();
         connection.dial(Time(0), registry);
         connection.resolved("b:1", &Err("no such name".to_string()), Time(0), registry);
@@ -403,21 +399,18 @@ mod tests {
     /// Regression: a new node restarted with an old configuration, and dialed former members forever.
     #[test]
     fn a_node_outside_its_configuration_waits_for_its_leader() {
-        let mut peers = Peers::new(own(7), 1, Security::default());
+        let mut peers = empty(7);
         let old = members(&[(2, "b:1"), (3, "c:1")]);
         peers.set_members(&old, Time(0), || unreachable!("nobody is dialed"));
         peers.greeted(&hello(3, "c:1"), Time(0), || Token(2));
         assert_eq!(endpoint(&peers, 2), None);
-        assert_eq!(endpoint(&peers, 3), at(["c:1"]), "it is the leader");
+        assert_eq!(endpoint(&peers, 3).unwrap(), ["c:1"], "it is the leader");
     }
 
     #[test]
     fn a_node_that_left_its_cluster_forgets_its_peers() {
-        let mut peers = Peers::new(own(7), 1, Security::default());
-        peers.set_members(&members(&[(1, "a:1"), (2, "b:1")]), Time(0), || Token(2));
-        let mut alone = identity_with(1, 1, 8);
-        alone.member.store = StorageId(99);
-        peers.set_identity(alone);
+        let mut peers = with_member();
+        peers.set_identity(identity_with(1, 99, 8));
         assert_eq!(endpoint(&peers, 2), None);
         assert!(peers.by_token(Token(2)).is_none());
     }

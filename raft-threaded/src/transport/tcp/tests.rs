@@ -10,7 +10,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::*;
 use crate::net::frame::small_frame;
-use crate::transport::fixtures::{envelope, hello, identity, introduction};
+use crate::transport::fixtures::{envelope, hello, identity, introduction, listener};
 use crate::transport::handshake::{Opening, Situation};
 
 /// The transport of node 1, which knows where node 2 runs.
@@ -27,15 +27,14 @@ impl Subject {
     fn new() -> Self {
         let poll = Poll::new().unwrap();
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let (listener, home) = (TcpListener::bind(local), std::net::TcpListener::bind(local));
-        let (listener, home) = (listener.unwrap(), home.unwrap());
+        let (listener, (home, home_address)) = (TcpListener::bind(local).unwrap(), listener());
         let address = listener.local_addr().unwrap();
         let own = introduction(identity(1));
         let listener = (listener, Security::default());
         let mut tcp = Tcp::new(own, listener, 1..1_000, 1 << 20, poll.registry()).unwrap();
         let members = [1, 2].map(|node| identity(node).member);
         let mut configuration = Configuration::of_voters(members);
-        let endpoints = [address, home.local_addr().unwrap()].map(|endpoint| endpoint.to_string());
+        let endpoints = [address, home_address].map(|endpoint| endpoint.to_string());
         configuration.addresses = members.into_iter().zip(endpoints).collect();
         tcp.set_members(&configuration, Time(1));
         tcp.tick(Time(1), poll.registry(), &mut Vec::new());
@@ -57,7 +56,6 @@ impl Subject {
         let hello = hello(identity(2), identity(1).member, "");
         let situation = Situation {
             port,
-            is_stopping: false,
             ..Situation::default()
         };
         let hello = small_frame(&Opening::Peer(hello).encode_with(situation));

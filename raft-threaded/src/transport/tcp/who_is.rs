@@ -124,16 +124,14 @@ pub(crate) fn ask(
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, TcpListener};
     use std::thread::{self, JoinHandle};
 
     use super::*;
-    use crate::transport::fixtures::{identity, introduction, member};
+    use crate::transport::fixtures::{identity, introduction, listener, member};
 
     /// Answers one connection with these bytes.
     fn answering(answer: Vec<u8>) -> (std::net::SocketAddr, JoinHandle<()>) {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let address = listener.local_addr().unwrap();
+        let (listener, address) = listener();
         let work = move || {
             let (mut stream, _) = listener.accept().unwrap();
             stream.write_all(&answer).unwrap();

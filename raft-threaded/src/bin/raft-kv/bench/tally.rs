@@ -129,16 +129,10 @@ mod tests {
         refuse(&mut tally, "BUSY too many requests");
         refuse(&mut tally, "NOTLEADER ask node 2");
         refuse(&mut tally, "NOTLEADER ask node 3");
-        let found: Vec<(&str, u64, &str)> = tally
-            .errors
-            .iter()
-            .map(|(kind, errors)| (&kind[..], errors.count, &errors.example[..]))
-            .collect();
-        let expected = [
-            ("BUSY", 1, "BUSY too many requests"),
-            ("NOTLEADER", 2, "NOTLEADER ask node 2"),
-        ];
-        assert_eq!(found, expected);
+        let errors = |kind: &str| (tally.errors[kind].count, &tally.errors[kind].example[..]);
+        assert_eq!(errors("BUSY"), (1, "BUSY too many requests"));
+        assert_eq!(errors("NOTLEADER"), (2, "NOTLEADER ask node 2"));
+        assert_eq!(tally.errors.len(), 2);
         assert_eq!((tally.answered(), tally.refused()), (3, 3));
     }
 

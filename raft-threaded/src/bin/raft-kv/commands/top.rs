@@ -212,11 +212,8 @@ mod tests {
         let nodes = ["db1:6379", "db2:6379"].map(str::to_string);
         let differs = || Ok(json!({"divergence": {"text": "node 2 has wrong data"}}));
         let table = table(&nodes, &[differs(), differs()], None);
-        assert_eq!(
-            table.matches("node 2 has wrong data\n").count(),
-            1,
-            "{table}"
-        );
+        let shown = table.matches("node 2 has wrong data\n").count();
+        assert_eq!(shown, 1, "{table}");
     }
 
     /// Regression: `init` was run for a node that had lost its disk. Two leaders were shown without a remark, and clients
@@ -228,19 +225,12 @@ mod tests {
             Ok(json!({"cluster_id": cluster, "standing": standing}))
         };
         let warning = |last: &str, standing: &str| {
-            let samples = [
-                of("a", "member"),
-                of("a", "member"),
-                Err("no".to_string()),
-                of(last, standing),
-            ];
-            cluster_warning(&nodes, &samples)
+            let (first, silent) = (of("a", "member"), Err("no".to_string()));
+            cluster_warning(&nodes, &[first.clone(), first, silent, of(last, standing)])
         };
         assert!(warning("b", "member").ends_with("their data: db1:6379 db2:6379 | db4:6379\n"));
-        assert_eq!(
-            (warning("a", "member"), warning("0", "waiting")),
-            Default::default()
-        );
+        assert_eq!(warning("a", "member"), "");
+        assert_eq!(warning("0", "waiting"), "");
     }
 
     #[test]

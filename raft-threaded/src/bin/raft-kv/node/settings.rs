@@ -400,38 +400,27 @@ mod tests {
         settings.node_options()
     }
 
-    fn refused(change: impl FnOnce(&mut Settings)) -> String {
-        node_options(change).unwrap_err().to_string()
-    }
-
     #[test]
     fn settings_out_of_range_are_refused_with_flag_and_unit() {
-        assert_eq!(
-            refused(|it| it.heartbeat_ms = Some(300)),
-            "--heartbeat-ms is 300 ms, expected 1 to 125 ms: at most half of --election-timeout-ms"
-        );
-        assert_eq!(
-            refused(|it| it.election_timeout_ms = Some(1)),
-            "--election-timeout-ms is 1 ms, expected 2 ms or more"
-        );
-        assert_eq!(
-            refused(|it| it.lease_ms = Some(251)),
-            "--lease-ms is 251 ms, expected 0 to 250 ms: no longer than --election-timeout-ms"
-        );
-        assert_eq!(
-            refused(|it| it.clock_drift_per_mille = Some(501)),
-            "--clock-drift-per-mille is 501, expected 0 to 500"
-        );
-        assert_eq!(
-            refused(|it| it.priority = Some(256)),
-            "--priority is 256, expected 0 to 255"
-        );
-        for (mib, found) in [(0, "0"), (SNAPSHOT_LOG_MIB_MAX + 1, "1048577")] {
-            assert_eq!(
-                refused(|it| it.snapshot_log_mib = Some(mib)),
-                format!("--snapshot-log-mib is {found}, expected 1 to 1048576")
-            );
-        }
+        let check = |change: fn(&mut Settings), expected: &str| {
+            assert_eq!(node_options(change).unwrap_err().to_string(), expected);
+        };
+        let heartbeat =
+            "--heartbeat-ms is 300 ms, expected 1 to 125 ms: at most half of --election-timeout-ms";
+        check(|it| it.heartbeat_ms = Some(300), heartbeat);
+        let timeout = "--election-timeout-ms is 1 ms, expected 2 ms or more";
+        check(|it| it.election_timeout_ms = Some(1), timeout);
+        let lease =
+            "--lease-ms is 251 ms, expected 0 to 250 ms: no longer than --election-timeout-ms";
+        check(|it| it.lease_ms = Some(251), lease);
+        let drift = "--clock-drift-per-mille is 501, expected 0 to 500";
+        check(|it| it.clock_drift_per_mille = Some(501), drift);
+        let priority = "--priority is 256, expected 0 to 255";
+        check(|it| it.priority = Some(256), priority);
+        let small = "--snapshot-log-mib is 0, expected 1 to 1048576";
+        check(|it| it.snapshot_log_mib = Some(0), small);
+        let large = "--snapshot-log-mib is 1048577, expected 1 to 1048576";
+        check(|it| it.snapshot_log_mib = Some(1_048_577), large);
     }
 
     #[test]
@@ -488,23 +477,18 @@ mod tests {
 
     #[test]
     fn an_invalid_setting_is_refused_with_its_line() {
-        for (text, cause) in [
-            ("peer_addr = \"db1:7101\"", "expected IP:PORT of an address"),
-            ("id = -1", "expected the id of a node"),
-            (
-                "heartbeat_ms = \"fast\"",
-                "expected a number of milliseconds",
-            ),
-            (
-                "priority = 256",
-                "expected a number from 0 to 255; found '256'",
-            ),
-            ("snapshot_log_mib = true", "expected a number or a text"),
-        ] {
+        let check = |text: &str, cause: &str| {
             let file = file(format!("\n{text}").as_bytes());
             let said = Settings::read(file.path()).unwrap_err().to_string();
             assert!(said.contains(cause) && said.contains("line 2"), "{said}");
-        }
+        };
+        check("peer_addr = \"db1:7101\"", "expected IP:PORT of an address");
+        check("id = -1", "expected the id of a node");
+        let millis = "expected a number of milliseconds";
+        check("heartbeat_ms = \"fast\"", millis);
+        let range = "expected a number from 0 to 255; found '256'";
+        check("priority = 256", range);
+        check("snapshot_log_mib = true", "expected a number or a text");
     }
 
     #[test]

@@ -165,9 +165,7 @@ mod tests {
         );
         check("LIST FILTERBY MODULE search", &[]);
         assert_eq!(asked("LIST FILTERBY x"), Reply::Error(syntax()));
-        let Reply::Array(all) = asked("LIST") else {
-            panic!("a list is an array");
-        };
+        let all = asked("LIST").into_array().expect("a list is an array");
         assert_eq!(Reply::number(all.len()), asked("COUNT"));
     }
 }

@@ -5,8 +5,9 @@ use mio::{Events, Poll};
 use raft_core::replica::StateMachine;
 
 use super::*;
-use crate::base::fixtures::{assert_matches, identity_with};
+use crate::base::fixtures::{assert_matches, member};
 use crate::kv::parse::{Parsed, table};
+use crate::kv::store::tests::set;
 
 const TIMEOUT: Span = Span::from_millis(5_000);
 
@@ -27,10 +28,6 @@ impl Peers for Network {
     fn share_commit(&mut self, _: Member) {}
 }
 
-fn member(node: u64) -> Member {
-    identity_with(node, node.into(), 1).member
-}
-
 struct Node {
     programs: Programs,
     ids: RequestIds,
@@ -40,7 +37,8 @@ struct Node {
     nodes: (u64, u64),
     now: Time,
     network: Network,
-    poller: (Poll, Arc<Wakeup>),
+    poll: Poll,
+    wakeup: Arc<Wakeup>,
 }
 
 impl Node {
@@ -57,7 +55,8 @@ impl Node {
             nodes: (own, leader),
             now: Time(0),
             network: Network::default(),
-            poller: (poll, wakeup),
+            poll,
+            wakeup,
         }
     }
 
@@ -70,20 +69,14 @@ impl Node {
 
     /// Receives a command of a client. In its words, `~` stands for a space.
     fn receive(&mut self, client: usize, text: &str) {
-        let mut words: Vec<Bytes> = text
-            .split(' ')
-            .map(|word| word.replace('~', " ").into())
-            .collect();
-        let Parsed::Program(program) = table::parse(&mut words).unwrap().with_words(&words, false)
-        else {
+        let words = text.split(' ').map(|word| word.replace('~', " ").into());
+        let mut words: Vec<Bytes> = words.collect();
+        let parsed = table::parse(&mut words).unwrap();
+        let Parsed::Program(program) = parsed.with_words(&words, false) else {
             panic!("{text} is no program");
         };
-        self.programs.begin(
-            (Token(client), Slot::default()),
-            program,
-            Reads::default(),
-            self.now,
-        );
+        let (from, reads) = ((Token(client), Slot::default()), Reads::default());
+        self.programs.begin(from, program, reads, self.now);
     }
 
     fn apply(&mut self, command: KvCommand) -> KvReply {
@@ -112,23 +105,15 @@ impl Node {
     /// Runs programs until no executor has a job. Returns what goes to the replica, if connections send `requests`.
     fn requests_with(&mut self, mut requests: Requests) -> Requests {
         loop {
-            self.poller.1.clear();
+            self.wakeup.clear();
             self.settle();
-            if self
-                .programs
-                .lanes
-                .iter()
-                .all(|lane| lane.queue().is_none())
-            {
-                self.programs
-                    .take_requests(&mut self.ids, &mut requests, self.now);
+            let programs = &mut self.programs;
+            if programs.lanes.iter().all(|lane| lane.queue().is_none()) {
+                programs.take_requests(&mut self.ids, &mut requests, self.now);
                 return requests;
             }
-            if self.poller.1.sleep() {
-                self.poller
-                    .0
-                    .poll(&mut Events::with_capacity(1), None)
-                    .unwrap();
+            if self.wakeup.sleep() {
+                self.poll.poll(&mut Events::with_capacity(1), None).unwrap();
             }
         }
     }
@@ -165,30 +150,19 @@ impl Node {
             reply.encode(crate::kv::resp::Protocol::Resp2, &mut text);
             let text = String::from_utf8(text).unwrap();
             let word = usize::from(matches!(reply, Reply::Bulk(_)));
-            format!(
-                "{}: {:.20}",
-                token.0,
-                text.split_whitespace().nth(word).unwrap()
-            )
+            let word = text.split_whitespace().nth(word).unwrap();
+            format!("{}: {word:.20}", token.0)
         };
-        self.programs
-            .take_replies()
-            .into_iter()
-            .map(shown)
-            .collect()
+        let replies = self.programs.take_replies();
+        replies.into_iter().map(shown).collect()
     }
 
     fn deliver_to(&mut self, other: &mut Self) {
+        let from = member(self.nodes.0);
         for message in self.network.sent.drain(..) {
-            other
-                .programs
-                .receive(member(self.nodes.0), message, other.now);
+            other.programs.receive(from, message, other.now);
         }
     }
-}
-
-fn set(key: &'static str, value: impl ToString) -> KvCommand {
-    KvCommand::MSet(vec![(key.into(), value.to_string().into())])
 }
 
 #[test]
@@ -292,12 +266,8 @@ fn each_success_gives_the_rest_of_a_pipeline_its_time_again() {
 fn an_error_of_the_cluster_reaches_the_client() {
     let mut node = Node::alone();
     node.receive(1, "incrbyfloat a 1");
-    let requests = node.requests();
-    assert!(
-        node.programs
-            .reply(requests[0].0, Err(ClientError::Stopped))
-            .is_none()
-    );
+    let (id, _) = node.requests()[0];
+    assert!(node.programs.reply(id, Err(ClientError::Stopped)).is_none());
     assert_eq!(node.replies(), ["1: -UNKNOWN"]);
 }
 
@@ -341,10 +311,8 @@ fn a_program_that_the_leader_declines_runs_at_the_follower() {
         follower.deliver_to(&mut leader);
         leader.finish();
         leader.deliver_to(&mut follower);
-        assert_eq!(
-            (follower.finish(), leader.applied),
-            (vec!["1: own".to_string()], 1)
-        );
+        assert_eq!(follower.finish(), ["1: own"]);
+        assert_eq!(leader.applied, 1);
     }
 }
 
@@ -391,17 +359,10 @@ fn loaded_scripts_outlast_others_and_invalid_ones_are_not_kept() {
     }
     node.receive(1, "script load invalid");
     node.finish();
-    node.receive(
-        1,
-        &format!(
-            "evalsha {} 0",
-            crate::kv::lua::sha1(b"return 1").escape_ascii()
-        ),
-    );
-    assert_eq!(
-        (node.finish(), node.programs.scripts()),
-        (vec!["1: :1".to_string()], 1_001)
-    );
+    let digest = crate::kv::lua::sha1(b"return 1");
+    node.receive(1, &format!("evalsha {} 0", digest.escape_ascii()));
+    assert_eq!(node.finish(), ["1: :1"]);
+    assert_eq!(node.programs.scripts(), 1_001);
 }
 
 /// After one delay of the machine, a program stayed among the long ones, which hold no writes back.
