@@ -77,10 +77,8 @@ impl Archive {
             let depth = depth.ok_or_else(|| RecordingError::Damaged {
                 what: "an attachment".to_string(),
             })?;
-            let inner = alloc::format!(
-                "{name}: {}",
-                section(&mut rest, "an attachment")?.escape_ascii()
-            );
+            let title = section(&mut rest, "an attachment")?;
+            let inner = alloc::format!("{name}: {}", title.escape_ascii());
             if let Err(error) = self.add_within(&inner, section(&mut rest, &inner)?, depth) {
                 self.unreadable.push((inner, error));
             }

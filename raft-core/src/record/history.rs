@@ -22,6 +22,8 @@ const FORMAT: &str = "1";
 /// The maximum length of a note's text in a file.
 const TEXT_BYTES_MAX: usize = 240;
 const MILLISECOND: u64 = 1_000_000;
+/// The lengths of the months, unless it is a leap year.
+const DAYS: [u64; 12] = [31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 
 /// The kind of a note.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,24 +120,14 @@ impl Note {
 
 impl fmt::Display for Note {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = NAMES
-            .iter()
-            .find(|(kind, _)| *kind == self.kind)
-            .map_or("", |(_, name)| name);
+        let name = NAMES.iter().find(|(kind, _)| *kind == self.kind);
+        let name = name.map_or("", |(_, name)| name);
         let millis = u32::try_from(self.length.0 / MILLISECOND).unwrap_or(u32::MAX);
-        let letters = self
-            .text
-            .char_indices()
-            .take_while(|(place, _)| *place < TEXT_BYTES_MAX);
-        let text: String = letters
-            .map(|(_, letter)| if letter.is_control() { ' ' } else { letter })
-            .collect();
-        write!(
-            f,
-            "{:#} {millis} {} {name} {text}",
-            Calendar(self.at),
-            self.count
-        )
+        let letters = self.text.char_indices();
+        let letters = letters.take_while(|(place, _)| *place < TEXT_BYTES_MAX);
+        let letters = letters.map(|(_, letter)| if letter.is_control() { ' ' } else { letter });
+        let (at, count, text) = (Calendar(self.at), self.count, String::from_iter(letters));
+        write!(f, "{at:#} {millis} {count} {name} {text}")
     }
 }
 
@@ -189,23 +181,8 @@ fn months() -> impl Iterator<Item = (u64, u64, u64)> {
     (1970..2555).flat_map(|year: u64| {
         let is_leap =
             year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-        let days = [
-            31,
-            28 + u64::from(is_leap),
-            31,
-            30,
-            31,
-            30,
-            31,
-            31,
-            30,
-            31,
-            30,
-            31,
-        ];
-        (1..)
-            .zip(days)
-            .map(move |(month, days)| (year, month, days))
+        let months = (1..).zip(DAYS);
+        months.map(move |(month, days)| (year, month, days + u64::from(is_leap && month == 2)))
     })
 }
 
@@ -228,10 +205,8 @@ impl Calendar {
 
 impl fmt::Display for Calendar {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, milli) = (
-            self.0.0 / (1_000 * MILLISECOND),
-            self.0.0 / MILLISECOND % 1_000,
-        );
+        let millis = self.0.0 / MILLISECOND;
+        let (seconds, milli) = (millis / 1_000, millis % 1_000);
         let mut day = seconds / 86_400;
         let found =
             months().find(|(.., days)| day.checked_sub(*days).map(|rest| day = rest).is_none());

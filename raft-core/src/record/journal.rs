@@ -90,11 +90,8 @@ impl Journal {
                 .is_none_or(|(at, to)| change.at > at || change.at == at && change.to != to)
         };
         if let Some(change) = status.leader_change.filter(is_news) {
-            self.leader_changed(
-                change,
-                reason.map_or_else(|| change.explain(own.node), str::to_string),
-                now,
-            );
+            let reason = reason.map_or_else(|| change.explain(own.node), str::to_string);
+            self.leader_changed(change, reason, now);
         }
         if let Some(leader) = status.leader
             && !core::mem::replace(&mut self.knew_leader, true)
@@ -117,21 +114,15 @@ impl Journal {
             self.note(now, Kind::Members, text);
         }
         if core::mem::replace(&mut self.disk, status.disk) != status.disk {
-            self.note(
-                now,
-                Kind::Disk,
-                format!("its disk is {}", status.disk.as_str()),
-            );
+            let text = format!("its disk is {}", status.disk.as_str());
+            self.note(now, Kind::Disk, text);
         }
         let waits = status.last.index > status.commit_index && status.last.term == status.term;
-        let before = self
-            .uncommitted
-            .filter(|(index, _)| *index == status.commit_index);
-        self.uncommitted = waits.then(|| before.unwrap_or((status.commit_index, now)));
-        let stuck = self
-            .uncommitted
-            .map(|(_, since)| since)
-            .filter(|since| now >= *since + SECOND);
+        let commit = status.commit_index;
+        let before = self.uncommitted.filter(|(index, _)| *index == commit);
+        self.uncommitted = waits.then(|| before.unwrap_or((commit, now)));
+        let waits_since = self.uncommitted.map(|(_, since)| since);
+        let stuck = waits_since.filter(|since| now >= *since + SECOND);
         let failure = match (status.leader, trouble) {
             _ if !status.configuration.contains(own) => None,
             (None, _) => Some(("no leader", now)),
@@ -212,10 +203,8 @@ impl Journal {
         }
         let (is_first, since, cause) =
             (outage.told.0.is_empty(), outage.since, outage.cause.clone());
-        outage.told = (
-            cause.clone(),
-            now + Span((now - since).0 / 2).min(INTERVAL_MAX),
-        );
+        let pause = Span((now - since).0 / 2).min(INTERVAL_MAX);
+        outage.told = (cause.clone(), now + pause);
         if is_first && !is_start {
             self.incident.get_or_insert_with(|| (since, cause.clone()));
         }
@@ -223,29 +212,20 @@ impl Journal {
     }
 
     fn recover(&mut self, now: Time) {
-        let Some(Outage {
-            since,
-            cause,
-            told: (told, _),
-            loss,
-            ..
-        }) = self.outage.take()
-        else {
+        let Some(outage) = self.outage.take() else {
             return;
         };
         self.served_at = now;
-        let length = now - since;
+        let (told, _) = outage.told;
+        let recovered = |text| Note {
+            length: now - outage.since,
+            ..Note::new(outage.since, Kind::Recovered, text)
+        };
         if !told.is_empty() {
             // The cause shortly before the end may only describe the recovery.
-            self.notes.push(Note {
-                length,
-                ..Note::new(since, Kind::Recovered, told)
-            });
-        } else if loss.is_some() || self.change.is_some() {
-            self.merge(Note {
-                length,
-                ..Note::new(since, Kind::Recovered, cause)
-            });
+            self.notes.push(recovered(told));
+        } else if outage.loss.is_some() || self.change.is_some() {
+            self.merge(recovered(outage.cause));
         }
     }
 
@@ -262,15 +242,13 @@ impl Journal {
         }
         let key = (note.kind, note.text.clone());
         let Some(series) = self.series.get_mut(&key) else {
-            self.series.insert(
-                key,
-                Series {
-                    repeated: None,
-                    last: end,
-                    due: end + SECOND,
-                    interval: SECOND,
-                },
-            );
+            let series = Series {
+                repeated: None,
+                last: end,
+                due: end + SECOND,
+                interval: SECOND,
+            };
+            self.series.insert(key, series);
             return self.notes.push(note);
         };
         series.last = end;
@@ -283,13 +261,10 @@ impl Journal {
     /// Returns the new notes. With `all`, repetitions do not wait for further ones.
     pub fn take(&mut self, now: Time, all: bool) -> Vec<Note> {
         self.series.retain(|(kind, _), series| {
-            let is_over = now
-                >= series.last
-                    + QUIET[usize::from(!matches!(kind, Kind::Failed | Kind::Recovered))];
-            if let Some(note) = series
-                .repeated
-                .take_if(|_| all || is_over || now >= series.due)
-            {
+            let quiet = QUIET[usize::from(!matches!(kind, Kind::Failed | Kind::Recovered))];
+            let is_over = now >= series.last + quiet;
+            let is_due = all || is_over || now >= series.due;
+            if let Some(note) = series.repeated.take_if(|_| is_due) {
                 series.interval = series.interval.times(2).min(INTERVAL_MAX);
                 series.due = now + series.interval;
                 self.notes.push(note);

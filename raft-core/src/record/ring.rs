@@ -131,11 +131,8 @@ impl Ring {
 
     /// Returns the parts with all calls since a time, oldest first, and when they begin. Only the newest is copied.
     pub(super) fn parts_since(&self, since: Time) -> Option<(Time, Vec<Bytes>)> {
-        let first = self
-            .starts
-            .iter()
-            .rposition(|start| *start < since)
-            .unwrap_or(0);
+        let earlier = self.starts.iter().rposition(|start| *start < since);
+        let first = earlier.unwrap_or(0);
         let current = (!self.current.is_empty()).then(|| Bytes::copy_from_slice(&self.current))?;
         let parts = self.full.iter().skip(first).cloned().chain([current]);
         Some((self.starts[first], parts.collect()))

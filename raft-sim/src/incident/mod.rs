@@ -80,33 +80,22 @@ impl Incident {
         let messages = links::messages(&nodes, &shifts);
         let (mut notes, mut sources) = (Notes::new(), Vec::new());
         for (name, history) in archive.histories {
-            let times = || {
-                history
-                    .notes
-                    .iter()
-                    .map(|note| (note.at, note.at + note.length))
-            };
-            let first = times().map(|(at, _)| at).min().unwrap_or_default();
-            let last = times().map(|(_, until)| until).max().unwrap_or_default();
+            let first = history.notes.iter().map(|note| note.at).min();
+            let last = history.notes.iter().map(|note| note.at + note.length).max();
+            let (first, last) = (first.unwrap_or_default(), last.unwrap_or_default());
             let (node, (from, to)) = (history.node, (Calendar(first), Calendar(last)));
             sources.push(format!("node {node} ({name}), history from {from} to {to}"));
             // Copies of one history overlap, and a later one may end what an earlier one left open.
             let (known, end) = notes.entry(node).or_default();
             let seen: BTreeSet<String> = known.iter().map(ToString::to_string).collect();
             let place = if last >= *end { known.len() } else { 0 };
-            let new = history
-                .notes
-                .into_iter()
-                .filter(|note| note.kind != Kind::Running && !seen.contains(&note.to_string()));
+            let mut new = history.notes;
+            new.retain(|note| note.kind != Kind::Running && !seen.contains(&note.to_string()));
             known.splice(place..place, new);
             *end = last.max(*end);
         }
-        let with_history: BTreeSet<NodeId> = notes.keys().copied().collect();
-        let mut replays: Vec<_> = nodes
-            .iter()
-            .zip(&shifts)
-            .filter(|(node, _)| !with_history.contains(&node.node))
-            .collect();
+        let mut replays: Vec<_> = nodes.iter().zip(&shifts).collect();
+        replays.retain(|(node, _)| !notes.contains_key(&node.node));
         replays.sort_by_key(|(node, _)| (node.boot, node.last));
         for (node, shift) in replays {
             let common = |at: Time| summary::moment(shift.common(at)).0;
@@ -117,12 +106,9 @@ impl Incident {
             }));
             *end = common(node.last);
         }
-        sources.extend(
-            archive
-                .unreadable
-                .iter()
-                .map(|(name, error)| format!("left out ({name}): {error}")),
-        );
+        for (name, error) in &archive.unreadable {
+            sources.push(format!("left out ({name}): {error}"));
+        }
         Self {
             bad_links: links::bad_links(&messages),
             outages: outages::outages(&notes),
@@ -184,14 +170,11 @@ impl Incident {
         // A promise can be broken to several nodes.
         broken.dedup();
         let mut leaders = BTreeMap::<(ClusterId, Term), NodeId>::new();
-        for node in &self.nodes {
-            for led in &node.led {
-                let (leader, term) = (*leaders.entry(*led).or_insert(node.node), led.1);
-                if leader != node.node {
-                    broken.push(format!(
-                        "node {leader} and node {} both led term {term}",
-                        node.node
-                    ));
+        for Replayed { node, led, .. } in &self.nodes {
+            for &(cluster, term) in led {
+                let first = leaders.entry((cluster, term)).or_insert(*node);
+                if first != node {
+                    broken.push(format!("node {first} and node {node} both led term {term}"));
                 }
             }
         }

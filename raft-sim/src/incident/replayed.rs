@@ -110,11 +110,9 @@ impl Replayed {
                 replayed.changes.push(change.clone());
             }
         }
-        replayed.notes.extend(
-            journal
-                .into_iter()
-                .flat_map(|mut journal| journal.take(replayed.last, true)),
-        );
+        if let Some(mut journal) = journal {
+            replayed.notes.extend(journal.take(replayed.last, true));
+        }
         // The node may have started long before.
         if let Some(first) = replayed.notes.first_mut() {
             first.text = format!("{BEGINS}, of boot {}", boot.0);

@@ -129,9 +129,7 @@ fn events(
             } else if let Action::Send(envelope) = action {
                 let (key, mut message) = (key_of(envelope), named(envelope));
                 if let Body::ForwardProposals { commands } = &envelope.body {
-                    let ops = commands
-                        .iter()
-                        .filter_map(|command| ops.get(command).copied());
+                    let ops = commands.iter().filter_map(|it| ops.get(it).copied());
                     let kind = message_name(&envelope.body);
                     message.text = format!("{kind} {}", forwarded_text(envelope.term, ops));
                 }

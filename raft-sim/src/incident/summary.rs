@@ -31,38 +31,26 @@ fn length(span: Span) -> String {
 
 impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (since, open) = (
-            Calendar(self.since),
-            if self.is_open {
-                ", and has not ended"
-            } else {
-                ""
-            },
-        );
+        let (since, lasted) = (Calendar(self.since), length(self.until - self.since));
+        write!(f, "{since} for {lasted}")?;
+        if self.is_open {
+            write!(f, ", and has not ended")?;
+        }
         let mut causes = self.causes.iter().take(CAUSES_MAX);
-        let first = causes.next().map_or("", String::as_str);
-        write!(
-            f,
-            "{since} for {}{open}: {first}",
-            length(self.until - self.since)
-        )?;
+        write!(f, ": {}", causes.next().map_or("", String::as_str))?;
         causes.try_for_each(|cause| write!(f, "\n    also: {cause}"))?;
-        let nodes = self.nodes.iter().map(|(node, (since, until))| {
-            format!("at node {node} for {}", length(*until - *since))
-        });
-        let details: Vec<String> = nodes
-            .chain([format!("failed requests: {}", self.failed)])
-            .collect();
-        write!(f, "\n    {}", details.join(", "))
+        write!(f, "\n    ")?;
+        for (node, (since, until)) in &self.nodes {
+            write!(f, "at node {node} for {}, ", length(*until - *since))?;
+        }
+        write!(f, "failed requests: {}", self.failed)
     }
 }
 
 impl Incident {
     fn notes_of(&self, kinds: impl Fn(Kind) -> bool) -> Vec<(NodeId, &Note)> {
-        let all = self
-            .notes
-            .iter()
-            .flat_map(|(node, (notes, _))| notes.iter().map(|note| (*node, note)));
+        let all = self.notes.iter();
+        let all = all.flat_map(|(node, (notes, _))| notes.iter().map(|note| (*node, note)));
         let mut notes: Vec<_> = all.filter(|(_, note)| kinds(note.kind)).collect();
         notes.sort_by_key(|(_, note)| note.at);
         notes
@@ -73,9 +61,8 @@ impl Incident {
         let mut all = BTreeMap::<&str, (Time, Kind, Vec<String>)>::new();
         for (_, note) in self.notes_of(|kind| matches!(kind, Kind::Leader | Kind::LeaderHeard)) {
             let (subject, reason) = note.text.split_once(": ").unwrap_or((&note.text, ""));
-            let (_, kind, reasons) = all
-                .entry(subject)
-                .or_insert((note.at, note.kind, Vec::new()));
+            let first = (note.at, note.kind, Vec::new());
+            let (_, kind, reasons) = all.entry(subject).or_insert(first);
             if note.kind < *kind {
                 (*kind, *reasons) = (note.kind, Vec::new());
             }
@@ -84,9 +71,8 @@ impl Incident {
             }
         }
         let changes = all.into_iter().map(|(subject, (at, _, reasons))| {
-            let reason = self
-                .lost_messages(subject)
-                .unwrap_or_else(|| reasons.join("; "));
+            let lost = self.lost_messages(subject);
+            let reason = lost.unwrap_or_else(|| reasons.join("; "));
             (at, format!("leader: {subject}: {reason}"))
         });
         changes.collect()
@@ -94,31 +80,19 @@ impl Incident {
 
     /// Returns the reason for a change of leader, if the replays show why a node heard nothing.
     fn lost_messages(&self, subject: &str) -> Option<String> {
-        self.nodes
-            .iter()
-            .zip(&self.shifts)
-            .find_map(|(node, shift)| {
-                node.changes.iter().find_map(|seen| {
-                    let (LeaderChangeReason::Silence(silence), Some(to)) = (&seen.reason, seen.to)
-                    else {
-                        return None;
-                    };
-                    let is_it =
-                        subject == format!("node {} to node {to}, term {}", seen.from, seen.term);
-                    let held = is_it.then(|| {
-                        links::held(
-                            &self.messages,
-                            (seen.from, node.node),
-                            shift.common(seen.at),
-                            *silence,
-                        )
-                    })??;
-                    Some(format!(
-                        "{}, because {held} messages were lost or late",
-                        seen.explain(node.node)
-                    ))
-                })
-            })
+        for (node, shift) in self.nodes.iter().zip(&self.shifts) {
+            for seen in &node.changes {
+                let (link, at) = ((seen.from, node.node), shift.common(seen.at));
+                if let (LeaderChangeReason::Silence(silence), Some(to)) = (&seen.reason, seen.to)
+                    && subject == format!("node {} to node {to}, term {}", seen.from, seen.term)
+                    && let Some(held) = links::held(&self.messages, link, at, *silence)
+                {
+                    let why = seen.explain(node.node);
+                    return Some(format!("{why}, because {held} messages were lost or late"));
+                }
+            }
+        }
+        None
     }
 
     /// Returns all events besides outages and failed requests, in the order of time.
@@ -136,12 +110,11 @@ impl Incident {
         ];
         for (node, note) in self.notes_of(|kind| kinds.contains(&kind)) {
             if note.kind != Kind::Members {
-                let times = (note.count > 1)
-                    .then(|| format!(" ({} times in {})", note.count, length(note.length)));
-                events.push((
-                    note.at,
-                    format!("node {node}: {}{}", note.text, times.unwrap_or_default()),
-                ));
+                let mut text = format!("node {node}: {}", note.text);
+                if note.count > 1 {
+                    text += &format!(" ({} times in {})", note.count, length(note.length));
+                }
+                events.push((note.at, text));
             } else if configurations.insert(&note.text) {
                 events.push((note.at, format!("members: {}", note.text)));
             }
@@ -158,10 +131,8 @@ impl Incident {
             (since, text)
         }));
         if let Some(link) = self.bad_links.get(LINKS_MAX) {
-            let text = format!(
-                "link: {} further periods with lost or late messages",
-                self.bad_links.len() - LINKS_MAX
-            );
+            let count = self.bad_links.len() - LINKS_MAX;
+            let text = format!("link: {count} further periods with lost or late messages");
             events.push((moment(link.since).0, text));
         }
         events.sort_by_key(|(at, _)| *at);
@@ -175,19 +146,15 @@ impl Incident {
         writeln!(f, "node {} ({}), {from} to {to}", node.node, node.name)?;
         let reason = &self.recordings[place].occasion().reason;
         writeln!(f, "  saved because: {reason}")?;
+        let calls = node.calls;
         match (&node.panic, node.differs) {
-            (Some(panic), _) => writeln!(f, "  after {} calls, the replay {panic}", node.calls)?,
+            (Some(panic), _) => writeln!(f, "  after {calls} calls, the replay {panic}")?,
             (None, Some(call)) => writeln!(
                 f,
-                "  the replay differs from the node at call {call} of {}: the recording is incomplete, or the node ran \
-                 another program",
-                node.calls
+                "  the replay differs from the node at call {call} of {calls}: the recording is incomplete, or the node ran \
+                 another program"
             )?,
-            (None, None) => writeln!(
-                f,
-                "  the replay of {} calls does what the node did",
-                node.calls
-            )?,
+            (None, None) => writeln!(f, "  the replay of {calls} calls does what the node did")?,
         }
         match shift.error {
             Some(0) => Ok(()),
@@ -206,23 +173,14 @@ impl fmt::Display for Incident {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let outages = self.outages.iter().map(Outage::to_string);
         write_list(f, "outages (times in UTC)", outages, usize::MAX)?;
-        let events = self
-            .events()
-            .into_iter()
-            .map(|(at, text)| format!("{} {text}", Calendar(at)));
+        let events = self.events().into_iter();
+        let events = events.map(|(at, text)| format!("{} {text}", Calendar(at)));
         write_list(f, "\nevents", events, usize::MAX)?;
-        let failed = self
-            .notes_of(|kind| kind == Kind::Failed)
-            .into_iter()
-            .map(|(node, note)| {
-                format!(
-                    "{} {} in {} at node {node}: {}",
-                    Calendar(note.at),
-                    note.count,
-                    length(note.length),
-                    note.text
-                )
-            });
+        let failed = self.notes_of(|kind| kind == Kind::Failed);
+        let failed = failed.into_iter().map(|(node, note)| {
+            let (at, count, lasted) = (Calendar(note.at), note.count, length(note.length));
+            format!("{at} {count} in {lasted} at node {node}: {}", note.text)
+        });
         write_list(f, "\nfailed requests", failed, usize::MAX)?;
         write_list(f, "\nbroken rules", self.broken().into_iter(), BROKEN_MAX)?;
         writeln!(f)?;

@@ -48,26 +48,17 @@ pub(crate) enum Advised {
 
 impl Advised {
     fn command(self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
+        let command: &str = match self {
             Self::StartJoiner(node) => {
-                return write!(
-                    f,
-                    "`raft-kv serve --join --id {node}` and an empty --data folder"
-                );
+                &format!("`raft-kv serve --join --id {node}` and an empty --data folder")
             }
             Self::AttachNode(node) => {
-                return write!(
-                    f,
-                    "`raft-kv attach --to CLIENT-ADDRESS-OF-A-MEMBER {node}=HOST:PEER-PORT`"
-                );
+                &format!("`raft-kv attach --to CLIENT-ADDRESS-OF-A-MEMBER {node}=HOST:PEER-PORT`")
             }
             Self::MoveFromMember(node) => {
-                return write!(
-                    f,
-                    "`raft-kv move --to CLIENT-ADDRESS-OF-A-MEMBER {node}=HOST:PEER-PORT`"
-                );
+                &format!("`raft-kv move --to CLIENT-ADDRESS-OF-A-MEMBER {node}=HOST:PEER-PORT`")
             }
-            Self::MoveNode(node) => return write!(f, "`raft-kv move {node}=HOST:PEER-PORT`"),
+            Self::MoveNode(node) => &format!("`raft-kv move {node}=HOST:PEER-PORT`"),
             Self::CreateFolders => "`raft-kv init`",
             Self::CreateJoiner => "`raft-kv serve --join --id N`",
             Self::Init => "`raft-kv init --to`",
@@ -80,7 +71,8 @@ impl Advised {
             Self::Salvage => "`raft-kv wal salvage`",
             Self::ClientMemory => "`--client-memory-mib`",
             Self::Encrypt => "`--tls-ca`",
-        })
+        };
+        f.write_str(command)
     }
 
     const fn call(self) -> &'static str {

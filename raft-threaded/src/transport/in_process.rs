@@ -79,10 +79,8 @@ impl Exchange {
     /// Registers a mailbox, or returns `None` if the node already has one.
     pub(crate) fn join(&self, owner: Introduction, wakeup: Arc<Wakeup>) -> Option<Port> {
         let mut mailboxes = self.mailboxes();
-        if mailboxes
-            .at(&address_of(owner.identity.member.node))
-            .is_some()
-        {
+        let address = address_of(owner.identity.member.node);
+        if mailboxes.at(&address).is_some() {
             return None;
         }
         let mailbox = Mailbox {
@@ -128,11 +126,8 @@ impl Inquiry for Exchange {
         let mailbox =
             mailbox.filter(|d| !mailboxes.cut_off.contains(&d.owner.identity.member.node));
         mailbox.map(|mailbox| mailbox.owner).ok_or_else(|| {
-            let nobody = io::Error::new(
-                ErrorKind::NotFound,
-                "no server with this address runs in the network",
-            );
-            AskError::Io(nobody)
+            let nobody = "no server with this address runs in the network";
+            AskError::Io(io::Error::new(ErrorKind::NotFound, nobody))
         })
     }
 }

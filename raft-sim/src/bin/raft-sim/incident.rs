@@ -38,10 +38,9 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     arguments.planting.plant()?;
     let mut archive = Archive::default();
-    arguments
-        .files
-        .iter()
-        .try_for_each(|file| read(file, &mut archive))?;
+    for file in &arguments.files {
+        read(file, &mut archive)?;
+    }
     let incident = Incident::of(archive);
     if let Some((one, other)) = incident.strangers() {
         let text = format!("{one} and {other} are from different clusters: replay them separately");

@@ -91,10 +91,8 @@ pub(super) fn call(lua: &Lua, values: &MultiValue, host: &mut dyn Host) -> Resul
     let refuse = |error: &str| Err(Error::external(Refusal(error.to_string())));
     let words = match (values.front(), values.get(1), values.get(2)) {
         (Some(Value::LightUserData(_)), Some(Value::Table(words)), Some(Value::Integer(count))) => {
-            convert::words(
-                lua,
-                (1..=*count).map(|place| words.raw_get(place).unwrap_or(Value::Nil)),
-            )
+            let word = |place| words.raw_get(place).unwrap_or(Value::Nil);
+            convert::words(lua, (1..=*count).map(word))
         }
         _ => convert::words(lua, values.iter().cloned()),
     };

@@ -246,13 +246,7 @@ impl Script {
 
     /// Whether the request needs a fresh state and never writes.
     pub(crate) const fn only_reads(&self) -> bool {
-        matches!(
-            self,
-            Self::Run {
-                may_write: false,
-                ..
-            }
-        )
+        matches!(self, Self::Run { may_write, .. } if !*may_write)
     }
 
     /// Returns the approximate size in memory.

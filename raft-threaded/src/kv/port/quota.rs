@@ -172,10 +172,8 @@ impl Quota {
 
     pub(super) fn receive(&mut self, from: Member, message: &[u8], now: Time) {
         let until = now + Span(4 * INTERVAL.0);
-        match message
-            .get(1)
-            .and_then(|at| SHORTAGES.get(usize::from(*at)))
-        {
+        let place = message.get(1).copied().map(usize::from);
+        match place.and_then(|place| SHORTAGES.get(place)) {
             Some(shortage) => self.peers.insert(from, (shortage, until)),
             None => self.peers.remove(&from),
         };

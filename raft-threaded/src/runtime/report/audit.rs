@@ -99,9 +99,8 @@ impl Audit {
             resumed: None,
             remaining: remaining(order, view.status.configuration).unwrap_or_default(),
         };
-        let Ordered { by, what, .. } = self
-            .add(request, ordered.clone(), view.now)
-            .then_some(ordered)?;
+        let is_new = self.add(request, ordered.clone(), view.now);
+        let Ordered { by, what, .. } = is_new.then_some(ordered)?;
         info!(by, "ordered: {what}");
         Some(format!("{by} ordered: {what}"))
     }
@@ -145,12 +144,8 @@ impl Audit {
         let remaining = self.open.get(&request)?.remaining.iter();
         let missing = remaining.filter(|voter| voter.node == named || troubles.contains_key(voter));
         let missing: Vec<_> = missing.map(|voter| voter.node).collect();
-        let runs = [Some(status.identity.member), status.leader]
-            .into_iter()
-            .flatten();
-        let answers = runs
-            .chain(status.full_disks())
-            .any(|member| member.node == named);
+        let runs = status.leader.into_iter().chain([status.identity.member]);
+        let answers = runs.chain(status.full_disks()).any(|it| it.node == named);
         (missing.contains(&named) && !answers).then_some(ClientError::NoMajorityLeft { missing })
     }
 

@@ -95,17 +95,16 @@ impl Reporter {
     /// Shows the node to the journal, with what this server knows about it.
     pub(crate) fn update_journal(&mut self, view: &View<'_>, no_room: Option<&str>) {
         let status = &view.status;
-        let why = status
-            .leader
-            .is_none()
-            .then(|| why_no_leader(status, &troubles(status, view.transport, view.now)));
-        let trouble = why
-            .as_ref()
-            .map_or(self.outage.writes_fail().or(no_room), Option::as_deref)
-            .filter(|trouble| *trouble != NO_KNOWN_CAUSE);
-        let reason = status
-            .leader_change
-            .and_then(|change| self.leader_changes.reason_of(change));
+        let why;
+        let trouble = if status.leader.is_none() {
+            why = why_no_leader(status, &troubles(status, view.transport, view.now));
+            why.as_deref()
+        } else {
+            self.outage.writes_fail().or(no_room)
+        };
+        let trouble = trouble.filter(|trouble| *trouble != NO_KNOWN_CAUSE);
+        let change = status.leader_change;
+        let reason = change.and_then(|change| self.leader_changes.reason_of(change));
         self.journal.observe(status, view.now, reason, trouble);
     }
 
@@ -122,11 +121,8 @@ impl Reporter {
             self.note_order(now, text);
         } else if let ClientError::Request(RequestError::Superseded(_)) = error {
             // Without the entry, so that repetitions are equal.
-            self.journal.note(
-                now,
-                Kind::Failed,
-                "another leader's entry was committed in its place",
-            );
+            let text = "another leader's entry was committed in its place";
+            self.journal.note(now, Kind::Failed, text);
         } else if matches!(
             error.failure(),
             Failure::NotDone | Failure::NotHere | Failure::Unknown

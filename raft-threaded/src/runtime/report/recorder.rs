@@ -145,35 +145,27 @@ impl Writer {
             note.at = Time(unix.saturating_sub((now - note.at).0));
             if self.unwritten.len() >= JOBS_MAX {
                 self.unwritten.truncate(JOBS_MAX - 1);
-                note = Note::new(
-                    note.at,
-                    Kind::Remark,
-                    "earlier notes were dropped, because they could not be written",
-                );
+                let text = "earlier notes were dropped, because they could not be written";
+                note = Note::new(note.at, Kind::Remark, text);
             }
             self.unwritten.push(note);
         }
     }
 
     fn save(&mut self, end: &'static str, start: Time, pieces: &[Bytes]) {
-        let name = |file: &PathBuf| {
-            file.file_name()
-                .unwrap_or_default()
-                .to_string_lossy()
-                .into_owned()
-        };
         let texts = match history::save(&self.data, end, pieces) {
             // The note of the stop stays the last.
             _ if end == history::STOP => return,
             Ok((file, removed)) => {
-                let contained = self
-                    .last
-                    .replace((start, file.clone()))
-                    .filter(|(earlier, _)| *earlier == start);
-                let _ = contained.map(|(_, earlier)| std::fs::remove_file(earlier));
-                let removed = removed
-                    .iter()
-                    .map(|file| format!("removed the recording {} for lack of room", name(file)));
+                if let Some((earlier_start, earlier)) = self.last.replace((start, file))
+                    && earlier_start == start
+                {
+                    let _ = std::fs::remove_file(earlier);
+                }
+                let removed = removed.iter().map(|file| {
+                    let name = file.file_name().unwrap_or_default().display();
+                    format!("removed the recording {name} for lack of room")
+                });
                 removed.collect()
             }
             Err(error) => vec![format!("saved no recording of the incident: {error}")],

@@ -69,14 +69,9 @@ impl Reporter {
             && until >= self.quiet_until
         {
             self.quiet_until = until + QUIET;
-            let text = format!(
-                "{}; commands and queries had to wait",
-                Busy {
-                    until,
-                    took: call.took,
-                    call: Some(call)
-                }
-            );
+            let (took, call) = (call.took, Some(call));
+            let busy = Busy { until, took, call };
+            let text = format!("{busy}; commands and queries had to wait");
             warn!("{text}");
             self.journal.note(until, Kind::Remark, text);
         }

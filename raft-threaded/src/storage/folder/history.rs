@@ -34,10 +34,8 @@ const STOPS_MAX: (usize, u64) = (2, 32 << 20);
 
 /// Returns the files whose names end like this, oldest first.
 fn files(data: &Path, end: &str) -> Vec<PathBuf> {
-    let files = fs::read_dir(data.join(FOLDER))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let folder = fs::read_dir(data.join(FOLDER));
+    let files = folder.into_iter().flatten().flatten();
     let files = files.filter(|file| file.file_name().to_string_lossy().ends_with(end));
     let mut files: Vec<PathBuf> = files.map(|file| file.path()).collect();
     files.sort_unstable();
@@ -46,38 +44,27 @@ fn files(data: &Path, end: &str) -> Vec<PathBuf> {
 
 /// Returns the path of a new file, whose name follows those of the others even if the calendar was set back.
 fn next_file(data: &Path, end: &str) -> io::Result<PathBuf> {
+    let folder = data.join(FOLDER);
     // Without its parents: a data folder that was deleted must stay so.
-    let made = fs::DirBuilder::new().mode(0o700).create(data.join(FOLDER));
-    made.or_else(|error| {
-        if data.join(FOLDER).is_dir() {
-            Ok(())
-        } else {
-            Err(error)
-        }
-    })?;
+    let made = fs::DirBuilder::new().mode(0o700).create(&folder);
+    if !folder.is_dir() {
+        made?;
+    }
     let number = |file: &PathBuf| file.file_name()?.to_str()?.strip_suffix(end)?.parse().ok();
-    let last: u64 = files(data, end)
-        .iter()
-        .filter_map(number)
-        .max()
-        .unwrap_or(0);
-    Ok(data.join(FOLDER).join(format!("{:08}{end}", last + 1)))
+    let older = files(data, end);
+    let last: u64 = older.iter().filter_map(number).max().unwrap_or(0);
+    Ok(folder.join(format!("{:08}{end}", last + 1)))
 }
 
 /// Appends a note, whose time is that of the calendar. It survives the end of the process, but is not synced.
 pub(crate) fn append(data: &Path, node: NodeId, note: &Note) -> io::Result<()> {
     let (line, mut all) = (format!("{note}\n"), files(data, NOTES));
-    let fits = |file: &PathBuf| {
-        file.metadata()
-            .is_ok_and(|it| it.len() + (line.len() as u64) < NOTES_MAX.1)
-    };
-    let newest = all
-        .pop_if(|file| fits(file))
-        .map_or_else(|| next_file(data, NOTES), Ok)?;
-    all.iter()
-        .rev()
-        .skip(NOTES_MAX.0 - 1)
-        .try_for_each(fs::remove_file)?;
+    let fits = |it: fs::Metadata| it.len() + (line.len() as u64) < NOTES_MAX.1;
+    let newest = all.pop_if(|file| file.metadata().is_ok_and(fits));
+    let newest = newest.map_or_else(|| next_file(data, NOTES), Ok)?;
+    for file in all.iter().rev().skip(NOTES_MAX.0 - 1) {
+        fs::remove_file(file)?;
+    }
     let mut file = private::options().append(true).create(true).open(newest)?;
     let mut last = [0];
     let start = match file.metadata()?.len() {
@@ -102,15 +89,13 @@ pub(crate) fn ending(data: &Path, is_running: bool) -> Option<Note> {
     let last = History::read(&fs::read(&file).ok()?).ok()?.notes.pop()?;
     let modified = file.metadata().and_then(|it| it.modified()).ok()?;
     let at = Time(span(modified.duration_since(SystemTime::UNIX_EPOCH).ok()?).0).max(last.at);
-    let (kind, text) = if is_running {
-        (Kind::Running, "")
+    let note = if is_running {
+        Note::new(at, Kind::Running, "")
     } else {
-        (
-            Kind::Ended,
-            "its process ended without a stop, within a second of this",
-        )
+        let text = "its process ended without a stop, within a second of this";
+        Note::new(at, Kind::Ended, text)
     };
-    (!matches!(last.kind, Kind::Stopped | Kind::Ended)).then(|| Note::new(at, kind, text))
+    (!matches!(last.kind, Kind::Stopped | Kind::Ended)).then_some(note)
 }
 
 /// Saves the recording of an [`INCIDENT`] or a [`STOP`]. Returns its file, and those that were removed to make room.
@@ -143,21 +128,17 @@ pub(crate) fn save(
 
 /// Returns the attachment with this number: first the notes, then each recording. There are no pieces after the last.
 pub(crate) fn attachment(data: &Path, number: usize, is_running: bool) -> io::Result<Vec<Bytes>> {
-    let notes = Some(files(data, NOTES)).filter(|notes| !notes.is_empty());
-    let Some(number) = number.checked_sub(usize::from(notes.is_some())) else {
-        let texts = notes
-            .iter()
-            .flatten()
-            .map(|file| fs::read(file).map(|text| [text.into(), "\n".into()]));
-        let mut texts: Vec<Bytes> = texts.collect::<io::Result<Vec<[Bytes; 2]>>>()?.concat();
+    let notes = files(data, NOTES);
+    let Some(number) = number.checked_sub(usize::from(!notes.is_empty())) else {
+        let mut texts: Vec<Bytes> = Vec::new();
+        for file in &notes {
+            texts.extend([fs::read(file)?.into(), "\n".into()]);
+        }
         texts.extend(ending(data, is_running).map(|note| note.to_string().into()));
         return Ok(Archive::attachment(FOLDER, texts));
     };
-    let mut recordings = saved(data)
-        .into_iter()
-        .map(PathBuf::from)
-        .chain(files(data, ".rec"));
-    let Some(file) = recordings.nth(number) else {
+    let saved = saved(data).into_iter().map(PathBuf::from);
+    let Some(file) = saved.chain(files(data, ".rec")).nth(number) else {
         return Ok(Vec::new());
     };
     let name = file.file_name().unwrap_or_default().to_string_lossy();
@@ -173,20 +154,18 @@ pub(crate) fn attachment(data: &Path, number: usize, is_running: bool) -> io::Re
 pub fn collect_history(data: &Path) -> Result<Vec<Bytes>, RecordError> {
     let lock = File::open(data.join(LOCK_NAME));
     let is_running = lock.is_ok_and(|lock| lock.try_lock_shared().is_err());
-    let all = (0..).map(|number| attachment(data, number, is_running));
-    let all: io::Result<Vec<_>> = all
-        .take_while(|pieces| !pieces.as_ref().is_ok_and(Vec::is_empty))
-        .collect();
-    let none = || {
-        io::Error::new(
-            io::ErrorKind::NotFound,
-            "expected the data folder of a node that has run (as in serve --data), found no history",
-        )
-    };
-    let pieces = all.and_then(|all| {
-        Some(all.concat())
-            .filter(|all| !all.is_empty())
-            .ok_or_else(none)
-    });
-    pieces.map_err(|error| RecordError::of(data, error))
+    let failed = |error| RecordError::of(data, error);
+    let mut all = Vec::new();
+    for number in 0.. {
+        let pieces = attachment(data, number, is_running).map_err(failed)?;
+        if pieces.is_empty() {
+            break;
+        }
+        all.extend(pieces);
+    }
+    if all.is_empty() {
+        let text = "expected the data folder of a node that has run (as in serve --data), found no history";
+        return Err(failed(io::Error::new(io::ErrorKind::NotFound, text)));
+    }
+    Ok(all)
 }

@@ -69,13 +69,8 @@ fn nothing(folders: &[PathBuf], salvaged: &Salvaged) -> StartError {
         (None, Some((_, RecoveryError::Damaged { file, offset, .. }))) => {
             format!("{file} is damaged at offset {offset}, and no entry or snapshot is readable")
         }
-        (None, damage) => {
-            let damage = damage.map(|(_, damage)| format!(": {damage}"));
-            format!(
-                "no entry or snapshot is readable{}",
-                damage.unwrap_or_default()
-            )
-        }
+        (None, Some((_, damage))) => format!("no entry or snapshot is readable: {damage}"),
+        (None, None) => "no entry or snapshot is readable".to_string(),
     };
     let place = salvaged.damage.first().map_or(0, |(place, _)| *place);
     let error = format!(
@@ -102,11 +97,10 @@ impl<'a> Target<'a> {
         }
         let begun = folder.join(SALVAGING);
         // Remove the remains of an interrupted attempt.
-        match fs::remove_dir_all(&begun) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(StartError::data(folder, error));
-            }
-            Ok(()) | Err(_) => {}
+        if let Err(error) = fs::remove_dir_all(&begun)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(StartError::data(folder, error));
         }
         let target = Self {
             folder,

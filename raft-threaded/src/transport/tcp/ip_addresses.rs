@@ -102,10 +102,7 @@ impl Addresses {
         let next = now.filter(|now| found.contains(now));
         let next = next.or_else(|| found.iter().find(is_new).copied());
         renew(&mut host.addresses, found);
-        let at = host
-            .addresses
-            .iter()
-            .position(|address| Some(*address) == next);
+        let at = host.addresses.iter().position(|it| Some(*it) == next);
         host.at = at.unwrap_or(0);
         host.addresses.get(host.at).copied() != now
     }
@@ -150,18 +147,12 @@ impl Addresses {
     /// that do not exist for this machine.
     pub(super) fn all_refuse(&self, endpoints: &[String]) -> bool {
         let host = |endpoint| self.hosts.get(endpoint);
-        let mut addresses = endpoints
-            .iter()
-            .filter_map(host)
-            .flat_map(|host| &host.addresses);
-        let sign = |address| self.signs.get(address);
-        let is_known = endpoints.iter().all(|endpoint| self.count(endpoint) > 0);
-        is_known
-            && addresses
-                .clone()
-                .any(|address| sign(address) == Some(&Outcome::Refused))
-            && addresses
-                .all(|address| matches!(sign(address), Some(Outcome::Refused | Outcome::NoRoute)))
+        let hosts = endpoints.iter().filter_map(host);
+        let addresses = hosts.flat_map(|host| &host.addresses);
+        let mut signs = addresses.map(|address| self.signs.get(address));
+        endpoints.iter().all(|endpoint| self.count(endpoint) > 0)
+            && signs.clone().any(|sign| sign == Some(&Outcome::Refused))
+            && signs.all(|sign| matches!(sign, Some(Outcome::Refused | Outcome::NoRoute)))
     }
 }
 

@@ -38,10 +38,8 @@ impl Reconnection {
         if have_changed || self.failure.is_some() {
             for address in security.peers() {
                 let stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT);
-                match stream
-                    .map_err(AskError::from)
-                    .and_then(|stream| ask(stream, security, PROBE_TIMEOUT))
-                {
+                let stream = stream.map_err(AskError::from);
+                match stream.and_then(|stream| ask(stream, security, PROBE_TIMEOUT)) {
                     Ok(_) => {
                         self.failure = None;
                         break;

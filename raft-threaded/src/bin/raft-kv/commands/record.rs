@@ -39,12 +39,7 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let Arguments {
-        to,
-        from,
-        data,
-        file,
-    } = arguments;
+    let (from, data, file) = (&arguments.from, &arguments.data, &arguments.file);
     let name = file.to_string_lossy();
     let port = name.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
     if !from.is_empty() && matches!(port, Some(Ok(_))) {
@@ -53,16 +48,12 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
         )
         .into());
     }
-    let targets = to
-        .or_each(from)
-        .into_iter()
-        .filter(|_| data.is_empty() || !from.is_empty());
+    let is_asked = data.is_empty() || !from.is_empty();
+    let targets = arguments.to.or_each(from).into_iter().filter(|_| is_asked);
     let asked = targets.map(|(name, target)| (name, ask(&target)));
     let read = data.iter().map(|data| {
-        (
-            data.display().to_string(),
-            collect_history(data).map_err(Failure::from),
-        )
+        let pieces = collect_history(data).map_err(Failure::from);
+        (data.display().to_string(), pieces)
     });
     let (mut all, mut failures) = (Vec::new(), Vec::new());
     for (name, pieces) in asked.chain(read) {

@@ -70,16 +70,8 @@ impl Target {
         } else {
             addresses
         };
-        let target = |to: &String| {
-            (
-                to.clone(),
-                Self {
-                    to: to.clone(),
-                    timeout: self.timeout,
-                },
-            )
-        };
-        addresses.iter().map(target).collect()
+        let target = |to: String| (to.clone(), Self { to, ..*self });
+        addresses.iter().cloned().map(target).collect()
     }
 
     /// Sends a request and waits for its outcome.

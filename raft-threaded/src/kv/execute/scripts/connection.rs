@@ -42,12 +42,8 @@ impl Worker {
             command.arg0("raft-kv").arg("script-worker").env_clear();
             // A terminal's signals are for the node, which may still have scripts to complete.
             command.process_group(0).stdin(OwnedFd::from(theirs));
-            Some(
-                command
-                    .stdout(Stdio::null())
-                    .stderr(Stdio::null())
-                    .spawn()?,
-            )
+            command.stdout(Stdio::null()).stderr(Stdio::null());
+            Some(command.spawn()?)
         } else {
             let thread = thread::Builder::new().name("raft-script".to_string());
             thread

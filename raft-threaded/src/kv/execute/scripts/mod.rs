@@ -148,13 +148,10 @@ fn request(
     };
     let may_write = scripts::may_write(text)? && may_write && state.write_refusal().is_none();
     let mut bytes = 0;
-    let states = keys
-        .iter()
-        .filter_map(|key| Some((key.clone(), state.peek(key)?)));
-    let states = states.take_while(|(key, state)| {
-        bytes += size_of_val(state)
-            + key.len()
-            + state.pair.as_ref().map_or(0, |pair| pair.value().len());
+    let peek = |key: &Bytes| Some((key.clone(), state.peek(key)?));
+    let states = keys.iter().filter_map(peek).take_while(|(key, state)| {
+        let value_bytes = state.pair.as_ref().map_or(0, |pair| pair.value().len());
+        bytes += size_of_val(state) + key.len() + value_bytes;
         bytes <= EXCERPT_BYTES_MAX
     });
     let invocation = Invocation {

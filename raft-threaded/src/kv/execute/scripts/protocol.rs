@@ -76,12 +76,8 @@ impl Message {
 
     fn into_value(self) -> Reply {
         let list = |commands: Vec<Words>| {
-            Reply::Array(
-                commands
-                    .iter()
-                    .map(|words| Reply::of_words(words))
-                    .collect(),
-            )
+            let commands = commands.iter().map(|words| Reply::of_words(words));
+            Reply::Array(commands.collect())
         };
         let (kind, first, second) = match self {
             Self::Ready(version, why) => (0, Reply::of_unsigned(version), Reply::Bulk(why)),
@@ -98,11 +94,8 @@ impl Message {
 
     fn from_value(value: Reply) -> Option<Self> {
         let list = |value: Reply| -> Option<Vec<Words>> {
-            value
-                .into_array()?
-                .into_iter()
-                .map(Reply::into_words)
-                .collect()
+            let commands = value.into_array()?.into_iter();
+            commands.map(Reply::into_words).collect()
         };
         let [kind, first, second] = value.into_parts()?;
         Some(match kind.unsigned()? {
@@ -122,14 +115,9 @@ impl Message {
 impl Invocation {
     fn into_value(self) -> Reply {
         let states = self.excerpt.keys.into_iter().map(|(key, state)| {
-            let left = state
-                .left
-                .map_or(Reply::Null, |left| Reply::of_unsigned(left.0));
-            Reply::Array(vec![
-                Reply::Bulk(key),
-                Reply::optional(state.pair.as_ref().map(Pair::to_bytes)),
-                left,
-            ])
+            let value = Reply::optional(state.pair.as_ref().map(Pair::to_bytes));
+            let left = state.left.map(|left| Reply::of_unsigned(left.0));
+            Reply::Array(vec![Reply::Bulk(key), value, left.unwrap_or(Reply::Null)])
         });
         Reply::Array(vec![
             Reply::Bulk(self.text),
@@ -147,11 +135,9 @@ impl Invocation {
         // Plain reads and writes depend on nothing else of a key.
         let states = states.into_array()?.into_iter().map(|state| {
             let [key, value, left] = state.into_parts()?;
-            let key = key.into_bytes()?;
+            let (key, value) = (key.into_bytes()?, value.into_bytes());
             let state = KeyState {
-                pair: value
-                    .into_bytes()
-                    .map(|value| Pair::new(&key, &[&value], &mut Vec::new())),
+                pair: value.map(|value| Pair::new(&key, &[&value], &mut Vec::new())),
                 left: left.unsigned().map(Span),
                 ..KeyState::default()
             };

@@ -44,11 +44,9 @@ const PREDICTED_BYTES_MAX: usize = 256 << 10;
 /// [`Scripts::Process`]: crate::kv::Scripts::Process
 #[must_use]
 pub fn run_script_worker() -> ExitCode {
-    let socket = io::stdin()
-        .as_fd()
-        .try_clone_to_owned()
-        .map(UnixStream::from);
-    let Some(socket) = socket.ok().filter(|socket| socket.peer_addr().is_ok()) else {
+    let input = io::stdin().as_fd().try_clone_to_owned();
+    let socket = input.ok().map(UnixStream::from);
+    let Some(socket) = socket.filter(|socket| socket.peer_addr().is_ok()) else {
         eprintln!(
             "script-worker: expected a server's socket as standard input; only a server starts this command"
         );

@@ -35,11 +35,8 @@ impl Programs {
         peers: &mut dyn Peers,
     ) -> bool {
         // A node without room could not apply the entries, or has to refuse those that add data.
-        let (Origin::Connection(token), Some(leader), false) = (
-            origin,
-            view.leader,
-            view.leads() || view.is_disk_full || view.no_room.is_some(),
-        ) else {
+        let stays = view.leads() || view.is_disk_full || view.no_room.is_some();
+        let (Origin::Connection(token), Some(leader), false) = (origin, view.leader, stays) else {
             return false;
         };
         let deadline = self.clients[&origin].tasks[0].deadline;
@@ -79,18 +76,14 @@ impl Programs {
                     number,
                 });
                 let has_scripts = cfg!(feature = "scripts") && self.scripts != Scripts::Off;
-                let programs = programs
-                    .into_iter()
-                    .map(|program| message::to_program(program, has_scripts));
-                let Some(programs) = programs.collect::<Option<Vec<_>>>() else {
+                let read = |program| message::to_program(program, has_scripts);
+                let programs: Option<Vec<_>> = programs.into_iter().map(read).collect();
+                let Some(programs) = programs else {
                     return self.peer_replies.push((origin, 0, None));
                 };
+                let deadline = now + time.min(self.timeout);
                 for program in programs {
-                    self.add(
-                        origin,
-                        (Slot::default(), program, None),
-                        now + time.min(self.timeout),
-                    );
+                    self.add(origin, (Slot::default(), program, None), deadline);
                 }
                 return;
             }
@@ -120,10 +113,8 @@ impl Programs {
     pub(super) fn follow_leader(&mut self, view: &View<'_>) {
         for origin in self.catching_up.clone() {
             while let Some(client) = self.clients.get_mut(&origin)
-                && client
-                    .answers
-                    .front()
-                    .is_some_and(|(index, _)| *index <= view.applied)
+                && let Some((index, _)) = client.answers.front()
+                && *index <= view.applied
                 && let Some((_, reply)) = client.answers.pop_front()
             {
                 self.answer(origin, reply);
@@ -154,18 +145,13 @@ impl Programs {
 
     pub(super) fn answer_peers(&mut self, view: &View<'_>, peers: &mut dyn Peers) {
         for (origin, place, reply) in self.peer_replies.drain(..) {
-            let Origin::Peer(Forwarded {
-                peer,
-                token,
-                number,
-            }) = origin
-            else {
+            let Origin::Peer(from) = origin else {
                 unreachable!("connections get their replies from the port");
             };
             let answer = |reply| Content::Answer(place, view.applied, reply);
             let content = reply.map_or(Content::Declined(place), answer);
-            if peers.send(peer, &content.encode(token, number)) {
-                peers.share_commit(peer);
+            if peers.send(from.peer, &content.encode(from.token, from.number)) {
+                peers.share_commit(from.peer);
             }
         }
     }

@@ -143,13 +143,9 @@ impl Programs {
                 ],
                 None => &[Queue::Long],
             };
-            let free = queues
-                .iter()
-                .filter(|queue| !self.under_way.contains(queue));
-            let oldest = free
-                .filter_map(|queue| Some((self.first_of(*queue)?.0, *queue)))
-                .min();
-            if let Some((_, queue)) = oldest {
+            let free = queues.iter().filter(|it| !self.under_way.contains(it));
+            let firsts = free.filter_map(|queue| Some((self.first_of(*queue)?.0, *queue)));
+            if let Some((_, queue)) = firsts.min() {
                 let (job, running) = self.form_job(queue, view);
                 self.lanes[place].executor.begin(job);
                 self.lanes[place].running = Some(running);
@@ -197,17 +193,14 @@ impl Programs {
             calls,
             limits,
         };
-        let (began, age) = (view.now, view.age);
-        (
-            job,
-            Running {
-                queue,
-                claims,
-                began,
-                age,
-                limits,
-            },
-        )
+        let running = Running {
+            queue,
+            claims,
+            began: view.now,
+            age: view.age,
+            limits,
+        };
+        (job, running)
     }
 }
 

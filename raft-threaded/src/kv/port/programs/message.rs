@@ -86,10 +86,8 @@ pub(super) fn of_program(program: &Program) -> Option<Reply> {
                 Item::Local(_) => None,
             });
             let watched = Reply::Bulk(batch.watched.encode().into());
-            tagged(
-                2,
-                Reply::Array(vec![watched, Reply::Array(items.collect::<Option<_>>()?)]),
-            )
+            let items = Reply::Array(items.collect::<Option<_>>()?);
+            tagged(2, Reply::Array(vec![watched, items]))
         }
         Program::Script(_) | Program::Computed(_) | Program::Stale(_) => return None,
     })

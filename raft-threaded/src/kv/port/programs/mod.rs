@@ -193,11 +193,8 @@ impl Programs {
         let is_stale = matches!(program, Program::Stale(_));
         let reads = if is_stale { Reads::Stale(None) } else { reads };
         let reads = program.only_reads().then_some(reads);
-        self.add(
-            Origin::Connection(token),
-            (slot, program, reads),
-            now + self.timeout,
-        );
+        let deadline = now + self.timeout;
+        self.add(Origin::Connection(token), (slot, program, reads), deadline);
     }
 
     /// Gives the scripts of a program their texts. Returns the reply if there is nothing to run.
@@ -328,11 +325,8 @@ impl Programs {
         }
         self.begin_jobs(view);
         self.answer_peers(view, peers);
-        if self
-            .hold
-            .owner()
-            .is_some_and(|queue| !self.is_in_use(queue))
-        {
+        let owner = self.hold.owner();
+        if owner.is_some_and(|queue| !self.is_in_use(queue)) {
             self.hold.end();
         }
         let is_running = self.lanes.iter().any(|lane| lane.queue().is_some());
@@ -344,11 +338,8 @@ impl Programs {
     /// Chooses the next stage of a client.
     fn route(&mut self, origin: Origin, view: &View<'_>, peers: &mut dyn Peers) {
         let renewed = self.deadline_of(origin, view.now);
-        let Some(client) = self
-            .clients
-            .get_mut(&origin)
-            .filter(|client| client.stage == Stage::Unrouted)
-        else {
+        let client = self.clients.get_mut(&origin);
+        let Some(client) = client.filter(|client| client.stage == Stage::Unrouted) else {
             return;
         };
         client.renew(renewed);
@@ -404,12 +395,8 @@ impl Programs {
         // The replica answers a transaction at the same time, and may know that it had no effect.
         let grace = self.part_of_timeout(100);
         let due = |client: &Client| {
-            client.deadline()
-                + if client.stage == Stage::Proposed {
-                    grace
-                } else {
-                    Span(0)
-                }
+            let is_proposed = client.stage == Stage::Proposed;
+            client.deadline() + if is_proposed { grace } else { Span(0) }
         };
         let over = self.clients.iter().filter(|(_, client)| due(client) <= now);
         let over: Vec<_> = over
@@ -427,11 +414,8 @@ impl Programs {
                         self.ready.remove(&(queue, number));
                     }
                     let busy = |_| Reply::Error(BUSY_WAITING.to_string());
-                    while self.clients[&origin]
-                        .tasks
-                        .front()
-                        .is_some_and(|task| task.deadline <= now)
-                    {
+                    let is_over = |task: &Task| task.deadline <= now;
+                    while self.clients[&origin].tasks.front().is_some_and(is_over) {
                         self.answer(origin, self.leader.map_or_else(no_quorum, busy));
                     }
                 }
@@ -440,9 +424,7 @@ impl Programs {
         }
         // Jobs and transactions may outlast their clients, so only `settled` ends the search.
         let next = self.clients.values().map(Client::deadline).min();
-        self.next_expiry = Some(
-            next.unwrap_or(now + self.timeout)
-                .max(now + EXPIRY_INTERVAL),
-        );
+        let next = next.unwrap_or(now + self.timeout);
+        self.next_expiry = Some(next.max(now + EXPIRY_INTERVAL));
     }
 }

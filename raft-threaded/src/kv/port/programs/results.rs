@@ -36,13 +36,9 @@ pub(super) struct Group {
 impl Programs {
     /// Goes on with the result of a job.
     pub(super) fn finished(&mut self, job: Running, finished: Finished, view: &View<'_>) {
-        let Finished {
-            runs,
-            mut stop,
-            watched,
-            steps,
-        } = finished;
-        let (mut runs, mut group, mut is_void) = (runs.into_iter(), Vec::new(), false);
+        let (mut runs, mut stop) = (finished.runs.into_iter(), finished.stop);
+        let (watched, steps) = (finished.watched, finished.steps);
+        let (mut group, mut is_void) = (Vec::new(), false);
         for &(claim, calls) in &job.claims {
             let runs: Vec<Run> = runs.by_ref().take(calls).collect();
             let stop = stop.take_if(|_| runs.len() < calls);
@@ -84,10 +80,8 @@ impl Programs {
         }
         let runs = group.into_iter().map(|(origin, runs)| {
             let mut left = 0..runs.len();
-            (
-                self.claim(origin, Stage::Proposed, |_| left.next().is_some()),
-                runs,
-            )
+            let claim = self.claim(origin, Stage::Proposed, |_| left.next().is_some());
+            (claim, runs)
         });
         let group = Group {
             queue: job.queue,
@@ -156,11 +150,8 @@ impl Programs {
     /// do all that follow it.
     fn complete_without_writes(&mut self, origin: Origin, runs: Vec<Run>, age: Option<Span>) {
         for Run { reply, keys, .. } in runs {
-            let Some(task) = self
-                .clients
-                .get_mut(&origin)
-                .and_then(|client| client.tasks.front_mut())
-            else {
+            let client = self.clients.get_mut(&origin);
+            let Some(task) = client.and_then(|client| client.tasks.front_mut()) else {
                 return;
             };
             if !task.is_fresh && !keys.is_empty() {
@@ -206,20 +197,15 @@ impl Programs {
     /// separately from the others.
     pub(super) fn give_back(&mut self, group: Group, view: &View<'_>) {
         self.under_way.remove(&group.queue);
-        let changed = group
-            .watched
-            .0
-            .iter()
-            .filter(|(key, version)| view.store.version(key) != *version);
+        let watched = group.watched.0.iter();
+        let changed = watched.filter(|(key, version)| view.store.version(key) != *version);
         let changed: BTreeSet<&Bytes> = changed.map(|(key, _)| key).collect();
         for (claim, runs) in &group.runs {
             let Some(client) = self.claimed(*claim) else {
                 continue;
             };
-            let is_contended = runs
-                .iter()
-                .flat_map(|run| &run.keys)
-                .any(|key| changed.contains(key));
+            let mut keys = runs.iter().flat_map(|run| &run.keys);
+            let is_contended = keys.any(|key| changed.contains(key));
             for task in client.claimed_tasks() {
                 // The entry was applied after the program arrived.
                 (task.is_fresh, task.is_contended) = (true, is_contended);
