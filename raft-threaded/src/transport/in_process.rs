@@ -79,10 +79,8 @@ impl Exchange {
     /// Registers a mailbox, or returns `None` if the node already has one.
     pub(crate) fn join(&self, owner: Introduction, wakeup: Arc<Wakeup>) -> Option<Port> {
         let mut mailboxes = self.mailboxes();
-        if mailboxes
-            .at(&address_of(owner.identity.member.node))
-            .is_some()
-        {
+        let address = address_of(owner.identity.member.node);
+        if mailboxes.at(&address).is_some() {
             return None;
         }
         let mailbox = Mailbox {
@@ -128,11 +126,8 @@ impl Inquiry for Exchange {
         let mailbox =
             mailbox.filter(|d| !mailboxes.cut_off.contains(&d.owner.identity.member.node));
         mailbox.map(|mailbox| mailbox.owner).ok_or_else(|| {
-            let nobody = io::Error::new(
-                ErrorKind::NotFound,
-                "no server with this address runs in the network",
-            );
-            AskError::Io(nobody)
+            let nobody = "no server with this address runs in the network";
+            AskError::Io(io::Error::new(ErrorKind::NotFound, nobody))
         })
     }
 }
@@ -261,7 +256,8 @@ mod tests {
         (exchange, poll, ports)
     }
 
-    fn send(port: &mut Port, poll: &Poll, to: Member, count: usize) -> Vec<TransportEvent> {
+    /// Sends numbered messages; returns how many of them are lost.
+    fn send(port: &mut Port, poll: &Poll, to: Member, count: usize) -> usize {
         let mut events = Vec::new();
         for counter in 0..count {
             let mut envelope = Box::new(envelope(port.identity(), to, Body::StaleTerm));
@@ -269,7 +265,10 @@ mod tests {
             port.send(envelope, &mut events);
         }
         port.flush(Time(0), poll.registry(), &mut events);
-        events
+        for event in &events {
+            assert_matches!(*event, TransportEvent::Unreachable(_));
+        }
+        events.len()
     }
 
     fn received(port: &mut Port, poll: &Poll) -> Vec<u64> {
@@ -287,24 +286,15 @@ mod tests {
         messages.collect()
     }
 
-    fn lost(events: &[TransportEvent]) -> usize {
-        let lost = events.iter();
-        lost.filter(|event| matches!(event, TransportEvent::Unreachable(_)))
-            .count()
-    }
-
     #[test]
     fn messages_arrive_in_order_and_excess_ones_are_lost() {
         let (_, poll, [mut one, mut two]) = exchange([1, 2]);
         let to = two.identity().member;
-        assert!(send(&mut one, &poll, to, 3).is_empty());
+        assert_eq!(send(&mut one, &poll, to, 3), 0);
         assert_eq!(received(&mut two, &poll), [0, 1, 2]);
-        assert_eq!(lost(&send(&mut one, &poll, to, WAITING_MAX + 2)), 2);
+        assert_eq!(send(&mut one, &poll, to, WAITING_MAX + 2), 2);
         assert_eq!(received(&mut two, &poll).len(), WAITING_MAX);
-        assert!(
-            send(&mut one, &poll, to, 1).is_empty(),
-            "the mailbox has capacity again"
-        );
+        assert_eq!(send(&mut one, &poll, to, 1), 0, "it has capacity again");
     }
 
     #[test]
@@ -313,16 +303,13 @@ mod tests {
         let to = two.identity().member;
         exchange.cut_off(NodeId(1));
         assert!(!one.reaches(to) && !two.reaches(one.identity().member));
-        assert_eq!(lost(&send(&mut one, &poll, to, 1)), 1);
+        assert_eq!(send(&mut one, &poll, to, 1), 1);
         exchange.reconnect(NodeId(1));
-        assert!(send(&mut one, &poll, to, 1).is_empty());
+        assert_eq!(send(&mut one, &poll, to, 1), 0);
         two.set_identity(identity_with(2, 99, 7), Time(0), poll.registry());
-        assert_eq!(
-            received(&mut two, &poll),
-            [0; 0],
-            "the message was for the earlier member"
-        );
-        assert_eq!(lost(&send(&mut one, &poll, to, 1)), 1);
+        // The message was for the earlier member.
+        assert_eq!(received(&mut two, &poll), [0; 0]);
+        assert_eq!(send(&mut one, &poll, to, 1), 1);
         let who_is_two = || exchange.who_is(&address_of(NodeId(2)), Duration::ZERO);
         assert_eq!(who_is_two().unwrap().identity, identity_with(2, 99, 7));
         drop(two);
@@ -334,17 +321,13 @@ mod tests {
     fn messages_in_flight_are_lost_when_a_node_is_disconnected() {
         let (exchange, poll, [mut one, mut two, mut three]) = exchange([1, 2, 3]);
         let members = [&one, &two].map(|port| port.identity().member);
-        assert!(send(&mut one, &poll, members[1], 1).is_empty());
-        assert!(send(&mut two, &poll, members[0], 2).is_empty());
-        assert!(send(&mut three, &poll, members[1], 3).is_empty());
+        assert_eq!(send(&mut one, &poll, members[1], 1), 0);
+        assert_eq!(send(&mut two, &poll, members[0], 2), 0);
+        assert_eq!(send(&mut three, &poll, members[1], 3), 0);
         exchange.cut_off(NodeId(1));
         exchange.reconnect(NodeId(1));
         assert_eq!(received(&mut one, &poll), [0; 0]);
-        assert_eq!(
-            received(&mut two, &poll),
-            [0, 1, 2],
-            "the message from node 3 was delivered"
-        );
+        assert_eq!(received(&mut two, &poll), [0, 1, 2], "those of node 3");
     }
 
     #[test]

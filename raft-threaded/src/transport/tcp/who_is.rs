@@ -105,7 +105,7 @@ pub(crate) fn ask(
             };
         }
         // Sockets do not accept a timeout of zero.
-        let left = Duration::from_nanos((until - clock::now()).0).max(Duration::from_millis(1));
+        let left = clock::until(until).max(Duration::from_millis(1));
         stream.socket().set_read_timeout(Some(left))?;
         let read = stream.read(&mut chunk).map_err(|error| {
             // A client port, for example, waits for the rest of a request that it does not understand.
@@ -124,16 +124,14 @@ pub(crate) fn ask(
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, TcpListener};
     use std::thread::{self, JoinHandle};
 
     use super::*;
-    use crate::transport::fixtures::{identity, introduction, member};
+    use crate::transport::fixtures::{identity, introduction, listener, member};
 
     /// Answers one connection with these bytes.
     fn answering(answer: Vec<u8>) -> (std::net::SocketAddr, JoinHandle<()>) {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let address = listener.local_addr().unwrap();
+        let (listener, address) = listener();
         let work = move || {
             let (mut stream, _) = listener.accept().unwrap();
             stream.write_all(&answer).unwrap();

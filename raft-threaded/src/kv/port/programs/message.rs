@@ -86,10 +86,8 @@ pub(super) fn of_program(program: &Program) -> Option<Reply> {
                 Item::Local(_) => None,
             });
             let watched = Reply::Bulk(batch.watched.encode().into());
-            tagged(
-                2,
-                Reply::Array(vec![watched, Reply::Array(items.collect::<Option<_>>()?)]),
-            )
+            let items = Reply::Array(items.collect::<Option<_>>()?);
+            tagged(2, Reply::Array(vec![watched, items]))
         }
         Program::Script(_) | Program::Computed(_) | Program::Stale(_) => return None,
     })
@@ -123,18 +121,9 @@ fn to_command(tag: &Reply, words: Reply, has_scripts: bool) -> Option<Program> {
         (0, Parsed::Read(_) | Parsed::Program(Program::Computed(_))) => {
             Some(Program::Command(words))
         }
-        (
-            1,
-            Parsed::Program(
-                program @ Program::Script(
-                    Script::Load(_)
-                    | Script::Run {
-                        code: Code::Text(_),
-                        ..
-                    },
-                ),
-            ),
-        ) => has_scripts.then_some(program),
+        (1, Parsed::Program(Program::Script(script))) if script.text().is_some() => {
+            has_scripts.then_some(Program::Script(script))
+        }
         _ => None,
     }
 }
