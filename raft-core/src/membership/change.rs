@@ -394,17 +394,17 @@ impl Configuration {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn learner(node: u64, address: &str) -> MemberChange {
+    pub(crate) fn learner(node: u64, address: &str) -> MemberChange {
         MemberChange::AddLearner {
             member: Member::of(node),
             address: address.into(),
         }
     }
 
-    fn voter(node: u64) -> MemberChange {
+    pub(crate) fn voter(node: u64) -> MemberChange {
         MemberChange::AddVoter {
             member: Member::of(node),
             address: String::new(),

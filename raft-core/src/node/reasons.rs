@@ -88,50 +88,39 @@ mod tests {
     use super::*;
     use crate::types::{Term, Time};
 
+    /// Checks the text with which node 4 explains that it has lost node 1 as its leader.
+    #[track_caller]
+    fn check(reason: LeaderChangeReason, expected: &str) {
+        let change = LeaderChange {
+            at: Time(0),
+            from: NodeId(1),
+            to: None,
+            term: Term(1),
+            reason,
+        };
+        assert_eq!(change.explain(NodeId(4)), expected);
+    }
+
     /// Each text names its nodes, because it is read without the lines around it.
     #[test]
     fn each_leader_change_reason_is_explained_in_a_sentence() {
         let second = Span::from_millis(1_000);
+        let text = "node 4 heard nothing from node 1 for 1000 ms";
+        check(LeaderChangeReason::Silence(second), text);
+        let text = "node 1 refuses connections: its process has probably ended";
+        check(LeaderChangeReason::LeaderDown, text);
         let missing = [2, 3].map(NodeId).into();
+        let text = "node 1 heard nothing from node 2 and node 3 for an election timeout, and had no majority without them";
+        check(LeaderChangeReason::NoMajority { missing }, text);
+        let text = "node 4 did nothing for 1000 ms, because its process was paused or busy";
+        check(LeaderChangeReason::Delayed(second), text);
+        let ordered = LeaderChangeReason::Transferred(TransferCause::StepDown(NodeId(3)));
+        let text = "node 3 received an order for the leader to step down";
+        check(ordered, text);
         let full = TransferCause::HandOver(HandOverReason::DiskFull);
-        for (reason, expected) in [
-            (
-                LeaderChangeReason::Silence(second),
-                "node 4 heard nothing from node 1 for 1000 ms",
-            ),
-            (
-                LeaderChangeReason::LeaderDown,
-                "node 1 refuses connections: its process has probably ended",
-            ),
-            (
-                LeaderChangeReason::NoMajority { missing },
-                "node 1 heard nothing from node 2 and node 3 for an election timeout, and had no majority without them",
-            ),
-            (
-                LeaderChangeReason::Delayed(second),
-                "node 4 did nothing for 1000 ms, because its process was paused or busy",
-            ),
-            (
-                LeaderChangeReason::Transferred(TransferCause::StepDown(NodeId(3))),
-                "node 3 received an order for the leader to step down",
-            ),
-            (
-                LeaderChangeReason::Transferred(full),
-                "the disk of node 1 is full",
-            ),
-            (
-                LeaderChangeReason::LaterTerm(Some(NodeId(2))),
-                "node 2 reported a later term: the other nodes held an election",
-            ),
-        ] {
-            let change = LeaderChange {
-                at: Time(0),
-                from: NodeId(1),
-                to: None,
-                term: Term(1),
-                reason,
-            };
-            assert_eq!(change.explain(NodeId(4)), expected);
-        }
+        let text = "the disk of node 1 is full";
+        check(LeaderChangeReason::Transferred(full), text);
+        let text = "node 2 reported a later term: the other nodes held an election";
+        check(LeaderChangeReason::LaterTerm(Some(NodeId(2))), text);
     }
 }

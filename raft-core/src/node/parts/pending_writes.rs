@@ -313,23 +313,12 @@ impl Persistence {
 mod tests {
     use super::*;
     use crate::message::{Body, Session};
-    use crate::node::tests::{from_node_2, identity};
-    use crate::types::Term;
+    use crate::node::tests::{from_node_2, identity, snapshot};
 
     const STORE: StorageId = StorageId(1);
 
     fn vote() -> Box<Envelope> {
-        let body = Body::VoteReply { granted: true };
-        Box::new(from_node_2(1, Session::default(), body))
-    }
-
-    fn snapshot(index: u64) -> SnapshotMeta {
-        SnapshotMeta {
-            id: EntryId::of(1, index),
-            term: Term(1),
-            configured: EntryId::ZERO,
-            configuration: Default::default(),
-        }
+        from_node_2(1, Session::default(), Body::VoteReply { granted: true })
     }
 
     #[test]

@@ -1,10 +1,9 @@
 //! Leases that are released, and promises that outlast them.
 
-use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use super::super::tests::{first_of, from_node_2, identity};
+use super::super::tests::{first_of, from_node_2, heartbeat, identity, session_of};
 use super::*;
 use crate::action::{Action, Outcome, RoleKind};
 use crate::event::{Consistency, Event, Input};
@@ -57,7 +56,7 @@ impl Subject {
     }
 
     fn receive(&mut self, term: u64, session: Session, body: Body) -> Vec<Action> {
-        self.step(Input::Receive(Box::new(from_node_2(term, session, body))))
+        self.step(Input::Receive(from_node_2(term, session, body)))
     }
 
     /// Returns the node as the leader, with the vote of node 2, which has acknowledged the first entry.
@@ -116,13 +115,6 @@ impl Subject {
             request: RequestId(2),
             command: bytes::Bytes::from_static(b"x"),
         });
-    }
-}
-
-fn session_of(term: u64) -> Session {
-    Session {
-        term: Term(term),
-        ..Session::default()
     }
 }
 
@@ -196,28 +188,18 @@ fn a_leader_votes_for_a_successor_only_after_releasing_its_lease() {
 /// S40, S41: the target is bound by its promises like any other node, and a late `TimeoutNow` has no effect.
 #[test]
 fn a_transfer_target_campaigns_unless_it_made_a_later_promise() {
-    let beat = |subject: &mut Subject, round| {
-        let body = Body::Heartbeat {
-            commit: Index(0),
-            read_index: Index(0),
-            round: Round(round),
-            promise: PROMISE,
-            priority: 1,
-        };
-        subject.receive(1, session_of(1), body);
-    };
     let mut subject = Subject::new();
-    beat(&mut subject, 5);
+    subject.step(heartbeat(Round(5), Index(0), PROMISE));
     assert!(!subject.node.campaign_for_leader(back(2, Round(4))));
     assert!(!subject.node.campaign_for_leader(back(3, Round(9))));
     assert_eq!(subject.node.status().role, RoleKind::Follower);
     assert!(subject.node.campaign_for_leader(back(2, Round(5))));
     assert_eq!(subject.node.status().role, RoleKind::Candidate);
     let asked = subject.step(Input::Tick);
-    let votes = asked.iter().filter(|action| {
-        let cause = Cause::Transfer(back(2, Round(5)));
-        matches!(action, Action::Send(e) if matches!(e.body, Body::RequestVote { cause: c, .. } if c == cause))
-    });
+    let expected = Cause::Transfer(back(2, Round(5)));
+    let votes = sent(&asked).into_iter();
+    let votes =
+        votes.filter(|it| matches!(it.body, Body::RequestVote { cause, .. } if cause == expected));
     assert_eq!(votes.count(), 2);
 }
 

@@ -8,7 +8,7 @@ use crate::event::{Event, Input};
 use crate::log::TermRuns;
 use crate::message::{Body, Envelope, Session};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{ClusterId, GroupId, RequestId, StorageId, Term};
+use crate::types::{ClusterId, GroupId, RequestId, Round, StorageId, Term};
 
 const NOW: Time = Time(1_000);
 
@@ -27,14 +27,43 @@ pub(crate) fn first_of(voters: u64) -> Restored {
 }
 
 /// Returns a message from node 2 to node 1.
-pub(crate) fn from_node_2(term: u64, session: Session, body: Body) -> Envelope {
-    Envelope {
+pub(crate) fn from_node_2(term: u64, session: Session, body: Body) -> Box<Envelope> {
+    Box::new(Envelope {
         from: identity(2),
         boot: Boot(1),
         to: Member::of(1),
         term: Term(term),
         session,
         body,
+    })
+}
+
+pub(crate) fn session_of(term: u64) -> Session {
+    Session {
+        term: Term(term),
+        ..Session::default()
+    }
+}
+
+/// Returns a heartbeat of node 2, which leads term 1.
+pub(crate) fn heartbeat(round: Round, read_index: Index, promise: Span) -> Input {
+    let body = Body::Heartbeat {
+        commit: Index(0),
+        read_index,
+        round,
+        promise,
+        priority: 1,
+    };
+    Input::Receive(from_node_2(1, session_of(1), body))
+}
+
+/// Returns the metadata of a snapshot of term 1, without members.
+pub(crate) fn snapshot(index: u64) -> SnapshotMeta {
+    SnapshotMeta {
+        id: id(index),
+        term: Term(1),
+        configured: EntryId::ZERO,
+        configuration: Arc::default(),
     }
 }
 
@@ -48,10 +77,8 @@ pub(super) fn node(base: u64) -> Node {
     let mut terms = TermRuns::new(id(base));
     (base + 1..=8).for_each(|index| terms.append(id(index)));
     let snapshot = (base > 0).then(|| SnapshotMeta {
-        id: id(base),
-        term: Term(1),
-        configured: EntryId::ZERO,
         configuration: new.configuration.clone(),
+        ..snapshot(base)
     });
     let restored = Restored {
         hard_state: HardState {

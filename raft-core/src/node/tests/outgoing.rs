@@ -4,6 +4,7 @@ use alloc::vec;
 
 use quickcheck::quickcheck;
 
+use super::super::tests::session_of;
 use super::*;
 
 fn unsent(number: u64, bytes: usize) -> Unsent {
@@ -60,9 +61,8 @@ fn three() -> (Outgoing, [Session; 3]) {
     let sessions = [1, 2, 3].map(|term| {
         outgoing.send(Kind::Proposals, term, sent(term));
         Session {
-            term: Term(term),
             counter: term,
-            ..Session::default()
+            ..session_of(term)
         }
     });
     (outgoing, sessions)

@@ -1,20 +1,15 @@
 //! Tests of interrupted attachments and the configurations that follow.
 
-use alloc::string::String;
 use alloc::vec;
 
 use super::*;
+use crate::membership::change::tests::{learner, voter};
 use crate::types::StorageId;
 
 const TIMEOUT: Span = Span(1_000);
 
 fn id(index: u64) -> EntryId {
     EntryId::of(1, index)
-}
-
-fn add_learner(member: Member) -> MemberChange {
-    let address = String::new();
-    MemberChange::AddLearner { member, address }
 }
 
 fn configuration(voters: &[u64], learners: &[u64]) -> Configuration {
@@ -27,11 +22,7 @@ fn configuration(voters: &[u64], learners: &[u64]) -> Configuration {
 
 /// An interrupted attachment of nodes 2 and 3 as voters, requested on top of entry 5.
 fn attachment() -> Attachment {
-    let add = |node| MemberChange::AddVoter {
-        member: Member::of(node),
-        address: String::new(),
-    };
-    let change = MembershipChange::new([add(2), add(3)]);
+    let change = MembershipChange::new([voter(2), voter(3)]);
     let mut attachment = Attachment::new(Time(0), ClusterId(1), id(5), change);
     attachment.error = Some(RequestError::Unknown);
     attachment
@@ -88,7 +79,7 @@ fn truncated_changes_are_repeated() {
 #[test]
 fn a_mixed_attachment_continues_after_its_first_step() {
     let mut attachment = attachment();
-    attachment.change.changes.push(add_learner(Member::of(4)));
+    attachment.change.changes.push(learner(4, ""));
     let next = |voters, learners| attachment.next(&configuration(voters, learners), id(9));
     assert_eq!(next(&[1], &[2, 3]), Next::Again(id(9)));
     assert_eq!(next(&[1, 2, 3], &[4]), Next::Done(id(9)));
@@ -100,7 +91,7 @@ fn a_mixed_attachment_continues_after_its_first_step() {
 #[test]
 fn an_attachment_of_learners_is_not_repeated_after_any_change() {
     let mut attachment = attachment();
-    attachment.change.changes = vec![add_learner(Member::of(4))];
+    attachment.change.changes = vec![learner(4, "")];
     let next = |configured| attachment.next(&configuration(&[1], &[]), id(configured));
     assert_eq!(next(5), Next::Again(id(5)));
     assert_eq!(next(7), Next::Leave);
@@ -111,14 +102,12 @@ fn an_attachment_of_learners_is_not_repeated_after_any_change() {
 fn an_error_after_an_interruption_is_an_unknown_outcome() {
     let mut attachment = attachment();
     let refused = RequestError::Rejected(Rejection::OwnStorageFull);
-    attachment.note_failure(refused);
-    assert_eq!(
-        attachment.give_up(),
-        AdminStep::Answer(Err(RequestError::Unknown))
-    );
-    attachment.error = None;
-    attachment.note_failure(refused);
-    assert_eq!(attachment.give_up(), AdminStep::Answer(Err(refused)));
+    let unknown = RequestError::Unknown;
+    for (earlier, expected) in [(Some(unknown), unknown), (None, refused)] {
+        attachment.error = earlier;
+        attachment.note_failure(refused);
+        assert_eq!(attachment.give_up(), AdminStep::Answer(Err(expected)));
+    }
 }
 
 /// Regression: a second change of leader, minutes after the first, ended an attachment whose snapshot was being sent.
@@ -138,12 +127,13 @@ fn the_wait_for_a_leader_restarts_after_progress() {
 /// Regression: the error claimed that the node had another store, and advised to remove it.
 #[test]
 fn a_voter_is_not_added_as_a_learner() {
-    let add = |node| add_learner(Member::of(node));
+    let add = |node| learner(node, "");
     let configuration = configuration(&[1, 2], &[3]);
     let found = |changes: &[MemberChange]| voter_for_learner(changes, &configuration);
     assert_eq!(found(&[add(3), add(2)]), Some(NodeId(2)));
     assert_eq!(found(&[add(3), add(4)]), None);
     let (node, store) = (NodeId(2), StorageId(9));
-    let other = add_learner(Member { node, store });
+    let (member, address) = (Member { node, store }, "".into());
+    let other = MemberChange::AddLearner { member, address };
     assert_eq!(found(&[other]), None, "another store");
 }

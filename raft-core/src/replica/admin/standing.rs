@@ -87,13 +87,9 @@ impl Admin {
 
 #[cfg(test)]
 mod tests {
-    use alloc::boxed::Box;
-
     use super::*;
-    use crate::node::tests::{from_node_2, identity};
-    use crate::{
-        Body, Configuration, Event, Index, Input, Node, Options, Restored, Round, Session, Term,
-    };
+    use crate::node::tests::{heartbeat, identity};
+    use crate::{Configuration, Event, Index, Input, Node, Options, Restored, Round};
 
     /// Regression: a new node behind a slow link was called removed whenever a heartbeat was late.
     #[test]
@@ -108,18 +104,7 @@ mod tests {
             let standing = Standing::of(&status, at, Span::from_millis(120_000));
             (status.leader.is_some(), standing)
         };
-        let session = Session {
-            term: Term(1),
-            ..Session::default()
-        };
-        let body = Body::Heartbeat {
-            commit: Index(0),
-            read_index: Index(9),
-            round: Round(1),
-            promise: Span(0),
-            priority: 1,
-        };
-        let heartbeat = Input::Receive(Box::new(from_node_2(1, session, body)));
+        let heartbeat = heartbeat(Round(1), Index(9), Span(0));
         assert_eq!(after(1, heartbeat), (true, Standing::Joining));
         assert_eq!(after(10, Input::Tick), (false, Standing::Joining));
         assert_eq!(after(200, Input::Tick), (false, Standing::Outside));

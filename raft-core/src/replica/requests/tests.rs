@@ -1,6 +1,5 @@
 //! Tests of requests to a whole replica.
 
-use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -62,7 +61,7 @@ impl Driver {
     }
 
     fn receive(&mut self, session: Session, body: Body) -> Replies {
-        self.handle(Input::Receive(Box::new(from_node_2(1, session, body))))
+        self.handle(Input::Receive(from_node_2(1, session, body)))
     }
 
     fn handle(&mut self, input: Input) -> Replies {

@@ -138,49 +138,34 @@ impl SnapshotBackoff {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Index, Term};
 
     const SECOND: u64 = 1_000_000_000;
-
-    fn id(index: u64) -> EntryId {
-        EntryId {
-            term: Term(1),
-            index: Index(index),
-        }
-    }
+    const ID: EntryId = EntryId::of(1, 7);
 
     fn backoff() -> SnapshotBackoff {
         SnapshotBackoff::new(&Options::default())
     }
 
-    /// Notes the start of a reception of 1,000 bytes.
-    fn begin(
-        failures: &mut SnapshotBackoff,
-        now: Time,
-        id: EntryId,
-        result: Result<u64, SnapshotError>,
-    ) {
-        failures.holds::<()>(now, &SnapshotDone::ReceiveBegun(id, 1_000, result));
-    }
-
-    fn fail(failures: &mut SnapshotBackoff, now: Time, id: EntryId) {
-        begin(
-            failures,
-            now,
-            id,
-            Err(SnapshotError::Missing { name: "a".into() }),
-        );
-    }
-
-    /// Counts the reports in a period in which each attempt fails immediately.
-    fn reports_within(failures: &mut SnapshotBackoff, time: Span) -> u64 {
-        let (mut now, mut told) = (Time(0), 0);
-        while now <= Time(time.0) {
-            fail(failures, now, id(7));
-            now = failures.next_deadline().unwrap();
-            told += u64::from(failures.take_due(now).is_some());
+    impl SnapshotBackoff {
+        /// Notes the start of a reception of 1,000 bytes.
+        fn begin(&mut self, now: Time, id: EntryId, result: Result<u64, SnapshotError>) {
+            self.holds::<()>(now, &SnapshotDone::ReceiveBegun(id, 1_000, result));
         }
-        told
+
+        fn fail(&mut self, now: Time, id: EntryId) {
+            self.begin(now, id, Err(SnapshotError::Missing { name: "a".into() }));
+        }
+
+        /// Counts the reports in a period in which each attempt fails immediately.
+        fn reports_within(&mut self, time: Span) -> u64 {
+            let (mut now, mut told) = (Time(0), 0);
+            while now <= Time(time.0) {
+                self.fail(now, ID);
+                now = self.next_deadline().unwrap();
+                told += u64::from(self.take_due(now).is_some());
+            }
+            told
+        }
     }
 
     /// Regression: a follower with a full disk was sent a snapshot with every heartbeat, and logged a warning each
@@ -188,19 +173,16 @@ mod tests {
     #[test]
     fn repeated_failures_are_reported_with_increasing_delay() {
         let mut failures = backoff();
-        fail(&mut failures, Time(0), id(7));
-        assert_eq!(
-            failures.take_due(Time(0)),
-            Some(id(7)),
-            "the first failure is not delayed"
-        );
-        fail(&mut failures, Time(0), id(7));
+        failures.fail(Time(0), ID);
+        let due = failures.take_due(Time(0));
+        assert_eq!(due, Some(ID), "the first failure is not delayed");
+        failures.fail(Time(0), ID);
         assert_eq!(failures.take_due(Time(0)), None);
         assert_eq!(failures.next_deadline(), Some(Time(0) + Span(SECOND / 10)));
-        assert_eq!(failures.take_due(Time(SECOND)), Some(id(7)));
+        assert_eq!(failures.take_due(Time(SECOND)), Some(ID));
         let mut failures = backoff();
-        assert_eq!(reports_within(&mut failures, Span(2 * SECOND)), 6);
-        assert!(reports_within(&mut failures, Span(60 * SECOND)) <= 14);
+        assert_eq!(failures.reports_within(Span(2 * SECOND)), 6);
+        assert!(failures.reports_within(Span(60 * SECOND)) <= 14);
     }
 
     /// If the node no longer needs the snapshot, no attempt shows that there is space again.
@@ -208,15 +190,15 @@ mod tests {
     fn the_disk_is_full_while_a_snapshot_does_not_fit() {
         let mut failures = backoff();
         let full = || Err(SnapshotError::Full { name: "a".into() });
-        begin(&mut failures, Time(0), id(7), full());
-        assert_eq!(failures.take_due(Time(9 * SECOND)), Some(id(7)));
+        failures.begin(Time(0), ID, full());
+        assert_eq!(failures.take_due(Time(9 * SECOND)), Some(ID));
         assert_eq!(failures.needed_bytes(), Some(1_000));
         assert!(matches!(failures.log_needs(None), Input::StorageFull));
         assert_eq!(failures.next_deadline(), Some(Time(10 * SECOND)));
         assert_eq!(failures.take_due(Time(10 * SECOND)), None);
         assert!(matches!(failures.log_needs(None), Input::StorageAvailable));
-        begin(&mut failures, Time(0), id(7), full());
-        begin(&mut failures, Time(0), id(7), Ok(0));
+        failures.begin(Time(0), ID, full());
+        failures.begin(Time(0), ID, Ok(0));
         assert_eq!(failures.needed_bytes(), None);
         assert_eq!(failures.next_deadline(), None);
     }
@@ -224,22 +206,16 @@ mod tests {
     #[test]
     fn an_attempt_is_reported_as_failed_once() {
         let mut failures = backoff();
-        fail(&mut failures, Time(0), id(7));
-        fail(&mut failures, Time(0), id(7));
-        assert_eq!(failures.take_due(Time(0)), Some(id(7)));
+        failures.fail(Time(0), ID);
+        failures.fail(Time(0), ID);
+        assert_eq!(failures.take_due(Time(0)), Some(ID));
         assert_eq!(failures.next_deadline(), None);
-        begin(&mut failures, Time(0), id(7), Ok(0));
-        assert_eq!(
-            failures.next_deadline(),
-            None,
-            "a failure of the previous attempt"
-        );
-        fail(&mut failures, Time(0), id(7));
-        fail(&mut failures, Time(0), id(9));
-        assert_eq!(
-            failures.take_due(Time(SECOND)),
-            Some(id(9)),
-            "the newer snapshot"
-        );
+        failures.begin(Time(0), ID, Ok(0));
+        let deadline = failures.next_deadline();
+        assert_eq!(deadline, None, "a failure of the previous attempt");
+        failures.fail(Time(0), ID);
+        let newer = EntryId::of(1, 9);
+        failures.fail(Time(0), newer);
+        assert_eq!(failures.take_due(Time(SECOND)), Some(newer));
     }
 }

@@ -124,9 +124,9 @@ mod tests {
         }
     }
 
-    fn bytes() -> Vec<u8> {
+    fn bytes_of(image: &impl Image) -> Vec<u8> {
         let mut bytes = Vec::new();
-        image().write(&mut bytes).unwrap();
+        image.write(&mut bytes).unwrap();
         bytes
     }
 
@@ -136,12 +136,12 @@ mod tests {
 
     #[test]
     fn an_image_round_trips() {
-        assert_eq!(read(&bytes()), Ok(image()));
+        assert_eq!(read(&bytes_of(&image())), Ok(image()));
     }
 
     #[test]
     fn a_truncated_image_is_refused() {
-        let bytes = bytes();
+        let bytes = bytes_of(&image());
         for end in 0..bytes.len() {
             assert!(read(&bytes[..end]).is_err(), "of {end} bytes");
         }
@@ -154,10 +154,9 @@ mod tests {
             agreed: Versions::default(),
             ..image()
         };
-        let mut expected = bytes();
+        let mut expected = bytes_of(&image());
         expected.splice(..9, [1]);
-        let mut found = Vec::new();
-        plain.write(&mut found).unwrap();
+        let found = bytes_of(&plain);
         assert_eq!(found, expected);
         assert_eq!(read(&found), Ok(plain));
     }
@@ -165,23 +164,21 @@ mod tests {
     #[test]
     fn a_copy_without_sessions_has_the_same_state_and_clock() {
         let mut copy = Vec::new();
-        copy_without_sessions(&mut &bytes()[..], &mut copy).unwrap();
+        copy_without_sessions(&mut &bytes_of(&image())[..], &mut copy).unwrap();
         let copy = read(&copy).unwrap();
         assert_eq!(copy.machine, image().machine);
         assert_eq!(copy.agreed, AGREED);
-        assert_eq!(
-            copy.sessions,
-            Sessions::starting_at(image().sessions.clock())
-        );
+        let clock = image().sessions.clock();
+        assert_eq!(copy.sessions, Sessions::starting_at(clock));
         assert_ne!(copy.sessions, image().sessions);
     }
 
     #[test]
     fn an_image_of_another_version_or_with_extra_bytes_is_refused() {
-        let mut other = bytes();
+        let mut other = bytes_of(&image());
         other[0] = 3;
         assert!(matches!(read(&other), Err(ImageError::Malformed(_))));
-        let mut longer = bytes();
+        let mut longer = bytes_of(&image());
         longer.push(0);
         assert!(matches!(read(&longer), Err(ImageError::Malformed(_))));
     }

@@ -198,26 +198,20 @@ mod tests {
     use alloc::vec::Vec;
 
     use super::{TableSnapshots, decode, encode};
+    use crate::node::tests::snapshot;
     use crate::replica::{ReplicaImage, Serde, Sessions};
-    use crate::snapshot::SnapshotMeta;
-    use crate::types::{EntryId, Term};
+    use crate::types::EntryId;
     use crate::versions::Versions;
 
     #[test]
     fn a_value_that_is_changed_cut_or_of_another_snapshot_is_refused() {
         let id = EntryId::of(1, 7);
-        let meta = SnapshotMeta {
-            id,
-            term: Term(1),
-            configured: EntryId::ZERO,
-            configuration: Default::default(),
-        };
         let image = ReplicaImage {
             agreed: Versions::default(),
             sessions: Sessions::default(),
             machine: Serde(5_u8),
         };
-        let value = encode(&meta, &image).unwrap();
+        let value = encode(&snapshot(7), &image).unwrap();
         let read = |id, value: &[u8]| decode::<Serde<u8>>(id, value).ok();
         assert_eq!(read(id, &value), Some(image));
         assert_eq!(read(EntryId::of(2, 7), &value), None);
