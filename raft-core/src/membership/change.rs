@@ -279,12 +279,12 @@ impl Configuration {
                 }
                 self.learners.remove(member);
                 self.voters.insert(*member);
-                self.set_address(*member, address)
+                self.set_address(*member, address)?;
             }
             MemberChange::AddLearner { member, address } => {
                 self.check_new(*member)?;
                 self.learners.insert(*member);
-                self.set_address(*member, address)
+                self.set_address(*member, address)?;
             }
             MemberChange::Promote { node } => {
                 let member = self.known(*node)?;
@@ -292,7 +292,6 @@ impl Configuration {
                     return Err(ChangeRefusal::NotALearner(*node));
                 }
                 self.voters.insert(member);
-                Ok(())
             }
             MemberChange::Demote { node } => {
                 let member = self.known(*node)?;
@@ -300,20 +299,18 @@ impl Configuration {
                     return Err(ChangeRefusal::NotAVoter(*node));
                 }
                 self.learners.insert(member);
-                Ok(())
             }
             MemberChange::Remove { node } => {
                 let member = self.known(*node)?;
                 self.voters.remove(&member);
                 self.learners.remove(&member);
                 self.addresses.remove(&member);
-                Ok(())
             }
             MemberChange::SetAddress { node, address } => {
-                let member = self.known(*node)?;
-                self.set_address(member, address)
+                self.set_address(self.known(*node)?, address)?;
             }
         }
+        Ok(())
     }
 
     /// Returns a member whose new address belongs to another member.

@@ -6,7 +6,7 @@
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
@@ -124,13 +124,8 @@ impl fmt::Display for Configuration {
         ];
         let mut space = "";
         for (name, members) in parts.into_iter().filter(|(_, some)| !some.is_empty()) {
-            write!(f, "{space}{name}")?;
-            for (before, member) in core::iter::once('=')
-                .chain(core::iter::repeat(','))
-                .zip(members)
-            {
-                write!(f, "{before}{}", member.node)?;
-            }
+            let nodes: Vec<String> = members.iter().map(|it| it.node.to_string()).collect();
+            write!(f, "{space}{name}={}", nodes.join(","))?;
             space = " ";
         }
         Ok(())
@@ -186,10 +181,7 @@ impl Configurations {
     #[must_use]
     pub fn at(&self, index: Index) -> (EntryId, &Arc<Configuration>) {
         let place = self.later().partition_point(|(id, _)| id.index <= index);
-        let (id, configuration) = match place.checked_sub(1) {
-            Some(place) => &self.later()[place],
-            None => &self.base,
-        };
+        let (id, configuration) = self.later()[..place].last().unwrap_or(&self.base);
         (*id, configuration)
     }
 

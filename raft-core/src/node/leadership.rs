@@ -36,14 +36,8 @@ impl Leadership {
     #[must_use]
     pub fn report_after(self, known: Option<Self>) -> Option<Self> {
         let had = known.and_then(|known| known.token);
-        let next = if had.is_some() && self.token.is_some() && had != self.token {
-            Self {
-                token: None,
-                ..self
-            }
-        } else {
-            self
-        };
+        let token = self.token.filter(|_| had.is_none() || had == self.token);
+        let next = Self { token, ..self };
         (known != Some(next)).then_some(next)
     }
 }

@@ -339,10 +339,7 @@ impl Node {
         newcomers: &[(Member, Versions)],
     ) {
         match self.plan_change(change, newcomers) {
-            Ok(None) => {
-                let id = self.configurations.latest_id();
-                self.finish_control(asker, ControlOutcome::Changed(id));
-            }
+            Ok(None) => self.change_done(Some(asker)),
             Ok(Some(new)) => self.start_change(asker, new, change.way),
             Err(outcome) => self.finish_control(asker, outcome),
         }

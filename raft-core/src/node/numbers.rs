@@ -131,13 +131,9 @@ impl Node {
 
     /// Skips numbers, as if this node had forwarded so many messages of each kind.
     pub(crate) fn skip_numbers(&mut self, count: u64) {
-        let counted = self.counted();
-        for number in [
-            &mut counted.proposals,
-            &mut counted.reads,
-            &mut counted.controls,
-        ] {
-            *number += count.min(SKIPPED_MAX);
-        }
+        let (counted, count) = (self.counted(), count.min(SKIPPED_MAX));
+        counted.proposals += count;
+        counted.reads += count;
+        counted.controls += count;
     }
 }

@@ -519,38 +519,34 @@ impl Node {
 
     /// Holds proposals back from the leader of `term`, which returned one.
     pub(super) fn leader_resigned(&mut self, leader: Member, term: Term) {
-        if self.waits_after(leader, term) {
-            self.rare_mut().vacancy.proposals_returned = true;
+        if self.is_present_leader(leader, term) {
+            self.begin_vacancy().proposals_returned = true;
         }
     }
 
     /// Holds reads back from the leader of `term`, which refused one: it stepped down, or has too many.
     pub(super) fn leader_returned_read(&mut self, leader: Member, term: Term) {
-        if self.waits_after(leader, term) {
-            self.rare_mut().vacancy.reads_returned = true;
+        if self.is_present_leader(leader, term) {
+            self.begin_vacancy().reads_returned = true;
         }
     }
 
     /// Holds requests back from an unreachable leader until its next message, or until there is a new leader.
     pub(super) fn leader_unreachable(&mut self) {
-        self.begin_vacancy();
-        let vacancy = &mut self.rare.get_or_insert_default().vacancy;
+        let vacancy = self.begin_vacancy();
         vacancy.proposals_returned = true;
         vacancy.reads_returned = true;
     }
 
-    /// Starts a wait if `leader` still leads the current term, and returns whether it does.
-    fn waits_after(&mut self, leader: Member, term: Term) -> bool {
-        let leads = self.hard_state.term == term && self.leader() == Some(leader);
-        if leads {
-            self.begin_vacancy();
-        }
-        leads
+    /// Returns whether `leader` still leads `term`, and that is the current term.
+    fn is_present_leader(&self, leader: Member, term: Term) -> bool {
+        self.hard_state.term == term && self.leader() == Some(leader)
     }
 
-    fn begin_vacancy(&mut self) {
-        let until = self.now + self.options.election_timeout;
-        self.rare_mut().vacancy.until = until;
+    fn begin_vacancy(&mut self) -> &mut Vacancy {
+        let vacancy = &mut self.rare.get_or_insert_default().vacancy;
+        vacancy.until = self.now + self.options.election_timeout;
+        vacancy
     }
 
     /// Returns when the requests that wait for a leader will be refused.

@@ -79,20 +79,14 @@ impl Restored {
     fn all_configurations(&self) -> Result<Configurations, RestoreError> {
         let base = self.terms.base().index;
         if self.configured.index > base {
-            return Err(RestoreError::Gap {
-                expected: base,
-                found: self.configured.index,
-            });
+            return Err(gap(base, self.configured.index));
         }
         let mut all = Configurations::new(self.configured, self.configuration.clone());
         for (index, configuration) in &self.configurations {
             let index = *index;
             let term = self.terms.term(index);
             let Some(term) = term.filter(|_| index > all.latest_index()) else {
-                return Err(RestoreError::Gap {
-                    expected: all.latest_index(),
-                    found: index,
-                });
+                return Err(gap(all.latest_index(), index));
             };
             all.append(EntryId { term, index }, configuration.clone());
         }
@@ -114,6 +108,10 @@ impl Restored {
         let id = entry.map(|entry| entry.id);
         id.or(snapshot.map(|meta| meta.id)).map(|id| id.index)
     }
+}
+
+const fn gap(expected: Index, found: Index) -> RestoreError {
+    RestoreError::Gap { expected, found }
 }
 
 /// Checks that the last entry of the snapshot is in the log or at its base, and that a compacted log has a snapshot.
@@ -144,16 +142,10 @@ fn check_tail(terms: &TermRuns, tail: &[Entry]) -> Result<(), RestoreError> {
     for entry in tail {
         let next = expected.unwrap_or_default().next();
         if next <= terms.base().index {
-            return Err(RestoreError::Gap {
-                expected: terms.base().index.next(),
-                found: entry.id.index,
-            });
+            return Err(gap(terms.base().index.next(), entry.id.index));
         }
         if expected.is_none() || entry.id.index != next || terms.term(next) != Some(entry.id.term) {
-            return Err(RestoreError::Gap {
-                expected: next,
-                found: entry.id.index,
-            });
+            return Err(gap(next, entry.id.index));
         }
         expected = Some(next);
     }

@@ -42,21 +42,19 @@ impl Admin {
         to: (NodeId, String),
         expect: Option<EntryId>,
     ) -> AdminStep {
-        match expect {
+        if expect.is_none() {
+            let change = AddressChange {
+                to: to.clone(),
+                cluster: status.identity.cluster,
+                found: find(status, to.0),
+                until: now + self.request_timeout,
+                awaited: status.configured,
+                check_at: None,
+            };
+            self.moves.insert(request, change);
+        } else if expect != Some(status.configured) {
             // The member would be looked up in one configuration, and the change applied to another.
-            Some(expected) if expected != status.configured => return stale(status.configured),
-            Some(_) => {}
-            None => {
-                let change = AddressChange {
-                    to: to.clone(),
-                    cluster: status.identity.cluster,
-                    found: find(status, to.0),
-                    until: now + self.request_timeout,
-                    awaited: status.configured,
-                    check_at: None,
-                };
-                self.moves.insert(request, change);
-            }
+            return stale(status.configured);
         }
         attempt(status, to)
     }

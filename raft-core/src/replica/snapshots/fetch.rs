@@ -434,7 +434,7 @@ impl Parts {
     }
 
     /// Takes a part, and returns when it was requested; `None` if it was not.
-    fn take(&mut self, offset: u64, bytes: Bytes) -> Option<Time> {
+    fn take(&mut self, offset: u64, mut bytes: Bytes) -> Option<Time> {
         let Open::Asked { length, since, .. } = self.open.get(&offset)? else {
             return None;
         };
@@ -445,9 +445,8 @@ impl Parts {
             self.stride = found;
             self.next = offset + found;
         }
-        let keep = usize::try_from(wanted.min(found)).unwrap_or(usize::MAX);
-        self.open
-            .insert(offset, Open::Here(bytes.slice(..keep.min(bytes.len()))));
+        bytes.truncate(usize::try_from(wanted).unwrap_or(usize::MAX));
+        self.open.insert(offset, Open::Here(bytes));
         Some(since)
     }
 }
