@@ -235,6 +235,7 @@ impl FromStr for Order {
     fn from_str(text: &str) -> Result<Self, OrderError> {
         let wrong = || OrderError(text.to_string());
         let id = |word: &str| word.parse().map(NodeId).map_err(|_| wrong());
+        let version = |word: &str| word.parse().map_err(|_| wrong());
         let words: Vec<&str> = text.split_whitespace().collect();
         match words[..] {
             ["add", node] => Ok(Self::Add { node: id(node)? }),
@@ -249,19 +250,13 @@ impl FromStr for Order {
             }),
             ["add", node, "at-once"] => Ok(Self::AddAtOnce { node: id(node)? }),
             ["remove", node, "at-once"] => Ok(Self::RemoveAtOnce { node: id(node)? }),
-            ["transfer", node] => Ok(Self::Transfer {
-                to: Some(id(node)?),
-            }),
+            ["transfer", to] => Ok(Self::Transfer { to: Some(id(to)?) }),
             ["transfer"] => Ok(Self::Transfer { to: None }),
             ["step-down"] => Ok(Self::StepDown),
             ["reset"] => Ok(Self::Reset),
             ["solo"] => Ok(Self::Solo),
-            ["agree", version] => Ok(Self::Agree {
-                version: version.parse().map_err(|_| wrong())?,
-            }),
-            ["install", version] => Ok(Self::Install {
-                version: version.parse().map_err(|_| wrong())?,
-            }),
+            ["agree", word] => version(word).map(|version| Self::Agree { version }),
+            ["install", word] => version(word).map(|version| Self::Install { version }),
             _ => Err(wrong()),
         }
     }

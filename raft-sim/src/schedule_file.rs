@@ -80,12 +80,8 @@ impl Schedule {
     /// Creates the schedule of a shrunk failure of the built-in workload.
     #[must_use]
     pub fn of(shrunk: &Shrunk, plant: Option<String>) -> Self {
-        let ask = |op| {
-            (
-                op,
-                RegisterWorkload.request(&mut Draw::new(shrunk.plan.seed, op)),
-            )
-        };
+        let request = |op| RegisterWorkload.request(&mut Draw::new(shrunk.plan.seed, op));
+        let requests = shrunk.ops().into_iter().map(|op| (op, request(op)));
         Self {
             plan: Plan {
                 faults: Vec::new(),
@@ -93,7 +89,7 @@ impl Schedule {
                 ..shrunk.plan.clone()
             },
             plant,
-            requests: shrunk.ops().into_iter().map(ask).collect(),
+            requests: requests.collect(),
             lines: shrunk.lines.clone(),
         }
     }
@@ -122,21 +118,13 @@ impl Schedule {
     /// The first invalid line.
     pub fn parse(text: &str) -> Result<Self, ScheduleError> {
         let mut schedule = Self::empty();
-        for (number, line) in text.lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
-                continue;
+        let in_line = |line| move |error| ScheduleError { line, error };
+        for (line, number) in text.lines().map(str::trim).zip(1..) {
+            if !line.is_empty() && !line.starts_with('#') {
+                schedule.take(line).map_err(in_line(number))?;
             }
-            let result = schedule.take(line);
-            result.map_err(|error| ScheduleError {
-                line: number + 1,
-                error,
-            })?;
         }
-        schedule.check().map_err(|error| ScheduleError {
-            line: text.lines().count(),
-            error,
-        })?;
+        schedule.check().map_err(in_line(text.lines().count()))?;
         Ok(schedule)
     }
 
@@ -189,37 +177,31 @@ impl Schedule {
                     number(bytes, "log_tail_bytes_max and a number")?;
             }
             ["option", name, value] => set_option(&mut self.plan.options, name, value)?,
-            _ => self.take_step(line, &words)?,
+            _ => self.take_step(line, words)?,
         }
         Ok(())
     }
 
-    fn take_step(&mut self, line: &str, words: &[&str]) -> Result<(), LineError> {
+    fn take_step(&mut self, line: &str, mut words: Vec<&str>) -> Result<(), LineError> {
         // The command or query follows the number of the request.
         let verb = words
             .iter()
             .position(|word| *word == "request" || *word == "in-session");
         let behind = verb.map(|verb| verb + if words[verb] == "request" { 3 } else { 7 });
-        let what = behind.and_then(|behind| words.get(behind));
-        let Some(what) = what.filter(|what| !what.starts_with('@')) else {
+        let is_request = |at: &usize| words.get(*at).is_some_and(|it| !it.starts_with('@'));
+        let Some(behind) = behind.filter(is_request) else {
             self.lines.push(line.parse()?);
             return Ok(());
         };
-        let rest = words.iter().enumerate();
-        let rest = rest.filter(|(at, _)| Some(*at) != behind);
-        let rest: Vec<&str> = rest.map(|(_, word)| *word).collect();
-        let line: Line = rest.join(" ").parse()?;
-        let Some(op) = line.step.asks() else {
-            self.lines.push(line);
-            return Ok(());
-        };
-        let command = what.parse().map(Request::Command);
-        let request = command.or_else(|_| what.parse().map(Request::Query));
-        let request = request.map_err(|_| LineError {
-            expected: "a register command like a=5, a+=5 or a:3>5, or a register",
-            found: (*what).to_string(),
-        })?;
-        self.requests.insert(op, request);
+        let what = words.remove(behind);
+        let line: Line = words.join(" ").parse()?;
+        if let Some(op) = line.step.asks() {
+            let command = what.parse().map(Request::Command);
+            let request = command.or_else(|_| what.parse().map(Request::Query));
+            let expected = "a register command like a=5, a+=5 or a:3>5, or a register";
+            let request = request.map_err(|_| LineError::new(expected, what))?;
+            self.requests.insert(op, request);
+        }
         self.lines.push(line);
         Ok(())
     }
@@ -260,12 +242,8 @@ impl fmt::Display for Schedule {
             writeln!(f, "profile {}", self.plan.profile)?;
         }
         if !self.plan.priorities.is_empty() {
-            write!(f, "priorities")?;
-            self.plan
-                .priorities
-                .iter()
-                .try_for_each(|p| write!(f, " {p}"))?;
-            writeln!(f)?;
+            let priorities: Vec<String> = self.plan.priorities.iter().map(u32::to_string).collect();
+            writeln!(f, "priorities {}", priorities.join(" "))?;
         }
         if let Some(plant) = &self.plant {
             writeln!(f, "plant {plant}")?;

@@ -303,27 +303,26 @@ impl FromStr for Line {
         let [verb, first, rest @ ..] = words.as_slice() else {
             return Err(wrong(STEPS));
         };
+        let node = || first.parse().map(NodeId).map_err(|_| wrong(STEPS));
         let step = if *verb == "deliver" {
             let message = parse_sent(first, rest).ok_or_else(|| {
                 wrong("deliver FROM>TO, the message's name and contents, and optionally #NTH")
             })?;
             Step::Deliver { message }
         } else if *verb == "order" {
-            let node = first.parse().map_err(|_| wrong(STEPS))?;
             let order = rest.join(" ").parse();
             Step::Order {
-                node: NodeId(node),
+                node: node()?,
                 order: order.map_err(|_| wrong("order NODE, and a command like remove 3"))?,
             }
         } else if let ("flip", [file, bit]) = (*verb, rest) {
-            let node = first.parse().map_err(|_| wrong(STEPS))?;
             Step::Flip {
-                node: NodeId(node),
+                node: node()?,
                 file: (*file).to_string(),
                 bit: bit.parse().map_err(|_| wrong("flip NODE FILE BIT"))?,
             }
         } else {
-            parse_step(verb, first, rest).ok_or_else(|| wrong(STEPS))?
+            parse_step(verb, node()?, rest).ok_or_else(|| wrong(STEPS))?
         };
         let acts = step.is_input() && !held;
         Ok(Self { step, at, acts })
@@ -344,8 +343,7 @@ fn parse_sent(link: &str, rest: &[&str]) -> Option<Sent> {
     })
 }
 
-fn parse_step(verb: &str, node: &str, rest: &[&str]) -> Option<Step> {
-    let node = NodeId(node.parse().ok()?);
+fn parse_step(verb: &str, node: NodeId, rest: &[&str]) -> Option<Step> {
     let numbers = rest.iter().map(|word| word.parse().ok());
     let numbers: Vec<u64> = numbers.collect::<Option<_>>()?;
     let trouble = |peer, trouble| Step::Trouble {

@@ -267,9 +267,7 @@ pub fn simulated(span: Span) -> String {
 
 impl fmt::Display for Sweep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (Some(first), Some(last)) =
-            (self.records.values().next(), self.records.values().last())
-        else {
+        let Some((first, last)) = self.records().next().zip(self.records().last()) else {
             return writeln!(f, "nothing ran");
         };
         writeln!(
@@ -302,10 +300,8 @@ impl fmt::Display for Sweep {
         writeln!(f, "{:<28} {time:>16}", "simulated time")?;
         writeln!(f, "{:<28} {:016x}", "hash of all runs", self.hash())?;
         let mut hits: BTreeMap<&str, u64> = BTreeMap::new();
-        for record in self.records.values() {
-            for (name, count) in &record.hits {
-                *hits.entry(name).or_default() += count;
-            }
+        for (name, count) in self.records().flat_map(|record| &record.hits) {
+            *hits.entry(name).or_default() += count;
         }
         if !hits.is_empty() {
             writeln!(f, "faults injected")?;

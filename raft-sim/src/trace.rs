@@ -1,5 +1,6 @@
 //! The events of a run, in order, as text and as data for the timeline page.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use raft_core::replica::RequestError;
@@ -118,7 +119,7 @@ pub struct TraceEvent {
 pub struct Trace {
     /// Events in chronological order.
     pub events: Vec<TraceEvent>,
-    commits: Vec<Index>,
+    commits: BTreeMap<NodeId, Index>,
 }
 
 impl Trace {
@@ -128,13 +129,8 @@ impl Trace {
 
     /// Records the commit index if it changed.
     pub(crate) fn observe(&mut self, at: Time, node: NodeId, status: &Status<'_>) {
-        let place = usize::try_from(node.0).unwrap_or(0);
-        if self.commits.len() <= place {
-            self.commits.resize(place + 1, Index(0));
-        }
         let index = status.commit_index;
-        if self.commits[place] != index {
-            self.commits[place] = index;
+        if self.commits.insert(node, index).unwrap_or_default() != index {
             self.note(at, Happening::Commit { node, index });
         }
     }
@@ -215,13 +211,12 @@ impl Happening {
 
     pub(crate) fn log(node: NodeId, persist: &Persist) -> Self {
         let Some(first) = persist.entries.first() else {
-            let text = match &persist.hard_state {
-                Some(state) => {
-                    let vote = state
-                        .voted_for
-                        .map(|vote| format!(" and a vote for node {}", vote.node));
-                    format!("writes term {}{}", state.term, vote.unwrap_or_default())
+            let state = persist.hard_state.as_ref();
+            let text = match state.map(|state| (state.term, state.voted_for)) {
+                Some((term, Some(vote))) => {
+                    format!("writes term {term} and a vote for node {}", vote.node)
                 }
+                Some((term, None)) => format!("writes term {term}"),
                 None => "writes nothing".to_string(),
             };
             return Self::Disk { node, text };
@@ -368,11 +363,8 @@ pub(crate) fn message_text(envelope: &Envelope) -> String {
             entries,
         } => {
             let last = entries.last().map_or(*previous, |entry| entry.id);
-            format!(
-                "term={term} previous={} last={} commit={commit}",
-                id(*previous),
-                id(last)
-            )
+            let (previous, last) = (id(*previous), id(last));
+            format!("term={term} previous={previous} last={last} commit={commit}")
         }
         Body::AppendReply(outcome) => format!("term={term} {}", outcome_text(outcome)),
         Body::Heartbeat { commit, .. } => format!("term={term} commit={commit}"),
@@ -392,25 +384,16 @@ pub(crate) fn message_text(envelope: &Envelope) -> String {
         Body::ForwardProposalsReply { outcomes } => {
             format!("term={term} outcomes={}", outcomes.len())
         }
-        Body::ForwardReadReply { index } => match index {
-            Some(index) => format!("term={term} index={index}"),
-            None => format!("term={term} index=none"),
-        },
+        Body::ForwardReadReply { index: Some(index) } => format!("term={term} index={index}"),
+        Body::ForwardReadReply { index: None } => format!("term={term} index=none"),
         Body::ForwardControl { control } => format!("term={term} {control:?}"),
         Body::ForwardControlReply { outcome } => format!("term={term} {outcome:?}"),
         Body::AskMembership { last } => format!("term={term} last={}", id(*last)),
         Body::NotAMember { configured } => format!("term={term} configured={}", id(*configured)),
         Body::TimeoutNow { last, .. } => format!("term={term} last={}", id(*last)),
         Body::RequestLeadership { priority } => format!("term={term} priority={priority}"),
-        Body::InstallSnapshot {
-            id: at_least,
-            source,
-        } => {
-            format!(
-                "term={term} at_least={} source={}",
-                id(*at_least),
-                source.node
-            )
+        Body::InstallSnapshot { id: end, source } => {
+            format!("term={term} at_least={} source={}", id(*end), source.node)
         }
         Body::FetchSnapshot {
             at_least, offset, ..
