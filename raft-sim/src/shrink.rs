@@ -391,19 +391,16 @@ fn without_times(lines: Vec<Line>, mut fails: impl FnMut(&[Line]) -> Option<bool
 }
 
 fn strip_times(lines: &[Line], keep: &BTreeSet<usize>) -> Vec<Line> {
-    let lines = lines.iter().enumerate();
+    let mut lines = lines.to_vec();
+    for (place, line) in lines.iter_mut().enumerate() {
+        line.at.take_if(|_| !keep.contains(&place));
+    }
     lines
-        .map(|(place, line)| Line {
-            at: line.at.filter(|_| keep.contains(&place)),
-            ..line.clone()
-        })
-        .collect()
 }
 
 /// Removes nodes without steps, and renumbers the others from 1.
 fn renumbered(lines: &[Line], nodes: u64) -> Option<(u64, Vec<Line>)> {
     let used: BTreeSet<NodeId> = lines.iter().map(|line| line.step.node()).collect();
-    let used: Vec<NodeId> = used.into_iter().collect();
     if used.is_empty() || used.len() as u64 == nodes {
         return None;
     }
@@ -411,11 +408,9 @@ fn renumbered(lines: &[Line], nodes: u64) -> Option<(u64, Vec<Line>)> {
         let place = used.iter().position(|known| *known == node);
         place.map(|place| NodeId(place as u64 + 1))
     };
-    let mut fewer = Vec::new();
-    for line in lines {
-        let mut line = line.clone();
+    let mut fewer = lines.to_vec();
+    for line in &mut fewer {
         line.step.rename(&number)?;
-        fewer.push(line);
     }
     Some((used.len() as u64, fewer))
 }

@@ -105,10 +105,9 @@ impl Shrunk {
 
     /// Formats the minimal run, one line for each step, with the texts of requests.
     fn steps(&self, texts: &BTreeMap<u64, String>) -> String {
-        let text = |op| {
-            texts
-                .get(&op)
-                .map_or_else(String::new, |text| format!(": {text}"))
+        let text = |op| match texts.get(&op) {
+            Some(text) => format!(": {text}"),
+            None => String::new(),
         };
         let mut story = title(&self.violation);
         if self.lines.is_empty() {

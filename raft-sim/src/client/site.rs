@@ -114,11 +114,7 @@ impl<S: Machine + 'static> Site<S> {
         }) = mishap.clone()
         {
             let at = arrival + after;
-            let target = if at_leader {
-                Target::Leader
-            } else {
-                Target::Node(node)
-            };
+            let target = Target::leader_or(node, at_leader);
             self.run.add_fault(Fault::new(at, target, kind, lasts));
             self.calm_until = at + lasts + CALM;
         }

@@ -189,8 +189,7 @@ fn is_command(line: &str) -> bool {
 
 impl fmt::Debug for Playground {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut playground = f.debug_struct("Playground");
-        playground
+        f.debug_struct("Playground")
             .field("lines", &self.lines)
             .field("undone", &self.undone)
             .finish_non_exhaustive()

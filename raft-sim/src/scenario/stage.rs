@@ -306,7 +306,7 @@ impl Stage {
         for link in self.links(link)? {
             self.traffic.blocks.push(Block {
                 link,
-                words: owned(words),
+                words: words.iter().map(ToString::to_string).collect(),
                 passes,
                 stop,
             });
@@ -320,7 +320,7 @@ impl Stage {
             ["all"] => self.traffic.take_all(),
             [link, words @ ..] => {
                 let links = self.links(link)?;
-                let taken = self.traffic.take(&links, &owned(words));
+                let taken = self.traffic.take(&links, words);
                 taken.into_iter().collect()
             }
             [] => return Err(wrong("a link like 1>2 or *>*, or \"all\"", line)),
@@ -436,10 +436,6 @@ fn after<'a>(words: &'a [&'a str], line: &str) -> Result<(&'a [&'a str], u32), C
     };
     let expected = |_| wrong("a number after \"after\"", line);
     Ok((words, passes.parse().map_err(expected)?))
-}
-
-fn owned(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).to_string()).collect()
 }
 
 fn pairs(from: &[NodeId], to: &[NodeId]) -> impl Iterator<Item = Link> {

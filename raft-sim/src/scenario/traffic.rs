@@ -23,10 +23,12 @@ impl Flight {
         (self.envelope.from.member.node, self.envelope.to.node)
     }
 
-    fn says(&self, words: &[String]) -> bool {
+    fn says(&self, words: &[impl AsRef<str>]) -> bool {
         let text = message_text(&self.envelope);
         let said = || text.split(' ').chain([message_name(&self.envelope.body)]);
-        words.iter().all(|word| said().any(|other| other == word))
+        words
+            .iter()
+            .all(|word| said().any(|it| it == word.as_ref()))
     }
 
     pub(super) fn happening(&self, fate: Fate) -> Happening {
@@ -94,7 +96,7 @@ impl Traffic {
     }
 
     /// Removes and returns the oldest held message on these links that contains all these words.
-    pub(super) fn take(&mut self, links: &[Link], words: &[String]) -> Option<Flight> {
+    pub(super) fn take(&mut self, links: &[Link], words: &[&str]) -> Option<Flight> {
         let wanted = |flight: &Flight| links.contains(&flight.link()) && flight.says(words);
         let place = self.held.iter().position(wanted)?;
         Some(self.held.remove(place))

@@ -441,13 +441,9 @@ impl<S: Machine + 'static> Run<S> {
         let Some((_, term)) = self.cluster.world.leader() else {
             return;
         };
-        for node in away {
-            self.disconnect(*node);
-        }
+        self.disconnect(away);
         self.wait(8, |_| false);
-        for node in away {
-            self.reconnect(*node);
-        }
+        self.reconnect(away);
         self.wait(8, |_| false);
         let world = &self.cluster.world;
         let terms = nodes.iter().filter_map(|it| Some(world.status(*it)?.term));

@@ -80,7 +80,7 @@ impl<S: Machine + 'static> Run<S> {
             // The follower learns the term from another node.
             self.cut(&[(node, follower)]);
             self.lead(leader, node);
-            self.reconnect(node);
+            self.reconnect(&[node]);
             self.commits_something(&[leader]);
             self.fill_older_disks(Self::has_converged);
         }
@@ -94,8 +94,8 @@ impl<S: Machine + 'static> Run<S> {
         draw: &mut Draw,
     ) {
         let (image, lag) = (self.cluster.disk(node).image(), draw.percent(50));
-        for node in spared.iter().filter(|_| lag) {
-            self.disconnect(*node);
+        if lag {
+            self.disconnect(spared);
         }
         let is_written = self.commits_something(&[leader])
             && self.wait(4, |run| run.cluster.world.judge.has_all(node));
@@ -113,7 +113,7 @@ impl<S: Machine + 'static> Run<S> {
         if knows && !spared.is_empty() {
             self.cluster.kill(leader);
             self.restart(node, None);
-            spared.iter().for_each(|node| self.reconnect(*node));
+            self.reconnect(spared);
             self.wait(30, |run| run.cluster.leader().is_some());
             match self.cluster.leader() {
                 Some(next) if self.cluster.status(next).last.index <= written => {
@@ -128,8 +128,8 @@ impl<S: Machine + 'static> Run<S> {
             }
             self.start(leader);
         }
-        self.reconnect(node);
-        spared.iter().for_each(|node| self.reconnect(*node));
+        self.reconnect(&[node]);
+        self.reconnect(spared);
     }
 
     /// Checks that a transfer without a target avoids priority 0 (V1), and that changes of leader die down while the
@@ -198,14 +198,12 @@ impl<S: Machine + 'static> Run<S> {
         let read = self.next_request(|_, request| matches!(request, Request::Query(_)));
         self.ask(follower, read);
         self.run_until(self.cluster.now() + heartbeat, |_| false);
-        self.reconnect(follower);
+        self.reconnect(&[follower]);
         self.wait(2, |run| {
             run.cluster.world.judge.requests.open().count() == 0
         });
         self.cluster.kill(leader);
-        for node in self.cluster.nodes() {
-            self.disconnect(node);
-        }
+        self.disconnect(&self.cluster.nodes());
         self.wait(2, |_| false);
         self.cluster.links.mend_all();
         self.cluster.healthy_delay = self.slow_delay();

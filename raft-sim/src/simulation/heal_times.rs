@@ -48,9 +48,7 @@ impl<S: Machine + 'static> Run<S> {
         if allowed >= options.election_timeout {
             return;
         }
-        for node in &spared {
-            self.disconnect(*node);
-        }
+        self.disconnect(&spared);
         self.cluster.healthy_delay = Span(way);
         self.wait(4, |_| false);
         if self.cluster.leader() != Some(leader) || !self.leader_has_committed_all() {
@@ -70,7 +68,7 @@ impl<S: Machine + 'static> Run<S> {
     fn starve(&mut self) -> Option<(NodeId, NodeId, Receiving)> {
         let (leader, _, spared) = self.cast().filter(|_| self.plan.has_long_transfers())?;
         let follower = *spared.first()?;
-        self.disconnect(follower);
+        self.disconnect(&[follower]);
         let lacks = self.last_of(follower).next();
         let pause = Span(self.plan.options.heartbeat_interval.0);
         let end = self.cluster.now() + self.patience();
@@ -78,7 +76,7 @@ impl<S: Machine + 'static> Run<S> {
             let status = run.cluster.world.status(leader);
             status.is_some_and(|status| status.first > lacks)
         });
-        self.reconnect(follower);
+        self.reconnect(&[follower]);
         let is_sent_one = is_written_past
             && self.write_every(pause, leader, end, |run| {
                 run.cluster.world.receiving(follower).is_some()

@@ -107,6 +107,17 @@ pub(crate) const TURN: Span = Span(5 * MILLI);
 pub(crate) const MILLI: u64 = 1_000_000;
 pub(super) const SECOND: u64 = 1_000 * MILLI;
 
+impl Target {
+    /// Returns the leader if `at_leader`, and otherwise this node.
+    pub(crate) const fn leader_or(node: NodeId, at_leader: bool) -> Self {
+        if at_leader {
+            Self::Leader
+        } else {
+            Self::Node(node)
+        }
+    }
+}
+
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -323,11 +334,8 @@ impl Plan {
         let mut at = draw.below(2 * gap);
         while at < self.time.0 {
             let node = NodeId(draw.between(1, self.nodes));
-            let mut target = Target::Node(node);
             let kind = draw.pick(&kinds)(draw, self.nodes);
-            if draw.percent(at_leader) && !kind.ends_a_store() {
-                target = Target::Leader;
-            }
+            let target = Target::leader_or(node, draw.percent(at_leader) && !kind.ends_a_store());
             let lasts = Span(draw.between(MILLI, longest));
             let at_now = Time(at);
             at += draw.below(2 * gap) + 1;
@@ -343,12 +351,7 @@ impl Plan {
                 enders -= 1;
                 ended.push(node);
             }
-            self.faults.push(Fault {
-                at: at_now,
-                target,
-                kind,
-                lasts,
-            });
+            self.faults.push(Fault::new(at_now, target, kind, lasts));
         }
         // Lost stores cannot be part of the core.
         if !ended.is_empty() {
@@ -372,11 +375,7 @@ impl Plan {
             for _ in 0..draw.between(1, burst) {
                 op += 1;
                 let node = NodeId(draw.between(1, self.nodes));
-                let target = if draw.percent(at_leader) {
-                    Target::Leader
-                } else {
-                    Target::Node(node)
-                };
+                let target = Target::leader_or(node, draw.percent(at_leader));
                 let at = Time(at);
                 self.requests.push(Asked { at, target, op });
             }

@@ -39,11 +39,7 @@ impl Plan {
                 handover(draw, self.servers())
             };
             let node = NodeId(draw.between(1, self.servers()));
-            let target = if draw.percent(at_leader) {
-                Target::Leader
-            } else {
-                Target::Node(node)
-            };
+            let target = Target::leader_or(node, draw.percent(at_leader));
             self.push_order(at, target, order);
             at += draw.below(2 * gap) + 1;
         }

@@ -144,13 +144,21 @@ impl<S: Machine + 'static> Run<S> {
         links.collect()
     }
 
-    pub(super) fn disconnect(&mut self, node: NodeId) {
-        self.cut(&self.links_of(node, &AWAY));
+    pub(super) fn disconnect(&mut self, nodes: &[NodeId]) {
+        for node in nodes {
+            self.cut(&self.links_of(*node, &AWAY));
+        }
     }
 
-    pub(super) fn reconnect(&mut self, node: NodeId) {
-        for (from, to) in self.links_of(node, &AWAY) {
-            self.cluster.links.mend(from, to);
+    pub(super) fn reconnect(&mut self, nodes: &[NodeId]) {
+        for node in nodes {
+            self.mend(&self.links_of(*node, &AWAY));
+        }
+    }
+
+    fn mend(&mut self, links: &[Link]) {
+        for (from, to) in links {
+            self.cluster.links.mend(*from, *to);
         }
     }
 
@@ -184,9 +192,7 @@ impl<S: Machine + 'static> Run<S> {
         match &fault.kind {
             FaultKind::Isolate { .. } | FaultKind::Cut { .. } => {
                 let links = self.links_of(node, &fault.kind);
-                for (from, to) in &links {
-                    self.cluster.links.mend(*from, *to);
-                }
+                self.mend(&links);
                 let text = "links are restored".to_string();
                 self.cluster.world.note(|| Happening::Heal { links, text });
             }
