@@ -279,12 +279,12 @@ impl Configuration {
                 }
                 self.learners.remove(member);
                 self.voters.insert(*member);
-                self.set_address(*member, address)
+                self.set_address(*member, address)?;
             }
             MemberChange::AddLearner { member, address } => {
                 self.check_new(*member)?;
                 self.learners.insert(*member);
-                self.set_address(*member, address)
+                self.set_address(*member, address)?;
             }
             MemberChange::Promote { node } => {
                 let member = self.known(*node)?;
@@ -292,7 +292,6 @@ impl Configuration {
                     return Err(ChangeRefusal::NotALearner(*node));
                 }
                 self.voters.insert(member);
-                Ok(())
             }
             MemberChange::Demote { node } => {
                 let member = self.known(*node)?;
@@ -300,20 +299,18 @@ impl Configuration {
                     return Err(ChangeRefusal::NotAVoter(*node));
                 }
                 self.learners.insert(member);
-                Ok(())
             }
             MemberChange::Remove { node } => {
                 let member = self.known(*node)?;
                 self.voters.remove(&member);
                 self.learners.remove(&member);
                 self.addresses.remove(&member);
-                Ok(())
             }
             MemberChange::SetAddress { node, address } => {
-                let member = self.known(*node)?;
-                self.set_address(member, address)
+                self.set_address(self.known(*node)?, address)?;
             }
         }
+        Ok(())
     }
 
     /// Returns a member whose new address belongs to another member.
@@ -394,17 +391,17 @@ impl Configuration {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn learner(node: u64, address: &str) -> MemberChange {
+    pub(crate) fn learner(node: u64, address: &str) -> MemberChange {
         MemberChange::AddLearner {
             member: Member::of(node),
             address: address.into(),
         }
     }
 
-    fn voter(node: u64) -> MemberChange {
+    pub(crate) fn voter(node: u64) -> MemberChange {
         MemberChange::AddVoter {
             member: Member::of(node),
             address: String::new(),

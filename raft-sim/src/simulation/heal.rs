@@ -454,8 +454,8 @@ impl<S: Machine + 'static> Run<S> {
         let Some((_, term)) = self.cluster.world.leader() else {
             return;
         };
+        self.disconnect(away);
         for node in away {
-            self.disconnect(*node);
             self.cluster.world.subscribers[1].place = place(*node);
         }
         let committed = self.cluster.commit_index();
@@ -465,9 +465,7 @@ impl<S: Machine + 'static> Run<S> {
             let text = "a subscriber of a healed cluster does not catch up";
             self.require(has_caught_up, Invariant::FollowersCatchUp, text);
         }
-        for node in away {
-            self.reconnect(*node);
-        }
+        self.reconnect(away);
         self.wait(8, |_| false);
         let world = &self.cluster.world;
         let terms = nodes.iter().filter_map(|it| Some(world.status(*it)?.term));
