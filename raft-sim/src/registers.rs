@@ -17,28 +17,33 @@ const REGISTERS: usize = 26;
 /// A command emits the new value under the name of its register, unless a comparison fails. An addition first emits the
 /// summand, under a key like `a+`. Time and agreements emit events under `time` and `version`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Registers([Option<u64>; REGISTERS], Events);
+pub struct Registers(Contents);
 
-/// The outbox, which exists once it was asked for, and is no part of the state.
+/// The values, and an outbox that exists once it was asked for. It is no part of the state.
 #[derive(Clone, Debug, Default, Eq)]
-struct Events(Option<Outbox>);
+struct Contents {
+    values: [Option<u64>; REGISTERS],
+    outbox: Option<Outbox>,
+}
 
-impl Events {
+impl Contents {
     fn emit(&mut self, key: &[u8], value: u64) {
-        if let Some(outbox) = &mut self.0 {
+        if let Some(outbox) = &mut self.outbox {
             outbox.emit(key, &Serde(value));
         }
     }
 }
 
-impl PartialEq for Events {
-    fn eq(&self, _: &Self) -> bool {
-        true
+impl PartialEq for Contents {
+    fn eq(&self, other: &Self) -> bool {
+        self.values == other.values
     }
 }
 
-impl Hash for Events {
-    fn hash<H: Hasher>(&self, _: &mut H) {}
+impl Hash for Contents {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.values.hash(hasher);
+    }
 }
 
 /// A change of a register: `a=5`, `a+=5`, or `a:3>5` for compare-and-swap.
@@ -88,43 +93,42 @@ impl StateMachine for Registers {
 
     fn apply(&mut self, entry: Applied<RegisterCommand>) -> RegisterReply {
         let RegisterCommand { register, change } = entry.command;
-        let slot = &mut self.0[place(register)];
-        let before = *slot;
+        let before = self.0.values[place(register)];
         let name = letter(register) as u8;
         let value = match change {
             Change::Set(value) => value,
             Change::Add(value) => {
-                self.1.emit(&[name, b'+'], value);
+                self.0.emit(&[name, b'+'], value);
                 before.unwrap_or(0).wrapping_add(value)
             }
             Change::Swap(old, new) if before == Some(old) => new,
             Change::Swap(..) => return before,
         };
-        *slot = Some(value);
-        self.1.emit(&[name], value);
+        self.0.values[place(register)] = Some(value);
+        self.0.emit(&[name], value);
         before
     }
 
     fn elapsed(&mut self, id: EntryId, _: Span) {
-        self.1.emit(b"time", id.index.0);
+        self.0.emit(b"time", id.index.0);
     }
 
     fn version_agreed(&mut self, _: EntryId, version: u32) {
-        self.1.emit(b"version", version.into());
+        self.0.emit(b"version", version.into());
     }
 
     fn outbox(&mut self) -> Option<&mut Outbox> {
-        Some(self.1.0.get_or_insert_default())
+        Some(self.0.outbox.get_or_insert_default())
     }
 
     fn query(&self, query: &RegisterQuery) -> RegisterReply {
-        self.0[place(query.0)]
+        self.0.values[place(query.0)]
     }
 
     type Image = Serde<Vec<Option<u64>>>;
 
     fn image(&self) -> Serde<Vec<Option<u64>>> {
-        Serde(self.0.to_vec())
+        Serde(self.0.values.to_vec())
     }
 
     fn canonical_image(&self) -> Option<u32> {
@@ -133,7 +137,7 @@ impl StateMachine for Registers {
 
     fn restore(&mut self, image: Serde<Vec<Option<u64>>>) {
         let mut values = image.0.into_iter();
-        self.0 = core::array::from_fn(|_| values.next().flatten());
+        self.0.values = core::array::from_fn(|_| values.next().flatten());
     }
 }
 

@@ -21,7 +21,7 @@ use crate::runtime::group::publisher::Update;
 use crate::runtime::group::replies::Completion;
 use crate::types::roster::Roster;
 
-/// The size of the events that one read looks at.
+/// The size of a batch for a subscriber.
 const BATCH_BYTES: usize = 1 << 20;
 /// The interval at which the age of the copy is checked while the node sends no update.
 const CHECK: Duration = Duration::from_millis(250);

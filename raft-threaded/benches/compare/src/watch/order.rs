@@ -44,7 +44,7 @@ impl Event {
     }
 }
 
-/// The events that one subscriber has received.
+/// The events that a subscriber has received.
 #[derive(Debug)]
 pub(super) struct Order {
     place: u64,
