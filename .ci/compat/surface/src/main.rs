@@ -13,18 +13,20 @@ use rustdoc_types::{Crate, Id, ItemEnum, StructKind};
 
 /// Structs that may gain fields: options, which programs build from a default or `new`, and statuses and reports, which
 /// they only read.
-const GROWING_STRUCTS: [&str; 17] = [
+const GROWING_STRUCTS: [&str; 19] = [
     "raft_core::Options",
     "raft_core::Status",
     "raft_core::wal::Salvaged",
     "raft_core::wal::WalOptions",
     "raft_threaded::CertificateStatus",
+    "raft_threaded::ClientPort",
     "raft_threaded::FormatsStatus",
     "raft_threaded::Introduction",
     "raft_threaded::LeaderChangeStatus",
     "raft_threaded::MemberStatus",
     "raft_threaded::NetworkOptions",
     "raft_threaded::ReceivingStatus",
+    "raft_threaded::RemoteOptions",
     "raft_threaded::ReplicationStatus",
     "raft_threaded::ServerOptions",
     "raft_threaded::ServerStatus",
