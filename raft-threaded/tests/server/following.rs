@@ -203,3 +203,20 @@ fn a_client_changes_to_another_cluster_only_if_its_own_is_gone() {
     cluster.servers.clear();
     assert_eq!(client.query(&Described(())), Ok(Vec::new()));
 }
+
+/// The search for a node with a leader took all further requests to another server, although none had failed.
+#[test]
+fn following_the_members_does_not_change_the_server_of_requests() {
+    let cluster = Ledgers::start(3);
+    let (client, writer) = (cluster.remote(1), cluster.remote(2));
+    client.position().unwrap();
+    cluster.network.cut_off(NodeId(1));
+    writer.propose(&append("", 1)).unwrap();
+    drop(writer);
+    eventually("an old state, and a connection to another node", || {
+        let stale = client.query_stale(&Described(())).unwrap();
+        assert!(stale.reply.is_empty(), "the reply is not from node 1");
+        let others = [2, 3].map(|node| cluster.servers[&node].status().unwrap().clients);
+        (stale.age?.0 > 2_000_000_000 && others != [0, 0]).then_some(())
+    });
+}

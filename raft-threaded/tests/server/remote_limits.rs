@@ -109,6 +109,8 @@ fn a_late_reply_to_an_earlier_attempt_is_used() {
         ..Padding::default()
     });
     options.patience = Duration::from_millis(100);
+    // The answers to its polls for the members would keep the connections from being silent.
+    options.follows_members = false;
     let client = client(&options);
     let reply = client.to_async().propose(&Serde(5_000));
     let clients = || server.status().unwrap().clients;

@@ -211,9 +211,11 @@ impl Driver {
                 // Another server may be better, also for new requests.
                 ask.server = self.nodes.next(server, &mut ask.tried);
                 ask.attempts.nodes = self.nodes.after(server).count();
-                // The poll for the members tries unreachable servers without end. Stale reads must not wait for them.
-                let is_probe = ask.task.is_roster() && self.nodes[ask.server].is_unreachable;
-                if self.server == server && !is_probe {
+                // The poll for the members moves other requests only from a lost server to one that may answer.
+                let is_lost = !matches!(failed.1, Cause::Refusal(_));
+                let moves =
+                    !ask.task.is_roster() || is_lost && !self.nodes[ask.server].is_unreachable;
+                if self.server == server && moves {
                     self.server = ask.server;
                 }
                 if let Cause::OtherNode(_) = failed.1 {
