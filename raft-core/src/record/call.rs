@@ -313,10 +313,8 @@ impl Context {
             _ => {
                 let input = self.take_input(kind, rest)?;
                 self.note(&input);
-                Call::Handle(Event {
-                    at: Time(self.now.0),
-                    input,
-                })
+                let at = Time(self.now.0);
+                Call::Handle(Event { at, input })
             }
         };
         Ok((call, None))
@@ -329,10 +327,7 @@ impl Context {
                 envelope.body = take_body(&mut self.index, rest)?;
                 Input::Receive(envelope)
             }
-            INPUT => {
-                let Read(input) = take_value(rest)?;
-                input
-            }
+            INPUT => take_value::<Read>(rest)?.0,
             PROPOSE => {
                 let step: u8 = take_value(rest)?;
                 let request = RequestId(self.request.0.wrapping_add(step.into()));

@@ -121,12 +121,8 @@ pub(super) fn put_section(content: Vec<Bytes>, file: &mut Vec<Bytes>) {
     let length = length.unwrap_or_else(|_| unreachable!("a section is smaller than 4 GiB"));
     let mut crc = crc32fast::Hasher::new();
     content.iter().for_each(|piece| crc.update(piece));
-    file.push(
-        [length, crc.finalize()]
-            .map(u32::to_le_bytes)
-            .concat()
-            .into(),
-    );
+    let header = [length, crc.finalize()].map(u32::to_le_bytes);
+    file.push(header.concat().into());
     file.extend(content);
 }
 
@@ -165,14 +161,12 @@ impl Recording {
             let empty = DecodeError::Control("there is no part".into());
             return Err(content("the header", empty));
         };
-        Ok((
-            Self {
-                occasion,
-                identity,
-                parts,
-            },
-            rest,
-        ))
+        let recording = Self {
+            occasion,
+            identity,
+            parts,
+        };
+        Ok((recording, rest))
     }
 
     /// Returns why and when the recording was saved.
@@ -257,13 +251,10 @@ pub(super) fn open_part(part: &[u8]) -> Result<(Node, Context, &[u8]), DecodeErr
         needed,
         found: part.len() as u64,
     };
-    let (length, rest) = part
-        .split_first_chunk::<CHECKPOINT>()
-        .ok_or_else(|| cut(CHECKPOINT as u64))?;
+    let split = part.split_first_chunk::<CHECKPOINT>();
+    let (length, rest) = split.ok_or_else(|| cut(CHECKPOINT as u64))?;
     let length = u64::from_le_bytes(*length);
-    let checkpoint = usize::try_from(length)
-        .ok()
-        .and_then(|length| rest.split_at_checked(length));
+    let checkpoint = rest.split_at_checked(usize::try_from(length).unwrap_or(usize::MAX));
     let (checkpoint, mut rest) = checkpoint.ok_or_else(|| cut(length))?;
     let node = Node::load(checkpoint)?;
     let now: Time = take_value(&mut rest)?;

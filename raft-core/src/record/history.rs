@@ -156,9 +156,8 @@ impl History {
     pub fn read(file: &[u8]) -> Result<Self, RecordingError> {
         let text = String::from_utf8_lossy(file);
         let mut lines = text.trim_start_matches('\u{feff}').lines();
-        let header = lines
-            .next()
-            .and_then(|line| line.strip_prefix(MAGIC)?.split_once(" node "));
+        let header = lines.next().and_then(|line| line.strip_prefix(MAGIC));
+        let header = header.and_then(|line| line.split_once(" node "));
         let (format, node) = header.ok_or(RecordingError::Foreign)?;
         if format != FORMAT {
             let [found, own] =
@@ -189,17 +188,14 @@ fn months() -> impl Iterator<Item = (u64, u64, u64)> {
 impl Calendar {
     fn parse(text: &str) -> Option<Self> {
         let fields = text.strip_suffix('Z')?.split(['-', 'T', ':', '.']);
-        let fields: Option<Vec<u64>> = fields
-            .map(|field| field.parse::<u16>().ok().map(u64::from))
-            .collect();
+        let number = |field: &str| field.parse::<u16>().ok().map(u64::from);
+        let fields: Option<Vec<u64>> = fields.map(number).collect();
         let [year, month, day, hour, minute, second, milli] = fields?.try_into().ok()?;
         let before = months().take_while(|(y, m, _)| (*y, *m) < (year, month));
         let days = before.map(|(.., days)| days).sum::<u64>() + day.checked_sub(1)?;
         let millis = (((days * 24 + hour) * 60 + minute) * 60 + second) * 1_000 + milli;
-        let nanos = millis
-            .checked_mul(MILLISECOND)
-            .filter(|nanos| *nanos < 1 << 63)?;
-        Some(Self(Time(nanos)))
+        let nanos = millis.checked_mul(MILLISECOND)?;
+        (nanos < 1 << 63).then_some(Self(Time(nanos)))
     }
 }
 

@@ -105,12 +105,9 @@ impl Journal {
         }
         let members = (status.identity.cluster, status.configured);
         if core::mem::replace(&mut self.members, members) != members {
-            let text = format!(
-                "cluster {:.8} has {} since entry {}",
-                members.0.to_string(),
-                status.configuration,
-                members.1
-            );
+            let (cluster, configuration) = (members.0.to_string(), status.configuration);
+            let entry = members.1;
+            let text = format!("cluster {cluster:.8} has {configuration} since entry {entry}");
             self.note(now, Kind::Members, text);
         }
         if core::mem::replace(&mut self.disk, status.disk) != status.disk {
@@ -155,10 +152,8 @@ impl Journal {
         };
         let since = Time(change.at.0.saturating_sub(unnoticed.0));
         if let Some(to) = change.to {
-            let text = format!(
-                "node {} to node {to}, term {}: {reason}",
-                change.from, change.term
-            );
+            let (from, term) = (change.from, change.term);
+            let text = format!("node {from} to node {to}, term {term}: {reason}");
             self.notes.push(Note::new(now, kind, text));
         }
         if is_unplanned {

@@ -63,10 +63,8 @@ pub(super) fn open_chain<D: Disk>(disk: &mut D, names: &[String]) -> Result<Chai
 /// each one.
 fn check_same_store(newer: &Chain, segment: &Segment) -> Result<(), RecoveryError> {
     let mut others = newer.headers.iter().chain(&newer.stale);
-    let (Some(newest), false) = (
-        newer.headers.first(),
-        others.any(|other| other.header.may_follow(&segment.header)),
-    ) else {
+    let is_followed = others.any(|other| other.header.may_follow(&segment.header));
+    let Some(newest) = newer.headers.first().filter(|_| !is_followed) else {
         return Ok(());
     };
     Err(RecoveryError::Foreign {

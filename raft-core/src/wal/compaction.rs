@@ -93,11 +93,10 @@ impl<D: Disk> Wal<D> {
         let dropped = self.segments.remove(&number);
         // Remove the former store's segments durably before the others, as a start does.
         let next = self.segments.values().next();
-        match (dropped, next) {
-            (Some(dropped), Some(next)) if dropped.store() != next.store() => {
-                self.disk.sync_directory()
-            }
-            (Some(_) | None, Some(_) | None) => Ok(()),
+        let pair = dropped.zip(next);
+        if pair.is_some_and(|(dropped, next)| dropped.store() != next.store()) {
+            self.disk.sync_directory()?;
         }
+        Ok(())
     }
 }

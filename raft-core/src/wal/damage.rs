@@ -35,9 +35,8 @@ pub(super) fn check_torn(
     let mut ranges = None;
     let mut offset = walk.end;
     // Most of a segment may never have been written, and must not slow down a start.
-    let end = without_zeros(bytes)
-        .len()
-        .min(bytes.len().saturating_sub(RECORD_HEADER_BYTES)) as u64;
+    let last_header = bytes.len().saturating_sub(RECORD_HEADER_BYTES);
+    let end = without_zeros(bytes).len().min(last_header) as u64;
     while offset < end {
         let knows = peek_watermark(bytes, offset)
             .is_some_and(|mark| mark > walk.end && mark <= offset && mark.is_multiple_of(8));

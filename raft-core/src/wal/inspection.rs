@@ -94,18 +94,15 @@ pub fn inspect<D: Disk>(
 ) -> Result<(), RecoveryError> {
     let names = disk.list()?;
     let chain = open_chain(disk, &names)?;
-    let Some(newest) = chain.headers.last() else {
-        return Err(RecoveryError::Empty);
-    };
+    let newest = chain.headers.last().ok_or(RecoveryError::Empty)?;
     let (end, damage) = read(disk, newest, None)?;
     let state = last_state(newest, &end)?;
     if let Some(missing) = chain.missing.filter(|missing| *missing >= state.oldest) {
         return Err(missing_segment(missing));
     }
     let mut started = state.clone();
-    let snapshot = check_snapshot(disk, &mut started)
-        .ok()
-        .and(started.snapshot);
+    let checked = check_snapshot(disk, &mut started);
+    let snapshot = started.snapshot.filter(|_| checked.is_ok());
     for (place, segment) in chain.headers.iter().enumerate() {
         let next = chain.headers.get(place + 1).map(|next| next.header.link);
         let number = segment.header.number;
@@ -126,9 +123,8 @@ pub fn inspect<D: Disk>(
         }
         show(InspectedFile::Segment(inspected));
     }
-    inspect_snapshots(disk, names, &state, damage.is_some(), |snapshot| {
-        show(InspectedFile::Snapshot(snapshot))
-    });
+    let show = |snapshot| show(InspectedFile::Snapshot(snapshot));
+    inspect_snapshots(disk, names, &state, damage.is_some(), show);
     Ok(())
 }
 
@@ -236,9 +232,8 @@ impl InspectedSegment {
         let (walk, damage) = read(disk, segment, next)?;
         (self.end, self.damage) = (walk.end, damage);
         for (offset, record) in &walk.records {
-            let number = segment.header.number;
-            self.records
-                .push(InspectedRecord::new(number, *offset, record)?);
+            let record = InspectedRecord::new(segment.header.number, *offset, record)?;
+            self.records.push(record);
         }
         Ok(())
     }

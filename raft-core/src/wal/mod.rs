@@ -58,9 +58,10 @@ use self::reading::Point;
 use self::record::{Control, Kind, append_pad, append_record, encode_content, padded};
 use self::rotation::Current;
 pub use self::salvage::{Contradiction, SalvageError, Salvaged, salvage};
-use self::segment::{Beginning, Header, Link, segment_name};
+use self::segment::{Beginning, Header, Link, segment_name, segment_number};
 pub use self::snapshot_error::SnapshotError;
 pub use self::snapshot_image::SnapshotReader;
+use self::snapshot_name::{is_snapshot, is_whole_snapshot};
 pub use self::snapshot_store::{Chunk, SnapshotStore};
 use self::spare::{Room, SPARE_NAME, Spare, is_kept};
 use self::state::{Change, State};
@@ -129,29 +130,16 @@ impl<D: Disk> Wal<D> {
         configuration: &Configuration,
     ) -> Result<(), RecoveryError> {
         let names = disk.list()?;
-        let used = names.iter().find(|name| {
-            segment::segment_number(name).is_some() || snapshot_name::is_whole_snapshot(name)
-        });
-        if let Some(file) = used {
+        let is_used = |name: &&String| segment_number(name).is_some() || is_whole_snapshot(name);
+        if let Some(file) = names.iter().find(is_used) {
             return Err(RecoveryError::Exists { file: file.clone() });
         }
         // Remove the leftovers of an earlier store.
-        for name in names.iter().filter(|name| {
-            *name == SPARE_NAME
-                || *name == FRESH_NAME
-                || is_kept(name)
-                || snapshot_name::is_snapshot(name)
-        }) {
+        let is_spare = |name: &str| name == SPARE_NAME || name == FRESH_NAME || is_kept(name);
+        for name in names.iter().filter(|it| is_spare(it) || is_snapshot(it)) {
             disk.remove(name)?;
         }
-        let header = Header {
-            number: 1,
-            identity,
-            former: identity.member.store,
-            link: Link::default(),
-            begun: 0,
-            allocated: 0,
-        };
+        let header = Header::new(1, identity, identity.member.store, Link::default());
         let state = State::new(configuration, header.number);
         let beginning = Beginning::new(header, (0, block_of(disk)), &[state.record()]);
         let file = disk.create(FRESH_NAME)?;
@@ -335,9 +323,7 @@ impl<D: Disk> Wal<D> {
     /// Fills the last block, so that no later write can damage synced records.
     fn pad(&mut self) {
         let before = self.buffer.len();
-        let Current {
-            seed, chain, end, ..
-        } = self.current;
+        let (seed, chain, end) = (self.current.seed, self.current.chain, self.current.end);
         self.current.chain = append_pad(seed, chain, (end, self.block), &mut self.buffer);
         self.current.end += (self.buffer.len() - before) as u64;
     }

@@ -12,7 +12,7 @@ use crate::event::LogReadOutcome;
 use crate::types::Index;
 
 use super::disk::{Disk, DiskError};
-use super::record::{self, Kind};
+use super::record::{self, Kind, Record};
 use super::segment::segment_name;
 use super::{Wal, walk};
 
@@ -167,11 +167,7 @@ impl<D: Disk> Wal<D> {
         place.checked_sub(1).filter(|_| index <= self.last)
     }
 
-    fn read_record_at(
-        &mut self,
-        segment: u64,
-        offset: u64,
-    ) -> Result<Option<record::Record>, DiskError> {
+    fn read_record_at(&mut self, segment: u64, offset: u64) -> Result<Option<Record>, DiskError> {
         let Some(seed) = self.segments.get(&segment).map(|segment| segment.seed) else {
             return Ok(None);
         };

@@ -60,20 +60,14 @@ impl Recovered {
         let covered = self.state.snapshot.as_ref().map(|meta| meta.id.index);
         let first = covered.unwrap_or(self.state.base.id.index).next();
         let mut points = self.points().iter();
-        let (Some(point), Some((_, newest))) = (
-            points.rfind(|point| point.first <= first),
-            segments.last_key_value(),
-        ) else {
+        let point = points.rfind(|point| point.first <= first);
+        let (Some(point), Some((_, newest))) = (point, segments.last_key_value()) else {
             return Vec::new();
         };
-        let part = |segment, to| Part {
-            segment,
-            from: if segment == point.segment {
-                point.offset
-            } else {
-                0
-            },
-            to,
+        let part = |segment, to| {
+            let is_first = segment == point.segment;
+            let from = if is_first { point.offset } else { 0 };
+            Part { segment, from, to }
         };
         // The header of each segment says where the records of the previous one end.
         let later = segments.range(point.segment + 1..);
@@ -148,12 +142,12 @@ impl Recovered {
         let above = |(at, _): &&(Index, Arc<Configuration>)| *at > base.index;
         self.configurations
             .extend(summary.configurations.iter().filter(above).cloned());
-        self.points
-            .extend(summary.points.iter().map(|(first, offset)| Point {
-                first: *first,
-                segment: number,
-                offset: *offset,
-            }));
+        let points = summary.points.iter().map(|&(first, offset)| Point {
+            first,
+            segment: number,
+            offset,
+        });
+        self.points.extend(points);
         Ok(())
     }
 

@@ -167,9 +167,8 @@ pub(super) fn passes(seed: Seed, bytes: &[u8], ranges: &RangeCrc<'_>, place: usi
         return false;
     };
     let end = record_bytes(header).and_then(|size| place.checked_add(size));
-    end.filter(|end| *end <= bytes.len()).is_some_and(|end| {
-        (&header[..4]).get_u32_le() == ranges.after(seed.hasher(), place + 4, end)
-    })
+    let is_valid = |end| (&header[..4]).get_u32_le() == ranges.after(seed.hasher(), place + 4, end);
+    end.filter(|end| *end <= bytes.len()).is_some_and(is_valid)
 }
 
 /// Returns the size of a record from its header: header, payload and padding. `None` if these bytes cannot be a header
@@ -236,9 +235,7 @@ pub(super) fn peek_watermark(bytes: &Bytes, offset: u64) -> Option<u64> {
         return None;
     }
     let control = bytes.get(payload + 4..payload + 4 + length)?;
-    codec::decode_value::<Control>(control)
-        .ok()
-        .map(|control| control.watermark)
+    Some(codec::decode_value::<Control>(control).ok()?.watermark)
 }
 
 /// Reads the record at `offset` of a segment, whose bytes are given from `origin` on.

@@ -91,14 +91,8 @@ impl Plan {
         newest: &Newest<D::File>,
     ) -> Result<(D::File, Beginning), DiskError> {
         let Spare { file, filled } = spare;
-        let header = Header {
-            number: newest.segment.header.number + 1,
-            identity: newest.identity,
-            former: self.former,
-            link: self.link,
-            begun: 0,
-            allocated: 0,
-        };
+        let number = newest.segment.header.number + 1;
+        let header = Header::new(number, newest.identity, self.former, self.link);
         let beginning = Beginning::new(header, (filled, block_of(disk)), &self.records);
         disk.write_at(&file, 0, &beginning.bytes)?;
         disk.sync(&file)?;
@@ -149,9 +143,7 @@ impl<D: Disk> Wal<D> {
         options.validate()?;
         let names = disk.list()?;
         let chain = open_chain(&mut disk, &names)?;
-        let Some(last) = chain.headers.last() else {
-            return Err(RecoveryError::Empty);
-        };
+        let last = chain.headers.last().ok_or(RecoveryError::Empty)?;
         let newest = Newest::read(&mut disk, *last)?;
         let (number, base) = (newest.segment.header.number, newest.state.base.id.index);
         let mut recovered = Recovered::new(newest.identity, newest.state.clone());
@@ -251,9 +243,7 @@ impl<F> Newest<F> {
             };
             let change = content.change.as_ref();
             state.follow(number, content.control.hard_state, change);
-            identity = change
-                .and_then(|change| change.identity)
-                .unwrap_or(identity);
+            identity = change.and_then(|it| it.identity).unwrap_or(identity);
             if content.voids_log() {
                 valid = place;
             }
@@ -359,10 +349,7 @@ fn remove_stale<D: Disk>(disk: &mut D, names: &[String], chain: &Chain) -> Resul
         remove_snapshots(disk)?;
     }
     remove_segments(disk, &chain.stale)?;
-    for name in names
-        .iter()
-        .filter(|name| *name == FRESH_NAME || is_kept(name))
-    {
+    for name in names.iter().filter(|it| *it == FRESH_NAME || is_kept(it)) {
         disk.remove(name)?;
     }
     Ok(())

@@ -80,14 +80,7 @@ impl<D: Disk> Wal<D> {
             unreachable!("a spare was just filled");
         };
         let number = self.current.seed.number;
-        let header = Header {
-            number: number + 1,
-            identity,
-            former: self.segments[&number].store(),
-            link,
-            begun: 0,
-            allocated: 0,
-        };
+        let header = Header::new(number + 1, identity, self.segments[&number].store(), link);
         let beginning = Beginning::new(header, (spare.filled, self.block), &records);
         let written = self.disk.write_at(&spare.file, 0, &beginning.bytes);
         if let Err(error) = written.and_then(|()| self.disk.sync(&spare.file)) {

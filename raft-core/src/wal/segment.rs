@@ -51,6 +51,23 @@ pub(super) struct Header {
 }
 
 impl Header {
+    /// Returns a header that [`Beginning::new`] completes with the lengths.
+    pub(super) const fn new(
+        number: u64,
+        identity: Identity,
+        former: StorageId,
+        link: Link,
+    ) -> Self {
+        Self {
+            number,
+            identity,
+            former,
+            link,
+            begun: 0,
+            allocated: 0,
+        }
+    }
+
     pub(super) const fn seed(&self, crc: u32) -> Seed {
         Seed {
             number: self.number,
@@ -141,14 +158,8 @@ impl Header {
             cluster,
             member,
         };
-        let header = Self {
-            number,
-            identity,
-            former,
-            link,
-            begun,
-            allocated,
-        };
+        let mut header = Self::new(number, identity, former, link);
+        (header.begun, header.allocated) = (begun, allocated);
         Ok((header, found))
     }
 }
@@ -165,9 +176,7 @@ pub(super) struct Beginning {
 impl Beginning {
     /// Returns where records with these payloads end, without padding.
     fn end(records: &[(Kind, Vec<u8>)]) -> u64 {
-        let sizes = records
-            .iter()
-            .map(|(_, payload)| record_size(payload.len()));
+        let sizes = records.iter().map(|(_, bytes)| record_size(bytes.len()));
         HEADER_BYTES as u64 + sizes.sum::<u64>()
     }
 
@@ -232,6 +241,12 @@ pub(super) fn parse_number(digits: &str) -> Option<u64> {
     digits.parse().ok()
 }
 
+/// Returns the position before an entry. Its term is zero, because it is unknown.
+pub(super) fn before(first: Index) -> EntryId {
+    let (term, index) = (Term(0), first.previous());
+    EntryId { term, index }
+}
+
 /// Entry bytes between two positions from which the log can be read.
 const POINT_BYTES: u64 = 64 << 10;
 
@@ -267,10 +282,7 @@ impl Summary {
         let Some(first) = entries.first().map(|entry| entry.id.index) else {
             return true;
         };
-        let before = EntryId {
-            term: Term(0),
-            index: first.previous(),
-        };
+        let before = before(first);
         if first == Index(0) || crate::entry::check_run(before, entries, Term(u64::MAX)).is_err() {
             return false;
         }
@@ -325,10 +337,7 @@ impl Summary {
     pub(super) fn from_footer(footer: &Footer) -> Option<Self> {
         let mut summary = Self::default();
         if let Some(first) = footer.first {
-            let mut terms = TermRuns::new(EntryId {
-                term: Term(0),
-                index: first.previous(),
-            });
+            let mut terms = TermRuns::new(before(first));
             if !terms.splice(first, &footer.runs, footer.last) {
                 return None;
             }

@@ -91,15 +91,12 @@ impl Arrival {
     }
 
     fn check(&mut self, piece: &[u8]) {
-        self.state = if is_trailer(piece) {
-            if piece == self.scan.trailer() {
-                State::Whole
-            } else {
-                State::Damaged
-            }
-        } else if self.scan.checksums(piece).is_ok() {
+        let (expected, found) = self.scan.checksums(piece);
+        self.state = if !is_trailer(piece) && expected == found {
             self.scan.pass(piece);
             State::Sound
+        } else if piece == self.scan.trailer() {
+            State::Whole
         } else {
             State::Damaged
         };
@@ -151,10 +148,8 @@ mod tests {
         for blocks in [&[][..], &[1], &[BLOCK_BYTES], &[BLOCK_BYTES, 500]] {
             let (beginning, bytes) = file(blocks);
             for piece in PIECES {
-                assert!(
-                    is_whole(&beginning, &bytes, piece),
-                    "{blocks:?} in pieces of {piece}"
-                );
+                let is_accepted = is_whole(&beginning, &bytes, piece);
+                assert!(is_accepted, "{blocks:?} in pieces of {piece}");
             }
         }
     }

@@ -76,14 +76,9 @@ impl Scan {
         hasher.finalize()
     }
 
-    /// Verifies the checksum of a block at this position; returns the expected and the found one if they differ.
-    pub(super) fn checksums(&self, block: &[u8]) -> Result<(), (u32, u32)> {
-        let (expected, found) = (self.checksum(&block[4..]), (&block[..4]).get_u32_le());
-        if expected == found {
-            Ok(())
-        } else {
-            Err((expected, found))
-        }
+    /// Returns the expected and the found checksum of a block at this position.
+    pub(super) fn checksums(&self, block: &[u8]) -> (u32, u32) {
+        (self.checksum(&block[4..]), (&block[..4]).get_u32_le())
     }
 
     /// Moves past a block, given with its header.
@@ -149,7 +144,8 @@ impl Scan {
         block.resize(size, 0);
         let behind = self.offset + BLOCK_HEADER_BYTES as u64;
         file.read_exact(behind, &mut block[BLOCK_HEADER_BYTES..], "a whole block")?;
-        if let Err((expected, found)) = self.checksums(&block) {
+        let (expected, found) = self.checksums(&block);
+        if expected != found {
             let expected = format!("block crc {expected:#010x}");
             return Err(file.damaged(self.offset, expected, format!("{found:#010x}")));
         }
@@ -163,11 +159,8 @@ impl Scan {
         file.read_exact(self.offset, &mut found, "a trailer")?;
         if found != expected {
             let crc = |trailer: &[u8]| (&trailer[16..]).get_u32_le();
-            return Err(file.damaged(
-                self.offset,
-                format!("a trailer with a file crc of {:#010x}", crc(&expected)),
-                format!("{:#010x}", crc(&found)),
-            ));
+            let expected = format!("a trailer with a file crc of {:#010x}", crc(&expected));
+            return Err(file.damaged(self.offset, expected, format!("{:#010x}", crc(&found))));
         }
         let (length, total) = (file.length()?, self.offset + TRAILER_BYTES as u64);
         if length != total {
@@ -286,10 +279,8 @@ impl<'a, D: Disk> SnapshotFile<'a, D> {
         }
         let meta = codec::decode_unbounded(&header[HEADER_BYTES..])
             .map_err(|error| self.damaged(at, "metadata that decodes", error))?;
-        Ok(Head {
-            meta,
-            scan: Scan::new(&header, found),
-        })
+        let scan = Scan::new(&header, found);
+        Ok(Head { meta, scan })
     }
 
     /// Verifies the parts that can be verified without reading the image: the header, that it matches the file's name,

@@ -161,9 +161,9 @@ impl<D: Disk> Source for SnapshotReader<'_, D> {
                 }
                 continue;
             }
-            let count = (buffer.len() - filled).min(self.block.len() - self.taken);
-            buffer[filled..filled + count]
-                .copy_from_slice(&self.block[self.taken..self.taken + count]);
+            let rest = &self.block[self.taken..];
+            let count = (buffer.len() - filled).min(rest.len());
+            buffer[filled..filled + count].copy_from_slice(&rest[..count]);
             self.taken += count;
             filled += count;
         }

@@ -38,16 +38,12 @@ pub(super) fn file_name(id: EntryId, stage: Stage) -> String {
 }
 
 pub(super) fn parse_name(name: &str) -> Option<(EntryId, Stage)> {
-    let stage = Stage::ALL
-        .into_iter()
-        .find(|s| name.ends_with(s.ending()))?;
+    let mut stages = Stage::ALL.into_iter();
+    let stage = stages.find(|stage| name.ends_with(stage.ending()))?;
     let middle = name.strip_prefix(PREFIX)?.strip_suffix(stage.ending())?;
     let (index, term) = middle.split_once('-')?;
-    let id = EntryId {
-        term: Term(parse_number(term)?),
-        index: Index(parse_number(index)?),
-    };
-    Some((id, stage))
+    let (term, index) = (Term(parse_number(term)?), Index(parse_number(index)?));
+    Some((EntryId { term, index }, stage))
 }
 
 /// Returns the file name of a complete snapshot.

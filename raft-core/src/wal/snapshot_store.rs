@@ -249,17 +249,13 @@ impl<D: Disk> SnapshotStore<D> {
     ) -> Result<u64, SnapshotError> {
         let Receiving { total, here, .. } = *self.receiving_of(id)?;
         if offset > here {
-            return Err(SnapshotError::OutOfPlace {
-                expected: here,
-                found: offset,
-            });
+            let (expected, found) = (here, offset);
+            return Err(SnapshotError::OutOfPlace { expected, found });
         }
         let end = offset.saturating_add(bytes.len() as u64);
         if end > total {
-            return Err(SnapshotError::Length {
-                expected: total,
-                found: end,
-            });
+            let (expected, found) = (total, end);
+            return Err(SnapshotError::Length { expected, found });
         }
         let known = usize::try_from(here - offset).unwrap_or(usize::MAX);
         let Some(news) = bytes.get(known..).filter(|news| !news.is_empty()) else {
@@ -295,18 +291,15 @@ impl<D: Disk> SnapshotStore<D> {
     /// received part is removed then.
     pub fn finish_receive(&mut self, id: EntryId) -> Result<SnapshotMeta, SnapshotError> {
         let receiving = self.receiving_of(id)?;
-        if receiving.here != receiving.total {
-            return Err(SnapshotError::Length {
-                expected: receiving.total,
-                found: receiving.here,
-            });
+        let (expected, found) = (receiving.total, receiving.here);
+        if found != expected {
+            return Err(SnapshotError::Length { expected, found });
         }
-        let total = receiving.total;
         let is_whole = receiving.arrival.as_ref().is_some_and(Arrival::is_whole);
         let name = file_name(id, Stage::Receiving);
         let checked = SnapshotFile::open(&mut self.disk, name.clone()).and_then(|mut open| {
             // A part from before a restart may be longer than this file.
-            let meta = if is_whole && open.length()? == total {
+            let meta = if is_whole && open.length()? == expected {
                 open.head_of(id)?.meta
             } else {
                 open.verify(id)?
@@ -389,19 +382,13 @@ impl<D: Disk> SnapshotStore<D> {
         Ok(())
     }
 
-    fn remove_where(
-        &mut self,
-        mut unwanted: impl FnMut(EntryId, Stage) -> bool,
-    ) -> Result<(), DiskError> {
-        let found = list(&mut self.disk)?;
-        let mut removed = false;
-        for (id, stage) in found {
-            if unwanted(id, stage) {
-                self.disk.remove(&file_name(id, stage))?;
-                removed = true;
-            }
+    fn remove_where(&mut self, unwanted: impl Fn(EntryId, Stage) -> bool) -> Result<(), DiskError> {
+        let mut found = list(&mut self.disk)?;
+        found.retain(|(id, stage)| unwanted(*id, *stage));
+        for (id, stage) in &found {
+            self.disk.remove(&file_name(*id, *stage))?;
         }
-        if removed {
+        if !found.is_empty() {
             self.disk.sync_directory()?;
         }
         Ok(())

@@ -90,10 +90,8 @@ impl<D: Disk> Wal<D> {
     fn reserve_less(&mut self) -> bool {
         let (least, _) = self.since_snapshot.limits();
         let size = self.options.segment_bytes;
-        check_room(&mut self.disk, size, least).is_ok()
-            && self
-                .since_snapshot
-                .count_next(&mut self.disk, &self.segments)
+        let (disk, growth) = (&mut self.disk, &mut self.since_snapshot);
+        check_room(disk, size, least).is_ok() && growth.count_next(disk, &self.segments)
     }
 
     /// Returns how much free space is enough for a log that has reported [`DiskError::Full`]: the size of the next segment, and
@@ -147,13 +145,8 @@ fn check_room<D: Disk>(disk: &mut D, size: u64, since_snapshot: u64) -> Result<(
 fn room_needed<D: Disk>(disk: &mut D, size: u64, since_snapshot: u64) -> Result<u64, DiskError> {
     let snapshots = disk.list()?.into_iter();
     let latest = snapshots.filter(|name| is_whole_snapshot(name)).max();
-    let snapshot = match latest {
-        Some(name) => {
-            let file = disk.open(&name)?;
-            disk.length(&file)?
-        }
-        None => 0,
-    };
+    let file = latest.map(|name| disk.open(&name)).transpose()?;
+    let snapshot = file.map_or(Ok(0), |file| disk.length(&file))?;
     Ok(size + snapshot + since_snapshot)
 }
 

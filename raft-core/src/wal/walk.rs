@@ -90,12 +90,10 @@ pub(super) fn read_one<D: Disk>(
     if disk.read_at(file, offset, &mut header)? < header.len() {
         return Ok(None);
     }
-    let Some(size) = record_bytes(&header) else {
+    let fits = |size: &usize| offset.saturating_add(*size as u64) <= length;
+    let Some(size) = record_bytes(&header).filter(fits) else {
         return Ok(None);
     };
-    if offset.saturating_add(size as u64) > length {
-        return Ok(None);
-    }
     let bytes = read_range(disk, file, offset, size as u64)?;
     Ok(read_record(seed, &bytes, offset, offset).ok())
 }

@@ -33,15 +33,13 @@ pub(super) struct Made<'a> {
 impl Made<'_> {
     /// Returns the first and the last entry of a log that are not in the new one.
     pub(super) fn lacks(&self, log: &TermRuns) -> Option<(EntryId, EntryId)> {
-        let last = log.last().index.0;
+        let indexes = (log.base().index.0 + 1..=log.last().index.0).map(Index);
+        let ids = indexes.map(|index| EntryId {
+            term: log.term(index).unwrap_or_default(),
+            index,
+        });
         // If two logs have the same entry, all entries before it are the same, too.
-        let mut different = (log.base().index.0 + 1..=last)
-            .rev()
-            .map(|index| EntryId {
-                term: log.term(Index(index)).unwrap_or_default(),
-                index: Index(index),
-            })
-            .take_while(|id| self.contradicts(*id));
+        let mut different = ids.rev().take_while(|id| self.contradicts(*id));
         let last = different.next()?;
         Some((different.last().unwrap_or(last), last))
     }
@@ -65,11 +63,9 @@ impl Made<'_> {
             return self.pieces[part.piece].term(index);
         }
         // Pieces with the last entry of the snapshot have the same entries before it.
-        let mut pieces = self.pieces.iter();
-        pieces.find_map(|piece| {
-            let is_same = piece.term(base.index) == Some(base.term);
-            let term = piece.term(index).filter(|term| *term > Term(0));
-            term.filter(|_| is_same)
-        })
+        let pieces = self.pieces.iter();
+        let same = pieces.filter(|piece| piece.term(base.index) == Some(base.term));
+        let mut terms = same.filter_map(|piece| piece.term(index));
+        terms.find(|term| *term > Term(0))
     }
 }

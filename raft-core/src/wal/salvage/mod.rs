@@ -130,13 +130,10 @@ pub fn salvage<D: Disk, E: Disk + Clone>(
         id: ground.meta.id,
         committed: ground.meta.term,
     });
-    let pieces: Vec<(usize, &Source, &Fragment)> = sources
-        .iter()
-        .flat_map(|(place, source)| {
-            let fragments = source.fragments.iter();
-            fragments.map(move |piece| (*place, source, piece))
-        })
-        .collect();
+    let mut pieces: Vec<(usize, &Source, &Fragment)> = Vec::new();
+    for (place, source) in &sources {
+        pieces.extend(source.fragments.iter().map(|piece| (*place, source, piece)));
+    }
     let terms: Vec<&TermRuns> = pieces.iter().map(|(_, _, piece)| piece.terms()).collect();
     let route = find_route(&terms, base);
 
@@ -236,14 +233,10 @@ fn contradictions(sources: &[(usize, Source)], made: &Made<'_>) -> Vec<Contradic
 
 /// Returns the voters of a configuration whose logs were not read to the end.
 fn unread(sources: &[(usize, Source)], configuration: &Configuration) -> Vec<Member> {
+    let read = sources.iter().filter(|(_, it)| it.is_read_to_its_end);
+    let read: Vec<Member> = read.map(|(_, source)| source.identity.member).collect();
     let mut members: Vec<Member> = configuration.members().into_iter().collect();
-    members.retain(|member| {
-        let mut read = sources
-            .iter()
-            .filter(|(_, source)| source.is_read_to_its_end);
-        configuration.is_voter(*member)
-            && !read.any(|(_, source)| source.identity.member == *member)
-    });
+    members.retain(|member| configuration.is_voter(*member) && !read.contains(member));
     members
 }
 
@@ -269,12 +262,11 @@ impl Ground {
         let mut whole = Vec::new();
         for (place, source) in sources {
             let names = logs[*place].list()?;
-            let mut found: Vec<_> = names.iter().filter_map(|name| parse_name(name)).collect();
+            let found = names.iter().filter_map(|name| parse_name(name));
             // Snapshots in a wiped store belong to the former store.
-            found.retain(|(_, stage)| {
-                *stage == Stage::Whole && source.identity.cluster != ClusterId::NONE
-            });
-            whole.extend(found.into_iter().map(|(id, _)| (id, *place)));
+            let is_own = source.identity.cluster != ClusterId::NONE;
+            let found = found.filter(|(_, stage)| *stage == Stage::Whole && is_own);
+            whole.extend(found.map(|(id, _)| (id, *place)));
         }
         whole.sort_unstable();
         for (id, place) in whole.into_iter().rev() {
@@ -287,9 +279,7 @@ impl Ground {
                 Err(error) => damage.push((place, error.into_recovery())),
             }
         }
-        let founders = sources
-            .iter()
-            .filter_map(|(_, source)| source.founding.as_ref());
+        let founders = sources.iter().filter_map(|(_, it)| it.founding.as_ref());
         // A node that joined later does not know the initial configuration.
         let known = founders.max_by_key(|founders| !founders.voters.is_empty());
         Ok(known.map(|founders| Self::beginning(founders)))

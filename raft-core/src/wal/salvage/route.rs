@@ -68,11 +68,7 @@ fn lead_up(pieces: &[&TermRuns], mut piece: usize, base: Base) -> Option<Vec<Par
             return follows(pieces[piece], base).then_some(parts);
         }
         let term = pieces[piece].term(first);
-        let meets = |other: &TermRuns| {
-            [first, first.previous()]
-                .map(|at| other.term(at))
-                .contains(&term)
-        };
+        let meets = |it: &TermRuns| it.term(first) == term || it.term(first.previous()) == term;
         let others = pieces.iter().enumerate();
         let earlier = others.filter(|(_, other)| first_of(other) < first && meets(other));
         (piece, _) = earlier.min_by_key(|(_, other)| first_of(other))?;
@@ -115,10 +111,8 @@ mod tests {
 
     /// Returns a base that is known to be committed in the next term.
     fn committed(id: EntryId) -> Base {
-        Base {
-            id,
-            committed: id.term.next(),
-        }
+        let committed = id.term.next();
+        Base { id, committed }
     }
 
     fn check(

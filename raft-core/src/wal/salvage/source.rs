@@ -17,7 +17,7 @@ use crate::wal::chain::{Segment, check_length, segment_of};
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::rebuilt::Recovered;
 use crate::wal::record::{Record, read_record};
-use crate::wal::segment::{HEADER_BYTES, Header, Link, segment_name, segment_number};
+use crate::wal::segment::{HEADER_BYTES, Header, Link, before, segment_name, segment_number};
 use crate::wal::state::State;
 use crate::wal::walk::{Gaps, Walk, content_of, first_state, read_all, summarize, walk};
 use crate::wal::{RecoveryError, damaged, missing_segment};
@@ -52,9 +52,8 @@ impl Fragment {
     fn beginning(identity: Identity, before: EntryId) -> Self {
         let mut state = State::new(&Configuration::default(), 0);
         state.base.id = before;
-        Self {
-            log: Recovered::new(identity, state),
-        }
+        let log = Recovered::new(identity, state);
+        Self { log }
     }
 
     /// Returns the terms of the entries. The term of the base is zero if it is unknown.
@@ -77,11 +76,8 @@ impl Source {
     ///
     /// The damage in its segments, if no header can be read.
     pub(super) fn read<D: Disk>(disk: &mut D) -> Result<Self, RecoveryError> {
-        let Found {
-            chain,
-            has_newest,
-            mut damage,
-        } = Found::look(disk)?;
+        let found = Found::look(disk)?;
+        let (chain, mut damage) = (found.chain, found.damage);
         let Some(oldest) = chain.first().map(|segment| segment.header) else {
             return Err(damage.pop().unwrap_or(RecoveryError::Empty));
         };
@@ -108,7 +104,7 @@ impl Source {
             needed = state.map_or(needed, |state| state.oldest);
         }
         let is_all = !source.fragments.is_empty() || needed >= oldest.number;
-        source.is_read_to_its_end &= has_newest && is_all;
+        source.is_read_to_its_end &= found.has_newest && is_all;
         Ok(source)
     }
 
@@ -126,9 +122,7 @@ impl Source {
         let mut gaps = Gaps::new(segment.seed, &bytes);
         let mut found = walk(segment.seed, &bytes, limit);
         let state = first_state(number, &found.records).ok();
-        let at_first = state
-            .as_ref()
-            .filter(|state| state.base.id == EntryId::ZERO);
+        let at_first = state.as_ref().filter(|it| it.base.id == EntryId::ZERO);
         if let Some(state) = at_first {
             self.founding = Some(state.base.configuration.clone());
         }
@@ -215,12 +209,8 @@ impl Source {
         let added = goes_on.is_some_and(|newest| newest.log.take_in(number, &summary).is_ok());
         if !added {
             let known = self.state.as_ref().map(|state| state.base.id);
-            let before = known.filter(|base| base.index == first.previous());
-            let before = before.unwrap_or(EntryId {
-                term: Term(0),
-                index: first.previous(),
-            });
-            let mut fragment = Fragment::beginning(self.identity, before);
+            let base = known.filter(|base| base.index == first.previous());
+            let mut fragment = Fragment::beginning(self.identity, base.unwrap_or(before(first)));
             if let Err(error) = fragment.log.take_in(number, &summary) {
                 self.damage.push(error);
                 return;
@@ -243,9 +233,8 @@ impl Source {
         let (mut wanted, mut open) = (from, None);
         while wanted <= to {
             let point = place.checked_sub(1).and_then(|place| points.get(place));
-            let Some(point) = point else {
-                return Err(damaged(0, 0, alloc::format!("entry {wanted}"), "none"));
-            };
+            let point =
+                point.ok_or_else(|| damaged(0, 0, alloc::format!("entry {wanted}"), "none"))?;
             let (segment, mut at) = (point.segment, point.offset);
             let next = points.get(place).map(|next| next.first.previous());
             let limit = next.map_or(to, |next| next.min(to));
