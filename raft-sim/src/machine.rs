@@ -228,16 +228,13 @@ impl<S: Machine> Watched<S> {
         self.advance(id);
         self.needs_time |=
             op.is_multiple_of(5) && uses(self.methods, Methods::DEADLINES) == Some(true);
+        let (at, clock) = (id.index, Span(0));
         self.executions.get_mut().push(Execution {
-            at: id.index,
+            at,
             op,
             reply: reply.clone(),
         });
-        Witnessed {
-            at: id.index,
-            clock: Span(0),
-            reply,
-        }
+        Witnessed { at, clock, reply }
     }
 
     /// Creates a machine that keeps its state on a disk, and restores the state found there.
@@ -267,9 +264,8 @@ impl<S: Machine> StateMachine for Watched<S> {
 
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<Self::Reply> {
         let simulated = uses(self.methods, Methods::APPLY_ENCODED);
-        let (tag, own) = command
-            .split_first_chunk()
-            .filter(|_| simulated != Some(false))?;
+        let tagged = command.split_first_chunk();
+        let (tag, own) = tagged.filter(|_| simulated != Some(false))?;
         let name = || call_name::<S>("apply_encoded", id, own);
         let Some(reply) = naming(name, || self.machine.apply_encoded(id, own)) else {
             let command = simulated.and_then(|_| Tagged::decode(&command.to_vec().into()).ok());
@@ -313,11 +309,8 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn query_at(&self, query: &S::Query, clock: Span) -> Self::Reply {
-        Witnessed {
-            at: self.at,
-            clock,
-            reply: self.machine.query_at(query, clock),
-        }
+        let (at, reply) = (self.at, self.machine.query_at(query, clock));
+        Witnessed { at, clock, reply }
     }
 
     fn next_deadline(&self) -> Option<Span> {
@@ -338,9 +331,7 @@ impl<S: Machine> StateMachine for Watched<S> {
 
     fn encode_reply(reply: &Self::Reply) -> Option<Bytes> {
         let inner = S::encode_reply(&reply.reply)?;
-        let mut bytes = reply.at.0.to_le_bytes().to_vec();
-        bytes.extend_from_slice(&inner);
-        Some(Bytes::from(bytes))
+        Some(Bytes::from([&reply.at.0.to_le_bytes(), &*inner].concat()))
     }
 
     fn decode_reply(bytes: &Bytes) -> Option<Self::Reply> {

@@ -137,9 +137,7 @@ impl StateMachine for Registers {
     }
 }
 
-/// One byte for the kind, one for the register, and two numbers.
-const COMMAND_BYTES: usize = 18;
-
+/// The encoding has one byte for the kind, one for the register, and two numbers.
 impl Command for RegisterCommand {
     fn encode(&self) -> Bytes {
         let (kind, one, other) = match self.change {
@@ -147,17 +145,13 @@ impl Command for RegisterCommand {
             Change::Add(value) => (1, value, 0),
             Change::Swap(old, new) => (2, old, new),
         };
-        let mut bytes = [0; COMMAND_BYTES];
-        bytes[0] = kind;
-        bytes[1] = self.register;
-        bytes[2..10].copy_from_slice(&one.to_le_bytes());
-        bytes[10..].copy_from_slice(&other.to_le_bytes());
-        Bytes::copy_from_slice(&bytes)
+        let numbers = [one, other].map(u64::to_le_bytes);
+        Bytes::from([&[kind, self.register], numbers.as_flattened()].concat())
     }
 
     fn decode(bytes: &Bytes) -> Result<Self, CommandError> {
         let wrong = || CommandError(format!("{} bytes are not a register command", bytes.len()));
-        let [kind, register, rest @ ..] = &bytes[..] else {
+        let [kind, register, ref rest @ ..] = bytes[..] else {
             return Err(wrong());
         };
         let ([one, other], []) = rest.as_chunks() else {
@@ -170,10 +164,7 @@ impl Command for RegisterCommand {
             2 => Change::Swap(one, other),
             _ => return Err(wrong()),
         };
-        Ok(Self {
-            register: *register,
-            change,
-        })
+        Ok(Self { register, change })
     }
 }
 
@@ -224,19 +215,16 @@ impl FromStr for RegisterCommand {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let parse = || {
-            let change = |name: &str, change| {
-                let register = register(name)?;
-                Some(Self { register, change })
-            };
-            if let Some((name, value)) = text.split_once("+=") {
-                change(name, Change::Add(value.parse().ok()?))
+            let (name, change) = if let Some((name, value)) = text.split_once("+=") {
+                (name, Change::Add(value.parse().ok()?))
             } else if let Some((name, value)) = text.split_once('=') {
-                change(name, Change::Set(value.parse().ok()?))
+                (name, Change::Set(value.parse().ok()?))
             } else {
                 let (name, values) = text.split_once(':')?;
                 let (old, new) = values.split_once('>')?;
-                change(name, Change::Swap(old.parse().ok()?, new.parse().ok()?))
-            }
+                (name, Change::Swap(old.parse().ok()?, new.parse().ok()?))
+            };
+            register(name).map(|register| Self { register, change })
         };
         parse().ok_or_else(|| {
             format!("expected a register command like a=5, a+=5 or a:3>5, found \"{text}\"")

@@ -152,9 +152,8 @@ impl<R: Runtime> Cluster<R> {
         let sent = seat.step(self.now, &mut self.history)?.sent;
         let chance = seat.observe(&mut self.history)?;
         if seat.busy > ENDLESS {
-            return Err(
-                "is always busy: `step` has to return false once it has nothing to do".into(),
-            );
+            let advice = "`step` has to return false once it has nothing to do";
+            return Err(format!("is always busy: {advice}"));
         }
         let fails = seat.fuse == Some(0);
         seat.fuse = seat.fuse.and_then(|steps| steps.checked_sub(1));

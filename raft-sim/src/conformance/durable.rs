@@ -58,9 +58,8 @@ impl Crash {
         let (had, has) = (self.boot.0, start.boot.0);
         if has <= had {
             let advice = "store the number of each start before it sends a message";
-            return Err(format!(
-                "starts with boot number {has} after {had}: {advice}"
-            ));
+            let text = format!("starts with boot number {has} after {had}: {advice}");
+            return Err(text);
         }
         self.compare_log(start)?;
         // A store without a cluster has promised nothing, and may go back to an earlier term.

@@ -319,11 +319,9 @@ impl Catalogue {
 fn broken_alone(from: &Local, to: &Local) -> Option<Violation> {
     let committed = &from.log[..from.commit.min(from.log.len())];
     if to.commit < from.commit || !to.log.starts_with(committed) {
+        let (before, commit, length) = (from.commit, to.commit, to.log.len());
         let text = format!(
-            "entries up to {} were committed, but the commit index is {}, in a log of {} entries",
-            from.commit,
-            to.commit,
-            to.log.len()
+            "entries up to {before} were committed, but the commit index is {commit}, in a log of {length} entries"
         );
         return Some(to.host.broken(Invariant::CommittedStays, text));
     }
@@ -365,15 +363,13 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn local(&mut self, id: u32) -> Arc<Local> {
-        look(&mut self.locals, id, || {
-            Arc::clone(&self.catalogue.shelves().locals.things[id as usize])
-        })
+        let fetch = || Arc::clone(&self.catalogue.shelves().locals.things[id as usize]);
+        look(&mut self.locals, id, fetch)
     }
 
     pub(super) fn message(&mut self, id: u32) -> Arc<Message> {
-        look(&mut self.messages, id, || {
-            Arc::clone(&self.catalogue.shelves().messages.things[id as usize])
-        })
+        let fetch = || Arc::clone(&self.catalogue.shelves().messages.things[id as usize]);
+        look(&mut self.messages, id, fetch)
     }
 
     /// Returns the result of an event on a node. Computes it if it is new.

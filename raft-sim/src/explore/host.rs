@@ -83,12 +83,11 @@ impl Wish {
                 request,
                 to: Some(member(place).node),
             },
-            Self::Removal(place) => Input::ChangeMembership {
-                request,
-                change: MembershipChange::new([MemberChange::Remove {
-                    node: member(place).node,
-                }]),
-            },
+            Self::Removal(place) => {
+                let node = member(place).node;
+                let change = MembershipChange::new([MemberChange::Remove { node }]);
+                Input::ChangeMembership { request, change }
+            }
         })
     }
 }
@@ -209,9 +208,9 @@ impl Host {
     fn start(at: Time, mut store: Store) -> Self {
         store.boot = store.boot.next();
         let node = Node::new(at, options(), store.restored());
+        let fail = |error| panic!("a node cannot start from its store: {error}");
         Self {
-            node: node
-                .unwrap_or_else(|error| panic!("a node cannot start from its store: {error}")),
+            node: node.unwrap_or_else(fail),
             store,
             writes: VecDeque::new(),
             fetches: None,
@@ -276,23 +275,20 @@ impl Host {
         match &parcel.envelope.body {
             Body::FetchSnapshot { at_least, .. } => {
                 let file = self.store.snapshot(*at_least);
-                let body = file
-                    .as_ref()
-                    .map_or(Body::NoSnapshot, |file| Body::SnapshotChunk {
-                        id: file.meta.id,
-                        offset: 0,
-                        total: 0,
-                        bytes: Bytes::new(),
-                    });
+                let chunk = |file: &File| Body::SnapshotChunk {
+                    id: file.meta.id,
+                    offset: 0,
+                    total: 0,
+                    bytes: Bytes::new(),
+                };
+                let body = file.as_ref().map_or(Body::NoSnapshot, chunk);
                 said.send(self.envelope(from.member, session, body), file);
                 None
             }
             Body::SnapshotChunk { .. } => {
                 let (ticket, at_least) = self.fetches.take_if(answers)?;
-                let file = parcel
-                    .file
-                    .clone()
-                    .filter(|file| file.meta.id.index >= at_least)?;
+                let file = parcel.file.clone();
+                let file = file.filter(|file| file.meta.id.index >= at_least)?;
                 let snapshot = file.meta.clone();
                 self.arrived.push(file);
                 Some(Input::SnapshotReceived { ticket, snapshot })
@@ -328,11 +324,8 @@ impl Host {
         }
         self.store.put(&write, &self.arrived);
         said.installed |= matches!(write.snapshot.as_deref(), Some(SnapshotMark::Installed(_)));
-        Some(Input::Persisted {
-            store: write.store,
-            boot: write.boot,
-            id: write.id,
-        })
+        let (store, boot, id) = (write.store, write.boot, write.id);
+        Some(Input::Persisted { store, boot, id })
     }
 
     fn handle(&mut self, at: Time, input: Input, said: &mut Said) {
@@ -372,11 +365,9 @@ impl Host {
                 return Some(Input::Applied { index });
             }
             Action::ReadLog(read) => {
-                let entries = self.store.read(read.from, read.to);
-                return Some(Input::LogRead {
-                    ticket: read.ticket,
-                    outcome: entries.map_or(LogReadOutcome::Compacted, LogReadOutcome::Entries),
-                });
+                let (ticket, entries) = (read.ticket, self.store.read(read.from, read.to));
+                let outcome = entries.map_or(LogReadOutcome::Compacted, LogReadOutcome::Entries);
+                return Some(Input::LogRead { ticket, outcome });
             }
             Action::TakeSnapshot => return Wish::Snapshot.input(&self.node),
             Action::RestoreSnapshot { snapshot } => {

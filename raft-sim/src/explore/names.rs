@@ -155,10 +155,8 @@ impl Hasher for Tokens {
 
     fn write(&mut self, bytes: &[u8]) {
         for bytes in bytes.chunks(8) {
-            let number = bytes
-                .iter()
-                .fold(0, |number, byte| number << 8 | u64::from(*byte));
-            self.number(number);
+            let digits = bytes.iter().copied().map(u64::from);
+            self.number(digits.fold(0, |number, digit| number << 8 | digit));
         }
     }
 

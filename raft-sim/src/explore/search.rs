@@ -110,9 +110,8 @@ pub fn explore(bounds: &Bounds, limits: Limits, mut tell: impl FnMut(Progress)) 
     let start = Situation::first(bounds.nodes, &catalogue);
     let mut blocks = vec![Vec::new()];
     start.put(bounds.nodes.into(), &mut blocks[0]);
-    let mut walkers: Vec<Walker<'_>> = (0..limits.threads.max(1))
-        .map(|_| Walker::new(bounds, &catalogue))
-        .collect();
+    let walkers = (0..limits.threads.max(1)).map(|_| Walker::new(bounds, &catalogue));
+    let mut walkers: Vec<Walker<'_>> = walkers.collect();
     known.add(walkers[0].print_of(&start), 0);
     let (mut progress, mut sometimes, mut broken) =
         (Progress::default(), Sometimes::default(), None);
@@ -161,11 +160,8 @@ fn tell_course(
     for wanted in &way[1..] {
         let mut next = None;
         walker.follow(&here, |_, step, what| {
-            if let Ok((print, to, _)) = what
-                && print == *wanted
-                && next.is_none()
-            {
-                next = Some((step, to.clone()));
+            if let Some((_, to, _)) = what.ok().filter(|(print, ..)| print == wanted) {
+                next.get_or_insert_with(|| (step, to.clone()));
             }
         });
         let Some((step, to)) = next else {

@@ -205,12 +205,10 @@ impl<'a> Walker<'a> {
         terms.dedup();
         let rank = |term| terms.partition_point(|other| *other < term) as u64;
         let shapes = self.here.iter().map(|local| {
-            let lengths = [local.commit, local.durable.len()].map(|length| length as u64);
-            let state = [u64::from(local.leads), rank(local.term)]
-                .into_iter()
-                .chain(lengths);
+            let (commit, durable) = (local.commit as u64, local.durable.len() as u64);
+            let state = [u64::from(local.leads), rank(local.term), commit, durable];
             let log = local.log.iter().map(|link| rank(link.term));
-            state.chain(log).fold(0, mix)
+            state.into_iter().chain(log).fold(0, mix)
         });
         let mut shapes: Vec<u64> = shapes.collect();
         shapes.sort_unstable();
@@ -476,21 +474,16 @@ impl<'a> Walker<'a> {
             );
             return broken(Invariant::Linearizability, text);
         }
-        if done.writes {
-            for other in &self.here {
-                let pairs = to.log.iter().zip(&other.log);
-                // Find the last index with the same term in both logs. Up to there, the logs must be equal.
-                if let Some((own, others)) =
-                    pairs.rev().find(|(own, others)| own.term == others.term)
-                    && own != others
-                {
-                    let text = format!(
-                        "its log and another node's differ in an entry of term {}",
-                        own.term
-                    );
-                    return broken(Invariant::LogMatching, text);
-                }
-            }
+        let differing = || {
+            self.here
+                .iter()
+                .find_map(|it| differing_term(&to.log, &it.log))
+        };
+        if done.writes
+            && let Some(term) = differing()
+        {
+            let text = format!("its log and another node's differ in an entry of term {term}");
+            return broken(Invariant::LogMatching, text);
         }
         let known = usize::from(ghost.length);
         if done.elected {
@@ -509,13 +502,11 @@ impl<'a> Walker<'a> {
         }
         if to.leads {
             for (peer, matched) in to.matches.iter().filter(|(_, matched)| *matched > 0) {
-                let other = &self.here[*peer];
-                if other.term == to.term
-                    && other.durable.get(matched - 1) != to.log.get(matched - 1)
-                {
+                let (other, number) = (&self.here[*peer], peer + 1);
+                let is_durable = other.durable.get(matched - 1) == to.log.get(matched - 1);
+                if other.term == to.term && !is_durable {
                     let text = format!(
-                        "counts {matched} entries for node {} that are not durable there",
-                        peer + 1
+                        "counts {matched} entries for node {number} that are not durable there"
                     );
                     return broken(Invariant::CountedIsDurable, text);
                 }
@@ -540,47 +531,33 @@ impl<'a> Walker<'a> {
         }
         ghost.leaders |= own << shift;
         // The leader must have all entries committed in earlier terms.
-        let needed = (0..known)
-            .take_while(|place| ghost.term_of(*place) < to.term)
-            .count();
-        check_complete(to, &self.reader.local(ghost.committed).log[..needed])
+        let needed = (0..known).take_while(|place| ghost.term_of(*place) < term);
+        let committed = self.reader.local(ghost.committed);
+        check_complete(to, &committed.log[..needed.count()])
     }
 
     fn judge_commit(&self, ghost: &mut Ghost, done: &Step) -> Result<(), Violation> {
-        let to = &done.to;
-        let last = to.log[to.commit - 1];
-        let has = |log: &[Link]| log.get(to.commit - 1) == Some(&last);
-        let lacking = |sets: &[Vec<usize>; 2]| {
-            sets.iter().find_map(|voters| {
-                let have = voters
-                    .iter()
-                    .filter(|place| has(&self.here[**place].durable));
-                let (have, all) = (have.count(), voters.len());
-                (all > 0 && have <= all / 2).then_some((have, all))
-            })
-        };
+        let (to, commit) = (&done.to, done.to.commit);
+        let committed = &to.log[..commit];
+        let has = |place: &&usize| self.here[**place].durable.get(commit - 1) == committed.last();
+        let count = |voters: &Vec<usize>| (voters.iter().filter(has).count(), voters.len());
+        let is_few = |(have, all): &(usize, usize)| *all > 0 && *have <= all / 2;
+        let lacking = |sets: &[Vec<usize>; 2]| sets.iter().map(count).find(is_few);
         let replaced = done.replaced.as_ref();
         if let Some((have, all)) = lacking(&to.voters)
             && replaced.is_none_or(|sets| lacking(sets).is_some())
         {
-            let text = format!(
-                "entry {} is committed, but durable on only {have} of {all} voters",
-                to.commit
-            );
+            let text =
+                format!("entry {commit} is committed, but durable on only {have} of {all} voters");
             return Err(to.host.broken(Invariant::QuorumCommits, text));
         }
-        let refused = to.log[..to.commit]
-            .iter()
-            .find(|link| link.request > 0 && ghost.refused >> link.request & 1 == 1);
-        if let Some(link) = refused {
-            let text = format!(
-                "request {} is committed, although it was rejected",
-                link.request
-            );
+        let mut requests = committed.iter().map(|link| link.request);
+        if let Some(request) = requests.find(|it| *it > 0 && ghost.refused >> it & 1 == 1) {
+            let text = format!("request {request} is committed, although it was rejected");
             return Err(to.host.broken(Invariant::RefusedHasNoEffect, text));
         }
         for later in self.here.iter().filter(|it| it.leads && it.term > to.term) {
-            check_complete(later, &to.log[..to.commit])?;
+            check_complete(later, committed)?;
         }
         for place in usize::from(ghost.length)..to.commit.min(ENTRIES) {
             ghost.terms |= u32::try_from(to.term).unwrap_or(15) << (4 * place);
@@ -589,6 +566,12 @@ impl<'a> Walker<'a> {
         ghost.length = u8::try_from(to.commit).unwrap_or(u8::MAX);
         Ok(())
     }
+}
+
+/// Returns the term of the last entry with the same index and term in both logs, if the logs differ up to there.
+fn differing_term(one: &[Link], other: &[Link]) -> Option<u64> {
+    let (one, other) = one.iter().zip(other).rfind(|(a, b)| a.term == b.term)?;
+    (one != other).then_some(one.term)
 }
 
 /// Checks that a leader has the last of these committed entries, and therefore all.

@@ -91,13 +91,12 @@ impl Store {
 
     /// Compacts the log.
     pub(super) fn compact(&mut self, begins: CompactLog) -> Result<(), String> {
-        if self.snapshot.as_ref().map(|it| it.id.index) < Some(begins.base.index) {
-            return Err(format!(
-                "entries up to {} are compacted before a snapshot of them is durable",
-                begins.base
-            ));
+        let base = begins.base;
+        if self.snapshot.as_ref().map(|it| it.id.index) < Some(base.index) {
+            let unsaved = "are compacted before a snapshot of them is durable";
+            return Err(format!("entries up to {base} {unsaved}"));
         }
-        if begins.base.index > self.begins.base.index {
+        if base.index > self.begins.base.index {
             self.begins = begins;
         }
         Ok(())

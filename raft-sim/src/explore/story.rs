@@ -50,21 +50,20 @@ impl Story {
             Cause::Deserted => {
                 self.note(clock("receives nothing for an election timeout as leader"));
             }
-            Cause::Written => self.note(Happening::Disk {
-                node,
-                text: "the oldest write is durable".to_string(),
-            }),
-            Cause::Asked(wish) => self.note(Happening::Ask {
-                node,
-                op: wish.number(),
-                text: match wish {
+            Cause::Written => {
+                let text = "the oldest write is durable".to_string();
+                self.note(Happening::Disk { node, text });
+            }
+            Cause::Asked(wish) => {
+                let text = match wish {
                     Wish::Command(number) => format!("command {number}"),
                     Wish::Read => "a read".to_string(),
                     Wish::Transfer(place) => format!("transfer leadership to node {}", place + 1),
                     Wish::Removal(place) => format!("remove node {}", place + 1),
                     Wish::Snapshot => "a snapshot".to_string(),
-                },
-            }),
+                };
+                self.note(Happening::ask(node, wish.number(), text));
+            }
         }
         for message in &done.sent {
             self.sent.push((message.id, self.now));

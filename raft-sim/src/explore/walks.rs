@@ -93,15 +93,14 @@ pub fn wander(bounds: &Bounds, seed: u64, steps: u64) -> Explored {
             here = draw.pick(&corners);
         }
     }
+    let broken = broken.map(|(step, violation)| (way_to(&places, here, step), violation));
     Explored {
         progress,
         is_closed: false,
         locals: catalogue.names_aside(walker.reached()),
         steps: catalogue.steps(),
         sometimes,
-        counterexample: broken.map(|(step, violation)| {
-            Counterexample::new(&mut walker, &way_to(&places, here, step), violation)
-        }),
+        counterexample: broken.map(|(way, it)| Counterexample::new(&mut walker, &way, it)),
     }
 }
 

@@ -173,11 +173,8 @@ impl Run {
         let interval = Options::default().heartbeat_interval.0;
         let rest = self.draw.below(interval);
         self.run_to(now + Span(interval + rest));
-        assert_eq!(
-            self.cluster.leader(),
-            Some(leader),
-            "the first candidate wins in a healthy cluster"
-        );
+        let rule = "the first candidate wins in a healthy cluster";
+        assert_eq!(self.cluster.leader(), Some(leader), "{rule}");
         self.cluster.propose(leader, self.command);
         let way = self.draw.below(2_000_000);
         self.run_to(self.cluster.now() + Span(way));
@@ -232,9 +229,8 @@ impl Run {
     /// whose logs are not ahead of its own.
     fn can_win(&self, graph: Digraph, center: NodeId) -> bool {
         let last = |node: NodeId| self.cluster.world.status(node).map(|status| status.last);
-        let willing = graph
-            .linked_with(center)
-            .filter(|node| last(*node) <= last(center));
+        let linked = graph.linked_with(center);
+        let willing = linked.filter(|node| last(*node) <= last(center));
         willing.count() + 1 >= graph.majority() as usize
     }
 
@@ -272,10 +268,8 @@ impl Run {
     /// Returns the highest term of any node.
     fn last_term(&self) -> Term {
         let world = &self.cluster.world;
-        let terms = world
-            .nodes()
-            .filter_map(|node| Some(world.status(node)?.term));
-        terms.max().unwrap_or_default()
+        let statuses = world.nodes().filter_map(|node| world.status(node));
+        statuses.map(|status| status.term).max().unwrap_or_default()
     }
 
     /// Lets clients propose commands and collect the replies.
@@ -314,12 +308,10 @@ impl Run {
 
     fn collect_answers(&mut self) {
         let (cluster, commits) = (&self.cluster, &mut self.commits);
-        self.open.retain(|request| match cluster.reply(*request) {
-            Some(result) => {
-                commits.extend(result.is_ok().then(|| cluster.now()));
-                false
-            }
-            None => true,
+        self.open.retain(|request| {
+            let reply = cluster.reply(*request);
+            commits.extend(reply.is_some_and(Result::is_ok).then(|| cluster.now()));
+            reply.is_none()
         });
     }
 }

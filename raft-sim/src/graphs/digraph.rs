@@ -109,9 +109,8 @@ impl Digraph {
 
     /// Draws a random graph; each link exists with a probability of one half.
     pub(super) fn draw(nodes: u32, draw: &mut Draw) -> Self {
-        let bits = pairs(nodes)
-            .map(|(from, to)| u32::from(draw.percent(50)) << place(nodes, from, to))
-            .sum();
+        let bit = |(from, to)| u32::from(draw.percent(50)) << place(nodes, from, to);
+        let bits = pairs(nodes).map(bit).sum();
         Self { nodes, bits }
     }
 
@@ -128,10 +127,8 @@ impl Digraph {
         assert!((1..=NODES_MAX).contains(&nodes), "expected 1 to 5 nodes");
         let mut graph = Self { nodes, bits: 0 };
         for word in text.split_whitespace() {
-            graph.add(word).ok_or_else(|| LinksError {
-                nodes,
-                found: word.to_string(),
-            })?;
+            let found = word.to_string();
+            graph.add(word).ok_or(LinksError { nodes, found })?;
         }
         Ok(graph)
     }
@@ -146,11 +143,10 @@ impl Digraph {
         if from == to {
             return None;
         }
-        let mut bits = 1 << place(self.nodes, from, to);
+        self.bits |= 1 << place(self.nodes, from, to);
         if word[at..].starts_with('-') {
-            bits |= 1 << place(self.nodes, to, from);
+            self.bits |= 1 << place(self.nodes, to, from);
         }
-        self.bits |= bits;
         Some(())
     }
 
@@ -277,10 +273,8 @@ mod tests {
         let least = |bits: u32| renamings.iter().map(|r| r.image(bits)).min().unwrap();
         let naive: BTreeSet<u32> = (0..1 << 12).map(least).collect();
         let shapes = Digraph::shapes(4);
-        assert_eq!(
-            shapes.iter().map(|g| g.bits).collect::<BTreeSet<_>>(),
-            naive
-        );
+        let listed: BTreeSet<u32> = shapes.iter().map(|graph| graph.bits).collect();
+        assert_eq!(listed, naive);
         assert_eq!(shapes.len(), naive.len());
     }
 

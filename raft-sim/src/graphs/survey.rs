@@ -109,9 +109,7 @@ impl Survey {
     /// Returns whether any run violates an invariant.
     #[must_use]
     pub fn is_broken(&self) -> bool {
-        self.reports
-            .iter()
-            .any(|report| report.broken().count() > 0)
+        self.reports.iter().flat_map(GraphReport::broken).count() > 0
     }
 
     fn of(&self, wanted: impl Fn(Digraph) -> bool) -> impl Iterator<Item = &GraphReport> {
@@ -232,13 +230,9 @@ fn show<T>(
 impl fmt::Display for Survey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let courses: usize = self.reports.iter().map(|r| r.courses.len()).sum();
-        writeln!(
-            f,
-            "{} graphs of {} nodes, {courses} runs (rounds: {})\n",
-            self.reports.len(),
-            self.nodes,
-            self.rounds
-        )?;
+        let (graphs, nodes, rounds) = (self.reports.len(), self.nodes, self.rounds);
+        let size = format!("{graphs} graphs of {nodes} nodes, {courses} runs");
+        writeln!(f, "{size} (rounds: {rounds})\n")?;
         write!(f, "{}\n{}", self.by_class(), self.by_links())?;
         let title = "Runs with a fully connected majority, longest wait first";
         show(f, title, &self.slowest(), |(course, outcome)| {
@@ -252,11 +246,9 @@ impl fmt::Display for Survey {
         })?;
         let title = "Runs that commit, but not steadily, or that begin terms after the time limit";
         show(f, title, &self.unsteady(), |(course, outcome)| {
-            format!(
-                "{course}: steady after: {}, terms begun after the time limit: {}",
-                outcome.settled.map_or("never".to_string(), timeouts),
-                outcome.late_terms
-            )
+            let wait = outcome.settled.map_or("never".to_string(), timeouts);
+            let terms = outcome.late_terms;
+            format!("{course}: steady after: {wait}, terms begun after the time limit: {terms}")
         })?;
         let broken: Vec<_> = self.reports.iter().flat_map(GraphReport::broken).collect();
         show(f, "Violated invariants", &broken, |(course, outcome)| {

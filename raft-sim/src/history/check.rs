@@ -83,9 +83,8 @@ pub fn check(
     if undecided.is_empty() {
         return Verdict::Linearizable;
     }
-    Verdict::Unknown {
-        keys: undecided.iter().map(|(key, _)| (*key).to_owned()).collect(),
-    }
+    let keys = undecided.iter().map(|(key, _)| (*key).to_owned()).collect();
+    Verdict::Unknown { keys }
 }
 
 /// The ways to check a key, in the order in which they are tried.

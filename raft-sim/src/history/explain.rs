@@ -82,6 +82,10 @@ pub(super) fn counterexample(
         operation: place,
         reason: past.reason(operations[items[place].source], &value),
     };
+    let shown = items.iter().map(|item| Shown {
+        operation: operations[item.source].clone(),
+        required: item.returned.is_some(),
+    });
     Counterexample {
         key: key.to_owned(),
         start: start.value.clone(),
@@ -89,13 +93,7 @@ pub(super) fn counterexample(
         order: places(&refuted.order),
         impossible: places(&refuted.refused).into_iter().map(reason).collect(),
         useless: places(&refuted.useless),
-        operations: items
-            .iter()
-            .map(|item| Shown {
-                operation: operations[item.source].clone(),
-                required: item.returned.is_some(),
-            })
-            .collect(),
+        operations: shown.collect(),
         operations_of_key: operations.len(),
         value,
     }
@@ -155,9 +153,8 @@ impl Past<'_> {
         // If the last value to be completed was certainly overwritten, all were.
         let returns: Option<Vec<u64>> = writers.iter().map(|writer| writer.returned).collect();
         let last = returns.and_then(|returns| returns.into_iter().max());
-        last.map_or_else(String::new, |last| {
-            self.overwriter(operation, seen, Some(last))
-        })
+        let clause = last.map(|last| self.overwriter(operation, seen, Some(last)));
+        clause.unwrap_or_default()
     }
 
     /// Returns the clause for a value that was never written. Some clients write numbers and read them as strings.
@@ -182,9 +179,8 @@ impl Past<'_> {
         let replacing = self.others(operation).filter(replaces);
         let latest = replacing.max_by_key(|other| other.invoked);
         let latest = latest.filter(|other| since.is_none_or(|since| since < other.invoked));
-        latest.map(named).map_or_else(String::new, |other| {
-            format!(", which was overwritten before it began by {other}")
-        })
+        let clause = |other| format!(", which was overwritten before it began by {other}");
+        latest.map(named).map_or_else(String::new, clause)
     }
 }
 
@@ -284,15 +280,15 @@ impl Counterexample {
     pub(super) fn reached(&self) -> String {
         let value = brief(&self.value);
         let names = self.ordered();
+        let count = names.len();
         match names.as_slice() {
             [] => format!("initially the value is {value}"),
-            names if names.len() <= IN_A_SENTENCE => {
-                format!("after {} the value is {value}", list(names, "and"))
+            _ if count <= IN_A_SENTENCE => {
+                format!("after {} the value is {value}", list(&names, "and"))
             }
-            [.., last] => format!(
-                "after {} operations, the last of them {last}, the value is {value}",
-                names.len()
-            ),
+            [.., last] => {
+                format!("after {count} operations, the last of them {last}, the value is {value}")
+            }
         }
     }
 
@@ -300,19 +296,15 @@ impl Counterexample {
     pub(super) fn obstacles(&self) -> Vec<String> {
         let mut clauses: Vec<String> = self.impossible.iter().map(|it| it.reason.clone()).collect();
         if !self.useless.is_empty() {
-            let useless = self.useless.iter();
-            let mut named: Vec<String> = useless
-                .take(IN_A_SENTENCE)
-                .map(|place| named(&self.operations[*place].operation))
-                .collect();
+            let first = self.useless.iter().take(IN_A_SENTENCE);
+            let first = first.map(|place| &self.operations[*place].operation);
+            let mut named: Vec<String> = first.map(named).collect();
             let more = self.useless.len() - named.len();
             if more > 0 {
                 named.push(format!("{more} more of unknown outcome"));
             }
-            clauses.push(format!(
-                "{} may have taken effect, but that does not explain the results",
-                list(&named, "and")
-            ));
+            let verdict = " may have taken effect, but that does not explain the results";
+            clauses.push(list(&named, "and") + verdict);
         }
         clauses
     }

@@ -263,10 +263,9 @@ impl Place {
             Some("fail") => {
                 // Some clients add details: `[reason, message]`.
                 let reason = fields.error.first();
-                let reason = reason.name();
-                Ok(Kind::Fail {
-                    compared: reason.is_some_and(|reason| COMPARISON_FAILED.contains(&reason)),
-                })
+                let is_comparison = |reason| COMPARISON_FAILED.contains(&reason);
+                let compared = reason.name().is_some_and(is_comparison);
+                Ok(Kind::Fail { compared })
             }
             Some("info") => Ok(Kind::Info),
             _ => Err(self.error("`invoke`, `ok`, `fail` or `info` as `type`", fields.kind)),

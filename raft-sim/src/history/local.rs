@@ -31,9 +31,8 @@ pub(super) fn refute_locally<'a>(
     }
     for first in (0..cuts.len()).step_by(STRETCH / 2) {
         let (cut, start) = cuts[first];
-        let end = cuts
-            .get(first + STRETCH)
-            .and_then(|(last, _)| last.returned);
+        let last = cuts.get(first + STRETCH);
+        let end = last.and_then(|(last, _)| last.returned);
         let ended = end_at(items, end.unwrap_or(u64::MAX));
         let stretch = start_at(&ended, cut);
         shrinker.budget.left = 8 * STEPS_PER_STRETCH;

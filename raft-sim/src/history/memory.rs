@@ -55,8 +55,8 @@ impl Memory {
 #[cfg(test)]
 mod tests {
     use super::{Memory, Position};
-    use crate::history::budget::Budget;
     use crate::history::model::State;
+    use crate::history::naive;
 
     #[test]
     fn a_superset_of_a_visited_position_is_not_new() {
@@ -66,8 +66,7 @@ mod tests {
             full_words: 0,
             words: [1].into(),
         };
-        let mut never = || false;
-        let mut budget = Budget::new(&mut never);
+        let mut budget = naive::budget(0);
         let mut memory = Memory::default();
         let mut is_new = |done: &[u64]| memory.is_new(position(State::Unseen), done, &mut budget);
         assert!(is_new(&[0b110]));

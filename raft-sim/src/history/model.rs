@@ -325,10 +325,8 @@ mod tests {
             state = states.apply(states.step(&calls[0]), state).unwrap();
             assert_eq!(states.apply(states.step(read), state), Some(state));
         }
-        assert_eq!(
-            states.apply(states.step(&calls[0]), state),
-            Some(State::UnseenText)
-        );
+        let beyond = states.apply(states.step(&calls[0]), state);
+        assert_eq!(beyond, Some(State::UnseenText));
     }
 
     #[test]

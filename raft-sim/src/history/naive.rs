@@ -44,17 +44,14 @@ const MOST: usize = 7;
 /// Creates operations with few different values and times, so that many histories are linearizable and many are
 /// not. Each operation has its own process.
 pub(super) fn operations(drawn: &[Drawn], model: ModelKind) -> Vec<Operation> {
-    drawn
-        .iter()
-        .take(MOST)
-        .zip(0..)
-        .map(|((kind, (first, second), start, length), process)| {
-            let invoked = u64::from(start % 8);
-            let returned = (length % 4 != 0).then(|| invoked + u64::from(length % 7));
-            let call = call(*kind, *first, *second, model == ModelKind::Kv);
-            Operation::new(process, "x", call, invoked, returned)
-        })
-        .collect()
+    let mut operations = Vec::new();
+    for ((kind, (first, second), start, length), process) in drawn.iter().take(MOST).zip(0..) {
+        let invoked = u64::from(start % 8);
+        let returned = (length % 4 != 0).then(|| invoked + u64::from(length % 7));
+        let call = call(*kind, *first, *second, model == ModelKind::Kv);
+        operations.push(Operation::new(process, "x", call, invoked, returned));
+    }
+    operations
 }
 
 /// Returns the events up to `end`.

@@ -46,13 +46,11 @@ impl fmt::Display for Skipped {
         let total = self.total();
         let plural = if total == 1 { "" } else { "s" };
         write!(f, "skipped {total} line{plural}")?;
+        let unmarked = "of failed cas not marked as failed comparisons";
         let reasons = [
             (self.nemesis, "of the nemesis"),
             (self.failed, "of failed operations"),
-            (
-                self.failed_cas,
-                "of failed cas not marked as failed comparisons",
-            ),
+            (self.failed_cas, unmarked),
             (self.reads, "of reads without a result"),
         ];
         let reasons = reasons.iter().filter(|(lines, _)| *lines > 0);
@@ -74,7 +72,8 @@ struct Open {
 /// Matches invocations with their completions.
 pub(super) fn pair(events: Vec<Event>) -> Result<History, HistoryError> {
     let mut open: BTreeMap<u64, Open> = BTreeMap::new();
-    let (mut operations, mut skipped) = (Vec::new(), Skipped::default());
+    let mut history = History::default();
+    let (operations, skipped) = (&mut history.operations, &mut history.skipped);
     for (head, kind) in events {
         let (place, process) = (Place(head.line), head.process);
         if let Kind::Invoke(call) = kind {
@@ -96,22 +95,16 @@ pub(super) fn pair(events: Vec<Event>) -> Result<History, HistoryError> {
         };
         let same_key = head.key.is_none() || head.key == invoked.head.key;
         if invoked.head.function != head.function || !same_key {
-            return Err(found(format!(
-                "a completion of line {}, {}",
-                invoked.head.line,
-                invoked.head.described("invoke")
-            )));
+            let (line, invoke) = (invoked.head.line, invoked.head.described("invoke"));
+            return Err(found(format!("a completion of line {line}, {invoke}")));
         }
-        operations.extend(complete(invoked, &head, kind, &mut skipped)?);
+        operations.extend(complete(invoked, &head, kind, skipped)?);
     }
     for open in open.into_values() {
-        operations.extend(open.unknown(None, &mut skipped));
+        operations.extend(open.unknown(None, skipped));
     }
     operations.sort_by_key(|operation| (operation.invoked, operation.lines));
-    Ok(History {
-        operations,
-        skipped,
-    })
+    Ok(history)
 }
 
 /// Returns the completed operation, or `None` if it contains no information.
@@ -154,12 +147,10 @@ impl Open {
             }
             _ => found.clone(),
         };
-        let Some(call) = call else {
-            return if let Json::Scalar(value) = value {
-                Ok(Call::Read(value))
-            } else {
-                Err(place.error("the scalar `value` that was read", found))
-            };
+        let call = match (call, &value) {
+            (Some(call), _) => call,
+            (None, Json::Scalar(value)) => return Ok(Call::Read(value.clone())),
+            (None, _) => return Err(place.error("the scalar `value` that was read", found)),
         };
         let invoked = match call {
             Call::Read(value) | Call::Write(value) => Json::Scalar(value.clone()),

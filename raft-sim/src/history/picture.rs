@@ -77,12 +77,9 @@ fn write_page(page: &mut String, found: &Counterexample) -> fmt::Result {
          <meta name=\"viewport\" content=\"width=device-width\">\n<title>{title}</title>\n\
          <style>{STYLE}</style>\n</head>\n<body>\n<h1>{title}</h1>\n"
     )?;
-    let reached = found.reached();
-    writeln!(
-        page,
-        "<p>{}, but one of these operations would have to come next:</p>\n<ul>",
-        escaped(&reached)
-    )?;
+    let reached = escaped(&found.reached());
+    let next = "one of these operations would have to come next";
+    writeln!(page, "<p>{reached}, but {next}:</p>\n<ul>")?;
     for obstacle in found.obstacles() {
         writeln!(page, "<li class=\"bad-ink\">{}</li>", escaped(&obstacle))?;
     }
@@ -90,20 +87,16 @@ fn write_page(page: &mut String, found: &Counterexample) -> fmt::Result {
     Drawing::new(found).write(page)?;
     page.push_str("</div>\n");
     if let Some(operation) = &found.started_by {
-        let start = format!(
-            "The initial value is {}, as shown by {}.",
-            brief(&found.start),
-            named(operation)
-        );
+        let (value, witness) = (brief(&found.start), named(operation));
+        let start = format!("The initial value is {value}, as shown by {witness}.");
         writeln!(page, "<p>{}</p>", escaped(&start))?;
     }
-    let extent = found.extent();
+    let extent = escaped(&found.extent());
     write!(
         page,
-        "<p>Time runs from left to right, not to scale; {}. Numbers show the longest order that \
+        "<p>Time runs from left to right, not to scale; {extent}. Numbers show the longest order that \
          explains the results. Red operations cannot follow it.</p>\n\
-         <script>{SELF_TEST}</script>\n</body>\n</html>\n",
-        escaped(&extent)
+         <script>{SELF_TEST}</script>\n</body>\n</html>\n"
     )
 }
 
@@ -197,17 +190,13 @@ impl<'a> Drawing<'a> {
             class = " class=\"bad\"";
         }
         let open = if shown.required { "" } else { " open" };
-        let label = fitted(&verb(&shown.operation.call), end - start);
+        let (top, width, hover) = (middle - BAR / 2, end - start, escaped(&hover));
+        let label = escaped(&fitted(&verb(&shown.operation.call), width));
+        let (label_x, label_y) = (start + 4, top - 4);
         writeln!(
             page,
-            "<g{class}><title>{}</title><rect class=\"bar{open}\" x=\"{start}\" y=\"{}\" \
-             width=\"{}\" height=\"{BAR}\" rx=\"4\"/><text x=\"{}\" y=\"{}\">{}</text></g>",
-            escaped(&hover),
-            middle - BAR / 2,
-            end - start,
-            start + 4,
-            middle - BAR / 2 - 4,
-            escaped(&label)
+            "<g{class}><title>{hover}</title><rect class=\"bar{open}\" x=\"{start}\" y=\"{top}\" \
+             width=\"{width}\" height=\"{BAR}\" rx=\"4\"/><text x=\"{label_x}\" y=\"{label_y}\">{label}</text></g>"
         )
     }
 
@@ -237,14 +226,12 @@ impl<'a> Drawing<'a> {
         }
         page.push_str("\"/>\n");
         for ((x, y), number) in instants.iter().zip(1..) {
+            let (top, bottom, baseline) = (y - BAR / 2, y + BAR / 2, y + 4);
             writeln!(
                 page,
-                "<line class=\"tick\" x1=\"{x}\" y1=\"{}\" x2=\"{x}\" y2=\"{}\"/>\
+                "<line class=\"tick\" x1=\"{x}\" y1=\"{top}\" x2=\"{x}\" y2=\"{bottom}\"/>\
                  <circle class=\"disc\" cx=\"{x}\" cy=\"{y}\" r=\"9\"/>\
-                 <text class=\"number\" x=\"{x}\" y=\"{}\">{number}</text>",
-                y - BAR / 2,
-                y + BAR / 2,
-                y + 4
+                 <text class=\"number\" x=\"{x}\" y=\"{baseline}\">{number}</text>"
             )?;
         }
         Ok(())

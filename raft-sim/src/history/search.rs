@@ -363,10 +363,9 @@ impl<'a> Search<'a> {
             Choice::Optional(place) => self.optional[place].source,
         });
         let refused = window.into_iter().map(|place| self.required[place].source);
-        let open =
-            self.optional.iter().enumerate().filter(|(place, it)| {
-                !self.optional_done.contains(*place) && it.invoked <= returned
-            });
+        let open = self.optional.iter().enumerate();
+        let open = open.filter(|(place, _)| !self.optional_done.contains(*place));
+        let open = open.filter(|(_, optional)| optional.invoked <= returned);
         self.best = Some(Refuted {
             order: order.collect(),
             refused: refused.collect(),

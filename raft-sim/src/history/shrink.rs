@@ -141,10 +141,8 @@ impl Shrinker<'_, '_> {
     /// Removes as many operations as possible.
     pub(super) fn minimise(&mut self, shrunk: &mut Shrunk<'_>) {
         // Usually, of the observations only those that cannot come next are relevant.
-        let blamed = shrunk.items.iter().filter(|item| {
-            !item.call.only_observes() || shrunk.refuted.refused.contains(&item.source)
-        });
-        let blamed = blamed.copied().collect();
+        let (mut blamed, refused) = (shrunk.items.clone(), &shrunk.refuted.refused);
+        blamed.retain(|item| !item.call.only_observes() || refused.contains(&item.source));
         self.accept(shrunk, blamed);
         self.leave_out(shrunk, Call::only_observes);
         self.leave_out(shrunk, |_| true);
@@ -196,10 +194,8 @@ fn without<'a>(items: &[Item<'a>], places: Range<usize>, kind: Kind) -> Option<V
     if !items[places.clone()].iter().any(may_leave) {
         return None;
     }
-    let mut leaves = vec![false; items.len()];
-    for place in places.clone() {
-        leaves[place] = may_leave(&items[place]);
-    }
+    let leaves = |place: usize| places.contains(&place) && may_leave(&items[place]);
+    let mut leaves: Vec<bool> = (0..items.len()).map(leaves).collect();
     let mut staying = Staying::default();
     for (item, leaves) in items.iter().zip(&leaves) {
         if !leaves {
@@ -273,15 +269,12 @@ pub(super) fn cuts<'a>(items: &[Item<'a>]) -> Vec<(Item<'a>, Start<'a>)> {
 pub(super) fn start_at<'a>(items: &[Item<'a>], cut: Item<'a>) -> Vec<Item<'a>> {
     let after = |item: &Item<'a>| cut.returned.is_some_and(|returned| returned < item.invoked);
     let before = |item: &Item<'a>| item.returned.is_some_and(|returned| returned < cut.invoked);
-    items
-        .iter()
-        .filter(|item| item.source != cut.source && !before(item))
-        .map(|item| Item {
-            returned: item.returned.filter(|_| after(item)),
-            ..*item
-        })
-        .filter(Item::matters)
-        .collect()
+    let stays = |item: &&Item<'a>| item.source != cut.source && !before(item);
+    let items = items.iter().filter(stays).map(|item| Item {
+        returned: item.returned.filter(|_| after(item)),
+        ..*item
+    });
+    items.filter(Item::matters).collect()
 }
 
 #[cfg(test)]
@@ -361,12 +354,9 @@ mod tests {
         let mut operations = Vec::new();
         for number in 0..100_u64 {
             let at = number * 10;
-            for (call, at) in [
-                (Call::Write(number.into()), at),
-                (Call::Read(number.into()), at + 3),
-            ] {
-                operations.push(Operation::new(0, "x", call, at, Some(at + 1)));
-            }
+            let (write, read) = (Call::Write(number.into()), Call::Read(number.into()));
+            operations.push(Operation::new(0, "x", write, at, Some(at + 1)));
+            operations.push(Operation::new(0, "x", read, at + 3, Some(at + 4)));
         }
         operations[121].call = Call::Read(58.into());
         // Write 58, any later write, and the read.

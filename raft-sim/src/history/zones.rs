@@ -128,14 +128,9 @@ impl Zone {
         self.first_return.time < other.last_invocation.time
     }
 
-    /// Returns the moments because of which neither zone can precede the other.
-    const fn conflict(&self, other: &Self) -> [Moment; 4] {
-        [
-            self.first_return,
-            self.last_invocation,
-            other.first_return,
-            other.last_invocation,
-        ]
+    /// Returns the moments because of which the zone must precede or follow another one.
+    const fn ends(&self) -> [Moment; 2] {
+        [self.first_return, self.last_invocation]
     }
 }
 
@@ -231,11 +226,8 @@ impl<'a, 'b, 'c> Blocks<'a, 'b, 'c> {
     /// Finds the operations that take effect, and adds each to the block that it observed.
     fn link(&mut self) -> Result<(), Obstacle> {
         let items = self.items;
-        let takes_part = |place: &usize| {
-            let item = items[*place];
-            item.returned.is_some() && !item.call.is_failed_cas()
-        };
-        let mut found: Vec<usize> = (0..items.len()).filter(takes_part).collect();
+        let mut found: Vec<usize> = (0..items.len()).collect();
+        found.retain(|at| items[*at].returned.is_some() && !items[*at].call.is_failed_cas());
         for place in &found {
             self.needed_by[*place] = Some(*place);
         }
@@ -272,10 +264,8 @@ impl<'a, 'b, 'c> Blocks<'a, 'b, 'c> {
         let mut is_linked = vec![false; items.len()];
         let mut chains = Vec::new();
         let takes_effect = |place: &usize| self.needed_by[*place].is_some();
-        let writes: Vec<usize> = (0..items.len())
-            .filter(takes_effect)
-            .filter(|place| !items[*place].call.only_observes())
-            .collect();
+        let mut writes: Vec<usize> = (0..items.len()).filter(takes_effect).collect();
+        writes.retain(|place| !items[*place].call.only_observes());
         let heads = writes.iter().copied();
         let heads = heads.filter(|place| items[*place].call.observed().is_none());
         for head in [initial].into_iter().chain(heads) {
@@ -318,15 +308,14 @@ impl<'a, 'b, 'c> Blocks<'a, 'b, 'c> {
     /// between them. Another chain fits in at any time between its last invocation and its first return that no
     /// forward zone covers.
     fn order(&mut self, chains: Vec<Chain>) -> Result<Vec<Chain>, Obstacle> {
-        let (mut forward, backward): (Vec<Chain>, Vec<Chain>) = chains
-            .into_iter()
-            .partition(|chain| chain.zone.must_precede(&chain.zone));
+        let is_forward = |chain: &Chain| chain.zone.must_precede(&chain.zone);
+        let (mut forward, backward): (Vec<_>, Vec<_>) = chains.into_iter().partition(is_forward);
         self.budget.spend(sorting(forward.len()));
         forward.sort_by_key(|chain| chain.zone.first_return.time);
         for pair in forward.windows(2) {
             if pair[1].zone.must_precede(&pair[0].zone) {
-                let conflict = pair[0].zone.conflict(&pair[1].zone);
-                return Err(Obstacle::between(&conflict));
+                let conflict = [pair[0].zone.ends(), pair[1].zone.ends()];
+                return Err(Obstacle::between(conflict.as_flattened()));
             }
         }
         let mut ordered = Vec::with_capacity(forward.len() + backward.len());
@@ -335,7 +324,7 @@ impl<'a, 'b, 'c> Blocks<'a, 'b, 'c> {
             let (mut earliest, latest) = (zone.last_invocation.time, zone.first_return.time);
             if let Some(other) = covering(&forward, earliest) {
                 if zone.must_precede(other) {
-                    return Err(Obstacle::between(&other.conflict(zone)));
+                    return Err(Obstacle::between(&[other.ends(), zone.ends()].concat()));
                 }
                 earliest = other.last_invocation.time;
             }
@@ -501,10 +490,8 @@ mod tests {
         for seed in 0..5_000 {
             let drawn = Vec::arbitrary(&mut Gen::from_size_and_seed(8, seed));
             // A history with values that are written twice, and one without.
-            for operations in [
-                naive::operations(&drawn, ModelKind::Register),
-                unique(&drawn),
-            ] {
+            let repeating = naive::operations(&drawn, ModelKind::Register);
+            for operations in [repeating, unique(&drawn)] {
                 let items = naive::items(&operations, u64::MAX);
                 let expected = naive::is_linearizable(&items, &Value::Null);
                 assert_eq!(is_found_by_search(&items), expected, "seed {seed}");
@@ -515,10 +502,8 @@ mod tests {
                     }
                     Judged::Refuted(part) => {
                         assert!(!expected, "seed {seed}: {operations:?}");
-                        assert!(
-                            !naive::is_linearizable(&part, &Value::Null),
-                            "seed {seed}: {part:?}"
-                        );
+                        let has_order = naive::is_linearizable(&part, &Value::Null);
+                        assert!(!has_order, "seed {seed}: {part:?}");
                         bad += 1;
                     }
                     Judged::Undecided => {}
@@ -570,10 +555,8 @@ mod tests {
                     let items = naive::items(&operations, u64::MAX);
                     let (judged, steps) = judged(&items);
                     assert!(stale == matches!(judged, Judged::Refuted(_)), "{judged:?}");
-                    assert!(
-                        stale != matches!(judged, Judged::Linearizable),
-                        "{judged:?}"
-                    );
+                    let has_order = matches!(judged, Judged::Linearizable);
+                    assert!(stale != has_order, "{judged:?}");
                     steps
                 });
                 assert!(steps[0] > 1_000 && steps[1] < 50 * steps[0], "{steps:?}");

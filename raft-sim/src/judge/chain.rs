@@ -24,22 +24,20 @@ pub(crate) const fn mix(hash: u64, word: u64) -> u64 {
 }
 
 pub(crate) fn mix_bytes(mut hash: u64, bytes: &[u8]) -> u64 {
+    let shift_in = |word: u64, byte: &u8| (word << 8) | u64::from(*byte);
     let mut words = bytes.chunks_exact(8);
     for word in &mut words {
-        hash = mix(
-            hash,
-            word.iter().fold(0, |sum, b| (sum << 8) | u64::from(*b)),
-        );
+        hash = mix(hash, word.iter().fold(0, shift_in));
     }
     let rest = words.remainder().iter();
-    let rest = rest.fold(bytes.len() as u64, |sum, b| (sum << 8) | u64::from(*b));
-    mix(hash, rest)
+    mix(hash, rest.fold(bytes.len() as u64, shift_in))
 }
 
 impl Link {
     /// Returns the link of the entry that follows this one.
     pub(crate) fn then(self, entry: &Entry) -> Self {
-        let hash = mix(self.hash, entry.id.term.0);
+        let term = entry.id.term;
+        let hash = mix(self.hash, term.0);
         let hash = match &entry.payload {
             Payload::Noop => mix(hash, 1),
             Payload::Command(command) => mix_bytes(mix(hash, 2), command),
@@ -51,10 +49,7 @@ impl Link {
                 })
             }
         };
-        Self {
-            term: entry.id.term,
-            hash,
-        }
+        Self { term, hash }
     }
 }
 
@@ -78,10 +73,8 @@ impl Chain {
 
     /// Returns the ID of the last entry.
     pub(crate) fn last_id(&self) -> EntryId {
-        EntryId {
-            term: self.last().term,
-            index: self.last_index(),
-        }
+        let (term, index) = (self.last().term, self.last_index());
+        EntryId { term, index }
     }
 
     pub(crate) fn last_index(&self) -> Index {
@@ -142,13 +135,10 @@ mod tests {
     use raft_core::{Bytes, Entry, EntryId, Index, Payload, Term};
 
     fn entry(term: u64, index: u64, command: &'static str) -> Entry {
-        Entry {
-            id: EntryId {
-                term: Term(term),
-                index: Index(index),
-            },
-            payload: Payload::Command(Bytes::from_static(command.as_bytes())),
-        }
+        let (term, index) = (Term(term), Index(index));
+        let id = EntryId { term, index };
+        let payload = Payload::Command(Bytes::from_static(command.as_bytes()));
+        Entry { id, payload }
     }
 
     #[test]

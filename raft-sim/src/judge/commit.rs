@@ -10,7 +10,7 @@ use raft_core::{
 
 use super::chain::Link;
 use super::invariant::Invariant;
-use super::sessions::{Asked, Deed};
+use super::sessions::Deed;
 use super::state::Change;
 use super::{Judge, TERMS_KEPT, keep_latest, place};
 use crate::machine::{Machine, Tagged};
@@ -25,9 +25,8 @@ impl<S: Machine> Judge<S> {
         let result = if led || status.role == RoleKind::Leader {
             self.count(status)
         } else {
-            Err(format!(
-                "considers entry {index} committed, which no leader has committed"
-            ))
+            let text = format!("considers entry {index} committed, which no leader has committed");
+            Err(text)
         };
         match result {
             Ok(holder) => {
@@ -89,22 +88,20 @@ impl<S: Machine> Judge<S> {
     }
 
     fn count_in(&self, used: &Configuration, status: &Status<'_>) -> Result<Member, String> {
-        let index = status.commit_index;
+        let (term, index) = (status.term, status.commit_index);
         let members = used.members();
         let mut links = members.iter().filter_map(|m| self.durable_of(*m, index));
-        let Some(link) = links.rfind(|link| link.term == status.term) else {
+        let Some(link) = links.rfind(|link| link.term == term) else {
             return Err(format!(
-                "commits entry {index}, but no member has a durable entry of its term {} there",
-                status.term
+                "commits entry {index}, but no member has a durable entry of its term {term} there"
             ));
         };
         let has = |member: &Member| self.durable_of(*member, index) == Some(link);
         if !quorum_has(used, has) {
             let holders = members.iter().filter(|m| has(m));
             let holders: Vec<u64> = holders.map(|m| m.node.0).collect();
-            return Err(format!(
-                "commits entry {index}, which is durable only on nodes {holders:?}"
-            ));
+            let text = format!("commits entry {index}, which is durable only on nodes {holders:?}");
+            return Err(text);
         }
         let holder = members.into_iter().find(|m| has(m));
         Ok(holder.unwrap_or(status.identity.member))
@@ -124,8 +121,7 @@ impl<S: Machine> Judge<S> {
     }
 
     fn commit(&mut self, node: NodeId, holder: Member, to: Index) {
-        let mut index = self.commit_index().next();
-        while index <= to {
+        for index in (self.commit_index().next().0..=to.0).map(Index) {
             let Some(link) = self.durable_of(holder, index) else {
                 break;
             };
@@ -142,7 +138,6 @@ impl<S: Machine> Judge<S> {
             if let Some(change) = change {
                 self.change(node, id, change);
             }
-            index = index.next();
         }
         let result = self.requests.advance();
         self.check(node, result);
@@ -150,33 +145,27 @@ impl<S: Machine> Judge<S> {
 
     /// Returns the effect of the next committed entry on clients and on the state.
     fn deed(&mut self, id: EntryId, payload: Option<Payload>) -> (Deed, Option<Change>) {
-        let asked = match &payload {
-            Some(Payload::Command(command)) => Asked::of(command),
-            Some(Payload::Noop | Payload::Configuration(_)) | None => Asked::Nothing,
-        };
-        let deed = self.sessions.committed(id, asked);
-        match (payload, deed) {
-            (None, _) => {
+        match payload {
+            None => {
                 self.state.misses();
                 self.machines.stop();
             }
-            (Some(Payload::Configuration(configuration)), _) => {
-                self.state.configured(id.index, &configuration);
-            }
-            (Some(Payload::Command(request)), Deed::Executes(_)) => {
-                return (deed, command_of(&request).map(Change::Command));
-            }
-            (Some(Payload::Command(_)), Deed::Tells(clock)) => {
-                return (deed, Some(Change::Time(clock)));
-            }
-            (Some(Payload::Command(command)), Deed::Nothing) => {
-                if let Some(Versions { commands, .. }) = Versions::of_command(&command) {
-                    return (Deed::Agrees(commands), Some(Change::Agreed(commands)));
+            Some(Payload::Configuration(new)) => self.state.configured(id.index, &new),
+            Some(Payload::Command(command)) => match self.sessions.committed(id, &command) {
+                deed @ Deed::Executes(_) => {
+                    return (deed, command_of(&command).map(Change::Command));
                 }
-            }
-            (Some(Payload::Command(_) | Payload::Noop), _) => {}
+                deed @ Deed::Tells(clock) => return (deed, Some(Change::Time(clock))),
+                deed @ (Deed::Agrees(_) | Deed::Repeats { .. }) => return (deed, None),
+                Deed::Nothing => {
+                    if let Some(Versions { commands, .. }) = Versions::of_command(&command) {
+                        return (Deed::Agrees(commands), Some(Change::Agreed(commands)));
+                    }
+                }
+            },
+            Some(Payload::Noop) => {}
         }
-        (deed, None)
+        (Deed::Nothing, None)
     }
 
     /// Applies a committed change to the checker's own machines. Nodes and the model must give the same reply.
@@ -264,10 +253,8 @@ impl<S: Machine> Judge<S> {
 
 /// Whether a quorum has an entry. Counted independently of the code under test.
 pub(super) fn quorum_has(configuration: &Configuration, has: impl Fn(&Member) -> bool) -> bool {
-    [&configuration.voters, &configuration.outgoing]
-        .into_iter()
-        .filter(|voters| !voters.is_empty())
-        .all(|voters| is_majority(voters, &has))
+    let agrees = |voters: &Members| voters.is_empty() || is_majority(voters, &has);
+    agrees(&configuration.voters) && agrees(&configuration.outgoing)
 }
 
 pub(super) fn is_majority(voters: &Members, has: impl Fn(&Member) -> bool) -> bool {

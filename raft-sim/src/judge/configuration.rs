@@ -2,13 +2,12 @@
 //!
 //! Read first: chapter 4 of the dissertation.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raft_core::{Configuration, EntryId, Index, Input, Member, NodeId, RoleKind, Status, Time};
 
 use super::Judge;
-use super::commit::is_majority;
+use super::commit::{is_majority, quorum_has};
 use super::ghost::{Configured, Ghost};
 use super::invariant::Invariant;
 use crate::machine::Machine;
@@ -102,10 +101,8 @@ impl<S: Machine> Judge<S> {
             |member: &Member| *member == own || ghost.answers.get(member).is_some_and(is_recent);
         let majority = is_majority(&new.voters, answers);
         if !majority || !new.voters.difference(&old.voters).all(answers) {
-            let text = format!(
-                "appends {new} as entry {}, although some of them are silent",
-                id.index
-            );
+            let index = id.index;
+            let text = format!("appends {new} as entry {index}, although some of them are silent");
             self.report(Some(own.node), Invariant::MembershipChanges, text);
         }
     }
@@ -120,26 +117,22 @@ impl<S: Machine> Judge<S> {
 
     /// Checks that the entry which a node reports for an attachment is committed, and makes the member a voter.
     pub(crate) fn check_attached(&mut self, node: NodeId, member: Member, id: EntryId) {
-        let known = self.ghost(node).configured_at(id.index);
-        let votes = known.is_none_or(|known| {
-            known.index < id.index || known.configuration.voters.contains(&member)
-        });
-        if !self.is_stranger(node) && (id.index > self.commit_index() || !votes) {
-            let text = format!(
-                "reports that entry {} has attached node {}",
-                id.index, member.node
-            );
+        let (index, joiner) = (id.index, member.node);
+        let known = self.ghost(node).configured_at(index);
+        let votes =
+            known.is_none_or(|it| it.index < index || it.configuration.voters.contains(&member));
+        if !self.is_stranger(node) && (index > self.commit_index() || !votes) {
+            let text = format!("reports that entry {index} has attached node {joiner}");
             self.report(Some(node), Invariant::MembershipChanges, text);
         }
     }
 
     /// Checks that a campaigning node is a voter in a configuration that may be in effect.
     pub(super) fn check_campaign(&mut self, node: NodeId) {
-        let Some(since) = self.ghost(node).removed_at else {
-            return;
-        };
-        let text = format!("campaigns, although entry {since} removed it as a voter");
-        self.report(Some(node), Invariant::MajoritiesMeet, text);
+        if let Some(since) = self.ghost(node).removed_at {
+            let text = format!("campaigns, although entry {since} removed it as a voter");
+            self.report(Some(node), Invariant::MajoritiesMeet, text);
+        }
     }
 
     /// Checks that a node's reported configuration is the latest one in its log.
@@ -147,8 +140,7 @@ impl<S: Machine> Judge<S> {
         let ghost = self.ghost(node);
         let known = ghost.shown.as_deref() == Some(status.configuration);
         if self.has_handed_all(node, status) {
-            let last = ghost.configurations().next();
-            let right = match last {
+            let right = match ghost.configurations().next() {
                 Some(last) => {
                     let shown = status.configuration;
                     // The node and its write share the configuration, unless it was read back from the disk.
@@ -206,8 +198,7 @@ impl<S: Machine> Judge<S> {
 
 /// Returns members that form a majority of the new configuration while the others form a majority of the old one.
 fn apart(old: &Configuration, new: &Configuration) -> Option<Vec<u64>> {
-    let members: BTreeSet<Member> = old.members().union(&new.members()).copied().collect();
-    let members: Vec<Member> = members.into_iter().collect();
+    let members: Vec<Member> = old.members().union(&new.members()).copied().collect();
     if members.len() > MEMBERS_TRIED {
         return None;
     }
@@ -216,12 +207,9 @@ fn apart(old: &Configuration, new: &Configuration) -> Option<Vec<u64>> {
             let place = members.iter().position(|other| other == member);
             place.is_some_and(|place| set & (1 << place) != 0)
         };
-        let decides = super::commit::quorum_has(new, chosen)
-            && super::commit::quorum_has(old, |member: &Member| !chosen(member));
-        decides.then(|| {
-            let found = members.iter().filter(|member| chosen(member));
-            found.map(|member| member.node.0).collect()
-        })
+        let decides = quorum_has(new, chosen) && quorum_has(old, |member| !chosen(member));
+        let found = members.iter().filter(|member| chosen(member));
+        decides.then(|| found.map(|member| member.node.0).collect())
     })
 }
 

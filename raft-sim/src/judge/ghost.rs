@@ -95,13 +95,10 @@ impl Pending {
     /// Returns the last entry of a log after this write.
     fn end(&self, before: EntryId) -> EntryId {
         let before = self.installed.as_ref().map_or(before, Chain::last_id);
-        match self.links.last() {
-            Some(link) => EntryId {
-                term: link.term,
-                index: Index(self.first.0 + self.links.len() as u64 - 1),
-            },
-            None => before,
-        }
+        self.links.last().map_or(before, |link| EntryId {
+            term: link.term,
+            index: Index(self.first.0 + self.links.len() as u64 - 1),
+        })
     }
 }
 
@@ -151,15 +148,12 @@ impl Ghost {
     pub(super) fn recovered(&mut self, restored: &Restored) -> Result<(), String> {
         let found = restored.terms.last();
         let (term, vote) = (restored.hard_state.term, restored.hard_state.voted_for);
-        let mut end = self.durable.last_id();
-        let mut hard_state = self.hard_state;
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
-        let mut mark = self.mark;
-        let matches = |end: EntryId, hard_state: HardState, mark: Option<EntryId>| {
-            end == found
-                && (hard_state.term, hard_state.voted_for) == (term, vote)
-                && mark == snapshot
+        let matches = |end: EntryId, state: HardState, mark: Option<EntryId>| {
+            (end, state.term, state.voted_for, mark) == (found, term, vote, snapshot)
         };
+        let (mut end, mut hard_state, mut mark) =
+            (self.durable.last_id(), self.hard_state, self.mark);
         let mut survived = matches(end, hard_state, mark).then_some(0);
         for (place, pending) in self.lane.iter().enumerate() {
             end = pending.end(end);
@@ -183,12 +177,9 @@ impl Ghost {
                 self.lane.len()
             ));
         };
-        for _ in 0..survived {
-            if let Some(pending) = self.lane.pop_front() {
-                self.write(pending);
-            }
+        for pending in core::mem::take(&mut self.lane).into_iter().take(survived) {
+            self.write(pending);
         }
-        self.lane.clear();
         // A snapshot that did not survive the restart has replaced nothing.
         if let Some(before) = self.replaced.take() {
             self.configurations = before;
@@ -220,28 +211,22 @@ impl Ghost {
     }
 
     fn check_contents(&self, restored: &Restored) -> Result<(), String> {
-        for run in restored.terms.runs() {
-            let known = self.durable.get(run.index);
-            if known.is_some_and(|link| link.term != run.term) {
-                return Err(format!(
-                    "entry {} was written with a different term than {}",
-                    run.index, run.term
-                ));
+        for &EntryId { term, index } in restored.terms.runs() {
+            if self.durable.get(index).is_some_and(|it| it.term != term) {
+                let text = format!("entry {index} was written with a different term than {term}");
+                return Err(text);
             }
         }
-        let Some(first) = restored.tail.first() else {
-            return Ok(());
-        };
-        let Some(mut link) = self.durable.get(first.id.index.previous()) else {
+        let before = restored.tail.first().map(|first| first.id.index.previous());
+        let Some(mut link) = before.and_then(|before| self.durable.get(before)) else {
             return Ok(());
         };
         for entry in &restored.tail {
             link = link.then(entry);
             if self.durable.get(entry.id.index) != Some(link) {
                 let index = entry.id.index;
-                return Err(format!(
-                    "entry {index} differs from the one that was written"
-                ));
+                let text = format!("entry {index} differs from the one that was written");
+                return Err(text);
             }
         }
         Ok(())

@@ -30,7 +30,8 @@ impl<S: Machine> Judge<S> {
         let leads = status
             .filter(|status| status.role == RoleKind::Leader && ghost.leading == Some(status.term));
         let leads_for_certain = ghost.leads_for_certain;
-        if let Some(hard_state) = persist.hard_state.as_deref().copied() {
+        let hard_state = persist.hard_state.as_deref().copied();
+        if let Some(hard_state) = hard_state {
             self.check_promises(node, hard_state);
         }
         let mark = persist.snapshot.as_deref();
@@ -48,8 +49,7 @@ impl<S: Machine> Judge<S> {
             let last = ghost.handed.last_index();
             if first > last.next() {
                 let text = format!("writes entry {first} after entry {last}");
-                self.report(Some(node), Invariant::LogMatching, text);
-                return;
+                return self.report(Some(node), Invariant::LogMatching, text);
             }
             if let Some(status) = leads
                 && first <= last
@@ -68,7 +68,7 @@ impl<S: Machine> Judge<S> {
         }
         self.ghost_mut(node).lane.push_back(Pending {
             id: persist.id,
-            hard_state: persist.hard_state.as_deref().copied(),
+            hard_state,
             mark: mark.map(|mark| mark.meta().id),
             installed,
             first,
@@ -101,11 +101,8 @@ impl<S: Machine> Judge<S> {
         let safe = safe.max(self.ghost(node).commit);
         cut.retain(|(index, _)| *index <= safe);
         for (index, before) in cut {
-            let committed = self.committed.get(index);
-            if before.is_some()
-                && before == committed
-                && self.ghost(node).handed.get(index) != before
-            {
+            let was_committed = before.is_some() && before == self.committed.get(index);
+            if was_committed && self.ghost(node).handed.get(index) != before {
                 let text = format!("truncates entry {index}, which is committed");
                 self.report(Some(node), Invariant::CommittedStays, text);
             }
@@ -133,13 +130,11 @@ impl<S: Machine> Judge<S> {
         let ghost = self.ghost_mut(node);
         let mut states = ghost.lane.iter().filter_map(|pending| pending.hard_state);
         let before = states.next_back().unwrap_or(ghost.hard_state);
+        let changes_vote = before.voted_for.is_some() && next.voted_for != before.voted_for;
         if next.term < before.term && !ghost.is_blank() {
             let text = format!("writes term {} after term {}", next.term, before.term);
             self.report(Some(node), Invariant::TermsNeverFall, text);
-        } else if next.term == before.term
-            && before.voted_for.is_some()
-            && next.voted_for != before.voted_for
-        {
+        } else if next.term == before.term && changes_vote {
             let text = format!("replaces or clears its vote in term {}", next.term);
             self.report(Some(node), Invariant::OneVotePerTerm, text);
         }

@@ -133,17 +133,15 @@ impl<S: Machine> MachineCheck<S> {
             Change::Command(ref command) => answered = self.apply(node, id, command)?,
             Change::Time(clock) => {
                 self.clock = clock;
-                self.note(node, None, || {
-                    format!("{CLOCK_READS} {} ms", clock.0 / 1_000_000)
-                });
+                let text = || format!("{CLOCK_READS} {} ms", clock.0 / 1_000_000);
+                self.note(node, None, text);
                 self.each(|| "`elapsed`".into(), |_, it| it.elapsed(id, clock));
                 self.check_overdue()?;
             }
             Change::Agreed(version) => {
                 self.agreed = Some((id, version));
-                self.note(node, None, || {
-                    format!("the members agree on version {version}")
-                });
+                let text = || format!("the members agree on version {version}");
+                self.note(node, None, text);
                 let name = || "`version_agreed`".into();
                 self.each(name, |_, it| it.version_agreed(id, version));
             }
@@ -272,9 +270,7 @@ impl<S: Machine> MachineCheck<S> {
         let mut results = Kind::ALL.into_iter().zip(results);
         match results.find_map(|(kind, result)| Some((kind, result.err()?))) {
             None => Ok(()),
-            Some((Kind::Original, text)) => {
-                Err((Invariant::Own, text + &self.states(Kind::Original)))
-            }
+            Some((kind @ Kind::Original, text)) => Err((Invariant::Own, text + &self.states(kind))),
             Some((kind, text)) => Err(self.blame(kind, &format!("fails `check`: {text}"))),
         }
     }
@@ -311,9 +307,8 @@ impl<S: Machine> MachineCheck<S> {
             let (machine, bytes) = (&mut self.machines[kind as usize], &bytes[kind as usize]);
             if let Err(error) = restore(machine, bytes, self.agreed) {
                 let (index, state) = (self.last.index, self.states(Kind::Original));
-                return Err(broken(format!(
-                    "the image of entry {index} cannot be read back: {error}{state}"
-                )));
+                let text = format!("the image of entry {index} cannot be read back: {error}");
+                return Err(broken(text + &state));
             }
         }
         self.check_deadline(&bytes[0])
@@ -418,10 +413,9 @@ fn restore<S: Machine>(
 ) -> Result<(), String> {
     let image = S::Image::read(&mut bytes).map_err(|error| error.to_string())?;
     if !bytes.is_empty() {
-        return Err(format!(
-            "`read` leaves {} of the bytes that `write` wrote",
-            bytes.len()
-        ));
+        let left = bytes.len();
+        let text = format!("`read` leaves {left} of the bytes that `write` wrote");
+        return Err(text);
     }
     naming(|| "`restore`".into(), || machine.restore(image));
     if let Some((id, version)) = agreed {

@@ -292,11 +292,10 @@ impl<S: Machine> Judge<S> {
 
     /// Records the end of a node's process, for any reason.
     pub(crate) fn ended(&mut self, node: NodeId) {
-        if self.is_stranger(node) {
-            return;
+        if !self.is_stranger(node) {
+            self.ghost_mut(node).leading = None;
+            self.requests.node_died(node);
         }
-        self.ghost_mut(node).leading = None;
-        self.requests.node_died(node);
     }
 
     /// Returns the last index of a node's log that is certainly durable.
@@ -491,11 +490,8 @@ impl<S: Machine> Judge<S> {
         let ghosts = ghosts.filter(|ghost| !ghost.lost && !ghost.stranger);
         let agreed = ghosts.clone().map(|ghost| {
             let index = ghost.durable.last_index().min(self.commit_index());
-            if ghost.durable.get(index) == self.committed.get(index) {
-                index
-            } else {
-                self.known_base
-            }
+            let agrees = ghost.durable.get(index) == self.committed.get(index);
+            if agrees { index } else { self.known_base }
         });
         let agreed = agreed.min().unwrap_or_default();
         // A snapshot on one node may still be installed on another.

@@ -19,9 +19,7 @@ impl<S: Machine> Judge<S> {
             self.check_campaign(node);
         }
         match &envelope.body {
-            Body::VoteReply { granted: true } => {
-                self.vote(node, session.term, envelope.to.node);
-            }
+            Body::VoteReply { granted: true } => self.vote(node, session.term, envelope.to.node),
             Body::RequestVote { .. } => {
                 // A node that its own log has removed campaigns without voting for itself.
                 let shown = self.ghost(node).shown.as_ref();
@@ -29,9 +27,7 @@ impl<S: Machine> Judge<S> {
                     self.vote(node, session.term, node);
                 }
             }
-            Body::AppendEntries { .. } | Body::Heartbeat { .. } => {
-                self.leads(node, session.term);
-            }
+            Body::AppendEntries { .. } | Body::Heartbeat { .. } => self.leads(node, session.term),
             Body::AppendReply(AppendOutcome::Matched(matched)) => {
                 self.acknowledge(node, envelope.term, session.term, *matched);
             }
@@ -185,10 +181,8 @@ impl<S: Machine> Judge<S> {
     pub(super) fn check_leader(&mut self, node: NodeId, status: &Status<'_>) {
         let term = status.term;
         let ghost = self.ghost(node);
-        if ghost.leading != Some(term)
-            || ghost.leads_for_certain
-            || !self.has_handed_all(node, status)
-        {
+        let is_new = ghost.leading == Some(term) && !ghost.leads_for_certain;
+        if !is_new || !self.has_handed_all(node, status) {
             return;
         }
         self.ghost_mut(node).leads_for_certain = true;

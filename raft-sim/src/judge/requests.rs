@@ -155,9 +155,8 @@ impl<S: Machine> Requests<S> {
 
     /// Marks a new read that a leader may answer from its lease.
     pub(super) fn rests_on_a_lease(&mut self, op: OpId) {
-        let effective = self.effective;
         if let Some(request) = self.requests.get_mut(&op) {
-            request.lease = Some(effective);
+            request.lease = Some(self.effective);
         }
     }
 
@@ -252,21 +251,16 @@ impl<S: Machine> Requests<S> {
 
     /// Checks a reply to a client.
     pub(super) fn answered(&mut self, op: OpId, result: &Answer<S>) -> Checked {
-        let Some(request) = self.requests.get_mut(&op) else {
+        let Some(request) = self.requests.get(&op) else {
             return Ok(());
         };
         if request.ending != Ending::Open {
             let text = format!("request {op} has a second outcome: {result:?}");
             return Err((Invariant::AtMostOnce, text));
         }
-        self.open.remove(&op);
-        let floor = request.floor;
         let is_read = matches!(request.call, Call::Read(_));
-        if is_read {
-            self.open_reads.remove(&(floor, op));
-        }
         match result {
-            Ok(witnessed) if is_read => self.read_answered(op, floor, witnessed),
+            Ok(witnessed) if is_read => self.read_answered(op, witnessed),
             Ok(witnessed) => self.write_answered(op, witnessed.at, Some(&witnessed.reply)),
             Err(RequestError::ReplyLost(id)) => self.write_answered(op, id.index, None),
             Err(
@@ -280,19 +274,30 @@ impl<S: Machine> Requests<S> {
                 | RequestError::WindowFull { .. },
             ) => self.refused(op),
             Err(RequestError::Unknown) => {
-                request.ending = Ending::Unknown;
-                self.forget_if_settled(op);
-                self.watch(op);
+                self.lose(op);
                 Ok(())
             }
         }
     }
 
+    /// Gives an open request its outcome.
+    fn end(&mut self, op: OpId, ending: Ending) -> &Request<S> {
+        let request = self.requests.get_mut(&op).expect("the request is open");
+        request.ending = ending;
+        self.open.remove(&op);
+        self.open_reads.remove(&(request.floor, op));
+        request
+    }
+
+    /// Ends an open request whose outcome stays unknown.
+    fn lose(&mut self, op: OpId) {
+        self.end(op, Ending::Unknown);
+        self.forget_if_settled(op);
+        self.watch(op);
+    }
+
     fn write_answered(&mut self, op: OpId, at: Index, reply: Option<&S::Reply>) -> Checked {
-        let Some(request) = self.requests.get_mut(&op) else {
-            return Ok(());
-        };
-        request.ending = Ending::Done;
+        let request = self.end(op, Ending::Done);
         let (Call::Write(_), repeats, floor) = (&request.call, request.repeats, request.floor)
         else {
             return Ok(());
@@ -327,18 +332,9 @@ impl<S: Machine> Requests<S> {
         Ok(())
     }
 
-    fn read_answered(
-        &mut self,
-        op: OpId,
-        floor: Index,
-        witnessed: &Witnessed<S::Reply>,
-    ) -> Checked {
+    fn read_answered(&mut self, op: OpId, witnessed: &Witnessed<S::Reply>) -> Checked {
+        let &Request { floor, lease, .. } = self.end(op, Ending::Done);
         let at = witnessed.at;
-        let mut lease = None;
-        if let Some(request) = self.requests.get_mut(&op) {
-            request.ending = Ending::Done;
-            lease = request.lease;
-        }
         // This comes before the check of acknowledged requests: a lease read must also see entries that were
         // committed but not yet acknowledged.
         if let Some(effective) = lease
@@ -365,10 +361,7 @@ impl<S: Machine> Requests<S> {
     }
 
     fn refused(&mut self, op: OpId) -> Checked {
-        let Some(request) = self.requests.get_mut(&op) else {
-            return Ok(());
-        };
-        request.ending = Ending::Refused;
+        let request = self.end(op, Ending::Refused);
         if let Some(index) = request.committed {
             let text = format!("request {op} is refused, but committed as entry {index}");
             return Err((Invariant::RefusedHasNoEffect, text));
@@ -408,14 +401,7 @@ impl<S: Machine> Requests<S> {
     pub(super) fn node_died(&mut self, node: NodeId) {
         let lost = self.open().filter(|(_, at, _)| *at == node);
         for op in lost.map(|(op, ..)| op).collect::<Vec<_>>() {
-            self.open.remove(&op);
-            if let Some(request) = self.requests.get_mut(&op) {
-                request.ending = Ending::Unknown;
-                let floor = request.floor;
-                self.open_reads.remove(&(floor, op));
-            }
-            self.forget_if_settled(op);
-            self.watch(op);
+            self.lose(op);
         }
     }
 

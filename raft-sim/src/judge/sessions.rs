@@ -10,48 +10,6 @@ use raft_core::{Bytes, EntryId, Index, Span};
 
 use crate::machine::{OpId, tag_of};
 
-/// A committed entry as a request to the sessions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Asked {
-    Nothing,
-    /// Execute an operation.
-    Operation(OpId),
-    /// Execute an operation unless it repeats an earlier one.
-    InSession(Serial, OpId),
-    Register {
-        sessions_max: u32,
-    },
-    End(SessionId),
-    Elapsed {
-        span: Span,
-        session_timeout: Option<Span>,
-    },
-}
-
-impl Asked {
-    pub(super) fn of(command: &Bytes) -> Self {
-        let Ok(request) = ReplicatedRequest::decode(command) else {
-            return SessionId::of_ending(command).map_or(Self::Nothing, Self::End);
-        };
-        match request {
-            ReplicatedRequest::Plain(command) => {
-                tag_of(&command).map_or(Self::Nothing, Self::Operation)
-            }
-            ReplicatedRequest::InSession { serial, command } => {
-                tag_of(&command).map_or(Self::Nothing, |op| Self::InSession(serial, op))
-            }
-            ReplicatedRequest::Register { sessions_max, .. } => Self::Register { sessions_max },
-            ReplicatedRequest::Elapsed {
-                span,
-                session_timeout,
-            } => Self::Elapsed {
-                span,
-                session_timeout,
-            },
-        }
-    }
-}
-
 /// The effect of a committed entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Deed {
@@ -85,21 +43,25 @@ pub(super) struct GhostSessions {
 }
 
 impl GhostSessions {
-    /// Applies the next committed entry, and returns its effect.
-    pub(super) fn committed(&mut self, id: EntryId, asked: Asked) -> Deed {
-        match asked {
-            Asked::Nothing => Deed::Nothing,
-            Asked::Operation(op) => Deed::Executes(op),
-            Asked::InSession(serial, op) => self.in_session(id.index, serial, op),
-            Asked::Register { sessions_max } => {
+    /// Applies the next committed command, and returns its effect.
+    pub(super) fn committed(&mut self, id: EntryId, command: &Bytes) -> Deed {
+        let Ok(request) = ReplicatedRequest::decode(command) else {
+            let ended = SessionId::of_ending(command);
+            self.sessions.retain(|session| Some(session.id) != ended);
+            return Deed::Nothing;
+        };
+        match request {
+            ReplicatedRequest::Plain(command) => {
+                tag_of(&command).map_or(Deed::Nothing, Deed::Executes)
+            }
+            ReplicatedRequest::InSession { serial, command } => {
+                tag_of(&command).map_or(Deed::Nothing, |op| self.in_session(id.index, serial, op))
+            }
+            ReplicatedRequest::Register { sessions_max, .. } => {
                 self.register(id, sessions_max);
                 Deed::Nothing
             }
-            Asked::End(ended) => {
-                self.sessions.retain(|session| session.id != ended);
-                Deed::Nothing
-            }
-            Asked::Elapsed {
+            ReplicatedRequest::Elapsed {
                 span,
                 session_timeout,
             } => {
@@ -124,9 +86,8 @@ impl GhostSessions {
         if serial.sequence < lowest {
             return Deed::Nothing;
         }
-        let earlier = session.executed.iter();
-        let mut earlier = earlier.filter(|(known, ..)| *known == serial.sequence);
-        if let Some((_, first, at)) = earlier.next().copied() {
+        let earlier = session.executed.iter().find(|it| it.0 == serial.sequence);
+        if let Some(&(_, first, at)) = earlier {
             return Deed::Repeats { op, first, at };
         }
         session.executed.push((serial.sequence, op, index));

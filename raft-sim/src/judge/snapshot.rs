@@ -63,12 +63,10 @@ impl<S: Machine> Judge<S> {
         }
         let contents = self.hasher.hash(image, &image.machine().image);
         let machine = self.hasher.machine(image.machine());
-        if let Some(state) = self.state.hash_at(meta.id.index)
-            && state != machine
-        {
+        let index = meta.id.index;
+        if self.state.hash_at(index).is_some_and(|it| it != machine) {
             let text = format!(
-                "its snapshot up to entry {} differs from the state that results from the committed log",
-                meta.id.index
+                "its snapshot up to entry {index} differs from the state that results from the committed log"
             );
             self.report(Some(node), Invariant::SnapshotsMatchLog, text);
         }
@@ -77,13 +75,12 @@ impl<S: Machine> Judge<S> {
             contents,
             machine,
         };
-        let known = self.snapshots.entry(meta.id.index).or_insert(found);
+        let known = self.snapshots.entry(index).or_insert(found);
         let same = known.meta.id == meta.id
             && known.meta.configured == meta.configured
             && known.meta.configuration == meta.configuration
             && known.contents == contents;
         if !same {
-            let index = meta.id.index;
             let text = format!(
                 "its snapshot up to entry {index} ({meta:?}) differs from another node's snapshot \
                  at the same index ({:?})",
@@ -112,14 +109,12 @@ impl<S: Machine> Judge<S> {
             );
             return self.report(Some(node), Invariant::SnapshotsMatchLog, text);
         }
-        let configured = self.ghost(node).configured_at(index);
-        if let Some(configured) = configured
-            && (configured.index != meta.configured.index
-                || configured.configuration != meta.configuration)
+        if let Some(known) = self.ghost(node).configured_at(index)
+            && (known.index != meta.configured.index || known.configuration != meta.configuration)
         {
             let text = format!(
                 "its snapshot up to entry {index} has the configuration of entry {}, expected that of entry {}",
-                meta.configured.index, configured.index
+                meta.configured.index, known.index
             );
             self.report(Some(node), Invariant::SnapshotsMatchLog, text);
         }
@@ -128,8 +123,7 @@ impl<S: Machine> Judge<S> {
     /// Checks that a snapshot's configuration is the last committed one at its index.
     fn check_configured(&mut self, node: NodeId, meta: &SnapshotMeta) {
         let index = meta.id.index;
-        let known = self.state.configuration_at(index);
-        if let Some((at, configuration)) = known
+        if let Some((at, configuration)) = self.state.configuration_at(index)
             && (at != meta.configured.index || *configuration != *meta.configuration)
         {
             let text = format!(
@@ -169,10 +163,8 @@ impl<S: Machine> Judge<S> {
         self.check_configured(node, meta);
         let index = meta.id.index;
         let link = self.committed.get(index);
-        let before = link.map(|link| {
-            let handed = &mut self.ghost_mut(node).handed;
-            core::mem::replace(handed, Chain::beginning(index, link))
-        });
+        let log = link.map(|link| Chain::beginning(index, link));
+        let before = log.map(|log| core::mem::replace(&mut self.ghost_mut(node).handed, log));
         let link = link.filter(|link| link.term == meta.id.term);
         let (Some(link), Some(before)) = (link, before) else {
             let text = format!("installs a snapshot up to entry {index}, which is not committed");

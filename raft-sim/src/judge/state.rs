@@ -193,11 +193,8 @@ mod tests {
     fn ghost() -> GhostState<Registers> {
         let mut ghost = GhostState::new(Some(Arc::new(RegisterWorkload)));
         for index in 1..=10 {
-            let id = EntryId {
-                term: Term(1),
-                index: Index(index),
-            };
-            ghost.happens(id, Change::Command(command(index)));
+            let (term, index) = (Term(1), Index(index));
+            ghost.happens(EntryId { term, index }, Change::Command(command(index.0)));
         }
         ghost
     }
@@ -213,11 +210,8 @@ mod tests {
             assert_ne!(pair[0], pair[1]);
         }
         let mut backwards = ghost();
-        for index in (0..=10).rev() {
-            assert_eq!(
-                backwards.hash_at(Index(index)),
-                hashes[usize::try_from(index).unwrap()]
-            );
+        for (index, hash) in hashes.into_iter().enumerate().rev() {
+            assert_eq!(backwards.hash_at(Index(index as u64)), hash);
         }
     }
 

@@ -16,10 +16,9 @@ impl<S: Machine + 'static> Run<S> {
         nodes.retain(|node| others.contains(node));
         others.retain(|node| !nodes.contains(node));
         // The nodes that were added last are probably needed first.
-        while !self.can_go_on_with(&nodes) {
-            let Some(node) = others.pop() else {
-                break;
-            };
+        while !self.can_go_on_with(&nodes)
+            && let Some(node) = others.pop()
+        {
             nodes.push(node);
         }
         nodes
@@ -65,18 +64,14 @@ impl<S: Machine + 'static> Run<S> {
 
     fn can_go_on_with(&self, nodes: &[NodeId]) -> bool {
         self.believed().all(|(since, configuration)| {
-            [&configuration.voters, &configuration.outgoing]
-                .into_iter()
-                .all(|voters| voters.is_empty() || self.is_majority(nodes, voters, since))
+            let agrees = |half: &Members| half.is_empty() || self.is_majority(nodes, half, since);
+            agrees(&configuration.voters) && agrees(&configuration.outgoing)
         })
     }
 
     fn is_majority(&self, nodes: &[NodeId], voters: &Members, since: Index) -> bool {
-        let able = voters.iter().filter(|voter| {
-            nodes.contains(&voter.node)
-                && self.takes_part(**voter)
-                && !self.has_left(**voter, since)
-        });
+        let chosen = voters.iter().copied().filter(|it| nodes.contains(&it.node));
+        let able = chosen.filter(|voter| self.takes_part(*voter) && !self.has_left(*voter, since));
         2 * able.count() > voters.len()
     }
 

@@ -89,10 +89,8 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// If it is 0 or more than 64.
     #[must_use]
     pub fn nodes(mut self, nodes: u64) -> Self {
-        assert!(
-            (1..=64).contains(&nodes),
-            "expected 1 to 64 nodes, found {nodes}"
-        );
+        let is_legal = (1..=64).contains(&nodes);
+        assert!(is_legal, "expected 1 to 64 nodes, found {nodes}");
         self.scope.nodes = Some(nodes);
         self
     }

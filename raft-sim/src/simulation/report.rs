@@ -81,11 +81,8 @@ impl Report {
     ///
     /// If an invariant was broken, with the invariant and the way to inspect the run.
     pub fn assert_clean(&self) {
-        assert!(
-            self.verdict != Verdict::Violation,
-            "{self}\n{}",
-            self.advice()
-        );
+        let is_broken = self.verdict == Verdict::Violation;
+        assert!(!is_broken, "{self}\n{}", self.advice());
     }
 
     /// Returns the way to inspect a failed run.

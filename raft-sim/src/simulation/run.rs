@@ -248,12 +248,9 @@ impl<S: Machine + 'static> Run<S> {
         if world.counts.differences == 0 || is_expected {
             return;
         }
-        let is_difference = |alert: &Alert| matches!(alert, Alert::StatesDiffer { .. });
         let mut alerts = world.alerts.iter();
-        let found = alerts.find(|(_, alert)| is_difference(alert));
-        let found = found.map(|(node, alert)| (*node, alert.to_string()));
-        if let Some((node, text)) = found {
-            world.report(node, Invariant::EqualLogsEqualStates, text);
+        if let Some((node, alert)) = alerts.find(|it| matches!(it.1, Alert::StatesDiffer { .. })) {
+            world.report(*node, Invariant::EqualLogsEqualStates, alert.to_string());
         }
     }
 
@@ -264,10 +261,8 @@ impl<S: Machine + 'static> Run<S> {
         }
         self.dooms = self.cluster.world.counts.dooms;
         for node in self.cluster.nodes() {
-            if self.cluster.is_running(node) {
-                continue;
-            }
-            if let Some((lasts, name)) = self.doomed.remove(&node) {
+            let is_down = !self.cluster.is_running(node);
+            if is_down && let Some((lasts, name)) = self.doomed.remove(&node) {
                 self.hit(name);
                 self.after(lasts, Act::Restart(node));
             }
@@ -286,14 +281,13 @@ impl<S: Machine + 'static> Run<S> {
             };
             let excused = self.cluster.world.judge.lenient;
             let failed = self.plan.profile == Profile::Detected;
+            let harmed = self.harmed.contains(&node) || excused;
             match reason {
                 HaltReason::StorageFailed if failed || excused => {
                     self.after(OPERATOR_DELAY, Act::Restart(node));
                 }
-                HaltReason::LogDamaged { .. } if self.harmed.contains(&node) || excused => {
-                    self.lose(node, "its log is damaged");
-                }
-                HaltReason::SnapshotDamaged { .. } if self.harmed.contains(&node) || excused => {
+                HaltReason::LogDamaged { .. } if harmed => self.lose(node, "its log is damaged"),
+                HaltReason::SnapshotDamaged { .. } if harmed => {
                     self.lose(node, "its snapshot is damaged");
                 }
                 HaltReason::CommittedConflict { .. } if excused => {
@@ -415,10 +409,8 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     pub(super) fn note(&mut self, text: &str) {
-        let text = text.to_string();
-        self.cluster
-            .world
-            .note(|| Happening::Note { node: None, text });
+        let (world, text) = (&mut self.cluster.world, text.to_string());
+        world.note(|| Happening::Note { node: None, text });
     }
 
     pub(super) fn report(&mut self, invariant: Invariant, text: &str) {

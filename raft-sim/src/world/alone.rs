@@ -9,8 +9,8 @@
 use raft_core::replica::Receiving;
 use raft_core::wal::{SnapshotStore, Wal};
 use raft_core::{
-    Action, ClusterId, EntryId, Event, Input, Member, Node, NodeId, Persist, PersistId, RequestId,
-    Restored, SnapshotMark, Status,
+    Action, ClusterId, EntryId, Event, Identity, Input, Member, Node, NodeId, Persist, PersistId,
+    RequestId, Restored, SnapshotMark, Status,
 };
 
 use super::disk::MemoryDisk;
@@ -119,12 +119,11 @@ impl<S: Machine> World<S> {
     /// Records that a running node has started to change its identity to `member`.
     pub(super) fn leaves(&mut self, member: Member) {
         let node = member.node;
-        let Some(identity) = self.status(node).map(|status| status.identity) else {
-            return;
-        };
-        if identity.member == member && self.server(node).member != member {
-            self.leaving
-                .insert(node, Leaving::new(member, identity.cluster));
+        let identity = self.status(node).map(|status| status.identity);
+        let changed =
+            identity.filter(|it| it.member == member && self.server(node).member != member);
+        if let Some(Identity { cluster, .. }) = changed {
+            self.leaving.insert(node, Leaving::new(member, cluster));
         }
     }
 
@@ -197,12 +196,13 @@ impl<S: Machine> World<S> {
 
     /// Handles writes that became durable: a new identity among them makes the node a cluster of its own.
     pub(super) fn settle_synced(&mut self, node: NodeId, id: PersistId) {
-        let leaving = self.leaving.get(&node);
-        let done = leaving.is_some_and(|leaving| {
-            let mut writes = leaving.writes.iter();
-            let named = writes.find(|write| write.identity.is_some());
-            named.is_some_and(|write| write.id <= id)
-        });
+        let mut writes = self
+            .leaving
+            .get(&node)
+            .into_iter()
+            .flat_map(|it| &it.writes);
+        let named = writes.find(|write| write.identity.is_some());
+        let done = named.is_some_and(|write| write.id <= id);
         if done && let Some(leaving) = self.leaving.remove(&node) {
             self.is_alone(leaving);
         }
@@ -254,9 +254,7 @@ impl<S: Machine> World<S> {
         // The log cannot be read, for example because the disk is full.
         let disk = self.server(node).disk.image();
         let found = Wal::recover(disk, self.setup.wal_options);
-        found.map_or(true, |(_, restored)| {
-            restored.identity.cluster != ClusterId::NONE
-        })
+        !found.is_ok_and(|(_, restored)| restored.identity.cluster == ClusterId::NONE)
     }
 }
 

@@ -24,10 +24,9 @@ impl<S: Machine> World<S> {
 
     /// Completes the call of a node's state machine.
     pub(crate) fn end_call(&mut self, at: Time, node: NodeId) {
-        let Some(process) = self.process_mut(node) else {
-            return;
-        };
-        if let Some(task) = process.call.take() {
+        if let Some(process) = self.process_mut(node)
+            && let Some(task) = process.call.take()
+        {
             process.inputs += 1;
             process.replica.put_back(at, task.run());
             self.check_restored(node);

@@ -85,17 +85,12 @@ impl Contents {
 
     /// Counts an operation that can fail for lack of other resources, such as file descriptors.
     fn attempt(&mut self, operation: &'static str, on: On<'_>) -> Result<(), DiskError> {
-        match &mut self.refusing {
-            Some(0) => {
-                self.refusing = None;
-                Err(on.failed(operation, "too many open files in the simulated system"))
-            }
-            Some(others) => {
-                *others -= 1;
-                Ok(())
-            }
-            None => Ok(()),
+        let before = self.refusing;
+        self.refusing = before.and_then(|others| others.checked_sub(1));
+        if before == Some(0) {
+            return Err(on.failed(operation, "too many open files in the simulated system"));
         }
+        Ok(())
     }
 
     /// Whether the disk has space for a file that grows by this many bytes.
@@ -111,21 +106,24 @@ impl Contents {
         }
     }
 
-    /// Gives a name to a file, or removes the name. Returns the file that had it.
-    fn set_name(&mut self, name: &str, id: Option<u64>) -> Option<u64> {
+    /// Gives a name to a file, in place of any file that had it.
+    fn give_name(&mut self, name: &str, id: u64) {
         self.changed_names.push(name.to_string());
-        match id {
-            Some(id) => self.names.insert(name.to_string(), id),
-            None => self.names.remove(name),
+        if let Some(replaced) = self.names.insert(name.to_string(), id) {
+            self.unlink(replaced);
         }
     }
 
+    /// Removes a name. Returns the file that had it.
+    fn take_name(&mut self, name: &str) -> Result<u64, DiskError> {
+        self.changed_names.push(name.to_string());
+        self.names.remove(name).ok_or_else(|| not_found(name))
+    }
+
     /// Records that a file has lost its name. It stays readable until the directory is synced.
-    fn unlink(&mut self, id: Option<u64>) {
-        if let Some(id) = id {
-            self.drop_unsynced(id);
-            self.unlinked.push(id);
-        }
+    fn unlink(&mut self, id: u64) {
+        self.drop_unsynced(id);
+        self.unlinked.push(id);
     }
 
     /// Makes the names durable, in a time that does not depend on the number of files.
@@ -214,9 +212,8 @@ impl MemoryDisk {
     /// Returns an independent copy of the disk.
     #[must_use]
     pub fn image(&self) -> Self {
-        Self {
-            contents: Arc::new(Mutex::new(self.contents().clone())),
-        }
+        let contents = Arc::new(Mutex::new(self.contents().clone()));
+        Self { contents }
     }
 
     /// Simulates a power failure and restart. Each unsynced sector survives or is lost at random, determined by the
@@ -412,7 +409,6 @@ impl MemoryDisk {
             bytes,
             unsynced: Vec::new(),
         };
-        contents.drop_unsynced(id);
         contents.files.insert(id, file);
     }
 
@@ -443,8 +439,7 @@ impl Disk for MemoryDisk {
         contents.operate("creating", On::Name(name))?;
         let id = contents.next_file;
         contents.next_file += 1;
-        let replaced = contents.set_name(name, Some(id));
-        contents.unlink(replaced);
+        contents.give_name(name, id);
         contents.files.insert(id, File::default());
         Ok(MemoryFile(id))
     }
@@ -474,10 +469,8 @@ impl Disk for MemoryDisk {
         let end = index(offset) + bytes.len();
         let growth = end.saturating_sub(contents.files[&file.0].bytes.len()) as u64;
         let has_room = contents.late || contents.has_room(growth);
-        let contents = &mut *contents;
-        let Some(open) = contents.files.get_mut(&file.0) else {
-            unreachable!("open files are not removed");
-        };
+        let open = contents.files.get_mut(&file.0);
+        let open = open.expect("open files are not removed");
         if !has_room {
             // The part that overwrites existing bytes needs no space, and is written.
             let existing = open.bytes.len().saturating_sub(index(offset));
@@ -517,7 +510,6 @@ impl Disk for MemoryDisk {
         if contents.lying {
             return Ok(());
         }
-        let contents = &mut *contents;
         if let Some(open) = contents.files.get_mut(&file.0) {
             let (bytes, synced) = (&open.bytes, &mut open.synced);
             synced.resize(bytes.len(), 0);
@@ -541,21 +533,16 @@ impl Disk for MemoryDisk {
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
         let mut contents = self.contents();
         contents.operate("renaming", On::Name(from))?;
-        let id = contents
-            .set_name(from, None)
-            .ok_or_else(|| not_found(from))?;
-        let replaced = contents.set_name(to, Some(id));
-        contents.unlink(replaced);
+        let id = contents.take_name(from)?;
+        contents.give_name(to, id);
         Ok(())
     }
 
     fn remove(&mut self, name: &str) -> Result<(), DiskError> {
         let mut contents = self.contents();
         contents.operate("removing", On::Name(name))?;
-        let id = contents
-            .set_name(name, None)
-            .ok_or_else(|| not_found(name))?;
-        contents.unlink(Some(id));
+        let id = contents.take_name(name)?;
+        contents.unlink(id);
         Ok(())
     }
 

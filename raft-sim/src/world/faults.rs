@@ -18,8 +18,7 @@ impl<S: Machine> Cluster<S> {
 
     /// Kills the process. Its writes stay in the page cache.
     pub fn kill(&mut self, node: NodeId) {
-        self.record(|| Step::Kill { node });
-        self.world.kill(node);
+        self.perform(&Step::Kill { node });
         self.collect(node);
     }
 
@@ -30,8 +29,7 @@ impl<S: Machine> Cluster<S> {
     }
 
     pub(crate) fn lose_power_with(&mut self, node: NodeId, pattern: u64) {
-        self.record(|| Step::LosePower { node, pattern });
-        self.world.lose_power(node, pattern);
+        self.perform(&Step::LosePower { node, pattern });
         self.collect(node);
     }
 

@@ -220,9 +220,8 @@ pub(super) fn create(
 impl<S: Machine> World<S> {
     /// Creates the servers of a new cluster, none of them running.
     pub(crate) fn new(mut setup: Setup<S>) -> Self {
-        let members: Vec<Member> = (1..=setup.servers())
-            .map(|n| member(NodeId(n), 0))
-            .collect();
+        let nodes = (1..=setup.servers()).map(NodeId);
+        let members: Vec<Member> = nodes.map(|node| member(node, 0)).collect();
         let voters = members.iter().filter(|member| member.node.0 <= setup.nodes);
         let configuration = Configuration::of_voters(voters.copied());
         let nobody = Configuration::default();
@@ -602,11 +601,9 @@ impl<S: Machine> World<S> {
         let server = self.server(node);
         let (mut wal, restored) =
             Wal::recover(server.disk.clone(), self.setup.wal_options).expect("a new log opens");
-        let entries = terms.iter().zip(1..).map(|(term, index)| Entry {
-            id: EntryId {
-                term: *term,
-                index: Index(index),
-            },
+        let indexes = (1..).map(Index);
+        let entries = terms.iter().zip(indexes).map(|(&term, index)| Entry {
+            id: EntryId { term, index },
             payload: Payload::Noop,
         });
         let hard_state = HardState {
@@ -645,10 +642,9 @@ impl<S: Machine> World<S> {
 
     /// Returns the running leader of the highest term, if there is one.
     pub(crate) fn leader(&self) -> Option<(NodeId, Term)> {
-        self.statuses()
-            .filter(|(_, status)| status.role == RoleKind::Leader)
-            .map(|(node, status)| (node, status.term))
-            .max_by_key(|(_, term)| *term)
+        let leaders = self.statuses().filter(|it| it.1.role == RoleKind::Leader);
+        let terms = leaders.map(|(node, status)| (node, status.term));
+        terms.max_by_key(|(_, term)| *term)
     }
 
     /// Returns the highest commit index of the running nodes.

@@ -1,6 +1,6 @@
 //! Faults of the network, and the state of its links.
 
-use raft_core::{Body, Entry, Envelope, NodeId, Span, Time};
+use raft_core::{Body, Envelope, NodeId, Span, Time};
 
 use super::cluster::Flight;
 use crate::machine::place;
@@ -174,10 +174,7 @@ fn bytes_of(envelope: &Envelope) -> u64 {
         reason = "only what carries payload is worth telling apart"
     )]
     let payload = match &envelope.body {
-        Body::AppendEntries { entries, .. } => entries
-            .iter()
-            .map(|entry: &Entry| entry.payload_bytes() + 16)
-            .sum(),
+        Body::AppendEntries { entries, .. } => entries.iter().map(|e| e.payload_bytes() + 16).sum(),
         Body::ForwardProposals { commands } => commands.iter().map(|c| c.len() as u64 + 4).sum(),
         _ => 0_u64,
     };

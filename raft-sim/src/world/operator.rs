@@ -98,21 +98,20 @@ impl<S: Machine> World<S> {
         if made.damage.is_empty() || !is_ours || !self.judge.remembers(base.index) {
             return None;
         }
+        let read = ReadLog {
+            ticket: ReadTicket(0),
+            from: base.index.next(),
+            to: made.last.index,
+            bytes_max: u64::MAX,
+        };
         let entries = if made.last == base {
             Vec::new()
-        } else {
-            let read = wal.read(&ReadLog {
-                ticket: ReadTicket(0),
-                from: base.index.next(),
-                to: made.last.index,
-                bytes_max: u64::MAX,
-            });
-            let LogReadOutcome::Entries(entries) = read else {
-                let text = "the salvaged log cannot be read".to_string();
-                self.report(member.node, Invariant::RecoversWhatWasSynced, text);
-                return None;
-            };
+        } else if let LogReadOutcome::Entries(entries) = wal.read(&read) {
             entries
+        } else {
+            let text = "the salvaged log cannot be read".to_string();
+            self.report(member.node, Invariant::RecoversWhatWasSynced, text);
+            return None;
         };
         self.is_now(member.node, member);
         let persist = Persist {
@@ -183,28 +182,23 @@ impl<S: Machine> World<S> {
 
     /// Records the outcome of a command.
     fn ordered(&mut self, request: RequestId, outcome: Result<Outcome, RequestError>) {
-        match self.orders.remove(&request) {
-            Some((node, order, _)) => {
-                if outcome.is_ok() {
-                    self.carried_out = Some(request);
-                }
-                if matches!(outcome, Ok(Outcome::Alone { .. })) && self.is_leaving(node) {
-                    let text = "reports that it is a cluster of its own, but this is not durable"
-                        .to_string();
-                    self.report(node, Invariant::DurablePromises, text);
-                }
-                if let (Order::Attach { node: joiner }, Ok(Outcome::Changed(id))) = (order, outcome)
-                {
-                    let joiner = self.server(joiner).member;
-                    self.judge.check_attached(node, joiner, id);
-                }
-                self.note(|| Happening::remark(node, order.told(&outcome)));
-                self.effects.ordered.push((request, order, outcome));
-            }
-            None => {
-                let text = format!("command {request} has a second outcome: {outcome:?}");
-                self.judge.report(None, Invariant::OutcomesInTime, text);
-            }
+        let Some((node, order, _)) = self.orders.remove(&request) else {
+            let text = format!("command {request} has a second outcome: {outcome:?}");
+            return self.judge.report(None, Invariant::OutcomesInTime, text);
+        };
+        if outcome.is_ok() {
+            self.carried_out = Some(request);
         }
+        if matches!(outcome, Ok(Outcome::Alone { .. })) && self.is_leaving(node) {
+            let text =
+                "reports that it is a cluster of its own, but this is not durable".to_string();
+            self.report(node, Invariant::DurablePromises, text);
+        }
+        if let (Order::Attach { node: joiner }, Ok(Outcome::Changed(id))) = (order, outcome) {
+            let joiner = self.server(joiner).member;
+            self.judge.check_attached(node, joiner, id);
+        }
+        self.note(|| Happening::remark(node, order.told(&outcome)));
+        self.effects.ordered.push((request, order, outcome));
     }
 }

@@ -83,23 +83,17 @@ impl<S: Machine> World<S> {
         }
         for output in outputs {
             if let Output::Action(Action::Persist(persist)) = output
-                && !leaving
-                    .as_mut()
-                    .is_some_and(|leaving| leaving.keeps(persist))
+                && !leaving.as_mut().is_some_and(|it| it.keeps(persist))
             {
                 judge.persisting(node, persist, Some(&status));
             }
         }
-        let actions = outputs
-            .iter()
-            .filter(|output| matches!(output, Output::Action(_)));
+        let actions = outputs.iter().filter(|it| matches!(it, Output::Action(_)));
         if leaving.is_none() {
             judge.observe(node, &status, process.inputs, actions.count());
         }
-        self.effects.state = mix(
-            status.term.0,
-            status.commit_index.0 << 32 | status.last.index.0,
-        );
+        let indexes = status.commit_index.0 << 32 | status.last.index.0;
+        self.effects.state = mix(status.term.0, indexes);
         if !process.replica.is_calling() {
             for execution in process.replica.machine().executions.take() {
                 judge.executed(node, &execution);
@@ -158,16 +152,8 @@ impl<S: Machine> World<S> {
             | Output::WriteChunk { .. }
             | Output::FinishReceive { .. }
             | Output::RetainSnapshots { .. }) => self.move_snapshot(node, output),
-            Output::Action(Action::CompactLog(compact)) => {
-                if let Some(process) = self.process_mut(node) {
-                    process.lane_push(LogTask::Compact(compact));
-                }
-            }
-            Output::Action(Action::Wipe { store }) => {
-                if let Some(process) = self.process_mut(node) {
-                    process.lane_push(LogTask::Wipe(store));
-                }
-            }
+            Output::Action(Action::CompactLog(log)) => self.lane_push(node, LogTask::Compact(log)),
+            Output::Action(Action::Wipe { store }) => self.lane_push(node, LogTask::Wipe(store)),
             Output::Action(_) => unreachable!("the simulator does not handle this action"),
         }
         true
@@ -207,8 +193,12 @@ impl<S: Machine> World<S> {
         self.check_alone(node, &persist);
         self.note(|| Happening::log(node, &persist));
         self.note_agreements(&persist);
+        self.lane_push(node, LogTask::Persist(persist));
+    }
+
+    fn lane_push(&mut self, node: NodeId, task: LogTask) {
         if let Some(process) = self.process_mut(node) {
-            process.lane_push(LogTask::Persist(persist));
+            process.lane_push(task);
         }
     }
 

@@ -1,9 +1,10 @@
 //! Requests of clients and operators to a cluster, and their outcomes.
 
 use raft_core::replica::{RequestError, SnapshotRefusal};
-use raft_core::{EntryId, NodeId, Outcome, RequestId};
+use raft_core::{EntryId, NodeId, Outcome, RequestId, Time};
 
 use super::cluster::Cluster;
+use super::mechanism::World;
 use crate::machine::{Machine, OpId};
 use crate::order::Order;
 use crate::schedule_line::Step;
@@ -23,18 +24,26 @@ impl<S: Machine> Cluster<S> {
         RequestId(self.last_op)
     }
 
+    /// Gives a node an input at its local time, and lets it process that.
+    pub(super) fn give<T>(
+        &mut self,
+        node: NodeId,
+        input: impl FnOnce(&mut World<S>, Time) -> T,
+    ) -> T {
+        let at = self.local(node);
+        let result = input(&mut self.world, at);
+        self.settle(node);
+        result
+    }
+
     pub(crate) fn propose_as(&mut self, op: OpId, node: NodeId, command: S::Command) {
         self.record(|| Step::Request { node, op });
-        let at = self.local(node);
-        self.world.propose(at, node, op, (command, None));
-        self.settle(node);
+        self.give(node, |it, at| it.propose(at, node, op, (command, None)));
     }
 
     pub(crate) fn query_as(&mut self, op: OpId, node: NodeId, query: S::Query) {
         self.record(|| Step::Request { node, op });
-        let at = self.local(node);
-        self.world.query(at, node, op, query);
-        self.settle(node);
+        self.give(node, |it, at| it.query(at, node, op, query));
     }
 
     /// Returns the outcome of a request, or `None` if it is still open or its node stopped.
@@ -47,10 +56,7 @@ impl<S: Machine> Cluster<S> {
     /// [`Cluster::ordered`] returns the outcome.
     pub fn order(&mut self, node: NodeId, order: Order) -> RequestId {
         self.record(|| Step::Order { node, order });
-        let at = self.local(node);
-        let request = self.world.order(at, node, order);
-        self.settle(node);
-        request
+        self.give(node, |it, at| it.order(at, node, order))
     }
 
     /// Returns the outcome of a command, or `None` if it is still open or its node stopped.
@@ -62,10 +68,7 @@ impl<S: Machine> Cluster<S> {
     /// Requests a snapshot from a node. [`Cluster::snapshotted`] returns the outcome.
     pub fn snapshot(&mut self, node: NodeId) -> RequestId {
         self.record(|| Step::Snapshot { node });
-        let at = self.local(node);
-        let request = self.world.snapshot(at, node);
-        self.settle(node);
-        request
+        self.give(node, |it, at| it.snapshot(at, node))
     }
 
     /// Returns the outcome of a snapshot request, or `None` if the snapshot is not durable yet or its node stopped.

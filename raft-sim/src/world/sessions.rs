@@ -83,9 +83,7 @@ impl<S: Machine> Cluster<S> {
 
     pub(crate) fn register_as(&mut self, op: OpId, node: NodeId) {
         self.record(|| Step::Register { node, op });
-        let at = self.local(node);
-        self.world.register(at, node, op);
-        self.settle(node);
+        self.give(node, |it, at| it.register(at, node, op));
     }
 
     /// Asks a node to end a session. Returns `false` if the node does not run, or the members have not agreed on that kind
@@ -105,9 +103,8 @@ impl<S: Machine> Cluster<S> {
     /// verifies that it takes effect once.
     pub fn propose_in(&mut self, node: NodeId, serial: Serial, command: S::Command) -> RequestId {
         self.last_op += 1;
-        let (op, at) = (self.last_op, self.local(node));
-        self.world.propose(at, node, op, (command, Some(serial)));
-        self.settle(node);
+        let (op, proposal) = (self.last_op, (command, Some(serial)));
+        self.give(node, |it, at| it.propose(at, node, op, proposal));
         RequestId(op)
     }
 
@@ -118,10 +115,8 @@ impl<S: Machine> Cluster<S> {
             return;
         };
         self.record(|| Step::InSession { node, op, repeat });
-        let at = self.local(node);
-        let serial = Some(repeat.serial(session));
-        self.world.propose(at, node, op, (command, serial));
-        self.settle(node);
+        let proposal = (command, Some(repeat.serial(session)));
+        self.give(node, |it, at| it.propose(at, node, op, proposal));
     }
 
     /// Returns the sessions of a running node.

@@ -38,9 +38,8 @@ impl<S: Machine> SnapshotLane<S> {
 
     /// Whether a received snapshot waits to be verified.
     pub(super) fn verifies(&self) -> bool {
-        self.jobs
-            .iter()
-            .any(|job| matches!(job, SnapshotJob::FinishReceive(_)))
+        let mut jobs = self.jobs.iter();
+        jobs.any(|job| matches!(job, SnapshotJob::FinishReceive(_)))
     }
 }
 
@@ -71,13 +70,12 @@ impl<S: Machine> World<S> {
         };
         let done = job.run(&mut lane.store);
         let (text, is_hash) = (describe(&done), matches!(done, SnapshotDone::Hashed(_)));
-        let mut restoring = None;
+        let is_restored = matches!(done, SnapshotDone::Restored(_, Ok(_)));
         if let SnapshotDone::Restored(id, Ok(image)) = &done {
-            restoring = Some((*id, hasher.machine(image.machine())));
+            process.restoring = Some((*id, hasher.machine(image.machine())));
         }
         lane.backoff.report(&mut process.replica, at, done);
-        if restoring.is_some() {
-            process.restoring = restoring;
+        if is_restored {
             self.check_restored(node);
         }
         self.counts.hashed += u64::from(is_hash);

@@ -62,12 +62,9 @@ impl<S: Machine> Cluster<S> {
 
     /// Notifies the sender after a while that a connection is cut.
     fn tell_cut(&mut self, from: NodeId, to: NodeId) {
-        self.tell(from, to, |chance| {
-            if chance.is_multiple_of(REFUSED_ONE_IN) {
-                Trouble::Down
-            } else {
-                Trouble::Unreachable
-            }
+        self.tell(from, to, |chance| match chance % REFUSED_ONE_IN {
+            0 => Trouble::Down,
+            _ => Trouble::Unreachable,
         });
     }
 

@@ -1,6 +1,5 @@
 //! `raft-sim check`: checks whether a recorded history is linearizable.
 
-use std::io::Read;
 use std::path::PathBuf;
 
 use indicatif::ProgressBar;
@@ -44,12 +43,12 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     let path = &arguments.file;
-    let reader: Box<dyn Read> = if path.as_os_str() == "-" {
-        Box::new(std::io::stdin())
+    let reader = if path.as_os_str() == "-" {
+        text::reader(std::io::stdin())
     } else {
-        Box::new(std::fs::File::open(path).map_err(|error| Failure::reading(path, &error))?)
+        std::fs::File::open(path).and_then(text::reader)
     };
-    let reader = text::reader(reader).map_err(|error| Failure::reading(path, &error))?;
+    let reader = reader.map_err(|error| Failure::reading(path, &error))?;
     let history = History::parse(reader, arguments.model);
     let history = history.map_err(|error| Failure::invalid(path, &error))?;
     let (operations, skipped) = (history.operations, history.skipped);

@@ -163,10 +163,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
                 ..found.schedule.clone()
             };
             crate::write(path, schedule.to_string())?;
-            crate::print(&format!(
-                "{0}: replay it with raft-sim replay {0}\n",
-                path.display()
-            ));
+            let path = path.display();
+            crate::print(&format!("{path}: replay it with raft-sim replay {path}\n"));
         }
         if let Some(path) = &arguments.html {
             let page = Timeline {
@@ -207,11 +205,8 @@ fn per_second(states: u64, took: Duration) -> u128 {
 /// Formats the result. The text is the same in every run.
 fn table(explored: &Explored) -> String {
     let (progress, sometimes) = (&explored.progress, &explored.sometimes);
-    let closed = if explored.is_closed {
-        "complete"
-    } else {
-        "incomplete"
-    };
+    let is_closed = explored.is_closed;
+    let closed = if is_closed { "complete" } else { "incomplete" };
     let rows = [
         ("distinct states", progress.distinct),
         ("transitions", progress.generated),

@@ -92,9 +92,8 @@ fn sample(shapes: &[Digraph], wanted: Option<u64>) -> Vec<Digraph> {
     let of = shapes.len();
     let wanted = wanted.and_then(|wanted| usize::try_from(wanted).ok());
     let wanted = wanted.unwrap_or(of).min(of);
-    (0..wanted)
-        .map(|place| shapes[place * of / wanted])
-        .collect()
+    let shape = |place| shapes[place * of / wanted];
+    (0..wanted).map(shape).collect()
 }
 
 /// Prints the role changes and cut links of each run of one graph.

@@ -71,11 +71,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
             is_clean = false;
         }
     }
-    Ok(if is_clean {
-        Ending::Held
-    } else {
-        Ending::Broken
-    })
+    Ok(Ending::of(is_clean))
 }
 
 fn read(path: &Path, archive: &mut Archive) -> Result<(), Failure> {

@@ -67,6 +67,12 @@ enum Ending {
     NothingProved = 4,
 }
 
+impl Ending {
+    const fn of(has_held: bool) -> Self {
+        if has_held { Self::Held } else { Self::Broken }
+    }
+}
+
 /// Reason why a subcommand failed.
 #[derive(Debug)]
 enum Failure {

@@ -92,13 +92,11 @@ impl Helper for Words {}
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     arguments.planting.plant()?;
+    let (nodes, spares) = (arguments.nodes, arguments.spares);
     let beginning = match &arguments.file {
         Some(path) => crate::read(path)?,
         // `wait` starts the nodes.
-        None => format!(
-            "cluster {} spares={}\nhold *>*\nwait 0ms\n",
-            arguments.nodes, arguments.spares
-        ),
+        None => format!("cluster {nodes} spares={spares}\nhold *>*\nwait 0ms\n"),
     };
     let mut playground = Playground::new(&beginning).map_err(|error| told(&error))?;
     let is_dialogue = std::io::stdin().is_terminal();
@@ -109,9 +107,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
     }
     crate::print(&view(&playground));
     let own = |error| Failure::Own(format!("cannot read the input: {error}"));
-    let mut editor =
-        Editor::<Words, MemHistory>::with_history(rustyline::Config::default(), MemHistory::new())
-            .map_err(own)?;
+    let editor = Editor::with_history(rustyline::Config::default(), MemHistory::new());
+    let mut editor: Editor<Words, MemHistory> = editor.map_err(own)?;
     editor.set_helper(Some(Words));
     loop {
         let line = match editor.readline("> ") {
@@ -131,11 +128,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
             Err(Failure::Usage(text) | Failure::Own(text)) => crate::print(&format!("{text}\n")),
         }
     }
-    Ok(if playground.violation().is_some() {
-        Ending::Broken
-    } else {
-        Ending::Held
-    })
+    Ok(Ending::of(playground.violation().is_none()))
 }
 
 /// Executes a line and returns the text to print.
@@ -145,16 +138,8 @@ fn obey(playground: &mut Playground, line: &str) -> Result<String, Failure> {
         "help" => return Ok(HELP.to_string()),
         "save" => return save(rest, &playground.scenario(), "raft-sim scenario runs it"),
         "draw" => return save(rest, &page(playground), "open it in a browser"),
-        "back" | "forward" => {
-            let moved = if verb == "back" {
-                playground.back()
-            } else {
-                playground.forward()
-            };
-            let moved =
-                moved.ok_or_else(|| Failure::Usage(format!("cannot go {verb} any further")))?;
-            return Ok(format!("{verb}: {moved}\n{}", present(playground)));
-        }
+        "back" => return moved(verb, playground.back(), playground),
+        "forward" => return moved(verb, playground.forward(), playground),
         "" if playground.held().next().is_none() => return Ok("no message held\n".to_string()),
         "" => "deliver *>*",
         _ => line,
@@ -164,6 +149,12 @@ fn obey(playground: &mut Playground, line: &str) -> Result<String, Failure> {
         Ok(()) | Err(ScenarioError::Violation { .. }) => Ok(view(playground)),
         Err(error) => Err(told(&error)),
     }
+}
+
+/// Reports the command that `back` or `forward` has passed, if there was one.
+fn moved(verb: &str, command: Option<String>, playground: &Playground) -> Result<String, Failure> {
+    let command = command.ok_or_else(|| Failure::Usage(format!("cannot go {verb} any further")))?;
+    Ok(format!("{verb}: {command}\n{}", present(playground)))
 }
 
 /// Formats the events that followed from the last command, and the current states.

@@ -14,12 +14,9 @@ pub(crate) enum Source {
     File(PathBuf),
 }
 
-impl std::str::FromStr for Source {
-    type Err = String;
-
-    fn from_str(typed: &str) -> Result<Self, String> {
-        let seed = text::whole(typed).map(Self::Seed);
-        Ok(seed.unwrap_or_else(|| Self::File(typed.into())))
+impl From<&str> for Source {
+    fn from(typed: &str) -> Self {
+        text::whole(typed).map_or_else(|| Self::File(typed.into()), Self::Seed)
     }
 }
 
@@ -74,12 +71,9 @@ impl Source {
 }
 
 pub(crate) fn read_schedule(path: &Path) -> Result<Schedule, Failure> {
-    let text = text::read(path).map_err(|error| {
-        Failure::Usage(format!(
-            "expected a seed or a schedule file, found {}: {error}",
-            path.display()
-        ))
-    })?;
+    let name = path.display();
+    let told = |error| format!("expected a seed or a schedule file, found {name}: {error}");
+    let text = text::read(path).map_err(told).map_err(Failure::Usage)?;
     let schedule = Schedule::parse(&text).map_err(|error| Failure::invalid(path, &error))?;
     scope::plant(schedule.plant.as_deref())?;
     Ok(schedule)
@@ -148,10 +142,8 @@ fn record(arguments: &Arguments, folder: &Path) -> Result<(), Failure> {
         let text = "only runs of a seed can be recorded, not schedules";
         return Err(Failure::Usage(text.to_string()));
     };
-    let (_, recordings) = arguments
-        .scope
-        .simulation()?
-        .recordings(seed, RECORDING_BYTES);
+    let simulation = arguments.scope.simulation()?;
+    let (_, recordings) = simulation.recordings(seed, RECORDING_BYTES);
     std::fs::create_dir_all(folder).map_err(|error| Failure::writing(folder, &error))?;
     for (number, (node, file)) in recordings.iter().enumerate() {
         let path = folder.join(format!("{number:02}-node-{node}.rec"));
@@ -171,9 +163,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
         millis >= arguments.from && millis <= to && arguments.wants(&event.what)
     });
     let events: Vec<_> = events.collect();
-    let skip = arguments
-        .last
-        .map_or(0, |last| events.len().saturating_sub(last));
+    let last = arguments.last.unwrap_or(usize::MAX);
+    let skip = events.len().saturating_sub(last);
     for some in events[skip..].chunks(LINES_PER_WRITE) {
         crate::print(&crate::lines("", some));
     }

@@ -54,11 +54,8 @@ pub(crate) struct Shard {
 impl Shard {
     /// Returns the items of this shard.
     pub(crate) fn pick<T>(self, all: impl IntoIterator<Item = T>) -> Vec<T> {
-        let turns = (1..=self.of).cycle();
-        let own = all
-            .into_iter()
-            .zip(turns)
-            .filter(|(_, turn)| *turn == self.number);
+        let turns = all.into_iter().zip((1..=self.of).cycle());
+        let own = turns.filter(|(_, turn)| *turn == self.number);
         own.map(|(one, _)| one).collect()
     }
 }
@@ -107,9 +104,8 @@ impl Done {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
-    let seeds = arguments
-        .seed
-        .map_or(arguments.seeds.clone(), |seed| seed..seed.saturating_add(1));
+    let single = arguments.seed.map(|seed| seed..seed.saturating_add(1));
+    let seeds = single.unwrap_or(arguments.seeds.clone());
     let own: Vec<u64> = arguments.shard.pick(seeds.clone());
     let simulation = arguments.scope.simulation()?;
     let planted = arguments.scope.planting.planted();

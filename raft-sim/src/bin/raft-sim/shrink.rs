@@ -82,13 +82,10 @@ fn shrink_seed(arguments: &Arguments, seed: u64) -> Result<Ending, Failure> {
     } else {
         crate::print(&format!("# {}\n{schedule}", shrunk.violation));
     }
+    let (events, steps, tries) = (shrunk.events_before, shrunk.lines.len(), shrunk.tries);
+    let (faults, requests) = (shrunk.plan.faults.len(), shrunk.plan.requests.len());
     eprintln!(
-        "reduced {} events to {} steps, {} faults and {} requests in {} attempts",
-        shrunk.events_before,
-        shrunk.lines.len(),
-        shrunk.plan.faults.len(),
-        shrunk.plan.requests.len(),
-        shrunk.tries
+        "reduced {events} events to {steps} steps, {faults} faults and {requests} requests in {tries} attempts"
     );
     if let Some(path) = &arguments.emit_test {
         crate::write(path, test(arguments, &shrunk, &schedule))?;

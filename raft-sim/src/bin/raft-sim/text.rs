@@ -59,9 +59,8 @@ pub(crate) fn time(text: &str) -> Result<Span, String> {
     let text = trimmed(text);
     let parse = || {
         let (number, unit) = text.split_at(text.find(|c: char| c.is_alphabetic())?);
-        let (_, nanos) = TIMES
-            .iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
+        let mut units = TIMES.iter();
+        let (_, nanos) = units.find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
         whole::<u64>(number)?.checked_mul(*nanos).map(Span)
     };
     parse().ok_or_else(|| "expected a duration like 500ms, 60s or 10m".to_string())
@@ -98,9 +97,7 @@ pub(crate) fn reader<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn BufRead
     };
     from.read_to_end(&mut start)?;
     let (units, rest) = start[2..].as_chunks();
-    let units = units
-        .iter()
-        .map(|unit| u16::from_le_bytes(low_first(*unit)));
+    let units = units.iter().copied().map(low_first).map(u16::from_le_bytes);
     let text: Result<String, _> = char::decode_utf16(units).collect();
     match text {
         Ok(text) if rest.is_empty() => Ok(Box::new(Cursor::new(text))),

@@ -34,12 +34,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<Ending, Failure> {
         trace: &seen.trace,
         violation: seen.violation.as_ref(),
     };
-    let path = &arguments.html;
-    crate::write(path, page.html())?;
-    crate::print(&format!(
-        "{}: {} events; open it in a browser\n",
-        path.display(),
-        seen.trace.events.len()
-    ));
+    crate::write(&arguments.html, page.html())?;
+    let (path, events) = (arguments.html.display(), seen.trace.events.len());
+    crate::print(&format!("{path}: {events} events; open it in a browser\n"));
     Ok(seen.ending())
 }
