@@ -72,9 +72,7 @@ impl<S: StateMachine> Replica<S> {
         };
         let status = self.node.status();
         let configuration = status.configuration;
-        directory
-            .known
-            .retain(|member, _| configuration.contains(*member));
+        directory.known.retain(|it, _| configuration.contains(*it));
         directory.told.retain(|it| configuration.contains(*it));
         let is_member = configuration.contains(status.identity.member);
         let was_member = core::mem::replace(&mut directory.is_member, is_member);
@@ -114,11 +112,8 @@ impl<S: StateMachine> Replica<S> {
         if !is_reply {
             let address = self.directory.as_ref().map(|it| it.own.clone());
             let (address, is_reply) = (address.unwrap_or_default(), true);
-            self.node.say(
-                from,
-                envelope.session,
-                Body::ClientAddress { address, is_reply },
-            );
+            let reply = Body::ClientAddress { address, is_reply };
+            self.node.say(from, envelope.session, reply);
         }
         if let Some(directory) = &mut self.directory
             && self.node.status().configuration.contains(from)

@@ -378,14 +378,9 @@ impl<S: StateMachine> Replica<S> {
     /// election timeouts [old](Replica::staleness).
     #[must_use]
     pub fn current_until(&self) -> Time {
-        let limit = self
-            .options
-            .election_timeout
-            .0
-            .saturating_mul(CUT_OFF_TIMEOUTS);
-        let left = self
-            .staleness(self.now)
-            .and_then(|age| limit.checked_sub(age.0));
+        let limit = self.options.election_timeout.times(CUT_OFF_TIMEOUTS);
+        let age = self.staleness(self.now);
+        let left = age.and_then(|age| limit.0.checked_sub(age.0));
         left.map_or(Time(0), |left| self.now + Span(left))
     }
 
@@ -407,20 +402,14 @@ impl<S: StateMachine> Replica<S> {
         };
         let events = emitted.into_iter().flat_map(|(index, events)| {
             let last = events.len();
-            (1..)
-                .zip(events)
-                .map(move |(number, (key, value))| Emitted {
-                    position: after(
-                        index,
-                        if number as usize == last {
-                            u32::MAX
-                        } else {
-                            number
-                        },
-                    ),
+            (1..).zip(events).map(move |(number, (key, value))| {
+                let is_last = number as usize == last;
+                Emitted {
+                    position: after(index, if is_last { u32::MAX } else { number }),
                     key,
                     value,
-                })
+                }
+            })
         });
         log.extend(events, after(self.applied, u32::MAX));
     }
