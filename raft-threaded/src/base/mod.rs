@@ -15,4 +15,5 @@ pub(crate) mod serving;
 pub(crate) mod slot;
 mod sync;
 pub(crate) mod text;
+pub(crate) mod threads;
 pub(crate) mod watched_file;

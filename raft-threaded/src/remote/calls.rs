@@ -15,7 +15,7 @@
 //! `Events` and `Roster` are *polls*: the server keeps them until it has news, or until their time is over. A client that
 //! does not poll again costs it nothing.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raft_core::replica::{Batch, Emitted, Position, WatchRefusal};
 use raft_core::{EntryId, Index, MembershipChange, NodeId, Span};
 use serde::de::DeserializeOwned;
@@ -146,7 +146,7 @@ pub(super) fn decode_events(mut reply: Bytes) -> Option<Result<Batch, WatchRefus
     };
     let mut events = Vec::new();
     while !reply.is_empty() {
-        events.push(take_event(&mut reply, end).ok()?);
+        events.push(take_event(&mut reply, end)?);
     }
     Some(Ok(Batch {
         events,
@@ -155,23 +155,15 @@ pub(super) fn decode_events(mut reply: Bytes) -> Option<Result<Batch, WatchRefus
     }))
 }
 
-fn take_event(reply: &mut Bytes, end: Position) -> Result<Emitted, TryGetError> {
-    let (index, events) = (Index(reply.try_get_u64_le()?), reply.try_get_u32_le()?);
-    let lengths = [reply.try_get_u32_le()?, reply.try_get_u32_le()?];
-    let [key, value] = lengths.map(|length| match (length as usize, reply.len()) {
-        (requested, available) if requested > available => Err(TryGetError {
-            requested,
-            available,
-        }),
-        (length, _) => Ok(reply.split_to(length)),
-    });
-    Ok(Emitted {
-        position: Position {
-            index,
-            events,
-            ..end
-        },
-        key: key?,
-        value: value?,
+fn take_event(reply: &mut Bytes, end: Position) -> Option<Emitted> {
+    let mut position = end;
+    position.index = Index(reply.try_get_u64_le().ok()?);
+    position.events = reply.try_get_u32_le().ok()?;
+    let lengths = [reply.try_get_u32_le().ok()?, reply.try_get_u32_le().ok()?];
+    let mut take = |length| (length <= reply.len()).then(|| reply.split_to(length));
+    Some(Emitted {
+        position,
+        key: take(lengths[0] as usize)?,
+        value: take(lengths[1] as usize)?,
     })
 }

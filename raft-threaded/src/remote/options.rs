@@ -98,18 +98,15 @@ impl ClientPort {
     pub(super) fn check(&self) -> Result<(), String> {
         if self.clients_max == 0 || self.handshake_timeout.is_zero() || self.idle_timeout.is_zero()
         {
-            return Err(
-                "`clients_max`, `handshake_timeout` and `idle_timeout` must be above zero"
-                    .to_string(),
-            );
+            let why = "`clients_max`, `handshake_timeout` and `idle_timeout` must be above zero";
+            return Err(why.to_string());
         }
         if let (Some(admin), Some(client)) = (&self.admin_password, &self.password)
             && client.is(&admin.first())
         {
-            return Err(
-                "`admin_password` must differ from `password`, or every client could administer"
-                    .to_string(),
-            );
+            let why =
+                "`admin_password` must differ from `password`, or every client could administer";
+            return Err(why.to_string());
         }
         let Some(text) = &self.advertise else {
             return Ok(());

@@ -293,10 +293,9 @@ impl Welcome {
                 out.put_u8(0);
                 out.put_u64_le(terms.request_bytes_max);
                 out.put_u32_le(terms.requests_max);
-                terms
-                    .member
-                    .iter()
-                    .for_each(|member| out.put_slice(&calls::encode(member, &[])));
+                if let Some(member) = &terms.member {
+                    out.put_slice(&calls::encode(member, &[]));
+                }
             }
             Self::Refused(failure, why) => {
                 out.put_u8(code(*failure));

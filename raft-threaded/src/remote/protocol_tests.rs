@@ -86,12 +86,8 @@ fn a_password_may_have_any_length() {
             ..hello()
         };
         let stream = frame(|out| hello.put(out));
-        let found = read(&stream, stream.len());
-        assert_eq!(
-            found,
-            (vec![Received::Hello(hello)], None),
-            "{length} bytes"
-        );
+        let expected = (vec![Received::Hello(hello)], None);
+        assert_eq!(read(&stream, stream.len()), expected, "{length} bytes");
     }
 }
 
@@ -176,78 +172,57 @@ fn the_encoding_of_version_1_2_is_stable() {
     use raft_core::replica::{Batch, Emitted, Position, WatchRefusal};
     use raft_core::{ClusterId, GroupId, Span};
 
-    let (cluster, group, index, events) = (ClusterId(9), GroupId(8), Index(7), 6);
-    let (after, wait, node) = (
-        Position {
-            cluster,
-            group,
-            index,
-            events,
-        },
-        Span(5),
-        NodeId(4),
-    );
+    let (cluster, wait, node) = (ClusterId(9), Span(5), NodeId(4));
+    let after = Position {
+        cluster,
+        group: GroupId(8),
+        index: Index(7),
+        events: 6,
+    };
     let joiner = Joiner {
         node,
         address: "a".into(),
         part: Part::Learner,
     };
-    for (call, expected) in [
-        (Call::Stale, &b"\0"[..]),
-        (Call::Position, b"\x02"),
-        (
-            Call::Events {
-                after,
-                is_prefix: true,
-                wait,
-            },
-            b"\x03\x09\x08\x07\x06\x01\x05",
-        ),
-        (Call::Roster { known: 3, wait }, b"\x04\x03\x05"),
-        (
-            Call::Order(None, Order::Attach(vec![joiner])),
-            b"\x05\0\x03\x01\x04\x01a\x01",
-        ),
-        (
-            Call::Order(Some(node), Order::Record(None)),
-            b"\x05\x01\x04\x09\0",
-        ),
-    ] {
-        assert_eq!(calls::encode(&call, &[]), expected, "{call:?}");
-    }
+    let check = |call, expected: &[u8]| assert_eq!(calls::encode(&call, &[]), expected, "{call:?}");
+    check(Call::Stale, b"\0");
+    check(Call::Position, b"\x02");
+    let events = Call::Events {
+        after,
+        is_prefix: true,
+        wait,
+    };
+    check(events, b"\x03\x09\x08\x07\x06\x01\x05");
+    check(Call::Roster { known: 3, wait }, b"\x04\x03\x05");
+    let attach = Call::Order(None, Order::Attach(vec![joiner]));
+    check(attach, b"\x05\0\x03\x01\x04\x01a\x01");
+    let record = Call::Order(Some(node), Order::Record(None));
+    check(record, b"\x05\x01\x04\x09\0");
     let roster = Roster {
         cluster,
         is_current: true,
         members: vec![(node, Some("a".into()))],
     };
-    assert_eq!(
-        calls::encode(&roster, &[]),
-        &b"\x09\x01\x01\x04\x01\x01a"[..]
-    );
+    let expected: &[u8] = b"\x09\x01\x01\x04\x01\x01a";
+    assert_eq!(calls::encode(&roster, &[]), expected);
     let events = vec![Emitted {
         position: after,
         key: "k".into(),
         value: "va".into(),
     }];
-    for (reply, expected) in [
-        (
-            Ok(Batch {
-                events,
-                end: after,
-                has_more: false,
-            }),
-            &b"\0\x09\x08\x07\x06\x07\0\0\0\0\0\0\0\x06\0\0\0\x01\0\0\0\x02\0\0\0kva"[..],
-        ),
-        (
-            Err(WatchRefusal::OtherCluster {
-                after,
-                start: after,
-            }),
-            b"\x01\x01\x09\x08\x07\x06\x09\x08\x07\x06",
-        ),
-    ] {
+    let check = |reply, expected: &'static [u8]| {
         assert_eq!(encode_events(&reply), expected);
         assert_eq!(decode_events(expected.into()), Some(reply));
         assert_eq!(decode_events(expected[..expected.len() - 1].into()), None);
-    }
+    };
+    let batch = Batch {
+        events,
+        end: after,
+        has_more: false,
+    };
+    let expected = b"\0\x09\x08\x07\x06\x07\0\0\0\0\0\0\0\x06\0\0\0\x01\0\0\0\x02\0\0\0kva";
+    check(Ok(batch), expected);
+    let start = after;
+    let refusal = WatchRefusal::OtherCluster { after, start };
+    check(Err(refusal), b"\x01\x01\x09\x08\x07\x06\x09\x08\x07\x06");
 }

@@ -199,10 +199,8 @@ mod tests {
         let mut report = Report::default();
         assert!(report.update(Time(0), leads, Some(Time(10))));
         assert_eq!(report.next(Time(5), None), Some(Some(leads)));
-        assert!(
-            !report.update(Time(6), leads, Some(Time(20))),
-            "nothing new"
-        );
+        let is_new = report.update(Time(6), leads, Some(Time(20)));
+        assert!(!is_new, "nothing new");
         assert_eq!(report.next(Time(19), Some(leads)), None);
         assert_eq!(report.next(Time(20), Some(leads)), Some(Some(idle)));
         assert!(report.update(Time(21), leads, Some(Time(30))));

@@ -5,16 +5,18 @@
 use std::convert::Infallible;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
-use std::time::{Duration, SystemTime};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use raft_core::wal::DiskError;
 use rustix::process::{Resource, getrlimit};
 use tracing::warn;
 
+use crate::base::clock;
 use crate::base::inbox::Outlet;
+use crate::base::mutex::lock;
+use crate::base::threads::spawn;
 use crate::net::certificate_expiry::Expiry;
 use crate::net::stream::Security;
 use crate::storage::disk::file::space_of;
@@ -75,14 +77,11 @@ impl Watch {
         measured
     }
 
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "certificates expire by the calendar"
-    )]
     fn warn(&mut self, measured: &Measured) {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        if let (Some(certificates), Ok(now)) = (&measured.certificates, now) {
-            self.expiry.check(certificates, now.as_secs());
+        if let Some(certificates) = &measured.certificates {
+            // Certificates expire by the calendar.
+            let now = clock::since_1970().as_secs();
+            self.expiry.check(certificates, now);
             if self.isolation != certificates.isolation {
                 self.isolation.clone_from(&certificates.isolation);
                 if let Some(why) = &self.isolation {
@@ -134,10 +133,8 @@ impl Resources {
             isolation: None,
         };
         let first = watch.measure();
-        let small = first.space.as_ref();
-        if let Some([available_bytes, needed_bytes]) =
-            small.and_then(|space| is_small(space, segment_bytes))
-        {
+        let small = first.space.and_then(|it| is_small(&it, segment_bytes));
+        if let Some([available_bytes, needed_bytes]) = small {
             warn!(
                 available_bytes,
                 needed_bytes,
@@ -147,11 +144,10 @@ impl Resources {
         let latest = Arc::new(Mutex::new(first));
         let (in_use, dropped) = bounded(0);
         let written = Arc::clone(&latest);
-        let thread = thread::Builder::new().name("raft-resources".to_string());
-        let started = thread.spawn(move || {
+        let started = spawn("raft-resources", move || {
             while dropped.recv_timeout(INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let measured = watch.measure();
-                *written.lock().unwrap_or_else(PoisonError::into_inner) = measured;
+                *lock(&written) = measured;
                 if matches!(watch.data.try_exists(), Ok(false)) {
                     let name = watch.data.display().to_string();
                     log.send(LogEvent::Failed(DiskError::NotFound { name }));
@@ -176,8 +172,7 @@ impl Resources {
 
     /// Returns the latest measurement. `needed_bytes` must be free before a full disk accepts writes.
     pub(crate) fn latest(&self, needed_bytes: Option<u64>) -> Measured {
-        let latest = self.latest.lock();
-        let mut latest = latest.unwrap_or_else(PoisonError::into_inner).clone();
+        let mut latest = lock(&self.latest).clone();
         if let Some(space) = &mut latest.space {
             space.missing_bytes = needed_bytes.unwrap_or(0).saturating_sub(space.free_bytes);
         }
@@ -194,7 +189,7 @@ fn is_small(space: &SpaceStatus, segment_bytes: u64) -> Option<[u64; 2]> {
 }
 
 /// Returns the memory of this process that is in RAM, if the system is Linux.
-fn memory_bytes() -> Option<u64> {
+pub(crate) fn memory_bytes() -> Option<u64> {
     let pages = fs::read_to_string("/proc/self/statm").ok()?;
     let resident: u64 = pages.split(' ').nth(1)?.parse().ok()?;
     Some(resident * rustix::param::page_size() as u64)
@@ -211,11 +206,8 @@ fn memory_limit_bytes() -> Option<u64> {
     let limits =
         limit_files(&groups).filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
     let of_process = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current);
-    Some(
-        limits
-            .chain(of_process.into_iter().flatten())
-            .fold(total << 10, u64::min),
-    )
+    let limits = limits.chain(of_process.into_iter().flatten());
+    Some(limits.fold(total << 10, u64::min))
 }
 
 /// Returns the files with the memory limits of these control groups, in version 1 or 2, and of the groups around them.

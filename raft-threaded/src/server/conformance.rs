@@ -31,11 +31,12 @@
 //! ```
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
 use raft_core::{Bytes, NodeId};
 
+use crate::base::clock;
 use crate::server::Server;
 use crate::server::client::Client;
 use crate::types::error::{ClientError, StartError};
@@ -90,22 +91,14 @@ impl StateMachine for Journal {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "used only for a timeout")]
-fn now() -> Instant {
-    Instant::now()
-}
-
 /// Retries until the attempt succeeds.
 fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
-    let begun = now();
+    let deadline = clock::after(STEP_TIMEOUT);
     loop {
         if let Some(done) = attempt() {
             return done;
         }
-        assert!(
-            begun.elapsed() < STEP_TIMEOUT,
-            "this transport fails: {what}"
-        );
+        assert!(clock::now() < deadline, "this transport fails: {what}");
         thread::park_timeout(Duration::from_millis(5));
     }
 }

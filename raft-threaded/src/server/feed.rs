@@ -6,9 +6,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Waker;
-use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
@@ -17,6 +16,8 @@ use raft_core::{Span, Time};
 use tracing::error;
 
 use crate::base::clock;
+use crate::base::mutex::lock;
+use crate::base::threads::spawn;
 use crate::runtime::group::publisher::Update;
 use crate::runtime::group::replies::Completion;
 use crate::types::roster::Roster;
@@ -26,7 +27,7 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The interval at which the age of the copy is checked while the node sends no update.
 const CHECK: Duration = Duration::from_millis(250);
 
-/// The copy, shared by a server and its clients.
+/// The copy, shared by a server and its clients. No code of the program runs under the lock.
 #[derive(Default)]
 pub(crate) struct Feed(Mutex<State>);
 
@@ -84,22 +85,15 @@ impl State {
 }
 
 impl Feed {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // No code of the program runs under the lock.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a subscriber. The first one starts the thread, which gets its updates through `ask`.
     pub(crate) fn subscribe(
         self: &Arc<Self>,
         ask: impl Fn(Completion<Update>) + Send + 'static,
     ) -> io::Result<Subscription> {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         if state.subscriptions == 0 {
-            let (feed, named) = (Arc::clone(self), thread::Builder::new());
-            named
-                .name("raft-events".to_string())
-                .spawn(move || feed.run(ask))?;
+            let feed = Arc::clone(self);
+            spawn("raft-events", move || feed.run(ask))?;
         }
         state.subscriptions += 1;
         Ok(Subscription(Arc::clone(self), state.subscriptions))
@@ -118,7 +112,7 @@ impl Feed {
                 }
             };
             if update.is_none() {
-                self.lock().has_stopped = true;
+                lock(&self.0).has_stopped = true;
                 return self.update(None);
             }
             self.update(update);
@@ -126,12 +120,13 @@ impl Feed {
     }
 
     fn update(&self, update: Option<Update>) {
-        let mut state = self.lock();
-        let wakers = state
-            .update(update)
-            .then(|| core::mem::take(&mut state.wakers));
+        let mut state = lock(&self.0);
+        if !state.update(update) {
+            return;
+        }
+        let wakers = core::mem::take(&mut state.wakers);
         drop(state);
-        for waker in wakers.unwrap_or_default().into_values() {
+        for waker in wakers.into_values() {
             if let Err(panic) = MachineFailure::catch("Waker::wake", || waker.wake()) {
                 error!("cannot wake a subscriber: {panic}");
             }
@@ -144,7 +139,7 @@ pub(crate) struct Subscription(Arc<Feed>, u64);
 
 impl Subscription {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
+        lock(&self.0.0)
     }
 
     /// Asks for one wake-up at the next change. Call it before looking at the state.

@@ -16,18 +16,21 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 use mio::Registry;
 use raft_core::replica::{RequestError, StateMachine};
 use raft_core::wal::{Wal, WalOptions};
-use raft_core::{Configuration, Identity, Options, Rejection, Restored, TransferRefusal};
+use raft_core::{
+    Configuration, Identity, Options, Rejection, RestoreError, Restored, TransferRefusal,
+};
 use tracing::{info, warn};
 
 use crate::base::clock;
 use crate::base::inbox::{self, Wakeup};
+use crate::base::threads::spawn;
 use crate::net::listener::listen;
 use crate::net::stream::Security;
 #[cfg(feature = "tls")]
@@ -208,10 +211,7 @@ where
             &Arc<Wakeup>,
         ) -> Result<Box<dyn Transport>, StartError>,
     ) -> Result<Self, StartError> {
-        options
-            .node
-            .validate()
-            .map_err(raft_core::RestoreError::from)?;
+        options.node.validate().map_err(RestoreError::from)?;
         let disk = open(&options.data)?;
         let (locked, snapshots) = (disk.keep_locked(), disk.in_steps());
         let (mut wal, restored) =
@@ -245,19 +245,14 @@ where
             front.unused_passwords(),
             log_outlet.clone(),
         );
-        let (group, handle, SnapshotThreads { threads, ended }) = start_group(
-            (options.node, restored),
-            (machine, front),
-            store,
-            &wakeup,
-            None,
-        )?;
+        let (node, served) = ((options.node, restored), (machine, front));
+        let (group, handle, SnapshotThreads { threads, ended }) =
+            start_group(node, served, store, &wakeup, None)?;
         let io = Io::new(registry, transport, resources);
         let host = Host::new(io, (Box::new(jobs), log_events), group, &wakeup);
-        let log = thread::Builder::new()
-            .name("raft-log".to_string())
-            .spawn(move || writer::run(LogWork::new(wal, log_outlet, ended), &jobs_taken))
-            .map_err(StartError::system("cannot start the log thread"))?;
+        let write = move || writer::run(LogWork::new(wal, log_outlet, ended), &jobs_taken);
+        let log =
+            spawn("raft-log", write).map_err(StartError::system("cannot start the log thread"))?;
         let (ended, driving) = threads::start(host, poll, wakeup, &options.node, locked)
             .map_err(StartError::system("cannot start the replica thread"))?;
         let replica = Driver {
@@ -367,10 +362,8 @@ where
     ///
     /// If the server has stopped.
     pub fn keep_events(&self, bytes_max: usize) -> Result<(), ClientError> {
-        self.client()
-            .requests
-            .set(Setting::EventBytes(bytes_max))
-            .wait()
+        let setting = Setting::EventBytes(bytes_max);
+        self.client().requests.set(setting).wait()
     }
 
     /// Reports changes of role, term and leader, to act only while this node leads. Each call creates a receiver of its
@@ -468,8 +461,7 @@ where
 
 impl<S: StateMachine> fmt::Debug for Server<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut server = f.debug_struct("Server");
-        server
+        f.debug_struct("Server")
             .field("identity", &self.identity)
             .finish_non_exhaustive()
     }
@@ -514,10 +506,7 @@ impl<S: StateMachine> Server<S> {
             self.ports.close();
             return Err(StopError::WouldDeadlock);
         }
-        let mut result = Ok(());
-        if let Some(replica) = self.replica.take() {
-            result = replica.join();
-        }
+        let mut result = self.replica.take().map_or(Ok(()), Driver::join);
         self.ports.close();
         if let Some(log) = self.log.take()
             && log.join().is_err()

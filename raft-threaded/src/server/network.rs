@@ -3,16 +3,16 @@
 use std::fmt;
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::thread;
 
 use mio::Registry;
 use raft_core::replica::StateMachine;
 use raft_core::wal::{Disk, RecoveryError, Wal, WalOptions};
-use raft_core::{Boot, ClusterId, Configuration, NodeId, Options};
+use raft_core::{Boot, ClusterId, Configuration, NodeId, Options, RestoreError};
 
 use crate::base::inbox;
 use crate::base::random::random;
 use crate::base::serving::{Service, WOULD_DEADLOCK};
+use crate::base::threads::spawn;
 use crate::runtime::front::NoFront;
 use crate::runtime::host::Host;
 use crate::runtime::host::io::Io;
@@ -118,9 +118,7 @@ impl Network {
         let (poll, registry, wakeup) = poller()?;
         let shared = Arc::new(SharedThread::new(wakeup));
         let driven = Arc::clone(&shared);
-        thread::Builder::new()
-            .name("raft-network".to_string())
-            .spawn(move || driven.run(poll))
+        spawn("raft-network", move || driven.run(poll))
             .map_err(StartError::system("cannot start the network thread"))?;
         Ok(Self {
             exchange: Exchange::default(),
@@ -153,10 +151,8 @@ impl Network {
             configuration.addresses.insert(member, address_of(node));
             members.push(member);
         }
-        let disks = members.into_iter();
-        disks
-            .map(|member| Ok(MemoryDisk::with_log(cluster, member, &configuration)?))
-            .collect()
+        let disk = |member| Ok(MemoryDisk::with_log(cluster, member, &configuration)?);
+        members.into_iter().map(disk).collect()
     }
 
     /// Creates the disk of a node that is to be attached to a cluster ([`Client::attach`](crate::Client::attach)).
@@ -195,21 +191,18 @@ impl Network {
         S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static,
         D: Disk<File: Send> + Clone + Send + 'static,
     {
-        options
-            .node
-            .validate()
-            .map_err(raft_core::RestoreError::from)?;
+        options.node.validate().map_err(RestoreError::from)?;
         if Service::of(self.shared.wakeup()).would_deadlock() {
-            return Err(StartError::system(WOULD_DEADLOCK)(
-                ErrorKind::Deadlock.into(),
-            ));
+            let error = ErrorKind::Deadlock.into();
+            return Err(StartError::system(WOULD_DEADLOCK)(error));
         }
+        let identity = Wal::peek(&mut disk)?;
         let mut introduction = Introduction {
-            identity: Wal::peek(&mut disk)?,
+            identity,
             boot: Boot(0),
             versions: versions(&machine)?,
         };
-        let node = introduction.identity.member.node;
+        let node = identity.member.node;
         // Join before opening the log: it may be in use by a running server of the same node.
         let mut port = (self.exchange)
             .join(introduction, Arc::clone(self.shared.wakeup()))
@@ -219,33 +212,20 @@ impl Network {
         introduction.boot = restored.boot;
         port.introduce(introduction);
 
-        let registry = self
-            .registry
-            .try_clone()
-            .map_err(StartError::system("cannot create a poller"))?;
+        let registry = self.registry.try_clone();
+        let registry = registry.map_err(StartError::system("cannot create a poller"))?;
         let (wakeup, shared) = (self.shared.wakeup(), Some(Arc::clone(&self.shared)));
-        let (group, handle, SnapshotThreads { threads, ended }) = start_group(
-            (options.node, restored),
-            (machine, NoFront),
-            snapshots,
-            wakeup,
-            shared,
-        )?;
+        let (node, served) = ((options.node, restored), (machine, NoFront));
+        let (group, handle, SnapshotThreads { threads, ended }) =
+            start_group(node, served, snapshots, wakeup, shared)?;
         let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);
         let log = Box::new(InlineLog::new(LogWork::new(wal, log_outlet, ended)));
         let io = Io::new(registry, Box::new(port), Resources::default());
         let host = Host::new(io, (log, log_events), group, wakeup);
         let (ends, ended) = crossbeam_channel::bounded(1);
-        self.shared.admit(Entry {
-            host: Box::new(host),
-            ended: ends,
-        });
-        Ok(Server::hosted(
-            introduction.identity,
-            handle,
-            ended,
-            threads,
-        ))
+        let host = Box::new(host);
+        self.shared.admit(Entry { host, ended: ends });
+        Ok(Server::hosted(identity, handle, ended, threads))
     }
 
     /// Disconnects a node from all others, as if its network were down. Messages in flight are lost, except those

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use crate::base::inbox::Wakeup;
+use crate::base::mutex::lock;
 use crate::net::stream::Security;
 use crate::types::status::ServerStatus;
 
@@ -52,15 +53,13 @@ impl Counts {
         if self.exist.load(Ordering::Relaxed) {
             status.clients += self.clients.load(Ordering::Relaxed);
             status.commands += self.requests.load(Ordering::Relaxed);
-            let refused = self.refused.load(Ordering::Relaxed);
-            status.refused_clients = Some(status.refused_clients.unwrap_or(0) + refused);
+            let add = |all: &mut Option<u64>, own: &AtomicU64| {
+                *all.get_or_insert(0) += own.load(Ordering::Relaxed)
+            };
             let [bytes, limit] = &self.memory;
-            for (all, own) in [
-                (&mut status.client_memory_bytes, bytes),
-                (&mut status.client_memory_limit_bytes, limit),
-            ] {
-                *all = Some(all.unwrap_or(0) + own.load(Ordering::Relaxed));
-            }
+            add(&mut status.refused_clients, &self.refused);
+            add(&mut status.client_memory_bytes, bytes);
+            add(&mut status.client_memory_limit_bytes, limit);
         }
         status
     }
@@ -86,8 +85,7 @@ impl Ports {
     pub(crate) fn new(security: Security) -> Self {
         Self {
             security,
-            peers: None,
-            open: Mutex::default(),
+            ..Self::default()
         }
     }
 
@@ -102,13 +100,13 @@ impl Ports {
         }
     }
 
-    pub(crate) fn open(&self) -> MutexGuard<'_, Vec<Open>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(crate) fn add(&self, port: Open) {
+        lock(&self.open).push(port);
     }
 
     /// Sends the last answers and closes all ports. The server must have stopped.
     pub(crate) fn close(&self) {
-        let open = core::mem::take(&mut *self.open());
+        let open = core::mem::take(&mut *lock(&self.open));
         for port in open {
             port.stopping.store(true, Ordering::SeqCst);
             port.wakeup.wake();

@@ -47,11 +47,9 @@ impl<S: StateMachine> Clone for ServerHandle<S> {
 
 /// Creates a poller, its registry for sockets, and its waker.
 pub(crate) fn poller() -> Result<(Poll, Registry, Arc<Wakeup>), StartError> {
-    let poll = Poll::new().map_err(StartError::system("cannot create a poller"))?;
-    let registry = poll
-        .registry()
-        .try_clone()
-        .map_err(StartError::system("cannot create a poller"))?;
+    let system = StartError::system("cannot create a poller");
+    let poll = Poll::new().map_err(system)?;
+    let registry = poll.registry().try_clone().map_err(system)?;
     let wakeup =
         Wakeup::new(&registry, WAKER).map_err(StartError::system("cannot create a waker"))?;
     Ok((poll, registry, wakeup))
@@ -59,9 +57,8 @@ pub(crate) fn poller() -> Result<(Poll, Registry, Arc<Wakeup>), StartError> {
 
 /// Returns the versions that the program knows.
 pub(crate) fn versions(machine: &impl StateMachine) -> Result<Versions, StartError> {
-    let version = MachineFailure::catch("StateMachine::commands_version", || {
-        machine.commands_version()
-    })?;
+    let ask = || machine.commands_version();
+    let version = MachineFailure::catch("StateMachine::commands_version", ask)?;
     Ok(Versions::of_program(version))
 }
 

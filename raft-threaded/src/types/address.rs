@@ -237,9 +237,8 @@ pub(crate) fn listed(text: &str) -> impl Iterator<Item = &str> {
 }
 
 fn parse_node(text: &str) -> Result<(NodeId, String), InvalidNode> {
-    let (id, address) = text
-        .split_once('=')
-        .ok_or_else(|| InvalidNode::Syntax(text.to_string()))?;
+    let wrong = || InvalidNode::Syntax(text.to_string());
+    let (id, address) = text.split_once('=').ok_or_else(wrong)?;
     let node = parse_node_id(id).map_err(|error| InvalidNode::Id {
         found: id.to_string(),
         error,

@@ -90,10 +90,8 @@ fn listen_addresses_are_ip_addresses_or_localhost() {
 #[test]
 fn node_ids_are_accepted_up_to_63_bits() {
     assert_eq!(parse_node_id("0"), Ok(NodeId(0)));
-    assert_eq!(
-        parse_node_id("9223372036854775807"),
-        Ok(NodeId(NODE_ID_MAX))
-    );
+    let largest = parse_node_id("9223372036854775807");
+    assert_eq!(largest, Ok(NodeId(NODE_ID_MAX)));
     for three in [" 3 ", "node-3", "Node-3", "03"] {
         assert_eq!(parse_node_id(three), Ok(NodeId(3)), "{three}");
     }

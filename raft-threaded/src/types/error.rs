@@ -194,15 +194,13 @@ impl StartError {
 }
 
 fn made_by(error: &io::Error) -> String {
-    if error.kind() == io::ErrorKind::NotFound {
-        format!(
-            "; {} creates the folders of a new cluster, and {} the folder of a node that is to be attached to one",
-            Advised::CreateFolders,
-            Advised::CreateJoiner
-        )
-    } else {
-        String::new()
+    if error.kind() != io::ErrorKind::NotFound {
+        return String::new();
     }
+    let (init, join) = (Advised::CreateFolders, Advised::CreateJoiner);
+    format!(
+        "; {init} creates the folders of a new cluster, and {join} the folder of a node that is to be attached to one"
+    )
 }
 
 fn left_by(error: &RecoveryError) -> String {

@@ -1,7 +1,7 @@
 //! The standing of a node in its cluster, in the terms of a server.
 
 use raft_core::replica::{LeaveRefusal, Standing};
-use raft_core::{Span, Status, Time};
+use raft_core::{EntryId, Span, Status, Time};
 
 use crate::types::error::ClientError;
 use crate::types::membership::Force;
@@ -26,10 +26,7 @@ pub(crate) fn refusal(status: &Status<'_>, now: Time) -> Option<ClientError> {
         Standing::Member => None,
         Standing::Waiting => Some(ClientError::NoCluster { node }),
         Standing::Joining | Standing::Outside => Some(ClientError::NotAMember { node }),
-        Standing::RemovedBy(id) => Some(ClientError::Removed {
-            node,
-            index: id.index,
-        }),
+        Standing::RemovedBy(EntryId { index, .. }) => Some(ClientError::Removed { node, index }),
     }
 }
 

@@ -107,9 +107,7 @@ impl RemoteAdmin {
 
     /// Removes nodes, as [`Client::detach`](crate::Client::detach).
     pub fn detach(&self, nodes: &[NodeId]) -> Result<EntryId, RemoteError> {
-        let changes = nodes
-            .iter()
-            .map(|node| MemberChange::Remove { node: *node });
+        let changes = nodes.iter().map(|&node| MemberChange::Remove { node });
         self.change_membership(MembershipChange::new(changes))
     }
 
@@ -188,9 +186,7 @@ impl RemoteAdmin {
         node: Option<NodeId>,
         order: Order,
     ) -> Result<(T, Bytes), RemoteError> {
-        split(
-            self.0
-                .wait(Task::Call(Call::Order(node, order), Bytes::new()))?,
-        )
+        let task = Task::Call(Call::Order(node, order), Bytes::new());
+        split(self.0.wait(task)?)
     }
 }

@@ -133,10 +133,8 @@ pub(super) enum Cause {
 impl Failed {
     /// Returns how much the error helps the user: wrong settings most, then other answers of servers.
     pub(super) fn weight(&self) -> (bool, bool) {
-        (
-            self.0 == Failure::NotHere,
-            matches!(self.1, Cause::Refusal(_)),
-        )
+        let is_refusal = matches!(self.1, Cause::Refusal(_));
+        (self.0 == Failure::NotHere, is_refusal)
     }
 }
 
@@ -260,10 +258,8 @@ impl Open {
         now: Time,
     ) -> io::Result<Option<(u64, Answer)>> {
         let invalid = |error: &dyn std::error::Error| {
-            io::Error::new(
-                ErrorKind::InvalidData,
-                format!("the server sent an invalid answer: {error}"),
-            )
+            let why = format!("the server sent an invalid answer: {error}");
+            io::Error::new(ErrorKind::InvalidData, why)
         };
         loop {
             match take_frame(&mut self.input, ANSWER_BYTES_MAX) {

@@ -17,6 +17,7 @@ use crate::base::clock::after;
 use crate::base::inbox::Wakeup;
 use crate::base::serving::Service;
 use crate::base::slot::Outcome;
+use crate::base::threads::spawn;
 use crate::remote::calls::Call;
 use crate::remote::options::RemoteOptions;
 use crate::types::remote_error::RemoteError;
@@ -146,13 +147,11 @@ impl Handle {
         let driver = Driver::new(options, registry, wakeup.clone(), orders, counts.clone());
         let (runs, ended) = bounded(0);
         let service = Service::of(&wakeup);
-        let thread = thread::Builder::new()
-            .name("raft-remote".to_string())
-            .spawn(move || {
-                let _serving = service.serve();
-                driver.run(poll);
-                drop(runs);
-            })?;
+        let thread = spawn("raft-remote", move || {
+            let _serving = service.serve();
+            driver.run(poll);
+            drop(runs);
+        })?;
         Ok(Self {
             orders: Some(sender),
             wakeup,

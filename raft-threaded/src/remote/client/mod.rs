@@ -78,8 +78,7 @@ impl<S> Clone for RemoteClient<S> {
 
 impl<S> fmt::Debug for RemoteClient<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut client = f.debug_struct("RemoteClient");
-        client
+        f.debug_struct("RemoteClient")
             .field("timeout", &self.timeout)
             .finish_non_exhaustive()
     }
@@ -113,11 +112,7 @@ impl<S> RemoteClient<S> {
     /// Returns a client with another timeout, which shares connections and sessions with this one.
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
-        Self {
-            driver: Arc::clone(&self.driver),
-            timeout,
-            machine: PhantomData,
-        }
+        self.share(timeout)
     }
 
     /// Returns a client whose requests can be awaited on any executor. It shares connections and sessions with this one.
@@ -147,17 +142,21 @@ impl<S> RemoteClient<S> {
     /// The subscriber continues at another server if its own fails, is cut off, or no longer has the events. It gets an error
     /// if none serves it within the timeout.
     pub fn watch<E: Command>(&self, after: Position, filter: Filter) -> Watch<E> {
-        let (driver, timeout) = (Arc::clone(&self.driver), self.timeout);
         let source = Remote {
-            wait: span(driver.patience / 2).min(WAIT_MAX),
-            client: RemoteClient {
-                driver,
-                timeout,
-                machine: PhantomData,
-            },
+            wait: span(self.driver.patience / 2).min(WAIT_MAX),
+            client: self.share(self.timeout),
             polled: None,
         };
         Watch::new((Box::new(source), self.driver.service()), after, filter)
+    }
+
+    /// Returns a client for any state machine that shares connections and sessions with this one.
+    fn share<T>(&self, timeout: Duration) -> RemoteClient<T> {
+        RemoteClient {
+            driver: Arc::clone(&self.driver),
+            timeout,
+            machine: PhantomData,
+        }
     }
 
     /// Waits for the encoded reply to a request.
@@ -303,9 +302,8 @@ fn decode<S: StateMachine>(reply: &Bytes) -> Result<S::Reply, String> {
     const OTHER: &str = "this program cannot read the reply: run the same version on clients and servers, and check that \
                          `StateMachine::decode_reply` reads what `encode_reply` writes for it";
     let reply = MachineFailure::catch("StateMachine::decode_reply", || S::decode_reply(reply));
-    reply
-        .map_err(|panic| panic.to_string())?
-        .ok_or_else(|| OTHER.to_string())
+    let reply = reply.map_err(|panic| panic.to_string())?;
+    reply.ok_or_else(|| OTHER.to_string())
 }
 
 fn executed<S: StateMachine>(reply: Bytes) -> Result<S::Reply, RemoteError> {
@@ -414,10 +412,8 @@ where
 
     /// Returns the present position, as [`RemoteClient::position`].
     pub fn position(&self) -> Pending<Position, RemoteError> {
-        self.0
-            .pend(Task::Call(Call::Position, Bytes::new()), |reply| {
-                Ok(split(reply)?.0)
-            })
+        let task = Task::Call(Call::Position, Bytes::new());
+        self.0.pend(task, |reply| Ok(split(reply)?.0))
     }
 
     /// Subscribes to events, as [`RemoteClient::watch`].

@@ -59,11 +59,9 @@ impl Servers {
             tried.clear();
         }
         let is_doubtful = |server: &usize| {
-            let (node, members) = (&self[*server], &self.roster.members);
-            node.is_unreachable
-                || node
-                    .id
-                    .is_some_and(|id| members.iter().all(|it| it.0 != id))
+            let node = &self[*server];
+            let has_left = |id| self.roster.members.iter().all(|it| it.0 != id);
+            node.is_unreachable || node.id.is_some_and(has_left)
         };
         let untried = self.after(failed).filter(|server| !tried.contains(server));
         untried.min_by_key(is_doubtful).unwrap_or(0)
@@ -87,15 +85,11 @@ impl Servers {
         let (failure, advice) = if found == expected {
             return Ok(());
         } else if server >= self.given {
-            (
-                Failure::NotHere,
-                "if the cluster was restored there, create a client with its addresses",
-            )
+            let advice = "if the cluster was restored there, create a client with its addresses";
+            (Failure::NotHere, advice)
         } else if found != ClusterId::NONE && self.iter().enumerate().any(may_remain) {
-            (
-                Failure::NotDone,
-                "give the client the addresses of one cluster",
-            )
+            let advice = "give the client the addresses of one cluster";
+            (Failure::NotDone, advice)
         } else {
             return Ok(());
         };
@@ -116,12 +110,9 @@ impl Servers {
         }
         if roster.cluster == self.roster.cluster {
             for (node, address) in &self.roster.members {
+                let is_kept = !roster.is_current && address.is_some();
                 match roster.members.iter_mut().find(|it| it.0 == *node) {
-                    Some((_, told))
-                        if told.is_none() || !roster.is_current && address.is_some() =>
-                    {
-                        told.clone_from(address)
-                    }
+                    Some((_, told)) if told.is_none() || is_kept => told.clone_from(address),
                     None if !roster.is_current => roster.members.push((*node, address.clone())),
                     Some(_) | None => {}
                 }
@@ -129,14 +120,8 @@ impl Servers {
         } else if !roster.is_current && !self.roster.members.is_empty() {
             return;
         }
-        self.roster = roster;
-        for address in self
-            .roster
-            .members
-            .clone()
-            .into_iter()
-            .filter_map(|it| it.1)
-        {
+        self.roster = roster.clone();
+        for address in roster.members.into_iter().filter_map(|it| it.1) {
             self.add(&address);
         }
     }
@@ -159,13 +144,8 @@ impl Servers {
     }
 
     fn is_in_use(&self, server: usize) -> bool {
-        let address = Some(&self[server].address);
-        server < self.given
-            || self
-                .roster
-                .members
-                .iter()
-                .any(|it| it.1.as_ref() == address)
+        let (address, members) = (Some(&self[server].address), &self.roster.members);
+        server < self.given || members.iter().any(|it| it.1.as_ref() == address)
     }
 }
 

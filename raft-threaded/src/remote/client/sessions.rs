@@ -35,9 +35,8 @@ impl Sessions {
     pub(super) fn again(&self, serial: Serial) -> Serial {
         let session = self.open.get(&serial.session);
         // A session that has ended refuses the command, whatever is lowest.
-        session
-            .and_then(|session| session.again(serial.sequence))
-            .unwrap_or(serial)
+        let again = session.and_then(|session| session.again(serial.sequence));
+        again.unwrap_or(serial)
     }
 
     /// Notes that a command is complete, or is not sent again.

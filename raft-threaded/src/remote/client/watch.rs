@@ -27,15 +27,12 @@ pub(super) struct Remote {
 impl Remote {
     fn ask(&self, after: Position, filter: &Filter) -> (Position, Filter, Polled) {
         let (Filter::Key(key) | Filter::Prefix(key)) = filter;
-        let (is_prefix, wait) = (matches!(filter, Filter::Prefix(_)), self.wait);
-        let task = Task::Call(
-            Call::Events {
-                after,
-                is_prefix,
-                wait,
-            },
-            key.clone(),
-        );
+        let call = Call::Events {
+            after,
+            is_prefix: matches!(filter, Filter::Prefix(_)),
+            wait: self.wait,
+        };
+        let task = Task::Call(call, key.clone());
         let read =
             |reply: Bytes| decode_events(reply).ok_or_else(|| RemoteError::Refused(INVALID.into()));
         (after, filter.clone(), self.client.pend(task, read))
@@ -45,10 +42,8 @@ impl Remote {
 impl Source for Remote {
     fn poll(&mut self, context: &mut Context<'_>, after: Position, filter: &Filter) -> Fetched {
         // The source may come from another subscriber.
-        let polled = self
-            .polled
-            .take()
-            .filter(|it| (it.0, &it.1) == (after, filter));
+        let polled = self.polled.take();
+        let polled = polled.filter(|it| (it.0, &it.1) == (after, filter));
         let polled = polled.unwrap_or_else(|| self.ask(after, filter));
         let result = ready!(Pin::new(&mut self.polled.insert(polled).2).poll(context));
         let batch = match result {

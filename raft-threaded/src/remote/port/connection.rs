@@ -150,11 +150,10 @@ impl Connection {
     fn lacks(&mut self) -> Option<usize> {
         let wanted = self.intake.begun();
         let needed = wanted + self.waiting_bytes + self.stream.output.len();
+        let is_admitted = wanted > 0 && wanted <= self.admitted;
         let may_read = match self.stage {
             Stage::Stranger { .. } => true,
-            Stage::Client | Stage::Refused { .. } => {
-                (wanted > 0 && wanted <= self.admitted) || needed < self.share
-            }
+            Stage::Client | Stage::Refused { .. } => is_admitted || needed < self.share,
         };
         if may_read {
             self.admitted = wanted;

@@ -107,12 +107,9 @@ where
         client: AsyncClient<S>,
         security: Security,
     ) -> Result<(Self, SocketAddr), StartError> {
-        options.check().map_err(|why| {
-            StartError::system("cannot open the client port")(io::Error::new(
-                ErrorKind::InvalidInput,
-                why,
-            ))
-        })?;
+        let invalid = |why| io::Error::new(ErrorKind::InvalidInput, why);
+        let checked = options.check().map_err(invalid);
+        checked.map_err(StartError::system("cannot open the client port"))?;
         let mut listener = listen(options.listen, "clients")?;
         let system = StartError::system("cannot poll the client port");
         let poll = Poll::new().map_err(system)?;
@@ -216,17 +213,14 @@ where
             self.polls.look_at,
         ];
         let due = dues.into_iter().flatten().min().unwrap_or(self.look_at);
-        let timeout = if !self.ready.is_empty()
-            || !self.polls.fresh.is_empty()
-            || due <= self.now
-            || !self.wakeup.sleep()
-        {
+        let has_work = !self.ready.is_empty() || !self.polls.fresh.is_empty() || due <= self.now;
+        let timeout = if has_work || !self.wakeup.sleep() {
             Some(Duration::ZERO)
         } else if due == Time(u64::MAX) {
             None
         } else {
             // The poller counts in milliseconds, and must not wake up too early again and again.
-            Some(Duration::from_nanos((due - clock::now()).0) + Duration::from_millis(1))
+            Some(clock::until(due) + Duration::from_millis(1))
         };
         self.poll.poll(events, timeout)
     }
@@ -361,19 +355,15 @@ where
             request_bytes_max: self.options.request_bytes_max,
             requests_max: self.options.requests_max,
         };
-        put_frame(&mut connection.stream.output, |out| {
-            Welcome::Accepted(terms).put(out);
-        });
+        let welcome = Welcome::Accepted(terms);
+        put_frame(&mut connection.stream.output, |out| welcome.put(out));
         Ok(())
     }
 
     fn refuse(&mut self, connection: &mut Connection, refusal: &Refusal) {
         self.counts.refused();
-        let client = connection.from;
-        if self
-            .refusals
-            .allows(Some(client.ip()), refusal.to_string(), self.now)
-        {
+        let (client, why) = (connection.from, refusal.to_string());
+        if self.refusals.allows(Some(client.ip()), why, self.now) {
             warn!(%client, "refused a client: {refusal}");
         }
         if connection.stage == Stage::Client {
@@ -390,10 +380,8 @@ where
             if let Some(connection) = self.connections.get_mut(&token) {
                 connection.answered(bytes);
                 if connection.stage == Stage::Client {
-                    connection.answer(
-                        id,
-                        &answer::<S>(result, &mut self.encodes, &self.polls.roster),
-                    );
+                    let answer = answer::<S>(result, &mut self.encodes, &self.polls.roster);
+                    connection.answer(id, &answer);
                 }
                 self.ready.insert(token);
             }

@@ -9,7 +9,6 @@ mod requests;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
 use raft_core::replica::StateMachine;
 use serde::Serialize;
@@ -17,6 +16,7 @@ use serde::de::DeserializeOwned;
 
 use self::event_loop::Port;
 use super::options::ClientPort;
+use crate::base::threads::spawn;
 use crate::server::Server;
 use crate::server::ports::Open;
 use crate::types::error::StartError;
@@ -78,13 +78,9 @@ where
         let (port, address) = Port::open(port, node, client, ports.security.clone())?;
         let stopping = Arc::new(AtomicBool::new(false));
         let (wakeup, flag) = (Arc::clone(&port.wakeup), Arc::clone(&stopping));
-        let thread = thread::Builder::new()
-            .name("raft-clients".to_string())
-            .spawn(move || port.run(&flag))
-            .map_err(StartError::system(
-                "cannot start the thread of the client port",
-            ))?;
-        ports.open().push(Open {
+        let system = StartError::system("cannot start the thread of the client port");
+        let thread = spawn("raft-clients", move || port.run(&flag)).map_err(system)?;
+        ports.add(Open {
             stopping,
             wakeup,
             thread,

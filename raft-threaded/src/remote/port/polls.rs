@@ -136,11 +136,10 @@ impl Polls {
         // Another server may not have the events that this one has passed, so the client learns of them before a refusal.
         let read = read.filter(|read| read.is_ok() || !poll.has_advanced);
         let is_over = is_over || has_room && (read.is_none() || !self.roster.is_current);
-        let (events, end, has_more) = (Vec::new(), *after, false);
         let batch = read.unwrap_or(Ok(Batch {
-            events,
-            end,
-            has_more,
+            events: Vec::new(),
+            end: *after,
+            has_more: false,
         }));
         match batch {
             Ok(batch) if batch.events.is_empty() && !batch.has_more && !is_over => {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mio::Token;
-use raft_core::Consistency;
 use raft_core::replica::{
     Command, Filter, MachineFailure, Stale, StateMachine, WatchRefusal, decode_reply,
 };
+use raft_core::{Consistency, Span};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::info;
@@ -48,10 +48,8 @@ where
             }
             Request::Register | Request::End(_) | Request::Other(_) => 0,
         };
-        let Some(call) = self
-            .call((token, id, bytes), connection, request)
-            .transpose()
-        else {
+        let call = self.call((token, id, bytes), connection, request);
+        let Some(call) = call.transpose() else {
             return;
         };
         self.counts.asked();
@@ -76,38 +74,28 @@ where
         let (request, waiter) = match request {
             Request::Register => {
                 let registered = |session| Outcome::Other(Answer::Registered(session));
-                (
-                    Register,
-                    Waiter::Session(self.completion(asked, registered)),
-                )
+                let done = self.completion(asked, registered);
+                (Register, Waiter::Session(done))
             }
             Request::End(session) => {
                 let ended = |_| Outcome::Other(Answer::Reply(Bytes::new()));
-                (
-                    EndSession(session),
-                    Waiter::Session(self.completion(asked, ended)),
-                )
+                let done = self.completion(asked, ended);
+                (EndSession(session), Waiter::Session(done))
             }
             Request::Command(..) if self.encodes == Some(false) => {
                 return Err(refused(NO_ENCODING));
             }
             Request::Command(serial, bytes) => {
-                let command =
-                    MachineFailure::catch("Command::decode", || S::Command::decode(&bytes));
-                let command = command
-                    .map_err(refused)?
-                    .map_err(|error| unreadable("command", error))?;
-                (
-                    ProposeIn(serial, command),
-                    Waiter::Reply(self.completion(asked, Outcome::Executed)),
-                )
+                let decode = || S::Command::decode(&bytes);
+                let command = MachineFailure::catch("Command::decode", decode).map_err(refused)?;
+                let command = command.map_err(|error| unreadable("command", error))?;
+                let done = self.completion(asked, Outcome::Executed);
+                (ProposeIn(serial, command), Waiter::Reply(done))
             }
             Request::Query(consistency, bytes) => {
                 let answered = |reply| Outcome::Answered(Bytes::new(), reply);
-                (
-                    Query(consistency, query::<S>(&bytes)?),
-                    Waiter::Reply(self.completion(asked, answered)),
-                )
+                let query = Query(consistency, query::<S>(&bytes)?);
+                (query, Waiter::Reply(self.completion(asked, answered)))
             }
             Request::Call(bytes) => return self.later_call(asked, connection, bytes),
             Request::Other(kind) => {
@@ -124,26 +112,19 @@ where
         connection: &mut Connection,
         mut bytes: Bytes,
     ) -> Result<Option<Call<S>>, Answer> {
-        let call = calls::take(&mut bytes);
-        let (request, waiter) = match call
-            .ok_or_else(|| Answer::Failed(Failure::NotHere, unknown("such call")))?
-        {
+        let no_call = || Answer::Failed(Failure::NotHere, unknown("such call"));
+        let (request, waiter) = match calls::take(&mut bytes).ok_or_else(no_call)? {
             calls::Call::Stale => {
                 let answered = |Stale { reply, age }| Outcome::Answered(encode(&age, &[]), reply);
-                (
-                    QueryStale(query::<S>(&bytes)?),
-                    Waiter::Stale(self.completion(asked, answered)),
-                )
+                let query = QueryStale(query::<S>(&bytes)?);
+                (query, Waiter::Stale(self.completion(asked, answered)))
             }
             calls::Call::Read => {
                 let answered = |(reply, position)| Outcome::Answered(encode(&position, &[]), reply);
                 let query = Query(Consistency::Linearizable, query::<S>(&bytes)?);
                 (query, Waiter::Read(self.completion(asked, answered)))
             }
-            calls::Call::Position => (
-                Position,
-                Waiter::Admin(self.completion(asked, Outcome::Ordered)),
-            ),
+            calls::Call::Position => (Position, self.admin_waiter(asked)),
             calls::Call::Events { .. } if bytes.len() > FILTER_BYTES_MAX => {
                 let length = bytes.len();
                 return Err(refused(format!(
@@ -161,18 +142,10 @@ where
                 } else {
                     Filter::key(bytes)
                 };
-                let poll = Poll::new(
-                    asked.0,
-                    asked.1,
-                    Wanted::Events(after, filter),
-                    wait,
-                    self.now,
-                );
-                return self.keep(connection, poll).map(|()| None);
+                return self.keep(asked, connection, Wanted::Events(after, filter), wait);
             }
             calls::Call::Roster { known, wait } => {
-                let poll = Poll::new(asked.0, asked.1, Wanted::Roster(known), wait, self.now);
-                return self.keep(connection, poll).map(|()| None);
+                return self.keep(asked, connection, Wanted::Roster(known), wait);
             }
             calls::Call::Order(_, order) => return self.order(asked, connection, order).map(Some),
         };
@@ -180,7 +153,13 @@ where
     }
 
     /// Keeps a poll until there is news, if there is memory for it.
-    fn keep(&mut self, connection: &mut Connection, poll: Poll) -> Result<(), Answer> {
+    fn keep(
+        &mut self,
+        (token, id, _): Asked,
+        connection: &mut Connection,
+        wanted: Wanted,
+        wait: Span,
+    ) -> Result<Option<Call<S>>, Answer> {
         let limit = self.options.waiting_bytes_max.min(connection.share / 2);
         if connection.poll_bytes > limit {
             let why = format!(
@@ -188,9 +167,10 @@ where
             );
             return Err(Answer::Failed(Failure::NotDone, why));
         }
+        let poll = Poll::new(token, id, wanted, wait, self.now);
         connection.poll_bytes += poll.bytes();
         self.polls.fresh.push(poll);
-        Ok(())
+        Ok(None)
     }
 
     fn order(
@@ -215,26 +195,22 @@ where
             return Err(Answer::Failed(Failure::NotDone, why));
         }
         if order == Order::Members && !self.polls.roster.is_current {
-            return Err(Answer::Failed(
-                Failure::NotDone,
-                WatchRefusal::CutOff.to_string(),
-            ));
+            let why = WatchRefusal::CutOff.to_string();
+            return Err(Answer::Failed(Failure::NotDone, why));
         }
         if order.has_effect() || matches!(order, Order::Snapshot | Order::Record(None)) {
             info!(client = %connection.from, ?order, "a remote administrator gave an order");
         }
-        Ok(match orders::operation(order) {
-            Some(op) => Call::Request(
-                Admin(op),
-                Waiter::Admin(self.completion(asked, Outcome::Ordered)),
-            ),
-            None => {
-                let counts = Arc::clone(&self.counts);
-                Call::Status(self.completion(asked, move |status| {
-                    Outcome::Status(counts.added_to(status).into())
-                }))
-            }
-        })
+        if let Some(op) = orders::operation(order) {
+            return Ok(Call::Request(Admin(op), self.admin_waiter(asked)));
+        }
+        let counts = Arc::clone(&self.counts);
+        let counted = move |status| Outcome::Status(counts.added_to(status).into());
+        Ok(Call::Status(self.completion(asked, counted)))
+    }
+
+    fn admin_waiter(&self, asked: Asked) -> Waiter<S::Reply> {
+        Waiter::Admin(self.completion(asked, Outcome::Ordered))
     }
 
     /// Returns a completion that passes a result to the thread of this port.
@@ -255,14 +231,11 @@ where
 fn query<S: StateMachine<Query: Serialize + DeserializeOwned>>(
     bytes: &Bytes,
 ) -> Result<S::Query, Answer> {
-    let query =
-        MachineFailure::catch("Query::deserialize", || decode_reply(bytes)).map_err(refused)?;
-    query.ok_or_else(|| {
-        unreadable(
-            "query",
-            "it is of another type, or does not survive its encoding",
-        )
-    })
+    let query = MachineFailure::catch("Query::deserialize", || decode_reply(bytes));
+    let why = "it is of another type, or does not survive its encoding";
+    query
+        .map_err(refused)?
+        .ok_or_else(|| unreadable("query", why))
 }
 
 fn refused(why: impl ToString) -> Answer {

@@ -138,10 +138,8 @@ fn a_stalled_upload_is_closed_for_another_clients_request() {
     let query = Request::Query(Consistency::Linearizable, command.clone());
     put_frame(&mut upload, |out| query.put(1, out));
     let _stalled = [(); 2].map(|()| connect(address, &upload[..100]));
-    let occupied = 2 * COMMAND_BYTES as u64;
-    wait_for(&server, |status| {
-        status.client_memory_bytes > Some(occupied)
-    });
+    let occupied = Some(2 * COMMAND_BYTES as u64);
+    wait_for(&server, |status| status.client_memory_bytes > occupied);
     let client = patient_client(address);
     assert_eq!(client.propose(&command), Ok(Vec::new()));
     assert_eq!(server.status().unwrap().refused_clients, Some(1));

@@ -16,10 +16,8 @@ use crate::types::membership::Move;
 
 impl<S: Hosted, F: Front<S>> Group<S, F> {
     pub(super) fn on_admin(&mut self, io: &mut Io, request: RequestId, op: AdminOp) {
-        let (view, client) = (
-            io.view(self.replica.status()),
-            self.front.client_of(request),
-        );
+        let view = io.view(self.replica.status());
+        let client = self.front.client_of(request);
         let text = self.reporter.audit.note_order(&view, request, &op, client);
         self.reporter.note_order(io.now, text);
         let begun = match op {
@@ -48,18 +46,21 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
     /// Returns the recording to save in the data folder, if there is one.
     pub(super) fn incident(&self, io: &Io, reason: &str) -> Option<Incident> {
         let node = self.replica.identity().member.node;
-        Some(Incident::new(
-            io.resources.data()?,
-            node,
-            self.recording(reason),
-        ))
+        let data = io.resources.data()?;
+        Some(Incident::new(data, node, self.recording(reason)))
+    }
+
+    /// Saves a recording in the data folder, if there is one, and waits for that.
+    pub(super) fn record_now(&self, io: &Io, reason: &str) {
+        if let Some(incident) = self.incident(io, reason) {
+            incident.save();
+        }
     }
 
     /// Returns the latest calls of the node as the pieces of a file; none if there is no recording.
     fn recording(&self, reason: &str) -> Vec<Bytes> {
-        self.replica
-            .recording(&occasion(reason))
-            .unwrap_or_default()
+        let pieces = self.replica.recording(&occasion(reason));
+        pieces.unwrap_or_default()
     }
 
     fn change_leader(&mut self, io: &mut Io, request: RequestId, op: &LeaderOp) {

@@ -21,13 +21,8 @@ pub(crate) enum Call<S: StateMachine> {
     Request(Request<S>, Waiter<S::Reply>),
     /// Call a function with the state machine.
     Inspect(Inspect<S>),
-    /// Continue with an administrative request after other nodes were asked for their identity.
-    Asked {
-        request: RequestId,
-        /// The cluster of this node when it asked.
-        cluster: ClusterId,
-        asked: Asked,
-    },
+    /// Continue with an administrative request after this node, then in this cluster, has asked others for their identity.
+    Asked(RequestId, ClusterId, Asked),
     /// Answer a request with these pieces of the history.
     Read(RequestId, Vec<Bytes>),
     /// Return the status.
@@ -50,11 +45,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 self.on_request(io, id, request);
             }
             Call::Inspect(inspect) => self.reads.inspections.push(inspect),
-            Call::Asked {
-                request,
-                cluster,
-                asked,
-            } => self.on_asked(io, request, cluster, asked),
+            Call::Asked(request, cluster, asked) => self.on_asked(io, request, cluster, asked),
             Call::Read(request, pieces) => {
                 self.answer_admin(io, request, Ok(AdminOutcome::Recorded(pieces)))
             }

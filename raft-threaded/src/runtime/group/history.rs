@@ -40,17 +40,11 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         for error in self.front.take_failed() {
             self.reporter.journal.note(now, Kind::Failed, error);
         }
+        let next = &mut self.autosave.next;
         if let Some((since, cause)) = self.reporter.journal.take_incident() {
-            self.autosave
-                .next
-                .get_or_insert((now + AROUND, since, cause));
+            next.get_or_insert((now + AROUND, since, cause));
         }
-        if self
-            .autosave
-            .next
-            .as_ref()
-            .is_some_and(|(due, ..)| *due <= now)
-        {
+        if next.as_ref().is_some_and(|(due, ..)| *due <= now) {
             self.save_incident(io);
         }
         self.write_notes(io, false);
@@ -121,12 +115,9 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         let outlet = self.outlet.clone();
         let read = move |data: &Path| {
             // A file may be removed meanwhile, and an empty attachment says that it cannot be read.
-            let failed =
-                |error: std::io::Error| Archive::attachment(&error.to_string(), Vec::new());
-            outlet.send(Call::Read(
-                request,
-                history::attachment(data, number, true).unwrap_or_else(failed),
-            ));
+            let pieces = history::attachment(data, number, true)
+                .unwrap_or_else(|error| Archive::attachment(&error.to_string(), Vec::new()));
+            outlet.send(Call::Read(request, pieces));
         };
         let is_sent = io.recorder.send(Job::Read(Box::new(read)));
         is_sent.then_some(()).ok_or(ClientError::Overloaded)

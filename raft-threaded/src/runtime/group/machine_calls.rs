@@ -44,13 +44,8 @@ impl<S: StateMachine> MachineReads<S> {
 }
 
 /// The state machine after a job, and its replies to stale queries.
-type Results<S> = (
-    Done<S>,
-    Vec<(
-        RequestId,
-        Result<<S as StateMachine>::Reply, Box<MachineFailure>>,
-    )>,
-);
+type Results<S> = (Done<S>, Vec<(RequestId, Answered<S>)>);
+type Answered<S> = Result<<S as StateMachine>::Reply, Box<MachineFailure>>;
 
 impl<S: Hosted, F: Front<S>> Group<S, F> {
     pub(super) fn due_calls(&mut self) -> Option<Job> {
@@ -80,15 +75,14 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         }
         let age = self.replica.staleness(io.now);
         for (request, reply) in stale {
+            let reply = match reply {
+                _ if self.replica.machine_failure().is_some() => Err(ClientError::Stopped),
+                _ if self.replica.is_wrong() => Err(Rejection::WrongState.into()),
+                reply => reply.map_err(ClientError::Panicked),
+            };
             match reply {
-                _ if self.replica.machine_failure().is_some() => {
-                    self.fail(io, request, ClientError::Stopped)
-                }
-                _ if self.replica.is_wrong() => {
-                    self.fail(io, request, Rejection::WrongState.into())
-                }
                 Ok(reply) => self.answer(request, Answer::Stale(Stale { reply, age })),
-                Err(panic) => self.fail(io, request, ClientError::Panicked(panic)),
+                Err(error) => self.fail(io, request, error),
             }
         }
     }

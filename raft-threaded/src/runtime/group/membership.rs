@@ -3,8 +3,6 @@
 //!
 //! Invariant: a repeated request creates no second cluster.
 
-use std::thread;
-
 use raft_core::replica::{AdminStep, RequestError};
 use raft_core::{
     ClusterId, IdentityRefusal, Input, MembershipChange, Outcome, Quota, Rejection, RequestId,
@@ -15,6 +13,7 @@ use tracing::warn;
 use super::admin::{draw, parse_address};
 use super::calls::Call;
 use super::{Group, Hosted};
+use crate::base::threads::spawn;
 use crate::runtime::front::Front;
 use crate::runtime::host::io::{AnyGroup, Io};
 use crate::runtime::request::{AdminOutcome, MemberOp};
@@ -213,14 +212,8 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         }
         let (outlet, inquiry) = (self.outlet.clone(), io.transport.inquiry());
         let cluster = io.transport.identity().cluster;
-        let asking = thread::Builder::new().name("raft-asking".to_string());
-        let spawned = asking.spawn(move || {
-            let asked = ask(&*inquiry);
-            outlet.send(Call::Asked {
-                request,
-                cluster,
-                asked,
-            });
+        let spawned = spawn("raft-asking", move || {
+            outlet.send(Call::Asked(request, cluster, ask(&*inquiry)));
         });
         if let Err(error) = spawned {
             warn!(%error, "cannot start a thread to ask other nodes for their identity");

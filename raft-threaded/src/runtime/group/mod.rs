@@ -152,9 +152,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         if !matches!(io.stopping, Some(Err(_))) {
             let error = StopError::Machine(failure);
             error!("stopping: {error}");
-            if let Some(incident) = self.incident(io, "the state machine failed") {
-                incident.save();
-            }
+            self.record_now(io, "the state machine failed");
             io.stopping = Some(Err(error));
         }
     }
@@ -241,10 +239,8 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             }
             Action::Halt(reason) => {
                 report_halt(reason);
-                if incidents::is_recorded(reason)
-                    && let Some(incident) = self.incident(io, &format!("the node halted: {reason}"))
-                {
-                    incident.save();
+                if incidents::is_recorded(reason) {
+                    self.record_now(io, &format!("the node halted: {reason}"));
                 }
                 io.stop(Err(StopError::Halted(reason)));
             }
@@ -319,11 +315,8 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
             self.poll_admin(io);
         }
         // Tick last, so that a message from the leader that has arrived prevents an election timeout.
-        if self
-            .replica
-            .next_deadline()
-            .is_some_and(|due| due <= io.now)
-        {
+        let deadline = self.replica.next_deadline();
+        if deadline.is_some_and(|due| due <= io.now) {
             self.input(io.now, Input::Tick);
         }
         if self.reporter.is_due(io.now) {
@@ -416,8 +409,6 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
     }
 
     fn record_panic(&self, io: &Io) {
-        if let Some(incident) = self.incident(io, "the server panicked") {
-            incident.save();
-        }
+        self.record_now(io, "the server panicked");
     }
 }

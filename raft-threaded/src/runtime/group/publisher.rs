@@ -73,10 +73,8 @@ impl Publisher {
             return;
         }
         let (members, current_until) = (take_members(replica), replica.current_until());
-        let state = (
-            replica.event_log().map(EventLog::latest),
-            now < current_until,
-        );
+        let latest = replica.event_log().map(EventLog::latest);
+        let state = (latest, now < current_until);
         let has_news = state != self.seen || members.is_some() || self.due <= now;
         let Some(waiting) = self.waiting.take_if(|_| has_news) else {
             return;

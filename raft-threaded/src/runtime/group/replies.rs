@@ -124,10 +124,8 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         match (self.waiters.remove(request), answer) {
             (Some(Waiter::Read(client)), Answer::Reply(reply)) => {
                 let position = self.replica.position_of(request);
-                client.end(Ok((
-                    reply,
-                    position.expect("the last drain has answered the query"),
-                )));
+                let position = position.expect("the last drain has answered the query");
+                client.end(Ok((reply, position)));
             }
             (Some(waiter), answer) => waiter.end(Ok(answer)),
             (None, answer) => self.front.answer(request, Ok(answer)),
@@ -137,9 +135,8 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
     /// Sends an error to the client, for any type of request.
     pub(super) fn fail(&mut self, io: &Io, request: RequestId, error: ClientError) {
         let (view, audit) = (io.view(self.replica.status()), &self.reporter.audit);
-        let error = audit
-            .no_majority_left(&view, request, &error)
-            .unwrap_or(error);
+        let better = audit.no_majority_left(&view, request, &error);
+        let error = better.unwrap_or(error);
         if let ClientError::Panicked(panic) = &error {
             error!("a request has failed: {panic}");
         }

@@ -88,8 +88,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         let status = self.replica.status();
         let (own, leader) = (status.identity.member, status.leader?);
         let reached = leader == own || io.transport.reaches(leader);
-        (!reached).then_some(Rejection::NotLeader {
-            leader: Some(leader.node),
-        })
+        let leader = Some(leader.node);
+        (!reached).then_some(Rejection::NotLeader { leader })
     }
 }

@@ -23,6 +23,7 @@ use tracing::{error, warn};
 use self::io::{AnyGroup, Io, Job, JobDone};
 use crate::base::clock;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
+use crate::base::threads::spawn;
 use crate::net::dns::{Found, Names};
 use crate::runtime::front::FRONT_TOKENS;
 use crate::storage::log::LogWriter;
@@ -282,8 +283,7 @@ impl Host {
     /// Asks the node at an address whether it is the member.
     fn identify(&self, member: Member, address: String) {
         let (outlet, inquiry) = (self.lookups.0.clone(), self.io.transport.inquiry());
-        let asking = thread::Builder::new().name("raft-asking".to_string());
-        let spawned = asking.spawn(move || {
+        let spawned = spawn("raft-asking", move || {
             let found = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
             if found.is_ok_and(|found| found.identity.member == member) {
                 outlet.send(Lookup::Identified(member, address));

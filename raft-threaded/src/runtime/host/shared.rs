@@ -10,7 +10,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
+use std::sync::{Arc, Mutex, TryLockError};
 
 use crossbeam_channel::Sender;
 use crossbeam_utils::Backoff;
@@ -19,6 +19,7 @@ use raft_core::Time;
 
 use crate::base::clock::until;
 use crate::base::inbox::Wakeup;
+use crate::base::mutex::lock;
 use crate::base::serving::Service;
 use crate::runtime::host::{Host, Next, PANICKED, Raised, Turn, dispose, wait};
 use crate::types::error::StopError;
@@ -62,6 +63,7 @@ pub(crate) struct Entry {
 /// Runs several servers.
 pub(crate) struct SharedThread {
     wakeup: Arc<Wakeup>,
+    /// A panic of a server is caught, so the state is consistent even after poisoning.
     servers: Mutex<Servers>,
     /// Whether a client holds the lock. Only a hint for the thread to stay out of the way.
     driven: AtomicBool,
@@ -96,14 +98,9 @@ impl SharedThread {
         &self.wakeup
     }
 
-    fn lock(&self) -> MutexGuard<'_, Servers> {
-        // A panic of a server is caught, so the state is consistent even after poisoning.
-        self.servers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a server.
     pub(crate) fn admit(&self, host: Entry) {
-        self.lock().entries.push(host);
+        lock(&self.servers).entries.push(host);
         self.wakeup.notify();
     }
 
@@ -119,7 +116,7 @@ impl SharedThread {
         let _serving = Service::of(&self.wakeup).serve();
         let mut lingered = false;
         loop {
-            let mut servers = self.lock();
+            let mut servers = lock(&self.servers);
             servers.asleep = None;
             self.wakeup.clear();
             let next = servers.round();
@@ -164,10 +161,7 @@ impl SharedThread {
         let mut servers = match self.servers.try_lock() {
             Ok(servers) => servers,
             Err(TryLockError::Poisoned(servers)) => servers.into_inner(),
-            Err(TryLockError::WouldBlock) => {
-                self.wakeup.notify();
-                return;
-            }
+            Err(TryLockError::WouldBlock) => return self.wakeup.notify(),
         };
         let _serving = Service::of(&self.wakeup).serve();
         let _driving = Raised::new(&self.driven);
@@ -231,6 +225,7 @@ mod tests {
 
     use super::*;
     use crate::base::clock;
+    use crate::base::threads::spawn;
 
     /// A server that reports the thread that drives it, and returns the results it is sent.
     struct Told {
@@ -266,9 +261,8 @@ mod tests {
             ended: ends,
         });
         let driven = Arc::clone(&host);
-        let threads = thread::Builder::new();
-        let thread = threads.spawn(move || driven.run(poll)).unwrap();
-        while host.lock().asleep.is_none() {
+        let thread = spawn("shared", move || driven.run(poll)).unwrap();
+        while lock(&host.servers).asleep.is_none() {
             thread::yield_now();
         }
         while turned.try_recv().is_ok() {}
@@ -288,7 +282,7 @@ mod tests {
         asleep.host.drive();
         let drove: Vec<ThreadId> = asleep.turned.try_iter().collect();
         assert_eq!(drove, [thread::current().id(); 2]);
-        assert!(asleep.host.lock().asleep.is_some());
+        assert!(lock(&asleep.host.servers).asleep.is_some());
         asleep.tell.send(Next::End(Ok(()))).unwrap();
         asleep.host.drive();
         assert_eq!(asleep.ended.recv().unwrap(), Ok(()));

@@ -6,10 +6,12 @@
 //!
 //! Invariant: the state is in one place: with one of the threads, or here.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use raft_core::Span;
+
+use crate::base::mutex::lock;
 
 /// Checks without a call after which the waiting thread sleeps until it is woken.
 const QUIET_CHECKS: u32 = 64;
@@ -18,6 +20,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(1);
 
 /// The place where the state of a server is left.
 pub(super) struct Standby<D> {
+    /// Nothing panics while it holds the lock.
     parked: Mutex<Parked<D>>,
     changed: Condvar,
     /// A call that lasts for one interval, and at most for two, is slow.
@@ -49,14 +52,9 @@ impl<D> Standby<D> {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Parked<D>> {
-        // Nothing panics while it holds the lock.
-        self.parked.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Leaves the state here during a call.
     pub(super) fn leave(&self, state: Box<D>) {
-        let mut parked = self.lock();
+        let mut parked = lock(&self.parked);
         parked.state = Some(state);
         parked.calls += 1;
         if core::mem::take(&mut parked.asleep) {
@@ -67,12 +65,12 @@ impl<D> Standby<D> {
 
     /// Returns the state after a call, unless the other thread has taken it.
     pub(super) fn take(&self) -> Option<Box<D>> {
-        self.lock().state.take()
+        lock(&self.parked).state.take()
     }
 
     /// Waits until a call is slow, and returns the state that was left meanwhile; `None` if the server has ended.
     pub(super) fn stand_by(&self) -> Option<Box<D>> {
-        let mut parked = self.lock();
+        let mut parked = lock(&self.parked);
         let mut quiet = 0;
         while !parked.has_ended {
             if quiet == QUIET_CHECKS {
@@ -99,7 +97,7 @@ impl<D> Standby<D> {
 
     /// Ends the waiting thread, because the server has ended.
     pub(super) fn end(&self) {
-        self.lock().has_ended = true;
+        lock(&self.parked).has_ended = true;
         self.changed.notify_all();
     }
 }
@@ -137,7 +135,7 @@ mod tests {
     fn a_sleeping_thread_is_woken_for_the_next_call() {
         let standby = standby();
         let waits = stand_by(&standby);
-        while !standby.lock().asleep {
+        while !lock(&standby.parked).asleep {
             thread::yield_now();
         }
         standby.leave(Box::new(9));

@@ -7,7 +7,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
@@ -17,6 +17,7 @@ use raft_core::Options;
 use crate::base::clock::until;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::serving::Service;
+use crate::base::threads::spawn;
 use crate::runtime::host::io::JobDone;
 use crate::runtime::host::standby::Standby;
 use crate::runtime::host::{Host, Next, PANICKED, Raised, Turn, dispose, wait};
@@ -114,8 +115,7 @@ pub(crate) fn start(
     };
     let start = |name: &str, driver| {
         let (drivers, presence) = (Arc::clone(&drivers), presence.clone());
-        let thread = thread::Builder::new().name(name.to_string());
-        thread.spawn(move || {
+        spawn(name, move || {
             let _presence = presence;
             let _serving = service.serve();
             drivers.work(driver);

@@ -106,11 +106,8 @@ impl Reporter {
             } else {
                 "will be removed from its cluster when the change is committed"
             };
-            warn!(
-                "this node {removed}; {} adds it again, {} empties it",
-                Advised::Attach,
-                Advised::Reset
-            );
+            let (attach, reset) = (Advised::Attach, Advised::Reset);
+            warn!("this node {removed}; {attach} adds it again, {reset} empties it");
         }
     }
 }
@@ -145,13 +142,12 @@ fn urgency(alert: &Alert) -> Level {
 
 /// Returns what an alert of the node `own` means, and what to do.
 fn words(alert: &Alert, own: Member, disk: DiskHealth) -> String {
+    let (node, attach, reset) = (own.node, Advised::Attach, Advised::Reset);
     match alert {
         Alert::Removed { by, configured } => format!(
-            "this node was removed from its cluster by entry {configured}, as node {} says; {} adds it again with its \
-             data, and {} empties it",
-            by.node,
-            Advised::Attach,
-            Advised::Reset
+            "this node was removed from its cluster by entry {configured}, as node {} says; {attach} adds it again with its \
+             data, and {reset} empties it",
+            by.node
         ),
         Alert::TwoLeaders { .. } => format!(
             "{alert}: a data folder was copied, or restored from a backup; stop both nodes, and find out which of them \
@@ -159,14 +155,11 @@ fn words(alert: &Alert, own: Member, disk: DiskHealth) -> String {
         ),
         // A full disk also delays writes, but needs different advice than a slow one.
         Alert::DiskStalled if disk == DiskHealth::Full => format!(
-            "the disk of this node, node {}, is full: a write to the log waits for space; free space in its data \
-             folder",
-            own.node
+            "the disk of this node, node {node}, is full: a write to the log waits for space; free space in its data folder"
         ),
         Alert::DiskStalled => format!(
-            "the disk stalls: a write to the log takes too long; check the disk of this node, node {}; if it leads, it \
-             transfers leadership to a node with a healthy disk",
-            own.node
+            "the disk stalls: a write to the log takes too long; check the disk of this node, node {node}; if it leads, it \
+             transfers leadership to a node with a healthy disk"
         ),
         Alert::Forgot { peer, .. } if *peer == own => format!(
             "{alert}; until the leader has sent the entries again, this node does not lead, and votes only for nodes that \

@@ -166,23 +166,19 @@ impl Audit {
             ));
         }
         if let ChangeRefusal::NotALearner(node) = refusal {
-            return Some(format!(
-                "node {node} is a voter, not a learner; {} makes it a learner",
-                Advised::Demote
-            ));
+            let advice = format!("{} makes it a learner", Advised::Demote);
+            return Some(format!("node {node} is a voter, not a learner; {advice}"));
         }
         let ChangeRefusal::NotCaughtUp(node) = refusal else {
             return None;
         };
         let status = &view.status;
-        let is_full = status.full_disks().any(|member| member.node == *node);
-        if is_full {
+        if status.full_disks().any(|member| member.node == *node) {
             let advice = "its disk is full; free space there, or use a larger one";
             return Some(format!("{refusal}: {advice}"));
         }
         let troubles = troubles(status, view.transport, view.now);
-        let mut troubles = troubles.iter();
-        let trouble = troubles.find(|(member, _)| member.node == *node);
+        let trouble = troubles.iter().find(|(member, _)| member.node == *node);
         Some(match trouble {
             Some((_, trouble)) => format!("{refusal}: it {trouble}"),
             None => format!("{refusal}: its log and its status give the reason"),

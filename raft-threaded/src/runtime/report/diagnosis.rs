@@ -123,11 +123,10 @@ pub(crate) fn why_no_leader(
         DiskHealth::Healthy => None,
     };
     let found: Vec<String> = own.map(str::to_string).into_iter().chain(listed).collect();
-    Some(if found.is_empty() {
-        NO_KNOWN_CAUSE.to_string()
-    } else {
-        found.join("; ")
-    })
+    if found.is_empty() {
+        return Some(NO_KNOWN_CAUSE.to_string());
+    }
+    Some(found.join("; "))
 }
 
 /// Joins the troubles of several nodes in a sentence; `None` if there are none.

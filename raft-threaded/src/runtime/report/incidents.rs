@@ -1,7 +1,6 @@
 //! Recordings that a server saves by itself: when its node stops, or when promises were broken.
 
 use std::path::{Path, PathBuf};
-use std::thread;
 
 use bytes::Bytes;
 use raft_core::record::Occasion;
@@ -10,6 +9,7 @@ use tracing::{error, warn};
 
 use super::Reporter;
 use crate::base::clock;
+use crate::base::threads::spawn;
 use crate::storage::folder::recordings::save_in;
 
 /// The memory for the latest calls of a node.
@@ -41,8 +41,7 @@ impl Incident {
     }
 
     pub(crate) fn save_in_background(self) {
-        let thread = thread::Builder::new().name("raft-recording".to_string());
-        if let Err(error) = thread.spawn(move || self.save()) {
+        if let Err(error) = spawn("raft-recording", move || self.save()) {
             warn!(%error, "cannot start a thread to save a recording");
         }
     }

@@ -4,7 +4,6 @@
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
-use std::thread;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -16,6 +15,7 @@ use tracing::warn;
 use super::incidents::unix_nanos;
 use crate::base::clock;
 use crate::base::log_limit::LogLimit;
+use crate::base::threads::spawn;
 use crate::storage::folder::history;
 
 /// The interval at which the thread notes that the process runs.
@@ -53,14 +53,13 @@ impl Recorder {
             unwritten: Vec::new(),
             errors: LogLimit::default(),
         };
-        let thread = thread::Builder::new().name("raft-history".to_string());
-        let started = thread.spawn(move || {
+        let started = spawn("raft-history", move || {
             writer.run(&waiting);
             drop(running);
         });
-        let started = started.inspect_err(
-            |error| warn!(%error, "cannot start a thread: this node writes no history"),
-        );
+        if let Err(error) = &started {
+            warn!(%error, "cannot start a thread: this node writes no history");
+        }
         Self {
             thread: started.ok().map(|_| (jobs, ended)),
             lost: 0,

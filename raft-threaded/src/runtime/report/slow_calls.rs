@@ -34,13 +34,13 @@ impl fmt::Display for Busy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let millis = |span: Span| span.0 / 1_000_000;
         match self.call.filter(|call| call.took.0 > self.took.0 / 2) {
-            Some(call) => write!(
-                f,
-                "`StateMachine::{}` took {} ms, up to entry {}",
-                call.method,
-                millis(call.took),
-                call.applied
-            ),
+            Some(call) => {
+                let (method, took, applied) = (call.method, millis(call.took), call.applied);
+                write!(
+                    f,
+                    "`StateMachine::{method}` took {took} ms, up to entry {applied}"
+                )
+            }
             // For example, a stale query, or a callback of `Client::submit`.
             None => write!(
                 f,

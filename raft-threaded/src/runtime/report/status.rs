@@ -110,6 +110,8 @@ impl Reporter {
         let (status, now) = (&replica.status, clock::now());
         let (log, measured) = (io.log_stats, io.resources.latest(needed_bytes));
         let troubles = troubles(status, &*io.transport, now);
+        let no_room = served.no_room.filter(|_| status.disk != DiskHealth::Full);
+        let data_limit = served.data.map(|[_, limit]| limit);
         ServerStatus {
             node: replica.node,
             id: status.identity.member.node.0,
@@ -118,11 +120,7 @@ impl Reporter {
             term: status.term.0,
             leader: status.leader.map(|leader| leader.node.0),
             no_leader: why_no_leader(status, &troubles),
-            writes_fail: self
-                .outage
-                .writes_fail()
-                .or(served.no_room.filter(|_| status.disk != DiskHealth::Full))
-                .map(str::to_string),
+            writes_fail: self.outage.writes_fail().or(no_room).map(str::to_string),
             leader_change: leader_change(status, &self.leader_changes),
             leader_changes: self.leader_changes.counts.clone(),
             commit_index: status.commit_index.0,
@@ -156,10 +154,7 @@ impl Reporter {
             client_memory_bytes: served.memory.map(|[bytes, _]| bytes),
             client_memory_limit_bytes: served.memory.map(|[_, limit]| limit),
             data_bytes: served.data.map(|[bytes, _]| bytes),
-            data_limit_bytes: served
-                .data
-                .map(|[_, limit]| limit)
-                .filter(|limit| *limit < u64::MAX),
+            data_limit_bytes: data_limit.filter(|limit| *limit < u64::MAX),
             log_syncs: log.wal.syncs,
             log_writes: log.wal.persists,
             log_bytes: log.wal.bytes,
@@ -249,10 +244,8 @@ fn members(
     now: Time,
 ) -> Vec<MemberStatus> {
     let configuration = status.configuration;
-    let mut matched: BTreeMap<Member, u64> = status
-        .peers()
-        .map(|(member, matched, _)| (member, matched.0))
-        .collect();
+    let matched = status.peers().map(|(member, index, _)| (member, index.0));
+    let mut matched: BTreeMap<Member, u64> = matched.collect();
     let replication = replication(status);
     // A node also knows its own durable index.
     matched.insert(status.identity.member, status.durable.0);

@@ -133,10 +133,8 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Answers a query with the position of the state, as [`Client::query_with_position`](crate::Client::query_with_position).
     pub fn query_with_position(&self, query: S::Query) -> Pending<(S::Reply, Position)> {
-        self.request(
-            Request::Query(Consistency::Linearizable, query),
-            Waiter::Read,
-        )
+        let request = Request::Query(Consistency::Linearizable, query);
+        self.request(request, Waiter::Read)
     }
 
     /// Returns the present position, as [`Client::position`](crate::Client::position).
@@ -174,12 +172,11 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Returns the status of the server, or an error once it has stopped.
     pub fn status(&self) -> Pending<ServerStatus> {
-        let counts = Arc::clone(&self.handle.counts);
+        let counts = self.counts();
         self.send(|answer: Completion<ServerStatus>| {
-            let answer = Completion::call(move |status| {
+            Call::Status(Completion::call(move |status| {
                 answer.end(status.map(|status| counts.added_to(status)));
-            });
-            Call::Status(answer)
+            }))
         })
     }
 
@@ -202,8 +199,7 @@ impl<S: StateMachine> AsyncClient<S> {
 
     /// Removes nodes from the cluster, as [`Client::detach`](crate::Client::detach).
     pub fn detach(&self, nodes: &[NodeId]) -> Pending<EntryId> {
-        let nodes = nodes.iter();
-        let changes = nodes.map(|node| MemberChange::Remove { node: *node });
+        let changes = nodes.iter().map(|&node| MemberChange::Remove { node });
         self.change_membership(MembershipChange::new(changes))
     }
 
@@ -277,10 +273,8 @@ impl<S: StateMachine> AsyncClient<S> {
             let AdminOutcome::Node(Outcome::Alone { committed, last }) = outcome else {
                 unreachable!("expected `Alone`, got {outcome:?}");
             };
-            Alone {
-                committed: committed.0,
-                last: last.0,
-            }
+            let (committed, last) = (committed.0, last.0);
+            Alone { committed, last }
         })
     }
 

@@ -48,8 +48,7 @@ pub struct Queue<S: StateMachine> {
 
 impl<S: StateMachine> fmt::Debug for Queue<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut queue = f.debug_struct("Queue");
-        queue
+        f.debug_struct("Queue")
             .field("under_way", &self.under_way)
             .finish_non_exhaustive()
     }
@@ -112,10 +111,8 @@ impl<S: StateMachine> Queue<S> {
         }
         let mut reply = self.replied.try_recv().ok();
         let service = self.client.requests.handle.calls.service();
-        assert!(
-            reply.is_some() || !service.would_deadlock(),
-            "{WOULD_DEADLOCK}"
-        );
+        let can_return = reply.is_some() || !service.would_deadlock();
+        assert!(can_return, "{WOULD_DEADLOCK}");
         if reply.is_none() && core::mem::take(&mut self.untold) > 0 {
             self.client.requests.drive();
         }

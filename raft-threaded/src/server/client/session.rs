@@ -41,8 +41,7 @@ pub struct Session<S: StateMachine> {
 
 impl<S: StateMachine> fmt::Debug for Session<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut session = f.debug_struct("Session");
-        session
+        f.debug_struct("Session")
             .field("account", &self.account)
             .finish_non_exhaustive()
     }
@@ -83,9 +82,7 @@ impl<S: StateMachine> Session<S> {
                     }
                     // Only the opening of a session has an unknown outcome, not the command: an unused session is
                     // harmless.
-                    Err(UNKNOWN) => Err(ClientError::Request(RequestError::Rejected(
-                        Rejection::NoQuorum,
-                    ))),
+                    Err(UNKNOWN) => Err(Rejection::NoQuorum.into()),
                     Err(error) => Err(error),
                 },
             };

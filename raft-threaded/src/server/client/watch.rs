@@ -187,11 +187,8 @@ impl<E: Command> Watch<E> {
     ///
     /// As [`Watch::next`].
     pub fn wait_timeout(&mut self, timeout: Duration) -> Result<Option<Emitted<E>>, WatchError> {
-        if self
-            .sources
-            .iter()
-            .any(|(_, service)| service.would_deadlock())
-        {
+        let mut services = self.sources.iter().map(|(_, service)| service);
+        if services.any(|service| service.would_deadlock()) {
             return Err(WatchError::Refused(WOULD_DEADLOCK.to_string()));
         }
         block_on(Some(after(timeout)), |context| self.poll_next(context)).transpose()
@@ -227,10 +224,8 @@ impl<E: Command> Watch<E> {
             return Ok(());
         }
         let weight = |error: &WatchError| {
-            (
-                matches!(error, WatchError::Gap(_)),
-                matches!(error, WatchError::Unavailable(_)),
-            )
+            let is_gap = matches!(error, WatchError::Gap(_));
+            (is_gap, matches!(error, WatchError::Unavailable(_)))
         };
         self.errors.drain(..).max_by_key(weight).map_or(Ok(()), Err)
     }

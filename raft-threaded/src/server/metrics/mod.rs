@@ -8,9 +8,9 @@ mod readiness;
 
 use std::net::SocketAddr;
 use std::task::{Poll, ready};
-use std::thread;
 
 use crate::base::clock;
+use crate::base::threads::spawn;
 use crate::net::listener::listen;
 use crate::server::metrics::connections::Connections;
 use crate::server::metrics::prometheus::Format;
@@ -89,8 +89,7 @@ fn serve(
     };
     let started = listener.local_addr().and_then(|address| {
         let connections = Connections::new(listener)?;
-        let thread = thread::Builder::new().name("raft-metrics".to_string());
-        thread.spawn(move || connections.serve(responder))?;
+        spawn("raft-metrics", move || connections.serve(responder))?;
         Ok(address)
     });
     started.map_err(StartError::system("cannot start the metrics thread"))
@@ -185,14 +184,10 @@ impl Responder {
 /// Returns the text of a successful answer. A node that only answers reads stays ready, because no other node is better
 /// for its clients.
 fn well(path: &str, status: &ServerStatus) -> String {
-    let trouble = match (&status.writes_fail, &status.divergence) {
-        _ if path != "/ready" => None,
-        (Some(why), _) => Some(format!("writes fail: {why}")),
-        (None, Some(divergence)) => Some(format!("states differ: {}", divergence.text)),
-        (None, None) => None,
-    };
-    match trouble {
-        Some(trouble) => format!("ok, but {trouble}\n"),
-        None => "ok\n".to_string(),
+    match (&status.writes_fail, &status.divergence) {
+        _ if path != "/ready" => "ok\n".to_string(),
+        (Some(why), _) => format!("ok, but writes fail: {why}\n"),
+        (None, Some(divergence)) => format!("ok, but states differ: {}\n", divergence.text),
+        (None, None) => "ok\n".to_string(),
     }
 }

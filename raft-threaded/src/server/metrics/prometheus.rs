@@ -78,12 +78,8 @@ impl Format {
 /// Converts OpenMetrics to the text format. Both have the same samples. Only OpenMetrics has units and an end mark, and
 /// it describes a counter without the suffix of its sample.
 fn text_of(open_metrics: &str) -> String {
-    let kinds = open_metrics
-        .lines()
-        .filter_map(|line| line.strip_prefix("# TYPE "));
-    let counters: Vec<&str> = kinds
-        .filter_map(|line| line.strip_suffix(" counter"))
-        .collect();
+    let counter = |line| str::strip_prefix(line, "# TYPE ")?.strip_suffix(" counter");
+    let counters: Vec<&str> = open_metrics.lines().filter_map(counter).collect();
     let mut text = String::with_capacity(open_metrics.len());
     for line in open_metrics.lines() {
         let mut words = line.splitn(4, ' ');
@@ -244,9 +240,8 @@ impl Collector for Metrics {
         }
         encode_machine_calls(&mut encoder, status)?;
         let help = "Last entry known to be durable on a member; complete on the leader only";
-        encode_peers(&mut encoder, status, ("match_index", help), |peer| {
-            peer.match_index
-        })?;
+        let matched = |peer: &MemberStatus| peer.match_index;
+        encode_peers(&mut encoder, status, ("match_index", help), matched)?;
         let help =
             "Whether this node can exchange messages with a member; complete on the leader only";
         let reachable = |peer: &MemberStatus| peer.reachable.map(u64::from);

@@ -8,11 +8,11 @@
 //! Invariant: however many probes there are, at most one read begins per [`READ_INTERVAL`]. It is repeated once if it fails.
 
 use std::task::Poll;
-use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use raft_core::{NodeId, Span, Time};
 
+use crate::base::threads::spawn;
 use crate::runtime::report::diagnosis::list;
 use crate::runtime::resources::ISOLATED;
 use crate::types::error::{ClientError, StartError};
@@ -158,13 +158,11 @@ impl Reads {
     ) -> Result<Self, StartError> {
         let (asked, asks) = bounded(1);
         let (answer, answers) = bounded(1);
-        let thread = thread::Builder::new().name("raft-probe".to_string());
         // A change of leader can interrupt a read, but not the next one.
         let read = move || read().or_else(|_| read());
         let work = move || while asks.recv().is_ok() && answer.send(read()).is_ok() {};
-        thread
-            .spawn(work)
-            .map_err(StartError::system("cannot start the thread for probes"))?;
+        let system = StartError::system("cannot start the thread for probes");
+        spawn("raft-probe", work).map_err(system)?;
         Ok(Self {
             asked,
             answers,
@@ -214,7 +212,7 @@ mod tests {
         loop {
             match probe.why_not(now) {
                 Poll::Ready(why) => return why,
-                Poll::Pending => thread::yield_now(),
+                Poll::Pending => std::thread::yield_now(),
             }
         }
     }

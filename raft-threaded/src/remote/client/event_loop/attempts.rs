@@ -173,17 +173,14 @@ impl Driver {
     /// prefers that of the request's server.
     fn cause(&self, id: u64) -> String {
         let ask = &self.asks[&id];
-        let nodes = self
-            .nodes
-            .after(ask.server)
-            .map(|server| &self.nodes[server]);
+        let nodes = self.nodes.after(ask.server).map(|at| &self.nodes[at]);
         let failures = nodes.filter_map(|node| Some((&node.address, node.failed.as_ref()?)));
         let worst = failures.max_by_key(|(_, failed)| failed.weight());
         let worst = worst.map(|(address, Failed(_, cause))| format!("{address}: {cause}"));
-        let causes = ask.refusal.clone().into_iter().chain(worst);
-        causes
-            .reduce(|own, other| format!("{own}; {other}"))
-            .unwrap_or_else(|| Cause::Silence.to_string())
+        match (ask.refusal.clone(), worst) {
+            (Some(own), Some(other)) => format!("{own}; {other}"),
+            (own, other) => own.or(other).unwrap_or_else(|| Cause::Silence.to_string()),
+        }
     }
 
     /// Handles a failed attempt.
@@ -247,8 +244,7 @@ impl Driver {
                     pause = self.options.patience / 2;
                 }
                 ask.stage = Stage::Paused;
-                let due = self.now + span(pause);
-                self.set_due(id, due);
+                self.set_due(id, self.now + span(pause));
             }
             Err(error) => self.end(id, Err(error)),
         }

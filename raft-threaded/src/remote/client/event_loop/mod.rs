@@ -183,11 +183,10 @@ impl Driver {
                 }
                 continue;
             }
-            match poll.poll(&mut events, self.time_to_wait()) {
-                Err(error) if error.kind() != ErrorKind::Interrupted => {
-                    error!(%error, "polling failed");
-                }
-                Ok(()) | Err(_) => {}
+            if let Err(error) = poll.poll(&mut events, self.time_to_wait())
+                && error.kind() != ErrorKind::Interrupted
+            {
+                error!(%error, "polling failed");
             }
         }
     }

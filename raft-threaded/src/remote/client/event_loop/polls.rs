@@ -20,11 +20,8 @@ impl Driver {
         self.is_following = true;
         if !self.is_closing {
             let wait = span(self.options.patience * 5).min(WAIT_MAX);
-            let id = self.insert(
-                Task::Call(Call::Roster { known, wait }, Bytes::new()),
-                Duration::MAX,
-                None,
-            );
+            let task = Task::Call(Call::Roster { known, wait }, Bytes::new());
+            let id = self.insert(task, Duration::MAX, None);
             self.set_due(id, self.now + pause);
         }
     }
@@ -67,12 +64,8 @@ impl Driver {
                 && let Task::Call(Call::Events { after, .. }, _) = ask.task
             {
                 let start = Position { cluster, ..after };
-                ask.gap
-                    .1
-                    .get_or_insert(encode_events(&Err(WatchRefusal::OtherCluster {
-                        after,
-                        start,
-                    })));
+                let refusal = WatchRefusal::OtherCluster { after, start };
+                ask.gap.1.get_or_insert(encode_events(&Err(refusal)));
             }
         }
     }

@@ -1,13 +1,13 @@
 //! Opens and closes the connections to servers, sends requests on them, and receives the answers.
 
 use std::sync::Arc;
-use std::thread;
 
 use mio::Token;
 use raft_core::{ClusterId, Span};
 
 use super::{Driver, FIRST_NODE, Stage};
 use crate::base::clock::span;
+use crate::base::threads::spawn;
 use crate::remote::calls::{Call, encode};
 use crate::remote::client::connection::{Accepted, Cause, Failed, Link, Open, connect};
 use crate::remote::client::handle::Task;
@@ -91,14 +91,11 @@ impl Driver {
         let address = node.address.clone();
         let (options, wakeup) = (Arc::clone(&self.options), Arc::clone(&self.wakeup));
         let connected = self.connected.0.clone();
-        let started = thread::Builder::new()
-            .name("raft-connect".to_string())
-            .spawn(move || {
-                let result = connect(&address, &options);
-                // The driver may have ended.
-                let _ = connected.send((server, result));
-                wakeup.notify();
-            });
+        let started = spawn("raft-connect", move || {
+            // The driver may have ended.
+            let _ = connected.send((server, connect(&address, &options)));
+            wakeup.notify();
+        });
         if let Err(error) = started {
             // It is handled later, because the caller may be handling another failure.
             let failed = Err(Failed::from(error));
