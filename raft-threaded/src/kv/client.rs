@@ -99,8 +99,7 @@ pub struct KvClient {
 
 impl fmt::Debug for KvClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut client = f.debug_struct("KvClient");
-        client
+        f.debug_struct("KvClient")
             .field("nodes", &self.options.nodes)
             .finish_non_exhaustive()
     }
@@ -146,6 +145,7 @@ impl KvClient {
             self.check_addresses()?;
         }
         let until = after(self.options.timeout);
+        let refuse = |why: &str| Err(KvClientError::Refused(why.to_string()));
         match table::parse(&mut parsed).map_err(KvClientError::Refused)? {
             Parsed::Write(_) => self.write(words, until),
             Parsed::Read(_)
@@ -161,21 +161,19 @@ impl KvClient {
                 | Local::RaftMembers,
             ) => self.ask(words, until),
             Parsed::Program(program) if program.only_reads() => self.ask(words, until),
-            Parsed::Program(_) => Err(KvClientError::Refused(
+            Parsed::Program(_) => refuse(
                 "ERR the result of this command may change when it is repeated, and this client repeats commands: use \
-                 another client"
-                    .to_string(),
-            )),
+                 another client",
+            ),
             Parsed::Session
             | Parsed::Once(..)
             | Parsed::Watch(_)
             | Parsed::Exec
             | Parsed::Wait(_)
             | Parsed::Admin(_)
-            | Parsed::Local(_) => Err(KvClientError::Refused(
-                "ERR this client retries commands at any node: send this one on a connection of its own"
-                    .to_string(),
-            )),
+            | Parsed::Local(_) => refuse(
+                "ERR this client retries commands at any node: send this one on a connection of its own",
+            ),
         }
     }
 
@@ -263,11 +261,9 @@ impl KvClient {
             let nobody = "ERR there is no node to ask".to_string();
             return Err(Failed(Failure::Refused, nobody));
         };
-        let left = clock::until(until);
+        let left = clock::until(until).min(self.options.patience);
         // Sockets do not accept a timeout of zero.
-        let patience = left
-            .min(self.options.patience)
-            .max(Duration::from_millis(1));
+        let patience = left.max(Duration::from_millis(1));
         // A connection that was idle for long may be dead, and would lose the request.
         if self.connection.is_none() || clock::now() >= self.fresh_until {
             self.connection = Some(self.connect(&address, patience)?);

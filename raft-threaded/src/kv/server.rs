@@ -7,7 +7,6 @@ use raft_core::Identity;
 
 use crate::kv::port::connection::access::Access;
 use crate::kv::port::{ClientLimits, RespFront};
-use crate::kv::resp::Limits;
 use crate::kv::store::{KvQuery, KvStore};
 use crate::net::listener::listen;
 use crate::types::error::{ClientError, StartError, StopError};
@@ -52,19 +51,11 @@ impl KvServer {
     /// Returns the errors of [`Self::start`].
     pub fn start_with(options: KvOptions, limits: &ClientLimits) -> Result<Self, StartError> {
         let listener = listen(options.clients, "clients")?;
-        let has_password = options.access.password.is_some();
-        let front = RespFront::new(
-            listener,
-            Limits::default(),
-            options.access,
-            options.clients_max,
-            limits,
-            (
-                options.server.node.request_timeout,
-                options.server.log.segment_bytes,
-            ),
-        );
-        let server = Server::start_with_front(options.server, KvStore::default(), front)?;
+        let (server, access) = (options.server, options.access);
+        let has_password = access.password.is_some();
+        let of_node = (server.node.request_timeout, server.log.segment_bytes);
+        let front = RespFront::new(listener, access, options.clients_max, limits, of_node);
+        let server = Server::start_with_front(server, KvStore::default(), front)?;
         if has_password {
             server.ports().warn_of_open_peer_port();
         }

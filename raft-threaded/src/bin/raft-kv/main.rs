@@ -39,6 +39,7 @@ use clap::{Parser, Subcommand};
 use self::commands::{backup, check, cluster, init, members, record, solo_reset, status, top, wal};
 use self::failure::{finish, note_output};
 use self::node::{local, serve};
+use self::request::target::Target;
 
 // The server passes allocations between threads in every round, which mimalloc frees cheaply.
 #[global_allocator]
@@ -120,7 +121,7 @@ any node.
 
 Example:
   raft-kv step-down --to db1:6379")]
-    StepDown(cluster::TargetOnly),
+    StepDown(Target),
     /// Make a node campaign for leadership, even if there is no leader.
     #[command(
         mut_arg("to", of_that_node),
@@ -131,7 +132,7 @@ election immediately, regardless of its --priority.
 Example:
   raft-kv campaign --to db2:6379"
     )]
-    Campaign(cluster::TargetOnly),
+    Campaign(Target),
     /// Enable the features that earlier versions do not know, after all nodes have been upgraded.
     #[command(after_help = "\
 Run this command once all nodes have been upgraded, and again after later upgrades. It fails and changes nothing if a
@@ -145,7 +146,7 @@ It enables the features that the node at --to knows. In this version, they are:
 
 Example:
   raft-kv agree --to db1:6379")]
-    Agree(cluster::TargetOnly),
+    Agree(Target),
     /// Take a snapshot on a node, so that its log can be compacted.
     #[command(
         mut_arg("to", of_that_node),
@@ -156,7 +157,7 @@ log and the next start. The command prints the last entry in the snapshot, which
 Example:
   raft-kv snapshot --to db2:6379"
     )]
-    Snapshot(cluster::TargetOnly),
+    Snapshot(Target),
     /// Save the state of a running node to a file, or verify such a file.
     #[command(mut_arg("to", of_that_node))]
     Backup(backup::Backup),
@@ -204,10 +205,7 @@ fn of_waiting_node(to: clap::Arg) -> clap::Arg {
 
 fn main() -> ExitCode {
     #[cfg(feature = "scripts")]
-    if std::env::args_os()
-        .nth(1)
-        .is_some_and(|word| word == "script-worker")
-    {
+    if std::env::args_os().nth(1) == Some("script-worker".into()) {
         return raft_threaded::kv::run_script_worker();
     }
     raft_threaded::kv::name_commands();

@@ -21,10 +21,7 @@ pub(crate) const MILLISECOND: Span = Span::from_millis(1);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Computed {
     /// A `SET` whose lifetime was computed with the wall clock, from this time in milliseconds since 1970.
-    Set {
-        command: KvCommand,
-        time_of_day: u64,
-    },
+    Set(KvCommand, u64),
     /// Sets the expiry under a condition; without a lifetime, the key expires immediately.
     Expire {
         key: Bytes,
@@ -120,11 +117,8 @@ impl Computed {
     /// Returns the approximate size of its arguments.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Set { command, .. } => command.bytes(),
-            Self::MSetNx(pairs) => pairs
-                .iter()
-                .map(|(key, value)| key.len() + value.len())
-                .sum(),
+            Self::Set(command, _) => command.bytes(),
+            Self::MSetNx(pairs) => pairs.iter().map(|it| it.0.len() + it.1.len()).sum(),
             Self::SetRange { key, part, .. } => key.len() + part.len(),
             Self::Rename { from, to, .. } | Self::Copy { from, to, .. } => from.len() + to.len(),
             Self::Expire { key, .. }
@@ -146,10 +140,7 @@ impl Computed {
             return Ok(refusal);
         }
         match self {
-            Self::Set {
-                command,
-                time_of_day,
-            } => set(state, command, *time_of_day),
+            Self::Set(command, time_of_day) => set(state, command, *time_of_day),
             Self::Expire {
                 key,
                 after,
@@ -318,7 +309,8 @@ pub(crate) fn not_decimal(error: NotDecimal) -> String {
     .to_string()
 }
 
-fn put(key: &Bytes, value: Bytes, expiry: Expiry) -> KvCommand {
+/// Returns a `SET` without a condition.
+pub(crate) fn put(key: &Bytes, value: Bytes, expiry: Expiry) -> KvCommand {
     KvCommand::Set {
         key: key.clone(),
         value,
@@ -360,19 +352,16 @@ fn rename(
     if get(state, from)?.is_none() {
         return Ok(Reply::Error("ERR no such key".to_string()));
     }
+    let reply = |count| if only_new { count } else { Reply::OK };
     if from == to {
-        return Ok(if only_new {
-            Reply::Integer(0)
-        } else {
-            Reply::OK
-        });
+        return Ok(reply(Reply::Integer(0)));
     }
     let copied = copy(state, from, to, !only_new)?;
     if copied != Reply::Integer(1) {
         return Ok(copied);
     }
     let removed = state.execute(KvCommand::Del(vec![from.clone()]))?;
-    Ok(written(if only_new { copied } else { Reply::OK }, removed))
+    Ok(written(reply(copied), removed))
 }
 
 /// Copies a key with its expiry; returns 1, or 0 if there is nothing to copy or another value is in the way.

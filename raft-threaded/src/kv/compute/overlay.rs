@@ -104,11 +104,9 @@ pub(crate) enum Stop {
 
 /// Returns the error for `KEYS` and `DBSIZE` together with writes.
 pub(crate) fn not_counted() -> Reply {
-    Reply::Error(
-        "ERR KEYS and DBSIZE cannot be combined with writes here, because other clients may add keys before these \
-         writes are applied; use SCAN"
-            .to_string(),
-    )
+    let error = "ERR KEYS and DBSIZE cannot be combined with writes here, because other clients may add keys before these \
+                 writes are applied; use SCAN";
+    Reply::Error(error.to_string())
 }
 
 /// The permissions of a program.
@@ -168,9 +166,8 @@ impl<'a> Overlay<'a> {
 
     /// Whether the program has stored a value.
     pub(crate) fn has_stored(&self) -> bool {
-        self.steps[self.running.steps..]
-            .iter()
-            .any(|step| step.growth() > 0)
+        let steps = &self.steps[self.running.steps..];
+        steps.iter().any(|step| step.growth() > 0)
     }
 
     /// Returns whether the result of the last command depends on all keys, and forgets it.
@@ -344,10 +341,9 @@ impl<'a> Overlay<'a> {
                     self.touch(key, false)?;
                 }
                 let reply = self.scratch.answer(query, self.clock);
-                self.running.has_read_lifetime |= matches!(
-                    (query, &reply),
-                    (KvQuery::Ttl(_) | KvQuery::PTtl(_), Reply::Integer(0..))
-                );
+                let is_lifetime = matches!(query, KvQuery::Ttl(_) | KvQuery::PTtl(_));
+                self.running.has_read_lifetime |=
+                    is_lifetime && matches!(reply, Reply::Integer(0..));
                 Ok(reply)
             }
         }
@@ -418,10 +414,9 @@ impl<'a> Overlay<'a> {
             self.scratch.insert(key, &found);
             Some(found.version)
         };
-        let is_written = false;
         let known = Known {
             version,
-            is_written,
+            is_written: false,
         };
         self.known.insert(key.clone(), known);
         Ok(())

@@ -25,6 +25,7 @@ pub(crate) use self::program::declare_keys;
 use self::scripts::Supervisor;
 use crate::base::clock;
 use crate::base::inbox::{Inbox, Wakeup, inbox};
+use crate::base::threads::spawn;
 use crate::kv::compute::overlay::{Logged, Overlay, Rights, Stop};
 use crate::kv::parse::Program;
 use crate::kv::resp::Reply;
@@ -133,8 +134,7 @@ impl Executor {
         let ((jobs, waiting), (outlet, results)) = (bounded(1), inbox(1, wakeup));
         let is_ending = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_ending);
-        let thread = thread::Builder::new().name("raft-programs".to_string());
-        let thread = thread.spawn(move || {
+        let thread = spawn("raft-programs", move || {
             let mut runner = Runner {
                 scripts: Supervisor::new(scripts, is_eager, Arc::clone(&flag)),
                 is_ending: flag,
@@ -142,9 +142,8 @@ impl Executor {
             };
             let mut scratch = KvStore::default();
             for job in waiting {
-                outlet.send(catch_unwind(AssertUnwindSafe(|| {
-                    runner.run(job, &mut scratch)
-                })));
+                let run = AssertUnwindSafe(|| runner.run(job, &mut scratch));
+                outlet.send(catch_unwind(run));
             }
         })?;
         Ok(Self {

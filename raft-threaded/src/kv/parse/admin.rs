@@ -36,10 +36,8 @@ pub(super) fn attach(arguments: &[Bytes]) -> Result<Parsed, String> {
         part,
     });
     let (joiners, expect) = (joiners.collect(), words.expected()?);
-    Ok(Parsed::Admin(AdminOp::Members(MemberOp::Attach {
-        joiners,
-        expect,
-    })))
+    let attach = MemberOp::Attach { joiners, expect };
+    Ok(Parsed::Admin(AdminOp::Members(attach)))
 }
 
 /// Parses `RAFT.DETACH id [id …] [EXPECT term.index]`, and `RAFT.PROMOTE` and `RAFT.DEMOTE` with the same arguments.
@@ -205,10 +203,8 @@ mod tests {
     #[test]
     fn options_are_accepted_in_any_case_and_order() {
         let attach = says("raft.attach 4 db4:7104 5 db5:7105 learner expect 3.17");
-        assert_eq!(
-            attach,
-            says("RAFT.ATTACH 4 db4:7104 5 db5:7105 EXPECT 3.17 LEARNER")
-        );
+        let reordered = says("RAFT.ATTACH 4 db4:7104 5 db5:7105 EXPECT 3.17 LEARNER");
+        assert_eq!(attach, reordered);
         assert_contains(&attach, "Learner");
         assert_contains(&attach, "Index(17)");
         let moved = says("RAFT.MOVE 3 db7:7103 EXPECT 3.17 FORCE");
@@ -216,10 +212,8 @@ mod tests {
         assert_contains(&moved, "Index(17)");
         let solo = says("RAFT.SOLO FORCE EXPECT 000000000000000000000000000000c1");
         assert!(solo.contains("Yes") && solo.contains("c1)"), "{solo}");
-        assert_eq!(
-            solo,
-            says("RAFT.SOLO expect 000000000000000000000000000000c1 force")
-        );
+        let reordered = says("RAFT.SOLO expect 000000000000000000000000000000c1 force");
+        assert_eq!(solo, reordered);
     }
 
     #[test]
@@ -252,9 +246,8 @@ mod tests {
         wrong("RAFT.ATTACH 4 db4:7104 5");
         wrong("RAFT.ATTACH 4 LEARNER");
         assert!(says("RAFT.MOVE 4 db4:0").starts_with("ERR 'db4:0' is no address: "));
-        assert!(
-            says("RAFT.DETACH x").starts_with("ERR 'x' names no node: expected the id of a node")
-        );
+        let no_node = "ERR 'x' names no node: expected the id of a node";
+        assert!(says("RAFT.DETACH x").starts_with(no_node));
         wrong("RAFT.DETACH EXPECT 1.2");
         wrong("RAFT.MOVE 4=db4:7104,5=db5:7105");
         assert!(says("RAFT.ATTACH 4=db4:7104,5").contains("found '5'"));

@@ -134,10 +134,8 @@ pub(crate) fn node_addresses(words: &[Bytes]) -> Result<Option<Vec<(NodeId, Stri
 fn address(word: &Bytes) -> Result<String, String> {
     let text = String::from_utf8_lossy(word);
     parse_address(&text).map_err(|error| {
-        refusal(&InvalidNode::Address {
-            found: shown(word).into_owned(),
-            error,
-        })
+        let found = shown(word).into_owned();
+        refusal(&InvalidNode::Address { found, error })
     })
 }
 

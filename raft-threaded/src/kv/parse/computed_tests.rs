@@ -183,26 +183,20 @@ fn the_time_of_an_expiry_is_returned_exactly_after_the_agreement() {
         exact(&format!("{set}; pexpiretime a"), TIME);
         exact(&format!("{set}; expiretime a"), TIME / 1_000);
     }
-    exact(
-        "set a 1 EXAT 4503599627370; pexpiretime a",
-        4_503_599_627_370_000,
-    );
+    let in_seconds = "set a 1 EXAT 4503599627370; pexpiretime a";
+    exact(in_seconds, 4_503_599_627_370_000);
     exact("set a 1 PXAT TIME; persist a; pexpiretime a", -1);
     exact("set a 1; set a 2 PXAT TIME NX; pexpiretime a", -1);
     exact("set a 1 PXAT TIME XX; pexpiretime a", -2);
     exact("set a 1 PXAT TIME; set a 2; pexpiretime a", -1);
     exact("set a 1 PXAT TIME; set a 2 PXAT 1; pexpiretime a", -2);
     for (condition, expected) in [("123 LT", 0), ("123 GT", 0), ("122 LT", 1), ("124 GT", 1)] {
-        let commands = format!(
-            "set a 1 PXAT {TIME}; pexpireat a {}{condition}",
-            TIME / 1_000
-        );
+        let seconds = TIME / 1_000;
+        let commands = format!("set a 1 PXAT {TIME}; pexpireat a {seconds}{condition}");
         assert_eq!(says_at(1, &commands), Reply::Integer(expected));
     }
-    let later = says_at(
-        1,
-        &format!("set a 1 PXAT {TIME}; expire a 10; pexpiretime a"),
-    );
+    let commands = format!("set a 1 PXAT {TIME}; expire a 10; pexpiretime a");
+    let later = says_at(1, &commands);
     assert!(matches!(later, Reply::Integer(1..TIME)), "{later:?}");
 }
 

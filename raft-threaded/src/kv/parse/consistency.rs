@@ -53,10 +53,8 @@ pub(crate) fn reads(arguments: &[Bytes]) -> Result<Parsed, String> {
 /// Parses `RAFT.STALE command [argument …]`.
 pub(crate) fn stale(arguments: &[Bytes]) -> Result<Parsed, String> {
     let name = &arguments[1];
-    let other = || {
-        let name = shown(name);
-        format!("ERR '{name}' reads nothing from the store: send it without RAFT.STALE")
-    };
+    let refusal = |why| format!("ERR '{}' {why}: send it without RAFT.STALE", shown(name));
+    let other = || refusal("reads nothing from the store");
     // Checked before the nested command is parsed, so that a request cannot cause deep recursion.
     if is(name, "RAFT.STALE") || is(name, "RAFT.ONCE") {
         return Err(other());
@@ -66,12 +64,7 @@ pub(crate) fn stale(arguments: &[Bytes]) -> Result<Parsed, String> {
         Parsed::Program(program) if program.only_reads() => {
             Ok(Parsed::Program(Program::Stale(Box::new(program))))
         }
-        Parsed::Program(_) => {
-            let name = shown(name);
-            Err(format!(
-                "ERR '{name}' may write: send it without RAFT.STALE"
-            ))
-        }
+        Parsed::Program(_) => Err(refusal("may write")),
         Parsed::Write(_)
         | Parsed::Session
         | Parsed::Once(..)
@@ -136,9 +129,7 @@ mod tests {
     #[test]
     fn nested_stale_commands_are_refused() {
         let nested = "RAFT.STALE ".repeat(100_000) + "GET a";
-        assert_eq!(
-            says(&nested),
-            "ERR 'RAFT.STALE' reads nothing from the store: send it without RAFT.STALE"
-        );
+        let refused = "ERR 'RAFT.STALE' reads nothing from the store: send it without RAFT.STALE";
+        assert_eq!(says(&nested), refused);
     }
 }

@@ -30,9 +30,8 @@ fn lifetime(
 ) -> Result<Option<Span>, String> {
     let number = parse_number(number).ok_or_else(not_an_integer)?;
     let unit = i64::try_from(unit.0 / MILLISECOND.0).unwrap_or(1);
-    let millis = number
-        .checked_mul(unit)
-        .ok_or_else(|| wrong_time(command))?;
+    let millis = number.checked_mul(unit);
+    let millis = millis.ok_or_else(|| wrong_time(command))?;
     let millis = if is_absolute {
         millis.saturating_sub(unix_millis())
     } else if millis.checked_add(unix_millis()).is_some() {
@@ -89,11 +88,8 @@ pub(crate) fn expiry(
 /// Parses `EXPIRE`, `PEXPIRE`, `EXPIREAT` and `PEXPIREAT`.
 pub(crate) fn expire(arguments: &[Bytes]) -> Result<Parsed, String> {
     let command = String::from_utf8_lossy(&arguments[0]).to_ascii_lowercase();
-    let unit = if command.starts_with('p') {
-        MILLISECOND
-    } else {
-        SECOND
-    };
+    let is_millis = command.starts_with('p');
+    let unit = if is_millis { MILLISECOND } else { SECOND };
     let is_absolute = command.ends_with("at");
     let mut only = Only::default();
     for option in &arguments[3..] {
@@ -109,9 +105,8 @@ pub(crate) fn expire(arguments: &[Bytes]) -> Result<Parsed, String> {
         }
     }
     if only.new && (only.old || only.later || only.earlier) {
-        return Err(
-            "ERR NX and XX, GT or LT options at the same time are not compatible".to_string(),
-        );
+        let error = "ERR NX and XX, GT or LT options at the same time are not compatible";
+        return Err(error.to_string());
     }
     if only.later && only.earlier {
         return Err("ERR GT and LT options at the same time are not compatible".to_string());

@@ -100,10 +100,7 @@ impl Local {
             | Self::Client(words)
             | Self::SlowLog(words)
             | Self::Function(words)
-            | Self::Info(words) => words
-                .iter()
-                .map(|word| size_of::<Bytes>() + word.len())
-                .sum(),
+            | Self::Info(words) => words.iter().map(|it| size_of::<Bytes>() + it.len()).sum(),
             Self::Select(_)
             | Self::Quit
             | Self::Reset
@@ -187,12 +184,10 @@ impl Program {
     }
 
     pub(crate) fn has_script(&self) -> bool {
+        let has_script = |item: &Item| matches!(item, Item::Program(it) if it.has_script());
         match self {
             Self::Computed(_) | Self::Command(_) => false,
-            Self::Batch(batch) => batch
-                .items
-                .iter()
-                .any(|item| matches!(item, Item::Program(program) if program.has_script())),
+            Self::Batch(batch) => batch.items.iter().any(has_script),
             Self::Stale(program) => program.has_script(),
             Self::Script(_) => true,
         }

@@ -78,10 +78,8 @@ fn write(words: &[Bytes]) -> Result<KvCommand, String> {
     let Some(name) = words.first() else {
         return Err(wrong_arity("raft.once"));
     };
-    let other = || {
-        let name = shown(name);
-        format!("ERR '{name}' does not write to the store: send it without RAFT.ONCE")
-    };
+    let refusal = |why| format!("ERR '{}' {why}: send it without RAFT.ONCE", shown(name));
+    let other = || refusal("does not write to the store");
     // Checked before the nested command is parsed, so that a request cannot cause deep recursion.
     if is(name, "RAFT.ONCE") {
         return Err(other());
@@ -89,14 +87,12 @@ fn write(words: &[Bytes]) -> Result<KvCommand, String> {
     match table::parse(&mut words.to_vec())? {
         Parsed::Write(command) => Ok(command),
         // A repetition would be computed again, with another result.
-        Parsed::Program(program) if !program.only_reads() => Err(format!(
-            "ERR '{}' is computed from the state of one node, and cannot be repeated: send it without RAFT.ONCE",
-            shown(name)
+        Parsed::Program(program) if !program.only_reads() => Err(refusal(
+            "is computed from the state of one node, and cannot be repeated",
         )),
-        Parsed::Read(_) | Parsed::StaleRead(_) | Parsed::Program(_) => Err(format!(
-            "ERR '{}' only reads and can be repeated: send it without RAFT.ONCE",
-            shown(name)
-        )),
+        Parsed::Read(_) | Parsed::StaleRead(_) | Parsed::Program(_) => {
+            Err(refusal("only reads and can be repeated"))
+        }
         Parsed::Session
         | Parsed::Once(..)
         | Parsed::Watch(_)
@@ -160,9 +156,7 @@ mod tests {
     #[test]
     fn nested_session_commands_are_refused() {
         let nested = "RAFT.ONCE 1.2 3 ".repeat(100_000) + "INCR n";
-        assert_eq!(
-            says(&nested),
-            "ERR 'RAFT.ONCE' does not write to the store: send it without RAFT.ONCE"
-        );
+        let refused = "ERR 'RAFT.ONCE' does not write to the store: send it without RAFT.ONCE";
+        assert_eq!(says(&nested), refused);
     }
 }

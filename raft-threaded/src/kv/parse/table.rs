@@ -10,7 +10,7 @@ use super::admin_words::number;
 use super::{
     Local, Parsed, Program, Reads, Until, Wait, admin, consistency, keys, scripts, sessions,
 };
-use crate::kv::compute::commands::{Computed, MILLISECOND, SECOND};
+use crate::kv::compute::commands::{Computed, MILLISECOND, SECOND, put};
 use crate::kv::store::{COMMANDS_VERSION, Condition, Expiry, KvCommand, KvQuery, parse_number};
 use crate::runtime::request::{AdminOp, LeaderOp, LocalOp};
 
@@ -206,9 +206,7 @@ const TABLE: &[Spec] = &[
         let (key, value) = (a[1].clone(), a[2].clone());
         write(KvCommand::Append { key, value })
     }),
-    spec("STRLEN", 2, READ, (1, 1, 1), |a| {
-        read(KvQuery::StrLen(a[1].clone()))
-    }),
+    taking("STRLEN", 2, READ, |a| read(KvQuery::StrLen(a[1].clone()))),
     spec("GETRANGE", 4, READ, (1, 1, 1), keys::get_range),
     spec("SUBSTR", 4, READ, (1, 1, 1), keys::get_range),
     spec("SETRANGE", 4, WRITE, (1, 1, 1), keys::set_range_of),
@@ -394,10 +392,7 @@ fn set(arguments: &mut [Bytes]) -> Result<Parsed, String> {
         expiry,
     };
     if let Some(time_of_day) = time_of_day {
-        let set = Computed::Set {
-            command,
-            time_of_day,
-        };
+        let set = Computed::Set(command, time_of_day);
         return Ok(Parsed::Program(Program::Computed(set)));
     }
     write(command)
@@ -407,13 +402,7 @@ fn set_ending(arguments: &[Bytes], unit: Span) -> Result<Parsed, String> {
     let command = arguments[0].to_ascii_lowercase();
     let command = String::from_utf8_lossy(&command);
     let expiry = keys::expiry(&arguments[2], (unit, false), &command)?;
-    write(KvCommand::Set {
-        key: arguments[1].clone(),
-        value: arguments[3].clone(),
-        condition: Condition::Always,
-        get: false,
-        expiry,
-    })
+    write(put(&arguments[1], arguments[3].clone(), expiry))
 }
 
 fn scan(arguments: &[Bytes]) -> Result<Parsed, String> {
@@ -522,11 +511,8 @@ mod tests {
             "setex a 0 1",
             "set a 1 PX 9223372036854775807",
         ] {
-            let said = says(zero);
-            assert!(
-                said.starts_with("ERR invalid expire time in 'set"),
-                "{zero}"
-            );
+            let expected = "ERR invalid expire time in 'set";
+            assert!(says(zero).starts_with(expected), "{zero}");
         }
     }
 

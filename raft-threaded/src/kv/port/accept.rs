@@ -59,9 +59,8 @@ impl RespFront {
             }
         };
         let id = (self.last_token - FRONT_TOKENS) as u64;
-        let permission = self
-            .access
-            .initial_permission(is_local(from, stream.socket()));
+        let is_local = is_local(from, stream.socket());
+        let permission = self.access.initial_permission(is_local);
         let connection = Connection::new(id, stream, from, self.limits, permission, self.due.now);
         let connection = self.connections.entry(token).or_insert(connection);
         if place != Place::Regular {

@@ -22,7 +22,7 @@ use crate::types::error::ClientError;
 /// The origin of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
-    pub(crate) connection: Token,
+    pub(crate) token: Token,
     pub(super) slot: Slot,
     pub(super) about: About,
 }

@@ -157,7 +157,6 @@ pub(super) struct RespFront {
 impl RespFront {
     pub(super) fn new(
         listener: TcpListener,
-        limits: Limits,
         access: Access,
         clients_max: usize,
         limits_of_all: &ClientLimits,
@@ -169,7 +168,7 @@ impl RespFront {
             facts: Facts::new(port),
             listener,
             security: Security::default(),
-            limits,
+            limits: Limits::default(),
             access,
             clients_max,
             accept_again: false,
@@ -200,7 +199,7 @@ impl RespFront {
         let Some(asked) = self.asked.remove(request) else {
             return;
         };
-        let token = asked.connection;
+        let token = asked.token;
         let Some(connection) = self.connections.get_mut(&token) else {
             return;
         };
@@ -292,13 +291,8 @@ impl RespFront {
         };
         connection.ready = false;
         for (slot, query) in connection.repeat() {
-            let id = ids.next();
-            let asked = Asked {
-                connection: token,
-                slot,
-                about: About::Nothing,
-            };
-            self.asked.insert(id, asked);
+            let (id, about) = (ids.next(), About::Nothing);
+            self.asked.insert(id, Asked { token, slot, about });
             requests.push((id, Request::Query(Consistency::Linearizable, query)));
         }
         connection.read(&mut self.scratch, self.due.now);
@@ -336,13 +330,7 @@ impl RespFront {
             let id = ids.next();
             match send(parsed, connection) {
                 Ok((slot, about, request)) => {
-                    let connection = token;
-                    let asked = Asked {
-                        connection,
-                        slot,
-                        about,
-                    };
-                    self.asked.insert(id, asked);
+                    self.asked.insert(id, Asked { token, slot, about });
                     requests.push((id, request));
                 }
                 Err(reply) => connection.answer(reply),
@@ -463,10 +451,8 @@ impl Front<KvStore> for RespFront {
     ) {
         self.due.now = clock::now();
         self.slow.now = self.due.now;
-        if self
-            .leader_wait_until
-            .is_some_and(|until| self.due.now >= until || is_in_order(&status()))
-        {
+        let is_over = |until| self.due.now >= until || is_in_order(&status());
+        if self.leader_wait_until.is_some_and(is_over) {
             self.leader_wait_until = None;
             self.accept_again = true;
         }
@@ -522,7 +508,7 @@ impl Front<KvStore> for RespFront {
 
     fn client_of(&self, request: RequestId) -> Option<String> {
         let asked = self.asked.get(request)?;
-        Some(self.connections.get(&asked.connection)?.client())
+        Some(self.connections.get(&asked.token)?.client())
     }
 
     fn served(&self) -> Served {
@@ -556,9 +542,8 @@ impl Front<KvStore> for RespFront {
     }
 
     fn refuse_change(&mut self, request: RequestId, error: ClientError, explained: &str) {
-        self.deliver(request, Effect::of(&error), |_| {
-            refuse_with(&error, explained)
-        });
+        let reply = |_| refuse_with(&error, explained);
+        self.deliver(request, Effect::of(&error), reply);
     }
 
     fn settled(&mut self, replica: &Replica<KvStore>, peers: &mut dyn Peers) {

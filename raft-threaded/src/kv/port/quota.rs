@@ -134,10 +134,8 @@ impl Quota {
             let growth = command.growth() as u64;
             // Other nodes let writes through at the same time.
             let burst = (self.in_flight_bytes > room / 4 + 8 * MIB).then_some(BURST);
-            let error = self
-                .own_shortage(self.bytes + self.in_flight_bytes)
-                .or(self.of_cluster)
-                .or(burst);
+            let own = self.own_shortage(self.bytes + self.in_flight_bytes);
+            let error = own.or(self.of_cluster).or(burst);
             if let Some(error) = error.filter(|_| growth > 0) {
                 self.refused.push((*id, error));
                 return false;
@@ -151,10 +149,8 @@ impl Quota {
     fn measure(&mut self, status: GetStatus<'_>, now: Time) {
         self.measure_at = now + INTERVAL;
         let status = status();
-        let usable = status
-            .space
-            .filter(|_| self.setting != Some(u64::MAX))
-            .map(|space| space.free_bytes + space.log_bytes + space.snapshot_bytes);
+        let space = status.space.filter(|_| self.setting != Some(u64::MAX));
+        let usable = space.map(|space| space.free_bytes + space.log_bytes + space.snapshot_bytes);
         let usable =
             usable.map(|usable| usable.max(core::mem::replace(&mut self.usable_bytes, usable)));
         let limits = [
@@ -194,9 +190,8 @@ impl Quota {
             return;
         }
         self.peers.retain(|_, (_, until)| now < *until);
-        let tally = status
-            .configuration
-            .tally(|member| Some(!self.peers.contains_key(&member)));
+        let has_room = |member| Some(!self.peers.contains_key(&member));
+        let tally = status.configuration.tally(has_room);
         let first = self.peers.values().next().map(|(shortage, _)| *shortage);
         self.of_cluster = first.filter(|_| tally == Tally::Lost);
         let is_due = |due| own.is_none() || due <= now;

@@ -205,10 +205,8 @@ impl Client {
                 Err(error) => panic!("{error}"),
             };
             let found = shown(&reply);
-            let expected = self
-                .expected
-                .pop_front()
-                .expect("one reply to each command");
+            let expected = self.expected.pop_front();
+            let expected = expected.expect("one reply to each command");
             let failed = expected.may_fail && found.starts_with('-');
             assert!(
                 failed || found.contains(&expected.part),

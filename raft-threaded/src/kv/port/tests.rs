@@ -41,8 +41,8 @@ pub(super) fn serve(
     clients_max: usize,
     limits: &ClientLimits,
 ) -> (RespFront, Poll, Arc<Wakeup>) {
-    let (sizes, timeout) = (Limits::default(), span(TEST_TIMEOUT * 100));
-    let mut front = RespFront::new(listener, sizes, access, clients_max, limits, (timeout, 0));
+    let timeout = span(TEST_TIMEOUT * 100);
+    let mut front = RespFront::new(listener, access, clients_max, limits, (timeout, 0));
     (front.leader_wait_until, front.quota.measure_at) = (None, Time(u64::MAX));
     let poll = Poll::new().unwrap();
     // The tokens below it are for clients.
@@ -114,10 +114,8 @@ impl TestPort {
         while self.front.connections.values().any(Connection::wants_write) {
             while let Ok(1..) = client.read(&mut scratch) {}
             self.poll.poll(&mut events, Some(TEST_TIMEOUT)).unwrap();
-            assert!(
-                !events.is_empty(),
-                "the client receives bytes, or the socket is writable"
-            );
+            let expected = "the client receives bytes, or the socket is writable";
+            assert!(!events.is_empty(), "{expected}");
             // Not with `on_ready`: the event would report the client's end again.
             let front = &mut self.front;
             for (token, connection) in &mut front.connections {

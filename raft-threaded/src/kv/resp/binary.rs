@@ -155,9 +155,7 @@ mod tests {
     fn deep_and_long_messages_are_refused() {
         let deep = b"*\x01\0\0\0\0\0\0\0".repeat(100_000);
         assert_eq!(decode(deep.into()), None);
-        assert_eq!(
-            decode(encoded(&Reply::Array(vec![Reply::Null; VALUES_MAX]))),
-            None
-        );
+        let long = Reply::Array(vec![Reply::Null; VALUES_MAX]);
+        assert_eq!(decode(encoded(&long)), None);
     }
 }

@@ -138,10 +138,8 @@ pub fn read_reply(reader: &mut impl BufRead) -> Result<Reply, ReplyError> {
 fn read(reader: &mut impl BufRead, depth: u8) -> Result<Reply, ReplyError> {
     let mut line = Vec::new();
     let ended = || io::Error::from(ErrorKind::UnexpectedEof);
-    reader
-        .by_ref()
-        .take(LINE_BYTES_MAX)
-        .read_until(b'\n', &mut line)?;
+    let mut limited = reader.by_ref().take(LINE_BYTES_MAX);
+    limited.read_until(b'\n', &mut line)?;
     if line.pop() != Some(b'\n') {
         return Err(ended().into());
     }

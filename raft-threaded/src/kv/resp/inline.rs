@@ -97,10 +97,8 @@ mod tests {
         check("set a 'x y' EX 5", &[b"set", b"a", b"x y", b"EX", b"5"]);
         check(r#""" ''"#, &[b"", b""]);
         check(r#"a"b c""#, &[b"ab c"]);
-        check(
-            r#""\x41\xff\n\r\t\b\a\"\\\q""#,
-            &[b"A\xff\n\r\t\x08\x07\"\\q"],
-        );
+        let escapes = r#""\x41\xff\n\r\t\b\a\"\\\q""#;
+        check(escapes, &[b"A\xff\n\r\t\x08\x07\"\\q"]);
         check(r#""\xzz \x4""#, &[b"xzz x4"]);
         check(r"'it\'s \n'", &[br"it's \n"]);
         check(r"a\ b", &[br"a\", b"b"]);

@@ -349,10 +349,8 @@ fn number(digits: &[u8]) -> Option<i64> {
 
 fn length_error(what: &'static str, found: &[u8]) -> ParseError {
     let found = String::from_utf8_lossy(&found[..found.len().min(32)]);
-    ParseError::Length {
-        what,
-        found: found.into_owned(),
-    }
+    let found = found.into_owned();
+    ParseError::Length { what, found }
 }
 
 #[cfg(test)]

@@ -62,10 +62,8 @@ fn requests_that_are_too_long_are_skipped() {
 #[test]
 fn a_bulk_length_of_600_megabytes_is_a_protocol_error() {
     let refused = all(b"*2\r\n$3\r\nGET\r\n$629145600\r\n").unwrap_err();
-    assert_eq!(
-        refused.to_string(),
-        "Protocol error: invalid bulk length '629145600'"
-    );
+    let expected = "Protocol error: invalid bulk length '629145600'";
+    assert_eq!(refused.to_string(), expected);
 }
 
 #[test]
@@ -76,10 +74,9 @@ fn malformed_requests_are_refused_with_the_cause() {
     check(b"*x\r\n", "invalid multibulk length 'x'");
     check(b"*1\r\n:1\r\n", "expected '$', got ':'");
     check(b"*1\r\n$-1\r\n", "invalid bulk length '-1'");
-    check(
-        b"*1\r\n$1\r\nabc\r\n",
-        "unbalanced quotes in request, or a bulk string that is not followed by CRLF",
-    );
+    let unterminated =
+        "unbalanced quotes in request, or a bulk string that is not followed by CRLF";
+    check(b"*1\r\n$1\r\nabc\r\n", unterminated);
     assert!(said(b"set \"\"\"test-key\"\"\" test-value\r\n").contains("unbalanced quotes"));
     assert!(said(b"POST / HTTP/1.1\r\n").contains("received an HTTP request"));
     assert!(said(b"host: localhost\r\n").contains("received an HTTP request"));

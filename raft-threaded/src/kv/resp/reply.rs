@@ -82,10 +82,8 @@ impl Reply {
         if let Self::Array(replies) = self {
             1 + replies.iter().map(Self::values).sum::<usize>()
         } else if let Self::Map(pairs) = self {
-            let values = pairs
-                .iter()
-                .map(|(key, value)| key.values() + value.values());
-            1 + values.sum::<usize>()
+            let values = |(key, value): &(Self, Self)| key.values() + value.values();
+            1 + pairs.iter().map(values).sum::<usize>()
         } else {
             1
         }

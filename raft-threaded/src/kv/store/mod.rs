@@ -225,10 +225,8 @@ impl KvStore {
                 "ERR a reply of {bytes} bytes exceeds the limit of {REPLY_BYTES_MAX} bytes"
             ));
         }
-        let values = pairs
-            .into_iter()
-            .map(|pair| Reply::optional(pair.map(Pair::to_bytes)));
-        Reply::Array(values.collect())
+        let reply = |pair: Option<&Pair>| Reply::optional(pair.map(Pair::to_bytes));
+        Reply::Array(pairs.into_iter().map(reply).collect())
     }
 
     fn set(
@@ -669,10 +667,8 @@ pub(crate) mod tests {
 
         assert_eq!(store.execute(expire(7)), Reply::Integer(1));
         let left = store.expiries.left(b"key:0", Span(0));
-        assert_eq!(
-            (left, store.time_of_day(b"key:0")),
-            (Some(expiry::SPAN_MAX), None)
-        );
+        assert_eq!(left, Some(expiry::SPAN_MAX));
+        assert_eq!(store.time_of_day(b"key:0"), None);
         store.version_agreed(entry_id(0, 9), 1);
         assert_eq!(store.execute(expire(7)), Reply::Integer(1));
         assert_eq!(store.expiries.left(b"key:0", Span(0)), left);

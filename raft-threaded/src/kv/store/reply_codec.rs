@@ -75,10 +75,8 @@ mod tests {
         ];
         for reply in replies {
             for of in [None, Some(7)] {
-                let reply = KvReply {
-                    reply: reply.clone(),
-                    of,
-                };
+                let reply = reply.clone();
+                let reply = KvReply { reply, of };
                 let kept = encode(&reply).unwrap();
                 assert_eq!(decode(&kept), Some(reply));
             }
@@ -90,10 +88,8 @@ mod tests {
     fn the_encoding_of_stored_replies_is_stable() {
         let kept = |reply, of| encode(&KvReply { reply, of }).unwrap();
         let bytes = |reply| kept(reply, None);
-        assert_eq!(
-            kept(Reply::Integer(1), Some(0x0403_0201))[..],
-            [0x82, 1, 2, 3, 4, 1, 0, 0, 0, 0, 0, 0, 0]
-        );
+        let with_digest = kept(Reply::Integer(1), Some(0x0403_0201));
+        assert_eq!(with_digest[..], [0x82, 1, 2, 3, 4, 1, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(kept(Reply::OK, Some(5))[..], [0x81, 5, 0, 0, 0]);
         assert_eq!(bytes(Reply::OK)[..], [1]);
         assert_eq!(bytes(Reply::Integer(258))[..], [2, 2, 1, 0, 0, 0, 0, 0, 0]);

@@ -80,12 +80,8 @@ pub(super) fn millis(text: &str) -> Result<u64, String> {
 
 /// Returns a parser for durations in seconds.
 pub(super) fn seconds(range: RangeInclusive<u64>) -> impl Fn(&str) -> Result<u64, String> + Clone {
-    within(
-        range,
-        SECOND,
-        &TIMES,
-        "seconds, or a duration such as 90s or 5m",
-    )
+    let what = "seconds, or a duration such as 90s or 5m";
+    within(range, SECOND, &TIMES, what)
 }
 
 /// Returns a parser for sizes in MiB.
@@ -136,9 +132,8 @@ fn amount(text: &str, own: u64, units: &[(&str, u64)]) -> Option<u64> {
     if unit.is_empty() {
         return Some(count);
     }
-    let (_, unit) = units
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
+    let is_named = |(name, _): &&(&str, u64)| name.eq_ignore_ascii_case(unit);
+    let (_, unit) = units.iter().find(is_named)?;
     let total = count.checked_mul(*unit)?;
     (total % own == 0).then_some(total / own)
 }

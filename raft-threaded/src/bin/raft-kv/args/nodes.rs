@@ -52,11 +52,9 @@ pub(crate) fn all(arguments: Vec<NodeAddresses>) -> Result<Vec<NodeAddress>, Fai
 /// Refuses a list that names a node twice.
 pub(crate) fn each_once(nodes: impl IntoIterator<Item = u64>) -> Result<(), Failure> {
     let mut named = BTreeSet::new();
-    let mut nodes = nodes.into_iter();
-    match nodes.find(|node| !named.insert(*node)) {
-        None => Ok(()),
-        Some(node) => Err(not_understood(format!(
-            "node {node} is named twice; name each node once"
-        ))),
+    if let Some(node) = nodes.into_iter().find(|node| !named.insert(*node)) {
+        let why = format!("node {node} is named twice; name each node once");
+        return Err(not_understood(why));
     }
+    Ok(())
 }

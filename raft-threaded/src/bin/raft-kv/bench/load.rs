@@ -103,11 +103,8 @@ impl Load {
             }
         }
         let sent = self.connections.iter().flat_map(|it| &it.sent);
-        let counted = sent.clone().count();
-        assert!(
-            self.in_flight == counted,
-            "every request was on a connection"
-        );
+        let is_counted = self.in_flight == sent.clone().count();
+        assert!(is_counted, "every request was on a connection");
         Ok(self.meter.finish(sent.map(|sent| sent.due)))
     }
 
@@ -202,18 +199,14 @@ impl Load {
     /// Reads from a connection until nothing is left: the poller reports each event only once.
     fn receive(&mut self, client: usize, ended: bool) -> Result<(), Failure> {
         loop {
-            match self.connections[client].read(&mut self.buffer) {
-                Ok(None) => return Ok(()),
-                Ok(Some(bytes)) => {
-                    self.take_replies(client, bytes)?;
-                    if bytes < self.buffer.len() && !ended {
-                        return Ok(());
-                    }
-                }
-                Err(_) => {
-                    self.lose(client);
-                    return Ok(());
-                }
+            let Ok(read) = self.connections[client].read(&mut self.buffer) else {
+                self.lose(client);
+                return Ok(());
+            };
+            let Some(bytes) = read else { return Ok(()) };
+            self.take_replies(client, bytes)?;
+            if bytes < self.buffer.len() && !ended {
+                return Ok(());
             }
         }
     }

@@ -178,10 +178,8 @@ mod tests {
         let mut requests = Requests::new(MIX);
         for words in understood(MIX, 200) {
             let (key, value) = requests.next_pair();
-            assert_eq!(
-                (&words[1][..], words.get(2).map(|v| &v[..])),
-                (&key[..], value.as_deref())
-            );
+            let expected = (&words[1][..], words.get(2).map(|v| &v[..]));
+            assert_eq!(expected, (&key[..], value.as_deref()));
         }
     }
 

@@ -132,11 +132,10 @@ mod tests {
     #[test]
     fn warm_up_requests_do_not_count_towards_the_total() {
         let mut closed = Schedule::new(None, 10, End::After(2));
-        let counted: Vec<bool> = [0, 9, 10, 11, 12]
+        let dues = [0, 9, 10, 11, 12]
             .into_iter()
-            .map_while(|now| closed.take(now))
-            .map(|due| due >= 10)
-            .collect();
+            .map_while(|now| closed.take(now));
+        let counted: Vec<bool> = dues.map(|due| due >= 10).collect();
         assert_eq!(counted, [false, false, true, true]);
         let mut open = Schedule::new(Some(SECOND), 10, End::After(2));
         assert_eq!(taken(&mut open, SECOND).last(), Some(&11));

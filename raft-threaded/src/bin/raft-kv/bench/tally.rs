@@ -154,10 +154,8 @@ mod tests {
         tally.answer(Kind::Read, Outcome::Nothing, 1_000_000, 0);
         tally.answer(Kind::Read, Outcome::Done, 1_000_000, 0);
         tally.give_up(5_000_000_000);
-        assert_eq!(
-            (tally.answered(), tally.unanswered, tally.not_found),
-            (2, 1, 1)
-        );
+        let counts = (tally.answered(), tally.unanswered, tally.not_found);
+        assert_eq!(counts, (2, 1, 1));
         assert!(tally.latencies.max() >= 5_000_000_000);
         tally.give_up(u64::MAX);
         assert!(tally.latencies.max() >= LATENCY_MAX);

@@ -112,13 +112,6 @@ pub(crate) struct Transfer {
     node: Option<u64>,
 }
 
-/// Arguments of `step-down`, `campaign`, `agree` and `snapshot`.
-#[derive(Debug, clap::Args)]
-pub(crate) struct TargetOnly {
-    #[command(flatten)]
-    to: Target,
-}
-
 impl Target {
     fn change(&self, mut words: Vec<String>, expect: Expect, done: &str) -> Result<(), Failure> {
         if let Some(expect) = expect.expect {
@@ -192,26 +185,26 @@ pub(crate) fn transfer(arguments: &Transfer) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(crate) fn step_down(arguments: &TargetOnly) -> Result<(), Failure> {
-    arguments.to.order(&words("RAFT.STEPDOWN", None))?;
+pub(crate) fn step_down(to: &Target) -> Result<(), Failure> {
+    to.order(&words("RAFT.STEPDOWN", None))?;
     println!("the leader stepped down");
     Ok(())
 }
 
-pub(crate) fn campaign(arguments: &TargetOnly) -> Result<(), Failure> {
-    arguments.to.order(&words("RAFT.CAMPAIGN", None))?;
+pub(crate) fn campaign(to: &Target) -> Result<(), Failure> {
+    to.order(&words("RAFT.CAMPAIGN", None))?;
     println!("the node leads");
     Ok(())
 }
 
-pub(crate) fn agree(arguments: &TargetOnly) -> Result<(), Failure> {
-    arguments.to.order(&words("RAFT.AGREE", None))?;
+pub(crate) fn agree(to: &Target) -> Result<(), Failure> {
+    to.order(&words("RAFT.AGREE", None))?;
     println!("the cluster uses all features of this version");
     Ok(())
 }
 
-pub(crate) fn snapshot(arguments: &TargetOnly) -> Result<(), Failure> {
-    let id = text(arguments.to.order(&words("RAFT.SNAPSHOT", None))?)?;
+pub(crate) fn snapshot(to: &Target) -> Result<(), Failure> {
+    let id = text(to.order(&words("RAFT.SNAPSHOT", None))?)?;
     println!("the node has a snapshot up to entry {id}");
     Ok(())
 }

@@ -113,10 +113,9 @@ fn online_solo(arguments: &Solo) -> Result<Alone, Failure> {
     words.extend(arguments.force.then(|| "FORCE".to_string()));
     let answer = arguments.target.to.order(&words)?;
     // In RESP2 a map is an array of alternating names and values.
-    let (committed, last) = (number_at(&answer, 1), number_at(&answer, 3));
-    match (committed, last) {
-        (Some(committed), Some(last)) => Ok(Alone { committed, last }),
-        (None, _) | (_, None) => Err(format!("unexpected reply {answer:?}").into()),
+    match number_at(&answer, 1).zip(number_at(&answer, 3)) {
+        Some((committed, last)) => Ok(Alone { committed, last }),
+        None => Err(format!("unexpected reply {answer:?}").into()),
     }
 }
 

@@ -123,11 +123,8 @@ fn salvage(arguments: &Salvage) -> Result<(), Failure> {
     for (place, damage) in &made.damage {
         println!("{}: {}", from[*place].display(), finding(damage));
     }
-    println!(
-        "{} has everything up to entry {}, and is a new store of node {id}",
-        to.display(),
-        made.last
-    );
+    let (folder, last) = (to.display(), made.last);
+    println!("{folder} has everything up to entry {last}, and is a new store of node {id}");
     if let Some(last) = made.cut_off {
         println!(
             "entries after that, up to {last}, are left out: some of them are readable in none of the folders"
@@ -256,9 +253,7 @@ mod tests {
             expected: "a".to_string(),
             found: "b".to_string(),
         };
-        assert_eq!(
-            verdict(false, Some(finding(&damage))),
-            "1.wal at offset 512: expected a, found b; harmless, because the node does not need this part"
-        );
+        let expected = "1.wal at offset 512: expected a, found b; harmless, because the node does not need this part";
+        assert_eq!(verdict(false, Some(finding(&damage))), expected);
     }
 }

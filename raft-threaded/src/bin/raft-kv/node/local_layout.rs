@@ -102,16 +102,14 @@ pub(super) fn wanted(arguments: &Arguments) -> Result<Layout, Failure> {
 
 /// Creates the data folders of a new cluster.
 pub(super) fn make(dir: &Path, layout: Layout) -> Result<(), Failure> {
-    let seats: Vec<Seat> = (1..=layout.nodes)
-        .map(|node| Seat {
-            node: NodeId(node.into()),
-            data: Layout::data(dir, node),
-            address: format!("127.0.0.1:{}", layout.peer_port(node)),
-        })
-        .collect();
+    let seat = |node: u16| Seat {
+        node: NodeId(node.into()),
+        data: Layout::data(dir, node),
+        address: format!("127.0.0.1:{}", layout.peer_port(node)),
+    };
+    let seats: Vec<Seat> = (1..=layout.nodes).map(seat).collect();
     // Node folders without a layout come from an interrupted first start, not from a complete cluster.
-    let occupied = seats.iter().find(|seat| seat.data.exists());
-    if let Some(seat) = occupied {
+    if let Some(seat) = seats.iter().find(|seat| seat.data.exists()) {
         return Err(format!(
             "{} exists, but no {LAYOUT_NAME} beside it: not a folder of `raft-kv local`, or its \
              first start was cut short; give another --dir, or remove it if nothing in it is needed",

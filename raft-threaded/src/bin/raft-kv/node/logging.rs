@@ -96,10 +96,7 @@ fn die_of_panics() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();
-        if thread
-            .name()
-            .is_some_and(|name| ENDED_BY_SERVER.contains(&name))
-        {
+        if ENDED_BY_SERVER.contains(&thread.name().unwrap_or_default()) {
             report(panic);
             return;
         }

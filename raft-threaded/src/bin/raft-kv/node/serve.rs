@@ -29,6 +29,7 @@ const FILES_RESERVED: u64 = 512;
 
 const WHICH_DATA: &str = "which data folder? Give --data DIR; `raft-kv init` or --join creates one";
 const WHICH_NODE: &str = "which node? Give --id N, an id that no member has";
+const WHICH_ADDRESS: &str = "where to listen for peers? Give --peer-addr IP:PORT";
 
 /// Arguments of `serve`; flags override the file.
 #[derive(Debug, clap::Args)]
@@ -77,7 +78,7 @@ pub(crate) fn run(arguments: Box<Arguments>) -> Result<(), Failure> {
     let data = data.ok_or_else(|| not_understood(WHICH_DATA))?;
     let peer_addr = settings
         .peer_addr
-        .ok_or_else(|| not_understood("where to listen for peers? Give --peer-addr IP:PORT"))?;
+        .ok_or_else(|| not_understood(WHICH_ADDRESS))?;
     let clients = settings.client_addr;
     let clients = clients.unwrap_or_else(|| SocketAddr::from(([127, 0, 0, 1], 6379)));
     let listened = [(peer_addr, "peers"), (clients, "clients")];
@@ -261,10 +262,7 @@ impl Watched {
     }
 
     fn read(&self) -> Result<(), ClientError> {
-        let present = locked(&self.reader);
-        present
-            .as_ref()
-            .map_or(Err(ClientError::Stopped), |read| read())
+        locked(&self.reader).as_ref().ok_or(ClientError::Stopped)?()
     }
 }
 
@@ -287,8 +285,7 @@ impl Stopper {
 
     fn stop(&self) {
         self.stopping.store(true, Ordering::SeqCst);
-        let present = locked(&self.stop);
-        if let Some(stop) = &*present {
+        if let Some(stop) = &*locked(&self.stop) {
             stop();
         }
     }
@@ -303,33 +300,29 @@ fn stop_on_signals(stopper: &Stopper) -> Result<(), Failure> {
     }
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     let stopper = stopper.clone();
-    thread::Builder::new()
-        .name("raft-signals".to_string())
-        .spawn(move || {
-            for signal in signals.forever() {
-                if signal == SIGHUP {
-                    tracing::info!(
-                        "SIGHUP has no effect: changed files with passwords and certificates are used automatically; \
-                         other settings need a restart"
-                    );
-                } else {
-                    tracing::info!("stopping");
-                    stopper.stop();
-                    break;
-                }
-            }
-        })?;
+    let thread = thread::Builder::new().name("raft-signals".to_string());
+    thread.spawn(move || {
+for signal in signals.forever() {
+if signal != SIGHUP {
+tracing::info!("stopping");
+return stopper.stop();
+}
+tracing::info!(
+                "SIGHUP has no effect: changed files with passwords and certificates are used automatically; \
+                 other settings need a restart"
+);
+}
+})?;
     Ok(())
 }
 
 fn stop_with_stdin(stopper: &Stopper) -> Result<(), Failure> {
     let stopper = stopper.clone();
-    thread::Builder::new()
-        .name("raft-stdin".to_string())
-        .spawn(move || {
-            let mut rest = [0; 64];
-            while io::stdin().read(&mut rest).is_ok_and(|count| count > 0) {}
-            stopper.stop();
-        })?;
+    let thread = thread::Builder::new().name("raft-stdin".to_string());
+    thread.spawn(move || {
+        let mut rest = [0; 64];
+        while io::stdin().read(&mut rest).is_ok_and(|count| count > 0) {}
+        stopper.stop();
+    })?;
     Ok(())
 }

@@ -289,9 +289,8 @@ impl Settings {
         if let Some(millis) = self.slow_ms {
             limits.slow = Duration::from_millis(millis);
         }
-        limits.quota_bytes = self
-            .quota_mib
-            .map(|mib| if mib == 0 { u64::MAX } else { mib * MIB });
+        let quota_bytes = |mib| if mib == 0 { u64::MAX } else { mib * MIB };
+        limits.quota_bytes = self.quota_mib.map(quota_bytes);
         limits.scripts = if self.no_scripts {
             Scripts::Off
         } else if cfg!(target_os = "linux") {
@@ -359,23 +358,15 @@ impl Settings {
 /// Describes an invalid option by its flag and in the flag's unit.
 fn explain(error: &OptionsError) -> String {
     const NANOS: u64 = 1_000_000;
-    let OptionsError {
-        value, low, high, ..
-    } = *error;
+    let (value, low, high) = (error.value, error.low, error.high);
     let millis = |flag: &str| {
         let (value, low, high) = (value / NANOS, low.div_ceil(NANOS), high / NANOS);
         format!("--{flag} is {value} ms, expected {low} to {high} ms")
     };
     match error.option {
-        "heartbeat_interval" => format!(
-            "{}: at most half of --election-timeout-ms",
-            millis("heartbeat-ms")
-        ),
+        "heartbeat_interval" => millis("heartbeat-ms") + ": at most half of --election-timeout-ms",
         "election_timeout" => millis("election-timeout-ms"),
-        "lease_promise" => format!(
-            "{}: no longer than --election-timeout-ms",
-            millis("lease-ms")
-        ),
+        "lease_promise" => millis("lease-ms") + ": no longer than --election-timeout-ms",
         "clock_drift_per_mille" => {
             format!("--clock-drift-per-mille is {value}, expected {low} to {high}")
         }

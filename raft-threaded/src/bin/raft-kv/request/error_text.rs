@@ -54,10 +54,8 @@ mod tests {
     #[test]
     fn errors_name_verbs_and_flags_instead_of_resp_commands() {
         let told = for_people("ERR look at it with RAFT.MEMBERS and RAFT.STATUS, and try again");
-        assert_eq!(
-            told,
-            "look at it with `raft-kv members` and `raft-kv status`, and try again"
-        );
+        let expected = "look at it with `raft-kv members` and `raft-kv status`, and try again";
+        assert_eq!(told, expected);
         let told = for_people("ERR nobody answers at db7:7103 (FORCE)");
         assert_eq!(told, "nobody answers at db7:7103 (--force)");
         assert!(for_people("BUSY it is").starts_with("BUSY "));

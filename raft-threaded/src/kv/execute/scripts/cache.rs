@@ -72,10 +72,8 @@ impl ScriptCache {
             Script::Exists(digests) => {
                 let is_known =
                     |digest: &Bytes| self.texts.contains_key(&digest.to_ascii_lowercase()[..]);
-                let replies = digests
-                    .iter()
-                    .map(|digest| Reply::Integer(is_known(digest).into()));
-                Some(Reply::Array(replies.collect()))
+                let reply = |digest| Reply::Integer(is_known(digest).into());
+                Some(Reply::Array(digests.iter().map(reply).collect()))
             }
             Script::Flush => {
                 *self = Self::default();

@@ -204,10 +204,8 @@ fn converse(
                 return Ok(execute(last, commands).and(Err(error.map_or(Stop::Slow, refused))));
             }
             Message::Ready(..) | Message::Compile(_) | Message::Run(_) | Message::Replied(_) => {
-                return Err(io::Error::new(
-                    ErrorKind::InvalidData,
-                    "it sent an unexpected message",
-                ));
+                let why = "it sent an unexpected message";
+                return Err(io::Error::new(ErrorKind::InvalidData, why));
             }
         }
     }

@@ -100,9 +100,7 @@ fn list(words: &[Bytes], connections: &Connections, now: Time) -> Result<Reply, 
         }
         _ => return Err(syntax()),
     };
-    let listed = connections
-        .values()
-        .filter(|connection| is_listed(connection));
+    let listed = connections.values().filter(|it| is_listed(it));
     let lines: String = listed.map(|connection| line(connection, now)).collect();
     Ok(Reply::text(lines))
 }
@@ -125,11 +123,8 @@ fn line(connection: &Connection, now: Time) -> String {
     let seconds = |since: Time| (now - since).0 / 1_000_000_000;
     let local = connection.local_address().map(|it| it.to_string());
     let (age, idle) = (seconds(connection.since), seconds(connection.active));
-    let flag = if connection.transaction.is_open() {
-        "x"
-    } else {
-        "N"
-    };
+    let is_queuing = connection.transaction.is_open();
+    let flag = if is_queuing { "x" } else { "N" };
     let (input, output) = connection.buffered();
     let protocol = match connection.protocol {
         Protocol::Resp2 => 2,
@@ -152,10 +147,7 @@ fn line(connection: &Connection, now: Time) -> String {
 /// Returns a text without characters that would end its field or line.
 fn plain(text: &[u8]) -> String {
     let text = String::from_utf8_lossy(text);
-    let plain = |letter: char| !letter.is_whitespace() && !letter.is_control();
-    text.chars()
-        .map(|it| if plain(it) { it } else { '_' })
-        .collect()
+    text.replace(|it: char| it.is_whitespace() || it.is_control(), "_")
 }
 
 /// The connections to end: all that match every given filter.
@@ -208,15 +200,14 @@ impl<'a> Filter<'a> {
             wanted.is_none_or(is_it)
         };
         let is_user = connection.permission() != Permission::Unauthenticated;
+        let seconds = (now - connection.since).0 / 1_000_000_000;
         (self.includes_own || !is_own)
             && !self.is_other
             && self.id.is_none_or(|id| id == connection.id)
             && is_at(self.from, Some(connection.from))
             && is_at(self.at, connection.local_address())
             && self.user.is_none_or(|user| is_user && user == "default")
-            && self
-                .age
-                .is_none_or(|age| (now - connection.since).0 / 1_000_000_000 >= age)
+            && self.age.is_none_or(|age| seconds >= age)
     }
 }
 

@@ -62,10 +62,8 @@ mod tests {
         assert_eq!(within(allowed, old), Reply::Error(refused.to_string()));
         let unknown = "STALE the age of this node's state is unknown, and RAFT.READS allows 5 ms; ask another node, \
                        or allow more";
-        assert_eq!(
-            within(allowed, stale(None)),
-            Reply::Error(unknown.to_string())
-        );
+        let unknown = Reply::Error(unknown.to_string());
+        assert_eq!(within(allowed, stale(None)), unknown);
         assert_eq!(within(None, stale(None)), Reply::OK);
     }
 

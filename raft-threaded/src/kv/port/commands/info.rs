@@ -7,13 +7,14 @@ use std::fs::read_to_string;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{RoleKind, Span, Time};
+use raft_core::{Span, Time};
 
 use super::NodeView;
 use crate::base::clock;
 use crate::kv::parse::table::is;
 use crate::kv::resp::{REDIS_VERSION, Reply};
 use crate::kv::store::KvStore;
+use crate::runtime::resources::memory_bytes;
 use crate::types::status::ServerStatus;
 
 /// The version of `raft-kv`.
@@ -115,7 +116,7 @@ pub(crate) fn info(names: &[Bytes], node: &NodeView<'_>) -> Reply {
 /// Returns `master` for the leader. Any node accepts writes, but some clients refuse several masters, and others never
 /// write to a replica. KeyDB's word for a replica that accepts writes satisfies both.
 pub(crate) fn role(status: &ServerStatus) -> &'static str {
-    if status.node.leadership.role == RoleKind::Leader {
+    if status.is_leader() {
         "master"
     } else {
         "active-replica"
@@ -201,13 +202,6 @@ fn raft(fields: &mut Fields<'_>, status: &ServerStatus) {
 fn list(ids: &[u64]) -> String {
     let ids: Vec<String> = ids.iter().map(u64::to_string).collect();
     ids.join(",")
-}
-
-/// Returns the resident memory of this process, if the system is Linux.
-fn memory_bytes() -> Option<u64> {
-    let pages = read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = pages.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size() as u64)
 }
 
 /// Returns the processor time that was spent in the program and in the kernel, if the system is Linux.

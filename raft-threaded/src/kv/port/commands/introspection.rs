@@ -159,10 +159,8 @@ mod tests {
     #[test]
     fn commands_are_listed_by_pattern() {
         check("LIST FILTERBY PATTERN get", &["get"]);
-        check(
-            "LIST FILTERBY PATTERN Raft.Sta*",
-            &["raft.status", "raft.stale"],
-        );
+        let matching = ["raft.status", "raft.stale"];
+        check("LIST FILTERBY PATTERN Raft.Sta*", &matching);
         check("LIST FILTERBY MODULE search", &[]);
         assert_eq!(asked("LIST FILTERBY x"), Reply::Error(syntax()));
         let all = asked("LIST").into_array().expect("a list is an array");

@@ -180,9 +180,8 @@ fn function(arguments: &[Bytes]) -> Reply {
 /// Sets the name of a connection, which appears in lists with one line for each.
 fn set_name(name: &Bytes, connection: &mut Connection) -> Result<Reply, String> {
     if !name.iter().all(u8::is_ascii_graphic) {
-        return Err(
-            "ERR Client names cannot contain spaces, newlines or special characters.".to_string(),
-        );
+        let error = "ERR Client names cannot contain spaces, newlines or special characters.";
+        return Err(error.to_string());
     }
     connection.name = Bytes::copy_from_slice(name);
     Ok(Reply::OK)

@@ -170,10 +170,8 @@ impl SlowLog {
         name: &Bytes,
     ) {
         self.unreported += 1;
-        let same_round = self
-            .entries
-            .iter()
-            .take_while(|it| it.begun + it.took == self.now);
+        let entries = self.entries.iter();
+        let same_round = entries.take_while(|it| it.begun + it.took == self.now);
         if same_round.count() == ENTRIES_MAX {
             // After a pause, thousands of commands are slow. Their replies must not wait for this log.
             return;
@@ -323,19 +321,13 @@ mod tests {
 
     #[test]
     fn commands_are_shortened_as_in_redis() {
-        let short = [
-            "SET".into(),
-            "k".into(),
-            Bytes::new(),
-            "v".repeat(128).into(),
-        ];
+        let longest = "v".repeat(128).into();
+        let short = ["SET".into(), "k".into(), Bytes::new(), longest];
         assert_eq!(kept(&short), short);
         assert_eq!(kept(&vec!["k".into(); 32]).len(), 32);
         let long = kept(&vec!["k".into(); 40]);
-        assert_eq!(
-            (long.len(), &long[31][..]),
-            (32, &b"... (9 more arguments)"[..])
-        );
+        assert_eq!(long.len(), 32);
+        assert_eq!(long[31], "... (9 more arguments)");
         let long = kept(&["v".repeat(130).into()]);
         assert_eq!(long, ["v".repeat(128) + "... (2 more bytes)"]);
     }

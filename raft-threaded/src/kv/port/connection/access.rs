@@ -168,10 +168,7 @@ mod tests {
     #[test]
     fn without_a_password_only_local_clients_change_the_cluster() {
         let open = Access::default();
-        let (near, far) = (
-            open.initial_permission(true),
-            open.initial_permission(false),
-        );
+        let [near, far] = [true, false].map(|is_local| open.initial_permission(is_local));
         let [detach, set] = ["raft.detach 3", "set a 1"].map(|text| parse_text(text).unwrap());
         assert_eq!(near.check(&detach), Ok(()));
         assert!(far.check(&detach).unwrap_err().starts_with("DENIED "));

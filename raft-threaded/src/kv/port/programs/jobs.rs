@@ -113,9 +113,8 @@ impl Programs {
     /// Returns the oldest task that waits in a queue, and its client.
     fn first_of(&self, queue: Queue) -> Option<(u64, Origin)> {
         let mut waiting = self.ready.range((queue, 0)..=(queue, u64::MAX));
-        waiting
-            .next()
-            .map(|((_, number), origin)| (*number, *origin))
+        let ((_, number), origin) = waiting.next()?;
+        Some((*number, *origin))
     }
 
     /// Goes on with the jobs that have ended.

@@ -234,10 +234,8 @@ fn every_program_is_answered_within_the_timeout() {
     let lost = node.requests();
     node.receive(3, "incrbyfloat b 1");
     node.now = Time(TIMEOUT.0 * 101 / 100);
-    assert_eq!(
-        node.finish(),
-        ["1: -UNKNOWN", "2: -CLUSTERDOWN", "3: -BUSY"]
-    );
+    let expected = ["1: -UNKNOWN", "2: -CLUSTERDOWN", "3: -BUSY"];
+    assert_eq!(node.finish(), expected);
     // Late results do not reach later programs.
     node.receive(1, "incrbyfloat a 1");
     node.carry_out(lost);
