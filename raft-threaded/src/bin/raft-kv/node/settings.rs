@@ -540,8 +540,8 @@ mod tests {
 
         fn each_line_of_a_password_file_is_a_password(lines: Vec<String>) -> bool {
             let lines = lines.iter().map(|line| line.replace(['\r', '\n', '\0', '\u{feff}'], ""));
-            // A line of white space or comment signs alone is no password.
-            let lines: Vec<String> = lines.map(|line| format!("x{line}")).collect();
+            // A line of white space or comment signs alone is no password, nor is a setting, whose name has no capital.
+            let lines: Vec<String> = lines.map(|line| format!("X{line}")).collect();
             let read = |end: &str| Password::from_file(file(lines.join(end).as_bytes()).path());
             ["\n", "\r\n"].into_iter().all(|end| match read(end) {
                 Ok(passwords) => passwords.count() == lines.len(),
