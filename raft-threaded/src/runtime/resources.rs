@@ -16,6 +16,7 @@ use tracing::warn;
 use crate::base::clock;
 use crate::base::inbox::Outlet;
 use crate::base::mutex::lock;
+use crate::base::process::memory_bytes;
 use crate::base::threads::spawn;
 use crate::net::certificate_expiry::Expiry;
 use crate::net::stream::Security;
@@ -186,13 +187,6 @@ fn is_small(space: &SpaceStatus, segment_bytes: u64) -> Option<[u64; 2]> {
     let available = space.free_bytes + space.log_bytes + space.snapshot_bytes;
     let needed = 4 * segment_bytes + 2 * space.snapshot_bytes;
     (available < needed).then_some([available, needed])
-}
-
-/// Returns the memory of this process that is in RAM, if the system is Linux.
-pub(crate) fn memory_bytes() -> Option<u64> {
-    let pages = fs::read_to_string("/proc/self/statm").ok()?;
-    let resident: u64 = pages.split(' ').nth(1)?.parse().ok()?;
-    Some(resident * rustix::param::page_size() as u64)
 }
 
 /// Returns the memory that this process may use, if the system is Linux.

@@ -11,10 +11,10 @@ use raft_core::{Span, Time};
 
 use super::NodeView;
 use crate::base::clock;
+use crate::base::process::memory_bytes;
 use crate::kv::parse::table::is;
 use crate::kv::resp::{REDIS_VERSION, Reply};
 use crate::kv::store::KvStore;
-use crate::runtime::resources::memory_bytes;
 use crate::types::status::ServerStatus;
 
 /// The version of `raft-kv`.
