@@ -161,10 +161,10 @@ fn check_start(stream: &[u8]) -> Result<(), Refusal> {
     if is_tls(stream) {
         return Err(Refusal::Encrypted);
     }
-    let length = first_length(stream).unwrap_or(0);
+    let lengths = MAGIC.len() as u64..=HELLO_BYTES_MAX;
     let magic = stream.get(FRAME_HEADER_BYTES..).unwrap_or_default();
     let magic = &magic[..magic.len().min(MAGIC.len())];
-    if u64::from(length) > HELLO_BYTES_MAX {
+    if first_length(stream).is_some_and(|length| !lengths.contains(&length.into())) {
         Err(Refusal::Foreign(OTHER))
     } else if MAGIC.starts_with(magic) {
         Ok(())

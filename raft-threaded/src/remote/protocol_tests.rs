@@ -77,6 +77,15 @@ fn arbitrary_bytes_are_read_or_refused_within_the_limit() {
     }
 }
 
+/// Regression: the reason to refuse a first frame without room for the magic depended on how the network split it.
+#[test]
+fn a_first_frame_that_is_too_short_is_of_another_protocol() {
+    let stream = b"\0\0\0\0\0\0\x02\0GET a";
+    for piece in [1, stream.len()] {
+        assert_eq!(read(stream, piece).1, Some(Refusal::Foreign(OTHER)));
+    }
+}
+
 /// Regression: with a password of 776 bytes, the first bytes looked like a TLS handshake.
 #[test]
 fn a_password_may_have_any_length() {
