@@ -214,6 +214,48 @@ pub enum Input {
         /// The peer.
         peer: Member,
     },
+    /// The link to the host of a peer has changed, or the peer's claim. A leader also gets its own claim. While claims
+    /// replace its heartbeats, the deadline of a node is the largest time.
+    ///
+    /// [`Groups`](crate::groups::Groups) gives this input and the following ones. No driver has to.
+    Link {
+        /// The peer.
+        peer: Member,
+        /// The term of the claim. The input is ignored in any other one.
+        term: Term,
+        /// The new state.
+        state: LinkState,
+        /// The last time at which the link was known to work.
+        heard: Time,
+    },
+    /// Make a blank store a member of a new cluster. Each of the voters gets the same input. Ignored unless the store
+    /// is one of them, and has not heard from any leader.
+    Bootstrap {
+        /// The id of the new cluster. No other set of voters may have it.
+        cluster: ClusterId,
+        /// The initial voters.
+        voters: Vec<Member>,
+    },
+    /// Handle an election timeout that is due without a campaign, because too many other groups campaign.
+    PostponeCampaign,
+    /// Start or stop to refuse entries as at `Options::undurable_bytes_max`, because too many of other groups wait for the disk.
+    Throttle {
+        /// Whether entries are refused.
+        is_throttled: bool,
+    },
+    /// Free unused buffers, and the entries in memory that are committed and durable.
+    ReleaseMemory,
+}
+
+/// The state of the link to the host of a peer.
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LinkState {
+    /// The host is silent, or does not hear this one.
+    Down,
+    /// The link works, or nothing is known of it.
+    Up,
+    /// The link works, and the peer claims to lead this node or to follow it.
+    Claimed,
 }
 
 impl Input {

@@ -13,6 +13,7 @@
 //! | create a node | [`Options`], [`Configuration`], [`Restored`] |
 //! | drive it | [`Node`], [`Input`], [`Action`], [`Outcome`] |
 //! | drive it with a state machine and files | [`replica::Replica`], [`replica::Output`], [`wal::Wal`] |
+//! | run thousands of groups in one process | [`groups::Groups`], [`guide::many_groups`] |
 //! | keep log and snapshots in a database | [`StoreState`], [`replica::SnapshotTable`] |
 //!
 //! # The driving loop
@@ -62,8 +63,8 @@
 //! # Ok::<(), raft_core::RestoreError>(())
 //! ```
 //!
-//! `examples/custom_runtime.rs` drives three nodes over UDP, `examples/many_groups.rs` hundreds of groups on an async
-//! executor, and `raft-sim/examples/durable_replica.rs` a state machine with a log and snapshots.
+//! `examples/custom_runtime.rs` drives three nodes over UDP, `examples/many_groups.rs` 10,000 groups on three
+//! hosts, and `raft-sim/examples/durable_replica.rs` a state machine with a log and snapshots.
 //! `raft-sim/examples/tokio_redb` is a complete runtime on tokio, with its storage in a database. The crate
 //! `raft-threaded` runs servers on threads, files and TCP.
 //!
@@ -106,6 +107,7 @@
 //! | `event` `action` `options` `error` | inputs, outputs, tunables, errors |
 //! | `node/` `log/` | consensus, with one submodule for each section of the paper or each task; its data structures (`node/parts/`); the log in memory |
 //! | `replica/` | the host of a `StateMachine`: requests, sessions, applying, snapshots, comparison of states, administration |
+//! | `groups/` | many replicas in one process: scheduling, pulses between hosts, budgets, creation and deletion |
 //! | `wal/` | the log files: records, segments, recovery; the snapshot files |
 //! | `store` | the state of a store besides its entries, for a log in a database |
 //! | `record/` | recordings of a node, and their replay |
@@ -131,6 +133,7 @@ pub mod codec;
 mod entry;
 mod error;
 mod event;
+pub mod groups;
 #[cfg(any(doc, doctest))]
 pub mod guide;
 mod hashing;
@@ -156,7 +159,7 @@ pub use self::action::{
 };
 pub use self::entry::{Entry, Payload, RunError, check_run};
 pub use self::error::{IdentityError, OptionsError, RestoreError};
-pub use self::event::{Consistency, Event, Input, LogReadOutcome};
+pub use self::event::{Consistency, Event, Input, LinkState, LogReadOutcome};
 pub use self::log::TermRuns;
 pub use self::membership::change::{
     ADDRESS_BYTES_MAX, ChangeRefusal, ChangeWay, Laggards, MEMBERS_MAX, MemberChange,

@@ -10,7 +10,22 @@ const GIB: u64 = 1 << 30;
 const TIB: u64 = 1 << 40;
 
 /// The name and value of an option, with its lowest and highest legal value.
-type Range = (&'static str, u64, u64, u64);
+pub(crate) type Range = (&'static str, u64, u64, u64);
+
+/// Returns the first option that is out of its range as an error.
+pub(crate) fn check_ranges(ranges: impl IntoIterator<Item = Range>) -> Result<(), OptionsError> {
+    for (option, value, low, high) in ranges {
+        if value < low || value > high {
+            return Err(OptionsError {
+                option,
+                value,
+                low,
+                high,
+            });
+        }
+    }
+    Ok(())
+}
 
 /// Options of a node. They must be the same on all nodes of a cluster, unless a field says otherwise. Fields that are
 /// missing in a file have their defaults.
@@ -237,18 +252,7 @@ impl Options {
         let times = self.time_ranges();
         let quotas = self.quota_ranges();
         let logs = self.log_ranges();
-        let all = times.into_iter().chain(quotas).chain(logs);
-        for (option, value, low, high) in all {
-            if value < low || value > high {
-                return Err(OptionsError {
-                    option,
-                    value,
-                    low,
-                    high,
-                });
-            }
-        }
-        Ok(())
+        check_ranges(times.into_iter().chain(quotas).chain(logs))
     }
 
     fn time_ranges(&self) -> [Range; 8] {

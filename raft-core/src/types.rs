@@ -246,6 +246,11 @@ pub struct HardState {
 )]
 pub struct Time(pub u64);
 
+impl Time {
+    /// A deadline that never comes.
+    pub(crate) const NEVER: Self = Self(u64::MAX);
+}
+
 /// A duration, in the driver's unit. The adapters use nanoseconds.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,

@@ -10,6 +10,7 @@
 //! | [`reads`] | guarantees and costs of reads |
 //! | [`watching`] | events of the state machine, and their subscribers |
 //! | [`snapshots`] | when snapshots are taken, how they are sent, large states |
+//! | [`many_groups`] | thousands of groups in one process |
 //! | [`log_format`] | the format of the log files |
 //! | [`from_raft_rs`] | a comparison with the crate `raft` and etcd's raft |
 //! | [`from_consensual`] | a comparison with the Python package *consensual* |
@@ -42,6 +43,9 @@ pub mod watching {}
 
 #[doc = include_str!("snapshots.md")]
 pub mod snapshots {}
+
+#[doc = include_str!("../../docs/many-groups.md")]
+pub mod many_groups {}
 
 #[doc = include_str!("../../docs/wal-format.md")]
 pub mod log_format {}

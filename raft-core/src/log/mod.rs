@@ -186,6 +186,12 @@ impl Log {
         }
     }
 
+    /// Evicts all entries that are durable and committed, and keeps only coarse sizes.
+    pub(crate) fn release(&mut self, committed: Index) {
+        self.evict(committed, 0);
+        self.sizes.coarsen();
+    }
+
     /// Returns the index of the first entry in `open`, or of the next entry if there is none.
     fn open_first(&self) -> Index {
         Index(self.last().index.next().0 - self.open.len() as u64)

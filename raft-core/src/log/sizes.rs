@@ -11,6 +11,8 @@ use crate::types::Index;
 
 /// Largest number of milestones, which take 16 KiB.
 const MILESTONES_MAX: usize = 1_024;
+/// Number of milestones that an idle log keeps.
+const MILESTONES_IDLE: u64 = 8;
 /// Smallest spacing, in bytes of entries.
 const SPACING_MIN: u64 = 1_024;
 
@@ -73,7 +75,16 @@ impl LogSizes {
 
     fn thin(&mut self) {
         self.spacing = self.spacing.saturating_mul(2);
-        let (mut kept, spacing) = (self.first.bytes, self.spacing);
+        self.keep_apart(self.spacing);
+    }
+
+    /// Drops all but a few milestones, for a log that is idle.
+    pub(crate) fn coarsen(&mut self) {
+        self.keep_apart((self.last.bytes - self.first.bytes) / MILESTONES_IDLE);
+    }
+
+    fn keep_apart(&mut self, spacing: u64) {
+        let mut kept = self.first.bytes;
         self.later.retain(|milestone| {
             let keep = milestone.bytes - kept >= spacing;
             if keep {

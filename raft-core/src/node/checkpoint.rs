@@ -17,7 +17,7 @@ struct Saved {
     hard_state: HardState,
     role: Role,
     attempt: u64,
-    yielded: u32,
+    yielded: u8,
     timeout: Span,
     log: Log,
     configurations: Configurations,
@@ -33,6 +33,8 @@ struct Saved {
     reports: Option<Box<Reports>>,
     boots: ByMember<Boot>,
     storage_full: bool,
+    is_claimed: bool,
+    is_throttled: bool,
     is_over: bool,
     #[serde(skip)]
     outbox: Vec<Action>,

@@ -24,7 +24,7 @@ use super::replication::Leader;
 use super::{Node, Role};
 
 /// Election timeouts that a node which is the last choice as a leader skips before it campaigns.
-const YIELDED_MAX: u32 = 3;
+const YIELDED_MAX: u8 = 3;
 
 /// One attempt to become leader.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -75,6 +75,7 @@ impl Node {
             self.note_trouble();
         }
         self.remember_told();
+        self.is_claimed = false;
         core::mem::replace(&mut self.role, role)
     }
 
@@ -92,6 +93,7 @@ impl Node {
             self.counted().led = Some(self.hard_state.term);
         }
         self.remember_told();
+        self.end_claim(self.now);
         let newer = term > self.hard_state.term;
         if newer {
             // The vote belongs to the old term; this node has not voted in the new one (S8).
@@ -132,7 +134,7 @@ impl Node {
     /// Returns whether this leader received messages from less than a majority within the last election timeout.
     /// Another node may lead by then (dissertation §6.2).
     pub(super) fn has_lost_majority(&self) -> bool {
-        let heard = self.of_majority(self.now, |peer| peer.last_contact);
+        let heard = self.of_majority(self.now, |peer| peer.contact(self.now));
         heard.is_none_or(|heard| heard + self.options.election_timeout < self.now)
     }
 
@@ -148,8 +150,8 @@ impl Node {
             // A leader that has lost its majority steps down automatically.
             Role::Leader(_) => true,
             Role::Follower(follower) => {
-                follower.leader.is_some()
-                    && self.now < follower.contact + self.options.election_timeout
+                let is_recent = self.now < follower.contact + self.options.election_timeout;
+                follower.leader.is_some() && (is_recent || self.is_claimed)
             }
             Role::PreCandidate(_) | Role::Candidate(_) => false,
         }
@@ -171,7 +173,7 @@ impl Node {
         let is_last_choice =
             self.options.priority == 0 || self.storage_full || self.rare().is_wrong;
         let yields = is_last_choice && self.yielded < YIELDED_MAX;
-        self.yielded += u32::from(yields);
+        self.yielded += u8::from(yields);
         yields
     }
 
@@ -186,7 +188,18 @@ impl Node {
         }
     }
 
-    pub(super) fn on_election_timeout(&mut self) {
+    /// Returns whether a `Tick` at this time may start a campaign.
+    pub(crate) fn is_campaign_due(&self, at: Time) -> bool {
+        self.leads().is_none() && at >= self.role_deadline() && self.may_campaign()
+    }
+
+    pub(super) fn on_postpone_campaign(&mut self) {
+        if self.is_campaign_due(self.now) {
+            self.on_election_timeout(false);
+        }
+    }
+
+    pub(super) fn on_election_timeout(&mut self, is_allowed: bool) {
         if !self.persistence.hard_state_is_durable() && matches!(self.role, Role::Candidate(_)) {
             // The vote is still being written. The requests for votes leave once it is durable.
             let deadline = self.draw_election_deadline();
@@ -197,7 +210,7 @@ impl Node {
         }
         self.lose_leader(self.silence());
         // While the disk stalls, a new term would only be one more write to wait for.
-        let fit = self.persistence.hard_state_is_durable() && !self.disk_stalls();
+        let fit = is_allowed && self.persistence.hard_state_is_durable() && !self.disk_stalls();
         if fit && !self.is_bound(Cause::Timeout) && self.may_campaign() && !self.yields() {
             self.start_pre_vote();
             return;

@@ -27,6 +27,7 @@ use core::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert, HandOverReason, Observation};
+use crate::event::LinkState;
 use crate::message::{Body, DiskHealth, Envelope};
 use crate::node::parts::backoff::Backoff;
 use crate::node::parts::progress::{Progress, ProgressState};
@@ -49,7 +50,7 @@ const REPORT_TIMEOUTS: u64 = 3;
 pub(super) struct Fitness {
     priority: u32,
     /// Whether its state machine keeps up with the log, and is not known to be wrong.
-    is_healthy: bool,
+    pub(super) is_healthy: bool,
 }
 
 impl Fitness {
@@ -114,8 +115,12 @@ impl Node {
         let leader = self.role.as_leader()?;
         let peer = self.peer(member).filter(|peer| self.is_live(peer))?;
         let successor = leader.successors.get(member).unwrap_or(&Successor::UNKNOWN);
-        let reported = successor.reported.filter(|(_, until)| self.now < *until);
-        let fitness = reported.map_or(Fitness::assumed(self.options.priority), |(it, _)| it);
+        let fitness = match successor.reported {
+            Some((fitness, until)) if self.now < until => fitness,
+            // An idle follower repeats no report, and makes its claim only while it is healthy.
+            Some((fitness, _)) if peer.is_settled() => Fitness::assumed(fitness.priority),
+            Some(_) | None => Fitness::assumed(self.options.priority),
+        };
         let has_log =
             peer.state != ProgressState::Snapshot && peer.match_index == peer.acknowledged_ever();
         Some(Rank {
@@ -250,8 +255,13 @@ impl Node {
         self.role.as_leader()?.peers.get(member)
     }
 
+    /// Returns whether the peer has answered recently, or its claim is in force.
+    fn is_live(&self, peer: &Progress) -> bool {
+        self.has_answered(peer) || peer.link == LinkState::Claimed
+    }
+
     /// Returns whether a message of the peer arrived within the last election timeout.
-    pub(super) fn is_live(&self, peer: &Progress) -> bool {
+    pub(super) fn has_answered(&self, peer: &Progress) -> bool {
         peer.boot.is_some() && self.now < peer.last_contact + self.options.election_timeout
     }
 

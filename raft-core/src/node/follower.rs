@@ -215,8 +215,7 @@ impl Node {
             self.refuse(leader, Refusal::Malformed);
             return;
         }
-        let full =
-            self.storage_full || self.log.undurable_bytes() >= self.options.undurable_bytes_max;
+        let full = self.storage_full || self.has_too_much_to_write();
         // Treat the entries as lost, so that the next heartbeat reply tells the leader. The check of the preceding
         // entry still runs.
         let refused = full && !entries.is_empty();

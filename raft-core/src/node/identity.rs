@@ -16,16 +16,18 @@
 
 use alloc::string::String;
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, HaltReason, IdentityRefusal, Outcome, Refusal, Rejection};
 use crate::entry::{Entry, Payload};
+use crate::membership::change::MEMBERS_MAX;
 use crate::membership::configuration::Configuration;
 use crate::message::{Body, Cause, Envelope};
 use crate::node::parts::lease_promise::Promise;
 use crate::types::{
-    ClusterId, EntryId, HardState, Identity, Index, Member, RequestId, Span, StorageId, Time,
+    ClusterId, EntryId, HardState, Identity, Index, Member, RequestId, Span, StorageId, Term, Time,
 };
 
 use super::follower::Follower;
@@ -166,6 +168,26 @@ impl Node {
             rare.joining = None;
         }
         self.become_cluster_of_one(ticket, cluster, store, Some(address));
+    }
+
+    /// Appends the first entry of a new cluster. It has term 1, which gets no leader: all voters write the same entry.
+    pub(super) fn on_bootstrap(&mut self, cluster: ClusterId, voters: Vec<Member>) {
+        let is_untouched = self.occupied_by().is_none() && self.hard_state.term == Term(0);
+        let is_valid = cluster != ClusterId::NONE && voters.len() <= MEMBERS_MAX;
+        if !is_untouched || !is_valid || !voters.contains(&self.me()) {
+            return;
+        }
+        let (term, index) = (Term(1), Index(1));
+        self.become_follower(term, None);
+        self.identity.cluster = cluster;
+        self.persistence.identity_changed(self.identity);
+        self.append(Entry {
+            id: EntryId { term, index },
+            payload: Payload::Configuration(Arc::new(Configuration::of_voters(voters))),
+        });
+        // A campaign before the other voters have the entry would make them wait for a snapshot.
+        let deadline = self.draw_election_deadline();
+        self.change_role(Role::Follower(Follower::new(deadline)));
     }
 
     /// Returns the cluster that this store belongs to, or whose leader is adding it.

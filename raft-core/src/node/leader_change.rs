@@ -177,7 +177,9 @@ impl Node {
         };
         let silent = |member: &Member| {
             let peer = leader.peers.get(*member);
-            peer.is_none_or(|peer| peer.last_contact + self.options.election_timeout < self.now)
+            peer.is_none_or(|peer| {
+                peer.contact(self.now) + self.options.election_timeout < self.now
+            })
         };
         let missing = self.other_voters().into_iter().filter(silent);
         let missing = missing.map(|member| member.node).collect();

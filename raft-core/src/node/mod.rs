@@ -5,6 +5,7 @@
 
 mod apply;
 mod checkpoint;
+mod claims;
 mod control;
 mod election;
 mod fitness;
@@ -59,6 +60,7 @@ use crate::options::Options;
 use crate::types::{Boot, EntryId, HardState, Identity, Index, Member, Span, Time};
 
 use self::apply::ApplyLane;
+pub(crate) use self::claims::Partner;
 use self::election::Campaign;
 use self::follower::Follower;
 pub use self::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
@@ -87,7 +89,7 @@ pub struct Node {
     /// Number of the latest election timer; each number gives a different jitter.
     attempt: u64,
     /// Election timeouts skipped in favor of other voters since the last message from a leader.
-    yielded: u32,
+    yielded: u8,
     /// The jittered election timeout in use.
     timeout: Span,
     log: Log,
@@ -109,6 +111,10 @@ pub struct Node {
     /// Latest boot number seen of each member. Other nodes are not recorded, so that memory stays bounded.
     boots: ByMember<Boot>,
     storage_full: bool,
+    /// Whether the claim of the current term's leader is in force, even if this node is that leader.
+    is_claimed: bool,
+    /// Whether the host refuses further entries of this node.
+    is_throttled: bool,
     /// Whether the node has halted or its store is being wiped. Nothing else is done then.
     is_over: bool,
     outbox: Vec<Action>,
@@ -143,15 +149,6 @@ impl Role {
     #[inline]
     fn peer_mut(&mut self, member: Member) -> Option<&mut Progress> {
         self.as_leader_mut()?.peers.get_mut(member)
-    }
-
-    /// Returns when the timer of this role expires: that for the next heartbeat, or for the next election.
-    const fn deadline(&self) -> Time {
-        match self {
-            Self::Follower(follower) => follower.deadline,
-            Self::PreCandidate(campaign) | Self::Candidate(campaign) => campaign.deadline,
-            Self::Leader(leader) => leader.heartbeat_due,
-        }
     }
 }
 
@@ -214,6 +211,8 @@ impl Node {
             reports: None,
             boots: ByMember::default(),
             storage_full: false,
+            is_claimed: false,
+            is_throttled: false,
             is_over: false,
             outbox: Vec::new(),
         };
@@ -237,7 +236,7 @@ impl Node {
         if self.is_over {
             return None;
         }
-        let mut next = self.role.deadline();
+        let mut next = self.role_deadline();
         // Each of these is set only while something is pending.
         let mut sooner = |deadline: Option<Time>| next = next.min(deadline.unwrap_or(next));
         sooner(self.transfer_deadline());
@@ -249,10 +248,10 @@ impl Node {
     }
 
     fn on_tick(&mut self) {
-        if self.now >= self.role.deadline() {
+        if self.now >= self.role_deadline() {
             match self.leads() {
                 Some(_) => self.on_leader_tick(),
-                None => self.on_election_timeout(),
+                None => self.on_election_timeout(true),
             }
         }
         self.expire_transfer();

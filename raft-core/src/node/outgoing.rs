@@ -97,6 +97,15 @@ impl Outgoing {
         }
     }
 
+    pub(super) fn give_back(&mut self) {
+        self.proposals.shrink_to_fit();
+        self.reads.shrink_to_fit();
+        // An empty map keeps its last node.
+        if self.sent.is_empty() {
+            self.sent = BTreeMap::new();
+        }
+    }
+
     pub(super) fn has_proposals(&self) -> bool {
         !self.proposals.is_empty()
     }

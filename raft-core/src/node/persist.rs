@@ -114,6 +114,12 @@ impl Node {
         }
     }
 
+    /// Returns whether further entries are refused, because too many wait for the disk.
+    #[inline]
+    pub(super) fn has_too_much_to_write(&self) -> bool {
+        self.is_throttled || self.log.undurable_bytes() >= self.options.undurable_bytes_max
+    }
+
     /// Returns whether a write has been pending for at least `Options::disk_stall_timeout`.
     pub(super) fn disk_stalls(&self) -> bool {
         let since = self.persistence.waits_since();

@@ -90,7 +90,7 @@ impl Node {
         if self.storage_full || leader.lacks_space {
             return Some(Rejection::StorageFull);
         }
-        if self.log.undurable_bytes() >= self.options.undurable_bytes_max {
+        if self.has_too_much_to_write() {
             return Some(Rejection::Busy(Quota::UndurableBytes));
         }
         let uncommitted = leader.uncommitted_bytes;

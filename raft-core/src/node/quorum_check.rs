@@ -77,7 +77,7 @@ impl Node {
         let is_stored = self.log.durable() >= probe && self.disk_health() == DiskHealth::Healthy;
         let is_able = |member: Member| match self.peer(member) {
             Some(peer) => {
-                let is_reached = self.is_live(peer) && peer.state == ProgressState::Replicate;
+                let is_reached = self.has_answered(peer) && peer.state == ProgressState::Replicate;
                 is_reached && peer.match_index >= probe && peer.disk == DiskHealth::Healthy
             }
             None => member == self.me() && is_stored,

@@ -144,13 +144,23 @@ impl Hash for Node {
             reports: _,
             boots,
             storage_full,
+            is_claimed,
+            is_throttled,
             is_over,
             outbox,
         } = self;
         (options, identity, boot, now, hard_state, role).hash(state);
         (attempt, yielded, timeout, log, configurations, persistence).hash(state);
         (promise, freshness, stall_said, commit_index, apply, counted).hash(state);
-        (boots, storage_full, is_over, outbox).hash(state);
+        (
+            boots,
+            storage_full,
+            is_claimed,
+            is_throttled,
+            is_over,
+            outbox,
+        )
+            .hash(state);
         let rare = rare.as_ref().filter(|rare| !rare.is_nothing(*now));
         (self.snapshots(), rare).hash(state);
     }
@@ -167,6 +177,16 @@ impl Node {
     #[inline]
     pub(super) fn rare_mut(&mut self) -> &mut Rare {
         self.rare.get_or_insert_default()
+    }
+
+    /// Frees all memory that an idle node does not need.
+    pub(super) fn release_memory(&mut self) {
+        self.log.release(self.commit_index);
+        self.rest();
+        if let Some(rare) = self.rare.as_mut().filter(|rare| rare.table.is_empty()) {
+            rare.table.give_back();
+            rare.outgoing.give_back();
+        }
     }
 
     /// Frees memory that is not needed any more. Heartbeats call this, because they are rare compared with events that

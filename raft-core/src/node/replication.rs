@@ -36,6 +36,7 @@ pub(super) struct Leader {
     pub(super) stays_voter: bool,
     /// Latest round of heartbeats.
     pub(super) round: Round,
+    /// Never, while claims replace the heartbeats.
     pub(super) heartbeat_due: Time,
     pub(super) reads: ReadQueue<Ticket>,
     /// First entry of this leadership. Until it is committed, the leader may not know which earlier entries are.
@@ -144,7 +145,12 @@ impl Node {
         let due = self.now + self.options.heartbeat_interval;
         self.rest();
         self.note_confirmed();
+        let is_idle = self.is_idle();
         if let Role::Leader(leader) = &mut self.role {
+            if is_idle {
+                leader.heartbeat_due = Time::NEVER;
+                return;
+            }
             for peer in leader.peers.values_mut().filter(|peer| peer.is_in_doubt()) {
                 peer.begin_session();
             }
@@ -157,6 +163,7 @@ impl Node {
             leader.settled = (leader.settled.1, self.commit_index);
             // Only regular heartbeats detect lost appends. There may be any number of rounds for reads.
             for peer in leader.peers.values_mut() {
+                peer.tell(leader.settled.1, leader.settled.0);
                 peer.ask(leader.round);
             }
         }

@@ -109,6 +109,15 @@ impl Table {
         self.admitted.is_empty() && self.placed.len() == 0
     }
 
+    /// Frees the memory of an empty table, which goes on with its numbers.
+    pub(super) fn give_back(&mut self) {
+        *self = Self {
+            first: self.first,
+            ascending: self.ascending,
+            ..Self::new()
+        };
+    }
+
     /// Returns how many requests of this node's own callers are pending.
     pub(super) fn own(&self) -> u32 {
         u32::try_from(self.placed.len()).map_or(u32::MAX, |placed| placed + self.own)
@@ -254,7 +263,12 @@ impl Vacancy {
 
     /// Returns whether this state has no effect any more.
     pub(super) fn is_over(self, now: Time) -> bool {
-        self.until <= now && !self.proposals_returned && !self.reads_returned
+        self.until <= now && !self.holds_requests()
+    }
+
+    /// Returns whether requests are held back until the next message of the leader.
+    pub(super) const fn holds_requests(self) -> bool {
+        self.proposals_returned || self.reads_returned
     }
 }
 

@@ -417,7 +417,7 @@ impl Node {
         let leader = self.role.as_leader()?;
         let patience = self.options.election_timeout.times(SILENT_TIMEOUTS);
         let peers = leader.peers.values();
-        let heard = peers.filter(|peer| self.now - peer.last_contact <= patience);
+        let heard = peers.filter(|peer| self.now - peer.contact(self.now) <= patience);
         let has = heard.filter_map(|peer| match peer.state {
             ProgressState::Probe | ProgressState::Paused | ProgressState::Replicate => {
                 Some(peer.match_index)

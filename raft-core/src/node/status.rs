@@ -101,10 +101,11 @@ impl<'a> Status<'a> {
     }
 
     /// Returns when a leader last received a message from each of its peers, and the state of the peer's disk at that time.
-    /// Empty unless this node leads.
+    /// Empty unless this node leads. For a peer whose [claim](crate::groups) is in force, it is the time of the last input.
     pub fn contacts(&self) -> impl Iterator<Item = (Member, Time, DiskHealth)> + 'a {
+        let now = self.now;
         self.progress()
-            .map(|(member, peer)| (member, peer.last_contact, peer.disk))
+            .map(move |(member, peer)| (member, peer.contact(now), peer.disk))
     }
 
     /// Returns whether the log has a configuration with this node. If the latest one is without it, the node was removed;
@@ -378,6 +379,12 @@ impl Node {
     /// Returns the identity of this node. A driver asks for it after every drain, and a whole status would take longer.
     pub(crate) const fn identity(&self) -> Identity {
         self.identity
+    }
+
+    /// Returns the bytes of entries in memory, those of them that are not durable, and the requests of own callers.
+    pub(crate) fn usage(&self) -> (u64, u64, u32) {
+        let requests = self.rare().table.own();
+        (self.log.tail_bytes(), self.log.undurable_bytes(), requests)
     }
 
     pub(crate) fn is_halted(&self) -> bool {

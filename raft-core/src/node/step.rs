@@ -107,6 +107,16 @@ impl Node {
             Input::StorageFailed => self.halt(HaltReason::StorageFailed),
             Input::StorageFull => self.on_storage_full(),
             Input::StorageAvailable => self.on_storage_available(),
+            Input::Link {
+                peer,
+                term,
+                state,
+                heard,
+            } => self.on_link(peer, term, state, heard),
+            Input::Bootstrap { cluster, voters } => self.on_bootstrap(cluster, voters),
+            Input::PostponeCampaign => self.on_postpone_campaign(),
+            Input::Throttle { is_throttled } => self.is_throttled = is_throttled,
+            Input::ReleaseMemory => self.release_memory(),
         }
     }
 
@@ -155,6 +165,7 @@ impl Node {
             self.replicate();
             self.drive_transfer();
             self.forget_departed();
+            self.wake_unless_idle(self.now + self.options.heartbeat_interval);
         }
         self.flush_acknowledgement();
         self.remember_removal();

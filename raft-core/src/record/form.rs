@@ -11,13 +11,13 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::codec::{DecodeError, encode_number, encode_value, outline, take_value};
 use crate::entry::Entry;
-use crate::event::{Consistency, Input, LogReadOutcome};
+use crate::event::{Consistency, Input, LinkState, LogReadOutcome};
 use crate::membership::change::MembershipChange;
 use crate::message::{AppendOutcome, Body, Envelope, ForwardOutcome};
 use crate::snapshot::SnapshotMeta;
 use crate::types::{
     Boot, ClusterId, EntryId, Index, Member, NodeId, PersistId, ReadTicket, RequestId,
-    SnapshotTicket, StorageId, Term,
+    SnapshotTicket, StorageId, Term, Time,
 };
 
 /// A number that is written as the difference from the one before. Differences of either sign are short.
@@ -232,6 +232,21 @@ enum InputForm {
     CommitAwaited {
         peer: Member,
     },
+    Link {
+        peer: Member,
+        term: Term,
+        state: LinkState,
+        heard: Time,
+    },
+    Bootstrap {
+        cluster: ClusterId,
+        voters: Vec<Member>,
+    },
+    PostponeCampaign,
+    Throttle {
+        is_throttled: bool,
+    },
+    ReleaseMemory,
 }
 
 /// The form of [`LogReadOutcome`].

@@ -375,9 +375,12 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Returns the time from which this node counts as cut off, unless it hears from a leader: when its state is four
-    /// election timeouts [old](Replica::staleness).
+    /// election timeouts [old](Replica::staleness). That is never while [claims](crate::groups) replace the heartbeats.
     #[must_use]
     pub fn current_until(&self) -> Time {
+        if self.node.is_kept_current() {
+            return Time::NEVER;
+        }
         let limit = self.options.election_timeout.times(CUT_OFF_TIMEOUTS);
         let age = self.staleness(self.now);
         let left = age.and_then(|age| limit.0.checked_sub(age.0));

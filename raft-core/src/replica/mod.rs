@@ -140,6 +140,8 @@ pub struct Replica<S: StateMachine> {
     events: Option<Box<EventLog>>,
     reads: ReadIndexes,
     directory: Option<Box<Directory>>,
+    /// Number of further commands and queries that the budget of the host admits.
+    pub(crate) allowance: u64,
 }
 
 impl<S: StateMachine> Replica<S> {
@@ -204,6 +206,7 @@ impl<S: StateMachine> Replica<S> {
             events,
             reads: ReadIndexes::default(),
             directory: None,
+            allowance: u64::MAX,
         })
     }
 
@@ -390,6 +393,8 @@ impl<S: StateMachine> Replica<S> {
         });
         if self.is_wrong {
             self.refuse(at, request, Rejection::WrongState.into());
+        } else if !self.is_within_budget() {
+            self.refuse(at, request, Rejection::Busy(Quota::Requests).into());
         } else if self.holds() {
             self.hold(at, request, encoded, bound);
         } else if let Some(error) = self.refusal(command, &encoded.slice(bound.header_bytes()..)) {
@@ -420,7 +425,7 @@ impl<S: StateMachine> Replica<S> {
     ) {
         if self.is_wrong {
             self.refuse(at, request, Rejection::WrongState.into());
-        } else if self.queries >= self.options.requests_max as usize {
+        } else if self.queries >= self.options.requests_max as usize || !self.is_within_budget() {
             self.refuse(at, request, Rejection::Busy(Quota::Requests).into());
         } else {
             self.queries += 1;

@@ -97,6 +97,19 @@ pub enum Output<S: StateMachine> {
     },
 }
 
+impl<S: StateMachine> Output<S> {
+    /// Returns whether this is the outcome of a request.
+    pub(crate) const fn ends_request(&self) -> bool {
+        matches!(
+            self,
+            Self::Reply { .. }
+                | Self::Done { .. }
+                | Self::Registered { .. }
+                | Self::Snapshot { .. }
+        )
+    }
+}
+
 impl<S: StateMachine> fmt::Debug for Output<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

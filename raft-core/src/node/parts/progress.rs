@@ -7,6 +7,7 @@ use alloc::boxed::Box;
 
 use serde::{Deserialize, Serialize};
 
+use crate::event::LinkState;
 use crate::message::{DiskHealth, Session};
 use crate::node::parts::inflight::Inflight;
 use crate::types::{Boot, EntryId, Index, ReadTicket, Round, Time};
@@ -61,6 +62,11 @@ pub(crate) struct Progress {
     probe: (Index, u64),
     /// The time of the last message from the peer in this leadership.
     pub(crate) last_contact: Time,
+    /// The last time at which a claim of the peer that has ended was in force.
+    claimed: Time,
+    pub(crate) link: LinkState,
+    /// Whether the peer's answer to the latest regular heartbeats shows that it knows the whole log to be committed.
+    is_told: bool,
     /// The boot of the peer in its last answer.
     pub(crate) boot: Option<Boot>,
     /// The latest round that the peer answered.
@@ -98,6 +104,9 @@ impl Progress {
             inflight: Inflight::default(),
             probe: (Index(0), 0),
             last_contact: now,
+            claimed: Time(0),
+            link: LinkState::Up,
+            is_told: false,
             boot: None,
             round: Round(0),
             confirmed: None,
@@ -236,6 +245,37 @@ impl Progress {
             .get_or_insert((round, self.next_index.previous()));
     }
 
+    /// Records the commit index of a regular heartbeat, before [`Progress::ask`]. The one before it had `earlier`.
+    pub(crate) fn tell(&mut self, commit: Index, earlier: Index) {
+        // The answer to an earlier heartbeat is enough only if that said the same.
+        let is_proof = self.asked.is_none() || (self.is_told && commit == earlier);
+        self.is_told = self.link == LinkState::Claimed && self.match_index == commit && is_proof;
+    }
+
+    /// Returns whether the peer needs no heartbeats while the commit index stays that of the last one.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.is_told
+            && self.asked.is_none()
+            && self.state == ProgressState::Replicate
+            && self.disk == DiskHealth::Healthy
+    }
+
+    /// Records a new state of the link, which worked until `heard`.
+    pub(crate) fn set_link(&mut self, link: LinkState, heard: Time) {
+        if core::mem::replace(&mut self.link, link) == LinkState::Claimed {
+            self.claimed = heard;
+        }
+        self.is_told = false;
+    }
+
+    /// Returns the time of the last contact with the peer, by a message or by its claim.
+    pub(crate) fn contact(&self, now: Time) -> Time {
+        match self.link {
+            LinkState::Claimed => now,
+            LinkState::Down | LinkState::Up => self.last_contact.max(self.claimed),
+        }
+    }
+
     /// Switches to snapshots: the log no longer has the entries that the peer needs, or the peer's store is empty.
     pub(crate) fn needs_snapshot(&mut self) {
         self.go_on_from(self.next_index);
@@ -281,6 +321,7 @@ impl Progress {
         self.next_index = next;
         self.inflight.reset();
         self.asked = None;
+        self.is_told = false;
         self.offer = None;
     }
 

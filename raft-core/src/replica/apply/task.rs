@@ -17,6 +17,7 @@ use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, Time};
 
 use super::executor::{Executor, Progress};
+use super::failure::withhold;
 use crate::replica::requests::waiting::Waiting;
 use crate::replica::snapshots::image::ReplicaImage;
 use crate::replica::{MachineFailure, Output, Replica, StateMachine};
@@ -57,6 +58,11 @@ impl<S: StateMachine> fmt::Debug for Calls<S> {
 impl<S: StateMachine> Calls<S> {
     const fn is_empty(&self) -> bool {
         self.snapshot.is_none() && self.restore.is_none() && self.entries.is_none()
+    }
+
+    pub(crate) fn give_back(&mut self) {
+        self.waiting.give_back();
+        self.outputs.shrink_to_fit();
     }
 
     /// Returns the index that the state machine will have reached, if it has applied everything up to `applied`.
@@ -139,6 +145,15 @@ impl<S: StateMachine> Done<S> {
     #[must_use]
     pub const fn machine(&self) -> &S {
         &self.executor.machine
+    }
+
+    /// Ends the requests of a task whose replica is gone. Nobody has checked the state, so no reply is passed on.
+    pub(crate) fn abandon(mut self) -> Vec<Output<S>> {
+        let mut outputs = self.calls.outputs;
+        self.calls.waiting.fail(&mut outputs);
+        outputs.retain(Output::ends_request);
+        withhold(&mut outputs, Result::is_ok);
+        outputs
     }
 
     /// Answers a query from the current state, like [`Replica::query_stale`]. [`Replica::staleness`] returned the age of

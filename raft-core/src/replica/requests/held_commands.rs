@@ -46,6 +46,16 @@ impl Held {
         self.own.front().map(|own| own.deadline)
     }
 
+    /// Returns the number of commands of this replica's clients.
+    pub(super) fn commands(&self) -> usize {
+        self.own.len()
+    }
+
+    pub(super) fn give_back(&mut self) {
+        self.own.shrink_to_fit();
+        self.forwarded.shrink_to_fit();
+    }
+
     /// Reserves the memory for commands, unless there are too many.
     fn admits(&mut self, bytes: u64, options: &Options) -> bool {
         let held = self.own.len() + self.forwarded.len();

@@ -4,6 +4,7 @@ pub(crate) mod arena;
 pub(crate) mod encoding;
 pub(crate) mod held_commands;
 pub(crate) mod positions;
+mod resources;
 pub(crate) mod stale_reads;
 #[cfg(test)]
 pub(crate) mod tests;

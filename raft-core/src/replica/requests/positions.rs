@@ -15,6 +15,12 @@ pub(crate) struct ReadIndexes {
 }
 
 impl ReadIndexes {
+    /// Frees the answers of the last drain, before the next one.
+    pub(super) fn give_back(&mut self) {
+        self.answers.drain(..core::mem::take(&mut self.drained));
+        self.answers.shrink_to_fit();
+    }
+
     /// Ends a drain, and forgets the answers of the one before.
     #[inline]
     pub(crate) fn end_drain(&mut self) {

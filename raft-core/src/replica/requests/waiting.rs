@@ -57,6 +57,12 @@ impl<S: StateMachine> Waiting<S> {
         self.committed.insert(place, committed);
     }
 
+    pub(crate) fn give_back(&mut self) {
+        self.committed.shrink_to_fit();
+        self.answered.shrink_to_fit();
+        super::resources::shrink(&mut self.queries);
+    }
+
     /// Returns whether a request waits only for entries up to `applied`.
     pub(crate) fn is_due(&self, applied: Index) -> bool {
         let first = self.committed.front();

@@ -55,6 +55,9 @@ pub(super) struct Snapshots {
     taking: Option<Taking>,
     /// Whether the node has requested a snapshot.
     pub(super) wanted: bool,
+    /// Whether the host allows no snapshot now, and whether one was due at the last drain nevertheless.
+    is_barred: bool,
+    is_postponed: bool,
     /// The latest snapshot, if its file is damaged. Another one has to replace it.
     damaged: Option<EntryId>,
     /// After a failure, no snapshot is taken before this time unless a caller asks for one.
@@ -172,6 +175,21 @@ impl<S: StateMachine> Replica<S> {
         self.now = self.now.max(at);
         self.snapshots.wanted = true;
         self.node.make_room();
+    }
+
+    /// Forbids or allows new snapshots.
+    pub(crate) const fn bar_snapshots(&mut self, is_barred: bool) {
+        self.snapshots.is_barred = is_barred;
+    }
+
+    /// Returns whether a snapshot is being taken, or waits until that is allowed.
+    pub(crate) const fn is_taking(&self) -> bool {
+        self.snapshots.taking.is_some() || self.snapshots.is_postponed
+    }
+
+    /// Returns whether the node waits for a snapshot of another one.
+    pub(crate) fn is_fetching(&self) -> bool {
+        self.transfer.ticket().is_some()
     }
 
     /// Reports that a snapshot could not be taken. The replica tries again later.
@@ -320,7 +338,13 @@ impl<S: StateMachine> Replica<S> {
         let log_bytes = self.options.snapshot_log_bytes;
         // A state machine with its own store may be ahead of the entries applied since this boot.
         let whole = self.applied >= self.durable.holds() && !self.is_wrong;
-        if !self.snapshots.is_due(self.now, log_bytes) || !whole || self.is_calling() {
+        let was_postponed = core::mem::take(&mut self.snapshots.is_postponed);
+        if !self.snapshots.is_due(self.now, log_bytes) || !whole {
+            return;
+        }
+        if self.snapshots.is_barred || self.is_calling() {
+            // A state machine that hangs must not use up a permit of the host.
+            self.snapshots.is_postponed = was_postponed || !self.is_calling();
             return;
         }
         let Some(snapshot) = self.node.snapshot_meta(self.applied) else {

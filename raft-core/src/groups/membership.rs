@@ -1,0 +1,147 @@
+//! Adding and removing the hosts of a group, with an [`Admin`] for each replica that has such a request.
+//!
+//! Invariant: each of these requests ends in one `Done`, and its outcome is not also returned as an output of the replica.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+
+use crate::action::{Action, Observation};
+use crate::event::Input;
+use crate::membership::change::{MemberChange, MembershipChange};
+use crate::replica::{Admin, AdminStep, Output, RequestError, StateMachine};
+use crate::types::{ClusterId, Member, NodeId, RequestId, Time};
+
+use super::packet::Store;
+use super::slot::Place;
+use super::{Groups, GroupsError, ReplicaId};
+
+/// The pending changes of membership that were requested at one replica.
+pub(super) struct Changes {
+    admin: Admin,
+    /// The requests, each with the change that its replica gets in the next turn.
+    open: BTreeMap<RequestId, Option<MembershipChange>>,
+}
+
+impl Changes {
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.admin.next_deadline()
+    }
+}
+
+impl<S: StateMachine> Groups<S> {
+    /// Adds the store that a host has prepared.
+    pub(super) fn attach(&mut self, request: RequestId, id: ReplicaId, host: NodeId, new: Store) {
+        let member = Member {
+            node: host,
+            store: new.id,
+        };
+        if let Some(replica) = self.replica_mut(id) {
+            let found = new.cluster;
+            if found != ClusterId::NONE && found != replica.identity().cluster {
+                return self.finish(request, Err(GroupsError::OtherCluster { host, found }));
+            }
+            replica.introduce(member, new.versions);
+        }
+        // Addresses belong to hosts, not to thousands of configurations.
+        let address = String::new();
+        self.begin_change(request, id, MemberChange::AddVoter { member, address });
+    }
+
+    pub(super) fn on_detach(&mut self, request: RequestId, id: ReplicaId, node: NodeId) {
+        self.begin_change(request, id, MemberChange::Remove { node });
+    }
+
+    fn begin_change(&mut self, request: RequestId, id: ReplicaId, change: MemberChange) {
+        let Some(place) = self.slots.of(id) else {
+            return self.finish(request, Err(GroupsError::NoReplica(id.group)));
+        };
+        let slot = &mut self.slots[place];
+        let admin = Admin::new(slot.replica.node().options(), self.options.call_timeout);
+        let open = BTreeMap::new();
+        let changes = slot
+            .changes
+            .get_or_insert(Box::new(Changes { admin, open }));
+        let (status, change) = (slot.replica.status(), MembershipChange::new([change]));
+        let step = changes.admin.attach(self.now, &status, request, change);
+        self.take_step(place, request, step);
+    }
+
+    fn take_step(&mut self, place: Place, request: RequestId, step: AdminStep) {
+        let slot = &mut self.slots[place];
+        let Some(changes) = &mut slot.changes else {
+            return;
+        };
+        match step {
+            // Members have no addresses to verify.
+            AdminStep::Change(change) | AdminStep::Verify { change, .. } => {
+                changes.open.insert(request, Some(change));
+                self.schedule.mark_ready(place);
+            }
+            AdminStep::Answer(result) => {
+                changes.open.remove(&request);
+                slot.changes.take_if(|changes| changes.open.is_empty());
+                self.finish(request, result.map(drop).map_err(GroupsError::Change));
+            }
+        }
+    }
+
+    /// Gives a replica the changes that are due, before its drain.
+    #[inline]
+    pub(super) fn continue_changes(&mut self, place: Place) {
+        while let slot = &mut self.slots[place]
+            && let Some(changes) = &mut slot.changes
+        {
+            let mut open = changes.open.iter_mut();
+            if let Some((request, change)) = open.find_map(|(id, it)| Some((*id, it.take()?))) {
+                slot.give(self.now, Input::ChangeMembership { request, change });
+            } else if let Some((request, step)) =
+                changes.admin.poll(self.now, &slot.replica.status())
+            {
+                self.take_step(place, request, step);
+            } else {
+                return;
+            }
+        }
+    }
+
+    /// Looks at an output of a replica, and returns whether it is the outcome of one of these changes.
+    #[inline]
+    pub(super) fn ends_change(&mut self, place: Place, output: &Output<S>) -> bool {
+        let slot = &mut self.slots[place];
+        let Some(changes) = &mut slot.changes else {
+            return false;
+        };
+        let (request, result) = if let Output::Done { request, outcome } = output {
+            (*request, Ok(*outcome))
+        } else if let Output::Reply {
+            request,
+            result: Err(error),
+        } = output
+        {
+            (*request, Err(*error))
+        } else {
+            if let Output::Action(Action::Observed(Observation::Configuration {
+                id,
+                configuration,
+            })) = output
+            {
+                changes.admin.configured(*id, configuration);
+            }
+            return false;
+        };
+        let (is_own, status) = (changes.open.contains_key(&request), slot.replica.status());
+        if is_own && let Some(step) = changes.admin.finished(self.now, &status, request, result) {
+            self.take_step(place, request, step);
+        }
+        is_own
+    }
+
+    /// Ends the changes of a replica that is removed.
+    pub(super) fn abandon_changes(&mut self, place: Place) {
+        let changes = self.slots[place].changes.take();
+        for request in changes.into_iter().flat_map(|it| it.open.into_keys()) {
+            self.finish(request, Err(RequestError::Unknown.into()));
+        }
+    }
+}

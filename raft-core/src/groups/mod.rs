@@ -1,0 +1,308 @@
+//! Many replicas in one process, which send and write nothing while they are idle.
+//!
+//! Read first: the [guide](crate::guide::many_groups). Like a [`Replica`], [`Groups`] does no I/O.
+//!
+//! Invariant: an input reaches only the replica that it was meant for, and its cost does not depend on idle replicas.
+
+mod budget;
+mod calls;
+mod claims;
+mod interface;
+mod link;
+mod membership;
+mod options;
+mod packet;
+mod schedule;
+mod serve;
+mod slot;
+mod stores;
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::fmt;
+
+use rand_chacha::ChaCha8Rng;
+use rand_core::SeedableRng;
+
+use crate::error::OptionsError;
+use crate::event::{Event, Input};
+use crate::message::{Body, Envelope};
+use crate::replica::{Done, Output, Replica, StateMachine};
+use crate::types::{GroupId, NodeId, Time};
+
+use self::budget::{Permits, Usage};
+use self::calls::Calls;
+pub use self::interface::{GroupsError, GroupsInput, GroupsOutput, GroupsStatus, ReplicaId};
+use self::link::Link;
+pub use self::options::GroupsOptions;
+use self::packet::Content;
+pub use self::packet::{HostMessage, Packet};
+use self::schedule::Schedule;
+use self::slot::{Place, Slots};
+use self::stores::Pending;
+
+/// The replicas of one host, at most one of each group.
+///
+/// Pass all inputs that have arrived to [`Groups::handle`], then call [`Groups::drain`] and carry out its outputs.
+pub struct Groups<S: StateMachine> {
+    node: NodeId,
+    options: GroupsOptions,
+    now: Time,
+    random: ChaCha8Rng,
+    slots: Slots<S>,
+    schedule: Schedule,
+    links: BTreeMap<NodeId, Link>,
+    pulse_due: Time,
+    /// The next pulse, or an earlier timeout of a link.
+    links_due: Time,
+    /// Campaigns that have started since the last pulse.
+    campaigns: u32,
+    /// The sum over all replicas, apart from changes of `last_given`.
+    usage: Usage,
+    /// The replica that got the latest input.
+    last_given: Option<Place>,
+    taking: Permits,
+    receiving: Permits,
+    /// Stores that the driver is creating or deleting.
+    stores: BTreeMap<GroupId, Pending>,
+    calls: Calls,
+    /// Messages of this host to itself.
+    loopback: Vec<HostMessage>,
+    outbox: Vec<GroupsOutput<S>>,
+    /// Memory for the outputs of one replica.
+    scratch: Vec<Output<S>>,
+    dropped: u64,
+}
+
+impl<S: StateMachine> Groups<S> {
+    /// Creates a host without replicas. All of its replicas have the id `node`.
+    ///
+    /// Draw `seed` from the operating system's randomness at every start: the ids of new stores come from it, and a store
+    /// with the id of a deleted one would break that one's promises.
+    ///
+    /// # Errors
+    ///
+    /// If an option is out of range.
+    pub fn new(
+        at: Time,
+        node: NodeId,
+        options: GroupsOptions,
+        seed: u128,
+    ) -> Result<Self, OptionsError> {
+        options.validate()?;
+        Ok(Self {
+            node,
+            now: at,
+            random: generator([seed, 0], node.0),
+            slots: Slots::default(),
+            schedule: Schedule::default(),
+            links: BTreeMap::new(),
+            pulse_due: at,
+            links_due: at,
+            campaigns: 0,
+            usage: Usage::default(),
+            last_given: None,
+            taking: Permits::new(options.snapshots_taken_max),
+            receiving: Permits::new(options.snapshots_received_max),
+            stores: BTreeMap::new(),
+            calls: Calls::default(),
+            loopback: Vec::new(),
+            outbox: Vec::new(),
+            scratch: Vec::new(),
+            dropped: 0,
+            options,
+        })
+    }
+
+    /// Returns the id of this host's replica of a group.
+    #[must_use]
+    pub fn id(&self, group: GroupId) -> Option<ReplicaId> {
+        Some(self.slots[self.slots.of_group(group)?].id)
+    }
+
+    /// Returns the ids of all replicas, in the order of their groups.
+    pub fn ids(&self) -> impl Iterator<Item = ReplicaId> {
+        self.slots.places().map(|place| self.slots[place].id)
+    }
+
+    /// Returns a replica, unless it was deleted or replaced.
+    #[must_use]
+    pub fn replica(&self, id: ReplicaId) -> Option<&Replica<S>> {
+        Some(&self.slots[self.slots.of(id)?].replica)
+    }
+
+    /// Returns a replica for requests, such as [`Replica::propose`]. A later [`Groups::drain`] returns the replies, so do
+    /// not drain the replica itself.
+    pub fn replica_mut(&mut self, id: ReplicaId) -> Option<&mut Replica<S>> {
+        let place = self.slots.of(id)?;
+        self.admit(place);
+        Some(&mut self.slots[place].replica)
+    }
+
+    /// Returns the counters of this host.
+    #[must_use]
+    pub fn status(&self) -> GroupsStatus {
+        GroupsStatus {
+            replicas: self.slots.len(),
+            ready: self.schedule.ready(),
+            tail_bytes: self.usage.tail_bytes,
+            undurable_bytes: self.usage.undurable_bytes,
+            requests: self.usage.requests,
+            dropped: self.dropped,
+        }
+    }
+
+    /// Returns when to pass [`GroupsInput::Tick`] and to drain. That is at once while replicas wait for their turn.
+    #[must_use]
+    pub fn next_deadline(&self) -> Time {
+        if self.schedule.ready() > 0 || !self.outbox.is_empty() || !self.loopback.is_empty() {
+            return self.now;
+        }
+        let timers = self.schedule.next_deadline();
+        timers.min(self.links_due).min(self.calls.next_deadline())
+    }
+
+    /// Handles an input. A later [`Groups::drain`] returns the resulting outputs.
+    pub fn handle(&mut self, at: Time, input: GroupsInput<S>) {
+        self.now = self.now.max(at);
+        match input {
+            GroupsInput::Tick => {}
+            GroupsInput::Receive(Packet::Group(envelope)) => self.on_envelope(envelope),
+            GroupsInput::Receive(Packet::Host(message)) => self.on_message(*message),
+            GroupsInput::Replica(id, input) => self.on_input(id, input),
+            GroupsInput::SnapshotDone(id, done) => {
+                if let Some(place) = self.admitted(id) {
+                    let slot = &mut self.slots[place];
+                    slot.backoff.report(&mut slot.replica, self.now, done);
+                }
+            }
+            GroupsInput::TaskDone(id, done) => self.on_task_done(id, *done),
+            GroupsInput::HostDown(host) => self.on_host_down(host),
+            GroupsInput::Create {
+                request,
+                group,
+                hosts,
+            } => self.on_create(request, group, &hosts),
+            GroupsInput::Attach { request, id, host } => self.on_attach(request, id, host),
+            GroupsInput::Detach { request, id, host } => self.on_detach(request, id, host),
+            GroupsInput::Delete { request, id, force } => self.on_delete(request, id, force),
+            GroupsInput::StoreRefused(identity) => self.on_store_refused(identity),
+            GroupsInput::StoreDeleted(id) => self.on_store_deleted(id),
+        }
+    }
+
+    /// Appends pending work to `outputs`: pulses first, then that of the replicas that have waited longest, each once.
+    pub fn drain(&mut self, outputs: &mut Vec<GroupsOutput<S>>) {
+        if self.now >= self.links_due {
+            self.tick_links(outputs);
+        }
+        for message in core::mem::take(&mut self.loopback) {
+            self.on_message(message);
+        }
+        let most = self.options.drain_replicas_max as usize;
+        self.repeat_calls(most);
+        self.schedule.expire(self.now, most);
+        // Collect the outputs in the driver's memory, which is reused.
+        outputs.append(&mut core::mem::take(&mut self.outbox));
+        core::mem::swap(outputs, &mut self.outbox);
+        for _ in 0..most.min(self.schedule.ready()) {
+            let place = self.schedule.next_ready();
+            self.serve(place);
+        }
+        core::mem::swap(outputs, &mut self.outbox);
+    }
+
+    /// Prepares the replica with this id for an input. The input of any other replica is dropped.
+    fn admitted(&mut self, id: ReplicaId) -> Option<Place> {
+        let place = self.slots.of(id);
+        self.dropped += u64::from(place.is_none());
+        place.inspect(|place| self.admit(*place))
+    }
+
+    fn on_input(&mut self, id: ReplicaId, input: Input) {
+        let Some(place) = self.admitted(id) else {
+            return;
+        };
+        let (at, slot) = (self.now, &mut self.slots[place]);
+        let is_full = matches!(input, Input::StorageFull);
+        let input = if is_full || matches!(input, Input::StorageAvailable) {
+            slot.backoff.log_needs(is_full.then_some(0))
+        } else {
+            input
+        };
+        slot.replica.handle(Event { at, input });
+    }
+
+    fn on_task_done(&mut self, id: ReplicaId, done: Done<S>) {
+        if let Some(place) = self.admitted(id) {
+            self.slots[place].replica.put_back(self.now, done);
+        } else {
+            let outcomes = done.abandon().into_iter();
+            self.outbox
+                .extend(outcomes.map(|it| GroupsOutput::Replica(id, it)));
+        }
+    }
+
+    /// Passes a message to its replica. No message creates one, so a deleted replica cannot return.
+    fn on_envelope(&mut self, envelope: Box<Envelope>) {
+        let place = self.slots.of_group(envelope.from.group);
+        let is_meant = |place: &Place| self.slots[*place].member() == envelope.to;
+        let Some(place) = place.filter(is_meant) else {
+            self.dropped += 1;
+            return;
+        };
+        self.admit(place);
+        let slot = &mut self.slots[place];
+        if matches!(envelope.body, Body::InstallSnapshot { .. }) && !self.receiving.is_held(place) {
+            slot.offer = Some(envelope);
+        } else {
+            slot.give(self.now, Input::Receive(envelope));
+        }
+    }
+
+    fn on_message(&mut self, message: HostMessage) {
+        let HostMessage { from, to, content } = message;
+        match content {
+            _ if to != self.node => self.dropped += 1,
+            Content::Pulse(pulse) => self.on_pulse(from, &pulse),
+            Content::Prepare { call, group } => self.on_prepare((from, call), group),
+            Content::Bootstrap {
+                call,
+                group,
+                voters,
+            } => self.on_bootstrap((from, call), group, voters),
+            Content::Prepared { call, store } => self.on_prepared(from, call, store),
+        }
+    }
+
+    fn send(&mut self, to: NodeId, content: Content) {
+        let from = self.node;
+        let message = HostMessage { from, to, content };
+        if to == from {
+            self.loopback.push(message);
+        } else {
+            self.outbox.push(GroupsOutput::Send(message.into()));
+        }
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for Groups<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Groups of host {}: {:?}", self.node, self.status())
+    }
+}
+
+/// Returns the random numbers that a key and a stream determine.
+fn generator(key: [u128; 2], stream: u64) -> ChaCha8Rng {
+    let mut seed = [0; 32];
+    seed.copy_from_slice(key.map(u128::to_le_bytes).as_flattened());
+    let mut random = ChaCha8Rng::from_seed(seed);
+    random.set_stream(stream);
+    random
+}
+
+/// Draws an id of a store or a cluster. It is never 0, which stands for no cluster.
+fn draw_id(random: &mut impl rand_core::Rng) -> u128 {
+    (u128::from(random.next_u64()) << 64 | u128::from(random.next_u64())).max(1)
+}

@@ -1,0 +1,111 @@
+//! Options of a host: their meaning, defaults and legal ranges.
+
+use crate::error::OptionsError;
+use crate::options::check_ranges;
+use crate::types::Span;
+
+/// Options of a host with many groups. Each replica also has its own [`Options`](crate::Options).
+///
+/// Spans are in the unit of the driver's clock, and the defaults assume nanoseconds. Every value is at least 1.
+///
+/// ```
+/// let mut options = raft_core::groups::GroupsOptions::default();
+/// options.replicas_max = 1_000;
+/// assert!(options.validate().is_ok());
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupsOptions {
+    /// The interval between pulses to each host. Use the `heartbeat_interval` of the replicas, on all hosts.
+    ///
+    /// Default 50 ms; at most half of `link_timeout`.
+    pub pulse_interval: Span,
+    /// The time without a new echo after which a link is down. Use the `election_timeout` of the replicas, on all hosts.
+    /// A replica frees its buffers after the same time without an input.
+    ///
+    /// Default 250 ms.
+    pub link_timeout: Span,
+    /// The time for which `Create` and `Attach` wait for other hosts, and `Attach` for each new leader.
+    ///
+    /// Default 30 s; at least `link_timeout`.
+    pub call_timeout: Span,
+    /// The maximum number of replicas, and that of pending `Create` and `Attach` requests.
+    ///
+    /// Default 16,384; at most 262,144.
+    pub replicas_max: u32,
+    /// The maximum number of replicas that one drain serves.
+    ///
+    /// Default 256.
+    pub drain_replicas_max: u32,
+    /// The maximum number of campaigns that timeouts start between two pulses. Further replicas wait for their next timeout.
+    ///
+    /// Default 512.
+    pub campaigns_max: u32,
+    /// The maximum number of snapshots that are taken at the same time. Further replicas wait in order.
+    ///
+    /// Default 2.
+    pub snapshots_taken_max: u32,
+    /// The maximum number of snapshots that are received at the same time. Further replicas wait in order.
+    ///
+    /// Default 4.
+    pub snapshots_received_max: u32,
+    /// The size of all entries in memory above which active replicas evict those that are committed and durable.
+    ///
+    /// Default 256 MiB.
+    pub tail_bytes_max: u64,
+    /// The budget for entries that are not durable yet. A replica that has as much of it as is left refuses entries,
+    /// unless it has none.
+    ///
+    /// Default 64 MiB.
+    pub undurable_bytes_max: u64,
+    /// The budget for pending commands and queries, which is shared like `undurable_bytes_max`.
+    ///
+    /// Default 65,536.
+    pub requests_max: u32,
+}
+
+/// The highest legal value of `replicas_max`.
+pub(super) const REPLICAS_MAX: u64 = 1 << 18;
+
+impl Default for GroupsOptions {
+    fn default() -> Self {
+        Self {
+            pulse_interval: Span::from_millis(50),
+            link_timeout: Span::from_millis(250),
+            call_timeout: Span::from_millis(30_000),
+            replicas_max: 16_384,
+            drain_replicas_max: 256,
+            campaigns_max: 512,
+            snapshots_taken_max: 2,
+            snapshots_received_max: 4,
+            tail_bytes_max: 256 << 20,
+            undurable_bytes_max: 64 << 20,
+            requests_max: 65_536,
+        }
+    }
+}
+
+impl GroupsOptions {
+    /// Checks every field against its legal range.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first field that is out of range, with its value and the range.
+    pub fn validate(&self) -> Result<(), OptionsError> {
+        let link = self.link_timeout.0;
+        let count = |option, value: u32| (option, value.into(), 1, u32::MAX.into());
+        check_ranges([
+            ("link_timeout", link, 2, u64::MAX / 4),
+            ("pulse_interval", self.pulse_interval.0, 1, link / 2),
+            ("call_timeout", self.call_timeout.0, link, u64::MAX),
+            ("replicas_max", self.replicas_max.into(), 1, REPLICAS_MAX),
+            count("drain_replicas_max", self.drain_replicas_max),
+            count("campaigns_max", self.campaigns_max),
+            count("snapshots_taken_max", self.snapshots_taken_max),
+            count("snapshots_received_max", self.snapshots_received_max),
+            ("tail_bytes_max", self.tail_bytes_max, 1, u64::MAX),
+            ("undurable_bytes_max", self.undurable_bytes_max, 1, u64::MAX),
+            count("requests_max", self.requests_max),
+        ])
+    }
+}

@@ -1,0 +1,135 @@
+//! The packets between hosts, and their encoding: one byte for the kind, then a message.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{self, DecodeError};
+use crate::message::Envelope;
+use crate::types::{ClusterId, GroupId, Member, NodeId, StorageId};
+use crate::versions::Versions;
+
+use super::link::Pulse;
+
+const GROUP: u8 = 0;
+const HOST: u8 = 1;
+
+/// A message from one host to another.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Packet {
+    /// A message between two replicas of a group.
+    Group(Box<Envelope>),
+    /// A message between the hosts themselves.
+    Host(Box<HostMessage>),
+}
+
+/// A pulse, or a step in the creation of a store or a group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostMessage {
+    pub(super) from: NodeId,
+    pub(super) to: NodeId,
+    pub(super) content: Content,
+}
+
+/// The content of a [`HostMessage`]. A `call` is a random number that the reply repeats.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Content {
+    Pulse(Pulse),
+    /// Asks for the host's store of a group. The host creates a blank one if it has none.
+    Prepare {
+        call: u64,
+        group: GroupId,
+    },
+    /// Gives a blank store among the voters its initial configuration.
+    Bootstrap {
+        call: u64,
+        group: GroupId,
+        voters: Vec<Member>,
+    },
+    /// The reply to both.
+    Prepared {
+        call: u64,
+        store: Result<Store, NoStore>,
+    },
+}
+
+/// A durable store on a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Store {
+    pub(super) id: StorageId,
+    pub(super) cluster: ClusterId,
+    /// The versions that the program of the host knows.
+    pub(super) versions: Versions,
+}
+
+/// The reason why a host offers no store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum NoStore {
+    Refused,
+    Full,
+}
+
+impl From<HostMessage> for Packet {
+    fn from(message: HostMessage) -> Self {
+        Self::Host(Box::new(message))
+    }
+}
+
+impl Packet {
+    /// Returns the host that sent it. A transport that authenticates its peers should compare the two.
+    #[must_use]
+    pub fn sender(&self) -> NodeId {
+        match self {
+            Self::Group(envelope) => envelope.from.member.node,
+            Self::Host(message) => message.from,
+        }
+    }
+
+    /// Returns the host that it is for.
+    #[must_use]
+    pub fn to(&self) -> NodeId {
+        match self {
+            Self::Group(envelope) => envelope.to.node,
+            Self::Host(message) => message.to,
+        }
+    }
+
+    /// Returns whether it is a pulse.
+    #[must_use]
+    pub fn is_pulse(&self) -> bool {
+        matches!(self, Self::Host(message) if matches!(message.content, Content::Pulse(_)))
+    }
+
+    /// Appends the encoding to `out`, without a length or a checksum.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Group(envelope) => {
+                out.push(GROUP);
+                codec::encode_control(envelope, out);
+                codec::encode_bulk(&envelope.body, out);
+            }
+            Self::Host(message) => codec::encode_value(&(HOST, message), out),
+        }
+    }
+
+    /// Decodes a packet that fills `frame` exactly.
+    ///
+    /// # Errors
+    ///
+    /// If the frame is not exactly one packet in its canonical encoding.
+    pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
+        codec::need("a packet", 1, frame.len())?;
+        match frame[0] {
+            GROUP => Ok(Self::Group(
+                codec::decode_envelope(&frame.slice(1..))?.into(),
+            )),
+            HOST => codec::decode_value(&frame[1..]).map(Self::Host),
+            found => Err(DecodeError::Control(format!(
+                "packet kind {found}, expected {GROUP} (group) or {HOST} (host)"
+            ))),
+        }
+    }
+}

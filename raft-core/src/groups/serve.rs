@@ -1,0 +1,109 @@
+//! The turn of one replica: its timers, its drain, and the routing of its outputs.
+//!
+//! Invariant: after a turn, the status of the replica shows nothing that its outputs do not.
+
+use alloc::boxed::Box;
+
+use crate::action::Action;
+use crate::event::Input;
+use crate::replica::{Output, SnapshotJob, StateMachine};
+use crate::types::Time;
+
+use super::slot::Place;
+use super::{Groups, GroupsOutput, Packet};
+
+impl<S: StateMachine> Groups<S> {
+    /// Prepares a replica for an input, and queues it for its turn.
+    #[inline]
+    pub(super) fn admit(&mut self, place: Place) {
+        self.update(place);
+        self.last_given = Some(place);
+        self.slots[place].idle_at = self.now + self.options.link_timeout;
+        self.schedule.mark_ready(place);
+    }
+
+    /// Tells a replica what has changed on the host.
+    #[inline]
+    fn update(&mut self, place: Place) {
+        self.limit(place);
+        if self.slots[place].has_news {
+            self.exchange_claims(place);
+        }
+    }
+
+    pub(super) fn serve(&mut self, place: Place) {
+        self.update(place);
+        self.give_what_is_due(place);
+        let mut outputs = core::mem::take(&mut self.scratch);
+        self.slots[place].replica.drain(&mut outputs);
+        for output in outputs.drain(..) {
+            self.route(place, output);
+        }
+        self.scratch = outputs;
+        self.exchange_claims(place);
+        self.account(place);
+        self.answer_caller(place);
+        let slot = &mut self.slots[place];
+        if let Some(state) = slot.replica.take_frozen() {
+            let job = SnapshotJob::Hash(state);
+            self.outbox.push(GroupsOutput::Snapshot(slot.id, job));
+        }
+        if slot.replica.has_calls()
+            && let Some(task) = slot.replica.take_task()
+        {
+            self.outbox
+                .push(GroupsOutput::Task(slot.id, Box::new(task)));
+        }
+        self.outbox.push(GroupsOutput::Drained(slot.id));
+        slot.deadline = slot.next_deadline();
+        let deadline = slot.deadline.min(slot.idle_at);
+        self.schedule.set_deadline(place, deadline);
+        let receives = slot.offer.is_some() || slot.replica.is_fetching();
+        let wanted = (slot.replica.is_taking(), receives);
+        self.set_permits(place, wanted);
+    }
+
+    /// Gives a replica the inputs that come from the host itself.
+    fn give_what_is_due(&mut self, place: Place) {
+        let (now, slot) = (self.now, &mut self.slots[place]);
+        if let Some(offer) = slot.offer.take_if(|_| self.receiving.is_held(place)) {
+            slot.give(now, Input::Receive(offer));
+        }
+        if slot.idle_at <= now {
+            slot.idle_at = Time::NEVER;
+            slot.replica.release_memory(now);
+        } else if self.usage.tail_bytes > self.options.tail_bytes_max {
+            slot.give(now, Input::ReleaseMemory);
+        }
+        if slot.deadline <= now && slot.next_deadline() <= now {
+            if slot.replica.node().is_campaign_due(now) {
+                if self.campaigns < self.options.campaigns_max {
+                    self.campaigns += 1;
+                } else {
+                    slot.give(now, Input::PostponeCampaign);
+                }
+            }
+            slot.give(now, Input::Tick);
+            slot.backoff.poll(&mut slot.replica, now);
+        }
+        self.continue_changes(place);
+    }
+
+    #[inline]
+    fn route(&mut self, place: Place, output: Output<S>) {
+        let id = self.slots[place].id;
+        if let Output::Action(Action::Send(envelope)) = output {
+            // Another member on this host is a store that was deleted.
+            if envelope.to.node != self.node {
+                self.outbox
+                    .push(GroupsOutput::Send(Packet::Group(envelope)));
+            }
+        } else if !output.ends_request() && !matches!(output, Output::Action(_)) {
+            let job = output.into_snapshot_job();
+            self.outbox
+                .extend(job.map(|job| GroupsOutput::Snapshot(id, job)));
+        } else if !self.ends_change(place, &output) {
+            self.outbox.push(GroupsOutput::Replica(id, output));
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! The table of a host's replicas, and the state that the host keeps beside each.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use core::ops::{Index, IndexMut};
+
+use crate::event::{Event, Input};
+use crate::message::Envelope;
+use crate::node::Partner;
+use crate::replica::{Replica, SnapshotBackoff, StateMachine};
+use crate::types::{GroupId, Member, Time};
+
+use super::ReplicaId;
+use super::budget::Usage;
+use super::membership::Changes;
+use super::stores::Caller;
+
+/// The position of a replica in the table. It is used again, so the removal of a replica clears every reference to it.
+pub(super) type Place = usize;
+
+pub(super) struct Slot<S: StateMachine> {
+    pub(super) id: ReplicaId,
+    pub(super) replica: Replica<S>,
+    pub(super) backoff: SnapshotBackoff,
+    /// The partners of the replica at the last exchange of claims.
+    pub(super) partners: Vec<Partner>,
+    /// Whether a link or a claim has changed since.
+    pub(super) has_news: bool,
+    /// Its part of the host's usage.
+    pub(super) usage: Usage,
+    pub(super) is_throttled: bool,
+    /// Whether it has or awaits the permit to take a snapshot, and that to receive one.
+    pub(super) permits: (bool, bool),
+    /// The latest offer of a snapshot, while it waits for a permit.
+    pub(super) offer: Option<Box<Envelope>>,
+    /// The earliest deadline of the replica and its helpers at the last drain.
+    pub(super) deadline: Time,
+    /// When to free its buffers, unless it gets another input.
+    pub(super) idle_at: Time,
+    /// The host that waits for the identity of the store.
+    pub(super) caller: Option<Caller>,
+    pub(super) changes: Option<Box<Changes>>,
+}
+
+impl<S: StateMachine> Slot<S> {
+    pub(super) fn new(id: ReplicaId, mut replica: Replica<S>) -> Self {
+        replica.bar_snapshots(true);
+        Self {
+            id,
+            backoff: SnapshotBackoff::new(replica.node().options()),
+            replica,
+            partners: Vec::new(),
+            has_news: false,
+            usage: Usage::default(),
+            is_throttled: false,
+            permits: (false, false),
+            offer: None,
+            deadline: Time::NEVER,
+            idle_at: Time::NEVER,
+            caller: None,
+            changes: None,
+        }
+    }
+
+    pub(super) fn member(&self) -> Member {
+        self.replica.identity().member
+    }
+
+    pub(super) fn give(&mut self, at: Time, input: Input) {
+        self.replica.handle(Event { at, input });
+    }
+
+    pub(super) fn next_deadline(&self) -> Time {
+        let changes = self.changes.as_ref().and_then(|it| it.next_deadline());
+        let all = [
+            self.replica.next_deadline(),
+            self.backoff.next_deadline(),
+            changes,
+        ];
+        all.into_iter().flatten().fold(Time::NEVER, Time::min)
+    }
+}
+
+pub(super) struct Slots<S: StateMachine> {
+    slots: Vec<Option<Box<Slot<S>>>>,
+    free: Vec<Place>,
+    /// In ascending order. A binary search takes fewer instructions than a tree, and every input needs one.
+    groups: Vec<(GroupId, Place)>,
+}
+
+impl<S: StateMachine> Default for Slots<S> {
+    fn default() -> Self {
+        Self {
+            slots: Vec::new(),
+            free: Vec::new(),
+            groups: Vec::new(),
+        }
+    }
+}
+
+impl<S: StateMachine> Slots<S> {
+    pub(super) const fn len(&self) -> usize {
+        self.groups.len()
+    }
+
+    pub(super) fn of_group(&self, group: GroupId) -> Option<Place> {
+        let found = self.groups.binary_search_by_key(&group, |it| it.0);
+        found.ok().map(|at| self.groups[at].1)
+    }
+
+    pub(super) fn of(&self, id: ReplicaId) -> Option<Place> {
+        let place = self.of_group(id.group);
+        place.filter(|place| self[*place].id == id)
+    }
+
+    pub(super) fn places(&self) -> impl Iterator<Item = Place> {
+        self.groups.iter().map(|(_, place)| *place)
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Slot<S>> {
+        self.slots.iter_mut().filter_map(Option::as_deref_mut)
+    }
+
+    /// Adds the replica of a group that has none.
+    pub(super) fn insert(&mut self, slot: Slot<S>) -> Place {
+        let place = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
+        });
+        let at = self.groups.partition_point(|it| it.0 < slot.id.group);
+        self.groups.insert(at, (slot.id.group, place));
+        self.slots[place] = Some(Box::new(slot));
+        place
+    }
+
+    pub(super) fn remove(&mut self, place: Place) {
+        self.groups.retain(|it| it.1 != place);
+        self.slots[place] = None;
+        self.free.push(place);
+    }
+}
+
+impl<S: StateMachine> Index<Place> for Slots<S> {
+    type Output = Slot<S>;
+
+    fn index(&self, place: Place) -> &Slot<S> {
+        let slot = self.slots[place].as_deref();
+        slot.unwrap_or_else(|| unreachable!("nothing refers to a removed replica"))
+    }
+}
+
+impl<S: StateMachine> IndexMut<Place> for Slots<S> {
+    fn index_mut(&mut self, place: Place) -> &mut Slot<S> {
+        let slot = self.slots[place].as_deref_mut();
+        slot.unwrap_or_else(|| unreachable!("nothing refers to a removed replica"))
+    }
+}

@@ -1,0 +1,181 @@
+//! The stores of a host: their creation for other hosts, their replicas, and their deletion.
+//!
+//! Every store gets a new random id, and only a request of the program creates one. The successor of a deleted replica is
+//! therefore another member, and no record of the deleted one is needed.
+//!
+//! Invariant: a host has at most one store of a group, including those that are being created or deleted.
+
+use alloc::vec::Vec;
+
+use crate::event::Input;
+use crate::replica::{Admin, Replica, StateMachine};
+use crate::types::{
+    ClusterId, GroupId, Identity, Index, Member, NodeId, RequestId, StorageId, Time,
+};
+
+use super::budget::Usage;
+use super::calls::cluster_of;
+use super::packet::{Content, NoStore, Store};
+use super::slot::{Place, Slot};
+use super::{Groups, GroupsError, GroupsOutput, ReplicaId, draw_id};
+
+/// A host that waits for a reply, and the number of its call.
+pub(super) type Caller = (NodeId, u64);
+
+/// The work of the driver on a store.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Pending {
+    Creating(StorageId, Caller),
+    Deleting(ReplicaId, RequestId),
+}
+
+impl<S: StateMachine> Groups<S> {
+    /// Adds the replica of a new store, or of one that was opened. It replaces a replica of the group that has halted.
+    ///
+    /// At a start, insert the replicas of all stores before the first packet. Otherwise the host asks for a second store.
+    ///
+    /// # Errors
+    ///
+    /// If it has another node id than this host, its group has a replica here, or `replicas_max` is reached.
+    pub fn insert(&mut self, at: Time, replica: Replica<S>) -> Result<ReplicaId, GroupsError> {
+        self.now = self.now.max(at);
+        let (Identity { group, member, .. }, boot) = (replica.identity(), replica.status().boot);
+        let (expected, found, store) = (self.node, member.node, member.store);
+        if found != expected {
+            return Err(GroupsError::OtherNode { expected, found });
+        }
+        let mut caller = None;
+        match (self.slots.of_group(group), self.stores.get(&group)) {
+            (None, None) if self.is_full() => return Err(GroupsError::Full(self.node)),
+            (None, None) => {}
+            (None, Some(Pending::Creating(new, waiting))) if *new == store => {
+                caller = Some(*waiting);
+                self.stores.remove(&group);
+            }
+            (Some(place), _) if self.slots[place].replica.node().is_halted() => self.close(place),
+            (Some(_), _) | (_, Some(_)) => return Err(GroupsError::Occupied(group)),
+        }
+        let id = ReplicaId { group, store, boot };
+        let place = self.slots.insert(Slot::new(id, replica));
+        self.slots[place].caller = caller;
+        self.schedule.clear(place);
+        self.admit(place);
+        Ok(id)
+    }
+
+    fn is_full(&self) -> bool {
+        self.slots.len() + self.stores.len() >= self.options.replicas_max as usize
+    }
+
+    pub(super) fn on_prepare(&mut self, caller: Caller, group: GroupId) {
+        if let Some(place) = self.slots.of_group(group) {
+            self.slots[place].caller = Some(caller);
+            self.schedule.mark_ready(place);
+        } else if self.stores.contains_key(&group) {
+            // The caller asks again.
+        } else if self.is_full() {
+            self.reply(caller, Err(NoStore::Full));
+        } else {
+            let (node, store) = (self.node, StorageId(draw_id(&mut self.random)));
+            self.stores.insert(group, Pending::Creating(store, caller));
+            self.outbox.push(GroupsOutput::CreateStore(Identity {
+                group,
+                cluster: ClusterId::NONE,
+                member: Member { node, store },
+            }));
+        }
+    }
+
+    pub(super) fn on_store_refused(&mut self, identity: Identity) {
+        if let Some(&Pending::Creating(store, caller)) = self.stores.get(&identity.group)
+            && store == identity.member.store
+        {
+            self.stores.remove(&identity.group);
+            self.reply(caller, Err(NoStore::Refused));
+        }
+    }
+
+    pub(super) fn on_bootstrap(&mut self, caller: Caller, group: GroupId, voters: Vec<Member>) {
+        let place = self.slots.of_group(group);
+        let is_meant = |place: &Place| voters.contains(&self.slots[*place].member());
+        let Some(place) = place.filter(is_meant) else {
+            self.dropped += 1;
+            return;
+        };
+        self.admit(place);
+        let cluster = cluster_of(group, &voters);
+        self.slots[place].give(self.now, Input::Bootstrap { cluster, voters });
+        self.slots[place].caller = Some(caller);
+    }
+
+    /// Replies to the host that waits for the identity of a store, once that is durable.
+    #[inline]
+    pub(super) fn answer_caller(&mut self, place: Place) {
+        let slot = &mut self.slots[place];
+        let Some(caller) = slot.caller else {
+            return;
+        };
+        let status = slot.replica.status();
+        let store = Store {
+            id: status.identity.member.store,
+            cluster: status.identity.cluster,
+            versions: slot.replica.known_versions(),
+        };
+        // A store joins its cluster in the write with its first entry or snapshot.
+        let is_durable = status.durable > Index(0) || status.last.index == Index(0);
+        let store = status.halted.map_or(Ok(store), |_| Err(NoStore::Refused));
+        if is_durable || store.is_err() {
+            slot.caller = None;
+            self.reply(caller, store);
+        }
+    }
+
+    fn reply(&mut self, (host, call): Caller, store: Result<Store, NoStore>) {
+        self.send(host, Content::Prepared { call, store });
+    }
+
+    pub(super) fn on_delete(&mut self, request: RequestId, id: ReplicaId, force: bool) {
+        let Some(place) = self.slots.of(id) else {
+            return self.finish(request, Err(GroupsError::NoReplica(id.group)));
+        };
+        if !force && Admin::check_reset(&self.slots[place].replica.status()).is_err() {
+            return self.finish(request, Err(GroupsError::StillAMember(id.group)));
+        }
+        self.close(place);
+        self.stores.insert(id.group, Pending::Deleting(id, request));
+        self.outbox.push(GroupsOutput::DeleteStore(id));
+    }
+
+    pub(super) fn on_store_deleted(&mut self, id: ReplicaId) {
+        if let Some(&Pending::Deleting(deleted, request)) = self.stores.get(&id.group)
+            && deleted == id
+        {
+            self.stores.remove(&id.group);
+            self.finish(request, Ok(()));
+        }
+    }
+
+    /// Removes a replica. Its requests get their outcomes, and its other outputs are dropped.
+    fn close(&mut self, place: Place) {
+        let (slot, mut outputs) = (&mut self.slots[place], Vec::new());
+        let (id, partners) = (slot.id, core::mem::take(&mut slot.partners));
+        slot.give(self.now, Input::StorageFailed);
+        slot.replica.drain(&mut outputs);
+        self.usage.replace(slot.usage, Usage::default());
+        for output in outputs {
+            if output.ends_request() && !self.ends_change(place, &output) {
+                self.outbox.push(GroupsOutput::Replica(id, output));
+            }
+        }
+        self.abandon_changes(place);
+        self.set_claims(place, &partners, false);
+        self.set_permits(place, (false, false));
+        self.last_given.take_if(|last| *last == place);
+        self.schedule.clear(place);
+        self.slots.remove(place);
+    }
+
+    pub(super) fn finish(&mut self, request: RequestId, result: Result<(), GroupsError>) {
+        self.outbox.push(GroupsOutput::Done { request, result });
+    }
+}

@@ -1,0 +1,159 @@
+//! Claims, which replace the heartbeats of an idle group on hosts with many groups.
+//!
+//! Read first: `groups/link.rs`, which carries them. A leader claims to lead each of its peers. A follower claims to follow
+//! once its leader's claim is in force, so a leader stops its heartbeats only for followers that have no election timer.
+//!
+//! Invariant: claims affect timers, the refusal of votes, stepping down and the choice of a successor. No commit, read,
+//! promise or change of membership depends on them.
+
+use crate::event::LinkState;
+use crate::message::DiskHealth;
+use crate::node::parts::progress::Progress;
+use crate::quorum::Tally;
+use crate::types::{Boot, Member, Span, Term, Time};
+
+use super::follower::Follower;
+use super::{Node, Role};
+
+/// A member with which a node exchanges claims.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Partner {
+    pub(crate) member: Member,
+    pub(crate) term: Term,
+    /// The only boot of the member whose claim counts, if the node relies on the state of one.
+    pub(crate) boot: Option<Boot>,
+    /// The last state of the link that the node was given.
+    pub(crate) link: LinkState,
+    /// Whether the node makes its own claim.
+    pub(crate) claims: bool,
+}
+
+impl Node {
+    /// Returns the leader of the current term, which may be this node, followed by the peers of a leader.
+    ///
+    /// A group with leases has none, because a lease needs fresh promises.
+    pub(crate) fn partners(&self) -> impl Iterator<Item = Partner> {
+        let term = self.hard_state.term;
+        let takes_part = self.options.lease_promise == Span(0) && !self.is_over;
+        let leader = self.leader().filter(|_| takes_part).map(|member| Partner {
+            member,
+            term,
+            boot: None,
+            link: if self.is_claimed {
+                LinkState::Claimed
+            } else {
+                LinkState::Up
+            },
+            claims: matches!(&self.role, Role::Follower(it) if self.needs_no_heartbeats(it)),
+        });
+        let peers = self.role.as_leader().filter(|_| takes_part);
+        let peers = peers.into_iter().flat_map(|leader| leader.peers.iter());
+        leader
+            .into_iter()
+            .chain(peers.map(move |(member, peer)| Partner {
+                member,
+                term,
+                boot: Some(peer.boot.unwrap_or_default()),
+                link: peer.link,
+                claims: true,
+            }))
+    }
+
+    /// Returns whether a follower has nothing to learn from a heartbeat, and nothing to say in a reply.
+    fn needs_no_heartbeats(&self, follower: &Follower) -> bool {
+        let is_voter = || self.configuration().voters.contains(&self.me());
+        let aside = follower.aside.as_deref();
+        let wants_to_lead = aside.is_some_and(|it| it.ask_after.is_some() && is_voter());
+        let reported = aside.and_then(|aside| aside.reported);
+        self.is_claimed
+            && !wants_to_lead
+            && reported.is_none_or(|(fitness, _)| fitness.is_healthy)
+            && !self.rare().vacancy.holds_requests()
+            && self.is_fit()
+    }
+
+    fn is_fit(&self) -> bool {
+        self.disk_health() == DiskHealth::Healthy && !self.rare().is_wrong
+    }
+
+    pub(super) fn on_link(&mut self, member: Member, term: Term, link: LinkState, heard: Time) {
+        if term != self.hard_state.term || self.options.lease_promise > Span(0) {
+            return;
+        }
+        let (now, heard) = (self.now, heard.min(self.now));
+        if self.leader() == Some(member) {
+            self.end_claim(heard);
+            self.is_claimed = link == LinkState::Claimed;
+        } else if let Some(peer) = self.role.peer_mut(member) {
+            peer.set_link(link, heard);
+        }
+        self.wake_unless_idle(now);
+    }
+
+    /// Ends the claim of the leader, which was in force until `heard`. The election timeout runs from then.
+    pub(super) fn end_claim(&mut self, heard: Time) {
+        if core::mem::take(&mut self.is_claimed)
+            && let Role::Follower(follower) = &mut self.role
+        {
+            follower.contact = follower.contact.max(heard);
+            follower.deadline = follower.deadline.max(heard + self.timeout);
+        }
+    }
+
+    /// Returns when the timer of the role expires: that for the next heartbeat, or for the next election.
+    pub(super) const fn role_deadline(&self) -> Time {
+        match &self.role {
+            Role::Follower(_) if self.is_claimed => Time::NEVER,
+            Role::Follower(follower) => follower.deadline,
+            Role::PreCandidate(campaign) | Role::Candidate(campaign) => campaign.deadline,
+            Role::Leader(leader) => leader.heartbeat_due,
+        }
+    }
+
+    /// Returns whether claims stand for the heartbeats by which this node would know that its state is up to date.
+    pub(crate) fn is_kept_current(&self) -> bool {
+        let has_majority = self.leads().is_none() || self.has_claims_of_a_majority();
+        self.is_claimed && has_majority && self.freshness.awaits().is_none()
+    }
+
+    fn has_claims_of_a_majority(&self) -> bool {
+        let has_claim = |member| match self.peer(member) {
+            Some(peer) => peer.link == LinkState::Claimed,
+            None => member == self.me(),
+        };
+        self.configuration().tally(|it| Some(has_claim(it))) == Tally::Won
+    }
+
+    /// Returns whether this node leads, and a heartbeat would carry nothing that claims do not.
+    pub(super) fn is_idle(&self) -> bool {
+        let Some(leader) = self.role.as_leader().filter(|_| self.is_claimed) else {
+            return false;
+        };
+        let last = self.log.last().index;
+        let is_done = self.applicable() == last && leader.settled.1 == last;
+        let is_quiet = |peer: &Progress| match peer.link {
+            LinkState::Down => !self.has_answered(peer),
+            LinkState::Up => false,
+            LinkState::Claimed => peer.is_settled(),
+        };
+        is_done
+            && !leader.has_tickets()
+            && leader.departures.is_empty()
+            && leader.stays_voter
+            && self.is_fit()
+            && leader.peers.values().all(is_quiet)
+            && self.has_claims_of_a_majority()
+    }
+
+    /// Restarts the heartbeats at `due` if they have stopped and are needed. Every drain calls it, so no reason is missed.
+    #[inline]
+    pub(super) fn wake_unless_idle(&mut self, due: Time) {
+        let sleeps = matches!(&self.role, Role::Leader(it) if it.heartbeat_due == Time::NEVER);
+        if sleeps
+            && !self.is_idle()
+            && let Role::Leader(leader) = &mut self.role
+        {
+            leader.heartbeat_due = due;
+        }
+    }
+}

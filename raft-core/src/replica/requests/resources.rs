@@ -1,0 +1,56 @@
+//! The memory and the requests of a replica, for a host that shares them among many.
+
+use alloc::collections::BTreeMap;
+
+use crate::event::{Event, Input};
+use crate::node::Node;
+use crate::replica::{Replica, StateMachine};
+use crate::types::Time;
+
+use super::arena::Arena;
+
+/// Frees the node that an empty map keeps.
+pub(super) fn shrink<K, V>(map: &mut BTreeMap<K, V>) {
+    if map.is_empty() {
+        *map = BTreeMap::new();
+    }
+}
+
+impl<S: StateMachine> Replica<S> {
+    pub(crate) fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Counts a new request, unless the host has no room for it.
+    #[inline]
+    pub(crate) const fn is_within_budget(&mut self) -> bool {
+        let Some(left) = self.allowance.checked_sub(1) else {
+            return false;
+        };
+        self.allowance = left;
+        true
+    }
+
+    /// Returns the number of requests that wait for the state machine.
+    pub(crate) fn requests_for_machine(&self) -> usize {
+        self.deadlines.len() + self.held.commands()
+    }
+
+    /// Frees all memory that an idle replica does not need.
+    pub(crate) fn release_memory(&mut self, at: Time) {
+        let input = Input::ReleaseMemory;
+        self.handle(Event { at, input });
+        self.arena = Arena::default();
+        self.calls.give_back();
+        self.waiting.give_back();
+        self.held.give_back();
+        self.reads.give_back();
+        shrink(&mut self.asked);
+        shrink(&mut self.session_requests);
+        self.deadlines.shrink_to_fit();
+        self.actions.shrink_to_fit();
+        for outputs in [&mut self.refused, &mut self.begun, &mut self.results] {
+            outputs.shrink_to_fit();
+        }
+    }
+}
