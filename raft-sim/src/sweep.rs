@@ -10,7 +10,7 @@ use raft_core::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::judge::{Violation, mix};
-use crate::simulation::{Profile, Report, Scope, Verdict};
+use crate::simulation::{GROUP, Profile, Report, Scope, Verdict};
 
 /// The result of one run, written as a line of JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,6 +133,7 @@ impl Record {
             && self.planted == other.planted
             && self.nodes_asked == other.nodes_asked
             && self.time_ns == other.time_ns
+            && self.hits.contains_key(GROUP) == other.hits.contains_key(GROUP)
             && (self.from, self.to) == (other.from, other.to)
     }
 }
@@ -341,6 +342,9 @@ impl Sweep {
             let mut flags = format!(" --profile {}", record.profile);
             if let Some(nodes) = record.nodes_asked {
                 flags += &format!(" --nodes {nodes}");
+            }
+            if record.hits.contains_key(GROUP) {
+                flags += " --groups";
             }
             flags += &format!(" --time {}ms", record.time_ns / 1_000_000);
             if let Some(bug) = &record.planted {

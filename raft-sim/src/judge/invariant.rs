@@ -6,7 +6,7 @@ use raft_core::NodeId;
 
 /// Defines the invariants. Each has a code, which reports show, and a name, which programs use.
 macro_rules! rules {
-    ($($(#[$doc:meta])* $code:ident $name:ident)*) => {
+    ($($(#[$doc:meta])* $code:ident $name:ident)*; $($(#[$more:meta])* $group:ident $alias:ident)*) => {
         /// An invariant that the simulator checks.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[non_exhaustive]
@@ -14,10 +14,11 @@ macro_rules! rules {
             $($(#[$doc])* $code,)*
             /// An invariant of the user's own state machine.
             Own,
+            $($(#[$more])* $group,)*
         }
 
         impl Invariant {
-            /// All invariants.
+            /// All invariants of a single group.
             pub const ALL: [Self; 31] = [$(Self::$code,)* Self::Own];
 
             $(
@@ -26,12 +27,19 @@ macro_rules! rules {
                 pub const $name: Self = Self::$code;
             )*
 
+            $(
+                $(#[$more])*
+                #[expect(non_upper_case_globals, reason = "it names a variant")]
+                pub const $alias: Self = Self::$group;
+            )*
+
             /// Returns the code that reports show.
             #[must_use]
             pub const fn code(self) -> &'static str {
                 match self {
                     $(Self::$code => stringify!($code),)*
                     Self::Own => "own",
+                    $(Self::$group => stringify!($group),)*
                 }
             }
         }
@@ -108,7 +116,19 @@ rules! {
     /// Recovery returns a prefix of the written records that includes everything up to the last sync.
     D1 RecoversWhatWasSynced
     /// Damage is reported: damaged records are neither dropped silently nor accepted.
-    D2 DamageIsReported
+    D2 DamageIsReported;
+    /// On a host with many groups, nothing that is meant for one replica reaches another.
+    G1 ReplicasStayApart
+    /// A deleted store never returns.
+    G2 DeletedStaysDeleted
+    /// A host keeps its budgets, and an idle replica has no entries in memory.
+    G3 BudgetsHold
+    /// Without requests, linked majorities get a leader, other leaders step down, and followers catch up.
+    G4 IdleGroupsWake
+    /// Settled groups become silent, even while a host is down.
+    G5 SettledGroupsAreSilent
+    /// One stuck replica stops no other.
+    G6 StuckReplicaIsAlone
 }
 
 impl Invariant {
@@ -136,6 +156,9 @@ impl Invariant {
                 | Self::LinkedMajorityGoesOn
                 | Self::MembershipChanges
                 | Self::FollowersCatchUp
+                | Self::IdleGroupsWake
+                | Self::SettledGroupsAreSilent
+                | Self::StuckReplicaIsAlone
         )
     }
 }

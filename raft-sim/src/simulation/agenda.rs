@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use raft_core::{NodeId, Time};
+use raft_core::{GroupId, NodeId, Time};
 
 /// An action that the plan or an earlier action scheduled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,6 +20,14 @@ pub(super) enum Act {
     Agree,
     /// Copies all disks, so that a disk can go back to this moment after the faults.
     CopyDisks,
+    Create(GroupId),
+    Recreate(GroupId),
+}
+
+impl Act {
+    pub(super) const fn creates(self) -> bool {
+        matches!(self, Self::Create(_) | Self::Recreate(_))
+    }
 }
 
 /// All pending actions, and the time of the next one.

@@ -31,7 +31,7 @@ impl<S: Machine + 'static> Run<S> {
         }
         let leader = self.cluster.leader();
         let before = core::mem::replace(&mut self.aim, Aim { elections, leader });
-        if !self.plan.aims() {
+        if !self.plan.aims() || self.cluster.world.is_hosted() {
             return;
         }
         let network = &self.plan.network;

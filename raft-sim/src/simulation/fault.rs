@@ -57,6 +57,8 @@ pub enum FaultKind {
     Clone,
     /// An operator changes the membership or the leader. This is not a fault, but happens at any time.
     Order { order: Order },
+    /// An operator deletes one of many groups on all hosts, and creates it again with the same id.
+    Recreate,
 }
 
 /// A fault with its time, place and duration.
@@ -108,6 +110,7 @@ impl FaultKind {
             Self::Lies { .. } => "lying-disk",
             Self::Clone => "clone",
             Self::Order { order } => order.name(),
+            Self::Recreate => "recreate",
         }
     }
 
@@ -182,6 +185,7 @@ impl fmt::Display for Fault {
             }
             FaultKind::Clone => write!(f, "a server starts with a copy of the disk of node {node}"),
             FaultKind::Order { order } => return write!(f, "command to node {node}: {order}"),
+            FaultKind::Recreate => return write!(f, "a group is deleted and created again"),
             FaultKind::Lies { .. } => {
                 write!(
                     f,

@@ -222,7 +222,7 @@ impl<S: Machine + 'static> Run<S> {
         Span(2 * self.plan.options.election_timeout.0)
     }
 
-    fn heal(&mut self, nodes: &[NodeId]) {
+    pub(super) fn heal(&mut self, nodes: &[NodeId]) {
         let calls = &mut self.cluster.world.setup.slow_calls;
         *calls = QUICK_CALLS.min(*calls);
         // Wait until all pauses have ended.
@@ -253,6 +253,8 @@ impl<S: Machine + 'static> Run<S> {
             | Act::Restart(_)
             | Act::Hasten(_)
             | Act::CopyDisks
+            | Act::Create(_)
+            | Act::Recreate(_)
             | Act::Agree => true,
         });
         for node in nodes {
@@ -336,6 +338,10 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Whether all available members have the same log, completely committed and applied.
     pub(super) fn has_converged(&mut self) -> bool {
+        self.has_converged_without(None)
+    }
+
+    pub(super) fn has_converged_without(&self, away: Option<NodeId>) -> bool {
         let (world, Some(leader)) = (&self.cluster.world, self.leader_status()) else {
             return false;
         };
@@ -350,13 +356,14 @@ impl<S: Machine + 'static> Run<S> {
             })
         };
         // Lost stores are ignored. Their logs may end anywhere.
-        let mut members = configuration.members().into_iter();
+        let members = configuration.members().into_iter();
+        let mut members = members.filter(|member| Some(member.node) != away);
         !configuration.is_joint()
             && configuration.is_voter(leader.identity.member)
             && members.all(|member| !self.takes_part(member) || is_level(member))
     }
 
-    fn answer_everything(&mut self) {
+    pub(super) fn answer_everything(&mut self) {
         let patience = self.plan.options.request_timeout;
         // A slow call of a state machine may have begun before.
         let end = self.cluster.now() + patience + self.longest_timeout() + self.plan.slow_calls();
@@ -412,7 +419,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Checks that an available node with the highest priority becomes the leader.
-    fn let_the_willing_lead(&mut self) {
+    pub(super) fn let_the_willing_lead(&mut self) {
         if self.plan.priorities.is_empty() || self.is_over() {
             return;
         }

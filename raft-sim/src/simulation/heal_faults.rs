@@ -104,11 +104,9 @@ impl<S: Machine + 'static> Run<S> {
         self.cut(&[(node, leader)]);
         self.restart(node, is_written.then_some(&image));
         let knows = self.wait(1, |run| {
-            run.cluster.world.process(node).is_some_and(|it| {
-                it.replica.status().recovering >= Some(written)
-                    && it.inputs == 0
-                    && it.lane_is_done()
-            })
+            let world = &run.cluster.world;
+            world.status(node).and_then(|it| it.recovering) >= Some(written)
+                && (world.process(node)).is_some_and(|it| it.inputs == 0 && it.lane_is_done())
         });
         if knows && !spared.is_empty() {
             self.cluster.kill(leader);

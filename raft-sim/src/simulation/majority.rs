@@ -62,7 +62,7 @@ impl<S: Machine + 'static> Run<S> {
         nodes.filter_map(|node| judge.configuration_of(node))
     }
 
-    fn can_go_on_with(&self, nodes: &[NodeId]) -> bool {
+    pub(super) fn can_go_on_with(&self, nodes: &[NodeId]) -> bool {
         self.believed().all(|(since, configuration)| {
             let agrees = |half: &Members| half.is_empty() || self.is_majority(nodes, half, since);
             agrees(&configuration.voters) && agrees(&configuration.outgoing)

@@ -5,8 +5,10 @@ mod aim;
 mod extension;
 mod fault;
 mod fuzz;
+mod groups;
 mod heal;
 mod heal_faults;
+mod heal_groups;
 mod heal_members;
 mod heal_times;
 mod majority;
@@ -21,6 +23,7 @@ mod strike;
 mod upgrade;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use raft_core::replica::StateMachine as _;
@@ -32,7 +35,7 @@ pub use self::plan::{Asked, Plan, Scope, Target};
 pub(crate) use self::plan::{MILLI, READY, TURN};
 pub use self::profile::Profile;
 pub use self::report::{Report, Verdict};
-pub(crate) use self::run::{Course, Keep, Run};
+pub(crate) use self::run::{Course, GROUP, Keep, Run};
 pub(crate) use self::sessions::AGAIN;
 use crate::judge::Violation;
 use crate::panics::quietly;
@@ -49,6 +52,8 @@ pub struct Simulation<W> {
     workload: Arc<W>,
     scope: Scope,
     compare_interval: Span,
+    /// The fewest and the most groups, if the machines host many.
+    groups: Option<(u64, u64)>,
     /// The plan of every seed, if a fuzzer's input determines it.
     fixed: Option<Plan>,
     /// The bytes of that input for each request.
@@ -67,6 +72,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
                 profile: Profile::Tolerated,
             },
             compare_interval: Span(0),
+            groups: None,
             fixed: None,
             inputs: Arc::default(),
         }
@@ -95,6 +101,24 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         self
     }
 
+    /// Runs [many groups](raft_core::groups) on 3 to 7 hosts, or on as many as [`Simulation::nodes`] sets. Each seed draws
+    /// the number of groups from this range. All groups run the workload, and are created, moved, deleted and recreated.
+    ///
+    /// # Panics
+    ///
+    /// If the range is empty, or not within 1 to 100.
+    #[must_use]
+    pub fn groups(mut self, groups: RangeInclusive<u64>) -> Self {
+        let (fewest, most) = groups.into_inner();
+        let is_legal = 1 <= fewest && fewest <= most && most <= 100;
+        assert!(
+            is_legal,
+            "expected a range within 1..=100 groups, found {fewest}..={most}"
+        );
+        self.groups = Some((fewest, most));
+        self
+    }
+
     /// Sets the simulated time during which faults happen. The default is a minute.
     #[must_use]
     pub const fn time(mut self, time: Span) -> Self {
@@ -119,7 +143,10 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     #[must_use]
     pub fn plan(&self, seed: u64) -> Plan {
         let fixed = self.fixed.clone();
-        fixed.unwrap_or_else(|| Plan::draw(seed, &self.scope))
+        fixed.unwrap_or_else(|| match self.groups {
+            Some(groups) => Plan::draw_on_hosts(seed, &self.scope, groups),
+            None => Plan::draw(seed, &self.scope),
+        })
     }
 
     pub(crate) fn source(&self, plan: &Plan) -> RequestSource<W::Machine> {
@@ -141,7 +168,11 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
 
     pub(crate) fn setup(&self, plan: &Plan) -> Setup<W::Machine> {
         let latest = self.workload.machine().commands_version().max(1);
+        // Shrinking tries a single node without faults first, which needs no host.
+        let is_plain = plan.nodes == 1 && plan.profile == Profile::Reference;
+        let groups = self.groups.filter(|_| !is_plain);
         Setup {
+            hosting: groups.map(|groups| plan.hosting(groups)),
             nodes: plan.nodes,
             spares: plan.spares,
             options: plan.options,
@@ -152,7 +183,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             slow_calls: plan.slow_calls(),
             methods: plan.methods(),
             compare_interval: plan.compare_interval(self.compare_interval),
-            program: plan.has_upgrades().then_some(latest - 1),
+            program: (plan.has_upgrades() && groups.is_none()).then_some(latest - 1),
             disk_traits: plan.disk_traits(),
             checks_images: true,
         }

@@ -98,6 +98,10 @@ pub(super) const UPGRADE: u64 = u64::MAX - 16;
 pub(super) const PATTERNS: u64 = u64::MAX - 17;
 pub(super) const IDLE: u64 = u64::MAX - 18;
 pub(super) const IMAGES: u64 = u64::MAX - 19;
+pub(super) const MOVES: u64 = u64::MAX - 20;
+pub(super) const HOSTS: u64 = u64::MAX - 21;
+pub(super) const GROUPS: u64 = u64::MAX - 22;
+pub(super) const OUTAGE: u64 = u64::MAX - 23;
 
 /// The time by which the cluster of a plain plan has a leader, and has agreed on the version of its commands.
 pub(crate) const READY: Time = Time(1_100 * MILLI);

@@ -3,14 +3,15 @@
 //! Invariant: a run depends only on its plan.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use raft_core::replica::Command as _;
 use raft_core::wal::RecoveryError;
-use raft_core::{Alert, Bytes, HaltReason, Index, Member, NodeId, Span, Time};
+use raft_core::{Alert, Bytes, GroupId, HaltReason, Member, NodeId, Span, Time};
 
 use crate::answers::RequestOf;
-use crate::judge::Invariant;
+use crate::judge::{Invariant, Judge};
 use crate::machine::Machine;
 use crate::schedule::Recorder;
 use crate::trace::{Happening, Trace};
@@ -27,6 +28,9 @@ use super::sessions::Clients;
 
 /// The time until an operator restarts a node after a disk error.
 pub(super) const OPERATOR_DELAY: Span = Span(1_000_000_000);
+
+/// The name under which a report counts the groups on hosts.
+pub(crate) const GROUP: &str = "group";
 
 /// Records to keep in addition to the report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -78,6 +82,8 @@ pub(crate) struct Run<S: Machine + 'static> {
     pub(super) harmed: BTreeSet<NodeId>,
     /// Lost stores, which do not take part any more.
     pub(super) lost: BTreeSet<NodeId>,
+    /// Both sets for the groups that are not selected.
+    pub(super) damaged: BTreeMap<GroupId, (BTreeSet<NodeId>, BTreeSet<NodeId>)>,
     hits: BTreeMap<&'static str, u64>,
     halts: u64,
     dooms: u64,
@@ -94,14 +100,19 @@ impl<S: Machine + 'static> Run<S> {
         let mut cluster = Cluster::stopped(setup, plan.network);
         cluster.keeps_replies = false;
         cluster.listens = plan.clients > 0;
-        if !plan.has_orders() {
+        let is_hosted = cluster.world.is_hosted();
+        if !plan.has_orders() && !is_hosted {
             cluster.world.judge.fills_newcomers = false;
         }
         if keep.trace {
             cluster.start_trace();
         }
-        cluster.world.recordings.bytes_max = keep.recording_bytes;
-        if keep.schedule {
+        for group in cluster.groups() {
+            cluster.in_group(group, |it| {
+                it.world.recordings.bytes_max = keep.recording_bytes
+            });
+        }
+        if keep.schedule && !is_hosted {
             cluster.recorder = Some(Recorder::default());
         }
         Self {
@@ -113,6 +124,7 @@ impl<S: Machine + 'static> Run<S> {
             earlier_images: BTreeMap::new(),
             harmed: BTreeSet::new(),
             lost: BTreeSet::new(),
+            damaged: BTreeMap::new(),
             hits: BTreeMap::new(),
             halts: 0,
             dooms: 0,
@@ -156,13 +168,19 @@ impl<S: Machine + 'static> Run<S> {
             self.agenda.insert(asked.at, Act::Ask(place));
         }
         if self.plan.profile == Profile::Outside {
-            self.cluster.world.judge.forget_nothing();
+            self.in_each_group(|run| run.cluster.world.judge.forget_nothing());
             let mut draw = Draw::new(self.plan.seed, IMAGES);
             let at = draw.below(2) * draw.below(self.plan.time.0 + 1);
             self.agenda
                 .insert(Time(at).max(self.cluster.now()), Act::CopyDisks);
         }
-        self.agree_early();
+        if self.cluster.world.is_hosted() {
+            self.in_each_group(|run| {
+                run.hit(GROUP);
+                run.create();
+            });
+        }
+        self.in_each_group(Self::agree_early);
     }
 
     fn all(&mut self) {
@@ -172,13 +190,18 @@ impl<S: Machine + 'static> Run<S> {
             return;
         }
         // After a fault that breaks the protocol's assumptions, progress is not guaranteed.
+        let is_hosted = self.cluster.world.is_hosted();
         if self.plan.profile != Profile::Outside {
-            if !self.transfers_take_too_long() {
+            let mut heals = true;
+            self.in_each_group(|run| heals &= !run.transfers_take_too_long());
+            if heals && is_hosted {
+                self.heal_groups();
+            } else if heals {
                 self.heal_core();
                 self.heal_all();
             }
             self.extend();
-        } else if self.has_only_older_disks() {
+        } else if self.has_only_older_disks() && !is_hosted {
             self.recover_older_disks();
         }
     }
@@ -228,24 +251,29 @@ impl<S: Machine + 'static> Run<S> {
             if act == next {
                 if let Some((at, act)) = self.agenda.pop() {
                     self.cluster.world.now = at;
-                    self.act(act);
+                    self.in_group(self.group_of(act), |run| run.act(act));
                 }
             } else {
                 self.cluster.step();
             }
             self.hear();
             self.aim();
-            self.check_halts();
+            let counts = &self.cluster.world.counts;
+            let (halts, differs) = (counts.halts, counts.differences > 0);
+            if replace(&mut self.halts, halts) != halts {
+                self.in_each_group(Self::check_halts);
+            }
             self.check_dooms();
-            self.check_differences();
+            if differs {
+                self.in_each_group(Self::check_differences);
+            }
         }
     }
 
     /// Checks that no replica reports different states.
     fn check_differences(&mut self) {
         let world = &mut self.cluster.world;
-        let is_expected = world.judge.lenient || world.judge.damaged.is_some();
-        if world.counts.differences == 0 || is_expected {
+        if world.judge.lenient || world.judge.damaged.is_some() {
             return;
         }
         let mut alerts = world.alerts.iter();
@@ -261,7 +289,7 @@ impl<S: Machine + 'static> Run<S> {
         }
         self.dooms = self.cluster.world.counts.dooms;
         for node in self.cluster.nodes() {
-            let is_down = !self.cluster.is_running(node);
+            let is_down = !self.cluster.is_up(node);
             if is_down && let Some((lasts, name)) = self.doomed.remove(&node) {
                 self.hit(name);
                 self.after(lasts, Act::Restart(node));
@@ -271,10 +299,6 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Handles halted nodes as an operator would.
     fn check_halts(&mut self) {
-        if self.cluster.world.counts.halts == self.halts {
-            return;
-        }
-        self.halts = self.cluster.world.counts.halts;
         for node in self.cluster.nodes() {
             let Some(reason) = self.cluster.halted(node) else {
                 continue;
@@ -340,7 +364,9 @@ impl<S: Machine + 'static> Run<S> {
             Act::AskAt(node, op) => self.ask(node, op),
             Act::Hasten(node) => self.cluster.set_slow_disk(node, 1),
             Act::Again(first) => self.send_again(first),
-            Act::Agree => self.agree_early(),
+            Act::Agree => self.in_each_group(Self::agree_early),
+            Act::Create(_) => self.create(),
+            Act::Recreate(_) => self.recreate(),
             Act::CopyDisks => {
                 let servers = self.cluster.world.servers().iter();
                 self.earlier_images = servers.map(|it| (it.member, it.disk.image())).collect();
@@ -383,8 +409,16 @@ impl<S: Machine + 'static> Run<S> {
         *self.hits.entry(name).or_default() += 1;
     }
 
-    /// Starts a node if it is stopped and its store is not lost.
+    /// Starts a node if it is stopped, with its stores that are not lost.
     pub(super) fn start(&mut self, node: NodeId) {
+        if self.cluster.world.is_hosted() {
+            self.start_host(node);
+        } else {
+            self.start_store(node);
+        }
+    }
+
+    pub(super) fn start_store(&mut self, node: NodeId) {
         if self.cluster.is_running(node) || self.lost.contains(&node) {
             return;
         }
@@ -449,31 +483,37 @@ impl<S: Machine + 'static> Run<S> {
             ("ended-session", clients.ended),
         ];
         hits.extend(counted.into_iter().filter(|(_, count)| *count > 0));
-        let judge = &cluster.world.judge;
-        let violation = judge.violation().cloned();
-        let commits = judge.commit_index();
+        // The trace and the recordings are those of the group that has broken an invariant.
+        cluster.select(cluster.broken.unwrap_or(cluster.world.group));
+        let mut violation = cluster.violation().cloned();
+        if let Some(violation) = violation.as_mut().filter(|_| cluster.world.is_hosted()) {
+            violation.text = format!("group {}: {}", cluster.world.group, violation.text);
+        }
+        let sum = |of: fn(&Judge<S>) -> u64| cluster.worlds().map(|it| of(&it.judge)).sum();
+        let committed = sum(|judge| judge.commit_index().0);
+        let acknowledged = sum(|judge| judge.requests.acknowledged);
         let report = Report {
             seed: plan.seed,
             nodes: plan.nodes,
             profile: plan.profile,
             verdict: match &violation {
                 Some(_) => Verdict::Violation,
-                None if commits == Index(0) || judge.requests.acknowledged == 0 => Verdict::Hollow,
+                None if committed == 0 || acknowledged == 0 => Verdict::Hollow,
                 None if hits.is_empty() && plan.profile != Profile::Quiet => Verdict::Hollow,
                 None => Verdict::Clean,
             },
             violation,
-            excused: judge.excused.clone(),
+            excused: cluster.worlds().find_map(|it| it.judge.excused.clone()),
             events: cluster.events(),
             time: Span(cluster.now().0),
-            committed: commits.0,
-            acknowledged: judge.requests.acknowledged,
+            committed,
+            acknowledged,
             elections: counts.elections,
             starts: counts.starts,
             messages: counts.sent,
             alerts: counts.alerts + counts.halts,
-            checks: judge.checks,
-            remembered: judge.remembered() as u64,
+            checks: sum(|judge| judge.checks),
+            remembered: sum(|judge| judge.remembered() as u64),
             hits,
             hash: cluster.trace_hash(),
         };

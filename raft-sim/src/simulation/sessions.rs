@@ -177,7 +177,11 @@ impl Clients {
 impl<S: Machine + 'static> Run<S> {
     /// Proposes a command in its client's session, or without one if it has none.
     pub(super) fn propose(&mut self, node: NodeId, op: OpId, command: S::Command) {
-        let client = self.clients.client_of(op);
+        let world = &self.cluster.world;
+        // Among many groups only the first has sessions, and only during the faults: their repetitions are requests.
+        let has_sessions =
+            !world.is_hosted() || (world.group.0 == 0 && world.now.0 < self.plan.time.0);
+        let client = self.clients.client_of(op).filter(|_| has_sessions);
         if client.is_some_and(|client| self.clients.begin(op, client, &self.cluster)) {
             self.send(node, op, command);
             return;

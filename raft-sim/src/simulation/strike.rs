@@ -89,6 +89,9 @@ impl<S: Machine + 'static> Run<S> {
                 self.cluster.disk(node).set_lying(true);
             }
             FaultKind::Order { order } => return self.give(node, *order),
+            // The sessions of clients would go on in the successor of group 0.
+            FaultKind::Recreate if self.cluster.world.group.0 == 0 => return false,
+            FaultKind::Recreate => self.recreate(),
         }
         true
     }
@@ -100,6 +103,7 @@ impl<S: Machine + 'static> Run<S> {
             return false;
         }
         let takes = match order {
+            Order::Reset if self.cluster.world.is_hosted() => return self.delete(node, false),
             Order::Reset => return self.reset(node),
             Order::Solo => return self.solo(node),
             Order::Install { version } => return self.install(node, version),
@@ -182,7 +186,11 @@ impl<S: Machine + 'static> Run<S> {
     fn crash_while_starting(&mut self, node: NodeId, operations: u64, pattern: u64) -> bool {
         self.cluster.kill(node);
         self.cluster.perform(&Step::TurnOff { node, operations });
-        let cut_short = !self.lost.contains(&node) && self.cluster.start(node).is_err();
+        self.cluster.start_host(node);
+        let mut cut_short = false;
+        self.in_each_group(|run| {
+            cut_short |= !run.lost.contains(&node) && run.cluster.start(node).is_err();
+        });
         // The machine is off now, whether or not the recovery completed.
         self.cluster.lose_power_with(node, pattern);
         cut_short
@@ -206,6 +214,7 @@ impl<S: Machine + 'static> Run<S> {
             }
             FaultKind::Pause
             | FaultKind::Clone
+            | FaultKind::Recreate
             | FaultKind::Order { .. }
             | FaultKind::ClockJump { .. }
             | FaultKind::Crash { actions: Some(_) }

@@ -1,22 +1,24 @@
 //! Slow calls of state machines, during which the nodes go on.
 
+use raft_core::groups::GroupsInput;
 use raft_core::replica::StateMachine;
 use raft_core::{NodeId, Time};
 
 use super::mechanism::World;
-use super::server::Process;
+use super::server::Owner;
 use crate::machine::Machine;
 
-impl<S: Machine> Process<S> {
+impl<S: Machine> World<S> {
     /// Begins the calls that are due, unless earlier ones are under way.
-    pub(super) fn begin_call(&mut self) {
-        if self.replica.has_calls() {
-            self.call = self.replica.take_task();
+    pub(super) fn begin_call(&mut self, node: NodeId) {
+        if let Some(process) = self.process_mut(node)
+            && let Owner::Process(replica) = &mut process.owner
+            && replica.has_calls()
+        {
+            process.call = replica.take_task();
         }
     }
-}
 
-impl<S: Machine> World<S> {
     /// Whether a node's state machine is being called.
     pub(crate) fn is_calling(&self, node: NodeId) -> bool {
         self.process(node).is_some_and(|it| it.call.is_some())
@@ -28,20 +30,28 @@ impl<S: Machine> World<S> {
             && let Some(task) = process.call.take()
         {
             process.inputs += 1;
-            process.replica.put_back(at, task.run());
+            let done = task.run();
+            match &mut process.owner {
+                Owner::Process(replica) => replica.put_back(at, done),
+                &mut Owner::Host(id) => {
+                    // The next drain may lend the state machine again, before the checker sees it.
+                    for execution in done.machine().executions.take() {
+                        self.judge.executed(node, &execution);
+                    }
+                    self.tell_host(at, node, GroupsInput::TaskDone(id, done.into()));
+                }
+            }
             self.check_restored(node);
         }
     }
 
     /// Checks a state machine that has just restored a snapshot.
     pub(super) fn check_restored(&mut self, node: NodeId) {
-        let Some(process) = self.process_mut(node) else {
-            return;
-        };
-        let replica = &process.replica;
-        let applied = replica.status().last_applied;
-        if let Some((id, read)) = process.restoring.take_if(|(id, _)| id.index <= applied) {
-            let machine = replica.machine().image();
+        let applied = self.status(node).map(|status| status.last_applied);
+        if let Some(process) = self.process_mut(node)
+            && let Some((id, read)) = process.restoring.take_if(|it| Some(it.0.index) <= applied)
+            && let Some(machine) = self.replica(node).map(|replica| replica.machine().image())
+        {
             self.judge.restored(node, id, read, &machine);
         }
     }

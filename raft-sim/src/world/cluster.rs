@@ -6,10 +6,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt;
 
+use raft_core::groups::Packet;
 use raft_core::replica::{Replica, RequestError, SessionId, SnapshotRefusal};
 use raft_core::wal::RecoveryError;
 use raft_core::{
-    Alert, Boot, EntryId, Envelope, HaltReason, Index, NodeId, Options, Outcome, RequestId, Span,
+    Alert, Boot, EntryId, GroupId, HaltReason, Index, NodeId, Options, Outcome, RequestId, Span,
     Status, Time,
 };
 use rand_chacha::ChaCha8Rng;
@@ -31,7 +32,11 @@ use crate::trace::{Fate, Happening, Trace};
 /// An invariant checker observes all nodes. If a node breaks an invariant of Raft, the cluster panics with a
 /// description.
 pub struct Cluster<S: Machine> {
-    pub(crate) world: World<S>,
+    /// The selected group, and the other ones if the machines host many.
+    pub(crate) world: Box<World<S>>,
+    pub(super) others: Vec<Box<World<S>>>,
+    /// The first group that has broken an invariant, once another one was selected.
+    pub(crate) broken: Option<GroupId>,
     pub(super) rng: ChaCha8Rng,
     pub(crate) network: Network,
     pub(super) queue: BinaryHeap<Reverse<Scheduled>>,
@@ -79,7 +84,7 @@ pub(crate) struct OddCounts {
 /// A message in transit.
 #[derive(Clone)]
 pub(super) struct Flight {
-    pub(super) envelope: Box<Envelope>,
+    pub(super) packet: Packet,
     pub(super) to: NodeId,
     pub(super) sent: Time,
     /// The name of the message in a recorded schedule.
@@ -135,9 +140,13 @@ impl<S: Machine> Cluster<S> {
     /// Creates a cluster of which no node runs yet.
     pub(crate) fn stopped(setup: Setup<S>, network: Network) -> Self {
         let nodes = usize::try_from(setup.servers()).unwrap_or(usize::MAX);
+        let others = (1..setup.hosting.map_or(1, |hosting| hosting.groups)).map(GroupId);
+        let others = others.map(|group| World::of_group(setup.clone(), group).into());
         Self {
+            others: others.collect(),
+            broken: None,
             rng: ChaCha8Rng::seed_from_u64(setup.options.seed),
-            world: World::new(setup),
+            world: Box::new(World::new(setup)),
             network,
             queue: BinaryHeap::new(),
             scheduled: 0,
@@ -173,7 +182,6 @@ impl<S: Machine> Cluster<S> {
     /// If the node is already running, or the recovered state contradicts itself.
     pub fn start(&mut self, node: NodeId) -> Result<(), RecoveryError> {
         self.record(|| Step::Start { node });
-        self.seat_mut(node).begin();
         let at = self.local(node);
         self.world.start(at, node)?;
         self.collect(node);
@@ -203,8 +211,8 @@ impl<S: Machine> Cluster<S> {
     pub fn compare_states(&mut self, interval: Span) {
         self.world.setup.compare_interval = interval;
         for node in self.nodes() {
-            if let Some(process) = self.world.process_mut(node) {
-                process.replica.compare_states(interval);
+            if let Some(replica) = self.world.replica_mut(node) {
+                replica.compare_states(interval);
             }
             self.collect(node);
         }
@@ -267,7 +275,10 @@ impl<S: Machine> Cluster<S> {
     /// Returns the first violation of an invariant, if there is one.
     #[must_use]
     pub fn violation(&self) -> Option<&Violation> {
-        self.world.violation()
+        match self.broken {
+            Some(group) => self.worlds().find(|it| it.group == group)?.violation(),
+            None => self.world.violation(),
+        }
     }
 
     /// Returns the number of events so far, such as delivered messages, timers and syncs.
@@ -291,6 +302,7 @@ impl<S: Machine> Cluster<S> {
     /// Starts to record a trace.
     pub fn start_trace(&mut self) {
         self.world.start_trace();
+        self.others.iter_mut().for_each(|world| world.start_trace());
     }
 
     /// Runs until a node is the leader, and returns it.
@@ -363,8 +375,10 @@ impl<S: Machine> Cluster<S> {
     pub(super) fn trace_message(&mut self, flight: &Flight, fate: Option<Fate>) {
         let (to, runs) = (flight.to, self.is_running(flight.to));
         let fate = fate.unwrap_or(if runs { Fate::Delivered } else { Fate::Nobody });
-        self.world
-            .note(|| Happening::message(&flight.envelope, to, flight.sent, fate));
+        if let Packet::Group(envelope) = &flight.packet {
+            self.world
+                .note(|| Happening::message(envelope, to, flight.sent, fate));
+        }
     }
 
     pub(super) fn record(&mut self, step: impl FnOnce() -> Step) {

@@ -5,7 +5,8 @@
 
 use std::cmp::Reverse;
 
-use raft_core::{Boot, Input, NodeId, RequestId, Span, Time};
+use raft_core::groups::{GroupsInput, Packet};
+use raft_core::{Boot, GroupId, Input, NodeId, RequestId, Span, Time};
 
 use super::clock::LocalClock;
 use super::cluster::Cluster;
@@ -21,10 +22,6 @@ pub(super) struct Seat {
     pub(super) tick: Option<Time>,
     /// The last deadline that expired, and how often it did.
     met: (Time, u32),
-    lane: Option<Boot>,
-    drain: Option<Boot>,
-    snapshots: Option<Boot>,
-    call: Option<Boot>,
     pub(super) paused_until: Time,
     /// The factor by which the disk is slower than others.
     pub(super) slow: u64,
@@ -44,7 +41,7 @@ pub(super) enum What {
     Deliver(u32),
     Tick(NodeId),
     /// An event of one boot of a node.
-    Process(NodeId, Boot, Work),
+    Process(GroupId, NodeId, Boot, Work),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,6 +69,9 @@ impl PartialOrd for Scheduled {
 const FULL_RETRY: Span = Span::from_millis(200);
 /// How often the same deadline may expire. Several timers can have the same deadline.
 const MET_MAX: u32 = 16;
+/// How often a host may be drained in one millisecond.
+const DRAINS_MAX: u32 = 500;
+const MILLI: u64 = 1_000_000;
 /// The longest time that reading entries from the log takes.
 const READ_MAX: Span = Span(100_000);
 
@@ -82,21 +82,17 @@ impl Seat {
             ..Self::default()
         }
     }
+}
 
-    /// Starts a process. Pending events of the earlier one are dropped here, because an emptied store counts its
-    /// boots from the beginning again.
-    pub(super) const fn begin(&mut self) {
-        (self.lane, self.drain, self.snapshots, self.call) = (None, None, None, None);
-    }
-
-    /// Returns the boot for which work is scheduled, if it is of a kind that is scheduled only once at a time.
-    const fn scheduled(&mut self, work: Work) -> Option<&mut Option<Boot>> {
-        match work {
-            Work::Lane => Some(&mut self.lane),
-            Work::Drain => Some(&mut self.drain),
-            Work::Snapshots => Some(&mut self.snapshots),
-            Work::Call => Some(&mut self.call),
-            Work::Trouble(..) => None,
+impl Work {
+    /// Returns its bit in `Process::scheduled`, if it is of a kind that is scheduled only once at a time.
+    const fn bit(self) -> u8 {
+        match self {
+            Self::Lane => 1,
+            Self::Drain => 2,
+            Self::Snapshots => 4,
+            Self::Call => 8,
+            Self::Trouble(..) => 0,
         }
     }
 }
@@ -116,12 +112,12 @@ impl<S: Machine> Cluster<S> {
         match what {
             What::Deliver(slot) => self.deliver(slot),
             What::Tick(node) => self.tick(node),
-            What::Process(node, boot, work) => {
+            What::Process(group, node, boot, work) => self.in_group(group, |it| {
                 // The boot may be over, or the node paused.
-                if self.boot(node) == Some(boot) && !self.postponed(node, what) {
-                    self.work(node, work);
+                if it.boot(node) == Some(boot) && !it.postponed(node, what) {
+                    it.work(node, work);
                 }
-            }
+            }),
         }
         true
     }
@@ -158,19 +154,29 @@ impl<S: Machine> Cluster<S> {
         if self.postponed(to, What::Deliver(slot)) {
             return;
         }
-        let Some(flight) = self.flights[place].take() else {
+        let Some(mut flight) = self.flights[place].take() else {
             return;
         };
         self.free.push(slot);
         self.count(1, to);
-        self.trace_message(&flight, None);
-        if let Some(message) = flight.name {
+        if let Some(message) = flight.name.take() {
             self.record(|| Step::Deliver { message });
         }
         let at = self.local(to);
-        let input = Input::Receive(flight.envelope);
-        self.world.handle(at, to, input);
-        self.settle(to);
+        let group = match &flight.packet {
+            Packet::Group(envelope) => envelope.from.group,
+            Packet::Host(_) => self.world.group,
+        };
+        self.in_group(group, |it| {
+            it.trace_message(&flight, None);
+            match flight.packet {
+                Packet::Group(envelope) => it.world.handle(at, to, Input::Receive(envelope)),
+                packet @ Packet::Host(_) => {
+                    it.world.tell_host(at, to, GroupsInput::Receive(packet))
+                }
+            }
+            it.settle(to);
+        });
     }
 
     fn work(&mut self, node: NodeId, work: Work) {
@@ -190,7 +196,9 @@ impl<S: Machine> Cluster<S> {
                 (6, step)
             }
         };
-        self.seat_mut(node).scheduled(work).and_then(Option::take);
+        if let Some(process) = self.world.process_mut(node) {
+            process.scheduled &= !work.bit();
+        }
         self.count(kind, node);
         self.perform(&step);
         if work == Work::Drain {
@@ -211,8 +219,13 @@ impl<S: Machine> Cluster<S> {
         self.seat_mut(node).tick = None;
         let at = self.local(node);
         let deadline = self.world.next_deadline(node);
-        if let Some(deadline) = deadline.filter(|deadline| *deadline <= at) {
-            self.meet(node, deadline);
+        let deadline = deadline.filter(|deadline| *deadline <= at);
+        if deadline.is_some() && self.world.is_hosted() {
+            self.meet(node, Time(at.0 / MILLI), DRAINS_MAX);
+            self.count(3, node);
+            self.drain_host(node);
+        } else if let Some(deadline) = deadline {
+            self.meet(node, deadline, MET_MAX);
             self.count(3, node);
             self.record(|| Step::Timeout { node });
             self.world.handle(at, node, Input::Tick);
@@ -223,10 +236,10 @@ impl<S: Machine> Cluster<S> {
     }
 
     /// Checks that an expired deadline changes. Otherwise a node would keep its processor busy.
-    fn meet(&mut self, node: NodeId, deadline: Time) {
+    fn meet(&mut self, node: NodeId, deadline: Time, most: u32) {
         let met = &mut self.seat_mut(node).met;
         *met = (deadline, if met.0 == deadline { met.1 + 1 } else { 1 });
-        if met.1 > MET_MAX {
+        if met.1 > most {
             let text = format!("its timer expired {} times with the same deadline", met.1);
             self.world.report(node, Invariant::BoundedMemory, text);
         }
@@ -234,6 +247,9 @@ impl<S: Machine> Cluster<S> {
 
     /// Processes a node's new inputs, immediately or together with others that arrive soon.
     pub(super) fn settle(&mut self, node: NodeId) {
+        if self.world.is_hosted() {
+            return self.collect(node);
+        }
         if self.network.batch_max == 0 {
             self.record(|| Step::Drain { node });
             self.world.drain(node);
@@ -251,7 +267,7 @@ impl<S: Machine> Cluster<S> {
         let mut sent = core::mem::take(&mut self.world.effects.sent);
         self.hash = mix(self.hash, sent.len() as u64);
         for envelope in sent.drain(..) {
-            self.transmit(envelope);
+            self.transmit(Packet::Group(envelope));
         }
         self.world.effects.sent = sent;
         for (op, result) in self.world.effects.replies.drain(..) {
@@ -287,18 +303,19 @@ impl<S: Machine> Cluster<S> {
 
     /// Schedules work of a running node after `takes` nanoseconds, unless it is scheduled already.
     fn plan(&mut self, node: NodeId, work: Work, takes: impl FnOnce(&mut Self) -> u64) {
-        if let Some(boot) = self.boot(node)
-            && let Some(scheduled) = self.seat_mut(node).scheduled(work)
-            && scheduled.replace(boot) != Some(boot)
+        if let Some(process) = self.world.process_mut(node)
+            && process.scheduled & work.bit() == 0
         {
+            process.scheduled |= work.bit();
+            let boot = process.boot;
             let at = self.now() + Span(takes(self));
-            self.schedule(at, What::Process(node, boot, work));
+            self.schedule(at, What::Process(self.world.group, node, boot, work));
         }
     }
 
     /// Schedules the ends of what the lanes and the state machine of a node are doing.
     fn schedule_work(&mut self, node: NodeId) {
-        let Some(process) = self.world.process(node) else {
+        let Some(process) = self.world.process(node).filter(|it| !it.is_stuck) else {
             return;
         };
         let (snapshots, calls) = (process.snapshots.is_busy(), process.call.is_some());
@@ -339,9 +356,15 @@ impl<S: Machine> Cluster<S> {
         let Some(deadline) = self.world.next_deadline(node) else {
             return;
         };
-        let now = self.now();
+        let is_hosted = self.world.is_hosted();
+        let soonest = self.now()
+            + if is_hosted {
+                self.draw_drain()
+            } else {
+                Span(1)
+            };
         let seat = self.seat_mut(node);
-        let at = seat.clock.when(deadline).max(Time(now.0 + 1));
+        let at = seat.clock.when(deadline).max(soonest);
         // A timer that fires too early is scheduled again.
         if seat.tick.is_none_or(|tick| at < tick) {
             seat.tick = Some(at);

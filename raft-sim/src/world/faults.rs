@@ -4,7 +4,7 @@ use raft_core::{NodeId, Span, Time};
 use rand_core::Rng;
 
 use super::cluster::Cluster;
-use crate::machine::Machine;
+use crate::machine::{Machine, place};
 use crate::schedule_line::Step;
 use crate::trace::Happening;
 
@@ -13,7 +13,16 @@ impl<S: Machine> Cluster<S> {
     pub(crate) fn perform(&mut self, step: &Step) {
         self.record(|| step.clone());
         let at = self.local(step.node());
-        self.world.step(at, step).expect("only a start can fail");
+        let perform = |it: &mut Self| it.world.step(at, step).expect("only a start can fail");
+        let ends = matches!(step, Step::Kill { .. } | Step::LosePower { .. });
+        // The stores of a host share its power and its space.
+        if !ends && !matches!(step, Step::TurnOff { .. } | Step::Room { .. }) {
+            return perform(self);
+        }
+        for group in self.groups() {
+            self.in_group(group, perform);
+        }
+        self.world.hosts[place(step.node())].take_if(|_| ends);
     }
 
     /// Kills the process. Its writes stay in the page cache.

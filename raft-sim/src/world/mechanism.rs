@@ -21,10 +21,12 @@ use raft_core::{
 
 use super::alone::{AloneCounts, Leaving};
 use super::disk::{DiskTraits, MemoryDisk};
+use super::hosts::{Host, Hosting};
+use super::lifecycle::ORDERS_OF_GROUP;
 use super::machine_store::MachineStore;
 use super::programs::Agreements;
 use super::recordings::Recordings;
-use super::server::{Process, Server};
+use super::server::{Owner, Process, Server};
 use super::snapshot_lane::SnapshotLane;
 use super::subscribers::{BUDGETS, Subscriber};
 use crate::answers::Answers;
@@ -91,6 +93,11 @@ pub(crate) struct World<S: Machine> {
     /// The world time, which no node sees.
     pub(crate) now: Time,
     pub(super) servers: Vec<Server<S>>,
+    pub(crate) group: GroupId,
+    /// The process of each machine, if the machines host many groups.
+    pub(super) hosts: Vec<Option<Host<S>>>,
+    /// The stores that were deleted or lost on hosts.
+    pub(crate) deleted: BTreeSet<Member>,
     /// The cluster that is checked.
     pub(super) cluster: ClusterId,
     /// The cluster that was created last, even if it has no members.
@@ -156,6 +163,17 @@ pub(crate) struct Setup<S: Machine> {
     /// Whether images are checked from the start. Otherwise that begins with the first snapshot, so that a machine without
     /// proper images can be tested in a cluster that takes none.
     pub(crate) checks_images: bool,
+    pub(crate) hosting: Option<Hosting>,
+}
+
+impl<S: Machine> Clone for Setup<S> {
+    fn clone(&self) -> Self {
+        Self {
+            priorities: self.priorities.clone(),
+            hooks: self.hooks.clone(),
+            ..*self
+        }
+    }
 }
 
 impl<S: Machine> Setup<S> {
@@ -178,6 +196,7 @@ impl<S: Machine> Setup<S> {
             wal_options: WAL_OPTIONS,
             hooks: Arc::new(Idle(S::default)),
             checks_images: false,
+            hosting: None,
         }
     }
 
@@ -217,9 +236,26 @@ pub(super) fn create(
     Wal::create(disk, identity, begins)
 }
 
+/// Returns the replica of a process, or of its host.
+pub(super) fn replica_of<'a, S: Machine>(
+    process: &'a Process<S>,
+    host: Option<&'a Host<S>>,
+) -> Option<&'a Replica<Watched<S>>> {
+    match &process.owner {
+        Owner::Process(replica) => Some(replica),
+        Owner::Host(id) => host?.groups.replica(*id),
+    }
+}
+
 impl<S: Machine> World<S> {
     /// Creates the servers of a new cluster, none of them running.
-    pub(crate) fn new(mut setup: Setup<S>) -> Self {
+    pub(crate) fn new(setup: Setup<S>) -> Self {
+        Self::of_group(setup, GroupId(0))
+    }
+
+    /// The same for one of many groups. On hosts, it has no stores and no cluster yet.
+    pub(super) fn of_group(mut setup: Setup<S>, group: GroupId) -> Self {
+        let cluster = setup.hosting.map_or(CLUSTER, |_| ClusterId::NONE);
         let nodes = (1..=setup.servers()).map(NodeId);
         let members: Vec<Member> = nodes.map(|node| member(node, 0)).collect();
         let voters = members.iter().filter(|member| member.node.0 <= setup.nodes);
@@ -233,10 +269,13 @@ impl<S: Machine> World<S> {
                 (&nobody, ClusterId::NONE)
             };
             let mut disk = MemoryDisk::with(setup.disk_traits);
-            create(&mut disk, *member, cluster, begins)
-                .expect("a log can be created on an empty disk");
+            if setup.hosting.is_none() {
+                create(&mut disk, *member, cluster, begins)
+                    .expect("a log can be created on an empty disk");
+            }
             Server::new(*member, disk, setup.program)
         });
+        let servers = servers.collect();
         setup.options.check_invariants = true;
         let reference = setup.hooks.reference();
         let own = setup.hooks.fresh().commands_version();
@@ -244,15 +283,18 @@ impl<S: Machine> World<S> {
         judge.machines.checks_images = setup.checks_images;
         Self {
             now: Time(1),
-            servers: servers.collect(),
-            cluster: CLUSTER,
+            servers,
+            group,
+            hosts: members.iter().map(|_| None).collect(),
+            deleted: BTreeSet::new(),
+            cluster,
             last_cluster: CLUSTER,
             leaving: BTreeMap::new(),
             left: BTreeSet::new(),
             alone: BTreeMap::new(),
             judge,
             orders: BTreeMap::new(),
-            last_order: ORDERS,
+            last_order: ORDERS + group.0 * ORDERS_OF_GROUP,
             carried_out: None,
             given_up: None,
             removed: BTreeSet::new(),
@@ -391,9 +433,15 @@ impl<S: Machine> World<S> {
                 replica.compare_states(self.setup.compare_interval);
                 let admin =
                     Admin::new(&options, Span(LEADER_TIMEOUTS * options.election_timeout.0));
+                let stored = replica.machine().durable();
+                let begun = (boot, stored.map_or(Index(0), |it| it.applied.index));
+                let owner = match self.host_mut(node) {
+                    Some(host) => Owner::Host(host.insert(at, replica).expect("the host has room")),
+                    None => Owner::Process(Box::new(replica)),
+                };
                 let server = self.server_mut(node);
                 server.halted = None;
-                server.process = Some(Process::new(replica, admin, wal, snapshots, boot));
+                server.process = Some(Process::new(owner, admin, wal, snapshots, begun));
                 self.drain(node);
             }
             Err(RestoreError::ProgramOutdated { agreed, known }) => {
@@ -436,7 +484,7 @@ impl<S: Machine> World<S> {
 
     /// Kills the process. Its writes stay in the page cache.
     pub(crate) fn kill(&mut self, node: NodeId) {
-        self.effects.died = self.server(node).process.is_some();
+        self.effects.died |= self.server(node).process.is_some();
         self.end(node, "killed");
     }
 
@@ -466,10 +514,9 @@ impl<S: Machine> World<S> {
         let is_at_rest = |process: &&Process<S>| {
             server.death.is_none() && process.inputs == 0 && process.lane_is_done()
         };
-        let Some(process) = process.filter(is_at_rest) else {
+        let Some(status) = process.filter(is_at_rest).and_then(|_| self.status(node)) else {
             return;
         };
-        let status = process.replica.status();
         let votes = status.configuration.is_voter(status.identity.member);
         if !votes && status.configured.index <= status.commit_index {
             let since = status.configured.index;
@@ -479,9 +526,8 @@ impl<S: Machine> World<S> {
 
     /// Returns a running node's replica for a new input.
     pub(super) fn given(&mut self, node: NodeId) -> Option<&mut Replica<Watched<S>>> {
-        let process = self.process_mut(node)?;
-        process.inputs += 1;
-        Some(&mut process.replica)
+        self.process_mut(node)?.inputs += 1;
+        self.replica_mut(node)
     }
 
     /// Passes an input to a node. Its actions follow with the next drain.
@@ -491,10 +537,14 @@ impl<S: Machine> World<S> {
         self.judge.given(node, at, &input);
         if let Some(process) = self.process_mut(node) {
             (process.inputs, process.now) = (process.inputs + 1, at);
-            process.replica.handle(Event { at, input });
-            if leases && let Some(token) = process.replica.leadership(at).token {
-                self.judge.acts(node, token);
-            }
+        }
+        if self.is_hosted() {
+            self.handle_at_host(at, node, input);
+        } else if let Some(replica) = self.replica_mut(node) {
+            replica.handle(Event { at, input });
+        }
+        if leases && let Some(token) = self.replica(node).and_then(|it| it.leadership(at).token) {
+            self.judge.acts(node, token);
         }
         if is_tick {
             self.poll_helpers(at, node);
@@ -540,12 +590,16 @@ impl<S: Machine> World<S> {
 
     /// Requests a snapshot as an operator.
     pub(crate) fn snapshot(&mut self, at: Time, node: NodeId) -> RequestId {
-        self.last_order += 1;
-        let request = RequestId(self.last_order);
+        let request = self.next_order();
         if let Some(replica) = self.given(node) {
             replica.snapshot(at, request);
         }
         request
+    }
+
+    pub(super) const fn next_order(&mut self) -> RequestId {
+        self.last_order += 1;
+        RequestId(self.last_order)
     }
 
     /// Completes the log lane's present work, and starts the waiting work.
@@ -626,7 +680,14 @@ impl<S: Machine> World<S> {
 
     /// Returns the replica of a running node.
     pub(crate) fn replica(&self, node: NodeId) -> Option<&Replica<Watched<S>>> {
-        Some(&self.process(node)?.replica)
+        replica_of(self.process(node)?, self.hosts[place(node)].as_ref())
+    }
+
+    pub(super) fn replica_mut(&mut self, node: NodeId) -> Option<&mut Replica<Watched<S>>> {
+        match &mut self.servers[place(node)].process.as_mut()?.owner {
+            Owner::Process(replica) => Some(replica),
+            Owner::Host(id) => self.hosts[place(node)].as_mut()?.groups.replica_mut(*id),
+        }
     }
 
     /// Returns the status of a running node.
@@ -655,9 +716,12 @@ impl<S: Machine> World<S> {
 
     /// Returns the node's next deadline, in its local time.
     pub(crate) fn next_deadline(&self, node: NodeId) -> Option<Time> {
+        if let Some(groups) = self.host(node) {
+            return Some(groups.next_deadline());
+        }
         let process = self.process(node)?;
         let deadlines = [
-            process.replica.next_deadline(),
+            self.replica(node)?.next_deadline(),
             process.admin.next_deadline(),
             process.snapshots.backoff.next_deadline(),
         ];

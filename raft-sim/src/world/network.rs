@@ -1,6 +1,7 @@
 //! Faults of the network, and the state of its links.
 
-use raft_core::{Body, Envelope, NodeId, Span, Time};
+use raft_core::groups::Packet;
+use raft_core::{Body, NodeId, Span, Time};
 
 use super::cluster::Flight;
 use crate::machine::place;
@@ -151,8 +152,8 @@ impl Links {
     /// Returns the time at which a message has left the sender, or `None` if the queue of the link is full.
     /// `cost` is the nanoseconds per byte.
     pub(super) fn departure(&mut self, now: Time, flight: &Flight, cost: u64) -> Option<Time> {
-        let place = self.place(flight.envelope.from.member.node, flight.to);
-        let takes = bytes_of(&flight.envelope).saturating_mul(cost);
+        let place = self.place(flight.packet.sender(), flight.to);
+        let takes = bytes_of(&flight.packet).saturating_mul(cost);
         let departure = Time(self.busy[place].max(now).0.saturating_add(takes));
         // An idle link takes a message of any size.
         if self.busy[place] > now && departure - now > QUEUE_MAX {
@@ -167,8 +168,11 @@ impl Links {
 const QUEUE_MAX: Span = Span::from_millis(200);
 
 /// Returns the approximate size of a message.
-fn bytes_of(envelope: &Envelope) -> u64 {
+fn bytes_of(packet: &Packet) -> u64 {
     const HEADER_BYTES: u64 = 48;
+    let Packet::Group(envelope) = packet else {
+        return HEADER_BYTES;
+    };
     #[expect(
         clippy::wildcard_enum_match_arm,
         reason = "only what carries payload is worth telling apart"

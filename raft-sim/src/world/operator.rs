@@ -2,15 +2,17 @@
 //!
 //! Invariant: the checker learns of a new store or cluster before it has any effect.
 
-use raft_core::replica::{AdminStep, RequestError};
+use raft_core::replica::{Admin, AdminStep, RequestError};
 use raft_core::wal::{self, Wal};
 use raft_core::{
     ChangeRefusal, ClusterId, Configuration, EntryId, Input, LogReadOutcome, Member, NodeId,
-    Outcome, Persist, PersistId, ReadLog, ReadTicket, Rejection, RequestId, SnapshotMark, Time,
+    Outcome, Persist, PersistId, ReadLog, ReadTicket, Rejection, RequestId, SnapshotMark, Status,
+    Time,
 };
 
 use super::disk::MemoryDisk;
 use super::mechanism::{World, create};
+use super::server::Owner;
 use crate::judge::Invariant;
 use crate::machine::Machine;
 use crate::order::{Order, member};
@@ -19,9 +21,11 @@ use crate::trace::Happening;
 impl<S: Machine> World<S> {
     /// Sends an operator's command to a node.
     pub(crate) fn order(&mut self, at: Time, node: NodeId, order: Order) -> RequestId {
-        self.last_order += 1;
-        let request = RequestId(self.last_order);
+        let request = self.next_order();
         self.note(|| Happening::remark(node, format!("operator command: {order}")));
+        if self.order_at_host(at, node, request, order) {
+            return request;
+        }
         let mut next = self.server(node).member;
         if matches!(order, Order::Reset | Order::Solo) {
             let server = self.server_mut(node);
@@ -51,9 +55,8 @@ impl<S: Machine> World<S> {
                 Some(Input::ChangeMembership { change, .. })
                     if matches!(order, Order::Attach { .. }) =>
                 {
-                    let process = self.process_mut(node).expect("the node runs");
-                    let step =
-                        (process.admin).attach(at, &process.replica.status(), request, change);
+                    let (admin, status) = self.admin(node).expect("the node runs");
+                    let step = admin.attach(at, &status, request, change);
                     self.take_step(at, node, request, step);
                 }
                 Some(input) => self.handle(at, node, input),
@@ -140,9 +143,11 @@ impl<S: Machine> World<S> {
 
     /// Continues with delayed failures of snapshots, and with attachments that wait.
     pub(super) fn poll_helpers(&mut self, at: Time, node: NodeId) {
-        while let Some(process) = self.process_mut(node) {
-            process.snapshots.backoff.poll(&mut process.replica, at);
-            let Some((request, step)) = process.admin.poll(at, &process.replica.status()) else {
+        while let Some(process) = self.process_mut(node)
+            && let Owner::Process(replica) = &mut process.owner
+        {
+            process.snapshots.backoff.poll(replica, at);
+            let Some((request, step)) = process.admin.poll(at, &replica.status()) else {
                 return;
             };
             self.take_step(at, node, request, step);
@@ -161,12 +166,24 @@ impl<S: Machine> World<S> {
         {
             self.given_up = Some(request);
         }
-        let Some(process) = self.process_mut(node) else {
+        let Some(at) = self.process(node).map(|process| process.now) else {
             return;
         };
-        let (at, status) = (process.now, process.replica.status());
-        if let Some(step) = process.admin.finished(at, &status, request, result) {
+        let step = match self.admin(node) {
+            Some((admin, status)) => admin.finished(at, &status, request, result),
+            None => Some(AdminStep::Answer(result)),
+        };
+        if let Some(step) = step {
             self.take_step(at, node, request, step);
+        }
+    }
+
+    /// Returns the helper for attachments with the status of its node, unless a host has them.
+    fn admin(&mut self, node: NodeId) -> Option<(&mut Admin, Status<'_>)> {
+        let process = self.process_mut(node)?;
+        match &process.owner {
+            Owner::Process(replica) => Some((&mut process.admin, replica.status())),
+            Owner::Host(_) => None,
         }
     }
 

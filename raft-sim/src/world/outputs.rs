@@ -9,26 +9,38 @@ use raft_core::{
     RoleKind,
 };
 
-use super::mechanism::{ORDERS, World};
+use super::mechanism::{ORDERS, World, replica_of};
 use crate::judge::{Answer, mix};
 use crate::machine::{Machine, OpId, Watched, place};
 use crate::trace::Happening;
 
 impl<S: Machine> World<S> {
-    /// Checks and executes all pending actions of a node.
+    /// Checks and executes all pending actions of a node. A host drains its replicas itself.
     pub(crate) fn drain(&mut self, node: NodeId) {
+        if self.is_hosted() {
+            return;
+        }
         let mut outputs = core::mem::take(&mut self.outputs);
-        if let Some(process) = self.process_mut(node) {
-            process.replica.drain(&mut outputs);
-            if let Some(state) = process.replica.take_frozen() {
-                process.snapshots.jobs.push_back(SnapshotJob::Hash(state));
+        if let Some(replica) = self.replica_mut(node) {
+            replica.drain(&mut outputs);
+            if let Some(state) = replica.take_frozen() {
+                self.add_job(node, SnapshotJob::Hash(state));
             }
             self.judge_outputs(node, &outputs);
-            self.check_agreed(node);
+            self.begin_call(node);
         }
-        if let Some(process) = self.process_mut(node) {
-            process.inputs = 0;
-            process.begin_call();
+        self.outputs = self.carry_out_all(node, outputs);
+    }
+
+    /// Executes checked actions until the process ends, and returns their memory.
+    pub(super) fn carry_out_all(
+        &mut self,
+        node: NodeId,
+        mut outputs: Vec<Output<Watched<S>>>,
+    ) -> Vec<Output<Watched<S>>> {
+        match self.process_mut(node) {
+            Some(process) => process.inputs = 0,
+            None => outputs.clear(),
         }
         for output in outputs.drain(..) {
             if self.is_time_to_die(node) {
@@ -38,25 +50,32 @@ impl<S: Machine> World<S> {
             if let Output::Action(Action::Send(envelope)) = output {
                 self.judge.sending(node, &envelope);
                 self.counts.sent += 1;
+                self.server_mut(node).sent += 1;
                 self.effects.sent.push(envelope);
             } else if !self.carry_out(node, output) {
                 break;
             }
         }
-        outputs.clear();
-        self.outputs = outputs;
         self.serve_due();
+        outputs
     }
 
-    fn judge_outputs(&mut self, node: NodeId, outputs: &[Output<Watched<S>>]) {
+    pub(super) fn judge_outputs(&mut self, node: NodeId, outputs: &[Output<Watched<S>>]) {
         let place = place(node);
         let Some(process) = &self.servers[place].process else {
             return;
         };
-        let status = process.replica.status();
+        let Some(replica) = replica_of(process, self.hosts[place].as_ref()) else {
+            return;
+        };
+        let status = replica.status();
         let judge = &mut self.judge;
         let mut leaving = self.leaving.get_mut(&node);
         let cluster = status.identity.cluster;
+        if self.cluster == ClusterId::NONE {
+            // Hosts choose the id of a new cluster.
+            self.cluster = cluster;
+        }
         if cluster != ClusterId::NONE && cluster != self.cluster && leaving.is_none() {
             judge.estrange(node);
         }
@@ -94,8 +113,8 @@ impl<S: Machine> World<S> {
         }
         let indexes = status.commit_index.0 << 32 | status.last.index.0;
         self.effects.state = mix(status.term.0, indexes);
-        if !process.replica.is_calling() {
-            for execution in process.replica.machine().executions.take() {
+        if !replica.is_calling() {
+            for execution in replica.machine().executions.take() {
                 judge.executed(node, &execution);
             }
         }
@@ -103,6 +122,7 @@ impl<S: Machine> World<S> {
             trace.observe(self.now, node, &status);
             self.note_applied();
         }
+        self.check_agreed(node);
     }
 
     /// Executes one action. Returns false if the process ended.
@@ -145,16 +165,18 @@ impl<S: Machine> World<S> {
                 return false;
             }
             Output::Snapshot { request, result } => self.effects.snapshots.push((request, result)),
+            Output::Action(Action::CompactLog(log)) => self.lane_push(node, LogTask::Compact(log)),
+            Output::Action(Action::Wipe { store }) => self.lane_push(node, LogTask::Wipe(store)),
+            Output::Action(_) => unreachable!("the simulator does not handle this action"),
             output @ (Output::TakeSnapshot { .. }
             | Output::RestoreSnapshot { .. }
             | Output::ReadChunk(_)
             | Output::BeginReceive { .. }
             | Output::WriteChunk { .. }
             | Output::FinishReceive { .. }
-            | Output::RetainSnapshots { .. }) => self.move_snapshot(node, output),
-            Output::Action(Action::CompactLog(log)) => self.lane_push(node, LogTask::Compact(log)),
-            Output::Action(Action::Wipe { store }) => self.lane_push(node, LogTask::Wipe(store)),
-            Output::Action(_) => unreachable!("the simulator does not handle this action"),
+            | Output::RetainSnapshots { .. }) => {
+                self.add_job(node, output.into_snapshot_job().expect("a snapshot job"));
+            }
         }
         true
     }

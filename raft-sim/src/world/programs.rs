@@ -78,16 +78,16 @@ impl<S: Machine> World<S> {
 
     /// Checks that a node has adopted the agreement that is in force at its last applied entry.
     pub(super) fn check_agreed(&mut self, node: NodeId) {
-        let Some(process) = &self.server(node).process else {
+        let Some(replica) = self.replica(node) else {
             return;
         };
         // A machine with its own store starts with a later state than its node. One that is being called may be ahead.
-        if self.setup.keeps_state || process.replica.is_calling() {
+        if self.setup.keeps_state || replica.is_calling() {
             return;
         }
-        let applied = process.replica.status().last_applied;
-        let found = process.replica.agreed_version();
-        let machine = process.replica.machine().agreed;
+        let applied = replica.status().last_applied;
+        let found = replica.agreed_version();
+        let machine = replica.machine().agreed;
         let Some(expected) = self.judge.agreed_at(node, applied) else {
             return;
         };

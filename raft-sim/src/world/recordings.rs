@@ -6,7 +6,6 @@ use raft_core::record::Occasion;
 use raft_core::{Bytes, NodeId, Time};
 
 use super::mechanism::World;
-use super::server::Process;
 use crate::machine::Machine;
 
 /// The recordings of all processes that have ended.
@@ -20,8 +19,7 @@ pub(crate) struct Recordings {
 impl<S: Machine> World<S> {
     /// Keeps the recording of a process that is about to end.
     pub(super) fn keep_recording(&mut self, node: NodeId, why: &str) {
-        let process = self.server(node).process.as_ref();
-        if let Some(recording) = process.and_then(|process| saved(process, why)) {
+        if let Some(recording) = self.saved(node, why) {
             self.recordings.ended.push((node, recording));
         }
     }
@@ -29,16 +27,13 @@ impl<S: Machine> World<S> {
     /// Returns the recording of each process in the order of their ends, and then those of the running ones.
     pub(crate) fn take_recordings(&mut self) -> Vec<(NodeId, Bytes)> {
         let mut all = take(&mut self.recordings.ended);
-        let running = self.servers().iter().filter_map(|server| {
-            let recording = saved(server.process.as_ref()?, "the run ended")?;
-            Some((server.member.node, recording))
-        });
-        all.extend(running);
+        let saved = |node| Some((node, self.saved(node, "the run ended")?));
+        all.extend(self.nodes().filter_map(saved));
         all
     }
-}
 
-fn saved<S: Machine>(process: &Process<S>, why: &str) -> Option<Bytes> {
-    let pieces = process.replica.recording(&Occasion::new(why, Time(0), 0))?;
-    Some(pieces.concat().into())
+    fn saved(&self, node: NodeId, why: &str) -> Option<Bytes> {
+        let occasion = Occasion::new(why, Time(0), 0);
+        Some(self.replica(node)?.recording(&occasion)?.concat().into())
+    }
 }

@@ -6,7 +6,8 @@
 
 use std::collections::VecDeque;
 
-use raft_core::replica::{Admin, Replica, StateMachine, Task};
+use raft_core::groups::{GroupsInput, ReplicaId};
+use raft_core::replica::{Admin, Replica, Task};
 use raft_core::wal::{DiskError, LogTask, Wal};
 use raft_core::{
     Boot, EntryId, HaltReason, Index, Input, LogReadOutcome, Member, PersistId, ReadLog,
@@ -30,6 +31,10 @@ pub(crate) struct Server<S: Machine> {
     pub(crate) program: Program,
     /// The seed of the node's election timeouts, if it differs from that of the options.
     pub(crate) seed: Option<u64>,
+    /// The number of messages that it has sent.
+    pub(crate) sent: u64,
+    /// Completions for a deleted replica, which arrive once it has a successor.
+    pub(super) late: Vec<GroupsInput<Watched<S>>>,
 }
 
 /// A scheduled crash of a process, with or without a power failure of its machine.
@@ -41,9 +46,20 @@ pub struct Death {
     pub power: Option<u64>,
 }
 
-/// A running process of a server.
+/// The place of a replica.
+pub(super) enum Owner<S: Machine> {
+    Process(Box<Replica<Watched<S>>>),
+    /// The host also has the helpers for snapshots and attachments.
+    Host(ReplicaId),
+}
+
+/// A running process of a server, or the part of a host's process that serves one replica.
 pub(crate) struct Process<S: Machine> {
-    pub(crate) replica: Replica<Watched<S>>,
+    pub(super) owner: Owner<S>,
+    /// The kinds of work whose ends are scheduled, as bits.
+    pub(super) scheduled: u8,
+    /// Whether its lanes and its state machine hang.
+    pub(crate) is_stuck: bool,
     pub(super) admin: Admin,
     /// The time of the latest input, on the clock of the node.
     pub(super) now: Time,
@@ -95,21 +111,25 @@ impl<S: Machine> Server<S> {
             changes: 0,
             program: Program { version, since },
             seed: None,
+            sent: 0,
+            late: Vec::new(),
         }
     }
 }
 
 impl<S: Machine> Process<S> {
-    pub(crate) fn new(
-        replica: Replica<Watched<S>>,
+    pub(super) fn new(
+        owner: Owner<S>,
         admin: Admin,
         wal: Wal<MemoryDisk>,
         snapshots: SnapshotLane<S>,
-        boot: Boot,
+        (boot, since): (Boot, Index),
     ) -> Self {
         Self {
-            since: (replica.machine().durable()).map_or(Index(0), |it| it.applied.index),
-            replica,
+            owner,
+            scheduled: 0,
+            is_stuck: false,
+            since,
             admin,
             now: Time(0),
             call: None,

@@ -6,14 +6,16 @@
 
 use std::collections::VecDeque;
 
-use raft_core::replica::{Output, SnapshotBackoff, SnapshotDone, SnapshotJob};
+use raft_core::groups::GroupsInput;
+use raft_core::replica::{SnapshotBackoff, SnapshotDone, SnapshotJob};
 use raft_core::wal::{DiskError, SnapshotStore};
 use raft_core::{NodeId, Options, Time};
 
 use super::disk::MemoryDisk;
 use super::mechanism::World;
+use super::server::Owner;
 use crate::judge::ImageOf;
-use crate::machine::{Machine, Watched};
+use crate::machine::Machine;
 use crate::trace::Happening;
 
 /// A server's snapshots, and the waiting jobs.
@@ -45,15 +47,15 @@ impl<S: Machine> SnapshotLane<S> {
 
 impl<S: Machine> World<S> {
     /// Adds a replica's snapshot job, after checking it.
-    pub(super) fn move_snapshot(&mut self, node: NodeId, output: Output<Watched<S>>) {
-        if let Output::TakeSnapshot { snapshot, image } = &output {
+    pub(super) fn add_job(&mut self, node: NodeId, job: SnapshotJob<ImageOf<S>>) {
+        if let SnapshotJob::Take(snapshot, image) = &job {
             self.judge.freezing(node, snapshot, image);
         }
         if let Some(process) = self.process_mut(node) {
-            if let Output::RestoreSnapshot { snapshot } = &output {
-                process.since = process.since.max(snapshot.id.index);
+            if let SnapshotJob::Restore(id) = &job {
+                process.since = process.since.max(id.index);
             }
-            process.snapshots.jobs.extend(output.into_snapshot_job());
+            process.snapshots.jobs.push_back(job);
         }
     }
 
@@ -74,7 +76,10 @@ impl<S: Machine> World<S> {
         if let SnapshotDone::Restored(id, Ok(image)) = &done {
             process.restoring = Some((*id, hasher.machine(image.machine())));
         }
-        lane.backoff.report(&mut process.replica, at, done);
+        match &mut process.owner {
+            Owner::Process(replica) => lane.backoff.report(replica, at, done),
+            &mut Owner::Host(id) => self.tell_host(at, node, GroupsInput::SnapshotDone(id, done)),
+        }
         if is_restored {
             self.check_restored(node);
         }

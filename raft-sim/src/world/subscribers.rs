@@ -113,7 +113,7 @@ impl<S: Machine> World<S> {
         answer: &Answer,
     ) -> Option<(Invariant, String)> {
         let (process, status) = (self.process(node)?, self.status(node)?);
-        let (replica, cluster) = (&process.replica, status.identity.cluster);
+        let (replica, cluster) = (self.replica(node)?, status.identity.cluster);
         let own = |index| Position::after(status.identity, index);
         let (applied, is_own) = (own(status.last_applied), after.cluster == cluster);
         let known = self.judge.events_after(after)?;
@@ -141,7 +141,9 @@ impl<S: Machine> World<S> {
         let (end, commit) = (batch.end, own(self.judge.commit_index()));
         let limit = CUT_OFF_TIMEOUTS * self.setup.options.election_timeout.0;
         let found = (batch.events.iter()).map(|it| (it.position, &it.key, &it.value));
-        let is_stale = replica.staleness(at).is_none_or(|age| age.0 > limit);
+        // On hosts, pulses keep a node with a leader up to date.
+        let is_linked = self.is_hosted() && status.leader.is_some();
+        let is_stale = !is_linked && replica.staleness(at).is_none_or(|age| age.0 > limit);
         if !is_own || replica.is_wrong() || !(after..=commit).contains(&end) {
             let text = "is served by another cluster or a wrong state, or is sent back or beyond the commit index";
             Some((Invariant::EqualLogsEqualStates, text.into()))

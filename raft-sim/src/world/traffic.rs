@@ -1,6 +1,7 @@
 //! Message transport between nodes, with its faults.
 
-use raft_core::{Bytes, ClusterId, Envelope, NodeId, Span, Term, Time, codec};
+use raft_core::groups::Packet;
+use raft_core::{ClusterId, NodeId, Span, Term, Time};
 use rand_core::Rng;
 
 use super::cluster::{Cluster, Flight};
@@ -17,13 +18,16 @@ const ENCODED_ONE_IN: u64 = 64;
 const REFUSED_ONE_IN: u64 = 8;
 
 impl<S: Machine> Cluster<S> {
-    pub(super) fn transmit(&mut self, envelope: Box<Envelope>) {
-        let from = envelope.from.member.node;
+    pub(super) fn transmit(&mut self, packet: Packet) {
+        let from = packet.sender();
         let chosen = || self.rng.next_u64() & 1 == 0;
-        let to = self.links.place_of(envelope.to.node, chosen);
-        let name = self.recorder.as_mut().map(|r| r.name(&envelope));
+        let to = self.links.place_of(packet.to(), chosen);
+        let name = match &packet {
+            Packet::Group(envelope) => self.recorder.as_mut().map(|r| r.name(envelope)),
+            Packet::Host(_) => None,
+        };
         let mut flight = Flight {
-            envelope,
+            packet,
             to,
             sent: self.now(),
             name,
@@ -46,7 +50,7 @@ impl<S: Machine> Cluster<S> {
             return;
         }
         if (chance / 1_000_000).is_multiple_of(ENCODED_ONE_IN) {
-            *flight.envelope = through_bytes(&flight.envelope);
+            flight.packet = through_bytes(&flight.packet);
         }
         let spread = network.delay_max - network.delay_min + 1;
         if chance / 1_000 % 1_000 < network.repeated_per_mille {
@@ -86,7 +90,8 @@ impl<S: Machine> Cluster<S> {
         if let Some(boot) = self.boot(whom) {
             let chance = self.rng.next_u64();
             let after = Span((chance >> 8) % (1 + self.network.delay_max));
-            let told = What::Process(whom, boot, Work::Trouble(peer, trouble(chance)));
+            let work = Work::Trouble(peer, trouble(chance));
+            let told = What::Process(self.world.group, whom, boot, work);
             self.schedule(self.now() + after, told);
         }
     }
@@ -126,7 +131,7 @@ impl<S: Machine> Cluster<S> {
         if (chance >> 8) % 1_000 < network.old_per_mille {
             let number = (chance >> 20) % self.old.len() as u64;
             let old = self.old[place(NodeId(1 + number))].clone();
-            if !self.links.is_cut(old.envelope.from.member.node, old.to) {
+            if !self.links.is_cut(old.packet.sender(), old.to) {
                 self.odd.old += 1;
                 self.fly(old, network.delay_min);
             }
@@ -135,20 +140,19 @@ impl<S: Machine> Cluster<S> {
             self.odd.stray += 1;
             let mut stray = flight.clone();
             stray.name = None;
-            if chance & 1 == 0 {
-                stray.envelope.from.cluster = ClusterId(0xbad);
-            } else if chance & 14 == 0 {
+            match &mut stray.packet {
+                Packet::Group(it) if chance & 1 == 0 => it.from.cluster = ClusterId(0xbad),
                 // The sender has reached the last term, or its memory is corrupted.
-                stray.envelope.term = Term(u64::MAX);
-            } else {
-                let nodes = self.seats.len() as u64;
-                stray.to = NodeId(1 + (chance >> 32) % nodes);
+                Packet::Group(it) if chance & 14 == 0 => it.term = Term(u64::MAX),
+                Packet::Group(_) | Packet::Host(_) => {
+                    stray.to = NodeId(1 + (chance >> 32) % self.seats.len() as u64);
+                }
             }
             self.fly(stray, network.delay_min);
         }
         if (chance >> 16) % 1_000 < network.flipped_per_mille {
             self.odd.flipped += 1;
-            flip_a_bit(&flight.envelope, chance >> 24);
+            flip_a_bit(&flight.packet, chance >> 24);
             self.trace_message(flight, Some(Fate::Refused));
             return false;
         }
@@ -156,28 +160,26 @@ impl<S: Machine> Cluster<S> {
     }
 }
 
-fn frame(envelope: &Envelope) -> Vec<u8> {
+fn frame(packet: &Packet) -> Vec<u8> {
     let mut frame = Vec::new();
-    codec::encode_control(envelope, &mut frame);
-    codec::encode_bulk(&envelope.body, &mut frame);
+    packet.encode(&mut frame);
     frame
 }
 
 /// Returns a message after encoding and decoding it.
-fn through_bytes(envelope: &Envelope) -> Envelope {
-    let bytes = Bytes::from(frame(envelope));
-    let decoded = codec::decode_envelope(&bytes).expect("an encoded message can be decoded");
-    assert_eq!(&decoded, envelope, "decoding restores the message");
+fn through_bytes(packet: &Packet) -> Packet {
+    let decoded = Packet::decode(&frame(packet).into()).expect("an encoded message can be decoded");
+    assert_eq!(&decoded, packet, "decoding restores the message");
     decoded
 }
 
 /// Decodes a message with a flipped bit. A frame's checksum detects every single flipped bit, so this only tests
 /// that decoding does not panic.
-fn flip_a_bit(envelope: &Envelope, chance: u64) {
-    let mut frame = frame(envelope);
+fn flip_a_bit(packet: &Packet, chance: u64) {
+    let mut frame = frame(packet);
     let bit = chance % (frame.len() as u64 * 8);
     if let Some(byte) = frame.get_mut(usize::try_from(bit / 8).unwrap_or(0)) {
         *byte ^= 1 << (bit % 8);
     }
-    let _ = codec::decode_envelope(&Bytes::from(frame));
+    let _ = Packet::decode(&frame.into());
 }

@@ -1,10 +1,14 @@
 //! Options shared by the subcommands that run seeds.
 
+use std::ops::RangeInclusive;
+
 use raft_core::Span;
 use raft_sim::{Profile, RegisterWorkload, Simulation};
 
 use crate::Failure;
 use crate::text::{number, time};
+
+pub(crate) const GROUPS: RangeInclusive<u64> = 2..=30;
 
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "scope")]
@@ -28,6 +32,9 @@ pub(crate) struct Arguments {
     /// Let the replicas compare their states every simulated second; a difference is a violation.
     #[arg(long)]
     compare: bool,
+    /// Run 2 to 30 groups on hosts that share links and faults; --nodes is then the number of hosts, by default 3 to 7.
+    #[arg(long)]
+    pub(crate) groups: bool,
     #[command(flatten)]
     pub(crate) planting: Planting,
 }
@@ -43,6 +50,9 @@ impl Arguments {
         }
         if let Some(interval) = self.compare_interval() {
             simulation = simulation.comparing(interval);
+        }
+        if self.groups {
+            simulation = simulation.groups(GROUPS);
         }
         Ok(simulation)
     }

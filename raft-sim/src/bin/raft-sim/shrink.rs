@@ -117,6 +117,9 @@ fn test(arguments: &Arguments, shrunk: &Shrunk, schedule: &Schedule) -> String {
         if let Some(nodes) = arguments.scope.nodes {
             body += &format!("\n        .nodes({nodes})");
         }
+        if arguments.scope.groups {
+            body += &format!("\n        .groups({:?})", scope::GROUPS);
+        }
         if let Some(interval) = arguments.scope.compare_interval() {
             body += &format!("\n        .comparing(raft_core::Span({}))", interval.0);
         }

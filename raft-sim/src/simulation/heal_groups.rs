@@ -1,0 +1,226 @@
+//! The end of a run with many groups: they recover, fall silent, and survive the loss of a host (G3 to G6).
+//!
+//! Invariant: no group gets a request while it has to wake or to fall silent, because requests hide missing wake-ups.
+
+use std::collections::BTreeMap;
+
+use raft_core::{GroupId, Index, NodeId, RoleKind, Span};
+
+use super::fault::{Fault, FaultKind};
+use super::plan::{OUTAGE, Target};
+use super::run::Run;
+use crate::judge::Invariant;
+use crate::machine::Machine;
+use crate::order::Order;
+use crate::workload::Draw;
+
+/// The number of times in which a settled group may prove to be silent. Each lasts four election timeouts.
+const WINDOWS: u64 = 20;
+
+impl<S: Machine + 'static> Run<S> {
+    pub(super) fn heal_groups(&mut self) {
+        self.in_each_group(|run| run.note("everything heals, and requests end"));
+        self.agenda.retain(|(_, act)| act.creates());
+        self.cluster.links.mend_all();
+        self.in_each_group(|run| run.heal(&run.cluster.nodes()));
+        self.in_each_group(Self::recover_group);
+        self.in_each_group(Self::tidy_group);
+        self.fall_silent(None);
+        let mut draw = Draw::new(self.plan.seed, OUTAGE);
+        let host = NodeId(draw.between(1, self.plan.nodes));
+        self.lose_host(host, &mut draw);
+        self.fall_silent(None);
+        self.get_stuck(host);
+    }
+
+    /// Checks that the selected group converges. One that has lost too many stores is created again first.
+    fn recover_group(&mut self) {
+        let settles = |run: &mut Self| run.patiently(|run| run.is_led_without(None));
+        let mut has_settled = settles(self);
+        let is_new = self.cluster.world.judge.commit_index() == Index(0);
+        let may_be_lost = is_new || !self.can_go_on_with(&self.cluster.nodes());
+        let has_lost_stores = !self.cluster.world.deleted.is_empty() || !self.lost.is_empty();
+        if !has_settled && may_be_lost && has_lost_stores && !self.is_over() {
+            self.hit("lost-group");
+            self.recreate();
+            self.patiently(|run| run.cluster.world.judge.commit_index() == Index(0));
+            has_settled = settles(self);
+        }
+        let text = "a healed group without requests has no leader, or its logs do not converge";
+        self.require(has_settled, Invariant::IdleGroupsWake, text);
+        self.answer_everything();
+    }
+
+    /// Removes the members of the selected group that have no store, and deletes the stores that are no members.
+    fn tidy_group(&mut self) {
+        self.patiently(|run| run.is_led_without(None));
+        let members = |run: &Self| run.leader_status().map(|it| it.configuration.members());
+        for member in members(self).unwrap_or_default() {
+            if !self.takes_part(member) && !self.is_over() {
+                self.carry_out(Order::Remove { node: member.node });
+            }
+        }
+        let Some(members) = members(self) else {
+            return;
+        };
+        for node in self.cluster.nodes() {
+            if !members.contains(&self.cluster.world.server(node).member) {
+                self.delete(node, true);
+            }
+        }
+        self.let_the_willing_lead();
+    }
+
+    /// Whether the selected group has exactly one leader, and all of its members have caught up, apart from one host.
+    fn is_led_without(&self, host: Option<NodeId>) -> bool {
+        self.leaders() == 1 && self.cluster.leader() != host && self.has_converged_without(host)
+    }
+
+    fn leaders(&self) -> usize {
+        let world = &self.cluster.world;
+        let statuses = world.nodes().filter_map(|node| world.status(node));
+        statuses.filter(|it| it.role == RoleKind::Leader).count()
+    }
+
+    fn hosts_but(&self, host: Option<NodeId>) -> Vec<NodeId> {
+        let nodes = self.cluster.world.nodes();
+        nodes.filter(|node| Some(*node) != host).collect()
+    }
+
+    /// Lets a host fail while the groups are idle, writes to some of them, and lets it return when they are idle again.
+    fn lose_host(&mut self, host: NodeId, draw: &mut Draw) {
+        let (way, others) = (draw.below(5), self.hosts_but(Some(host)));
+        let (inbound, outbound) = (way != 3, way != 4);
+        let kind = match way {
+            0 => FaultKind::Crash { actions: None },
+            1 => FaultKind::PowerLoss {
+                actions: None,
+                pattern: draw.number(),
+            },
+            _ => FaultKind::Isolate { inbound, outbound },
+        };
+        let fault = Fault::new(self.cluster.now(), Target::Node(host), kind, Span(0));
+        self.begin(self.plan.faults.len(), &fault);
+        self.in_each_group(|run| {
+            let goes_on = run.can_go_on_with(&others);
+            let has_woken = run.can_go_on_with(&[host])
+                || run.patiently(|run| {
+                    if goes_on {
+                        run.is_led_without(Some(host))
+                    } else {
+                        run.leaders() == 0
+                    }
+                });
+            let text = format!("host {host} has failed, and an idle group does not react");
+            run.require(has_woken, Invariant::IdleGroupsWake, &text);
+        });
+        self.in_each_group(|run| {
+            if draw.percent(50) && run.can_go_on_with(&others) && !run.commits_something(&others) {
+                run.require(
+                    false,
+                    Invariant::CommitsProposals,
+                    "a linked majority does not commit",
+                );
+            }
+        });
+        // A host that can send asks for votes, and gets replies. A node of a higher priority goes on asking to lead.
+        if outbound && self.plan.priorities.is_empty() {
+            self.fall_silent(Some(host));
+        }
+        self.wait(2, |_| false);
+        self.end(host, &fault);
+        self.in_each_group(|run| {
+            let has_woken = run.patiently(|run| run.is_led_without(None));
+            let text = format!("host {host} has returned, and an idle group does not catch up");
+            run.require(has_woken, Invariant::IdleGroupsWake, &text);
+        });
+        self.in_each_group(Self::let_the_willing_lead);
+    }
+
+    /// Checks that each group with a majority falls silent and frees its entries, unless its state machine needs the time.
+    fn fall_silent(&mut self, failed: Option<NodeId>) {
+        let (setup, hosts) = (&self.cluster.world.setup, self.hosts_but(failed));
+        if setup.options.lease_promise > Span(0) || setup.compare_interval > Span(0) {
+            return;
+        }
+        // The groups that have not been silent yet, with their commit index and their number of messages.
+        let mut noisy: BTreeMap<GroupId, _> = self.cluster.groups().map(|it| (it, None)).collect();
+        for _ in 0..WINDOWS {
+            noisy.retain(|group, before| {
+                self.in_group(*group, |run| {
+                    run.can_go_on_with(&hosts) && run.is_noisy(&hosts, before)
+                })
+            });
+            if noisy.is_empty() || self.is_over() {
+                return;
+            }
+            self.wait(2, |_| false);
+        }
+        if let Some((group, _)) = noisy.pop_first() {
+            let text = "a settled group does not fall silent";
+            self.in_group(group, |run| {
+                run.report(Invariant::SettledGroupsAreSilent, text)
+            });
+        }
+    }
+
+    /// Whether these hosts have sent messages of the selected group since the last look, and it has committed nothing.
+    fn is_noisy(&mut self, hosts: &[NodeId], before: &mut Option<(Index, u64)>) -> bool {
+        let world = &self.cluster.world;
+        let sent = hosts.iter().map(|host| world.server(*host).sent).sum();
+        let now = (world.judge.commit_index(), sent);
+        let statuses = hosts.iter().filter_map(|host| world.status(*host));
+        let is_freed = statuses.into_iter().all(|status| status.tail_bytes == 0);
+        let text = "an idle replica keeps entries in memory";
+        self.require(
+            *before != Some(now) || is_freed,
+            Invariant::BudgetsHold,
+            text,
+        );
+        before
+            .replace(now)
+            .is_none_or(|before| before.0 == now.0 && before.1 < now.1)
+    }
+
+    /// Lets one replica of a host hang with requests and snapshots. Another one must still commit and take a snapshot.
+    fn get_stuck(&mut self, host: NodeId) {
+        let worlds = self
+            .cluster
+            .worlds()
+            .filter(|it| it.process(host).is_some());
+        let groups: Vec<GroupId> = worlds.map(|world| world.group).collect();
+        let [stuck, .., other] = groups[..] else {
+            return;
+        };
+        self.in_group(stuck, |run| {
+            run.commits_something(&[host]);
+            if let Some(process) = run.cluster.world.process_mut(host) {
+                process.is_stuck = true;
+            }
+            for _ in 0..20 {
+                run.cluster.snapshot(host);
+                let op = run.next_command();
+                run.ask(host, op);
+                run.run_until(
+                    run.cluster.now() + run.plan.options.heartbeat_interval,
+                    |_| false,
+                );
+            }
+        });
+        self.in_group(other, |run| {
+            let commits = run.commits_something(&[host]);
+            let applied = run.cluster.world.status(host).map(|it| it.last_applied);
+            run.cluster.snapshot(host);
+            let is_taken = run.patiently(|run| {
+                run.cluster
+                    .world
+                    .status(host)
+                    .and_then(|it| Some(it.snapshot?.index))
+                    >= applied
+            });
+            let text =
+                format!("the replica of group {stuck} on host {host} hangs, and stops this one");
+            run.require(commits && is_taken, Invariant::StuckReplicaIsAlone, &text);
+        });
+    }
+}

@@ -1,0 +1,260 @@
+//! Hosts with many groups: the replicas of a machine live in one [`Groups`], and each group has its own [`World`].
+//!
+//! A cluster works on its selected group. The hosts, the time and the counts move to whichever world is selected, so all
+//! code for a single group also runs here.
+//!
+//! Invariant: only [`Cluster::select`] changes the selected group for longer than a call.
+
+use std::mem::{swap, take};
+
+use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, Packet, ReplicaId};
+use raft_core::replica::{Output, SnapshotJob};
+use raft_core::{Action, GroupId, Input, NodeId, Span, Time};
+use rand_core::Rng;
+
+use super::cluster::Cluster;
+use super::lifecycle::group_of_order;
+use super::mechanism::World;
+use super::server::Owner;
+use crate::judge::{ImageOf, Invariant};
+use crate::machine::{Machine, Watched, place};
+
+/// The groups of a cluster, and the options of its hosts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Hosting {
+    pub(crate) groups: u64,
+    pub(crate) options: GroupsOptions,
+}
+
+/// The running process of a machine with many groups.
+pub(crate) struct Host<S: Machine> {
+    pub(super) groups: Groups<Watched<S>>,
+    /// Requests to create and to delete stores, which take some time.
+    chores: Vec<GroupsOutput<Watched<S>>>,
+}
+
+/// The outputs of one replica in a drain of its host.
+type Turn<S> = (Vec<Output<Watched<S>>>, Vec<SnapshotJob<ImageOf<S>>>);
+
+/// The shortest time between two drains of a host.
+const DRAIN: Span = Span(1_000);
+
+impl<S: Machine> World<S> {
+    pub(crate) const fn is_hosted(&self) -> bool {
+        self.setup.hosting.is_some()
+    }
+
+    pub(super) fn host(&self, node: NodeId) -> Option<&Groups<Watched<S>>> {
+        Some(&self.hosts.get(place(node))?.as_ref()?.groups)
+    }
+
+    pub(super) fn host_mut(&mut self, node: NodeId) -> Option<&mut Groups<Watched<S>>> {
+        Some(&mut self.hosts.get_mut(place(node))?.as_mut()?.groups)
+    }
+
+    /// Returns the id of a node's running replica on its host.
+    pub(super) fn id(&self, node: NodeId) -> Option<ReplicaId> {
+        match self.process(node)?.owner {
+            Owner::Host(id) => Some(id),
+            Owner::Process(_) => None,
+        }
+    }
+
+    pub(super) fn tell_host(&mut self, at: Time, node: NodeId, input: GroupsInput<Watched<S>>) {
+        if let Some(groups) = self.host_mut(node) {
+            groups.handle(at, input);
+        }
+    }
+
+    /// Passes an input of a node to its host.
+    pub(super) fn handle_at_host(&mut self, at: Time, node: NodeId, input: Input) {
+        if let Input::Receive(envelope) = input {
+            let is_meant = envelope.to == self.server(node).member;
+            let input = GroupsInput::Receive(Packet::Group(envelope));
+            if is_meant {
+                self.tell_host(at, node, input);
+            } else {
+                self.tell_in_vain(at, node, input);
+            }
+        } else if let Input::PeerDown { peer } = input {
+            self.tell_host(at, node, GroupsInput::HostDown(peer.node));
+        } else if let Some(id) = self.id(node) {
+            self.tell_host(at, node, GroupsInput::Replica(id, input));
+        }
+    }
+
+    /// Gives a host an input for a replica that it does not have, and checks that no other one reacts (G1).
+    fn tell_in_vain(&mut self, at: Time, node: NodeId, input: GroupsInput<Watched<S>>) {
+        let ready = |world: &Self| world.host(node).map(|groups| groups.status().ready);
+        let before = ready(self);
+        self.tell_host(at, node, input);
+        // Disks of the profile `outside` bring old stores back.
+        if ready(self) > before
+            && self
+                .id(node)
+                .is_some_and(|id| id.store == self.server(node).member.store)
+        {
+            let text = "its replica gets a message or a completion of another one".to_string();
+            self.report(node, Invariant::ReplicasStayApart, text);
+        }
+    }
+
+    /// Checks and executes the outputs of a replica. Then the completions for its predecessor arrive.
+    fn end_turn(&mut self, at: Time, node: NodeId, (outputs, jobs): Turn<S>) {
+        self.judge_outputs(node, &outputs);
+        jobs.into_iter().for_each(|job| self.add_job(node, job));
+        self.carry_out_all(node, outputs);
+        for input in take(&mut self.server_mut(node).late) {
+            self.tell_in_vain(at, node, input);
+        }
+    }
+}
+
+impl<S: Machine> Cluster<S> {
+    /// Returns all groups; a cluster without hosts has one.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + use<S> {
+        (0..=self.others.len() as u64).map(GroupId)
+    }
+
+    /// Returns the worlds of all groups.
+    pub(crate) fn worlds(&self) -> impl Iterator<Item = &World<S>> {
+        [&self.world]
+            .into_iter()
+            .chain(&self.others)
+            .map(|it| &**it)
+    }
+
+    /// Selects a group, and returns the one that was selected.
+    #[inline]
+    pub(crate) fn select(&mut self, group: GroupId) -> GroupId {
+        let before = self.world.group;
+        if let Some(other) = self.others.iter_mut().find(|it| it.group == group) {
+            if self.world.violation().is_some() {
+                self.broken.get_or_insert(before);
+            }
+            other.take_over(&mut self.world);
+            swap(other, &mut self.world);
+        }
+        before
+    }
+
+    /// Does some work with a group selected.
+    #[inline]
+    pub(crate) fn in_group(&mut self, group: GroupId, work: impl FnOnce(&mut Self)) {
+        let before = self.select(group);
+        work(self);
+        self.select(before);
+    }
+
+    /// Whether the process of a machine runs, with or without a replica of the selected group.
+    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+        self.is_running(node) || self.world.host(node).is_some()
+    }
+
+    /// Starts the process of a host without replicas, unless it runs.
+    pub(crate) fn start_host(&mut self, node: NodeId) {
+        let Some(hosting) = self.world.setup.hosting.filter(|_| !self.is_up(node)) else {
+            return;
+        };
+        let (at, seed) = (self.local(node), self.rng.next_u64().into());
+        let mut groups = Groups::new(at, node, hosting.options, seed).expect("legal options");
+        groups.set_hosts(&self.nodes());
+        let chores = Vec::new();
+        self.world.hosts[place(node)] = Some(Host { groups, chores });
+        self.schedule_tick(node);
+    }
+
+    /// Returns the time until a host with new inputs is drained.
+    pub(super) fn draw_drain(&mut self) -> Span {
+        Span(DRAIN.0 + self.draw(self.network.batch_max + 1))
+    }
+
+    /// Drains a host, and carries out its outputs. If it dies among those of one replica, that replica came last.
+    pub(super) fn drain_host(&mut self, node: NodeId) {
+        let (at, mut outputs) = (self.local(node), Vec::new());
+        let Some(host) = &mut self.world.hosts[place(node)] else {
+            return;
+        };
+        host.groups.handle(at, GroupsInput::Tick);
+        host.groups.drain(&mut outputs);
+        let chores = take(&mut host.chores);
+        let (selected, mut turn, mut death) = (self.world.group, Turn::<S>::default(), None);
+        let mut task = None;
+        for output in outputs.into_iter().chain(chores) {
+            #[expect(clippy::wildcard_enum_match_arm, reason = "the rest concerns stores")]
+            match output {
+                GroupsOutput::Send(Packet::Group(envelope)) => {
+                    turn.0.push(Output::Action(Action::Send(envelope)));
+                }
+                GroupsOutput::Send(packet) => self.transmit(packet),
+                // The clients of a deleted replica are gone, like those of one that has crashed.
+                GroupsOutput::Replica(id, _)
+                    if self
+                        .world
+                        .host(node)
+                        .and_then(|it| it.replica(id))
+                        .is_none() => {}
+                GroupsOutput::Replica(_, output) => turn.0.push(output),
+                GroupsOutput::Snapshot(_, job) => turn.1.push(job),
+                GroupsOutput::Task(_, calls) => task = Some(*calls),
+                GroupsOutput::Drained(id) => {
+                    self.select(id.group);
+                    let (dooms, doom) = (self.world.counts.dooms, self.world.server(node).death);
+                    if let Some(process) = self.world.process_mut(node) {
+                        process.call = process.call.take().or(task.take());
+                    }
+                    self.world.end_turn(at, node, take(&mut turn));
+                    death = death.or(doom.filter(|_| self.world.counts.dooms > dooms));
+                    task = None;
+                    self.collect(node);
+                }
+                GroupsOutput::Done { request, result } => {
+                    self.select(group_of_order(request));
+                    self.world.end_order(request, result);
+                }
+                chore => self.do_chore(node, chore),
+            }
+        }
+        self.select(selected);
+        self.check_budgets(node);
+        match death.map(|death| death.power) {
+            Some(Some(pattern)) => self.lose_power_with(node, pattern),
+            Some(None) => self.kill(node),
+            None => self.schedule_tick(node),
+        }
+    }
+
+    /// Creates or deletes a store, now or in a later drain.
+    fn do_chore(&mut self, node: NodeId, chore: GroupsOutput<Watched<S>>) {
+        let (at, is_later) = (self.local(node), self.draw(2) == 0);
+        if let Some(host) = self.world.hosts[place(node)].as_mut().filter(|_| is_later) {
+            host.chores.push(chore);
+        } else if let GroupsOutput::CreateStore(identity) = chore {
+            self.select(identity.group);
+            self.world.create_store(at, identity);
+        } else if let GroupsOutput::DeleteStore(id) = chore {
+            self.select(id.group);
+            self.world.discard_store(node);
+            self.world
+                .tell_host(at, node, GroupsInput::StoreDeleted(id));
+        }
+    }
+
+    /// Checks the number of snapshots that a host takes at the same time (G3).
+    fn check_budgets(&mut self, node: NodeId) {
+        let processes = self.worlds().filter_map(|world| world.process(node));
+        let jobs = processes.flat_map(|process| &process.snapshots.jobs);
+        let taken = jobs
+            .filter(|job| matches!(job, SnapshotJob::Take(..)))
+            .count();
+        let limit = self
+            .world
+            .setup
+            .hosting
+            .map(|it| it.options.snapshots_taken_max);
+        if let Some(limit) = limit.filter(|limit| taken > *limit as usize) {
+            let text = format!("takes {taken} snapshots at the same time, limit {limit}");
+            self.world.report(node, Invariant::BudgetsHold, text);
+        }
+    }
+}
