@@ -261,6 +261,35 @@ fn a_server_accepts_writes_again_when_its_disk_has_space() {
     assert_eq!(taken.0, 3);
 }
 
+/// Regression: after space was freed, a snapshot that had not fitted still waited for its next attempt. Meanwhile the log filled
+/// the disk again, and the node refused writes although its data was far below the limit.
+#[test]
+fn a_snapshot_that_did_not_fit_is_taken_as_soon_as_there_is_space() {
+    for is_log_full in [false, true] {
+        let network = Network::new().unwrap();
+        let disk = Scarce::new(Network::init(&[NodeId(1)]).unwrap().remove(0));
+        let mut options = soon_full();
+        // The least delay of the next attempt.
+        options.node.request_timeout = Span::from_millis(3_600_000);
+        let started = network.start(options, disk.clone(), Counter::default());
+        let server = started.unwrap();
+        let client = server.client();
+        add(&client, 1);
+        disk.full.store(true, Ordering::SeqCst);
+        // A write that finds no space has no reply, so nothing waits for one.
+        let writer = client.to_async();
+        eventually("a failed snapshot", || {
+            drop([(); 50].map(|()| writer.propose(Serde(0))));
+            let status = server.status()?;
+            (status.disk == "full" || !is_log_full).then_some(status.snapshot_failure?)
+        });
+        disk.full.store(false, Ordering::SeqCst);
+        eventually("a snapshot", || {
+            server.status()?.snapshot_failure.is_none().then_some(())
+        });
+    }
+}
+
 /// Regression: a follower was ready without a remark while the cluster accepted no write.
 #[test]
 fn a_follower_reports_the_full_disk_of_its_leader() {

@@ -72,6 +72,8 @@ pub(crate) struct Group<S: StateMachine, F> {
     front: F,
     snapshots: SnapshotWorkers<S::Image>,
     backoff: SnapshotBackoff,
+    /// Whether the latest attempt to take a snapshot failed for lack of space.
+    snapshot_lacks_space: bool,
     admin: Admin,
     reporter: Reporter,
     autosave: Autosave,
@@ -121,6 +123,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             front,
             snapshots,
             backoff: SnapshotBackoff::new(&options),
+            snapshot_lacks_space: false,
             admin: Admin::new(&options, LEADER_TIMEOUT),
             autosave: Autosave::default(),
             leadership: Subscribers::default(),
@@ -289,7 +292,10 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
             LogEvent::Read(ticket, outcome) => Input::LogRead { ticket, outcome },
             LogEvent::Wiped(store) => Input::Wiped { store },
             LogEvent::Full(needed) => self.backoff.log_needs(Some(needed)),
-            LogEvent::Available => self.backoff.log_needs(None),
+            LogEvent::Available => {
+                self.retry_snapshot(io);
+                self.backoff.log_needs(None)
+            }
             LogEvent::RunningOut => return self.replica.make_room(io.now),
             LogEvent::Failed(error) => return self.lose_disk(io, error),
         };

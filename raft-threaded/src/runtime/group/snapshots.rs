@@ -4,6 +4,7 @@ use raft_core::replica::SnapshotDone;
 use raft_core::wal::SnapshotError;
 use tracing::warn;
 
+use super::replies::{Completion, Waiter};
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
 use crate::runtime::host::io::Io;
@@ -15,6 +16,15 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
     pub(super) fn queue_snapshot_work(&mut self, io: &mut Io, work: Work<S::Image>) {
         if !self.snapshots.queue(io.now, work) {
             io.stop(Err(StopError::Panicked { thread: "snapshot" }));
+        }
+    }
+
+    /// Requests a snapshot that did not fit, now that there is space. The log could fill the disk again before the replica's own
+    /// next attempt.
+    pub(super) fn retry_snapshot(&mut self, io: &Io) {
+        if core::mem::take(&mut self.snapshot_lacks_space) {
+            let request = self.wait_for(Waiter::Admin(Completion::call(drop)));
+            self.replica.snapshot(io.now, request);
         }
     }
 
@@ -41,6 +51,10 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                     io.stop(Err(StopError::Panicked { thread: "snapshot" }))
                 }
                 SnapshotEvent::Done(done) => {
+                    if let SnapshotDone::Taken(_, result) = &done {
+                        self.snapshot_lacks_space =
+                            matches!(result, Err(SnapshotError::Full { .. }));
+                    }
                     self.reporter.note_snapshot(&done);
                     self.backoff.report(&mut self.replica, io.now, done);
                 }

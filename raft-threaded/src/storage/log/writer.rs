@@ -52,7 +52,7 @@ pub(crate) enum LogEvent {
     RunningOut,
     /// The disk is full. Queued writes are kept until this many bytes are free.
     Full(u64),
-    /// The disk has space again.
+    /// The disk has space again, after [`LogEvent::RunningOut`] or [`LogEvent::Full`].
     Available,
     /// The log failed permanently.
     Failed(DiskError),
@@ -112,7 +112,7 @@ pub(crate) struct LogWork<D: Disk> {
     failing: Option<Time>,
     /// Whether the next segment could not be prepared.
     delayed: bool,
-    /// The number of segments when [`LogEvent::RunningOut`] was last sent.
+    /// The number of segments when [`LogEvent::RunningOut`] was sent, until the next one is ready.
     told: Option<u64>,
     /// Whether the log ends with an idle marker.
     rests: bool,
@@ -327,6 +327,9 @@ impl<D: Disk> LogWork<D> {
                 self.events.send(LogEvent::RunningOut);
             }
             Err(_) => {}
+        }
+        if self.prepared && self.told.take().is_some() && self.needs.is_none() {
+            self.events.send(LogEvent::Available);
         }
         Ok(())
     }
