@@ -1,7 +1,7 @@
 //! The servers that a client knows: those in its options, and the members that it has learned from them.
 //!
 //! Invariant: the addresses in the options are never forgotten. A learned one is used only for the cluster that named it,
-//! and a given one for another cluster only if no member of the known one can be reached.
+//! and a given one for another cluster only if attempts to reach all members of the known one have failed since it answered.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -20,6 +20,8 @@ pub(super) struct Servers {
     given: usize,
     /// The members, as far as the servers have told them.
     roster: Roster,
+    /// While another cluster answers at a given address: the servers that were unreachable since.
+    gone: Option<BTreeSet<usize>>,
 }
 
 impl Deref for Servers {
@@ -42,6 +44,7 @@ impl Servers {
             nodes: addresses.iter().map(|address| Node::at(address)).collect(),
             given: addresses.len(),
             roster: Roster::default(),
+            gone: None,
         }
     }
 
@@ -73,21 +76,35 @@ impl Servers {
         !members.is_empty() && members.iter().all(|(node, _)| nodes.contains(node))
     }
 
+    /// Notes the outcome of an attempt to connect.
+    pub(super) fn note_attempt(&mut self, server: usize, has_failed: bool) {
+        let had_failed = core::mem::replace(&mut self[server].is_unreachable, has_failed);
+        self.gone.take_if(|_| !has_failed);
+        if let Some(gone) = &mut self.gone {
+            // The others were not tried while this one served the client.
+            gone.retain(|_| had_failed);
+            gone.insert(server);
+        }
+    }
+
     /// Checks the cluster of a server that was just connected. Servers of earlier releases do not tell it.
-    pub(super) fn check(&self, server: usize, found: ClusterId) -> Result<(), Failed> {
+    pub(super) fn check(&mut self, server: usize, found: ClusterId) -> Result<(), Failed> {
         let expected = self.roster.cluster;
-        let may_remain = |(other, node): (usize, &Node)| {
+        let may_remain = |other: usize| {
+            let node = &self[other];
+            let is_gone = node.is_unreachable && self.gone.iter().any(|it| it.contains(&other));
             let is_node = |(id, address): &(_, Option<_>)| {
                 node.id == Some(*id) || address.as_ref() == Some(&node.address)
             };
-            other != server && !node.is_unreachable && self.roster.members.iter().any(is_node)
+            other != server && !is_gone && self.roster.members.iter().any(is_node)
         };
         let (failure, advice) = if found == expected {
             return Ok(());
         } else if server >= self.given {
             let advice = "if the cluster was restored there, create a client with its addresses";
             (Failure::NotHere, advice)
-        } else if found != ClusterId::NONE && self.iter().enumerate().any(may_remain) {
+        } else if found != ClusterId::NONE && self.after(server).any(may_remain) {
+            self.gone.get_or_insert_default();
             let advice = "give the client the addresses of one cluster";
             (Failure::NotDone, advice)
         } else {
@@ -179,5 +196,33 @@ mod tests {
             assert!(learns("127.0.0.1:7201", loopback), "{loopback}");
         }
         assert!(learns("db1:7200", "db2:7200"));
+    }
+
+    /// Members that had been unreachable once, long ago, counted as gone. When the last one failed, writes went to another cluster.
+    #[test]
+    fn the_members_are_tried_again_before_another_cluster_is_used() {
+        let [other, first, second] = [0, 1, 2];
+        let mut servers = Servers::new(&["other:7200".to_string()]);
+        let members = [1, 2].map(|id| (NodeId(id), Some(format!("db{id}:7200"))));
+        servers.learn(Roster {
+            cluster: ClusterId(1),
+            is_current: true,
+            members: members.into(),
+        });
+        let mut moves_after = |failures: &[usize]| {
+            for server in failures {
+                servers.note_attempt(*server, true);
+            }
+            let moves = servers.check(other, ClusterId(2)).is_ok();
+            servers.note_attempt(other, !moves);
+            moves
+        };
+        assert!(!moves_after(&[second]));
+        // The first member serves the client for any time, and then fails.
+        assert!(!moves_after(&[second, first]));
+        assert!(moves_after(&[second]));
+        // Failures before the other cluster has answered do not count either.
+        assert!(!moves_after(&[first, second]));
+        assert!(moves_after(&[first, second]));
     }
 }

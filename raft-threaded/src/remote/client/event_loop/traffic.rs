@@ -113,7 +113,7 @@ impl Driver {
             checked.inspect_err(|_| self.note_other_cluster(server, cluster))?;
             Open::new(accepted, &self.registry, token, self.options.patience).map_err(Failed::from)
         });
-        self.nodes[server].is_unreachable = open.is_err();
+        self.nodes.note_attempt(server, open.is_err());
         match open {
             Ok(open) => {
                 let member = open.terms.member.clone();
