@@ -286,6 +286,27 @@ fn a_subscriber_without_servers_can_wait_again() {
     assert_eq!(numbers.position(), start);
 }
 
+/// The poll that a subscriber sends ahead failed while the program did something else. The next call returned that error without
+/// an attempt, however long the servers had been back.
+#[test]
+fn a_subscriber_asks_again_after_a_failure_for_which_it_has_not_waited() {
+    let mut cluster = Ledgers::start(1);
+    let writer = cluster.remote(1);
+    let client = writer.with_timeout(Duration::from_millis(500));
+    let start = writer.position().unwrap();
+    writer.propose(&append("", 1)).unwrap();
+    let mut numbers: Numbers = client.watch(start, Filter::ALL);
+    eventually("the event", || numbers.wait().ok());
+    cluster.servers.clear();
+    // These polls begin later, so they end later.
+    let mut later: Numbers = client.watch(start, Filter::ALL);
+    for _ in 0..2 {
+        assert!(matches!(later.wait(), Err(WatchError::Unavailable(_))));
+    }
+    assert_eq!(numbers.wait_timeout(Duration::ZERO), Ok(None));
+    assert!(matches!(numbers.wait(), Err(WatchError::Unavailable(_))));
+}
+
 /// Polls wait at the server for long, so they must not use up the places of commands.
 #[test]
 fn subscribers_do_not_delay_the_commands_of_their_client() {

@@ -146,6 +146,7 @@ impl<S> RemoteClient<S> {
             wait: span(self.driver.patience / 2).min(WAIT_MAX),
             client: self.share(self.timeout),
             polled: None,
+            is_ahead: false,
         };
         Watch::new((Box::new(source), self.driver.service()), after, filter)
     }

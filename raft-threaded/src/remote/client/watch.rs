@@ -22,6 +22,8 @@ pub(super) struct Remote {
     pub(super) wait: Span,
     /// The poll that is under way, after its position and its filter.
     pub(super) polled: Option<(Position, Filter, Polled)>,
+    /// Whether the subscriber has not waited for that poll yet.
+    pub(super) is_ahead: bool,
 }
 
 impl Remote {
@@ -45,14 +47,21 @@ impl Source for Remote {
         let polled = self.polled.take();
         let polled = polled.filter(|it| (it.0, &it.1) == (after, filter));
         let polled = polled.unwrap_or_else(|| self.ask(after, filter));
+        let is_ahead = core::mem::take(&mut self.is_ahead);
         let result = ready!(Pin::new(&mut self.polled.insert(polled).2).poll(context));
         let batch = match result {
             Ok(batch) => batch.map_err(WatchError::from),
+            // It may have failed long ago.
+            Err(RemoteError::NotDone { .. }) if is_ahead => {
+                self.polled = None;
+                return self.poll(context, after, filter);
+            }
             Err(RemoteError::NotDone { last, .. }) => Err(WatchError::Unavailable(last)),
             Err(error) => Err(WatchError::Refused(error.to_string())),
         };
         // The next events can arrive while the program handles these.
         self.polled = batch.as_ref().ok().map(|batch| self.ask(batch.end, filter));
+        self.is_ahead = batch.is_ok();
         Poll::Ready(batch)
     }
 }
