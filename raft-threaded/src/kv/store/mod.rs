@@ -16,7 +16,10 @@ mod reply_codec;
 pub(crate) mod scan;
 mod transaction;
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
+use crc32fast::Hasher;
 use raft_core::replica::{Applied, StateMachine};
 use raft_core::{EntryId, Index, Span};
 
@@ -74,6 +77,9 @@ pub struct KvStore {
     /// The version of the commands on which the members have agreed.
     agreed: u32,
 }
+
+/// A new hasher for each command would detect the features of the processor each time.
+static EMPTY_DIGEST: LazyLock<Hasher> = LazyLock::new(Hasher::new);
 
 /// Hashes a key: FNV-1a, then mixed. The result has 63 bits. All replicas must order keys in the same way.
 pub(super) fn hash(key: &[u8]) -> u64 {
@@ -516,8 +522,9 @@ impl StateMachine for KvStore {
         let (key, value) = KvCommand::plain_set(command)?;
         self.at = id.index;
         self.replace(key, value);
-        let reply = Reply::OK;
-        let of = Some(crc32fast::hash(command));
+        let mut digest = EMPTY_DIGEST.clone();
+        digest.update(command);
+        let (reply, of) = (Reply::OK, Some(digest.finalize()));
         Some(KvReply { reply, of })
     }
 

@@ -271,7 +271,7 @@ impl Transport for Tcp {
             }
             // Received messages are processed first. A peer that still sends is not down, even if its address refuses
             // connections.
-            if !speaking(member) && peer.is_down_now() {
+            if !peer.is_established() && !speaking(member) && peer.is_down_now() {
                 events.push(TransportEvent::Down(member));
             }
         }

@@ -75,9 +75,9 @@ impl Pair {
     /// Reads one byte of each cache line, to load the pair into the cache, up to a limit.
     pub(super) fn look(&self) -> u8 {
         // This also loads the reference counts, which precede the data.
-        let counts = usize::from(Arc::strong_count(&self.0) == 0);
-        let lines = self.0.iter().skip(counts).step_by(LINE_BYTES);
-        lines.take(LINES_MAX).fold(0, |one, other| one ^ other)
+        let counts = u8::from(Arc::strong_count(&self.0) == 0);
+        let lines = (0..LINES_MAX).map_while(|line| self.0.get(line * LINE_BYTES));
+        lines.fold(counts, |one, other| one ^ other)
     }
 
     /// Returns the value for a reply.
