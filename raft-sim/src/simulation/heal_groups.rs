@@ -37,7 +37,8 @@ impl<S: Machine + 'static> Run<S> {
     fn recover_group(&mut self) {
         let settles = |run: &mut Self| run.patiently(|run| run.is_led_without(None));
         let mut has_settled = settles(self);
-        let is_new = self.cluster.world.judge.commit_index() == Index(0);
+        let is_empty = self.believed().all(|(_, it)| it.voters.is_empty());
+        let is_new = is_empty || self.cluster.world.judge.commit_index() == Index(0);
         let may_be_lost = is_new || !self.can_go_on_with(&self.cluster.nodes());
         let has_lost_stores = !self.cluster.world.deleted.is_empty() || !self.lost.is_empty();
         if !has_settled && may_be_lost && has_lost_stores && !self.is_over() {
@@ -187,7 +188,7 @@ impl<S: Machine + 'static> Run<S> {
         let worlds = self
             .cluster
             .worlds()
-            .filter(|it| it.process(host).is_some());
+            .filter(|it| it.status(host).is_some_and(|it| it.leader.is_some()));
         let groups: Vec<GroupId> = worlds.map(|world| world.group).collect();
         let [stuck, .., other] = groups[..] else {
             return;

@@ -88,12 +88,7 @@ impl<S: Machine> World<S> {
         let ready = |world: &Self| world.host(node).map(|groups| groups.status().ready);
         let before = ready(self);
         self.tell_host(at, node, input);
-        // Disks of the profile `outside` bring old stores back.
-        if ready(self) > before
-            && self
-                .id(node)
-                .is_some_and(|id| id.store == self.server(node).member.store)
-        {
+        if ready(self) > before {
             let text = "its replica gets a message or a completion of another one".to_string();
             self.report(node, Invariant::ReplicasStayApart, text);
         }

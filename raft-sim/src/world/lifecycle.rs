@@ -102,6 +102,7 @@ impl<S: Machine> World<S> {
             return false;
         }
         let call = self.process_mut(node).and_then(|it| it.call.take());
+        self.end(node, "deleted");
         let late = &mut self.server_mut(node).late;
         late.push(GroupsInput::Replica(id, Input::StorageFull));
         late.push(GroupsInput::SnapshotDone(
@@ -109,7 +110,6 @@ impl<S: Machine> World<S> {
             SnapshotDone::Retained(Ok(())),
         ));
         late.extend(call.map(|call| GroupsInput::TaskDone(id, call.run().into())));
-        self.end(node, "deleted");
         true
     }
 }

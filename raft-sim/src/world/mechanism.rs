@@ -436,9 +436,11 @@ impl<S: Machine> World<S> {
                 let stored = replica.machine().durable();
                 let begun = (boot, stored.map_or(Index(0), |it| it.applied.index));
                 let owner = match self.host_mut(node) {
-                    Some(host) => Owner::Host(host.insert(at, replica).expect("the host has room")),
-                    None => Owner::Process(Box::new(replica)),
+                    Some(host) => host.insert(at, replica).map(Owner::Host),
+                    None => Ok(Owner::Process(Box::new(replica))),
                 };
+                // A host refuses a store that it is deleting.
+                let Ok(owner) = owner else { return Ok(()) };
                 let server = self.server_mut(node);
                 server.halted = None;
                 server.process = Some(Process::new(owner, admin, wal, snapshots, begun));
@@ -499,6 +501,7 @@ impl<S: Machine> World<S> {
         self.keep_recording(node, why);
         let server = self.server_mut(node);
         server.death = None;
+        server.late.clear();
         let ran = server.process.take().is_some();
         self.judge.ended(node);
         self.orders.retain(|_, (taker, ..)| *taker != node);

@@ -35,7 +35,9 @@ impl<S: Machine> Cluster<S> {
         if self.links.is_cut(from, to) {
             self.odd.cut += 1;
             self.trace_message(&flight, Some(Fate::Cut));
-            self.tell_cut(from, to);
+            if let Packet::Group(_) = flight.packet {
+                self.tell_cut(from, to);
+            }
             return;
         }
         if self.links.is_healthy(from, to) {
