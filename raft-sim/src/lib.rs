@@ -8,6 +8,7 @@
 //! | --- | --- |
 //! | test a state machine under random faults | [`Simulation`], [`Workload`], [`Request`], [`Draw`], [`Profile`], [`Invariant`] |
 //! | test your client code, with its timeouts and retries | [`client`] |
+//! | test it in many groups on shared hosts | [`Simulation::groups`] |
 //! | fuzz a state machine | [`Simulation::fuzz`] |
 //! | control faults yourself | [`Cluster`], [`Order`], [`scenario`] |
 //! | test your own runtime, or a recorded history | [`conformance`], [`history`] |
@@ -70,7 +71,7 @@
 //!
 //! | module | contents |
 //! | --- | --- |
-//! | `world/` | servers with their disks, links and clocks; [`Cluster`] runs them in virtual time |
+//! | `world/` | servers with their disks, links and clocks, and hosts of many groups; [`Cluster`] runs them in virtual time |
 //! | `judge/` | the invariant checker; it observes every event and keeps its own record across crashes |
 //! | `simulation/` | the plan of faults and requests for a seed, its execution, and the checks after faults end |
 //! | `workload` `answers` `machine` `registers` | client requests, their replies, and the state machines |

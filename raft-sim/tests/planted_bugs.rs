@@ -6,12 +6,15 @@
 #![cfg(raft_planted)]
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
+#[path = "cluster/links.rs"]
+mod links;
+
 use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 
 use raft_core::planted::{Bug, plant};
 use raft_core::record::Recording;
-use raft_core::{Bytes, NodeId};
+use raft_core::{Bytes, NodeId, Span};
 use raft_sim::graphs::{Course, Digraph};
 use raft_sim::incident::Incident;
 use raft_sim::scenario::{self, ScenarioError};
@@ -42,7 +45,16 @@ fn profile(bug: Bug) -> Profile {
 }
 
 fn simulation(bug: Bug) -> Simulation<RegisterWorkload> {
-    Simulation::new(RegisterWorkload).profile(profile(bug))
+    let simulation = Simulation::new(RegisterWorkload).profile(profile(bug));
+    if is_of_hosts(bug) {
+        return simulation.groups(2..=30).time(Span::from_millis(20_000));
+    }
+    simulation
+}
+
+/// Whether a bug shows only on hosts with many groups.
+fn is_of_hosts(bug: Bug) -> bool {
+    bug.id().starts_with('H')
 }
 
 /// A row of the table.
@@ -80,6 +92,8 @@ fn scenario_for(bug: Bug) -> Option<&'static str> {
         (Bug::R17, "promise-outlives-restart"),
         (Bug::R20, "change-that-never-commits"),
         (Bug::U04, "member-with-an-old-program"),
+        (Bug::H12, "pulse-across-a-restart"),
+        (Bug::H13, "old-echoes"),
     ];
     let found = scenarios.into_iter().find(|(known, _)| *known == bug);
     found.map(|(_, name)| name)
@@ -87,6 +101,11 @@ fn scenario_for(bug: Bug) -> Option<&'static str> {
 
 /// Returns the code of the invariant that a scenario breaks.
 fn broken_by(name: &str) -> String {
+    if let Some((_, scenario)) = links::SCENARIOS.iter().find(|(known, _)| *known == name) {
+        assert!(scenario().is_err(), "scenario {name} breaks no rule");
+        // A link that is up by mistake keeps idle groups from waking.
+        return Invariant::IdleGroupsWake.code().to_string();
+    }
     let path = format!("{}/scenarios/{name}.txt", env!("CARGO_MANIFEST_DIR"));
     match scenario::run(&std::fs::read_to_string(path).unwrap()) {
         Err(ScenarioError::Violation { violation, .. }) => violation.invariant.code().to_string(),
@@ -228,7 +247,8 @@ switched on:
 ```
 
 - *Profile*: the class of faults in the run (`--profile`). *Scenario*: a text scenario shows the bug, because random
-  runs do not find it within minutes.
+  runs do not find it within minutes. The bugs H01 to H13 need hosts with many groups (`--groups --time 20s`), whose
+  scenarios are in `tests/cluster/links.rs`.
 - *Caught by*: the broken invariant. I20 is a panic, because nodes also check their own state. V1 for a scenario: no
   leader was elected. *Missed*: not caught in 4,000 runs.
 - *Seed* and *events*: the first run that caught the bug when it was searched for, and the number of events until

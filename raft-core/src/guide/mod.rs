@@ -44,6 +44,7 @@ pub mod watching {}
 #[doc = include_str!("snapshots.md")]
 pub mod snapshots {}
 
+#[cfg(feature = "described")]
 #[doc = include_str!("../../docs/many-groups.md")]
 pub mod many_groups {}
 

@@ -7,12 +7,14 @@ use std::collections::BTreeMap;
 use raft_core::{GroupId, Index, NodeId, RoleKind, Span};
 
 use super::fault::{Fault, FaultKind};
+use super::heal::Electorate;
 use super::plan::{OUTAGE, Target};
 use super::run::Run;
 use crate::judge::Invariant;
 use crate::machine::Machine;
 use crate::order::Order;
 use crate::workload::Draw;
+use crate::world::World;
 
 /// The number of times in which a settled group may prove to be silent. Each lasts four election timeouts.
 const WINDOWS: u64 = 20;
@@ -30,7 +32,12 @@ impl<S: Machine + 'static> Run<S> {
         let host = NodeId(draw.between(1, self.plan.nodes));
         self.lose_host(host, &mut draw);
         self.fall_silent(None);
-        self.get_stuck(host);
+        self.in_each_group(|run| {
+            if draw.percent(20) {
+                run.transfer_while_idle();
+            }
+        });
+        self.in_group(GroupId(0), Self::get_stuck);
     }
 
     /// Checks that the selected group converges. One that has lost too many stores is created again first.
@@ -67,6 +74,8 @@ impl<S: Machine + 'static> Run<S> {
         for node in self.cluster.nodes() {
             if !members.contains(&self.cluster.world.server(node).member) {
                 self.delete(node, true);
+                let member = self.cluster.world.server(node).member;
+                self.patiently(|run| !run.takes_part(member) || !run.cluster.world.has_store(node));
             }
         }
         self.let_the_willing_lead();
@@ -183,31 +192,57 @@ impl<S: Machine + 'static> Run<S> {
             .is_none_or(|before| before.0 == now.0 && before.1 < now.1)
     }
 
-    /// Lets one replica of a host hang with requests and snapshots. Another one must still commit and take a snapshot.
-    fn get_stuck(&mut self, host: NodeId) {
-        let worlds = self
-            .cluster
-            .worlds()
-            .filter(|it| it.status(host).is_some_and(|it| it.leader.is_some()));
-        let groups: Vec<GroupId> = worlds.map(|world| world.group).collect();
-        let [stuck, .., other] = groups[..] else {
+    /// Checks that the leader of the selected group finds a successor among followers that have long been silent.
+    fn transfer_while_idle(&mut self) {
+        if let Some(electorate) = self.electorate().filter(|it| it.voters > 1) {
+            let request = (self.cluster).order(electorate.leader, Order::Transfer { to: None });
+            let is_done = self.patiently(|run| run.cluster.world.carried_out == Some(request));
+            let text = "an idle leader does not transfer its leadership";
+            self.require(is_done, Invariant::IdleGroupsWake, text);
+            self.patiently(|run| run.is_led_without(None));
+        }
+    }
+
+    /// Lets the leader of the selected group hang. One write must make it hand over. However many requests and snapshots
+    /// then wait for it, another replica on its host must still commit and take a snapshot.
+    fn get_stuck(&mut self) {
+        let (
+            Some(Electorate {
+                leader: host,
+                voters,
+                ..
+            }),
+            stuck,
+        ) = (self.electorate(), self.cluster.world.group)
+        else {
             return;
         };
-        self.in_group(stuck, |run| {
-            run.commits_something(&[host]);
-            if let Some(process) = run.cluster.world.process_mut(host) {
-                process.is_stuck = true;
+        let last = self.cluster.status(host).last;
+        if let Some(process) = self.cluster.world.process_mut(host) {
+            process.is_stuck = true;
+        }
+        for round in 0..20 {
+            let op = self.next_command();
+            self.ask(host, op);
+            if round == 0 && voters > 2 && self.cluster.status(host).last > last {
+                let has_moved = self.patiently(|run| run.cluster.leader() != Some(host));
+                let text = "a leader whose disk stalls keeps its leadership";
+                self.require(has_moved, Invariant::IdleGroupsWake, text);
             }
-            for _ in 0..20 {
-                run.cluster.snapshot(host);
-                let op = run.next_command();
-                run.ask(host, op);
-                run.run_until(
-                    run.cluster.now() + run.plan.options.heartbeat_interval,
-                    |_| false,
-                );
-            }
-        });
+            self.cluster.snapshot(host);
+            let end = self.cluster.now() + self.plan.options.heartbeat_interval;
+            self.run_until(end, |_| false);
+        }
+        let is_led = |it: &&World<S>| it.status(host).is_some_and(|it| it.leader.is_some());
+        let other = self
+            .cluster
+            .worlds()
+            .skip(1)
+            .find(is_led)
+            .map(|it| it.group);
+        let Some(other) = other else {
+            return;
+        };
         self.in_group(other, |run| {
             let commits = run.commits_something(&[host]);
             let applied = run.cluster.world.status(host).map(|it| it.last_applied);

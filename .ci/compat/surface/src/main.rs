@@ -40,11 +40,16 @@ const GROWING_ENUMS: [&str; 2] = ["raft_core::Body", "raft_core::Control"];
 /// Enums that may not gain variants although they are `non_exhaustive`: a program must handle every action of a node.
 const CLOSED_ENUMS: [&str; 2] = ["raft_core::Action", "raft_core::Input"];
 /// Inputs that were added although the enum is closed, because no driver has to give them.
-const OPTIONAL_INPUTS: [&str; 4] = [
+const OPTIONAL_INPUTS: [&str; 9] = [
+    "raft_core::Input::Bootstrap",
     "raft_core::Input::CommitAwaited",
     "raft_core::Input::Init",
+    "raft_core::Input::Link",
+    "raft_core::Input::PostponeCampaign",
     "raft_core::Input::ProposeInTerm",
+    "raft_core::Input::ReleaseMemory",
     "raft_core::Input::StateJudged",
+    "raft_core::Input::Throttle",
 ];
 
 /// Types with a new path. The old one must still exist, and name the same type.

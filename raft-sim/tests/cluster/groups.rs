@@ -1,0 +1,106 @@
+//! Runs with many groups on hosts.
+
+use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
+use raft_core::{Span, Time};
+use raft_sim::{
+    Draw, Happening, Invariant, Profile, RegisterWorkload, Request, Simulation, Verdict, Workload,
+};
+
+fn on_hosts<W: Workload + Send + Sync + 'static>(workload: W) -> Simulation<W> {
+    Simulation::new(workload)
+        .groups(2..=5)
+        .time(Span::from_millis(6_000))
+}
+
+#[test]
+fn groups_are_created_moved_deleted_and_recreated_under_faults() {
+    let mut hits = std::collections::BTreeSet::new();
+    for (profile, seeds) in [(Profile::Tolerated, 0..6), (Profile::Detected, 6..9)] {
+        for seed in seeds {
+            let report = on_hosts(RegisterWorkload).profile(profile).run(seed);
+            assert_eq!(report.verdict, Verdict::Clean, "{report}");
+            assert!((2..=5).contains(&report.hits["group"]));
+            assert!((3..=7).contains(&report.nodes));
+            hits.extend(report.hits.into_keys());
+        }
+    }
+    for expected in ["membership", "reset", "recreated", "isolate"] {
+        assert!(hits.contains(expected), "{expected}: {hits:?}");
+    }
+}
+
+#[test]
+fn a_seed_determines_its_run_with_and_without_a_trace() {
+    let simulation = on_hosts(RegisterWorkload).nodes(3);
+    let (report, trace) = simulation.trace(1);
+    assert_eq!(report, simulation.run(1));
+    let is_role = |what: &Happening| matches!(what, Happening::Role { .. });
+    let mut events = trace.events.iter();
+    assert!(events.any(|event| event.at > Time(0) && is_role(&event.what)));
+}
+
+/// A sum that must stay below a limit, which nothing enforces.
+struct Sum(u64);
+
+impl SimpleMachine for Sum {
+    type Command = u64;
+    type Query = ();
+    type Reply = u64;
+    type Image = u64;
+
+    fn apply(&mut self, entry: Applied<u64>) -> u64 {
+        self.0 += entry.command;
+        self.0
+    }
+
+    fn query(&self, (): &()) -> u64 {
+        self.0
+    }
+
+    fn image(&self) -> u64 {
+        self.0
+    }
+
+    fn restore(&mut self, image: u64) {
+        self.0 = image;
+    }
+}
+
+struct Additions {
+    limit: u64,
+}
+
+impl Workload for Additions {
+    type Machine = Simple<Sum>;
+
+    fn machine(&self) -> Simple<Sum> {
+        Simple(Sum(0))
+    }
+
+    fn request(&self, _: &mut Draw) -> Request<Described<u64>, Described<()>> {
+        Request::Command(Described(1))
+    }
+
+    fn check(&self, machine: &Simple<Sum>) -> Result<(), String> {
+        let is_within = machine.0.0 < self.limit;
+        is_within.then_some(()).ok_or("the sum is too large".into())
+    }
+}
+
+#[test]
+fn a_users_workload_runs_in_every_group_and_its_failure_shrinks() {
+    on_hosts(Additions { limit: u64::MAX }).check(0..2);
+    let simulation = on_hosts(Additions { limit: 3 });
+    let violation = simulation.run(0).violation.expect("a violation");
+    assert_eq!(violation.invariant, Invariant::Own);
+    assert!(violation.text.starts_with("group "), "{violation}");
+    let shrunk = simulation.shrink(0).expect("a smaller run");
+    assert_eq!(shrunk.plan.requests.len(), 3);
+    assert!(simulation.story(&shrunk).contains("the sum is too large"));
+}
+
+#[test]
+#[should_panic(expected = "expected a range within 1..=100 groups, found 0..=3")]
+fn a_run_without_groups_is_refused() {
+    let _ = Simulation::new(RegisterWorkload).groups(0..=3);
+}
