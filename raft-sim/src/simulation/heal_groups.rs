@@ -33,7 +33,7 @@ impl<S: Machine + 'static> Run<S> {
         self.lose_host(host, &mut draw);
         self.fall_silent(None);
         self.in_each_group(|run| {
-            if draw.percent(20) {
+            if draw.percent(20) && run.plan.priorities.is_empty() {
                 run.transfer_while_idle();
             }
         });
@@ -42,13 +42,31 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Checks that the selected group converges. One that has lost too many stores is created again first.
     fn recover_group(&mut self) {
+        for node in self.cluster.nodes() {
+            if self.harmed.contains(&node) {
+                self.delete(node, true);
+            }
+            // A host refuses a store while it deletes it, or waits for another one.
+            self.patiently(|run| {
+                let has_store = run.cluster.world.has_store(node);
+                if has_store {
+                    run.start_store(node);
+                }
+                !has_store || run.cluster.is_running(node)
+            });
+        }
         let settles = |run: &mut Self| run.patiently(|run| run.is_led_without(None));
         let mut has_settled = settles(self);
-        let is_empty = self.believed().all(|(_, it)| it.voters.is_empty());
-        let is_new = is_empty || self.cluster.world.judge.commit_index() == Index(0);
-        let may_be_lost = is_new || !self.can_go_on_with(&self.cluster.nodes());
-        let has_lost_stores = !self.cluster.world.deleted.is_empty() || !self.lost.is_empty();
-        if !has_settled && may_be_lost && has_lost_stores && !self.is_over() {
+        // Only a store with entries has a vote.
+        let (world, mut able) = (&self.cluster.world, self.cluster.nodes());
+        able.retain(|node| {
+            world
+                .status(*node)
+                .is_some_and(|it| it.last.index > Index(0))
+        });
+        let is_new = able.is_empty() || world.judge.commit_index() == Index(0);
+        let may_be_lost = !world.deleted.is_empty() && (is_new || !self.can_go_on_with(&able));
+        if !has_settled && may_be_lost && !self.is_over() {
             self.hit("lost-group");
             self.recreate();
             self.patiently(|run| run.cluster.world.judge.commit_index() == Index(0));
