@@ -84,6 +84,7 @@ impl<S: Machine + 'static> Run<S> {
         for member in members(self).unwrap_or_default() {
             if !self.takes_part(member) && !self.is_over() {
                 self.carry_out(Order::Remove { node: member.node });
+                self.patiently(|run| run.cluster.world.orders.is_empty() && run.has_converged());
             }
         }
         let Some(members) = members(self) else {
