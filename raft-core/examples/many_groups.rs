@@ -1,208 +1,264 @@
-//! Many Raft groups on an async executor: 300 clusters on the same three machines, in one tokio thread.
+//! 10,000 Raft groups on three hosts: they are silent while idle, and elect new leaders when a host is lost.
 //!
-//! `cargo run -p raft-core --example many_groups`
+//! `cargo run --release -p raft-core --example many_groups`
 //!
-//! Each machine is a task with one inbox, one timer and one disk for all of its nodes. Messages to the same machine are
-//! sent in one batch, and one sync would make all writes durable.
+//! All hosts run in one thread on simulated time. A packet and a write take 1 ms each, and computing takes none. The logs are
+//! in memory. For a real host, keep `Host::turn` and replace the clock, the network and `Store`.
 
 #![expect(
     clippy::wildcard_enum_match_arm,
-    reason = "actions may be added; a driver of healthy nodes needs only some"
+    reason = "outputs may be added; this driver needs only some"
 )]
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
 
+use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, Packet, ReplicaId};
+use raft_core::replica::{Applied, Output, Replica, Serde, StateMachine};
 use raft_core::{
-    Action, Bytes, ClusterId, Configuration, Envelope, Event, GroupId, Identity, Input, Member,
-    Node, NodeId, Observation, Options, Payload, RequestId, Restored, RoleKind, StorageId, Time,
+    Action, Configuration, Entry, GroupId, Identity, Input, NodeId, Observation, Options,
+    RequestId, RoleKind, Span, StoreState, Time,
 };
-use tokio::sync::mpsc::{Receiver, Sender, channel};
-use tokio::time::{Instant, timeout_at};
 
-const GROUPS: usize = 300;
-const MACHINES: usize = 3;
+const GROUPS: u64 = 10_000;
+const HOSTS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-/// A batch of messages from the nodes of one machine to those of another.
-type Letter = Vec<Box<Envelope>>;
+/// The state machine of each group.
+struct Counter(u64);
 
-fn member(machine: usize) -> Member {
-    let number = machine as u64 + 1;
-    Member {
-        node: NodeId(number),
-        store: StorageId(number.into()),
+impl StateMachine for Counter {
+    type Command = Serde<u64>;
+    type Query = ();
+    type Reply = u64;
+    type Image = Serde<u64>;
+
+    fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+        self.0 += entry.command.0;
+        self.0
+    }
+
+    fn query(&self, (): &()) -> u64 {
+        self.0
+    }
+
+    fn image(&self) -> Serde<u64> {
+        Serde(self.0)
+    }
+
+    fn restore(&mut self, image: Serde<u64>) {
+        self.0 = image.0;
     }
 }
 
-struct Machine {
-    number: usize,
-    /// One node per group.
-    nodes: Vec<Node>,
-    /// Deadlines of all nodes, earliest first; `alarm_of` has the same deadlines by group.
-    alarms: BTreeSet<(Time, usize)>,
-    alarm_of: Vec<Option<Time>>,
-    others: Vec<Sender<Letter>>,
-    begun: Instant,
-    /// Receives the group and the machine for each applied command.
-    applied: Sender<(usize, usize)>,
+/// The log of one replica.
+struct Store {
+    state: StoreState,
+    entries: BTreeMap<u64, Entry>,
 }
 
-impl Machine {
-    fn new(number: usize, others: Vec<Sender<Letter>>, applied: Sender<(usize, usize)>) -> Self {
-        let node = |group: usize| {
-            let identity = Identity {
-                group: GroupId(group as u64),
-                cluster: ClusterId(0xc0ffee),
-                member: member(number),
-            };
-            let voters = Configuration::of_voters((0..MACHINES).map(member));
-            let options = Options {
-                // Spread the leaders: each machine has the highest priority in a third of the groups.
-                priority: if group % MACHINES == number { 2 } else { 1 },
-                ..Options::default()
-            };
-            let node = Node::new(Time(0), options, Restored::new(identity, voters));
-            node.expect("the restored state is consistent")
-        };
-        let mut machine = Self {
-            number,
-            nodes: (0..GROUPS).map(node).collect(),
-            alarms: BTreeSet::new(),
-            alarm_of: vec![None; GROUPS],
-            others,
-            begun: Instant::now(),
-            applied,
-        };
-        (0..GROUPS).for_each(|group| machine.set_alarm(group));
-        machine
-    }
+/// What has happened on all hosts in one phase.
+#[derive(Default)]
+struct Counts {
+    pulses: u64,
+    /// All other packets.
+    messages: u64,
+    writes: u64,
+    /// Requests that have succeeded.
+    done: u64,
+    /// The latest winner of an election in each group that has had one.
+    elected: BTreeMap<GroupId, NodeId>,
+}
 
-    fn now(&self) -> Time {
-        Time(u64::try_from(self.begun.elapsed().as_nanos()).unwrap_or(u64::MAX))
-    }
+struct Host {
+    groups: Groups<Counter>,
+    /// Shared by all replicas.
+    options: Arc<Options>,
+    stores: BTreeMap<GroupId, Store>,
+    /// Packets, requests and completions for the next turn.
+    inbox: Vec<GroupsInput<Counter>>,
+}
 
-    fn set_alarm(&mut self, group: usize) {
-        let alarm = self.nodes[group].next_deadline();
-        if let Some(old) = std::mem::replace(&mut self.alarm_of[group], alarm) {
-            self.alarms.remove(&(old, group));
-        }
-        self.alarms.extend(alarm.map(|alarm| (alarm, group)));
-    }
-
-    async fn run(mut self, mut inbox: Receiver<Letter>) {
-        loop {
-            let (alarm, _) = *self.alarms.first().expect("no node has halted");
-            let alarm = self.begun + Duration::from_nanos(alarm.0);
-            // Wait for a message or the next deadline. Then take all messages that have arrived, before any node acts
-            // on a deadline.
-            let letter = timeout_at(alarm, inbox.recv()).await.ok().flatten();
-            let mut envelopes = letter.unwrap_or_default();
-            while let Ok(letter) = inbox.try_recv() {
-                envelopes.extend(letter);
-            }
-            // Read the clock after receiving, so that no event has a time before it happened.
-            let at = self.now();
-            let mut awake = BTreeSet::new();
-            for envelope in envelopes {
-                let group = usize::try_from(envelope.from.group.0).expect("a group number");
-                awake.insert(group);
-                let input = Input::Receive(envelope);
-                self.nodes[group].handle(Event { at, input });
-            }
-            while let Some((_, group)) = self.alarms.first().filter(|(alarm, _)| *alarm <= at) {
-                let (group, input) = (*group, Input::Tick);
-                awake.insert(group);
-                self.nodes[group].handle(Event { at, input });
-                self.alarms.pop_first();
-                self.alarm_of[group] = None;
-            }
-            self.settle(&awake);
-            // Let other tasks of the executor run.
-            tokio::task::yield_now().await;
+impl Host {
+    fn new(node: NodeId) -> Self {
+        // A real host draws the seed from the operating system at every start.
+        let groups = Groups::new(Time(0), node, GroupsOptions::default(), node.0.into());
+        let mut groups = groups.expect("the default options are legal");
+        groups.set_hosts(&HOSTS);
+        Self {
+            groups,
+            options: Arc::default(),
+            stores: BTreeMap::new(),
+            inbox: Vec::new(),
         }
     }
 
-    /// Carries out the actions of these nodes.
-    fn settle(&mut self, awake: &BTreeSet<usize>) {
-        let mut letters = vec![Letter::new(); MACHINES];
-        let mut actions = Vec::new();
-        loop {
-            let mut done = Vec::new();
-            for group in awake {
-                self.nodes[*group].drain(&mut actions);
-                for action in actions.drain(..) {
-                    if let Action::Send(envelope) = action {
-                        let to = usize::try_from(envelope.to.node.0 - 1).expect("three machines");
-                        letters[to].push(envelope);
-                    } else if let Some(input) = self.carry_out(*group, action) {
-                        done.push((*group, input));
+    /// Handles all inputs that have arrived, and carries out the work that is due.
+    fn turn(&mut self, now: Time, network: &mut Vec<Packet>, counts: &mut Counts) {
+        self.groups.handle(now, GroupsInput::Tick);
+        for input in self.inbox.drain(..) {
+            self.groups.handle(now, input);
+        }
+        let mut outputs = Vec::new();
+        while self.groups.next_deadline() <= now {
+            self.groups.drain(&mut outputs);
+            for output in outputs.drain(..) {
+                match output {
+                    GroupsOutput::Send(packet) => network.push(packet),
+                    GroupsOutput::Replica(id, output) => self.carry_out(id, output, counts),
+                    GroupsOutput::CreateStore(identity) => self.create_store(now, identity),
+                    GroupsOutput::Done { result, .. } => {
+                        result.expect("all hosts run");
+                        counts.done += 1;
                     }
+                    GroupsOutput::Drained(_) => {}
+                    // With `TableSnapshots` or a `SnapshotStore`, this driver could compact logs and attach hosts.
+                    _ => unreachable!("nothing here takes snapshots or deletes replicas"),
                 }
             }
-            // A durable driver syncs here, once for all writes.
-            if done.is_empty() {
-                break;
-            }
-            let at = self.now();
-            for (group, input) in done {
-                self.nodes[group].handle(Event { at, input });
-            }
         }
-        for (letter, to) in letters.into_iter().zip(&self.others) {
-            if !letter.is_empty() {
-                // If the inbox of a slow machine is full, the batch is lost. Raft resends messages where necessary.
-                let _ = to.try_send(letter);
-            }
-        }
-        awake.iter().for_each(|group| self.set_alarm(*group));
     }
 
-    /// Carries out an action; returns the input that reports its completion after the sync.
-    fn carry_out(&self, group: usize, action: Action) -> Option<Input> {
-        match action {
-            Action::Persist(persist) => Some(Input::Persisted {
-                store: persist.store,
-                boot: persist.boot,
-                id: persist.id,
-            }),
-            Action::Apply { entries } => {
-                let is_command = |payload: &Payload| matches!(payload, Payload::Command(_));
-                if entries.iter().any(|entry| is_command(&entry.payload)) {
-                    let _ = self.applied.try_send((group, self.number));
+    fn create_store(&mut self, now: Time, identity: Identity) {
+        let mut state = StoreState::new(identity, Configuration::default());
+        let restored = state.start([], 0).expect("the log is empty");
+        let replica = Replica::new(now, self.options.clone(), restored, Counter(0));
+        let replica = replica.expect("the default options are legal");
+        self.groups.insert(now, replica).expect("it was asked for");
+        let entries = BTreeMap::new();
+        self.stores.insert(identity.group, Store { state, entries });
+    }
+
+    /// Carries out an output of one replica.
+    fn carry_out(&mut self, id: ReplicaId, output: Output<Counter>, counts: &mut Counts) {
+        let store = self.stores.get_mut(&id.group).expect("it is never deleted");
+        match output {
+            Output::Action(Action::Persist(write)) => {
+                if let Some(replaced) = store.state.persist(&write) {
+                    store.entries.split_off(&replaced.start);
                 }
-                let index = entries[entries.len() - 1].id.index;
-                Some(Input::Applied { index })
+                let entries = write.entries.iter().map(|it| (it.id.index.0, it.clone()));
+                store.entries.extend(entries);
+                counts.writes += 1;
+                // A real host reports this after one sync for the writes of all groups.
+                self.inbox.push(GroupsInput::Replica(id, write.persisted()));
             }
-            Action::Observed(Observation::Role {
-                role: RoleKind::Leader,
+            // An idle replica keeps no entries in memory.
+            Output::Action(Action::ReadLog(read)) => {
+                let stored = store.entries.range(read.from.0..).map(|it| it.1.clone());
+                let (ticket, outcome) = (read.ticket, store.state.read(&read, stored));
+                let input = Input::LogRead { ticket, outcome };
+                self.inbox.push(GroupsInput::Replica(id, input));
+            }
+            Output::Action(Action::Observed(Observation::Leader {
+                leader: Some(leader),
                 ..
-            }) => Some(Input::Propose {
-                request: RequestId(1),
-                command: Bytes::from_static(b"hello"),
-            }),
-            Action::Halt(reason) => panic!("{reason}"),
-            _ => None,
+            })) if leader.store == id.store => {
+                counts.elected.insert(id.group, leader.node);
+            }
+            Output::Action(Action::Halt(reason)) => panic!("group {}: {reason}", id.group),
+            Output::Reply { result, .. } => {
+                result.expect("the group has a leader");
+                counts.done += 1;
+            }
+            _ => {}
         }
+    }
+
+    fn replicas(&self) -> impl Iterator<Item = &Replica<Counter>> {
+        self.groups.ids().filter_map(|id| self.groups.replica(id))
     }
 }
 
-fn main() -> std::io::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build()?;
-    runtime.block_on(async {
-        let (applied, mut reports) = channel(GROUPS * MACHINES * 4);
-        let (others, inboxes): (Vec<_>, Vec<_>) = (0..MACHINES).map(|_| channel(1_024)).unzip();
-        for (number, inbox) in inboxes.into_iter().enumerate() {
-            let machine = Machine::new(number, others.clone(), applied.clone());
-            tokio::spawn(machine.run(inbox));
+struct Cluster {
+    now: Time,
+    hosts: BTreeMap<NodeId, Host>,
+}
+
+impl Cluster {
+    /// Runs one phase until `is_over`, which also gets its simulated milliseconds. Prints and returns its cost.
+    fn run(&mut self, name: &str, is_over: impl Fn(&Counts, u64) -> bool) -> (Counts, u64) {
+        #[expect(clippy::disallowed_methods, reason = "the real time is only printed")]
+        let begun = Instant::now();
+        let (mut counts, mut millis, mut network) = (Counts::default(), 0, Vec::new());
+        while !is_over(&counts, millis) {
+            assert!(millis < 10_000, "this phase does not end: {name}");
+            (self.now, millis) = (self.now + Span::from_millis(1), millis + 1);
+            for host in self.hosts.values_mut() {
+                host.turn(self.now, &mut network, &mut counts);
+            }
+            for packet in network.drain(..) {
+                counts.pulses += u64::from(packet.is_pulse());
+                counts.messages += u64::from(!packet.is_pulse());
+                if let Some(host) = self.hosts.get_mut(&packet.to()) {
+                    host.inbox.push(GroupsInput::Receive(packet));
+                }
+            }
         }
-        // Each leader proposes one command. A group that has had two leaders applies two, hence the set.
-        let mut done = BTreeSet::new();
-        while done.len() < GROUPS * MACHINES {
-            done.insert(reports.recv().await.expect("the machines keep running"));
-        }
-        println!("{GROUPS} groups have committed a command, each on {MACHINES} machines");
+        let (pulses, messages, writes) = (counts.pulses, counts.messages, counts.writes);
+        let real = begun.elapsed().as_millis();
+        println!("{name:<22}{millis:>13}{pulses:>8}{messages:>10}{writes:>8}{real:>9}");
+        (counts, millis)
+    }
+
+    fn first_host(&mut self) -> &mut Host {
+        self.hosts.get_mut(&HOSTS[0]).expect("it is never lost")
+    }
+
+    /// Returns the number of groups that a host leads.
+    fn leaders_on(&self, host: NodeId) -> u64 {
+        let roles = self.hosts[&host].replicas().map(|it| it.status().role);
+        roles.filter(|role| *role == RoleKind::Leader).count() as u64
+    }
+
+    /// Lets the groups settle, and checks that only pulses follow.
+    fn go_idle(&mut self) {
+        self.run("settle", |_, millis| millis == 2_000);
+        let (idle, _) = self.run("stay idle", |_, millis| millis == 5_000);
+        assert_eq!((idle.messages, idle.writes), (0, 0));
+    }
+}
+
+fn main() {
+    let hosts = HOSTS.map(|node| (node, Host::new(node))).into();
+    let mut cluster = Cluster {
+        now: Time(0),
+        hosts,
+    };
+    println!("phase                  simulated ms  pulses  messages  writes  real ms");
+
+    let creations = (0..GROUPS).map(|number| GroupsInput::Create {
+        request: RequestId(number),
+        group: GroupId(number),
+        hosts: HOSTS.to_vec(),
     });
-    Ok(())
+    cluster.first_host().inbox.extend(creations);
+    cluster.run("create groups", |counts, _| counts.done == GROUPS);
+    let all_are_led = |counts: &Counts, _| counts.elected.len() as u64 == GROUPS;
+    cluster.run("elect leaders", all_are_led);
+
+    // Any replica accepts a command, and forwards it to its leader.
+    let (now, groups) = (cluster.now, &mut cluster.first_host().groups);
+    for id in groups.ids().collect::<Vec<_>>() {
+        let replica = groups.replica_mut(id).expect("it was just listed");
+        replica.propose(now, RequestId(1), &Serde(1));
+    }
+    cluster.run("write to each group", |counts, _| counts.done == GROUPS);
+    cluster.go_idle();
+
+    // Nobody tells the other hosts: they only miss its pulses.
+    let lost = cluster.leaders_on(HOSTS[2]);
+    cluster.hosts.remove(&HOSTS[2]);
+    let (failover, millis) = cluster.run("lose host 3", |it, _| it.elected.len() as u64 == lost);
+    let leaders = [HOSTS[0], HOSTS[1]].map(|host| cluster.leaders_on(host));
+    cluster.go_idle();
+
+    let each = failover.messages / lost;
+    println!("\nHost 3 led {lost} of {GROUPS} groups. All had leaders again after {millis} ms.");
+    println!("That took {each} messages for each election, including heartbeats.");
+    println!("Hosts 1 and 2 lead {leaders:?} groups.");
+    assert!(millis <= 2_000 && leaders.iter().sum::<u64>() == GROUPS);
+    assert!(leaders.iter().all(|led| *led > GROUPS * 45 / 100));
+    let mut replicas = cluster.hosts.values().flat_map(Host::replicas);
+    assert!(replicas.all(|replica| replica.machine().0 == 1));
 }
