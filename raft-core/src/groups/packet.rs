@@ -119,7 +119,7 @@ impl Packet {
     ///
     /// # Errors
     ///
-    /// If the frame is not exactly one packet in its canonical encoding.
+    /// If the frame is not exactly one packet.
     pub fn decode(frame: &Bytes) -> Result<Self, DecodeError> {
         codec::need("a packet", 1, frame.len())?;
         match frame[0] {
