@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 mod backup;
 mod cluster;
+mod host;
 mod log;
 mod message;
 mod node;

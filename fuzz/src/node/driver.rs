@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use arbitrary::Unstructured;
 use raft_core::{
     Action, Boot, Bytes, ClusterId, Configuration, Consistency, Entry, Event, GroupId, Identity,
-    Index, Input, LogReadOutcome, Node, Options, PersistId, ReadLog, RequestId, Restored,
-    SnapshotMeta, SnapshotTicket, Span, StorageId, Time,
+    Index, Input, LinkState, LogReadOutcome, Node, Options, PersistId, ReadLog, RequestId,
+    Restored, SnapshotMeta, SnapshotTicket, Span, StorageId, Time,
 };
 
 use super::words::{change, id, member, message};
@@ -40,10 +40,11 @@ pub(super) struct Driver {
     asked: VecDeque<raft_core::Envelope>,
     open: BTreeSet<RequestId>,
     requests: u64,
+    is_hosted: bool,
 }
 
 impl Driver {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(is_hosted: bool) -> Self {
         let options = Options {
             check_invariants: true,
             requests_max: REQUESTS_MAX,
@@ -52,7 +53,8 @@ impl Driver {
             tail_bytes_max: 300,
             compact_keep_bytes: 0,
             inflight_persists_max: 3,
-            lease_promise: Span::from_millis(100),
+            // A node with leases ignores claims.
+            lease_promise: Span::from_millis(if is_hosted { 0 } else { 100 }),
             ..Options::default()
         };
         let identity = Identity {
@@ -73,12 +75,14 @@ impl Driver {
             asked: VecDeque::new(),
             open: BTreeSet::new(),
             requests: 0,
+            is_hosted,
         }
     }
 
     /// Lets one event happen.
     pub(super) fn happen(&mut self, choices: &mut Unstructured<'_>) -> arbitrary::Result<()> {
-        let input = match choices.int_in_range(0..=15)? {
+        let last = if self.is_hosted { 17 } else { 15 };
+        let input = match choices.int_in_range(0..=last)? {
             0..=4 => {
                 let answered = choices.int_in_range(0..=self.asked.len())?;
                 let answered = self.asked.get(answered);
@@ -99,7 +103,8 @@ impl Driver {
             9 => self.reads.pop_front().map(|read| self.read(&read)),
             10 => self.snapshot(choices)?,
             11 => {
-                self.now = self.node.next_deadline().unwrap_or(self.now).max(self.now);
+                let due = self.node.next_deadline().filter(|due| due.0 < u64::MAX);
+                self.now = due.unwrap_or(self.now).max(self.now);
                 Some(Input::Tick)
             }
             12 | 13 => Some(self.request(choices)?),
@@ -112,7 +117,8 @@ impl Driver {
                     _ => Input::StorageAvailable,
                 })
             }
-            _ => Some(Input::Campaign),
+            15 => Some(Input::Campaign),
+            _ => Some(self.of_host(choices)?),
         };
         if let Some(input) = input {
             self.step(input);
@@ -128,6 +134,27 @@ impl Driver {
             "requests without an outcome: {:?}",
             self.open
         );
+    }
+
+    /// Returns an input that only a host with many groups gives.
+    fn of_host(&self, choices: &mut Unstructured<'_>) -> arbitrary::Result<Input> {
+        Ok(match choices.int_in_range(0..=7)? {
+            0 => Input::PostponeCampaign,
+            1 => Input::ReleaseMemory,
+            2 => Input::Throttle {
+                is_throttled: choices.arbitrary()?,
+            },
+            3 => Input::Bootstrap {
+                cluster: ClusterId(choices.int_in_range(0..=2)?),
+                voters: (1..=choices.int_in_range(0..=3)?).map(member).collect(),
+            },
+            _ => Input::Link {
+                peer: member(choices.int_in_range(1..=4)?),
+                term: self.node.status().term,
+                state: *choices.choose(&[LinkState::Claimed, LinkState::Up, LinkState::Down])?,
+                heard: Time(self.now.0 - choices.int_in_range(0..=2)? * 200_000_000),
+            },
+        })
     }
 
     fn step(&mut self, input: Input) {
