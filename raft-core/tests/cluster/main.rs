@@ -2,6 +2,7 @@
 
 mod api;
 mod faults;
+mod groups;
 mod histories;
 mod journals;
 mod operators;

@@ -1,0 +1,192 @@
+//! Scheduling, and the budgets that replicas share: one that is stuck stops no other.
+
+use std::collections::BTreeSet;
+
+use raft_core::groups::{GroupsOutput, Packet};
+use raft_core::replica::{Replica, RequestError, SnapshotJob};
+use raft_core::{Body, Input, Quota, Rejection, RequestId, Span};
+
+use super::world::{Work, World};
+
+fn busy(quota: Quota) -> Result<usize, RequestError> {
+    Err(Rejection::Busy(quota).into())
+}
+
+/// Returns the groups whose snapshot jobs are held.
+fn waiting(world: &World) -> Vec<u64> {
+    let group = |work: &Work| match work.output {
+        GroupsOutput::Snapshot(id, _) => Some(id.group.0),
+        _ => None,
+    };
+    world.held.iter().filter_map(group).collect()
+}
+
+const fn takes(work: &Work) -> bool {
+    matches!(
+        work.output,
+        GroupsOutput::Snapshot(_, SnapshotJob::Take(..))
+    )
+}
+
+#[test]
+fn a_drain_serves_a_limited_number_of_replicas_each_once_in_order_of_arrival() {
+    let mut world = World::with(1, |_, it| it.host.drain_replicas_max = 2).with_groups(5, &[1]);
+    for group in [4, 4, 2, 5, 4, 1, 3] {
+        world.tell(1, group, Input::Tick);
+    }
+    for expected in [[4, 2], [5, 1], [3, 4]] {
+        assert_eq!(world.groups(1).next_deadline(), world.now);
+        world.turns.clear();
+        world.drain(1);
+        assert_eq!(world.turns, expected.map(|group| (1, group)));
+        world.tell(1, 4, Input::Tick);
+    }
+    assert_eq!(world.groups(1).status().ready, 1);
+}
+
+#[test]
+fn pulses_come_before_all_other_outputs() {
+    let mut world = World::new(2).with_groups(1, &[1, 2]);
+    world.propose(1, 1, 7);
+    world.begin_create(1, 2, &[2]);
+    world.now = world.now + Span::from_millis(50);
+    world.sent.clear();
+    world.drain(1);
+    let kinds = Vec::from_iter(world.sent.iter().map(Packet::is_pulse));
+    assert_eq!(kinds, [true, false, false]);
+}
+
+#[test]
+fn a_limited_number_of_campaigns_starts_between_two_pulses() {
+    let mut world = World::with(3, |_, it| it.host.campaigns_max = 2).with_groups(20, &[1, 2, 3]);
+    world.crash(1);
+    world.sent.clear();
+    world.settle();
+    assert!((1..=20).all(|group| world.leaders(group).len() == 1));
+    world.sent.retain(|it| (it.sender().0, it.to().0) == (2, 3));
+    let asks = |it: &&Packet| matches!(it, Packet::Group(it) if matches!(it.body, Body::RequestPreVote { .. }));
+    let intervals = world.sent.split(Packet::is_pulse);
+    let most = intervals.map(|it| it.iter().filter(asks).count()).max();
+    assert_eq!(most, Some(2));
+}
+
+#[test]
+fn a_stuck_replica_takes_half_of_the_requests() {
+    let mut world = World::with(1, |_, it| it.host.requests_max = 20).with_groups(2, &[1]);
+    world.hold(|work| work.writes() == Some(1));
+    let requests = Vec::from_iter((0..30).map(|value| world.propose(1, 1, value)));
+    world.run(10);
+    assert_eq!(world.groups(1).status().requests, 10);
+    assert_eq!(world.replies[&requests[10]], busy(Quota::Requests));
+    assert_eq!(world.read(1, 1), busy(Quota::Requests));
+    assert_eq!(world.write(1, 2, 7), Ok(1));
+    world.release();
+    assert_eq!(world.reply(requests[9]), Ok(10));
+    assert_eq!(world.groups(1).status().requests, 0);
+}
+
+#[test]
+fn a_hanging_state_machine_stops_no_other_and_holds_no_permit() {
+    let mut world = World::with(1, |_, it| {
+        (
+            it.defers_calls,
+            it.host.requests_max,
+            it.host.snapshots_taken_max,
+        ) = (true, 20, 1);
+    });
+    world = world.with_groups(2, &[1]);
+    world.hold(|work| matches!(work.output, GroupsOutput::Task(id, _) if id.group.0 == 1));
+    for value in 0..30 {
+        world.propose(1, 1, value);
+        world.run(3);
+    }
+    assert_eq!(world.groups(1).status().requests, 10);
+    let [first, second] = [1, 2].map(|group| world.request(1, group, Replica::snapshot));
+    assert_eq!((world.reply(second), world.write(1, 2, 7)), (Ok(0), Ok(1)));
+    world.release();
+    assert_eq!(world.reply(first), Ok(0));
+    assert_eq!(world.groups(1).status().requests, 0);
+}
+
+#[test]
+fn a_stuck_log_takes_half_of_the_undurable_bytes() {
+    for stuck in [1, 2] {
+        let mut world = World::with(3, |_, it| it.host.undurable_bytes_max = 2_000);
+        world = world.with_groups(2, &[1, 2, 3]);
+        world.hold(move |work| work.host == stuck && work.writes() == Some(1));
+        for value in 0..100 {
+            world.propose(1, 1, value);
+            world.run(3);
+        }
+        let bytes = world.groups(stuck).status().undurable_bytes;
+        assert!((900..1_200).contains(&bytes), "{bytes}");
+        let refused = busy(Quota::UndurableBytes);
+        assert_eq!(world.replies.values().any(|it| *it == refused), stuck == 1);
+        assert_eq!(world.write(stuck, 2, 7), Ok(1));
+        world.release();
+        world.settle();
+        assert_eq!(world.values(2, 1), world.values(1, 1));
+        assert!(world.write(1, 1, 7).is_ok());
+    }
+}
+
+#[test]
+fn entries_leave_memory_when_their_group_is_idle_or_the_budget_is_used_up() {
+    let peak = |budget| {
+        let mut world = World::with(2, |_, it| it.host.tail_bytes_max = budget);
+        world = world.with_groups(2, &[1, 2]);
+        let mut peak = 0;
+        for value in 0..60 {
+            world.write(1, 1 + value % 2, value).unwrap();
+            peak = peak.max(world.groups(1).status().tail_bytes);
+        }
+        world.settle();
+        assert_eq!(world.groups(1).status().tail_bytes, 0);
+        peak
+    };
+    assert!(peak(1 << 20) > 2_000 && peak(500) < 1_000);
+}
+
+#[test]
+fn replicas_take_snapshots_in_the_order_of_their_requests() {
+    let mut world = World::new(1).with_groups(5, &[1]);
+    world.hold(takes);
+    let requests = [3, 3, 1, 5, 2, 4].map(|group| world.request(1, group, Replica::snapshot));
+    world.run(100);
+    assert_eq!(waiting(&world), [3, 1]);
+    // The job of group 3 is stuck, and a deletion frees both a permit and a place in the queue.
+    world.delete(1, 2, true).unwrap();
+    world.delete(1, 1, true).unwrap();
+    world.held.remove(1);
+    for next in [5, 4] {
+        world.run(100);
+        assert_eq!(waiting(&world), [3, next]);
+        let job = world.held.remove(1);
+        world.perform(job);
+    }
+    world.release();
+    let results = requests.map(|request: RequestId| world.reply(request).is_ok());
+    assert_eq!(results, [true, true, false, true, false, true]);
+}
+
+#[test]
+fn a_host_receives_a_limited_number_of_snapshots_at_a_time() {
+    let mut world = World::with(2, |_, it| it.host.snapshots_received_max = 2);
+    world = world.with_groups(5, &[1]);
+    world.hold(|it| it.host == 2 && matches!(it.output, GroupsOutput::Snapshot(..)));
+    let requests = [1, 2, 3, 4, 5].map(|group| world.begin_attach(1, group, 2));
+    // Longer than `catch_up_timeout`: a replica that waits for a permit is not silent.
+    world.run(12_000);
+    assert_eq!(BTreeSet::from_iter(waiting(&world)), [1, 2].into());
+    // Group 1 stays stuck.
+    let is_stuck =
+        |it: &Work| matches!(it.output, GroupsOutput::Snapshot(id, _) if id.group.0 == 1);
+    world.hold(move |work| work.host == 2 && is_stuck(work));
+    let jobs = Vec::from_iter(world.held.extract_if(.., |work| !is_stuck(work)));
+    jobs.into_iter().for_each(|job| world.perform(job));
+    assert!(requests[1..].iter().all(|it| world.result(*it).is_ok()));
+    assert!(!world.done.contains_key(&requests[0]));
+    world.release();
+    assert_eq!(world.result(requests[0]), Ok(()));
+    world.settle();
+}

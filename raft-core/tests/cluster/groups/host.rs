@@ -1,0 +1,216 @@
+//! One host: its program, its stores in memory, and the work that its driver does on them.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+
+use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, ReplicaId};
+use raft_core::replica::{
+    Applied, Outbox, Output, Replica, Serde, SnapshotTable, StateMachine, TableSnapshots,
+};
+use raft_core::{
+    Action, Bytes, Configuration, Entry, EntryId, GroupId, Identity, Input, NodeId, Options,
+    StoreState, Time,
+};
+
+/// Keeps its commands in order, and emits each. A reply is their number.
+#[derive(Debug, Default)]
+pub(super) struct Journal {
+    pub(super) values: Vec<u64>,
+    version: u32,
+    outbox: Outbox,
+}
+
+impl StateMachine for Journal {
+    type Command = Serde<u64>;
+    type Query = ();
+    type Reply = usize;
+    type Image = Serde<Vec<u64>>;
+
+    fn apply(&mut self, entry: Applied<Serde<u64>>) -> usize {
+        self.outbox.emit("value", &entry.command);
+        self.values.push(entry.command.0);
+        self.values.len()
+    }
+
+    fn query(&self, (): &()) -> usize {
+        self.values.len()
+    }
+
+    fn commands_version(&self) -> u32 {
+        self.version
+    }
+
+    fn outbox(&mut self) -> Option<&mut Outbox> {
+        Some(&mut self.outbox)
+    }
+
+    fn image(&self) -> Serde<Vec<u64>> {
+        Serde(self.values.clone())
+    }
+
+    fn restore(&mut self, image: Serde<Vec<u64>>) {
+        self.values = image.0;
+    }
+}
+
+/// The choices of the program on a host.
+#[derive(Clone, Default)]
+pub(super) struct Program {
+    pub(super) host: GroupsOptions,
+    pub(super) replica: Options,
+    pub(super) listed: Vec<NodeId>,
+    pub(super) version: u32,
+    pub(super) refuses_stores: bool,
+    pub(super) defers_calls: bool,
+    pub(super) records: bool,
+}
+
+#[derive(Default)]
+struct Table(BTreeMap<EntryId, Bytes>);
+
+impl SnapshotTable for Table {
+    type Error = Infallible;
+
+    fn get(&mut self, id: EntryId) -> Result<Option<Bytes>, Infallible> {
+        Ok(self.0.get(&id).cloned())
+    }
+
+    fn put(&mut self, id: EntryId, value: &[u8]) -> Result<(), Infallible> {
+        self.0.insert(id, Bytes::copy_from_slice(value));
+        Ok(())
+    }
+
+    fn retain(&mut self, keep: &[EntryId]) -> Result<(), Infallible> {
+        self.0.retain(|id, _| keep.contains(id));
+        Ok(())
+    }
+}
+
+pub(super) struct Store {
+    state: StoreState,
+    entries: BTreeMap<u64, Entry>,
+    table: Table,
+    snapshots: TableSnapshots,
+    opened: Option<ReplicaId>,
+}
+
+impl Store {
+    pub(super) fn blank(identity: Identity) -> Self {
+        Self {
+            state: StoreState::new(identity, Configuration::default()),
+            entries: BTreeMap::new(),
+            table: Table::default(),
+            snapshots: TableSnapshots::default(),
+            opened: None,
+        }
+    }
+
+    pub(super) fn open(&mut self, at: Time, program: &Program) -> Replica<Journal> {
+        let restored = self.state.start(self.entries.values().cloned(), 0).unwrap();
+        let (Identity { group, member, .. }, boot) = (restored.identity, restored.boot);
+        let store = member.store;
+        self.opened = Some(ReplicaId { group, store, boot });
+        self.snapshots = TableSnapshots::default();
+        let machine = Journal {
+            version: program.version,
+            ..Journal::default()
+        };
+        let mut replica = Replica::new(at, program.replica, restored, machine).unwrap();
+        if program.defers_calls {
+            replica.defer_calls();
+        }
+        if program.records {
+            replica.record(1 << 20);
+        }
+        replica
+    }
+
+    fn perform(&mut self, action: &Action) -> Option<Input> {
+        match action {
+            Action::Persist(write) => {
+                if let Some(replaced) = self.state.persist(write) {
+                    self.entries.split_off(&replaced.start);
+                }
+                let entries = write.entries.iter().map(|it| (it.id.index.0, it.clone()));
+                self.entries.extend(entries);
+                Some(write.persisted())
+            }
+            Action::ReadLog(read) => {
+                let stored = self.entries.range(read.from.0..).map(|it| it.1.clone());
+                let (ticket, outcome) = (read.ticket, self.state.read(read, stored));
+                Some(Input::LogRead { ticket, outcome })
+            }
+            Action::CompactLog(log) => {
+                let compacted = self.state.compact(log);
+                self.entries.retain(|index, _| !compacted.contains(index));
+                None
+            }
+            _ => None,
+        }
+    }
+}
+
+pub(super) struct Host {
+    pub(super) program: Program,
+    /// `None` while the process does not run.
+    pub(super) groups: Option<Groups<Journal>>,
+    pub(super) stores: BTreeMap<GroupId, Store>,
+}
+
+impl Host {
+    pub(super) fn start(&mut self, at: Time, node: NodeId, seed: u128) {
+        let mut groups = Groups::new(at, node, self.program.host, seed).unwrap();
+        groups.set_hosts(&self.program.listed);
+        for store in self.stores.values_mut() {
+            groups.insert(at, store.open(at, &self.program)).unwrap();
+        }
+        self.groups = Some(groups);
+    }
+
+    /// Does some work, and reports its completion. It does so even for a replica that is gone, but touches no store then.
+    pub(super) fn perform(&mut self, at: Time, work: GroupsOutput<Journal>) {
+        let Some(groups) = &mut self.groups else {
+            return;
+        };
+        let stores = &mut self.stores;
+        let input = match work {
+            GroupsOutput::Send(packet) => Some(GroupsInput::Receive(packet)),
+            GroupsOutput::Replica(id, Output::Action(action)) => {
+                let input = match (opened(stores, id), &action) {
+                    (Some(store), _) => store.perform(&action),
+                    (None, Action::Persist(write)) => Some(write.persisted()),
+                    (None, _) => None,
+                };
+                input.map(|input| GroupsInput::Replica(id, input))
+            }
+            GroupsOutput::Snapshot(id, job) => {
+                let Ok(done) = match opened(stores, id) {
+                    Some(store) => store.snapshots.run(job, &mut store.table),
+                    None => TableSnapshots::default().run(job, &mut Table::default()),
+                };
+                Some(GroupsInput::SnapshotDone(id, done))
+            }
+            GroupsOutput::Task(id, task) => Some(GroupsInput::TaskDone(id, Box::new(task.run()))),
+            GroupsOutput::CreateStore(identity) if self.program.refuses_stores => {
+                Some(GroupsInput::StoreRefused(identity))
+            }
+            GroupsOutput::CreateStore(identity) => {
+                let mut store = Store::blank(identity);
+                groups.insert(at, store.open(at, &self.program)).unwrap();
+                let other = stores.insert(identity.group, store);
+                assert!(other.is_none(), "a second store of {identity:?}");
+                None
+            }
+            GroupsOutput::DeleteStore(id) => {
+                assert_eq!(stores.remove(&id.group).unwrap().opened, Some(id));
+                Some(GroupsInput::StoreDeleted(id))
+            }
+            other => panic!("this is no work: {other:?}"),
+        };
+        groups.handle(at, input.unwrap_or(GroupsInput::Tick));
+    }
+}
+
+fn opened(stores: &mut BTreeMap<GroupId, Store>, id: ReplicaId) -> Option<&mut Store> {
+    stores.get_mut(&id.group).filter(|it| it.opened == Some(id))
+}

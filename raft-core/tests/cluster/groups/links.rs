@@ -1,0 +1,154 @@
+//! Links between hosts, and the pulses that keep them up.
+
+use raft_core::groups::{GroupsInput, Packet};
+use raft_core::{Input, NodeId};
+
+use super::packets::encoded;
+use super::world::{World, nodes};
+
+const ALL: &[u64] = &[1, 2, 3];
+
+fn pulses(world: &World, from: u64, to: u64) -> Vec<Packet> {
+    let is_meant = |it: &&Packet| it.is_pulse() && (it.sender().0, it.to().0) == (from, to);
+    world.sent.iter().filter(is_meant).cloned().collect()
+}
+
+#[test]
+fn each_host_sends_each_other_one_pulse_in_an_interval() {
+    let mut world = World::new(3).with_groups(3, ALL);
+    world.sent.clear();
+    world.run(1_000);
+    assert_eq!((world.sent.len(), pulses(&world, 1, 2).len()), (120, 20));
+}
+
+#[test]
+fn two_hosts_have_a_link_while_either_lists_the_other() {
+    let mut world = World::with(2, |host, it| it.listed.retain(|_| host == 1));
+    world = world.with_groups(1, &[1, 2]);
+    assert_eq!((world.linked(1), world.linked(2)), (vec![2], vec![1]));
+    world.groups_mut(2).set_hosts(&nodes(&[1, 2]));
+    world.groups_mut(1).set_hosts(&[]);
+    assert!(world.is_silent());
+
+    world.groups_mut(2).set_hosts(&[]);
+    world.run(1_000);
+    assert!(
+        [1, 2]
+            .iter()
+            .all(|it| world.groups(*it).links().count() == 0)
+    );
+    assert!(!world.is_silent(), "heartbeats replace the claims");
+    assert_eq!(world.leaders(1), [1]);
+    world.groups_mut(1).set_hosts(&[NodeId(2)]);
+    world.settle();
+}
+
+#[test]
+fn a_link_that_works_in_one_direction_is_down_at_both_ends() {
+    for (from, to) in [(1, 2), (2, 1)] {
+        let mut world = World::new(3).with_groups(1, ALL);
+        world.lose(move |work| work.host == from && work.touches(to));
+        world.run(2_000);
+        assert_eq!((world.linked(1), world.linked(2)), (vec![3], vec![3]));
+        assert_eq!((world.leaders(1), world.write(1, 1, 7)), (vec![1], Ok(1)));
+        world.heal();
+        world.settle();
+        assert_eq!(world.values(2, 1), [7]);
+    }
+}
+
+#[test]
+fn a_restart_within_the_link_timeout_ends_the_claims_of_the_host() {
+    for host in [1, 2] {
+        let mut world = World::new(3).with_groups(1, ALL);
+        world.write(1, 1, 7).unwrap();
+        world.settle();
+        world.restart(host);
+        world.settle();
+        assert_eq!(
+            (world.leaders(1).len(), world.values(host, 1)),
+            (1, &[7][..])
+        );
+    }
+}
+
+#[test]
+fn a_pulse_delayed_across_a_restart_changes_nothing() {
+    for restarted in [1, 2] {
+        let mut world = World::new(3).with_groups(1, ALL);
+        world.hold(|work| work.host == 1 && work.touches(2));
+        world.run(100);
+        let late = pulses(&world, 1, 2);
+        world.heal();
+        world.restart(restarted);
+        world.settle();
+        let turns = world.turns.len();
+        for pulse in late {
+            world.handle(2, GroupsInput::Receive(pulse));
+            world.run(5);
+            assert_eq!(world.linked(2), [1, 3]);
+        }
+        assert!(world.is_silent());
+        assert_eq!(world.turns.len(), turns);
+    }
+}
+
+#[test]
+fn a_pulse_for_an_earlier_start_brings_no_link_up() {
+    let mut world = World::new(3).with_groups(1, ALL);
+    world.crash(1);
+    world.restart(2);
+    world.run(5_000);
+    for pulse in pulses(&world, 1, 2) {
+        world.handle(2, GroupsInput::Receive(pulse));
+        assert_eq!(world.linked(2), [3]);
+    }
+}
+
+#[test]
+fn old_echoes_keep_no_link_up() {
+    let mut world = World::new(3).with_groups(1, ALL);
+    // Host 1 hears nothing, and is too patient to notice: its new pulses repeat its last echo.
+    world.host(1).program.host.link_timeout = world.hosts[&1].program.host.call_timeout;
+    world.restart(1);
+    world.settle();
+    world.lose(|work| work.host != 1 && work.touches(1));
+    world.run(400);
+    assert_eq!((world.linked(1), world.linked(2)), (vec![2, 3], vec![3]));
+}
+
+#[test]
+fn repeated_pulses_keep_no_link_up() {
+    let mut world = World::new(3).with_groups(1, ALL);
+    world.crash(1);
+    for _ in 0..20 {
+        for host in [2, 3] {
+            let last = pulses(&world, 1, host).pop().unwrap();
+            world.handle(host, GroupsInput::Receive(last));
+        }
+        world.run(50);
+    }
+    assert_eq!((world.linked(2), world.leaders(1).len()), (vec![3], 1));
+}
+
+#[test]
+fn more_claims_than_one_pulse_holds_arrive_in_pulses_below_60_kb() {
+    // The largest ids have the longest encoding.
+    let groups = u64::MAX - 949..=u64::MAX;
+    let mut world = World::with(2, |_, it| it.replica.check_invariants = false);
+    for group in groups.clone() {
+        world.begin_create(1, group, &[1, 2]);
+    }
+    world.run(110);
+    for group in groups.clone() {
+        world.tell(1, group, Input::Campaign);
+    }
+    world.settle();
+    assert!(groups.into_iter().all(|it| world.leaders(it) == [1]));
+    let longest = pulses(&world, 1, 2)
+        .iter()
+        .map(|it| encoded(it).len())
+        .max();
+    // Each of the 900 boots and terms can take eight more bytes.
+    assert!((40_000..60_000 - 900 * 16).contains(&longest.unwrap()));
+}

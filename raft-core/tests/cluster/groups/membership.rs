@@ -1,0 +1,161 @@
+//! Attaching and detaching hosts.
+
+use raft_core::groups::{GroupsError, GroupsInput, GroupsOutput};
+use raft_core::replica::RequestError;
+use raft_core::{ChangeRefusal, GroupId, NodeId, Rejection};
+
+use super::world::World;
+
+fn refused(refusal: ChangeRefusal) -> Result<(), GroupsError> {
+    Err(GroupsError::Change(Rejection::Change(refusal).into()))
+}
+
+#[test]
+fn an_attached_host_gets_the_state_and_the_group_goes_idle_again() {
+    for at in [1, 2] {
+        let mut world = World::new(3).with_groups(1, &[1, 2]);
+        world.write(1, 1, 7).unwrap();
+        world.settle();
+        assert_eq!(world.attach(at, 1, 3), Ok(()));
+        world.settle();
+        assert_eq!(world.voters(3, 1), [1, 2, 3]);
+        assert_eq!(world.values(3, 1), [7]);
+        assert_eq!(world.replies.len(), 1, "only the write has a reply");
+    }
+}
+
+#[test]
+fn an_attachment_continues_with_the_next_leader() {
+    let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
+    world.hold(|work| work.host == 4 && matches!(work.output, GroupsOutput::Snapshot(..)));
+    let request = world.begin_attach(2, 1, 4);
+    assert!(world.run_until(1_000, |it| !it.held.is_empty()));
+    world.crash(1);
+    world.release();
+    assert_eq!(world.result(request), Ok(()));
+    world.settle();
+    assert_eq!(world.voters(4, 1), [1, 2, 3, 4]);
+}
+
+#[test]
+fn only_a_host_that_knows_the_agreed_version_is_attached() {
+    for at in [1, 2] {
+        let mut world = World::with(3, |host, it| it.version = u32::from(host != 3));
+        world = world.with_groups(1, &[1, 2]);
+        let request = world.request(1, 1, |it, at, id| it.agree_version(at, id, 1));
+        world.reply(request).unwrap();
+        world.settle();
+        let error = world.attach(at, 1, 3).unwrap_err();
+        assert!(error.to_string().contains("version"), "{error}");
+        world.host(3).program.version = 1;
+        world.restart(3);
+        assert_eq!(world.attach(at, 1, 3), Ok(()));
+        world.settle();
+        assert_eq!(world.replica(3, 1).agreed_version(), 1);
+    }
+}
+
+#[test]
+fn an_attachment_fails_at_a_host_that_cannot_take_the_group() {
+    let mut world = World::with(3, |host, it| it.refuses_stores = host == 3);
+    world = world.with_groups(1, &[1]);
+    assert_eq!(world.create(2, 1, &[2]), Ok(()));
+    let (host, found) = (NodeId(2), world.status(2, 1).identity.cluster);
+    let errors = [
+        GroupsError::OtherCluster { host, found },
+        GroupsError::Refused(NodeId(3)),
+        GroupsError::UnknownHost(NodeId(4)),
+    ];
+    assert_eq!([2, 3, 4].map(|it| world.attach(1, 1, it)), errors.map(Err));
+    assert_eq!(world.voters(1, 1), [1]);
+}
+
+#[test]
+fn a_group_moves_to_other_hosts() {
+    let mut world = World::new(4).with_groups(1, &[1, 2]);
+    world.write(1, 1, 7).unwrap();
+    for (old, new) in [(2, 3), (1, 4)] {
+        assert_eq!(world.attach(old, 1, new), Ok(()));
+        assert_eq!(world.detach(old, 1, old), Ok(()));
+        world.settle();
+        assert_eq!(world.delete(old, 1, false), Ok(()));
+    }
+    assert!(world.is_silent());
+    assert_eq!(world.voters(3, 1), [3, 4]);
+    assert_eq!(world.write(4, 1, 8), Ok(2));
+}
+
+#[test]
+fn a_detachment_that_the_leader_refuses_returns_the_reason() {
+    let mut world = World::new(2).with_groups(1, &[1]);
+    let not_a_member = refused(ChangeRefusal::NotAMember(NodeId(2)));
+    assert_eq!(world.detach(1, 1, 2), not_a_member);
+    assert_eq!(world.detach(1, 1, 1), refused(ChangeRefusal::NoVoters));
+}
+
+#[test]
+fn a_host_that_was_detached_while_it_was_away_learns_of_it() {
+    for restarts in [false, true] {
+        let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+        world.lose(|work| work.touches(3));
+        assert_eq!(world.detach(1, 1, 3), Ok(()));
+        world.run(15_000);
+        let member = GroupsError::StillAMember(GroupId(1));
+        assert_eq!(world.delete(3, 1, false), Err(member));
+        world.heal();
+        if restarts {
+            world.restart(3);
+        }
+        world.run(3_000);
+        assert_eq!(world.delete(3, 1, false), Ok(()));
+        world.settle();
+    }
+}
+
+#[test]
+fn a_detached_replica_that_is_not_deleted_can_be_attached_again() {
+    let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+    assert_eq!(world.detach(1, 1, 3), Ok(()));
+    world.write(1, 1, 7).unwrap();
+    world.settle();
+    assert_eq!(world.attach(1, 1, 3), Ok(()));
+    world.settle();
+    assert_eq!(world.values(3, 1), [7]);
+}
+
+#[test]
+fn a_lost_replica_is_replaced_on_the_same_host() {
+    let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+    world.write(1, 1, 7).unwrap();
+    assert_eq!(world.delete(3, 1, true), Ok(()));
+    let member = refused(ChangeRefusal::AlreadyAMember(NodeId(3)));
+    assert_eq!(world.attach(1, 1, 3), member);
+    assert_eq!(world.detach(1, 1, 3), Ok(()));
+    assert_eq!(world.attach(1, 1, 3), Ok(()));
+    world.settle();
+    assert_eq!(world.values(3, 1), [7]);
+}
+
+#[test]
+fn changes_end_when_their_replica_is_deleted() {
+    let mut world = World::new(4).with_groups(1, &[1, 2]);
+    world.hold(|it| {
+        it.touches(4) || it.host == 3 && matches!(it.output, GroupsOutput::Snapshot(..))
+    });
+    let [begun, unprepared] = [3, 4].map(|host| world.begin_attach(1, 1, host));
+    world.run(100);
+    let (id, host) = (world.id(1, 1), NodeId(2));
+    assert_eq!(world.delete(1, 1, true), Ok(()));
+    world.release();
+    assert_eq!(world.result(begun), Err(RequestError::Unknown.into()));
+    let force = true;
+    let late = [
+        unprepared,
+        world.ask(1, |request| GroupsInput::Attach { request, id, host }),
+        world.ask(1, |request| GroupsInput::Detach { request, id, host }),
+        world.ask(1, |request| GroupsInput::Delete { request, id, force }),
+    ];
+    let gone = Err(GroupsError::NoReplica(GroupId(1)));
+    assert_eq!(late.map(|it| world.result(it)), [gone; 4]);
+    assert!(world.replies.is_empty());
+}

@@ -1,0 +1,19 @@
+//! Hosts with many groups. The tests play the network, the disks and the threads of the state machines.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::wildcard_enum_match_arm,
+    reason = "a test may panic, and handles only the cases that it checks"
+)]
+
+mod budgets;
+mod creation;
+mod host;
+mod idle;
+mod links;
+mod membership;
+mod nodes;
+mod packets;
+mod random;
+mod stores;
+mod world;
