@@ -124,7 +124,7 @@ impl Node {
             self.send(origin, session, Body::ForwardControlReply { outcome });
             return;
         }
-        if let Some(&(asked, outcome)) = self.counted().controls_answered.get(&origin)
+        if let Some(&(asked, outcome)) = self.counted().controls_answered.get(origin)
             && (asked.term, asked.counter) == (session.term, session.counter)
         {
             self.send(origin, session, Body::ForwardControlReply { outcome });
@@ -170,7 +170,7 @@ impl Node {
         outcome: ControlOutcome,
     ) {
         let answered = &mut self.counted().controls_answered;
-        answered.insert(member, (session, outcome));
+        *answered.get_or_insert(member, (session, outcome)) = (session, outcome);
         self.send(member, session, Body::ForwardControlReply { outcome });
     }
 

@@ -6,7 +6,7 @@
 //! that no proposal overtakes an earlier one. A forwarded message is accepted once, and a number is used once, even
 //! across boots, so that each reply belongs to exactly one message.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,7 @@ use crate::action::{Outcome, Quota, Refusal, Rejection};
 use crate::codec::outline;
 use crate::entry::{OVERHEAD_BYTES, Payload};
 use crate::message::{Body, Envelope, ForwardOutcome, Session};
+use crate::node::parts::by_member::ByMember;
 use crate::node::parts::forward_window::ForwardWindow;
 use crate::options::Options;
 use crate::types::{Boot, EntryId, Index, Member, Span, Term};
@@ -28,7 +29,7 @@ use super::{Node, Role};
 /// They are kept after the end of the leadership, because without them a repeated message looks like a new one.
 #[derive(Clone, Debug, Hash, Default, Serialize, Deserialize)]
 pub(super) struct ForwardWindows {
-    seen: BTreeMap<(Member, Boot), ForwardWindow>,
+    seen: ByMember<(Boot, ForwardWindow)>,
 }
 
 impl ForwardWindows {
@@ -37,15 +38,15 @@ impl ForwardWindows {
     }
 
     pub(super) fn forget(&mut self, origin: Member) {
-        self.seen.retain(|(member, _), _| *member != origin);
+        self.seen.remove(origin);
     }
 
     /// Records a message, and returns whether it is new.
     pub(super) fn accept(&mut self, origin: Member, boot: Boot, number: u64) -> bool {
-        if !self.seen.contains_key(&(origin, boot)) {
-            self.forget(origin);
+        let (known, window) = self.seen.get_or_insert(origin, Default::default());
+        if core::mem::replace(known, boot) != boot {
+            *window = ForwardWindow::default();
         }
-        let window = self.seen.entry((origin, boot)).or_default();
         window.accept(number)
     }
 }
@@ -114,10 +115,14 @@ impl Node {
     }
 
     /// Sends the queued proposals to the leader, in as few messages as the limits allow.
+    #[inline]
     pub(super) fn flush_forwards(&mut self) {
-        if !self.is_forward_waiting() {
-            return;
+        if self.is_forward_waiting() {
+            self.flush_waiting();
         }
+    }
+
+    fn flush_waiting(&mut self) {
         match &self.role {
             Role::Leader(_) if self.hands_over() => self.refuse_beyond(),
             Role::Leader(_) => {
@@ -248,6 +253,7 @@ impl Node {
     }
 
     /// Accepts the messages held during a transfer, if this leader continues to lead.
+    #[inline(always)]
     pub(super) fn take_held(&mut self) {
         while let Role::Leader(leader) = &mut self.role
             && !leader.held.is_empty()

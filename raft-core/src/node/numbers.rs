@@ -6,12 +6,12 @@
 //! Invariant: no two messages of one kind have the same session, even across boots.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::action::Refusal;
 use crate::message::{Body, ControlOutcome, Envelope, Session};
+use crate::node::parts::by_member::ByMember;
 use crate::types::{Boot, Index, Member, Term};
 
 use super::Node;
@@ -54,7 +54,7 @@ pub(super) struct Counted {
     pub(super) proposals_seen: ForwardWindows,
     pub(super) controls_seen: ForwardWindows,
     /// The latest reply to a control request of each node, kept in case it is lost.
-    pub(super) controls_answered: BTreeMap<Member, (Session, ControlOutcome)>,
+    pub(super) controls_answered: ByMember<(Session, ControlOutcome)>,
 }
 
 impl Counted {
@@ -74,7 +74,7 @@ impl Counted {
     pub(super) fn forget(&mut self, member: Member) {
         self.proposals_seen.forget(member);
         self.controls_seen.forget(member);
-        self.controls_answered.remove(&member);
+        self.controls_answered.remove(member);
     }
 }
 
