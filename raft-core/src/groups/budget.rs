@@ -92,12 +92,18 @@ impl<S: StateMachine> Groups<S> {
         slot.usage = usage;
     }
 
-    /// Tells a replica what the budgets allow it now.
+    /// Updates it with that of the replica that got the latest input.
     #[inline]
-    pub(super) fn limit(&mut self, place: Place) {
+    pub(super) fn account_last(&mut self) {
         if let Some(last) = self.last_given.take() {
             self.account(last);
         }
+    }
+
+    /// Tells a replica what the budgets allow it now.
+    #[inline]
+    pub(super) fn limit(&mut self, place: Place) {
+        self.account_last();
         let (slot, total, options) = (&mut self.slots[place], self.usage, &self.options);
         let (own, requests_max) = (slot.usage, options.requests_max.into());
         slot.replica.allowance = allowance(requests_max, total.requests, own.requests);
@@ -109,7 +115,7 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Records whether a replica wants to take a snapshot, and to receive one.
-    #[inline]
+    #[inline(always)]
     pub(super) fn set_permits(&mut self, place: Place, wanted: (bool, bool)) {
         let before = core::mem::replace(&mut self.slots[place].permits, wanted);
         if wanted.0 != before.0 {

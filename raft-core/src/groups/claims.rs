@@ -127,8 +127,9 @@ impl<S: StateMachine> Groups<S> {
     #[inline]
     pub(super) fn exchange_claims(&mut self, place: Place) {
         let slot = &self.slots[place];
-        let known = slot.partners.iter().copied();
-        if slot.has_news || !slot.replica.node().partners().eq(known) {
+        let (node, mut known) = (slot.replica.node(), slot.partners.iter());
+        let are_known = node.partners().all(|it| known.next() == Some(&it));
+        if slot.has_news || !are_known || known.next().is_some() {
             self.exchange_changed_claims(place);
         }
     }

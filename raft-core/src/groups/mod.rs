@@ -25,6 +25,7 @@ use core::fmt;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 
+use crate::action::Action;
 use crate::error::OptionsError;
 use crate::event::{Event, Input};
 use crate::message::{Body, Envelope};
@@ -70,8 +71,8 @@ pub struct Groups<S: StateMachine> {
     /// Messages of this host to itself.
     loopback: Vec<HostMessage>,
     outbox: Vec<GroupsOutput<S>>,
-    /// Memory for the outputs of one replica.
-    scratch: Vec<Output<S>>,
+    /// Memory for the drain of one replica. All share it, so it stays in the processor's cache.
+    scratch: (Vec<Action>, Vec<Output<S>>),
     dropped: u64,
 }
 
@@ -109,7 +110,7 @@ impl<S: StateMachine> Groups<S> {
             calls: Calls::default(),
             loopback: Vec::new(),
             outbox: Vec::new(),
-            scratch: Vec::new(),
+            scratch: Default::default(),
             dropped: 0,
             options,
         })
@@ -200,6 +201,7 @@ impl<S: StateMachine> Groups<S> {
         for message in core::mem::take(&mut self.loopback) {
             self.on_message(message);
         }
+        self.account_last();
         let most = self.options.drain_replicas_max as usize;
         self.repeat_calls(most);
         self.schedule.expire(self.now, most);

@@ -10,36 +10,40 @@ use crate::replica::{Output, SnapshotJob, StateMachine};
 use crate::types::Time;
 
 use super::slot::Place;
-use super::{Groups, GroupsOutput, Packet};
+use super::{Groups, GroupsOutput, Packet, ReplicaId};
 
 impl<S: StateMachine> Groups<S> {
     /// Prepares a replica for an input, and queues it for its turn.
     #[inline]
     pub(super) fn admit(&mut self, place: Place) {
-        self.update(place);
+        self.limit(place);
+        if self.slots[place].has_news {
+            self.exchange_claims(place);
+        }
         self.last_given = Some(place);
         self.slots[place].idle_at = self.now + self.options.link_timeout;
         self.schedule.mark_ready(place);
     }
 
-    /// Tells a replica what has changed on the host.
-    #[inline]
-    fn update(&mut self, place: Place) {
-        self.limit(place);
+    pub(super) fn serve(&mut self, place: Place) {
+        if self.slots[place].is_throttled {
+            self.limit(place);
+        }
         if self.slots[place].has_news {
             self.exchange_claims(place);
         }
-    }
-
-    pub(super) fn serve(&mut self, place: Place) {
-        self.update(place);
         self.give_what_is_due(place);
-        let mut outputs = core::mem::take(&mut self.scratch);
-        self.slots[place].replica.drain(&mut outputs);
-        for output in outputs.drain(..) {
-            self.route(place, output);
+        let (mut actions, mut outputs) = core::mem::take(&mut self.scratch);
+        let slot = &mut self.slots[place];
+        slot.replica.drain_with(&mut actions, &mut outputs);
+        let id = slot.id;
+        if slot.changes.is_some() {
+            outputs.retain(|output| !self.ends_change(place, output));
         }
-        self.scratch = outputs;
+        for output in outputs.drain(..) {
+            self.route(id, output);
+        }
+        self.scratch = (actions, outputs);
         self.exchange_claims(place);
         self.account(place);
         self.answer_caller(place);
@@ -54,13 +58,13 @@ impl<S: StateMachine> Groups<S> {
             self.outbox
                 .push(GroupsOutput::Task(slot.id, Box::new(task)));
         }
-        self.outbox.push(GroupsOutput::Drained(slot.id));
         slot.deadline = slot.next_deadline();
         let deadline = slot.deadline.min(slot.idle_at);
         self.schedule.set_deadline(place, deadline);
         let receives = slot.offer.is_some() || slot.replica.is_fetching();
         let wanted = (slot.replica.is_taking(), receives);
         self.set_permits(place, wanted);
+        self.put(|| GroupsOutput::Drained(id));
     }
 
     /// Gives a replica the inputs that come from the host itself.
@@ -72,6 +76,7 @@ impl<S: StateMachine> Groups<S> {
         if slot.idle_at <= now {
             slot.idle_at = Time::NEVER;
             slot.replica.release_memory(now);
+            self.scratch = Default::default();
         } else if self.usage.tail_bytes > self.options.tail_bytes_max {
             slot.give(now, Input::ReleaseMemory);
         }
@@ -89,21 +94,23 @@ impl<S: StateMachine> Groups<S> {
         self.continue_changes(place);
     }
 
-    #[inline]
-    fn route(&mut self, place: Place, output: Output<S>) {
-        let id = self.slots[place].id;
+    #[inline(always)]
+    fn route(&mut self, id: ReplicaId, output: Output<S>) {
         if let Output::Action(Action::Send(envelope)) = output {
             // Another member on this host is a store that was deleted.
             if envelope.to.node != self.node {
-                self.outbox
-                    .push(GroupsOutput::Send(Packet::Group(envelope)));
+                self.put(|| GroupsOutput::Send(Packet::Group(envelope)));
             }
-        } else if !output.ends_request() && !matches!(output, Output::Action(_)) {
-            let job = output.into_snapshot_job();
-            self.outbox
-                .extend(job.map(|job| GroupsOutput::Snapshot(id, job)));
-        } else if !self.ends_change(place, &output) {
-            self.outbox.push(GroupsOutput::Replica(id, output));
+        } else if output.ends_request() || matches!(output, Output::Action(_)) {
+            self.put(|| GroupsOutput::Replica(id, output));
+        } else if let Some(job) = output.into_snapshot_job() {
+            self.put(|| GroupsOutput::Snapshot(id, job));
         }
+    }
+
+    /// Builds an output in its place. `push` would copy it there, with the size of the largest variant.
+    #[inline(always)]
+    fn put(&mut self, output: impl FnOnce() -> GroupsOutput<S>) {
+        self.outbox.extend(core::iter::once_with(output));
     }
 }

@@ -72,12 +72,9 @@ impl<S: StateMachine> Slot<S> {
 
     pub(super) fn next_deadline(&self) -> Time {
         let changes = self.changes.as_ref().and_then(|it| it.next_deadline());
-        let all = [
-            self.replica.next_deadline(),
-            self.backoff.next_deadline(),
-            changes,
-        ];
-        all.into_iter().flatten().fold(Time::NEVER, Time::min)
+        let time = |deadline: Option<Time>| deadline.unwrap_or(Time::NEVER);
+        let helpers = time(changes).min(time(self.backoff.next_deadline()));
+        time(self.replica.next_deadline()).min(helpers)
     }
 }
 

@@ -32,6 +32,7 @@ impl Node {
     /// Returns the leader of the current term, which may be this node, followed by the peers of a leader.
     ///
     /// A group with leases has none, because a lease needs fresh promises.
+    #[inline]
     pub(crate) fn partners(&self) -> impl Iterator<Item = Partner> {
         let term = self.hard_state.term;
         let takes_part = self.options.lease_promise == Span(0) && !self.is_over;

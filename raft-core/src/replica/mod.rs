@@ -87,6 +87,7 @@ use crate::record::{Occasion, RecordedNode};
 use crate::types::{EntryId, Identity, Index, RequestId, Term, Time};
 
 /// A node and its state machine.
+// Large parts that few drains use are boxed: a host with many replicas mostly waits for their cache lines.
 #[derive(Debug)]
 pub struct Replica<S: StateMachine> {
     node: RecordedNode,
@@ -95,7 +96,7 @@ pub struct Replica<S: StateMachine> {
     /// Whether the driver calls the state machine.
     defers: bool,
     /// Calls of the state machine for the next task.
-    calls: Calls<S>,
+    calls: Box<Calls<S>>,
     now: Time,
     /// Index of the last entry applied to the state machine, as far as the node knows.
     applied: Index,
@@ -134,7 +135,7 @@ pub struct Replica<S: StateMachine> {
     /// Whether the comparison has a verdict about this replica.
     is_wrong: bool,
     /// The calls of the state machine before the present task.
-    machine_calls: MachineCalls,
+    machine_calls: Option<Box<MachineCalls>>,
     failures: Failures,
     /// The latest events, if the state machine emits any.
     events: Option<Box<EventLog>>,
@@ -178,7 +179,7 @@ impl<S: StateMachine> Replica<S> {
             node: RecordedNode::new(node),
             executor: Some(Box::new(executor)),
             defers: false,
-            calls: Calls::default(),
+            calls: Box::default(),
             now: at,
             applied: Index(0),
             unknown: None,
@@ -201,7 +202,7 @@ impl<S: StateMachine> Replica<S> {
             canonical,
             comparison: None,
             is_wrong: false,
-            machine_calls: MachineCalls::default(),
+            machine_calls: None,
             failures: Failures::default(),
             events,
             reads: ReadIndexes::default(),
@@ -290,8 +291,9 @@ impl<S: StateMachine> Replica<S> {
     /// when it has ended.
     #[must_use]
     pub fn machine_calls(&self) -> MachineCalls {
-        let executor = self.executor.as_ref();
-        executor.map_or(self.machine_calls, |executor| executor.stopwatch.calls)
+        let own = self.executor.as_ref().map(|it| &it.stopwatch.calls);
+        let calls = own.or(self.machine_calls.as_deref());
+        calls.copied().unwrap_or_default()
     }
 
     /// Counts a message that the driver refused, for example because it came from another cluster.
@@ -302,28 +304,22 @@ impl<S: StateMachine> Replica<S> {
     /// Returns the time at which to call [`Replica::handle`] with `Input::Tick`.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Time> {
-        let waiting = self.deadlines.front().map(|(deadline, _)| *deadline);
-        let node = self.node.next_deadline()?;
-        let durable = self.node.durable_snapshot();
-        let transfer = self
-            .transfer
-            .next_deadline(self.now, durable, &self.options);
-        let time = self.executor.as_ref().and_then(|executor| {
-            let needed = executor.time_needed(self.options.election_timeout);
-            executor.elapsed.next_deadline(needed)
-        });
-        let leads = self.node.leads().is_some();
-        let comparison = self.comparison.as_ref();
-        let others = [
-            comparison.and_then(|comparison| comparison.next_deadline(leads)),
-            waiting,
-            transfer,
-            self.snapshots.retry,
-            self.held.next_deadline(),
-            time,
-            self.directory.as_ref().and_then(|it| it.ask_at),
-        ];
-        Some(others.into_iter().flatten().fold(node, Time::min))
+        let mut next = self.node.next_deadline()?;
+        let mut sooner = |deadline: Option<Time>| next = next.min(deadline.unwrap_or(next));
+        let (options, durable) = (&self.options, self.node.durable_snapshot());
+        sooner(self.transfer.next_deadline(self.now, durable, options));
+        if let Some(executor) = &self.executor {
+            let needed = executor.time_needed(options.election_timeout);
+            sooner(executor.elapsed.next_deadline(needed));
+        }
+        if let Some(comparison) = &self.comparison {
+            sooner(comparison.next_deadline(self.node.leads().is_some()));
+        }
+        sooner(self.deadlines.front().map(|(deadline, _)| *deadline));
+        sooner(self.snapshots.retry);
+        sooner(self.held.next_deadline());
+        sooner(self.directory.as_ref().and_then(|it| it.ask_at));
+        Some(next)
     }
 
     /// Handles an event other than a client request.
@@ -440,20 +436,28 @@ impl<S: StateMachine> Replica<S> {
 
     /// Applies committed entries, then appends all pending work for the driver to `outputs`.
     pub fn drain(&mut self, outputs: &mut Vec<Output<S>>) {
+        let mut actions = core::mem::take(&mut self.actions);
+        self.drain_with(&mut actions, outputs);
+        self.actions = actions;
+    }
+
+    /// Drains with the caller's memory for the actions of the node, which is empty before and after.
+    pub(crate) fn drain_with(&mut self, actions: &mut Vec<Action>, outputs: &mut Vec<Output<S>>) {
         let first = outputs.len();
         self.arena.end_batch();
         self.follow_cluster();
         self.drive_comparison();
         self.ask_for_addresses();
-        outputs.append(&mut self.refused);
-        outputs.append(&mut self.results);
-        outputs.append(&mut self.begun);
+        for pending in [&mut self.refused, &mut self.results, &mut self.begun] {
+            if !pending.is_empty() {
+                outputs.append(pending);
+            }
+        }
         self.answer_applied(outputs);
         self.tell_time();
         loop {
             self.drive_fetch(outputs);
-            let mut actions = core::mem::take(&mut self.actions);
-            self.node.drain(&mut actions);
+            self.node.drain(actions);
             let before = (self.applied, self.transfer.ticket());
             for action in actions.drain(..) {
                 match action {
@@ -487,7 +491,6 @@ impl<S: StateMachine> Replica<S> {
                     }
                 }
             }
-            self.actions = actions;
             if let Some(index) = self.unknown.take() {
                 self.tell(Input::CommandUnknown { index });
                 continue;
@@ -525,13 +528,16 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Answers requests whose entry has been applied, for example in a restored snapshot.
+    #[inline(always)]
     fn answer_applied(&mut self, outputs: &mut Vec<Output<S>>) {
         if let Some(executor) = &mut self.executor
             && !self.defers
         {
             executor.now = self.now;
-            executor.stopwatch.start();
-            executor.answer_applied(None, &mut self.waiting, outputs);
+            if self.waiting.is_due(executor.applied) {
+                executor.stopwatch.start();
+                executor.answer_applied(None, &mut self.waiting, outputs);
+            }
             self.note_answered();
         }
     }

@@ -234,6 +234,7 @@ impl<S: StateMachine> Executor<S> {
     ///
     /// `own` is the result of the entry that was just applied; it answers one request only. For entries contained in a
     /// restored snapshot, only the sessions may know the answer.
+    #[inline(always)]
     pub(crate) fn answer_applied(
         &mut self,
         mut own: Option<(EntryId, Executed<S::Reply>)>,

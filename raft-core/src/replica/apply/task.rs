@@ -214,8 +214,8 @@ impl<S: StateMachine> Replica<S> {
     pub fn take_task(&mut self) -> Option<Task<S>> {
         let mut executor = self.executor.take()?;
         executor.now = self.now;
-        self.machine_calls = executor.stopwatch.calls;
-        let mut calls = core::mem::take(&mut self.calls);
+        **self.machine_calls.get_or_insert_default() = executor.stopwatch.calls;
+        let mut calls = core::mem::take(&mut *self.calls);
         let reaches = calls.reaches(self.applied);
         self.waiting.split_to(reaches, &mut calls.waiting);
         Some(Task { executor, calls })
@@ -236,7 +236,7 @@ impl<S: StateMachine> Replica<S> {
         self.executor = Some(executor);
         if self.calls.is_empty() {
             // Its buffers are empty, and can be used again.
-            self.calls = calls;
+            *self.calls = calls;
         }
         self.halt_if_failed();
         if let Some(id) = done.untaken {

@@ -1,8 +1,8 @@
 //! Shared memory for the bytes of commands that are proposed together, so that a batch needs a few allocations and not
 //! several for each command.
 //!
-//! Invariant: the memory kept alive by one command is at most twice the size of the commands proposed with it, and
-//! at most one block.
+//! Invariant: the memory kept alive by one command is at most twice the size of the commands proposed with it, or
+//! the size of the batch before, and at most one block.
 
 use alloc::vec::Vec;
 
@@ -22,6 +22,8 @@ pub(crate) struct Arena {
     block: BytesMut,
     /// Bytes used by this batch.
     used: usize,
+    /// Bytes used by the batch before. This one is probably as large, and then needs only one block.
+    expected: usize,
 }
 
 impl Arena {
@@ -39,7 +41,7 @@ impl Arena {
             return Bytes::from(own.into_boxed_slice());
         }
         if self.block.capacity() < length {
-            let grown = self.used.min(BLOCK_BYTES_MAX);
+            let grown = self.used.max(self.expected).min(BLOCK_BYTES_MAX);
             self.block = BytesMut::with_capacity(grown.max(length));
         }
         self.used += length;
@@ -49,7 +51,8 @@ impl Arena {
 
     /// Ends the batch: later commands share no memory with it.
     pub(crate) fn end_batch(&mut self) {
-        if core::mem::take(&mut self.used) > 0 {
+        if self.used > 0 {
+            self.expected = core::mem::take(&mut self.used);
             self.block = BytesMut::new();
         }
     }
@@ -90,6 +93,18 @@ mod tests {
         assert_eq!(arena.block.capacity(), 0);
         drop(third);
         assert!(first.is_unique() && second.is_unique() && fourth.is_unique());
+    }
+
+    #[test]
+    fn a_batch_begins_with_a_block_as_large_as_the_batch_before() {
+        let mut arena = Arena::default();
+        for (commands, room) in [(8, 0), (8, 0), (1, 70), (1, 0)] {
+            for _ in 0..commands {
+                arena.bytes(|out| out.resize(10, 7));
+            }
+            assert_eq!(arena.block.capacity(), room);
+            arena.end_batch();
+        }
     }
 
     #[test]

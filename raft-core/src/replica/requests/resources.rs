@@ -45,10 +45,11 @@ impl<S: StateMachine> Replica<S> {
         self.waiting.give_back();
         self.held.give_back();
         self.reads.give_back();
+        self.snapshots.give_back();
+        shrink(&mut self.agreed.requests);
         shrink(&mut self.asked);
         shrink(&mut self.session_requests);
         self.deadlines.shrink_to_fit();
-        self.actions.shrink_to_fit();
         for outputs in [&mut self.refused, &mut self.begun, &mut self.results] {
             outputs.shrink_to_fit();
         }

@@ -45,16 +45,15 @@ impl<S: StateMachine> Default for Waiting<S> {
 }
 
 impl<S: StateMachine> Waiting<S> {
+    #[inline]
     pub(crate) fn add_committed(&mut self, committed: Committed) {
         // Nearly always this is the last one.
-        let ascends = (self.committed.back()).is_none_or(|last| last.id < committed.id);
-        let place = if ascends {
-            self.committed.len()
+        let all = &mut self.committed;
+        if all.back().is_none_or(|last| last.id < committed.id) {
+            all.push_back(committed);
         } else {
-            self.committed
-                .partition_point(|other| other.id < committed.id)
-        };
-        self.committed.insert(place, committed);
+            all.insert(all.partition_point(|it| it.id < committed.id), committed);
+        }
     }
 
     pub(crate) fn give_back(&mut self) {
@@ -182,6 +181,9 @@ impl<S: StateMachine> Replica<S> {
     /// Fails the requests whose deadline has passed. The state machine did not reach their index because the disk is
     /// full, the node or the state machine is slow, or no messages arrive.
     pub(crate) fn expire_waiting(&mut self, outputs: &mut Vec<Output<S>>) {
+        if self.deadlines.is_empty() {
+            return;
+        }
         // Each index once, because all requests that wait for it are searched.
         let mut indexes = BTreeSet::new();
         while let Some((deadline, index)) = self.deadlines.front().copied()

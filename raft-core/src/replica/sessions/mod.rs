@@ -151,7 +151,8 @@ impl<S: StateMachine> Replica<S> {
             },
             Bound::Nowhere | Bound::Session(_) => Input::Propose { request, command },
         };
-        self.handle(Event { at, input });
+        self.now = self.now.max(at);
+        self.node.handle(Event { at, input });
     }
 
     /// Returns the client sessions as of the last applied entry.

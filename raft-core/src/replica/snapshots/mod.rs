@@ -64,7 +64,7 @@ pub(super) struct Snapshots {
     pub(super) retry: Option<Time>,
     /// Requests for a snapshot, each with the lowest index that it must contain.
     callers: VecDeque<(Index, RequestId)>,
-    refused: Vec<(RequestId, SnapshotRefusal)>,
+    refused: VecDeque<(RequestId, SnapshotRefusal)>,
     /// The snapshot that is being restored.
     pub(super) restoring: Option<EntryId>,
     /// Snapshots on the disk whose marks are not durable yet.
@@ -88,6 +88,11 @@ impl Snapshots {
             retained: restored.into_iter().collect(),
             ..Self::default()
         }
+    }
+
+    pub(super) fn give_back(&mut self) {
+        self.callers.shrink_to_fit();
+        self.refused.shrink_to_fit();
     }
 
     /// Counts the bytes of applied entries.
@@ -166,7 +171,7 @@ impl<S: StateMachine> Replica<S> {
         } else {
             return snapshots.callers.push_back((self.applied, request));
         };
-        snapshots.refused.push((request, refusal));
+        snapshots.refused.push_back((request, refusal));
     }
 
     /// Takes a snapshot early, because [`crate::wal::Wal::maintain`] reported that the disk has no space for another
@@ -372,7 +377,7 @@ impl<S: StateMachine> Replica<S> {
     /// Returns the results of requested snapshots, and tells the driver which snapshots to keep.
     pub(super) fn settle_snapshots(&mut self, outputs: &mut Vec<Output<S>>) {
         let snapshots = &mut self.snapshots;
-        for (request, refusal) in snapshots.refused.drain(..) {
+        while let Some((request, refusal)) = snapshots.refused.pop_front() {
             let result = Err(refusal);
             outputs.push(Output::Snapshot { request, result });
         }

@@ -37,7 +37,7 @@ pub struct ReadChunk {
 /// Snapshots that are being received from and sent to other replicas.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Transfer {
-    pub(crate) fetch: Option<Fetch>,
+    pub(crate) fetch: Option<Box<Fetch>>,
     serving: Serving,
     /// The cluster and the store for which these transfers began.
     begun_as: (ClusterId, StorageId),
@@ -46,7 +46,7 @@ pub(crate) struct Transfer {
 impl Transfer {
     /// Returns the snapshots that are being transferred.
     pub(super) fn in_use(&self, now: Time) -> impl Iterator<Item = EntryId> + '_ {
-        let fetched = self.fetch.as_ref().and_then(Fetch::id);
+        let fetched = self.fetch.as_deref().and_then(Fetch::id);
         self.serving.in_use(now).chain(fetched)
     }
 
@@ -84,7 +84,7 @@ impl<S: StateMachine> Replica<S> {
     /// Returns the progress of a snapshot that this node is receiving.
     #[must_use]
     pub fn receiving(&self) -> Option<Receiving> {
-        self.transfer.fetch.as_ref().and_then(Fetch::receiving)
+        self.transfer.fetch.as_deref().and_then(Fetch::receiving)
     }
 
     /// Handles a message between replicas, and returns any other message, which is for the node.
@@ -246,7 +246,7 @@ impl<S: StateMachine> Replica<S> {
         self.end_foreign_transfers();
         match &mut self.transfer.fetch {
             Some(fetch) => fetch.retarget(self.now, ticket, at_least, from),
-            none => *none = Some(Fetch::new(self.now, ticket, at_least, from)),
+            none => *none = Some(Fetch::new(self.now, ticket, at_least, from).into()),
         }
     }
 
@@ -300,7 +300,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn fail_fetch(&mut self) {
-        let ticket = self.transfer.fetch.as_mut().and_then(Fetch::fail);
+        let ticket = self.transfer.fetch.as_deref_mut().and_then(Fetch::fail);
         if let Some(ticket) = ticket {
             self.tell(Input::SnapshotFailed { ticket });
         }
