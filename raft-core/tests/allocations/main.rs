@@ -1,4 +1,6 @@
 //! The memory of nodes, measured by an allocator that counts.
 
+mod groups;
+mod hosts;
 mod idle;
 mod memory;
