@@ -4,7 +4,8 @@
 //! --bench counts` exits with 1 if a count grew by more than a tenth. `UPDATE_EXPECT=1` updates the table. This needs
 //! valgrind. A count is the difference of two runs of this program under callgrind, which excludes the startup.
 //!
-//! It also fails if the work of a failover grows faster than the number of pending requests.
+//! It also fails if the work of a failover grows faster than the number of pending requests, or if idle groups on a
+//! host send messages or make requests more expensive.
 
 mod callgrind;
 #[path = "cluster/case.rs"]
@@ -12,6 +13,10 @@ mod case;
 mod cluster;
 #[path = "cluster/failover.rs"]
 mod failover;
+#[path = "../tests/allocations/hosts.rs"]
+mod hosts;
+#[path = "cluster/idle_groups.rs"]
+mod idle_groups;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -147,11 +152,16 @@ fn main() -> ExitCode {
         run(case, rounds);
         return ExitCode::SUCCESS;
     }
+    if let [groups, rounds] = numbers[..] {
+        idle_groups::run(groups, rounds);
+        return ExitCode::SUCCESS;
+    }
     if let [requests] = numbers[..] {
         failover::run(requests);
         return ExitCode::SUCCESS;
     }
-    match check().and_then(|()| check_failover()) {
+    let checks = [check, check_failover, idle_groups::check];
+    match checks.into_iter().try_for_each(|check| check()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(said) => {
             eprintln!("{said}");

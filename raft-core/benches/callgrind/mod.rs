@@ -8,6 +8,11 @@ use std::process::Command;
 ///
 /// If valgrind is missing or fails.
 pub(crate) fn profile(arguments: &[String]) -> Result<String, String> {
+    profile_with(&[], arguments)
+}
+
+/// Does the same with further options of callgrind.
+pub(crate) fn profile_with(options: &[&str], arguments: &[String]) -> Result<String, String> {
     let this = std::env::current_exe()
         .map_err(|e| format!("cannot find the path of this program: {e}"))?;
     // The name must be unique, because several runs happen at the same time.
@@ -16,6 +21,7 @@ pub(crate) fn profile(arguments: &[String]) -> Result<String, String> {
     let output = Command::new("valgrind")
         .arg("--tool=callgrind")
         .arg(format!("--callgrind-out-file={}", file.display()))
+        .args(options)
         .arg(this)
         .args(arguments)
         .output()
@@ -23,6 +29,9 @@ pub(crate) fn profile(arguments: &[String]) -> Result<String, String> {
     let said = String::from_utf8_lossy(&output.stderr);
     let profile = std::fs::read_to_string(&file).map_err(|e| format!("{said}\n{e}"))?;
     let _ = std::fs::remove_file(&file);
+    if !output.status.success() {
+        return Err(format!("{said}\nthe run failed: {}", output.status));
+    }
     Ok(profile)
 }
 

@@ -1,0 +1,207 @@
+//! A host with many nodes of tikv's `raft`, which has no such layer itself.
+//!
+//! Where there is a choice, it takes the one that is faster for that core: groups are positions in an array, a proposal
+//! shares the bytes of the command, appends are batched, and a node is asked for a `Ready` only after it received input.
+
+use std::collections::VecDeque;
+use std::hint::black_box;
+
+use raft::eraftpb::{ConfState, Entry, Message, MessageType};
+use raft::storage::MemStorage;
+use raft::{Config, RawNode};
+use raft_core::{Bytes, Span, Time};
+use slog::{Discard, Logger, o};
+
+use crate::hosts::{Host, Hosts, Inboxes};
+use crate::{GROUPS, Loaded, leader};
+
+/// The heartbeat interval, as in our core.
+const TICK: Span = Span::from_millis(50);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Mode {
+    /// Whether followers learn of a commit with the next append, as in our core, instead of immediately.
+    pub(crate) skip_bcast_commit: bool,
+    /// The commands in one proposal message. `RawNode::propose` takes one; more need a message that the driver builds.
+    pub(crate) proposed_together: u64,
+    /// The applied entries that a log keeps. It is compacted when it has an eighth more.
+    pub(crate) kept: u64,
+}
+
+struct Group {
+    node: RawNode<MemStorage>,
+    is_ready: bool,
+    /// The terms and indexes of the proposals without a reply.
+    proposals: VecDeque<(u64, u64)>,
+    applied: u64,
+    compacted: u64,
+    /// The state machine.
+    bytes: u64,
+}
+
+pub(crate) struct Tikv {
+    mode: Mode,
+    groups: Vec<Group>,
+    ready: VecDeque<usize>,
+    next_tick: Time,
+    replied: u64,
+}
+
+impl Tikv {
+    fn new(id: u64, mode: Mode) -> Self {
+        let config = Config {
+            heartbeat_tick: 1,
+            // Prevents elections other than the requested one.
+            election_tick: 1 << 30,
+            max_size_per_msg: 1 << 20,
+            max_inflight_msgs: 256,
+            batch_append: true,
+            skip_bcast_commit: mode.skip_bcast_commit,
+            ..Config::new(id)
+        };
+        let logger = Logger::root(Discard, o!());
+        let group = |_| {
+            let storage = MemStorage::new_with_conf_state(ConfState::from((1..=3, [])));
+            Group {
+                node: RawNode::new(&config, storage, &logger).expect("a new node"),
+                is_ready: false,
+                proposals: VecDeque::new(),
+                applied: 0,
+                compacted: 0,
+                bytes: 0,
+            }
+        };
+        Self {
+            mode,
+            groups: (0..GROUPS).map(group).collect(),
+            ready: VecDeque::new(),
+            next_tick: Time(0) + TICK,
+            replied: 0,
+        }
+    }
+
+    /// Returns hosts whose groups have leaders.
+    pub(crate) fn elected(mode: Mode) -> Hosts<Self> {
+        let mut hosts = Hosts::new(|id| Self::new(id, mode));
+        for group in 0..GROUPS {
+            let node = &mut hosts.hosts[leader(group)].wake(group).node;
+            node.campaign().expect("a voter may campaign");
+        }
+        hosts.settle();
+        hosts
+    }
+
+    fn wake(&mut self, place: usize) -> &mut Group {
+        let group = &mut self.groups[place];
+        if !std::mem::replace(&mut group.is_ready, true) {
+            self.ready.push_back(place);
+        }
+        group
+    }
+}
+
+impl Group {
+    /// Handles one `Ready`. Returns the sum of the replies.
+    fn drain(&mut self, mut send: impl FnMut(Vec<Message>)) -> u64 {
+        let mut ready = self.node.ready();
+        send(ready.take_messages());
+        let replied = self.apply(ready.take_committed_entries());
+        if !ready.entries().is_empty() || ready.hs().is_some() {
+            let mut disk = self.node.store().wl();
+            disk.append(ready.entries()).expect("entries in order");
+            if let Some(state) = ready.hs() {
+                disk.set_hardstate(state.clone());
+            }
+        }
+        send(ready.take_persisted_messages());
+        // The commit index need not be durable.
+        let mut light = self.node.advance(ready);
+        send(light.take_messages());
+        let replied = replied + self.apply(light.take_committed_entries());
+        self.node.advance_apply();
+        replied
+    }
+
+    fn apply(&mut self, entries: Vec<Entry>) -> u64 {
+        let mut replied = 0;
+        for entry in entries {
+            let reply = entry.data.len() as u64;
+            (self.applied, self.bytes) = (entry.index, black_box(self.bytes + reply));
+            if self.proposals.front() == Some(&(entry.term, entry.index)) {
+                self.proposals.pop_front();
+                replied += reply;
+            }
+        }
+        replied
+    }
+
+    fn compact(&mut self, kept: u64) {
+        if self.applied - self.compacted > kept + kept / 8 {
+            self.compacted = self.applied - kept;
+            let compacted = self.node.store().wl().compact(self.compacted);
+            compacted.expect("what is applied is in the log");
+        }
+    }
+}
+
+impl Host for Tikv {
+    type Packet = (usize, Message);
+
+    fn receive(&mut self, _: Time, (group, message): Self::Packet) {
+        let node = &mut self.wake(group).node;
+        node.step(message).expect("a message of a peer");
+    }
+
+    fn work(&mut self, now: Time, inboxes: &mut Inboxes<Self::Packet>) {
+        if self.next_tick <= now {
+            self.next_tick = now + TICK;
+            for place in 0..GROUPS {
+                if self.groups[place].node.tick() {
+                    self.wake(place);
+                }
+            }
+        }
+        while let Some(place) = self.ready.pop_front() {
+            let group = &mut self.groups[place];
+            group.is_ready = false;
+            while group.node.has_ready() {
+                self.replied += group.drain(|messages| {
+                    for message in messages {
+                        let to = usize::try_from(message.to - 1).expect("three hosts");
+                        inboxes[to].push((place, message));
+                    }
+                });
+            }
+            group.compact(self.mode.kept);
+        }
+    }
+}
+
+impl Loaded for Tikv {
+    fn propose(&mut self, _: Time, group: usize, count: u64, command: &Bytes) {
+        let together = self.mode.proposed_together;
+        let group = self.wake(group);
+        let entry = |_| Entry {
+            data: command.clone(),
+            ..Entry::default()
+        };
+        let raft = &group.node.raft;
+        let (from, term, last) = (raft.id, raft.term, raft.raft_log.last_index());
+        for _ in 0..count / together {
+            let mut message = Message {
+                from,
+                entries: (0..together).map(entry).collect(),
+                ..Message::default()
+            };
+            message.set_msg_type(MessageType::MsgPropose);
+            group.node.step(message).expect("a proposal to the leader");
+        }
+        group
+            .proposals
+            .extend((1..=count).map(|n| (term, last + n)));
+    }
+
+    fn replied(&self) -> u64 {
+        self.replied
+    }
+}
