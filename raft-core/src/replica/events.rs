@@ -382,7 +382,8 @@ impl<S: StateMachine> Replica<S> {
             return Time::NEVER;
         }
         let limit = self.options.election_timeout.times(CUT_OFF_TIMEOUTS);
-        let age = self.staleness(self.now);
+        let claimed = self.kept_current.map(|at| self.now - at);
+        let age = self.staleness(self.now).into_iter().chain(claimed).min();
         let left = age.and_then(|age| limit.0.checked_sub(age.0));
         left.map_or(Time(0), |left| self.now + Span(left))
     }

@@ -139,6 +139,8 @@ pub struct Replica<S: StateMachine> {
     failures: Failures,
     /// The latest events, if the state machine emits any.
     events: Option<Box<EventLog>>,
+    /// The last time at which claims stood for heartbeats, if there are events.
+    kept_current: Option<Time>,
     reads: ReadIndexes,
     directory: Option<Box<Directory>>,
     /// Number of further commands and queries that the budget of the host admits.
@@ -205,6 +207,7 @@ impl<S: StateMachine> Replica<S> {
             machine_calls: None,
             failures: Failures::default(),
             events,
+            kept_current: None,
             reads: ReadIndexes::default(),
             directory: None,
             allowance: u64::MAX,
@@ -326,6 +329,9 @@ impl<S: StateMachine> Replica<S> {
     pub fn handle(&mut self, event: Event) {
         let Event { at, input } = event;
         self.now = self.now.max(at);
+        if self.events.is_some() && self.node.is_kept_current() {
+            self.kept_current = Some(self.now);
+        }
         if let Input::Receive(envelope) = input {
             if let Some(envelope) = self.receive(envelope) {
                 let input = Input::Receive(envelope);

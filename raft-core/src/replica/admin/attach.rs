@@ -306,7 +306,9 @@ fn exists(change: &MemberChange, configuration: &Configuration) -> bool {
         | MemberChange::Remove { .. }
         | MemberChange::SetAddress { .. } => return false,
     };
-    members.contains(member) && configuration.addresses.get(member) == Some(address)
+    // An empty address keeps the known one.
+    let has_address = address.is_empty() || configuration.addresses.get(member) == Some(address);
+    members.contains(member) && has_address
 }
 
 /// Returns a node that was to be added as a learner, and is a voter with the same store.

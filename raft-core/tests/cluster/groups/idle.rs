@@ -1,6 +1,6 @@
 //! Idle groups are silent, and wake for every reason that needs it.
 
-use raft_core::groups::GroupsInput;
+use raft_core::groups::{GroupsInput, GroupsOutput};
 use raft_core::record::{Occasion, Recording};
 use raft_core::replica::{Filter, Position, RequestError, WatchRefusal};
 use raft_core::{Index, Input, MemberChange, MembershipChange, NodeId, Rejection, Span};
@@ -201,6 +201,16 @@ fn subscribers_are_cut_off_only_when_the_link_is_lost() {
     }
 }
 
+/// A group with heartbeats gives its subscribers four election timeouts, which is more than an election takes.
+#[test]
+fn a_failover_of_an_idle_group_cuts_off_no_subscriber() {
+    let mut world = idle();
+    world.run(5_000);
+    world.crash(1);
+    let is_cut_off = |it: &World| it.replica(2, 1).current_until() <= it.now;
+    assert!(!world.run_until(2_000, is_cut_off));
+}
+
 #[test]
 fn the_leader_learns_of_a_full_disk_at_an_idle_follower() {
     let mut world = idle();
@@ -262,4 +272,15 @@ fn recordings_of_hosted_replicas_replay_exactly() {
         assert!(found.last == expected.last && found.last.index > Index(1));
         assert_eq!(replay.node().next_deadline(), replica.next_deadline());
     }
+}
+
+#[test]
+fn a_slow_call_after_an_idle_time_cuts_off_no_subscriber() {
+    let mut world = World::with(3, |_, it| it.defers_calls = true).with_groups(1, ALL);
+    world.run(5_000);
+    world.hold(|work| work.host == 2 && matches!(work.output, GroupsOutput::Task(..)));
+    world.propose(1, 1, 7);
+    let is_cut_off = |it: &World| it.replica(2, 1).current_until() <= it.now;
+    assert!(!world.run_until(900, is_cut_off));
+    assert!(world.run_until(500, is_cut_off));
 }

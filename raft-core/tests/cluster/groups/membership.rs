@@ -25,6 +25,15 @@ fn an_attached_host_gets_the_state_and_the_group_goes_idle_again() {
 }
 
 #[test]
+fn the_repetition_of_an_attachment_succeeds() {
+    let mut world = World::new(3).with_groups(1, &[1, 2]);
+    for (at, host) in [(1, 3), (1, 3), (2, 3), (3, 1)] {
+        assert_eq!(world.attach(at, 1, host), Ok(()));
+        world.settle();
+    }
+}
+
+#[test]
 fn an_attachment_continues_with_the_next_leader() {
     let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
     world.hold(|work| work.host == 4 && matches!(work.output, GroupsOutput::Snapshot(..)));
