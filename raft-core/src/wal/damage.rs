@@ -14,7 +14,7 @@ use super::walk::Walk;
 /// Returns the highest offset up to which header and records prove that everything was synced.
 pub(super) fn known_synced(header: &Header, bytes: &Bytes, walk: &Walk) -> u64 {
     let records = walk.records.iter();
-    let watermarks = records.filter_map(|(offset, _)| peek_watermark(bytes, *offset));
+    let watermarks = records.filter_map(|record| peek_watermark(bytes, record.offset));
     watermarks.fold(header.begun, u64::max)
 }
 
@@ -28,9 +28,8 @@ pub(super) fn check_torn(
     bytes: &Bytes,
     walk: &Walk,
 ) -> Result<(), RecoveryError> {
-    let seed = segment.seed;
     if walk.end < segment.header.begun || matches!(walk.stopped, BadRecord::Unknown(_)) {
-        return Err(walk.damage(seed.number));
+        return Err(walk.damage());
     }
     let mut ranges = None;
     let mut offset = walk.end;
@@ -43,8 +42,8 @@ pub(super) fn check_torn(
         if knows {
             let ranges = ranges.get_or_insert_with(|| RangeCrc::new(bytes));
             let place = usize::try_from(offset).unwrap_or(usize::MAX);
-            if passes(seed, bytes, ranges, place) {
-                return Err(walk.damage(seed.number));
+            if passes(segment.seed, bytes, ranges, place) {
+                return Err(walk.damage());
             }
         }
         offset += 8;

@@ -73,8 +73,8 @@ impl Growth {
 fn count<D: Disk>(disk: &mut D, seed: Seed, part: &Part) -> Result<Option<u64>, DiskError> {
     let file = disk.open(&segment_name(part.segment))?;
     let walk = walk(seed, &read_range(disk, &file, 0, part.to)?, part.to);
-    let records = walk.records.iter().filter(|(at, _)| *at >= part.from);
-    let records = records.filter(|(_, it)| matches!(it.kind, Kind::Persist | Kind::Change));
-    let size = records.map(|(offset, record)| record.next - offset).sum();
+    let records = walk.records.iter().filter(|it| it.offset >= part.from);
+    let records = records.filter(|it| matches!(it.kind, Kind::Persist | Kind::Change));
+    let size = records.map(|record| record.next - record.offset).sum();
     Ok((walk.end == part.to).then_some(size))
 }

@@ -20,7 +20,7 @@ use super::snapshot_error::SnapshotError;
 use super::snapshot_file::SnapshotFile;
 use super::snapshot_name::{Stage, parse_name, snapshot_name};
 use super::state::State;
-use super::walk::{Gaps, Walk, content_of, first_state, read_all, read_footer, walk};
+use super::walk::{Gaps, Walk, read_all, read_footer, walk};
 use super::{RecoveryError, missing_segment};
 
 /// A file of a log, as reported by [`inspect`].
@@ -96,7 +96,7 @@ pub fn inspect<D: Disk>(
     let chain = open_chain(disk, &names)?;
     let newest = chain.headers.last().ok_or(RecoveryError::Empty)?;
     let (end, damage) = read(disk, newest, None)?;
-    let state = last_state(newest, &end)?;
+    let state = last_state(&end)?;
     if let Some(missing) = chain.missing.filter(|missing| *missing >= state.oldest) {
         return Err(missing_segment(missing));
     }
@@ -158,7 +158,7 @@ fn is_covered<D: Disk>(
     };
     let rest = Gaps::new(segment.seed, &bytes).walk(*from, link.end);
     rest.is_some_and(|rest| {
-        rest.records.first().map(|(at, _)| at) == Some(from) && rest.check_end(number, link).is_ok()
+        rest.records.first().map(|it| it.offset) == Some(*from) && rest.check_end(link).is_ok()
     })
 }
 
@@ -231,9 +231,8 @@ impl InspectedSegment {
     ) -> Result<(), RecoveryError> {
         let (walk, damage) = read(disk, segment, next)?;
         (self.end, self.damage) = (walk.end, damage);
-        for (offset, record) in &walk.records {
-            let record = InspectedRecord::new(segment.header.number, *offset, record)?;
-            self.records.push(record);
+        for record in &walk.records {
+            self.records.push(InspectedRecord::new(record)?);
         }
         Ok(())
     }
@@ -245,58 +244,53 @@ fn read<D: Disk>(
     segment: &Segment,
     next: Option<Link>,
 ) -> Result<(Walk, Option<RecoveryError>), RecoveryError> {
-    let number = segment.header.number;
-    let file = disk.open(&segment_name(number))?;
+    let file = disk.open(&segment_name(segment.header.number))?;
     let bytes = read_all(disk, &file)?;
     let found = walk(segment.seed, &bytes, next.map_or(u64::MAX, |link| link.end));
     let damage = match next {
-        Some(link) => found.check_end(number, link).err(),
+        Some(link) => found.check_end(link).err(),
         None => check_torn(segment, &bytes, &found).err(),
     };
     Ok((found, damage))
 }
 
 /// Returns the state of the store at the end of the newest segment.
-fn last_state(segment: &Segment, walk: &Walk) -> Result<State, RecoveryError> {
-    let number = segment.header.number;
-    let mut state = first_state(number, &walk.records)?;
-    for (offset, record) in &walk.records {
-        if let Some(content) = content_of(number, *offset, record)? {
-            state.follow(number, content.control.hard_state, content.change.as_ref());
-        }
+fn last_state(walk: &Walk) -> Result<State, RecoveryError> {
+    let mut state = walk.first_state()?;
+    for record in &walk.records {
+        let content = record.content()?;
+        let change = content.change.as_ref();
+        state.follow(record.segment, content.control.hard_state, change);
     }
     Ok(state)
 }
 
 impl InspectedRecord {
-    fn new(number: u64, offset: u64, record: &Record) -> Result<Self, RecoveryError> {
+    fn new(record: &Record) -> Result<Self, RecoveryError> {
+        let content = record.content()?;
         let mut inspected = Self {
-            offset,
+            offset: record.offset,
             kind: record.kind.as_str(),
             boot: None,
-            hard_state: None,
+            hard_state: content.control.hard_state,
             base: None,
             snapshot: None,
             identity: None,
-            entries: Vec::new(),
+            entries: content.entries,
         };
         if record.kind == Kind::Start {
-            let state = first_state(number, &[(offset, record.clone())])?;
+            let state = record.state()?;
             inspected.boot = Some(state.boot);
             inspected.hard_state = Some(state.hard_state);
             inspected.base = Some(state.base.id);
             inspected.snapshot = state.snapshot.map(|snapshot| snapshot.id);
-        } else if let Some(content) = content_of(number, offset, record)? {
-            inspected.hard_state = content.control.hard_state;
-            inspected.entries = content.entries;
-            if let Some(change) = content.change {
-                let snapshot = change.snapshot.as_ref().map(SnapshotMark::meta);
-                inspected.snapshot = snapshot.map(|meta| meta.id);
-                let installed = change.installed().map(|meta| meta.id);
-                let compacted = change.compacted.map(|compacted| compacted.base.id);
-                inspected.base = installed.or(compacted);
-                inspected.identity = change.identity;
-            }
+        } else if let Some(change) = content.change {
+            let snapshot = change.snapshot.as_ref().map(SnapshotMark::meta);
+            inspected.snapshot = snapshot.map(|meta| meta.id);
+            let installed = change.installed().map(|meta| meta.id);
+            let compacted = change.compacted.map(|compacted| compacted.base.id);
+            inspected.base = installed.or(compacted);
+            inspected.identity = change.identity;
         }
         Ok(inspected)
     }

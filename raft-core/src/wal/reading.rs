@@ -12,7 +12,7 @@ use crate::event::LogReadOutcome;
 use crate::types::Index;
 
 use super::disk::{Disk, DiskError};
-use super::record::{self, Kind, Record};
+use super::record::{Kind, Record};
 use super::segment::segment_name;
 use super::{Wal, walk};
 
@@ -101,7 +101,6 @@ impl<D: Disk> Wal<D> {
             let limit = next.map_or(to, |next| to.min(next.previous()));
             let mut offset = self.go_on(point, wanted);
             while wanted <= limit {
-                let begin = offset;
                 let Some(record) = self.read_record_at(point.segment, offset)? else {
                     return Ok(entries);
                 };
@@ -112,7 +111,7 @@ impl<D: Disk> Wal<D> {
                     // The segment ends here; the next point is in another one.
                     Kind::Start | Kind::Footer | Kind::Close => break,
                 }
-                let Ok(Some(content)) = record::decode_content(&record) else {
+                let Ok(content) = record.content() else {
                     return Ok(entries);
                 };
                 for entry in content.entries {
@@ -123,7 +122,7 @@ impl<D: Disk> Wal<D> {
                     let here = Point {
                         first: wanted,
                         segment: point.segment,
-                        offset: begin,
+                        offset: record.offset,
                     };
                     if bytes > bytes_max && !entries.is_empty() {
                         self.ended(here);

@@ -18,7 +18,7 @@ use super::reading::Point;
 use super::record::{Control, Kind, Record, encode_content, record_size};
 use super::segment::{HEADER_BYTES, Header, Link, Summary, segment_name};
 use super::state::State;
-use super::walk::{content_of, read_all, read_footer, summarize, walk};
+use super::walk::{read_all, read_footer, summarize, walk};
 use super::{RecoveryError, damaged};
 
 /// Records to write, by kind and payload.
@@ -112,8 +112,8 @@ impl Recovered {
         }
         let bytes = read_all(disk, &file)?;
         let walk = walk(seed, &bytes, link.end);
-        walk.check_end(number, link)?;
-        self.take_in(number, &summarize(number, &walk.records)?)
+        walk.check_end(link)?;
+        self.take_in(number, &summarize(&walk.records)?)
     }
 
     /// Adds the entries of a segment, as far as they are above the base.
@@ -156,19 +156,16 @@ impl Recovered {
     pub(super) fn rewrite(
         &mut self,
         newest: &Header,
-        copied: &[(u64, Record)],
+        copied: &[Record],
     ) -> Result<(Records, Summary), RecoveryError> {
         self.state.boot = self.state.boot.next();
         let start = self.state.record();
         let mut offset = HEADER_BYTES as u64 + record_size(start.1.len());
         let mut records = vec![start];
         let mut summary = Summary::default();
-        for (at, record) in copied {
-            let Some(content) = content_of(newest.number, *at, record)? else {
-                continue;
-            };
+        for record in copied {
             // Copy entries below the base, too: the record may matter because of the entries that it replaces.
-            let entries = content.entries;
+            let entries = record.content()?.entries;
             if entries.is_empty() {
                 continue;
             }

@@ -16,7 +16,8 @@ use crate::membership::configuration::Configuration;
 use crate::types::{EntryId, HardState, Index};
 
 use super::range_crc::RangeCrc;
-use super::state::Change;
+use super::state::{Change, State};
+use super::{RecoveryError, damaged};
 
 pub(super) const RECORD_HEADER_BYTES: usize = 16;
 const ALIGNMENT: usize = 8;
@@ -99,6 +100,9 @@ pub(super) struct Footer {
 /// A verified record.
 #[derive(Clone, Debug)]
 pub(super) struct Record {
+    /// Number of its segment.
+    pub(super) segment: u64,
+    pub(super) offset: u64,
     pub(super) kind: Kind,
     pub(super) payload: Bytes,
     /// Checksum of the record, to which the next one refers.
@@ -259,6 +263,8 @@ pub(super) fn read_record(
     let kind = Kind::from_byte(header[12]).ok_or(BadRecord::Unknown(header[12]))?;
     let start = place + RECORD_HEADER_BYTES;
     Ok(Record {
+        segment: seed.number,
+        offset,
         kind,
         payload: bytes.slice(start..start + length),
         crc: found,
@@ -268,7 +274,7 @@ pub(super) fn read_record(
 }
 
 /// Contents of a record with a control part.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Content {
     pub(super) control: Control,
     pub(super) change: Option<Change>,
@@ -292,13 +298,27 @@ pub(super) fn encode_content(
     }
 }
 
-/// Reads the payload of a record with a control part; returns `None` for other kinds.
-pub(super) fn decode_content(record: &Record) -> Result<Option<Content>, DecodeError> {
+impl Record {
+    /// Decodes the contents. They are empty for kinds without a control part.
+    pub(super) fn content(&self) -> Result<Content, RecoveryError> {
+        let expected = "a record that decodes";
+        decode_content(self).map_err(|error| damaged(self.segment, self.offset, expected, error))
+    }
+
+    /// Decodes the store's state in a `Start` record.
+    pub(super) fn state(&self) -> Result<State, RecoveryError> {
+        let expected = "a start record that decodes";
+        let state = codec::decode_value(&self.payload);
+        state.map_err(|error| damaged(self.segment, self.offset, expected, error))
+    }
+}
+
+fn decode_content(record: &Record) -> Result<Content, DecodeError> {
     let mut rest = record.payload.clone();
     let changes = match record.kind {
         Kind::Persist | Kind::Close => false,
         Kind::Change => true,
-        Kind::Start | Kind::Footer | Kind::Pad => return Ok(None),
+        Kind::Start | Kind::Footer | Kind::Pad => return Ok(Content::default()),
     };
     let control = codec::decode_value(&split_part(&mut rest)?)?;
     let change = if changes {
@@ -311,11 +331,11 @@ pub(super) fn decode_content(record: &Record) -> Result<Option<Content>, DecodeE
     } else {
         codec::decode_entries(&rest)?
     };
-    Ok(Some(Content {
+    Ok(Content {
         control,
         change,
         entries,
-    }))
+    })
 }
 
 /// Removes a part with a length prefix from the front.

@@ -23,7 +23,7 @@ use super::snapshot_file::SnapshotFile;
 use super::snapshot_name::snapshot_name;
 use super::spare::{Spare, begin_small, begin_whole, is_kept, name_segment, recycle, seal};
 use super::state::State;
-use super::walk::{Walk, content_of, first_state, load_tail, read_all, summarize, walk};
+use super::walk::{Walk, load_tail, read_all, summarize, walk};
 use super::wipe::remove_snapshots;
 use super::{
     Current, FRESH_NAME, RecoveryError, Wal, WalOptions, WalStats, block_of, missing_segment,
@@ -152,7 +152,7 @@ impl<D: Disk> Wal<D> {
         let unplanned = recovered.clone();
         let mut plan = newest.plan(&mut recovered, options, Copying::Convenient)?;
         let (valid, tail) = (&newest.walk.records[newest.valid..], options.tail_bytes_max);
-        let tail = load_tail(number, valid, base, tail)?;
+        let tail = load_tail(valid, base, tail)?;
 
         // Everything above only reads; from here on the disk changes. Names that may be in a cache only are made
         // durable before anything depends on them, and the fresh segment before anything that it replaces is changed.
@@ -235,12 +235,10 @@ impl<F> Newest<F> {
         check_torn(&segment, &bytes, &walk)?;
         let header = segment.header;
         let synced = known_synced(&header, &bytes, &walk);
-        let mut state = first_state(number, &walk.records)?;
+        let mut state = walk.first_state()?;
         let (mut identity, mut valid) = (header.identity, 0);
-        for (place, (offset, record)) in walk.records.iter().enumerate() {
-            let Some(content) = content_of(number, *offset, record)? else {
-                continue;
-            };
+        for (place, record) in walk.records.iter().enumerate() {
+            let content = record.content()?;
             let change = content.change.as_ref();
             state.follow(number, content.control.hard_state, change);
             identity = change.and_then(|it| it.identity).unwrap_or(identity);
@@ -269,7 +267,7 @@ impl<F> Newest<F> {
     ) -> Result<Plan, RecoveryError> {
         let (header, seed) = (&self.segment.header, self.segment.seed);
         let (number, records) = (header.number, &self.walk.records);
-        let split = records.partition_point(|(offset, _)| *offset < self.synced);
+        let split = records.partition_point(|record| record.offset < self.synced);
         // A short segment is copied as a whole, so that restarts do not accumulate segments. So is the rest of a
         // segment whose synced part is void. But after each change of the store id the segment stays, because a header
         // has only one field for a former id.
@@ -294,9 +292,9 @@ impl<F> Newest<F> {
         }
         let (kept, copied) = records.split_at(split);
         let copied = &copied[self.valid.saturating_sub(split)..];
-        let summary = summarize(number, kept)?;
+        let summary = summarize(kept)?;
         let above = recovered.state.base.id.index.next();
-        if self.valid >= split || replaces_from(number, copied, above)? {
+        if self.valid >= split || replaces_from(copied, above)? {
             // The copied records hold the whole log above its base. The entries that they replaced need not even
             // follow the base.
             recovered.state.oldest = number + 1;
@@ -307,7 +305,7 @@ impl<F> Newest<F> {
         let link = Link {
             previous: number,
             end: self.synced,
-            chain: kept.last().map_or(seed.header, |(_, record)| record.crc),
+            chain: kept.last().map_or(seed.header, |record| record.crc),
         };
         let (records, summary) = recovered.rewrite(header, copied)?;
         Ok(Plan {
@@ -321,15 +319,10 @@ impl<F> Newest<F> {
 }
 
 /// Returns whether some record replaces all entries from an index on.
-fn replaces_from(
-    number: u64,
-    records: &[(u64, Record)],
-    index: Index,
-) -> Result<bool, RecoveryError> {
-    for (offset, record) in records {
-        let content = content_of(number, *offset, record)?;
-        let first = content.and_then(|content| Some(content.entries.first()?.id.index));
-        if first.is_some_and(|first| first <= index) {
+fn replaces_from(records: &[Record], index: Index) -> Result<bool, RecoveryError> {
+    for record in records {
+        let entries = record.content()?.entries;
+        if entries.first().is_some_and(|first| first.id.index <= index) {
             return Ok(true);
         }
     }

@@ -13,16 +13,17 @@ use crate::types::Index;
 use super::disk::{Disk, DiskError};
 use super::range_crc::RangeCrc;
 use super::record::{
-    BadRecord, Content, Footer, Kind, RECORD_HEADER_BYTES, Record, Seed, decode_content, passes,
-    read_record, record_bytes,
+    BadRecord, Footer, Kind, RECORD_HEADER_BYTES, Record, Seed, passes, read_record, record_bytes,
 };
 use super::segment::{HEADER_BYTES, Link, Summary, segment_name};
 use super::state::State;
 use super::{RecoveryError, damaged};
 
-/// The records of a segment in order, each with its offset.
+/// The records of a segment in order.
 pub(super) struct Walk {
-    pub(super) records: Vec<(u64, Record)>,
+    /// Number of the segment.
+    number: u64,
+    pub(super) records: Vec<Record>,
     pub(super) end: u64,
     pub(super) chain: u32,
     /// Reason why no record follows.
@@ -30,7 +31,14 @@ pub(super) struct Walk {
 }
 
 impl Walk {
-    pub(super) fn damage(&self, number: u64) -> RecoveryError {
+    /// Reads the store's state from the first record of the segment.
+    pub(super) fn first_state(&self) -> Result<State, RecoveryError> {
+        let start = self.records.first().filter(|it| it.kind == Kind::Start);
+        let missing = || damaged(self.number, HEADER_BYTES as u64, "a start record", "none");
+        start.ok_or_else(missing)?.state()
+    }
+
+    pub(super) fn damage(&self) -> RecoveryError {
         let (expected, found) = match self.stopped {
             BadRecord::Missing(found) => ("a whole record".to_string(), found),
             BadRecord::Checksum { expected, found } => {
@@ -38,24 +46,25 @@ impl Walk {
             }
             BadRecord::Unknown(kind) => {
                 return RecoveryError::UnknownRecord {
-                    file: segment_name(number),
+                    file: segment_name(self.number),
                     offset: self.end,
                     kind,
                 };
             }
         };
-        damaged(number, self.end, expected, alloc::format!("{found:#010x}"))
+        let found = alloc::format!("{found:#010x}");
+        damaged(self.number, self.end, expected, found)
     }
 
     /// Compares the end of the records with the link in the next segment.
-    pub(super) fn check_end(&self, number: u64, link: Link) -> Result<(), RecoveryError> {
+    pub(super) fn check_end(&self, link: Link) -> Result<(), RecoveryError> {
         if self.end != link.end {
-            return Err(self.damage(number));
+            return Err(self.damage());
         }
         if self.chain != link.chain {
             let expected = alloc::format!("a record with crc {:#010x} before it", link.chain);
             let found = alloc::format!("{:#010x}", self.chain);
-            return Err(damaged(number, self.end, expected, found));
+            return Err(damaged(self.number, self.end, expected, found));
         }
         Ok(())
     }
@@ -118,6 +127,7 @@ pub(super) fn walk(seed: Seed, bytes: &Bytes, limit: u64) -> Walk {
 /// Reads records from an offset on. The first one must refer to the checksum `chain`.
 fn walk_from(seed: Seed, bytes: &Bytes, (begin, chain): (u64, u32), limit: u64) -> Walk {
     let mut walk = Walk {
+        number: seed.number,
         records: Vec::new(),
         end: begin,
         chain,
@@ -139,10 +149,9 @@ fn walk_from(seed: Seed, bytes: &Bytes, (begin, chain): (u64, u32), limit: u64) 
             // The segment was about to be sealed, but a crash prevented the next one.
             Ok(record) if record.kind == Kind::Footer => break,
             Ok(record) => {
-                let begin = walk.end;
                 walk.end = record.next;
                 walk.chain = record.crc;
-                walk.records.push((begin, record));
+                walk.records.push(record);
             }
         }
     }
@@ -169,8 +178,8 @@ impl<'a> Gaps<'a> {
     pub(super) fn walk(&mut self, from: u64, limit: u64) -> Option<Walk> {
         let end = limit.min(self.bytes.len() as u64);
         let mut offsets = (from..end).step_by(8);
-        let (begin, record) = offsets.find_map(|offset| Some((offset, self.record(offset)?)))?;
-        let place = (begin, record.previous);
+        let record = offsets.find_map(|offset| self.record(offset))?;
+        let place = (record.offset, record.previous);
         Some(walk_from(self.seed, self.bytes, place, limit))
     }
 
@@ -188,40 +197,18 @@ impl<'a> Gaps<'a> {
     }
 }
 
-/// Decodes a record with a control part; returns `None` for other kinds.
-pub(super) fn content_of(
-    number: u64,
-    offset: u64,
-    record: &Record,
-) -> Result<Option<Content>, RecoveryError> {
-    decode_content(record).map_err(|error| damaged(number, offset, "a record that decodes", error))
-}
-
-/// Reads the store's state from the first record of a segment.
-pub(super) fn first_state(number: u64, records: &[(u64, Record)]) -> Result<State, RecoveryError> {
-    let start = records.first().filter(|(_, r)| r.kind == Kind::Start);
-    let Some((offset, record)) = start else {
-        let at = HEADER_BYTES as u64;
-        return Err(damaged(number, at, "a start record", "none"));
-    };
-    codec::decode_value(&record.payload)
-        .map_err(|error| damaged(number, *offset, "a start record that decodes", error))
-}
-
-pub(super) fn summarize(number: u64, records: &[(u64, Record)]) -> Result<Summary, RecoveryError> {
+pub(super) fn summarize(records: &[Record]) -> Result<Summary, RecoveryError> {
     let mut summary = Summary::default();
-    for (offset, record) in records {
-        let Some(content) = content_of(number, *offset, record)? else {
-            continue;
-        };
+    for record in records {
+        let content = record.content()?;
         if content.voids_log() {
             summary.restart();
         }
         let entries = &content.entries;
-        if !summary.add(*offset, entries) {
+        if !summary.add(record.offset, entries) {
             let found = entries.first().map_or(Index(0), |entry| entry.id.index);
             let expected = "entries that follow the log";
-            return Err(damaged(number, *offset, expected, found));
+            return Err(damaged(record.segment, record.offset, expected, found));
         }
     }
     Ok(summary)
@@ -232,17 +219,13 @@ pub(super) fn summarize(number: u64, records: &[(u64, Record)]) -> Result<Summar
 ///
 /// Payloads are copied, so that they do not keep the whole segment in memory.
 pub(super) fn load_tail(
-    number: u64,
-    records: &[(u64, Record)],
+    records: &[Record],
     base: Index,
     bytes_max: u64,
 ) -> Result<Vec<Entry>, RecoveryError> {
     let mut tail: Vec<Entry> = Vec::new();
-    for (offset, record) in records {
-        let Some(content) = content_of(number, *offset, record)? else {
-            continue;
-        };
-        let entries = content.entries;
+    for record in records {
+        let entries = record.content()?.entries;
         if let Some(first) = entries.first() {
             let keep = tail.partition_point(|entry| entry.id.index < first.id.index);
             tail.truncate(keep);

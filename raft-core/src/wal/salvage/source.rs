@@ -19,7 +19,7 @@ use crate::wal::rebuilt::Recovered;
 use crate::wal::record::{Record, read_record};
 use crate::wal::segment::{HEADER_BYTES, Header, Link, before, segment_name, segment_number};
 use crate::wal::state::State;
-use crate::wal::walk::{Gaps, Walk, content_of, first_state, read_all, summarize, walk};
+use crate::wal::walk::{Gaps, Walk, read_all, summarize, walk};
 use crate::wal::{RecoveryError, damaged, missing_segment};
 
 /// The readable parts of one log.
@@ -121,7 +121,7 @@ impl Source {
         let limit = next.map_or(u64::MAX, |next| next.end);
         let mut gaps = Gaps::new(segment.seed, &bytes);
         let mut found = walk(segment.seed, &bytes, limit);
-        let state = first_state(number, &found.records).ok();
+        let state = found.first_state().ok();
         let at_first = state.as_ref().filter(|it| it.base.id == EntryId::ZERO);
         if let Some(state) = at_first {
             self.founding = Some(state.base.configuration.clone());
@@ -138,7 +138,7 @@ impl Source {
                 // Nothing indicates that there were more records.
                 break;
             }
-            self.damage.push(found.damage(number));
+            self.damage.push(found.damage());
             self.is_read_to_its_end = false;
             match behind {
                 Some(behind) => found = behind,
@@ -175,10 +175,7 @@ impl Source {
 
     /// Adds consecutive records.
     fn add(&mut self, number: u64, found: &Walk) {
-        for (offset, record) in &found.records {
-            let Ok(Some(content)) = content_of(number, *offset, record) else {
-                continue;
-            };
+        for content in found.records.iter().flat_map(Record::content) {
             if let Some(mut state) = self.state.take() {
                 state.follow(number, content.control.hard_state, content.change.as_ref());
                 self.follow(Some(state));
@@ -189,7 +186,7 @@ impl Source {
                 self.is_read_to_its_end |= change.installed().is_some();
             }
         }
-        let summary = match summarize(number, &found.records) {
+        let summary = match summarize(&found.records) {
             Ok(summary) => summary,
             Err(error) => {
                 self.damage.push(error);
@@ -244,8 +241,7 @@ impl Source {
             };
             while wanted <= limit {
                 let record = self.record(segment, &bytes, at)?;
-                let content = content_of(segment, at, &record)?;
-                for entry in content.into_iter().flat_map(|content| content.entries) {
+                for entry in record.content()?.entries {
                     if entry.id.index == wanted && wanted <= limit {
                         wanted = wanted.next();
                         take(entry)?;
