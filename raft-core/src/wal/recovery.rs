@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use crate::membership::configuration::Configuration;
 use crate::node::Restored;
-use crate::types::{Boot, ClusterId, EntryId, Identity, Index, StorageId};
+use crate::types::{Boot, ClusterId, EntryId, Identity, Index};
 
 use super::chain::{Chain, Segment, open_chain, read_header, remove_segments};
 use super::damage::{check_torn, known_synced};
@@ -44,23 +44,12 @@ struct Newest<F> {
 
 /// Plan for the part of the log after the newest segment.
 struct Plan {
-    /// Link of the fresh segment.
-    link: Link,
-    /// Store id of the segment before the fresh one.
-    former: StorageId,
+    /// Header of the fresh segment.
+    header: Header,
     /// Footer for the newest segment; `None` if the fresh one replaces it.
     footer: Option<Footer>,
     records: Records,
     summary: Summary,
-}
-
-/// How much of the newest segment is copied into a fresh one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Copying {
-    /// Everything, if the segment is short. The fresh one then replaces it.
-    Convenient,
-    /// Only the records that may not be synced.
-    Least,
 }
 
 impl Plan {
@@ -70,15 +59,14 @@ impl Plan {
         &self,
         disk: &mut D,
         names: &[String],
-        newest: &Newest<D::File>,
         options: WalOptions,
     ) -> Result<(D::File, Beginning), DiskError> {
         let whole = begin_whole(disk, names, options.segment_bytes);
-        match whole.and_then(|spare| self.write(disk, spare, newest)) {
+        match whole.and_then(|spare| self.write(disk, spare)) {
             Err(DiskError::Full { .. }) => {
                 let needed = Beginning::size(&self.records, block_of(disk));
                 let spare = begin_small(disk, needed)?;
-                self.write(disk, spare, newest)
+                self.write(disk, spare)
             }
             written => written,
         }
@@ -88,12 +76,9 @@ impl Plan {
         &self,
         disk: &mut D,
         spare: Spare<D::File>,
-        newest: &Newest<D::File>,
     ) -> Result<(D::File, Beginning), DiskError> {
         let Spare { file, filled } = spare;
-        let number = newest.segment.header.number + 1;
-        let header = Header::new(number, newest.identity, self.former, self.link);
-        let beginning = Beginning::new(header, (filled, block_of(disk)), &self.records);
+        let beginning = Beginning::new(self.header, (filled, block_of(disk)), &self.records);
         disk.write_at(&file, 0, &beginning.bytes)?;
         disk.sync(&file)?;
         Ok((file, beginning))
@@ -150,7 +135,7 @@ impl<D: Disk> Wal<D> {
         recovered.take_in_chain(&mut disk, &chain)?;
         check_snapshot(&mut disk, &mut recovered.state)?;
         let unplanned = recovered.clone();
-        let mut plan = newest.plan(&mut recovered, options, Copying::Convenient)?;
+        let mut plan = newest.plan(&mut recovered, options.segment_bytes / 4)?;
         let (valid, tail) = (&newest.walk.records[newest.valid..], options.tail_bytes_max);
         let tail = load_tail(valid, base, tail)?;
 
@@ -158,12 +143,12 @@ impl<D: Disk> Wal<D> {
         // durable before anything depends on them, and the fresh segment before anything that it replaces is changed.
         disk.sync_directory()?;
         remove_stale(&mut disk, &names, &chain)?;
-        let begun = match plan.begin(&mut disk, &names, &newest, options) {
+        let begun = match plan.begin(&mut disk, &names, options) {
             // Copying only to save a segment must not prevent the start.
             Err(DiskError::Full { .. }) if plan.footer.is_none() => {
                 recovered = unplanned;
-                plan = newest.plan(&mut recovered, options, Copying::Least)?;
-                plan.begin(&mut disk, &names, &newest, options)
+                plan = newest.plan(&mut recovered, 0)?;
+                plan.begin(&mut disk, &names, options)
             }
             begun => begun,
         };
@@ -176,7 +161,7 @@ impl<D: Disk> Wal<D> {
         let mut spare_left = None;
         if let Some(footer) = plan.footer {
             let seed = newest.segment.seed;
-            seal(&mut disk, &newest.file, seed, plan.link, &footer)?;
+            seal(&mut disk, &newest.file, seed, plan.header.link, &footer)?;
         } else {
             spare_left = recycle(&mut disk, newest.file, number, options.segment_bytes)?;
             segments.remove(&number);
@@ -258,13 +243,8 @@ impl<F> Newest<F> {
     }
 
     /// Decides which records stay in the newest segment and which are copied into a fresh one, and adds both to
-    /// `recovered`.
-    fn plan(
-        &self,
-        recovered: &mut Recovered,
-        options: WalOptions,
-        copying: Copying,
-    ) -> Result<Plan, RecoveryError> {
+    /// `recovered`. A segment with up to `short_max` synced bytes counts as short.
+    fn plan(&self, recovered: &mut Recovered, short_max: u64) -> Result<Plan, RecoveryError> {
         let (header, seed) = (&self.segment.header, self.segment.seed);
         let (number, records) = (header.number, &self.walk.records);
         let split = records.partition_point(|record| record.offset < self.synced);
@@ -272,19 +252,14 @@ impl<F> Newest<F> {
         // segment whose synced part is void. But after each change of the store id the segment stays, because a header
         // has only one field for a former id.
         let renamed = self.identity.member.store != self.segment.store();
-        let long = match copying {
-            Copying::Convenient => self.synced > options.segment_bytes / 4,
-            Copying::Least => true,
-        };
-        let stays = renamed || (long && self.valid < split);
+        let stays = renamed || (self.synced > short_max && self.valid < split);
         if !stays {
             if recovered.state.oldest == number {
                 recovered.state.oldest = number + 1;
             }
             let (records, summary) = recovered.rewrite(header, &records[self.valid..])?;
             return Ok(Plan {
-                link: header.link,
-                former: header.former,
+                header: Header::new(number + 1, self.identity, header.former, header.link),
                 footer: None,
                 records,
                 summary,
@@ -309,8 +284,7 @@ impl<F> Newest<F> {
         };
         let (records, summary) = recovered.rewrite(header, copied)?;
         Ok(Plan {
-            link,
-            former: self.segment.store(),
+            header: Header::new(number + 1, self.identity, self.segment.store(), link),
             footer,
             records,
             summary,
