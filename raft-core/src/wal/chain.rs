@@ -19,6 +19,15 @@ pub(super) struct Segment {
 }
 
 impl Segment {
+    /// Creates a segment from its header and the header's checksum.
+    pub(super) const fn new(header: Header, crc: u32) -> Self {
+        let seed = Seed {
+            number: header.number,
+            header: crc,
+        };
+        Self { header, seed }
+    }
+
     /// Returns the store id at the time when the segment began.
     pub(super) const fn store(&self) -> StorageId {
         self.header.identity.member.store
@@ -123,6 +132,5 @@ pub(super) fn segment_of(number: u64, bytes: &HeaderBytes) -> Result<Segment, Re
         let found = format!("{} after {}", header.number, header.link.previous);
         return Err(damaged(number, 16, expected, found));
     }
-    let seed = header.seed(crc);
-    Ok(Segment { header, seed })
+    Ok(Segment::new(header, crc))
 }

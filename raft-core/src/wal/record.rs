@@ -4,6 +4,7 @@
 //! the header of its segment, so records of another segment, another store or a recycled file fail verification. Each
 //! record contains the checksum of the previous one, so a missing record is detected.
 
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::{Buf, Bytes};
@@ -92,7 +93,7 @@ pub(super) struct Footer {
     pub(super) runs: Vec<EntryId>,
     /// Last index.
     pub(super) last: Index,
-    pub(super) configurations: Vec<(Index, Configuration)>,
+    pub(super) configurations: Vec<(Index, Arc<Configuration>)>,
     /// Sparse index: the offset from which to read an entry.
     pub(super) points: Vec<(Index, u64)>,
 }

@@ -157,7 +157,7 @@ impl<D: Disk> Wal<D> {
 
         let segments = chain.headers.iter().map(|s| (s.header.number, *s));
         let mut segments: BTreeMap<u64, Segment> = segments.collect();
-        segments.insert(number + 1, beginning.segment());
+        segments.insert(number + 1, beginning.segment);
         let mut spare_left = None;
         if let Some(footer) = plan.footer {
             let seed = newest.segment.seed;

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use crate::types::Identity;
 
 use super::Wal;
+use super::chain::Segment;
 use super::disk::{Disk, DiskError};
 use super::record::{Kind, Seed};
 use super::segment::{Beginning, Header, Link, Summary, segment_name, segment_number};
@@ -90,7 +91,7 @@ impl<D: Disk> Wal<D> {
         let named = name_segment(&mut self.disk, number + 1);
         self.remember_failure(named)?;
         self.file = spare.file;
-        self.segments.insert(number + 1, beginning.segment());
+        self.segments.insert(number + 1, beginning.segment);
         self.current = Current::new(&beginning, Summary::default());
         self.stats.segments += 1;
         Ok(())
@@ -99,12 +100,13 @@ impl<D: Disk> Wal<D> {
 
 impl Current {
     pub(super) const fn new(beginning: &Beginning, summary: Summary) -> Self {
+        let Segment { header, seed } = beginning.segment;
         Self {
-            seed: beginning.seed,
-            begun: beginning.header.begun,
-            allocated: beginning.header.allocated,
-            end: beginning.header.begun,
-            synced: beginning.header.begun,
+            seed,
+            begun: header.begun,
+            allocated: header.allocated,
+            end: header.begun,
+            synced: header.begun,
             chain: beginning.chain,
             summary,
         }

@@ -14,7 +14,7 @@ use crate::membership::configuration::Configuration;
 use crate::types::{ClusterId, EntryId, GroupId, Identity, Index, Member, NodeId, StorageId, Term};
 
 use super::chain::Segment;
-use super::record::{Footer, Kind, Seed, append_pad, append_record, padded, record_size};
+use super::record::{Footer, Kind, append_pad, append_record, padded, record_size};
 use super::{RecoveryError, damaged};
 
 pub(super) const HEADER_BYTES: usize = 128;
@@ -68,13 +68,6 @@ impl Header {
         }
     }
 
-    pub(super) const fn seed(&self, crc: u32) -> Seed {
-        Seed {
-            number: self.number,
-            header: crc,
-        }
-    }
-
     /// Returns whether an older segment belongs to this store or to its former one.
     pub(super) fn may_follow(&self, older: &Self) -> bool {
         let (own, other) = (self.identity, older.identity);
@@ -89,7 +82,7 @@ impl Header {
     }
 
     /// Returns the header's bytes and its checksum, which the first record refers to as its predecessor.
-    pub(super) fn encode(&self) -> (HeaderBytes, u32) {
+    fn encode(&self) -> (Vec<u8>, u32) {
         let mut fields = Vec::with_capacity(HEADER_BYTES);
         fields.extend_from_slice(&MAGIC);
         fields.extend_from_slice(&VERSION.to_le_bytes());
@@ -109,9 +102,7 @@ impl Header {
         fields.resize(CHECKSUM_AT, 0);
         let crc = crc32fast::hash(&fields);
         fields.extend_from_slice(&crc.to_le_bytes());
-        let mut bytes = [0; HEADER_BYTES];
-        bytes[..fields.len()].copy_from_slice(&fields);
-        (bytes, crc)
+        (fields, crc)
     }
 
     /// Reads a header and its checksum.
@@ -166,8 +157,7 @@ impl Header {
 
 /// The start of a segment: the completed header and the first records.
 pub(super) struct Beginning {
-    pub(super) header: Header,
-    pub(super) seed: Seed,
+    pub(super) segment: Segment,
     pub(super) bytes: Vec<u8>,
     /// The checksum of the last record.
     pub(super) chain: u32,
@@ -185,13 +175,6 @@ impl Beginning {
         padded(Self::end(records), block)
     }
 
-    pub(super) const fn segment(&self) -> Segment {
-        Segment {
-            header: self.header,
-            seed: self.seed,
-        }
-    }
-
     /// Builds the start of a segment for a file of this length and a disk with this block size.
     pub(super) fn new(
         mut header: Header,
@@ -201,22 +184,20 @@ impl Beginning {
         let end = Self::end(records);
         header.begun = padded(end, block);
         header.allocated = allocated.max(header.begun);
-        let (first, crc) = header.encode();
-        let seed = header.seed(crc);
-        let (mut bytes, mut chain) = (first.to_vec(), crc);
+        let (mut bytes, mut chain) = header.encode();
+        let segment = Segment::new(header, chain);
         for (kind, payload) in records {
-            chain = append_record(seed, chain, *kind, &mut bytes, |out| {
+            chain = append_record(segment.seed, chain, *kind, &mut bytes, |out| {
                 out.extend_from_slice(payload);
             });
         }
-        chain = append_pad(seed, chain, (end, block), &mut bytes);
+        chain = append_pad(segment.seed, chain, (end, block), &mut bytes);
         assert!(
             bytes.len() as u64 == header.begun,
             "the start of a segment is as long as its header says"
         );
         Self {
-            header,
-            seed,
+            segment,
             bytes,
             chain,
         }
@@ -321,14 +302,12 @@ impl Summary {
     }
 
     pub(super) fn footer(&self) -> Footer {
-        let (terms, configurations) = (self.terms(), self.configurations.iter());
+        let terms = self.terms();
         Footer {
             first: self.first(),
             runs: terms.map_or_else(Vec::new, |terms| terms.runs().to_vec()),
             last: terms.map_or(Index(0), |terms| terms.last().index),
-            configurations: configurations
-                .map(|(at, configuration)| (*at, (**configuration).clone()))
-                .collect(),
+            configurations: self.configurations.clone(),
             points: self.points.clone(),
         }
     }
@@ -343,10 +322,7 @@ impl Summary {
             }
             summary.terms = Some(terms);
         }
-        let configurations = footer.configurations.iter();
-        summary.configurations = configurations
-            .map(|(at, configuration)| (*at, Arc::new(configuration.clone())))
-            .collect();
+        summary.configurations.clone_from(&footer.configurations);
         summary.points.clone_from(&footer.points);
         Some(summary)
     }
