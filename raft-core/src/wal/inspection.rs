@@ -180,7 +180,7 @@ fn inspect_snapshots<D: Disk>(
         let recorded = state.snapshot.as_ref().filter(|meta| meta.id == id);
         let is_later = is_unreadable && state.snapshot.as_ref().is_none_or(|meta| id > meta.id);
         missing = missing.filter(|meta| meta.id != id && !is_later);
-        let (meta, mut damage) = look_at(disk, name.clone(), id);
+        let (meta, mut damage) = look_at(disk, id);
         let is_recorded = recorded.is_some() && meta.as_ref() == recorded;
         if let (Some(expected), Some(found)) = (recorded, &meta)
             && !is_recorded
@@ -209,12 +209,8 @@ fn inspect_snapshots<D: Disk>(
 }
 
 /// Returns the metadata of a snapshot, if its header is valid, and its damage.
-fn look_at<D: Disk>(
-    disk: &mut D,
-    name: String,
-    id: EntryId,
-) -> (Option<SnapshotMeta>, Option<SnapshotError>) {
-    let opened = SnapshotFile::open(disk, name);
+fn look_at<D: Disk>(disk: &mut D, id: EntryId) -> (Option<SnapshotMeta>, Option<SnapshotError>) {
+    let opened = SnapshotFile::open(disk, snapshot_name(id));
     let found = opened.and_then(|mut file| Ok((file.outline(id)?, file.verify(id).err())));
     match found {
         Ok((head, damage)) => (Some(head.meta), damage),

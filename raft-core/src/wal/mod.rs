@@ -396,16 +396,12 @@ impl<D: Disk> Wal<D> {
     /// Writes the records that are only in memory. If a full disk interrupts it, the next call writes them again at
     /// the same offset.
     fn flush(&mut self) -> Result<(), DiskError> {
-        let (offset, news) = (self.written_to(), &self.buffer[self.written..]);
+        let news = &self.buffer[self.written..];
+        let offset = self.current.end - news.len() as u64;
         let result = self.disk.write_at(&self.file, offset, news);
         self.remember_failure(result)?;
         self.written = self.buffer.len();
         Ok(())
-    }
-
-    /// Returns the offset up to which the current segment is written.
-    fn written_to(&self) -> u64 {
-        self.current.end - (self.buffer.len() - self.written) as u64
     }
 
     /// Marks the log as failed after any error except a full disk: the contents of the disk are unknown then.

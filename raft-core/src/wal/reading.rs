@@ -45,7 +45,7 @@ impl<D: Disk> Wal<D> {
         }
         let snapshot = self.state.snapshot.as_ref();
         let is_covered = snapshot.is_some_and(|meta| request.from <= meta.id.index);
-        let read = self.read_entries(request.from, request.to, request.bytes_max);
+        let read = self.read_entries(request);
         Ok(match read {
             Ok(entries) if !entries.is_empty() => LogReadOutcome::Entries(entries),
             // The snapshot replaces damaged entries.
@@ -84,12 +84,8 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Reads entries up to the first one that is missing, damaged or not written yet.
-    fn read_entries(
-        &mut self,
-        from: Index,
-        to: Index,
-        bytes_max: u64,
-    ) -> Result<Vec<Entry>, DiskError> {
+    fn read_entries(&mut self, request: &ReadLog) -> Result<Vec<Entry>, DiskError> {
+        let (from, to) = (request.from, request.to);
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
         let mut place = self.points.partition_point(|point| point.first <= from);
@@ -124,7 +120,7 @@ impl<D: Disk> Wal<D> {
                         segment: point.segment,
                         offset: record.offset,
                     };
-                    if bytes > bytes_max && !entries.is_empty() {
+                    if bytes > request.bytes_max && !entries.is_empty() {
                         self.ended(here);
                         return Ok(entries);
                     }
