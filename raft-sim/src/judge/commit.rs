@@ -208,18 +208,6 @@ impl<S: Machine> Judge<S> {
         reply
     }
 
-    /// Replaces a leader's match index for a follower, and returns the previous one.
-    fn counted(&mut self, leader: NodeId, member: Member, matched: Index) -> Index {
-        let matches = &mut self.ghost_mut(leader).matches;
-        match matches.iter_mut().find(|(known, _)| *known == member) {
-            Some((_, counted)) => core::mem::replace(counted, matched),
-            None => {
-                matches.push((member, matched));
-                Index(0)
-            }
-        }
-    }
-
     /// Checks a leader's match indexes for its followers.
     pub(super) fn check_matches(&mut self, node: NodeId, status: &Status<'_>) {
         let ghost = self.ghost(node);
@@ -227,7 +215,8 @@ impl<S: Machine> Judge<S> {
             return;
         }
         for (member, matched, _) in status.peers() {
-            let known = self.counted(node, member, matched);
+            let known = self.ghost_mut(node).matches.insert(member, matched);
+            let known = known.unwrap_or_default();
             // Acknowledgements of the node's earlier store are lost with it.
             if matched == known || self.ghost(member.node).member != member {
                 continue;

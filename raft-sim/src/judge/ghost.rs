@@ -78,7 +78,7 @@ pub(super) struct Ghost {
     pub(super) clock: Time,
     pub(super) answers: BTreeMap<Member, Time>,
     /// Match indexes that the node counted for its followers, in this leadership.
-    pub(super) matches: Vec<(Member, Index)>,
+    pub(super) matches: BTreeMap<Member, Index>,
 }
 
 impl Configured {
