@@ -29,6 +29,8 @@ pub(super) enum Deed {
 struct GhostSession {
     id: SessionId,
     last: Index,
+    /// The clock at the first check for idle sessions after the entry `last`.
+    idle_since: Option<u64>,
     lowest: Sequence,
     executed: Vec<(Sequence, OpId, Index)>,
 }
@@ -38,8 +40,6 @@ struct GhostSession {
 pub(super) struct GhostSessions {
     sessions: Vec<GhostSession>,
     clock: u64,
-    /// Entries that advance the clock, and its value after each.
-    times: Vec<(Index, u64)>,
 }
 
 impl GhostSessions {
@@ -67,7 +67,7 @@ impl GhostSessions {
             } => {
                 self.clock += span.0;
                 if let Some(session_timeout) = session_timeout {
-                    self.silence(id.index, session_timeout);
+                    self.silence(session_timeout);
                 }
                 Deed::Tells(Span(self.clock))
             }
@@ -79,7 +79,7 @@ impl GhostSessions {
         let Some(session) = sessions.find(|session| session.id == serial.session) else {
             return Deed::Nothing;
         };
-        session.last = index;
+        (session.last, session.idle_since) = (index, None);
         session.lowest = session.lowest.max(serial.lowest);
         let lowest = session.lowest;
         session.executed.retain(|(known, ..)| *known >= lowest);
@@ -104,22 +104,19 @@ impl GhostSessions {
         self.sessions.push(GhostSession {
             id: SessionId(id),
             last: id.index,
+            idle_since: None,
             lowest: Sequence(0),
             executed: Vec::new(),
         });
     }
 
     /// Removes sessions that were idle for the timeout.
-    fn silence(&mut self, index: Index, session_timeout: Span) {
-        let (now, times) = (self.clock, &self.times);
-        self.sessions.retain(|session| {
-            let mut times = times.iter();
-            let since = times.find(|(mark, _)| *mark > session.last);
-            since.is_none_or(|(_, since)| now - since < session_timeout.0)
+    fn silence(&mut self, session_timeout: Span) {
+        let now = self.clock;
+        self.sessions.retain_mut(|session| {
+            let since = session.idle_since;
+            session.idle_since.get_or_insert(now);
+            since.is_none_or(|since| now - since < session_timeout.0)
         });
-        self.times.push((index, now));
-        let oldest = self.sessions.iter().map(|session| session.last).min();
-        self.times
-            .retain(|(mark, _)| oldest.is_some_and(|oldest| *mark > oldest));
     }
 }
