@@ -142,21 +142,13 @@ impl Incident {
         others.retain(|node| !node.clusters.is_empty());
         let first = *others.first()?;
         let mut known = first.clusters.clone();
-        loop {
-            let before = others.len();
-            others.retain(|node| {
-                let is_strange = node.clusters.is_disjoint(&known);
-                if !is_strange {
-                    known.extend(&node.clusters);
-                }
-                is_strange
-            });
-            match others.first() {
-                Some(other) if others.len() == before => return Some((&first.name, &other.name)),
-                Some(_) => {}
-                None => return None,
-            }
+        while let Some(place) = others
+            .iter()
+            .position(|it| !it.clusters.is_disjoint(&known))
+        {
+            known.extend(&others.remove(place).clusters);
         }
+        Some((&first.name, &others.first()?.name))
     }
 
     /// Returns the broken rules, in words.
