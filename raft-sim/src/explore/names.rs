@@ -160,10 +160,6 @@ impl Hasher for Tokens {
         }
     }
 
-    fn write_u8(&mut self, number: u8) {
-        self.number(number.into());
-    }
-
     fn write_u32(&mut self, number: u32) {
         self.number(number.into());
     }
@@ -187,10 +183,6 @@ impl Hasher for Tokens {
 
     fn write_usize(&mut self, number: usize) {
         self.number(number as u64);
-    }
-
-    fn write_isize(&mut self, number: isize) {
-        self.number(number.cast_unsigned() as u64);
     }
 
     /// Ids of writes, relative to the last durable one, which comes first in the hash of a node.
