@@ -27,7 +27,6 @@ pub(super) type Records = Vec<(Kind, Vec<u8>)>;
 /// The store's state according to the newest segment, and the index of the entries above the base.
 #[derive(Clone)]
 pub(super) struct Recovered {
-    pub(super) identity: Identity,
     pub(super) state: State,
     pub(super) terms: TermRuns,
     pub(super) configurations: Vec<(Index, Arc<Configuration>)>,
@@ -35,9 +34,8 @@ pub(super) struct Recovered {
 }
 
 impl Recovered {
-    pub(super) const fn new(identity: Identity, state: State) -> Self {
+    pub(super) const fn new(state: State) -> Self {
         Self {
-            identity,
             terms: TermRuns::new(state.base.id),
             state,
             configurations: Vec::new(),
@@ -77,7 +75,7 @@ impl Recovered {
         parts
     }
 
-    pub(super) fn into_restored(self, tail: Vec<Entry>) -> Restored {
+    pub(super) fn into_restored(self, identity: Identity, tail: Vec<Entry>) -> Restored {
         let State {
             boot,
             hard_state,
@@ -86,7 +84,7 @@ impl Recovered {
             oldest: _,
         } = self.state;
         Restored {
-            identity: self.identity,
+            identity,
             boot,
             hard_state,
             terms: self.terms,

@@ -131,7 +131,7 @@ impl<D: Disk> Wal<D> {
         let last = chain.headers.last().ok_or(RecoveryError::Empty)?;
         let newest = Newest::read(&mut disk, *last)?;
         let (number, base) = (newest.segment.header.number, newest.state.base.id.index);
-        let mut recovered = Recovered::new(newest.identity, newest.state.clone());
+        let mut recovered = Recovered::new(newest.state.clone());
         recovered.take_in_chain(&mut disk, &chain)?;
         check_snapshot(&mut disk, &mut recovered.state)?;
         let unplanned = recovered.clone();
@@ -171,7 +171,7 @@ impl<D: Disk> Wal<D> {
             block: block_of(&disk),
             disk,
             options,
-            identity: recovered.identity,
+            identity: newest.identity,
             state: recovered.state.clone(),
             last: recovered.terms.last().index,
             oldest_synced: recovered.state.oldest,
@@ -191,7 +191,7 @@ impl<D: Disk> Wal<D> {
             stats: WalStats::default(),
         };
         wal.drop_unneeded()?;
-        Ok((wal, recovered.into_restored(tail)))
+        Ok((wal, recovered.into_restored(newest.identity, tail)))
     }
 }
 

@@ -134,7 +134,7 @@ pub fn salvage<D: Disk, E: Disk + Clone>(
     for (place, source) in &sources {
         pieces.extend(source.fragments.iter().map(|piece| (*place, source, piece)));
     }
-    let terms: Vec<&TermRuns> = pieces.iter().map(|(_, _, piece)| piece.terms()).collect();
+    let terms: Vec<&TermRuns> = pieces.iter().map(|(_, _, piece)| &piece.terms).collect();
     let route = find_route(&terms, base);
 
     let ground = ground.unwrap_or_else(|| Ground::beginning(&Configuration::default()));

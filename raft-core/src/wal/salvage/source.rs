@@ -39,31 +39,23 @@ pub(super) struct Source {
     state: Option<State>,
 }
 
-/// Consecutive entries, as the log held them at some time.
-pub(super) struct Fragment {
-    log: Recovered,
-}
+/// Consecutive entries, as the log held them at some time. The term of their base is zero if it is unknown.
+pub(super) type Fragment = Recovered;
 
 /// Size of the units in which a partly unreadable file is read.
 const SECTOR_BYTES: usize = 4_096;
 
 impl Fragment {
     /// Creates an empty fragment after the entry `before`, whose term is zero if it is unknown.
-    fn beginning(identity: Identity, before: EntryId) -> Self {
+    fn beginning(before: EntryId) -> Self {
         let mut state = State::new(&Configuration::default(), 0);
         state.base.id = before;
-        let log = Recovered::new(identity, state);
-        Self { log }
-    }
-
-    /// Returns the terms of the entries. The term of the base is zero if it is unknown.
-    pub(super) const fn terms(&self) -> &TermRuns {
-        &self.log.terms
+        Self::new(state)
     }
 
     /// Returns the last configuration in a range of entries.
     pub(super) fn configuration(&self, (from, to): (Index, Index)) -> Option<&Arc<Configuration>> {
-        let mut there = self.log.configurations.iter().rev();
+        let mut there = self.configurations.iter().rev();
         let found = there.find(|(at, _)| (from..=to).contains(at));
         found.map(|(_, configuration)| configuration)
     }
@@ -163,7 +155,7 @@ impl Source {
     pub(super) fn committed(&self) -> Option<(&TermRuns, Index)> {
         let state = self.state.as_ref()?;
         let latest = self.fragments.last()?;
-        Some((latest.terms(), state.hard_state.commit))
+        Some((&latest.terms, state.hard_state.commit))
     }
 
     /// Updates the store's state, if the new one is known.
@@ -199,16 +191,16 @@ impl Source {
         };
         let newest = self.fragments.last_mut();
         let goes_on = newest.filter(|newest| {
-            let terms = newest.terms();
+            let terms = &newest.terms;
             let follows = first > terms.base().index && first <= terms.last().index.next();
             self.is_read_to_its_end && follows
         });
-        let added = goes_on.is_some_and(|newest| newest.log.take_in(number, &summary).is_ok());
+        let added = goes_on.is_some_and(|newest| newest.take_in(number, &summary).is_ok());
         if !added {
             let known = self.state.as_ref().map(|state| state.base.id);
             let base = known.filter(|base| base.index == first.previous());
-            let mut fragment = Fragment::beginning(self.identity, base.unwrap_or(before(first)));
-            if let Err(error) = fragment.log.take_in(number, &summary) {
+            let mut fragment = Fragment::beginning(base.unwrap_or(before(first)));
+            if let Err(error) = fragment.take_in(number, &summary) {
                 self.damage.push(error);
                 return;
             }
@@ -225,7 +217,7 @@ impl Source {
         (from, to): (Index, Index),
         mut take: impl FnMut(Entry) -> Result<(), DiskError>,
     ) -> Result<(), RecoveryError> {
-        let points = fragment.log.points();
+        let points = fragment.points();
         let mut place = points.partition_point(|point| point.first <= from);
         let (mut wanted, mut open) = (from, None);
         while wanted <= to {
