@@ -12,7 +12,7 @@ use crate::types::{Boot, EntryId, HardState, Identity};
 
 use super::chain::{Segment, open_chain};
 use super::damage::check_torn;
-use super::disk::Disk;
+use super::disk::{Disk, DiskError};
 use super::record::{Kind, Record};
 use super::recovery::check_snapshot;
 use super::segment::{Link, segment_name};
@@ -118,8 +118,10 @@ pub fn inspect<D: Disk>(
         if let Err(error) = inspected.read(disk, segment, next) {
             inspected.damage = Some(error);
         }
-        if inspected.damage.is_some() && is_covered(disk, segment, next, snapshot.as_ref()) {
-            inspected.is_needed = false;
+        if inspected.damage.is_some()
+            && let (Some(link), Some(snapshot)) = (next, &snapshot)
+        {
+            inspected.is_needed &= is_covered(disk, segment, link, snapshot) != Ok(true);
         }
         show(InspectedFile::Segment(inspected));
     }
@@ -133,33 +135,25 @@ pub fn inspect<D: Disk>(
 fn is_covered<D: Disk>(
     disk: &mut D,
     segment: &Segment,
-    next: Option<Link>,
-    snapshot: Option<&SnapshotMeta>,
-) -> bool {
-    let (Some(link), Some(snapshot)) = (next, snapshot) else {
-        return false;
-    };
-    let number = segment.header.number;
-    let Ok(file) = disk.open(&segment_name(number)) else {
-        return false;
-    };
-    let Ok(Some(summary)) = read_footer(disk, &file, segment.seed, link) else {
-        return false;
+    link: Link,
+    snapshot: &SnapshotMeta,
+) -> Result<bool, DiskError> {
+    let file = disk.open(&segment_name(segment.header.number))?;
+    let Some(summary) = read_footer(disk, &file, segment.seed, link)? else {
+        return Ok(false);
     };
     let last = summary.terms().map(|terms| terms.last().index);
     if last.is_none_or(|last| last <= snapshot.id.index) {
-        return true;
+        return Ok(true);
     }
     let needed = snapshot.id.index.next();
-    let mut points = summary.points.iter();
-    let point = points.rfind(|(first, _)| *first <= needed);
-    let (Some((_, from)), Ok(bytes)) = (point, read_all(disk, &file)) else {
-        return false;
+    let Some(&(_, from)) = summary.points.iter().rfind(|(first, _)| *first <= needed) else {
+        return Ok(false);
     };
-    let rest = Gaps::new(segment.seed, &bytes).walk(*from, link.end);
-    rest.is_some_and(|rest| {
-        rest.records.first().map(|it| it.offset) == Some(*from) && rest.check_end(link).is_ok()
-    })
+    let rest = Gaps::new(segment.seed, &read_all(disk, &file)?).walk(from, link.end);
+    Ok(rest.is_some_and(|rest| {
+        rest.records.first().map(|it| it.offset) == Some(from) && rest.check_end(link).is_ok()
+    }))
 }
 
 /// If the end of the log `is_unreadable`, so may be the records of later snapshots. Then all later ones count as needed.
