@@ -138,9 +138,13 @@ impl<T> Shelf<T> {
         self.things.get(place).cloned()
     }
 
-    /// Returns the id of the next item.
-    fn next(&self) -> u32 {
-        u32::try_from(self.things.len()).unwrap_or(u32::MAX)
+    /// Returns the item with this fingerprint. If it is new, `make` creates it with its id.
+    fn find_or_put(&mut self, print: u64, make: impl FnOnce(u32) -> T) -> Arc<T> {
+        self.find(print).unwrap_or_else(|| {
+            let thing = Arc::new(make(u32::try_from(self.things.len()).unwrap_or(u32::MAX)));
+            self.put(print, &thing);
+            thing
+        })
     }
 
     /// Adds an item, unless one with the same fingerprint exists.
@@ -233,12 +237,8 @@ impl Catalogue {
         let due = host.node.next_deadline().unwrap_or(now);
         let follows = !leads && status.leader.is_some() && due.0 - now.0.min(due.0) > 1;
         let (log, durable) = (links(&host.log()), links(&host.store.entries));
-        let mut shelves = self.shelves();
-        if let Some(known) = shelves.locals.find(prints[0]) {
-            return known;
-        }
-        let local = Arc::new(Local {
-            id: shelves.locals.next(),
+        self.shelves().locals.find_or_put(prints[0], |id| Local {
+            id,
             now,
             prints,
             term,
@@ -251,26 +251,19 @@ impl Catalogue {
             voters,
             matches,
             host,
-        });
-        shelves.locals.put(local.prints[0], &local);
-        local
+        })
     }
 
     fn message(&self, parcel: Parcel) -> Arc<Message> {
         let prints = self.prints(&parcel, EPOCH);
-        let mut shelves = self.shelves();
-        if let Some(known) = shelves.messages.find(prints[0]) {
-            return known;
-        }
-        let message = Arc::new(Message {
-            id: shelves.messages.next(),
+        let messages = &mut self.shelves().messages;
+        messages.find_or_put(prints[0], |id| Message {
+            id,
             to: place_of(parcel.envelope.to),
             is_answer: parcel.envelope.body.is_answer(),
             parcel,
             prints,
-        });
-        shelves.messages.put(message.prints[0], &message);
-        message
+        })
     }
 
     fn work_out(&self, from: &Local, cause: Cause, parcel: Option<&Parcel>, after: After) -> Step {
