@@ -162,11 +162,8 @@ pub(super) fn held(
     let first = messages.partition_point(|message| message.sent < since);
     let sent = messages[first..].iter();
     let sent = sent.take_while(|message| message.sent < until);
-    let sent = sent.filter(|message| (message.from, message.to) == link);
-    let (mut held, mut arrived) = (0, 0);
-    for message in sent {
-        let is_held = message.fate == Fate::Lost || message.at >= until;
-        *(if is_held { &mut held } else { &mut arrived }) += 1;
-    }
-    (held > 0 && arrived == 0).then_some(held)
+    let mut sent = sent.filter(|message| (message.from, message.to) == link);
+    let is_held = |message: &Passed| message.fate == Fate::Lost || message.at >= until;
+    let held = sent.clone().count();
+    (held > 0 && sent.all(is_held)).then_some(held)
 }
