@@ -167,6 +167,7 @@ impl Source {
 
     /// Adds consecutive records.
     fn add(&mut self, number: u64, found: &Walk) {
+        // Records that do not decode are reported below.
         for content in found.records.iter().flat_map(Record::content) {
             if let Some(mut state) = self.state.take() {
                 state.follow(number, content.control.hard_state, content.change.as_ref());
