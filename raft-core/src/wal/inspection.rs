@@ -12,7 +12,7 @@ use crate::types::{Boot, EntryId, HardState, Identity};
 
 use super::chain::{Segment, open_chain};
 use super::damage::check_torn;
-use super::disk::Disk;
+use super::disk::{Disk, DiskError};
 use super::record::{Kind, Record};
 use super::recovery::check_snapshot;
 use super::segment::{Link, segment_name};
@@ -20,7 +20,7 @@ use super::snapshot_error::SnapshotError;
 use super::snapshot_file::SnapshotFile;
 use super::snapshot_name::{Stage, parse_name, snapshot_name};
 use super::state::State;
-use super::walk::{Gaps, Walk, content_of, first_state, read_all, read_footer, walk};
+use super::walk::{Gaps, Walk, read_all, read_footer, walk};
 use super::{RecoveryError, missing_segment};
 
 /// A file of a log, as reported by [`inspect`].
@@ -96,7 +96,7 @@ pub fn inspect<D: Disk>(
     let chain = open_chain(disk, &names)?;
     let newest = chain.headers.last().ok_or(RecoveryError::Empty)?;
     let (end, damage) = read(disk, newest, None)?;
-    let state = last_state(newest, &end)?;
+    let state = last_state(&end)?;
     if let Some(missing) = chain.missing.filter(|missing| *missing >= state.oldest) {
         return Err(missing_segment(missing));
     }
@@ -118,8 +118,10 @@ pub fn inspect<D: Disk>(
         if let Err(error) = inspected.read(disk, segment, next) {
             inspected.damage = Some(error);
         }
-        if inspected.damage.is_some() && is_covered(disk, segment, next, snapshot.as_ref()) {
-            inspected.is_needed = false;
+        if inspected.damage.is_some()
+            && let (Some(link), Some(snapshot)) = (next, &snapshot)
+        {
+            inspected.is_needed &= is_covered(disk, segment, link, snapshot) != Ok(true);
         }
         show(InspectedFile::Segment(inspected));
     }
@@ -133,33 +135,25 @@ pub fn inspect<D: Disk>(
 fn is_covered<D: Disk>(
     disk: &mut D,
     segment: &Segment,
-    next: Option<Link>,
-    snapshot: Option<&SnapshotMeta>,
-) -> bool {
-    let (Some(link), Some(snapshot)) = (next, snapshot) else {
-        return false;
-    };
-    let number = segment.header.number;
-    let Ok(file) = disk.open(&segment_name(number)) else {
-        return false;
-    };
-    let Ok(Some(summary)) = read_footer(disk, &file, segment.seed, link) else {
-        return false;
+    link: Link,
+    snapshot: &SnapshotMeta,
+) -> Result<bool, DiskError> {
+    let file = disk.open(&segment_name(segment.header.number))?;
+    let Some(summary) = read_footer(disk, &file, segment.seed, link)? else {
+        return Ok(false);
     };
     let last = summary.terms().map(|terms| terms.last().index);
     if last.is_none_or(|last| last <= snapshot.id.index) {
-        return true;
+        return Ok(true);
     }
     let needed = snapshot.id.index.next();
-    let mut points = summary.points.iter();
-    let point = points.rfind(|(first, _)| *first <= needed);
-    let (Some((_, from)), Ok(bytes)) = (point, read_all(disk, &file)) else {
-        return false;
+    let Some(&(_, from)) = summary.points.iter().rfind(|(first, _)| *first <= needed) else {
+        return Ok(false);
     };
-    let rest = Gaps::new(segment.seed, &bytes).walk(*from, link.end);
-    rest.is_some_and(|rest| {
-        rest.records.first().map(|(at, _)| at) == Some(from) && rest.check_end(number, link).is_ok()
-    })
+    let rest = Gaps::new(segment.seed, &read_all(disk, &file)?).walk(from, link.end);
+    Ok(rest.is_some_and(|rest| {
+        rest.records.first().map(|it| it.offset) == Some(from) && rest.check_end(link).is_ok()
+    }))
 }
 
 /// If the end of the log `is_unreadable`, so may be the records of later snapshots. Then all later ones count as needed.
@@ -180,7 +174,7 @@ fn inspect_snapshots<D: Disk>(
         let recorded = state.snapshot.as_ref().filter(|meta| meta.id == id);
         let is_later = is_unreadable && state.snapshot.as_ref().is_none_or(|meta| id > meta.id);
         missing = missing.filter(|meta| meta.id != id && !is_later);
-        let (meta, mut damage) = look_at(disk, name.clone(), id);
+        let (meta, mut damage) = look_at(disk, id);
         let is_recorded = recorded.is_some() && meta.as_ref() == recorded;
         if let (Some(expected), Some(found)) = (recorded, &meta)
             && !is_recorded
@@ -209,12 +203,8 @@ fn inspect_snapshots<D: Disk>(
 }
 
 /// Returns the metadata of a snapshot, if its header is valid, and its damage.
-fn look_at<D: Disk>(
-    disk: &mut D,
-    name: String,
-    id: EntryId,
-) -> (Option<SnapshotMeta>, Option<SnapshotError>) {
-    let opened = SnapshotFile::open(disk, name);
+fn look_at<D: Disk>(disk: &mut D, id: EntryId) -> (Option<SnapshotMeta>, Option<SnapshotError>) {
+    let opened = SnapshotFile::open(disk, snapshot_name(id));
     let found = opened.and_then(|mut file| Ok((file.outline(id)?, file.verify(id).err())));
     match found {
         Ok((head, damage)) => (Some(head.meta), damage),
@@ -231,9 +221,8 @@ impl InspectedSegment {
     ) -> Result<(), RecoveryError> {
         let (walk, damage) = read(disk, segment, next)?;
         (self.end, self.damage) = (walk.end, damage);
-        for (offset, record) in &walk.records {
-            let record = InspectedRecord::new(segment.header.number, *offset, record)?;
-            self.records.push(record);
+        for record in &walk.records {
+            self.records.push(InspectedRecord::new(record)?);
         }
         Ok(())
     }
@@ -245,58 +234,53 @@ fn read<D: Disk>(
     segment: &Segment,
     next: Option<Link>,
 ) -> Result<(Walk, Option<RecoveryError>), RecoveryError> {
-    let number = segment.header.number;
-    let file = disk.open(&segment_name(number))?;
+    let file = disk.open(&segment_name(segment.header.number))?;
     let bytes = read_all(disk, &file)?;
     let found = walk(segment.seed, &bytes, next.map_or(u64::MAX, |link| link.end));
     let damage = match next {
-        Some(link) => found.check_end(number, link).err(),
+        Some(link) => found.check_end(link).err(),
         None => check_torn(segment, &bytes, &found).err(),
     };
     Ok((found, damage))
 }
 
 /// Returns the state of the store at the end of the newest segment.
-fn last_state(segment: &Segment, walk: &Walk) -> Result<State, RecoveryError> {
-    let number = segment.header.number;
-    let mut state = first_state(number, &walk.records)?;
-    for (offset, record) in &walk.records {
-        if let Some(content) = content_of(number, *offset, record)? {
-            state.follow(number, content.control.hard_state, content.change.as_ref());
-        }
+fn last_state(walk: &Walk) -> Result<State, RecoveryError> {
+    let mut state = walk.first_state()?;
+    for record in &walk.records {
+        let content = record.content()?;
+        let change = content.change.as_ref();
+        state.follow(record.segment, content.control.hard_state, change);
     }
     Ok(state)
 }
 
 impl InspectedRecord {
-    fn new(number: u64, offset: u64, record: &Record) -> Result<Self, RecoveryError> {
+    fn new(record: &Record) -> Result<Self, RecoveryError> {
+        let content = record.content()?;
         let mut inspected = Self {
-            offset,
+            offset: record.offset,
             kind: record.kind.as_str(),
             boot: None,
-            hard_state: None,
+            hard_state: content.control.hard_state,
             base: None,
             snapshot: None,
             identity: None,
-            entries: Vec::new(),
+            entries: content.entries,
         };
         if record.kind == Kind::Start {
-            let state = first_state(number, &[(offset, record.clone())])?;
+            let state = record.state()?;
             inspected.boot = Some(state.boot);
             inspected.hard_state = Some(state.hard_state);
             inspected.base = Some(state.base.id);
             inspected.snapshot = state.snapshot.map(|snapshot| snapshot.id);
-        } else if let Some(content) = content_of(number, offset, record)? {
-            inspected.hard_state = content.control.hard_state;
-            inspected.entries = content.entries;
-            if let Some(change) = content.change {
-                let snapshot = change.snapshot.as_ref().map(SnapshotMark::meta);
-                inspected.snapshot = snapshot.map(|meta| meta.id);
-                let installed = change.installed().map(|meta| meta.id);
-                let compacted = change.compacted.map(|compacted| compacted.base.id);
-                inspected.base = installed.or(compacted);
-                inspected.identity = change.identity;
-            }
+        } else if let Some(change) = content.change {
+            let snapshot = change.snapshot.as_ref().map(SnapshotMark::meta);
+            inspected.snapshot = snapshot.map(|meta| meta.id);
+            let installed = change.installed().map(|meta| meta.id);
+            let compacted = change.compacted.map(|compacted| compacted.base.id);
+            inspected.base = installed.or(compacted);
+            inspected.identity = change.identity;
         }
         Ok(inspected)
     }

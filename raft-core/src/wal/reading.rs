@@ -12,7 +12,7 @@ use crate::event::LogReadOutcome;
 use crate::types::Index;
 
 use super::disk::{Disk, DiskError};
-use super::record::{self, Kind, Record};
+use super::record::{Kind, Record};
 use super::segment::segment_name;
 use super::{Wal, walk};
 
@@ -45,7 +45,7 @@ impl<D: Disk> Wal<D> {
         }
         let snapshot = self.state.snapshot.as_ref();
         let is_covered = snapshot.is_some_and(|meta| request.from <= meta.id.index);
-        let read = self.read_entries(request.from, request.to, request.bytes_max);
+        let read = self.read_entries(request);
         Ok(match read {
             Ok(entries) if !entries.is_empty() => LogReadOutcome::Entries(entries),
             // The snapshot replaces damaged entries.
@@ -84,12 +84,8 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Reads entries up to the first one that is missing, damaged or not written yet.
-    fn read_entries(
-        &mut self,
-        from: Index,
-        to: Index,
-        bytes_max: u64,
-    ) -> Result<Vec<Entry>, DiskError> {
+    fn read_entries(&mut self, request: &ReadLog) -> Result<Vec<Entry>, DiskError> {
+        let (from, to) = (request.from, request.to);
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
         let mut place = self.points.partition_point(|point| point.first <= from);
@@ -101,7 +97,6 @@ impl<D: Disk> Wal<D> {
             let limit = next.map_or(to, |next| to.min(next.previous()));
             let mut offset = self.go_on(point, wanted);
             while wanted <= limit {
-                let begin = offset;
                 let Some(record) = self.read_record_at(point.segment, offset)? else {
                     return Ok(entries);
                 };
@@ -112,7 +107,7 @@ impl<D: Disk> Wal<D> {
                     // The segment ends here; the next point is in another one.
                     Kind::Start | Kind::Footer | Kind::Close => break,
                 }
-                let Ok(Some(content)) = record::decode_content(&record) else {
+                let Ok(content) = record.content() else {
                     return Ok(entries);
                 };
                 for entry in content.entries {
@@ -123,9 +118,9 @@ impl<D: Disk> Wal<D> {
                     let here = Point {
                         first: wanted,
                         segment: point.segment,
-                        offset: begin,
+                        offset: record.offset,
                     };
-                    if bytes > bytes_max && !entries.is_empty() {
+                    if bytes > request.bytes_max && !entries.is_empty() {
                         self.ended(here);
                         return Ok(entries);
                     }

@@ -18,7 +18,7 @@ use super::reading::Point;
 use super::record::{Control, Kind, Record, encode_content, record_size};
 use super::segment::{HEADER_BYTES, Header, Link, Summary, segment_name};
 use super::state::State;
-use super::walk::{content_of, read_all, read_footer, summarize, walk};
+use super::walk::{read_all, read_footer, summarize, walk};
 use super::{RecoveryError, damaged};
 
 /// Records to write, by kind and payload.
@@ -27,7 +27,6 @@ pub(super) type Records = Vec<(Kind, Vec<u8>)>;
 /// The store's state according to the newest segment, and the index of the entries above the base.
 #[derive(Clone)]
 pub(super) struct Recovered {
-    pub(super) identity: Identity,
     pub(super) state: State,
     pub(super) terms: TermRuns,
     pub(super) configurations: Vec<(Index, Arc<Configuration>)>,
@@ -35,9 +34,8 @@ pub(super) struct Recovered {
 }
 
 impl Recovered {
-    pub(super) const fn new(identity: Identity, state: State) -> Self {
+    pub(super) const fn new(state: State) -> Self {
         Self {
-            identity,
             terms: TermRuns::new(state.base.id),
             state,
             configurations: Vec::new(),
@@ -77,7 +75,7 @@ impl Recovered {
         parts
     }
 
-    pub(super) fn into_restored(self, tail: Vec<Entry>) -> Restored {
+    pub(super) fn into_restored(self, identity: Identity, tail: Vec<Entry>) -> Restored {
         let State {
             boot,
             hard_state,
@@ -86,7 +84,7 @@ impl Recovered {
             oldest: _,
         } = self.state;
         Restored {
-            identity: self.identity,
+            identity,
             boot,
             hard_state,
             terms: self.terms,
@@ -112,8 +110,8 @@ impl Recovered {
         }
         let bytes = read_all(disk, &file)?;
         let walk = walk(seed, &bytes, link.end);
-        walk.check_end(number, link)?;
-        self.take_in(number, &summarize(number, &walk.records)?)
+        walk.check_end(link)?;
+        self.take_in(number, &summarize(&walk.records)?)
     }
 
     /// Adds the entries of a segment, as far as they are above the base.
@@ -156,19 +154,16 @@ impl Recovered {
     pub(super) fn rewrite(
         &mut self,
         newest: &Header,
-        copied: &[(u64, Record)],
+        copied: &[Record],
     ) -> Result<(Records, Summary), RecoveryError> {
         self.state.boot = self.state.boot.next();
         let start = self.state.record();
         let mut offset = HEADER_BYTES as u64 + record_size(start.1.len());
         let mut records = vec![start];
         let mut summary = Summary::default();
-        for (at, record) in copied {
-            let Some(content) = content_of(newest.number, *at, record)? else {
-                continue;
-            };
+        for record in copied {
             // Copy entries below the base, too: the record may matter because of the entries that it replaces.
-            let entries = content.entries;
+            let entries = record.content()?.entries;
             if entries.is_empty() {
                 continue;
             }

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 
 use crate::membership::configuration::Configuration;
 use crate::node::Restored;
-use crate::types::{Boot, ClusterId, EntryId, Identity, Index, StorageId};
+use crate::types::{Boot, ClusterId, EntryId, Identity, Index};
 
 use super::chain::{Chain, Segment, open_chain, read_header, remove_segments};
 use super::damage::{check_torn, known_synced};
@@ -23,7 +23,7 @@ use super::snapshot_file::SnapshotFile;
 use super::snapshot_name::snapshot_name;
 use super::spare::{Spare, begin_small, begin_whole, is_kept, name_segment, recycle, seal};
 use super::state::State;
-use super::walk::{Walk, content_of, first_state, load_tail, read_all, summarize, walk};
+use super::walk::{Walk, load_tail, read_all, summarize, walk};
 use super::wipe::remove_snapshots;
 use super::{
     Current, FRESH_NAME, RecoveryError, Wal, WalOptions, WalStats, block_of, missing_segment,
@@ -44,23 +44,12 @@ struct Newest<F> {
 
 /// Plan for the part of the log after the newest segment.
 struct Plan {
-    /// Link of the fresh segment.
-    link: Link,
-    /// Store id of the segment before the fresh one.
-    former: StorageId,
+    /// Header of the fresh segment.
+    header: Header,
     /// Footer for the newest segment; `None` if the fresh one replaces it.
     footer: Option<Footer>,
     records: Records,
     summary: Summary,
-}
-
-/// How much of the newest segment is copied into a fresh one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Copying {
-    /// Everything, if the segment is short. The fresh one then replaces it.
-    Convenient,
-    /// Only the records that may not be synced.
-    Least,
 }
 
 impl Plan {
@@ -70,15 +59,14 @@ impl Plan {
         &self,
         disk: &mut D,
         names: &[String],
-        newest: &Newest<D::File>,
         options: WalOptions,
     ) -> Result<(D::File, Beginning), DiskError> {
         let whole = begin_whole(disk, names, options.segment_bytes);
-        match whole.and_then(|spare| self.write(disk, spare, newest)) {
+        match whole.and_then(|spare| self.write(disk, spare)) {
             Err(DiskError::Full { .. }) => {
                 let needed = Beginning::size(&self.records, block_of(disk));
                 let spare = begin_small(disk, needed)?;
-                self.write(disk, spare, newest)
+                self.write(disk, spare)
             }
             written => written,
         }
@@ -88,12 +76,9 @@ impl Plan {
         &self,
         disk: &mut D,
         spare: Spare<D::File>,
-        newest: &Newest<D::File>,
     ) -> Result<(D::File, Beginning), DiskError> {
         let Spare { file, filled } = spare;
-        let number = newest.segment.header.number + 1;
-        let header = Header::new(number, newest.identity, self.former, self.link);
-        let beginning = Beginning::new(header, (filled, block_of(disk)), &self.records);
+        let beginning = Beginning::new(self.header, (filled, block_of(disk)), &self.records);
         disk.write_at(&file, 0, &beginning.bytes)?;
         disk.sync(&file)?;
         Ok((file, beginning))
@@ -146,24 +131,24 @@ impl<D: Disk> Wal<D> {
         let last = chain.headers.last().ok_or(RecoveryError::Empty)?;
         let newest = Newest::read(&mut disk, *last)?;
         let (number, base) = (newest.segment.header.number, newest.state.base.id.index);
-        let mut recovered = Recovered::new(newest.identity, newest.state.clone());
+        let mut recovered = Recovered::new(newest.state.clone());
         recovered.take_in_chain(&mut disk, &chain)?;
         check_snapshot(&mut disk, &mut recovered.state)?;
         let unplanned = recovered.clone();
-        let mut plan = newest.plan(&mut recovered, options, Copying::Convenient)?;
+        let mut plan = newest.plan(&mut recovered, options.segment_bytes / 4)?;
         let (valid, tail) = (&newest.walk.records[newest.valid..], options.tail_bytes_max);
-        let tail = load_tail(number, valid, base, tail)?;
+        let tail = load_tail(valid, base, tail)?;
 
         // Everything above only reads; from here on the disk changes. Names that may be in a cache only are made
         // durable before anything depends on them, and the fresh segment before anything that it replaces is changed.
         disk.sync_directory()?;
         remove_stale(&mut disk, &names, &chain)?;
-        let begun = match plan.begin(&mut disk, &names, &newest, options) {
+        let begun = match plan.begin(&mut disk, &names, options) {
             // Copying only to save a segment must not prevent the start.
             Err(DiskError::Full { .. }) if plan.footer.is_none() => {
                 recovered = unplanned;
-                plan = newest.plan(&mut recovered, options, Copying::Least)?;
-                plan.begin(&mut disk, &names, &newest, options)
+                plan = newest.plan(&mut recovered, 0)?;
+                plan.begin(&mut disk, &names, options)
             }
             begun => begun,
         };
@@ -172,11 +157,11 @@ impl<D: Disk> Wal<D> {
 
         let segments = chain.headers.iter().map(|s| (s.header.number, *s));
         let mut segments: BTreeMap<u64, Segment> = segments.collect();
-        segments.insert(number + 1, beginning.segment());
+        segments.insert(number + 1, beginning.segment);
         let mut spare_left = None;
         if let Some(footer) = plan.footer {
             let seed = newest.segment.seed;
-            seal(&mut disk, &newest.file, seed, plan.link, &footer)?;
+            seal(&mut disk, &newest.file, seed, plan.header.link, &footer)?;
         } else {
             spare_left = recycle(&mut disk, newest.file, number, options.segment_bytes)?;
             segments.remove(&number);
@@ -186,7 +171,7 @@ impl<D: Disk> Wal<D> {
             block: block_of(&disk),
             disk,
             options,
-            identity: recovered.identity,
+            identity: newest.identity,
             state: recovered.state.clone(),
             last: recovered.terms.last().index,
             oldest_synced: recovered.state.oldest,
@@ -206,7 +191,7 @@ impl<D: Disk> Wal<D> {
             stats: WalStats::default(),
         };
         wal.drop_unneeded()?;
-        Ok((wal, recovered.into_restored(tail)))
+        Ok((wal, recovered.into_restored(newest.identity, tail)))
     }
 }
 
@@ -235,12 +220,10 @@ impl<F> Newest<F> {
         check_torn(&segment, &bytes, &walk)?;
         let header = segment.header;
         let synced = known_synced(&header, &bytes, &walk);
-        let mut state = first_state(number, &walk.records)?;
+        let mut state = walk.first_state()?;
         let (mut identity, mut valid) = (header.identity, 0);
-        for (place, (offset, record)) in walk.records.iter().enumerate() {
-            let Some(content) = content_of(number, *offset, record)? else {
-                continue;
-            };
+        for (place, record) in walk.records.iter().enumerate() {
+            let content = record.content()?;
             let change = content.change.as_ref();
             state.follow(number, content.control.hard_state, change);
             identity = change.and_then(|it| it.identity).unwrap_or(identity);
@@ -260,33 +243,23 @@ impl<F> Newest<F> {
     }
 
     /// Decides which records stay in the newest segment and which are copied into a fresh one, and adds both to
-    /// `recovered`.
-    fn plan(
-        &self,
-        recovered: &mut Recovered,
-        options: WalOptions,
-        copying: Copying,
-    ) -> Result<Plan, RecoveryError> {
+    /// `recovered`. A segment with up to `short_max` synced bytes counts as short.
+    fn plan(&self, recovered: &mut Recovered, short_max: u64) -> Result<Plan, RecoveryError> {
         let (header, seed) = (&self.segment.header, self.segment.seed);
         let (number, records) = (header.number, &self.walk.records);
-        let split = records.partition_point(|(offset, _)| *offset < self.synced);
+        let split = records.partition_point(|record| record.offset < self.synced);
         // A short segment is copied as a whole, so that restarts do not accumulate segments. So is the rest of a
         // segment whose synced part is void. But after each change of the store id the segment stays, because a header
         // has only one field for a former id.
         let renamed = self.identity.member.store != self.segment.store();
-        let long = match copying {
-            Copying::Convenient => self.synced > options.segment_bytes / 4,
-            Copying::Least => true,
-        };
-        let stays = renamed || (long && self.valid < split);
+        let stays = renamed || (self.synced > short_max && self.valid < split);
         if !stays {
             if recovered.state.oldest == number {
                 recovered.state.oldest = number + 1;
             }
             let (records, summary) = recovered.rewrite(header, &records[self.valid..])?;
             return Ok(Plan {
-                link: header.link,
-                former: header.former,
+                header: Header::new(number + 1, self.identity, header.former, header.link),
                 footer: None,
                 records,
                 summary,
@@ -294,9 +267,9 @@ impl<F> Newest<F> {
         }
         let (kept, copied) = records.split_at(split);
         let copied = &copied[self.valid.saturating_sub(split)..];
-        let summary = summarize(number, kept)?;
+        let summary = summarize(kept)?;
         let above = recovered.state.base.id.index.next();
-        if self.valid >= split || replaces_from(number, copied, above)? {
+        if self.valid >= split || replaces_from(copied, above)? {
             // The copied records hold the whole log above its base. The entries that they replaced need not even
             // follow the base.
             recovered.state.oldest = number + 1;
@@ -307,12 +280,11 @@ impl<F> Newest<F> {
         let link = Link {
             previous: number,
             end: self.synced,
-            chain: kept.last().map_or(seed.header, |(_, record)| record.crc),
+            chain: kept.last().map_or(seed.header, |record| record.crc),
         };
         let (records, summary) = recovered.rewrite(header, copied)?;
         Ok(Plan {
-            link,
-            former: self.segment.store(),
+            header: Header::new(number + 1, self.identity, self.segment.store(), link),
             footer,
             records,
             summary,
@@ -321,15 +293,10 @@ impl<F> Newest<F> {
 }
 
 /// Returns whether some record replaces all entries from an index on.
-fn replaces_from(
-    number: u64,
-    records: &[(u64, Record)],
-    index: Index,
-) -> Result<bool, RecoveryError> {
-    for (offset, record) in records {
-        let content = content_of(number, *offset, record)?;
-        let first = content.and_then(|content| Some(content.entries.first()?.id.index));
-        if first.is_some_and(|first| first <= index) {
+fn replaces_from(records: &[Record], index: Index) -> Result<bool, RecoveryError> {
+    for record in records {
+        let entries = record.content()?.entries;
+        if entries.first().is_some_and(|first| first.id.index <= index) {
             return Ok(true);
         }
     }

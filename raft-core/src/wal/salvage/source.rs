@@ -19,7 +19,7 @@ use crate::wal::rebuilt::Recovered;
 use crate::wal::record::{Record, read_record};
 use crate::wal::segment::{HEADER_BYTES, Header, Link, before, segment_name, segment_number};
 use crate::wal::state::State;
-use crate::wal::walk::{Gaps, Walk, content_of, first_state, read_all, summarize, walk};
+use crate::wal::walk::{Gaps, Walk, read_all, summarize, walk};
 use crate::wal::{RecoveryError, damaged, missing_segment};
 
 /// The readable parts of one log.
@@ -39,31 +39,23 @@ pub(super) struct Source {
     state: Option<State>,
 }
 
-/// Consecutive entries, as the log held them at some time.
-pub(super) struct Fragment {
-    log: Recovered,
-}
+/// Consecutive entries, as the log held them at some time. The term of their base is zero if it is unknown.
+pub(super) type Fragment = Recovered;
 
 /// Size of the units in which a partly unreadable file is read.
 const SECTOR_BYTES: usize = 4_096;
 
 impl Fragment {
     /// Creates an empty fragment after the entry `before`, whose term is zero if it is unknown.
-    fn beginning(identity: Identity, before: EntryId) -> Self {
+    fn beginning(before: EntryId) -> Self {
         let mut state = State::new(&Configuration::default(), 0);
         state.base.id = before;
-        let log = Recovered::new(identity, state);
-        Self { log }
-    }
-
-    /// Returns the terms of the entries. The term of the base is zero if it is unknown.
-    pub(super) const fn terms(&self) -> &TermRuns {
-        &self.log.terms
+        Self::new(state)
     }
 
     /// Returns the last configuration in a range of entries.
     pub(super) fn configuration(&self, (from, to): (Index, Index)) -> Option<&Arc<Configuration>> {
-        let mut there = self.log.configurations.iter().rev();
+        let mut there = self.configurations.iter().rev();
         let found = there.find(|(at, _)| (from..=to).contains(at));
         found.map(|(_, configuration)| configuration)
     }
@@ -121,7 +113,7 @@ impl Source {
         let limit = next.map_or(u64::MAX, |next| next.end);
         let mut gaps = Gaps::new(segment.seed, &bytes);
         let mut found = walk(segment.seed, &bytes, limit);
-        let state = first_state(number, &found.records).ok();
+        let state = found.first_state().ok();
         let at_first = state.as_ref().filter(|it| it.base.id == EntryId::ZERO);
         if let Some(state) = at_first {
             self.founding = Some(state.base.configuration.clone());
@@ -138,7 +130,7 @@ impl Source {
                 // Nothing indicates that there were more records.
                 break;
             }
-            self.damage.push(found.damage(number));
+            self.damage.push(found.damage());
             self.is_read_to_its_end = false;
             match behind {
                 Some(behind) => found = behind,
@@ -163,7 +155,7 @@ impl Source {
     pub(super) fn committed(&self) -> Option<(&TermRuns, Index)> {
         let state = self.state.as_ref()?;
         let latest = self.fragments.last()?;
-        Some((latest.terms(), state.hard_state.commit))
+        Some((&latest.terms, state.hard_state.commit))
     }
 
     /// Updates the store's state, if the new one is known.
@@ -175,10 +167,8 @@ impl Source {
 
     /// Adds consecutive records.
     fn add(&mut self, number: u64, found: &Walk) {
-        for (offset, record) in &found.records {
-            let Ok(Some(content)) = content_of(number, *offset, record) else {
-                continue;
-            };
+        // Records that do not decode are reported below.
+        for content in found.records.iter().flat_map(Record::content) {
             if let Some(mut state) = self.state.take() {
                 state.follow(number, content.control.hard_state, content.change.as_ref());
                 self.follow(Some(state));
@@ -189,7 +179,7 @@ impl Source {
                 self.is_read_to_its_end |= change.installed().is_some();
             }
         }
-        let summary = match summarize(number, &found.records) {
+        let summary = match summarize(&found.records) {
             Ok(summary) => summary,
             Err(error) => {
                 self.damage.push(error);
@@ -202,16 +192,16 @@ impl Source {
         };
         let newest = self.fragments.last_mut();
         let goes_on = newest.filter(|newest| {
-            let terms = newest.terms();
+            let terms = &newest.terms;
             let follows = first > terms.base().index && first <= terms.last().index.next();
             self.is_read_to_its_end && follows
         });
-        let added = goes_on.is_some_and(|newest| newest.log.take_in(number, &summary).is_ok());
+        let added = goes_on.is_some_and(|newest| newest.take_in(number, &summary).is_ok());
         if !added {
             let known = self.state.as_ref().map(|state| state.base.id);
             let base = known.filter(|base| base.index == first.previous());
-            let mut fragment = Fragment::beginning(self.identity, base.unwrap_or(before(first)));
-            if let Err(error) = fragment.log.take_in(number, &summary) {
+            let mut fragment = Fragment::beginning(base.unwrap_or(before(first)));
+            if let Err(error) = fragment.take_in(number, &summary) {
                 self.damage.push(error);
                 return;
             }
@@ -228,7 +218,7 @@ impl Source {
         (from, to): (Index, Index),
         mut take: impl FnMut(Entry) -> Result<(), DiskError>,
     ) -> Result<(), RecoveryError> {
-        let points = fragment.log.points();
+        let points = fragment.points();
         let mut place = points.partition_point(|point| point.first <= from);
         let (mut wanted, mut open) = (from, None);
         while wanted <= to {
@@ -244,8 +234,7 @@ impl Source {
             };
             while wanted <= limit {
                 let record = self.record(segment, &bytes, at)?;
-                let content = content_of(segment, at, &record)?;
-                for entry in content.into_iter().flat_map(|content| content.entries) {
+                for entry in record.content()?.entries {
                     if entry.id.index == wanted && wanted <= limit {
                         wanted = wanted.next();
                         take(entry)?;
