@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{ClusterId, Identity, Member, MemberChange, NodeId, Versions};
+use raft_core::{ClusterId, Identity, Member, MemberChange, Versions};
 
 use crate::base::clock;
 use crate::transport::tcp::who_is::AskError;
@@ -17,42 +17,17 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Time limit for the answer of a node to itself.
 const SELF_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Reasons why the expected node was not found at an address.
-enum Miss {
-    Ask(AskError),
-    OtherNode(NodeId),
-}
-
-/// Asks once for the identity at an address, and checks that it belongs to `node`. Blocks while it waits.
-fn probe(
-    inquiry: &dyn Inquiry,
-    node: NodeId,
-    address: &str,
-    timeout: Duration,
-) -> Result<Introduction, Miss> {
-    let introduction = inquiry.who_is(address, timeout).map_err(Miss::Ask)?;
-    match introduction.identity.member.node {
-        found if found == node => Ok(introduction),
-        found => Err(Miss::OtherNode(found)),
-    }
-}
-
 impl Move {
     /// Checks that `member` answers at the new address. Blocks while it waits for the answer.
-    pub(crate) fn ask(
-        &self,
-        inquiry: &dyn Inquiry,
-        member: Identity,
-    ) -> Result<MemberChange, MoveError> {
-        let answer = probe(inquiry, self.node, &self.address, IDENTIFY_TIMEOUT);
-        self.check(member, answer).map(|()| self.change())
+    pub(crate) fn ask(&self, inquiry: &dyn Inquiry, member: Identity) -> Result<(), MoveError> {
+        self.check(member, inquiry.who_is(&self.address, IDENTIFY_TIMEOUT))
     }
 
     /// Checks that nobody else answers at the address of the node itself, which has the identity `own`. The node need not
     /// reach itself there: an address may lead to it only from outside, and only peers check certificates.
     pub(crate) fn ask_itself(&self, inquiry: &dyn Inquiry, own: Identity) -> Result<(), MoveError> {
-        match probe(inquiry, self.node, &self.address, SELF_TIMEOUT) {
-            Err(Miss::Ask(AskError::Io(_) | AskError::Untrusted(_))) => Ok(()),
+        match inquiry.who_is(&self.address, SELF_TIMEOUT) {
+            Err(AskError::Io(_) | AskError::Untrusted(_)) => Ok(()),
             answer => self.check(own, answer),
         }
     }
@@ -60,10 +35,15 @@ impl Move {
     fn check(
         &self,
         expected: Identity,
-        answer: Result<Introduction, Miss>,
+        answer: Result<Introduction, AskError>,
     ) -> Result<(), MoveError> {
         let (node, address) = (self.node, self.address.clone());
         Err(match answer.map(|introduction| introduction.identity) {
+            Ok(found) if found.member.node != node => MoveError::OtherNode {
+                node,
+                address,
+                found: found.member.node,
+            },
             Ok(found) if found == expected => return Ok(()),
             Ok(found) => MoveError::OtherStore {
                 node,
@@ -71,22 +51,15 @@ impl Move {
                 expected: (expected.member.store, expected.cluster),
                 found: (found.member.store, found.cluster),
             },
-            Err(Miss::Ask(AskError::Io(error))) => MoveError::Silent {
+            Err(AskError::Io(error)) => MoveError::Silent {
                 node,
                 address,
                 error: error.to_string(),
             },
-            Err(Miss::Ask(AskError::Strange(error) | AskError::Untrusted(error))) => {
-                MoveError::NotAPeer {
-                    node,
-                    address,
-                    error,
-                }
-            }
-            Err(Miss::OtherNode(found)) => MoveError::OtherNode {
+            Err(AskError::Strange(error) | AskError::Untrusted(error)) => MoveError::NotAPeer {
                 node,
                 address,
-                found,
+                error,
             },
         })
     }
@@ -102,13 +75,18 @@ impl Joiner {
     ) -> Result<(MemberChange, Versions), JoinerError> {
         let (node, address) = (self.node, self.address.clone());
         let until = clock::after(IDENTIFY_TIMEOUT);
-        let mut answer = probe(inquiry, node, &address, IDENTIFY_TIMEOUT);
+        let mut answer = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
         // The node may have been started a moment ago.
-        while matches!(answer, Err(Miss::Ask(AskError::Io(_)))) && clock::now() < until {
+        while matches!(answer, Err(AskError::Io(_))) && clock::now() < until {
             clock::sleep(PAUSE);
-            answer = probe(inquiry, node, &address, IDENTIFY_TIMEOUT);
+            answer = inquiry.who_is(&address, IDENTIFY_TIMEOUT);
         }
         Err(match answer {
+            Ok(found) if found.identity.member.node != node => JoinerError::OtherNode {
+                node,
+                address,
+                found: found.identity.member.node,
+            },
             // A node of this cluster may be a former or a current member: the leader checks that.
             Ok(found) if [ClusterId::NONE, own].contains(&found.identity.cluster) => {
                 return Ok((self.change(found.identity.member), found.versions));
@@ -118,22 +96,15 @@ impl Joiner {
                 address,
                 cluster: found.identity.cluster,
             },
-            Err(Miss::Ask(AskError::Io(error))) => JoinerError::Silent {
+            Err(AskError::Io(error)) => JoinerError::Silent {
                 node,
                 address,
                 error: error.to_string(),
             },
-            Err(Miss::Ask(AskError::Strange(error) | AskError::Untrusted(error))) => {
-                JoinerError::NotAPeer {
-                    node,
-                    address,
-                    error,
-                }
-            }
-            Err(Miss::OtherNode(found)) => JoinerError::OtherNode {
+            Err(AskError::Strange(error) | AskError::Untrusted(error)) => JoinerError::NotAPeer {
                 node,
                 address,
-                found,
+                error,
             },
         })
     }
@@ -149,6 +120,8 @@ impl Joiner {
 
 #[cfg(test)]
 mod tests {
+    use raft_core::NodeId;
+
     use super::*;
     use crate::base::fixtures::assert_contains;
     use crate::transport::fixtures::{identity_with, introduction};
@@ -168,7 +141,7 @@ mod tests {
         };
         let expected = identity_with(3, 0xa3, 7);
         let says = |found| match moved.ask(&introduction(found), expected) {
-            Ok(_) => String::new(),
+            Ok(()) => String::new(),
             Err(error) => error.to_string(),
         };
         assert_eq!(says(expected), "");
