@@ -28,7 +28,7 @@ use self::copied_store::{CopiedStores, Origin, copy_of};
 use self::incoming::{Incoming, IncomingError, Turn, hosts};
 use self::outgoing::{Need, Outgoing, PEER_INTERVAL, PEER_SILENCE};
 use self::peers::Peers;
-use self::rejections::{Rejected, advice, refusal};
+use self::rejections::{Rejected, refusal};
 use self::who_is::AskOverTcp;
 use super::handshake::{HelloError, Introduction, OPAQUE};
 use super::{Contact, Inquiry, Transport, TransportEvent};
@@ -361,7 +361,7 @@ impl Transport for Tcp {
                     {
                         self.wanted_at = Some(now);
                     }
-                    events.extend(refusal(&error).map(TransportEvent::Refused));
+                    events.extend(refusal(&error).map(|(kind, _)| TransportEvent::Refused(kind)));
                     self.end(token, &error, now, registry);
                 }
             }
@@ -480,17 +480,7 @@ impl Tcp {
             return;
         };
         let address = incoming.stream().peer_addr().ok();
-        if refusal(error).is_none() {
-            if let Some(member) = incoming.from {
-                let node = member.node.0;
-                // Over a bad link, this would be logged every few seconds.
-                if self.refusals.allows(None, format!("{node}: {error}"), now) {
-                    info!(node, %error, "a peer's connection ended");
-                } else {
-                    debug!(node, %error, "a peer's connection ended");
-                }
-            }
-        } else {
+        if let Some((_, next)) = refusal(error) {
             let from = address.map(|address| address.ip());
             if let Some(machine) = from {
                 self.rejected.note(machine, error.to_string(), now);
@@ -498,13 +488,20 @@ impl Tcp {
             // One line is enough for both processes.
             let from = from.filter(|_| !matches!(error, IncomingError::TwoProcesses(..)));
             if self.refusals.allows(from, error.to_string(), now) {
-                let next = advice(error);
                 let address = address.map(display);
                 if matches!(error, IncomingError::Refused(_)) {
                     warn!(address, %error, next, "a peer rejected a connection");
                 } else {
                     warn!(address, %error, next, "rejected a connection");
                 }
+            }
+        } else if let Some(member) = incoming.from {
+            let node = member.node.0;
+            // Over a bad link, this would be logged every few seconds.
+            if self.refusals.allows(None, format!("{node}: {error}"), now) {
+                info!(node, %error, "a peer's connection ended");
+            } else {
+                debug!(node, %error, "a peer's connection ended");
             }
         }
         incoming.refuse(error);

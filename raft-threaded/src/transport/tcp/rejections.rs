@@ -9,62 +9,39 @@ use super::incoming::IncomingError;
 use crate::base::advice::Advised;
 use crate::transport::handshake::HelloError;
 
-/// Returns how to count a connection that ended with this error; `None` if that can happen in normal operation.
-pub(super) const fn refusal(error: &IncomingError) -> Option<Refusal> {
-    match error {
-        IncomingError::Hello(HelloError::Cluster { .. }) => Some(Refusal::Foreign),
-        IncomingError::Hello(HelloError::Misaddressed { .. }) => Some(Refusal::Misaddressed),
-        IncomingError::Hello(
-            HelloError::NotAPeer
-            | HelloError::Encrypted
-            | HelloError::Version { .. }
-            | HelloError::Malformed(_)
-            | HelloError::NoCluster,
-        )
-        | IncomingError::Frame(_)
-        | IncomingError::TooLong(_)
-        | IncomingError::Damaged
-        | IncomingError::Decode(_)
-        | IncomingError::Unsafe(_)
-        | IncomingError::Distrusted(_)
-        | IncomingError::Nameless
-        | IncomingError::Refused(_)
-        | IncomingError::Certificate(_)
-        | IncomingError::TwoProcesses(..)
-        | IncomingError::Copy(_)
-        | IncomingError::Impostor { .. } => Some(Refusal::Malformed),
+/// Returns how to count a connection that ended with this error, and advice for operators of both ends; `None` if that can
+/// happen in normal operation.
+pub(super) fn refusal(error: &IncomingError) -> Option<(Refusal, String)> {
+    let advice = match error {
         IncomingError::Closed
         | IncomingError::Told
         | IncomingError::Silent
-        | IncomingError::Io(_) => None,
-    }
-}
-
-/// Returns advice for operators of both ends.
-pub(crate) fn advice(error: &IncomingError) -> String {
-    let advice = match error {
+        | IncomingError::Io(_) => return None,
         IncomingError::Hello(HelloError::Misaddressed { wanted, found })
             if wanted.node == found.node =>
         {
-            return format!(
+            let advice = format!(
                 "this node was reset or created again; its old cluster stops connecting automatically if the node \
                  was detached there, and otherwise after {}",
                 Advised::Detach
             );
+            return Some((Refusal::Misaddressed, advice));
         }
         IncomingError::Hello(HelloError::Misaddressed { .. }) => {
-            return format!(
+            let advice = format!(
                 "an address in its configuration is wrong: {} lists them, {} corrects one",
                 Advised::Members,
                 Advised::Move
             );
+            return Some((Refusal::Misaddressed, advice));
         }
         IncomingError::Hello(HelloError::Cluster { .. }) => {
-            return format!(
+            let advice = format!(
                 "use separate addresses for each cluster; {} and {} move a node to another cluster",
                 Advised::Reset,
                 Advised::Attach
             );
+            return Some((Refusal::Foreign, advice));
         }
         IncomingError::Hello(HelloError::NotAPeer) | IncomingError::Frame(_) => {
             "use the client address for clients"
@@ -95,13 +72,11 @@ pub(crate) fn advice(error: &IncomingError) -> String {
         IncomingError::Hello(HelloError::Version { .. }) => "run the same version on all nodes",
         IncomingError::Hello(HelloError::Malformed(_) | HelloError::NoCluster)
         | IncomingError::Decode(_)
-        | IncomingError::Impostor { .. }
-        | IncomingError::Closed
-        | IncomingError::Told
-        | IncomingError::Silent
-        | IncomingError::Io(_) => "nothing, unless it persists: then find what connects here",
+        | IncomingError::Impostor { .. } => {
+            "nothing, unless it persists: then find what connects here"
+        }
     };
-    advice.to_string()
+    Some((Refusal::Malformed, advice.to_string()))
 }
 
 /// The time for which a rejection is known. Members connect again every second.
