@@ -165,18 +165,21 @@ impl Transport for Tcp {
     }
 
     fn reaches(&self, member: Member) -> bool {
-        self.peers.reaches(member)
+        self.peers.get(member).is_some_and(Outgoing::is_established)
     }
 
     fn contact(&self, member: Member, now: Time) -> Contact {
         if let Some(found) = self.copied_stores.of(member, now) {
             return Contact::TwoProcesses(hosts(&found));
         }
-        let since = match self.peers.reached_since(member, now) {
+        let Some(peer) = self.peers.get(member) else {
+            return Contact::Unreachable(Some("its address is not known".to_string()));
+        };
+        let since = match peer.reached_since(now) {
             Ok(since) => since,
             Err(reason) => return Contact::Unreachable(reason),
         };
-        if self.peers.is_unanswered(member, now) {
+        if peer.is_unanswered(now) {
             return Contact::Unanswered;
         }
         let incoming = self.incoming.values();

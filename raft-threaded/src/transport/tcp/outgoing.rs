@@ -179,10 +179,8 @@ impl Outgoing {
 
     /// Sets a new address of the peer. Reconnects to it even if another connection is open.
     pub(super) fn move_to(&mut self, first: &str, second: Option<&str>, now: Time) {
-        self.note_endpoint(now);
-        let kept = self.endpoints.set(first, second);
-        self.addresses.keep(self.endpoints.all());
-        if !kept || self.endpoints.now() != first {
+        self.set_endpoints(first, second, now);
+        if self.endpoints.now() != first {
             self.endpoints.restart();
             self.start_over();
         }

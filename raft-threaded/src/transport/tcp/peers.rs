@@ -48,7 +48,6 @@ pub(super) struct Peers {
     /// The situation of this node.
     situation: Situation,
     peers: BTreeMap<Member, Peer>,
-    owners: BTreeMap<Token, Member>,
 }
 
 impl Peers {
@@ -64,13 +63,16 @@ impl Peers {
                 takes_opaque: false,
             },
             peers: BTreeMap::new(),
-            owners: BTreeMap::new(),
         }
     }
 
     /// Returns the identity of this node.
     pub(crate) const fn own(&self) -> &Introduction {
         &self.own
+    }
+
+    pub(super) fn get(&self, member: Member) -> Option<&Outgoing> {
+        Some(&self.peers.get(&member)?.connection)
     }
 
     pub(crate) fn get_mut(&mut self, member: Member) -> Option<&mut Outgoing> {
@@ -86,15 +88,8 @@ impl Peers {
     }
 
     pub(super) fn by_token(&mut self, token: Token) -> Option<(Member, &mut Outgoing)> {
-        let member = *self.owners.get(&token)?;
-        let peer = self.peers.get_mut(&member)?;
-        Some((member, &mut peer.connection))
-    }
-
-    /// Returns whether a message to this member is likely to arrive.
-    pub(crate) fn reaches(&self, member: Member) -> bool {
-        let peer = self.peers.get(&member);
-        peer.is_some_and(|peer| peer.connection.is_established())
+        let mut connections = self.connections_mut();
+        connections.find(|(_, connection)| connection.token() == token)
     }
 
     /// Returns whether the configuration has a member on this machine, and whether it has this port.
@@ -110,20 +105,6 @@ impl Peers {
             host.is_some_and(|host| peer.connection.knows(endpoint, host)),
             configured == Some(&*port.to_string()),
         ]
-    }
-
-    /// Returns since when messages reach a member, and otherwise the reason, if it is known.
-    pub(super) fn reached_since(&self, member: Member, now: Time) -> Result<Time, Option<String>> {
-        match self.peers.get(&member) {
-            Some(peer) => peer.connection.reached_since(now),
-            None => Err(Some("its address is not known".to_string())),
-        }
-    }
-
-    /// Returns whether a member has not answered requests for some time.
-    pub(super) fn is_unanswered(&self, member: Member, now: Time) -> bool {
-        let peer = self.peers.get(&member);
-        peer.is_some_and(|peer| peer.connection.is_unanswered(now))
     }
 
     /// Returns the peers with an open connection.
@@ -169,7 +150,6 @@ impl Peers {
     pub(crate) fn set_identity(&mut self, identity: Identity) {
         if self.own.identity.member != identity.member {
             self.peers.clear();
-            self.owners.clear();
         }
         self.own.identity = identity;
         self.refresh_hellos();
@@ -198,7 +178,6 @@ impl Peers {
                 let guard = (member.node, self.security.clone());
                 let mut peer = Peer::new(address, token(), guard);
                 peer.configured = Some(address.clone());
-                self.owners.insert(peer.connection.token(), *member);
                 self.peers.insert(*member, peer);
             }
         }
@@ -211,13 +190,9 @@ impl Peers {
             return;
         }
         let member = hello.from.member;
-        let (owners, security) = (&mut self.owners, &self.security);
-        let peer = self.peers.entry(member).or_insert_with(|| {
-            let guard = (member.node, security.clone());
-            let peer = Peer::new(&hello.address, token(), guard);
-            owners.insert(peer.connection.token(), member);
-            peer
-        });
+        let guard = (member.node, self.security.clone());
+        let new = || Peer::new(&hello.address, token(), guard);
+        let peer = self.peers.entry(member).or_insert_with(new);
         peer.cluster = hello.from.cluster;
         peer.told = Some(hello.address.clone());
         let endpoint = peer.configured.as_deref().unwrap_or(&hello.address);
@@ -241,10 +216,6 @@ impl Peers {
             let is_gone = !is_speaking && peer.connection.has_failed();
             peer.configured.is_some() || (now < peer.until && !is_gone)
         });
-        if self.owners.len() > self.peers.len() {
-            let peers = &self.peers;
-            self.owners.retain(|_, member| peers.contains_key(member));
-        }
     }
 
     /// Updates the hello for all peers. Connected peers receive it immediately if it has changed.
