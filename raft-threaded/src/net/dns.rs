@@ -83,12 +83,6 @@ pub(crate) fn renew(known: &mut Vec<SocketAddr>, found: &[SocketAddr]) {
     }
 }
 
-impl std::fmt::Debug for Names {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Names").finish_non_exhaustive()
-    }
-}
-
 impl Names {
     /// Returns the names that the operating system's resolver knows.
     pub(crate) fn of_system() -> Self {

@@ -4,7 +4,6 @@
 //! transports, a message is lost if the receiver has no mailbox or a full one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt;
 use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -27,12 +26,6 @@ const WAITING_MAX: usize = 4_096;
 #[derive(Clone, Default)]
 pub(crate) struct Exchange {
     mailboxes: Arc<Mutex<Mailboxes>>,
-}
-
-impl fmt::Debug for Exchange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Exchange").finish_non_exhaustive()
-    }
 }
 
 #[derive(Default)]
@@ -133,7 +126,6 @@ impl Inquiry for Exchange {
 }
 
 /// A node's access to the network. Dropping it removes the node's mailbox.
-#[derive(Debug)]
 pub(crate) struct Port {
     exchange: Exchange,
     own: Introduction,

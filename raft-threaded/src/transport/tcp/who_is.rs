@@ -58,7 +58,6 @@ fn elsewhere(found: &str) -> String {
 }
 
 /// Asks at the addresses of a name until a node answers.
-#[derive(Debug)]
 pub(super) struct AskOverTcp {
     pub(super) names: Names,
     pub(super) security: Security,
