@@ -51,13 +51,13 @@ pub(crate) trait Peers {
 
 /// A source of requests with sockets in the replica thread's poller.
 ///
-/// It owns all poller tokens from [`FRONT_TOKENS`] on.
+/// It owns all poller tokens from [`FRONT_TOKENS`] on. The defaults are those of a front without clients.
 pub(crate) trait Front<S: StateMachine>: Send {
     /// Whether it takes the opaque messages of [`Peers::send`].
     const TAKES_OPAQUE: bool = false;
 
     /// Sets the TLS keys for its connections.
-    fn secure(&mut self, security: Security);
+    fn secure(&mut self, _security: Security) {}
 
     /// Returns a function that tells why the changed password file is not used, if there is one. It may block.
     fn unused_passwords(&self) -> Box<dyn Fn() -> Option<String> + Send> {
@@ -65,18 +65,21 @@ pub(crate) trait Front<S: StateMachine>: Send {
     }
 
     /// Registers its listeners. Threads of its own can ask for a turn with `wakeup`.
-    fn register(&mut self, registry: &Registry, wakeup: &Arc<Wakeup>) -> io::Result<()>;
+    fn register(&mut self, _registry: &Registry, _wakeup: &Arc<Wakeup>) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Handles an event of one of its sockets.
-    fn on_ready(&mut self, event: &Event, registry: &Registry);
+    fn on_ready(&mut self, _event: &Event, _registry: &Registry) {}
 
     /// Reads and parses requests, with a limit for each connection.
     fn take_requests(
         &mut self,
-        ids: &mut RequestIds,
-        status: &dyn Fn() -> ServerStatus,
-        requests: &mut Vec<(RequestId, Request<S>)>,
-    );
+        _ids: &mut RequestIds,
+        _status: &dyn Fn() -> ServerStatus,
+        _requests: &mut Vec<(RequestId, Request<S>)>,
+    ) {
+    }
 
     /// Handles an opaque message of a peer.
     fn receive(&mut self, _from: Member, _message: Bytes) {}
@@ -102,10 +105,12 @@ pub(crate) trait Front<S: StateMachine>: Send {
     }
 
     /// Returns whether another call of `take_requests` would return requests immediately.
-    fn has_work(&self) -> bool;
+    fn has_work(&self) -> bool {
+        false
+    }
 
     /// Answers one of its requests.
-    fn answer(&mut self, request: RequestId, result: Result<Answer<S::Reply>, ClientError>);
+    fn answer(&mut self, _request: RequestId, _result: Result<Answer<S::Reply>, ClientError>) {}
 
     /// Refuses one of its changes of membership, with a sentence that says more than the error.
     fn refuse_change(&mut self, request: RequestId, error: ClientError, _explained: &str) {
@@ -121,7 +126,7 @@ pub(crate) trait Front<S: StateMachine>: Send {
     }
 
     /// Writes buffered replies.
-    fn flush(&mut self, registry: &Registry);
+    fn flush(&mut self, _registry: &Registry) {}
 }
 
 /// The first poller token that belongs to a front.
@@ -131,28 +136,4 @@ pub(crate) const FRONT_TOKENS: usize = usize::MAX / 2;
 #[derive(Debug)]
 pub(crate) struct NoFront;
 
-impl<S: StateMachine> Front<S> for NoFront {
-    fn secure(&mut self, _security: Security) {}
-
-    fn register(&mut self, _registry: &Registry, _wakeup: &Arc<Wakeup>) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn on_ready(&mut self, _event: &Event, _registry: &Registry) {}
-
-    fn take_requests(
-        &mut self,
-        _ids: &mut RequestIds,
-        _status: &dyn Fn() -> ServerStatus,
-        _requests: &mut Vec<(RequestId, Request<S>)>,
-    ) {
-    }
-
-    fn has_work(&self) -> bool {
-        false
-    }
-
-    fn answer(&mut self, _request: RequestId, _result: Result<Answer<S::Reply>, ClientError>) {}
-
-    fn flush(&mut self, _registry: &Registry) {}
-}
+impl<S: StateMachine> Front<S> for NoFront {}
