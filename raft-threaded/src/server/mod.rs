@@ -213,7 +213,7 @@ where
     ) -> Result<Self, StartError> {
         options.node.validate().map_err(RestoreError::from)?;
         let disk = open(&options.data)?;
-        let (locked, snapshots) = (disk.keep_locked(), disk.in_steps());
+        let (locked, snapshots) = (disk.clone(), disk.in_steps());
         let (mut wal, restored) =
             Wal::recover(disk, options.log).map_err(|error| recovery(&options.data, error))?;
         wal.keep_files(FILES_KEPT);

@@ -21,7 +21,7 @@ use crate::base::threads::spawn;
 use crate::runtime::host::io::JobDone;
 use crate::runtime::host::standby::Standby;
 use crate::runtime::host::{Host, Next, PANICKED, Raised, Turn, dispose, wait};
-use crate::storage::disk::file::KeptLocked;
+use crate::storage::disk::file::FileDisk;
 use crate::types::error::StopError;
 
 /// Maximum number of readiness events per round.
@@ -62,7 +62,8 @@ pub(crate) struct Threads {
 /// Values that a thread drops when it ends, in this order.
 #[derive(Clone)]
 struct Presence {
-    _locked: KeptLocked,
+    /// The folder stays locked while a clone of its disk exists.
+    _locked: FileDisk,
     _alive: Sender<Infallible>,
 }
 
@@ -89,7 +90,7 @@ pub(crate) fn start(
     poll: Poll,
     wakeup: Arc<Wakeup>,
     options: &Options,
-    locked: KeptLocked,
+    locked: FileDisk,
 ) -> io::Result<(Receiver<Result<(), StopError>>, Threads)> {
     let (returns, returned) = inbox(1, &wakeup);
     let service = Service::of(&wakeup);

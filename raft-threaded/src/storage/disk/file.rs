@@ -53,12 +53,6 @@ impl Drop for Lock {
     }
 }
 
-/// Keeps a directory locked until it is dropped.
-#[derive(Clone, Debug)]
-pub(crate) struct KeptLocked {
-    _lock: Option<Arc<Lock>>,
-}
-
 /// An open file and its name, for error messages.
 #[derive(Debug)]
 pub struct NamedFile {
@@ -103,24 +97,14 @@ impl FileDisk {
 
     /// Opens a directory that is no data folder for reading, without a lock.
     pub(crate) fn unlocked(directory: &Path) -> Result<Self, StartError> {
-        let handle = File::open(directory).map_err(|error| StartError::data(directory, error))?;
-        Self::of(directory, handle, true, None)
-    }
-
-    fn of(
-        directory: &Path,
-        handle: File,
-        only_reads: bool,
-        lock: Option<Arc<Lock>>,
-    ) -> Result<Self, StartError> {
         let data = |error| StartError::data(directory, error);
-        let device = handle.metadata().map_err(data)?.dev();
+        let handle = File::open(directory).map_err(data)?;
         Ok(Self {
             directory: directory.to_path_buf(),
+            block_bytes: block_bytes(handle.metadata().map_err(data)?.dev()),
             handle: Arc::new(handle),
-            block_bytes: block_bytes(device),
-            only_reads,
-            lock,
+            only_reads: true,
+            lock: None,
             step: None,
             unsynced: 0,
         })
@@ -128,9 +112,8 @@ impl FileDisk {
 
     fn lock(directory: &Path, only_reads: bool) -> Result<Self, StartError> {
         let data = |error| StartError::data(directory, error);
-        let handle = File::open(directory).map_err(data)?;
-        let metadata = handle.metadata().map_err(data)?;
-        if !metadata.is_dir() {
+        let mut disk = Self::unlocked(directory)?;
+        if !disk.handle.metadata().map_err(data)?.is_dir() {
             return Err(data(ErrorKind::NotADirectory.into()));
         }
         let file = directory.join(LOCK_NAME);
@@ -138,18 +121,19 @@ impl FileDisk {
             Err(error) if only_reads && takes_no_writes(&error) => {
                 // Locking needs no write permission. Without a lock file no node has used the directory: lock the
                 // directory instead.
-                File::open(file).or_else(|_| handle.try_clone())
+                File::open(file).or_else(|_| disk.handle.try_clone())
             }
             lock => lock,
         };
         let lock = lock.map_err(data)?;
-        match lock.try_lock() {
-            Ok(()) => Self::of(directory, handle, only_reads, Some(Arc::new(Lock(lock)))),
-            Err(fs::TryLockError::WouldBlock) => Err(StartError::InUse {
+        lock.try_lock().map_err(|error| match error {
+            fs::TryLockError::WouldBlock => StartError::InUse {
                 directory: directory.to_path_buf(),
-            }),
-            Err(fs::TryLockError::Error(error)) => Err(data(error)),
-        }
+            },
+            fs::TryLockError::Error(error) => data(error),
+        })?;
+        (disk.only_reads, disk.lock) = (only_reads, Some(Arc::new(Lock(lock))));
+        Ok(disk)
     }
 
     /// Syncs the segments and the snapshots in the directory, and their names. Removes symbolic links at the names of
@@ -164,13 +148,6 @@ impl FileDisk {
             }
         }
         self.handle.sync_all()
-    }
-
-    /// Returns a value that keeps the directory locked, too.
-    pub(crate) fn keep_locked(&self) -> KeptLocked {
-        KeptLocked {
-            _lock: self.lock.clone(),
-        }
     }
 
     /// Returns a clone for writing large files, which syncs after each [`STEP_BYTES`]. Otherwise a sync of the log
