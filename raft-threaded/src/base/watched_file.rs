@@ -6,13 +6,13 @@ use std::fmt::Display;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 use tracing::{info, warn};
 
 use crate::base::mutex::lock;
+use crate::base::threads::spawn;
 
 /// Interval of checks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,8 +86,7 @@ where
             source,
         });
         let watched = Arc::downgrade(&reloaded);
-        let thread = thread::Builder::new().name("raft-files".to_string());
-        let started = thread.spawn(move || {
+        let started = spawn("raft-files", move || {
             while dropped.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout)
                 && let Some(reloaded) = watched.upgrade()
             {

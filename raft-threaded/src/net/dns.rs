@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, LazyLock, Mutex};
-use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
@@ -15,6 +14,7 @@ use raft_core::{Span, Time};
 
 use crate::base::clock::{self, span};
 use crate::base::mutex::lock;
+use crate::base::threads::spawn;
 
 /// The addresses of a name, or the reason why there are none.
 pub(crate) type Found = Result<Vec<SocketAddr>, String>;
@@ -116,9 +116,7 @@ impl Names {
         let entry = entries.entry(name.to_string()).or_default();
         if entry.waiting.is_empty() {
             let (names, name) = (self.clone(), name.to_string());
-            let thread = thread::Builder::new().name("raft-resolver".to_string());
-            thread
-                .spawn(move || names.ask(&name))
+            spawn("raft-resolver", move || names.ask(&name))
                 .map_err(|error| format!("cannot start a thread to resolve a name: {error}"))?;
             entry.asked = clock::now();
         }
@@ -338,8 +336,7 @@ where
             let ended = attempt(address, Duration::from_nanos(left.0));
             let _ = sender.send(Event::Ended(address, ended));
         };
-        let thread = thread::Builder::new().name("raft-connect".to_string());
-        if let Err(error) = thread.spawn(work) {
+        if let Err(error) = spawn("raft-connect", work) {
             let _ = self.sender.send(Event::Ended(address, Err(error.into())));
         }
     }

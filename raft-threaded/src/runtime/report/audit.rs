@@ -18,7 +18,7 @@ use crate::runtime::report::diagnosis::troubles;
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
 use crate::types::error::ClientError;
 use crate::types::membership::Part;
-use crate::types::retry::Failure;
+use crate::types::retry::Retry;
 
 /// How soon a client repeats a refused order. `raft-kv` does so five times a second, on a new connection each time.
 const REPEATED_WITHIN: Span = Span::from_millis(2_000);
@@ -205,13 +205,9 @@ impl Audit {
         error: &ClientError,
         now: Time,
     ) -> Option<String> {
-        let outcome = match error.failure() {
-            Failure::Unknown | Failure::Stopped => "unknown outcome",
-            Failure::NotDone
-            | Failure::Refused
-            | Failure::NotHere
-            | Failure::ReplyLost
-            | Failure::SessionEnded => "failed",
+        let outcome = match error.retry() {
+            Retry::IfIdempotent => "unknown outcome",
+            Retry::Safe | Retry::Never => "failed",
         };
         let error = error.to_string();
         let Ordered { by, what, .. } = self.failed(request, &error, now)?;
@@ -244,16 +240,10 @@ fn remaining(order: &AdminOp, old: &Configuration) -> Option<Vec<Member>> {
 
 /// Returns the entry with the configuration that resulted from a change of membership.
 const fn configuration(outcome: &AdminOutcome) -> Option<EntryId> {
-    match outcome {
-        AdminOutcome::Node(Outcome::Changed(id)) => Some(*id),
-        AdminOutcome::Node(_)
-        | AdminOutcome::Existed
-        | AdminOutcome::Snapshot(_)
-        | AdminOutcome::Part(_)
-        | AdminOutcome::Recorded(_)
-        | AdminOutcome::Position(_)
-        | AdminOutcome::Set => None,
-    }
+    let AdminOutcome::Node(Outcome::Changed(id)) = outcome else {
+        return None;
+    };
+    Some(*id)
 }
 
 /// Returns what an order does, or `None` for one that nobody gave, and for those that change nothing and are repeated many

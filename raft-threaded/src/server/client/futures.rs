@@ -269,13 +269,11 @@ impl<S: StateMachine> AsyncClient<S> {
     /// Makes this node a single-node cluster, as [`Client::solo`](crate::Client::solo).
     pub fn solo(&self, expect: ClusterId, force: Force) -> Pending<Alone> {
         let expect = Some(expect);
-        self.local(LocalOp::Solo { expect, force }, |outcome| {
-            let AdminOutcome::Node(Outcome::Alone { committed, last }) = outcome else {
-                unreachable!("expected `Alone`, got {outcome:?}");
-            };
-            let (committed, last) = (committed.0, last.0);
-            Alone { committed, last }
-        })
+        let read = reader!("`Alone`", AdminOutcome::Node(Outcome::Alone { committed, last }) => Alone {
+            committed: committed.0,
+            last: last.0,
+        });
+        self.local(LocalOp::Solo { expect, force }, read)
     }
 
     /// Deletes all data of this node, as [`Client::reset`](crate::Client::reset).

@@ -8,7 +8,7 @@ use raft_core::replica::{Admin, RequestError};
 use raft_core::wal::{DiskError, SnapshotError, SnapshotStore, Wal, WalOptions};
 use raft_core::{
     Action, ClusterId, Event, Identity, Input, MemberChange, MembershipChange, Node, Options,
-    Outcome, Persist, RequestId, RestoreError, Restored, StorageId, Time,
+    Outcome, RequestId, RestoreError, Restored, StorageId, Time,
 };
 
 use crate::base::random::random;
@@ -151,7 +151,9 @@ impl Stopped {
             for action in self.node.step(Event { at: Time(0), input }) {
                 // Other actions are ignored: there are no peers, clients or state machine.
                 if let Action::Persist(persist) = &action {
-                    inputs.push(write(&mut self.wal, persist)?);
+                    self.wal.append(persist)?;
+                    self.wal.sync()?;
+                    inputs.push(persist.persisted());
                 } else if let Action::RestoreSnapshot { snapshot } = &action {
                     // There is no state machine to restore, but check that the snapshot is readable.
                     let id = snapshot.id;
@@ -193,14 +195,4 @@ pub fn reset_stopped(data: &Path, force: Force) -> Result<Identity, StoppedError
 
 fn recover(data: &Path, disk: FileDisk) -> Result<(Wal<FileDisk>, Restored), StartError> {
     Wal::recover(disk, WalOptions::default()).map_err(|error| recovery(data, error))
-}
-
-fn write(wal: &mut Wal<FileDisk>, persist: &Persist) -> Result<Input, DiskError> {
-    wal.append(persist)?;
-    wal.sync()?;
-    Ok(Input::Persisted {
-        store: persist.store,
-        boot: persist.boot,
-        id: persist.id,
-    })
 }
