@@ -57,7 +57,7 @@ impl KvServer {
         let front = RespFront::new(listener, access, options.clients_max, limits, of_node);
         let server = Server::start_with_front(server, KvStore::default(), front)?;
         if has_password {
-            server.ports().warn_of_open_peer_port();
+            server.ports.warn_of_open_peer_port();
         }
         Ok(Self { server })
     }

@@ -103,21 +103,12 @@ impl ServerOptions {
         }
     }
 
-    #[cfg(feature = "tls")]
     fn security(&self) -> Result<Security, StartError> {
-        let Some(tls) = self.tls.clone() else {
-            return Ok(Security::default());
-        };
-        let node = identity_of(&self.data)?.member.node;
-        Ok(tls.keys(node)?.into())
-    }
-
-    #[cfg(not(feature = "tls"))]
-    #[expect(
-        clippy::unnecessary_wraps,
-        reason = "fails only with the feature `tls`"
-    )]
-    fn security(&self) -> Result<Security, StartError> {
+        #[cfg(feature = "tls")]
+        if let Some(tls) = self.tls.clone() {
+            let node = identity_of(&self.data)?.member.node;
+            return Ok(tls.keys(node)?.into());
+        }
         Ok(Security::default())
     }
 }
@@ -131,7 +122,7 @@ pub struct Server<S: StateMachine> {
     replica: Option<Driver>,
     log: Option<JoinHandle<()>>,
     snapshots: Vec<JoinHandle<()>>,
-    ports: Ports,
+    pub(crate) ports: Ports,
 }
 
 impl<S> Server<S>
@@ -267,26 +258,6 @@ where
             snapshots: threads,
             ports: Ports::new(security),
         })
-    }
-
-    /// Creates a server that is driven by a shared thread; `ended` receives the result when the server has stopped.
-    pub(crate) fn hosted(
-        identity: Identity,
-        handle: ServerHandle<S>,
-        ended: Receiver<Result<(), StopError>>,
-        snapshots: Vec<JoinHandle<()>>,
-    ) -> Self {
-        Self {
-            identity,
-            handle,
-            replica: Some(Driver {
-                ended,
-                threads: None,
-            }),
-            log: None,
-            snapshots,
-            ports: Ports::default(),
-        }
     }
 
     /// Returns the identity stored in the data folder.
@@ -430,7 +401,7 @@ where
     /// Returns whether the server has stopped on its own; [`Server::wait`] returns the reason.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.replica.as_ref().is_none_or(Driver::is_finished)
+        self.replica.as_ref().is_none_or(|it| !it.ended.is_empty())
     }
 
     /// Shuts down cleanly: acknowledged commands are durable, and the log is closed. If this node leads, the others
@@ -476,10 +447,6 @@ struct Driver {
 }
 
 impl Driver {
-    fn is_finished(&self) -> bool {
-        !self.ended.is_empty()
-    }
-
     fn join(self) -> Result<(), StopError> {
         let panicked = Err(StopError::Panicked { thread: "replica" });
         let result = self.ended.recv().unwrap_or(panicked);
@@ -493,10 +460,6 @@ impl Driver {
 }
 
 impl<S: StateMachine> Server<S> {
-    pub(crate) const fn ports(&self) -> &Ports {
-        &self.ports
-    }
-
     fn join(&mut self) -> Result<(), StopError> {
         let panicked = |thread| StopError::Panicked { thread };
         if self.replica.is_some() && self.handle.calls.service().would_deadlock() {

@@ -18,8 +18,9 @@ use crate::runtime::host::Host;
 use crate::runtime::host::io::Io;
 use crate::runtime::host::shared::{Entry, SharedThread};
 use crate::runtime::resources::Resources;
-use crate::server::Server;
+use crate::server::ports::Ports;
 use crate::server::start::{LOG_EVENTS_WAITING, poller, start_group, versions};
+use crate::server::{Driver, Server};
 use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::identity::new_member;
 use crate::storage::log::InlineLog;
@@ -225,7 +226,17 @@ impl Network {
         let (ends, ended) = crossbeam_channel::bounded(1);
         let host = Box::new(host);
         self.shared.admit(Entry { host, ended: ends });
-        Ok(Server::hosted(identity, handle, ended, threads))
+        Ok(Server {
+            identity,
+            handle,
+            replica: Some(Driver {
+                ended,
+                threads: None,
+            }),
+            log: None,
+            snapshots: threads,
+            ports: Ports::default(),
+        })
     }
 
     /// Disconnects a node from all others, as if its network were down. Messages in flight are lost, except those

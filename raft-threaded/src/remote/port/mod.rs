@@ -68,7 +68,7 @@ where
     where
         S::Query: Serialize + DeserializeOwned,
     {
-        let ports = self.ports();
+        let ports = &self.ports;
         if port.password.is_some() || port.admin_password.is_some() {
             ports.warn_of_open_peer_port();
         }
