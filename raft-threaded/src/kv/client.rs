@@ -286,10 +286,7 @@ impl KvClient {
 
     fn connect(&self, address: &str, patience: Duration) -> Result<Link, Failed> {
         let failed = |why: String| Failed(Failure::NotDone, format!("{address}: {why}"));
-        let within = TimeLimit {
-            in_all: patience,
-            after_lookup: false,
-        };
+        let within = TimeLimit::strict(patience);
         let link = Link::connect_within(address, self.options.tls_ca.as_deref(), within);
         let mut link = link.map_err(|error| failed(error.to_string()))?;
         let Some(password) = &self.options.password else {

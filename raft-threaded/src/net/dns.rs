@@ -39,9 +39,19 @@ const STAGGER: Span = Span::from_millis(250);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimeLimit {
     /// The limit for all addresses, and for the lookup if that has no limit of its own.
-    pub(crate) in_all: Duration,
+    in_all: Duration,
     /// Whether the first lookup of a name may take longer.
-    pub(crate) after_lookup: bool,
+    after_lookup: bool,
+}
+
+impl TimeLimit {
+    /// Returns a limit that includes the first lookup of a name.
+    pub(crate) const fn strict(in_all: Duration) -> Self {
+        Self {
+            in_all,
+            after_lookup: false,
+        }
+    }
 }
 
 impl From<Duration> for TimeLimit {

@@ -28,17 +28,12 @@ fn addresses<const N: usize>(texts: [&str; N]) -> Vec<SocketAddr> {
     texts.iter().map(|text| text.parse().unwrap()).collect()
 }
 
-const fn within(in_all: Duration) -> TimeLimit {
-    TimeLimit {
-        in_all,
-        after_lookup: false,
-    }
-}
-
 fn connect(names: &Names, timeout: Duration) -> io::Result<SocketAddr> {
-    let connected = names.reach("db1:6379", within(timeout), |address, timeout| {
-        TcpStream::connect_timeout(&address, timeout)
-    });
+    let connected = names.reach(
+        "db1:6379",
+        TimeLimit::strict(timeout),
+        |address, timeout| TcpStream::connect_timeout(&address, timeout),
+    );
     connected?.peer_addr()
 }
 
@@ -81,7 +76,7 @@ fn a_silent_address_delays_the_next_one_only_once() {
     for _ in 0..3 {
         let (silence, calls) = (silence.clone(), Arc::clone(&calls));
         // No connection is made: the function stands for one.
-        let reached = names.reach("db1:6379", within(LONG), move |address, _| {
+        let reached = names.reach("db1:6379", TimeLimit::strict(LONG), move |address, _| {
             if address == silent {
                 calls.fetch_add(1, Ordering::SeqCst);
                 let _ = silence.recv();

@@ -455,6 +455,12 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Returns the error for a text that is no address.
+    pub(crate) fn address(text: &str, error: InvalidAddress) -> Self {
+        let address = text.to_string();
+        Self::Address { address, error }
+    }
+
     /// Returns whether the request may be sent again. [`Client::session`](crate::Client::session) does so where it helps.
     #[must_use]
     pub const fn retry(&self) -> Retry {

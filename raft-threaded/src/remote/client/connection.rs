@@ -157,10 +157,7 @@ impl From<io::Error> for Failed {
 
 /// Connects to a server and introduces the client. Blocks for about the patience in the options.
 pub(crate) fn connect(address: &str, options: &RemoteOptions) -> Result<Accepted, Failed> {
-    let within = TimeLimit {
-        in_all: options.patience,
-        after_lookup: false,
-    };
+    let within = TimeLimit::strict(options.patience);
     #[cfg(feature = "tls")]
     let ca = options.tls_ca.as_deref();
     #[cfg(not(feature = "tls"))]

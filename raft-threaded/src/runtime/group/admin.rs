@@ -141,10 +141,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
 /// Returns a new address in the form in which the cluster keeps it.
 pub(super) fn parse_address(io: &Io, address: &str) -> Result<String, ClientError> {
     let parsed = io.transport.parse_address(address);
-    parsed.map_err(|error| ClientError::Address {
-        address: address.to_string(),
-        error,
-    })
+    parsed.map_err(|error| ClientError::address(address, error))
 }
 
 pub(super) fn draw() -> Result<u128, ClientError> {

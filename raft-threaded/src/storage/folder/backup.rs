@@ -109,10 +109,7 @@ pub fn restore_backup(
     (node, address): (NodeId, &str),
     data: &Path,
 ) -> Result<(ClusterId, EntryId), BackupError> {
-    let address = parse_address(address).map_err(|error| ClientError::Address {
-        address: address.to_string(),
-        error,
-    })?;
+    let address = parse_address(address).map_err(|error| ClientError::address(address, error))?;
     let (mut disk, name) = opened(backup)?;
     let cluster = ClusterId(random().map_err(StartError::from)?);
     let identity = identity_in(cluster, new_member(node)?);

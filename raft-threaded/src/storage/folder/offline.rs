@@ -81,13 +81,8 @@ pub fn solo_stopped_at(
     force: Force,
     address: Option<&str>,
 ) -> Result<(Alone, Option<String>), StoppedError> {
-    let address = address.map(|text| {
-        parse_address(text).map_err(|error| ClientError::Address {
-            address: text.to_string(),
-            error,
-        })
-    });
-    let address = address.transpose()?;
+    let parse = |text| parse_address(text).map_err(|error| ClientError::address(text, error));
+    let address = address.map(parse).transpose()?;
     // The other nodes may have had later leaders, whose fencing tokens this node does not know.
     let mut stopped = Stopped::open(data, raft_core::wal::RESTORE_TERM_STEP)?;
     force.check(Admin::check_solo(&stopped.node.status()))?;
