@@ -61,7 +61,7 @@ impl RespFront {
         let id = (self.last_token - FRONT_TOKENS) as u64;
         let is_local = is_local(from, stream.socket());
         let permission = self.access.initial_permission(is_local);
-        let connection = Connection::new(id, stream, from, self.limits, permission, self.due.now);
+        let connection = Connection::new(id, stream, from, permission, self.due.now);
         let connection = self.connections.entry(token).or_insert(connection);
         if place != Place::Regular {
             connection.reserve(place);

@@ -42,7 +42,7 @@ use crate::base::log_limit::LogLimit;
 use crate::base::request_map::RequestMap;
 use crate::kv::execute::Scripts;
 use crate::kv::parse::{Item, Local, Parsed, Program};
-use crate::kv::resp::{Limits, Reply};
+use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvReply, KvStore, Step};
 use crate::net::client_memory::Excess;
 use crate::net::stream::Security;
@@ -117,7 +117,6 @@ impl Default for ClientLimits {
 pub(super) struct RespFront {
     listener: TcpListener,
     security: Security,
-    limits: Limits,
     access: Access,
     clients_max: usize,
     /// Clients may be waiting to be accepted: the last attempt failed, or clients were held back after the start.
@@ -142,8 +141,6 @@ pub(super) struct RespFront {
     quota: Quota,
     due: Due,
     commands: u64,
-    /// The number of keys after the last round.
-    keys: u64,
     /// The last entry that removed all keys, as of the last round.
     removed_all: Index,
     /// The end of the log at the start. Entries up to it are replayed.
@@ -168,7 +165,6 @@ impl RespFront {
             facts: Facts::new(port),
             listener,
             security: Security::default(),
-            limits: Limits::default(),
             access,
             clients_max,
             accept_again: false,
@@ -188,7 +184,6 @@ impl RespFront {
             slow: SlowLog::new(span(limits_of_all.slow), now),
             scratch: vec![0; READ_BYTES],
             commands: 0,
-            keys: 0,
             removed_all: Index(0),
             replayed: None,
         }
@@ -516,7 +511,7 @@ impl Front<KvStore> for RespFront {
             clients: self.clients() as u64,
             commands: self.commands,
             memory: Some(self.due.budget.in_use()),
-            keys: Some(self.keys),
+            keys: Some(self.facts.keys as u64),
             data: Some(self.quota.usage()),
             no_room: self.quota.shortage(),
             refused: Some(self.refused),
@@ -547,7 +542,6 @@ impl Front<KvStore> for RespFront {
     }
 
     fn settled(&mut self, replica: &Replica<KvStore>, peers: &mut dyn Peers) {
-        self.keys = replica.machine().len() as u64;
         let status = replica.status();
         self.slow.report(&status);
         self.quota

@@ -77,10 +77,10 @@ impl Access {
 
 impl Permission {
     /// Returns the limits for the client's requests.
-    pub(crate) const fn limits(self, of_all: Limits) -> Limits {
+    pub(crate) fn limits(self) -> Limits {
         match self {
             Self::Unauthenticated => LIMITS,
-            Self::Remote | Self::Trusted => of_all,
+            Self::Remote | Self::Trusted => Limits::default(),
         }
     }
 

@@ -76,7 +76,6 @@ pub(crate) struct Connection {
     pub(super) place: Place,
     /// Whether permission and place allow every command.
     is_unrestricted: bool,
-    limits: Limits,
     /// The consistency of reads.
     pub(crate) reads: Reads,
     pub(crate) database: Database,
@@ -169,7 +168,6 @@ impl Connection {
         id: u64,
         stream: Stream<TcpStream>,
         from: SocketAddr,
-        limits: Limits,
         permission: Permission,
         now: Time,
     ) -> Self {
@@ -178,7 +176,7 @@ impl Connection {
             stream,
             from,
             input: BytesMut::new(),
-            parser: Parser::new(permission.limits(limits)),
+            parser: Parser::new(permission.limits()),
             partial: 0,
             output: Output::default(),
             protocol: Protocol::Resp2,
@@ -189,7 +187,6 @@ impl Connection {
             permission,
             place: Place::Regular,
             is_unrestricted: permission == Permission::Trusted,
-            limits,
             reads: Reads::default(),
             database: Database::default(),
             transaction: Transaction::default(),
@@ -220,13 +217,13 @@ impl Connection {
     }
 
     /// Sets the client's permissions after authentication.
-    pub(crate) const fn set_permission(&mut self, permission: Permission) {
+    pub(crate) fn set_permission(&mut self, permission: Permission) {
         self.permission = permission;
         self.is_unrestricted = matches!(
             (permission, self.place),
             (Permission::Trusted, Place::Regular)
         );
-        self.parser.set_limits(permission.limits(self.limits));
+        self.parser.set_limits(permission.limits());
     }
 
     /// Moves the connection to a reserved place.
@@ -384,7 +381,7 @@ impl Connection {
         } else if self.has_room() {
             // The parser needs a whole line to make progress.
             let enough = self.share.min(INPUT_BYTES_MAX);
-            let needed = self.parser.wanted().max(self.limits.line_bytes_max);
+            let needed = self.parser.wanted().max(Limits::default().line_bytes_max);
             enough.max(needed)
         } else {
             0
@@ -435,7 +432,7 @@ impl Connection {
             Ok(None) => {
                 // Arguments that are too long are skipped, so the parser never keeps more than a whole command.
                 let partial = (self.partial + before - self.input.len()) as u64;
-                let partial = partial.min(self.limits.request_bytes_max);
+                let partial = partial.min(Limits::default().request_bytes_max);
                 self.partial = usize::try_from(partial).unwrap_or(usize::MAX);
                 self.unparsed = false;
                 // All commands before the end of the stream are taken.
