@@ -65,7 +65,7 @@ impl Shards {
     }
 
     pub(super) fn get(&self, hash: u64, key: &[u8]) -> Option<&Pair> {
-        self.shards[place(hash)].get(Wanted { hash, key }, SHARD_SHIFT)
+        self.shards[place(hash)].get(Wanted { hash, key })
     }
 
     /// Loads the memory of these keys into the cache before they are changed. It proceeds in steps, each for all keys,
@@ -83,11 +83,9 @@ impl Shards {
         let shards = shards.map(|hash| (&self.shards[place(*hash)], *hash));
         let counts = shards.clone().map(|(shard, _)| Arc::strong_count(shard));
         black_box(counts.fold(0, |one, other| one ^ other));
-        let slots = shards
-            .clone()
-            .map(|(shard, hash)| shard.look_near(hash, SHARD_SHIFT));
+        let slots = shards.clone().map(|(shard, hash)| shard.look_near(hash));
         black_box(slots.fold(0, |one, other| one ^ other));
-        let pairs = shards.map(|(shard, hash)| shard.look_at(hash, SHARD_SHIFT));
+        let pairs = shards.map(|(shard, hash)| shard.look_at(hash));
         black_box(pairs.fold(0, |one, other| one ^ other));
     }
 
@@ -95,7 +93,7 @@ impl Shards {
     pub(super) fn set(&mut self, hash: u64, key: &[u8], value: &[&[u8]]) {
         let (shard, wanted) = (&mut self.shards[place(hash)], Wanted { hash, key });
         self.bytes += value.iter().map(|part| part.len()).sum::<usize>();
-        match Arc::make_mut(shard).set(wanted, value, SHARD_SHIFT, &mut self.scratch) {
+        match Arc::make_mut(shard).set(wanted, value, &mut self.scratch) {
             Some(previous) => self.bytes -= previous,
             None => (self.length, self.bytes) = (self.length + 1, self.bytes + key.len()),
         }
@@ -104,15 +102,15 @@ impl Shards {
     /// Replaces the empty value of a key by that of a pair from another map, without a copy.
     pub(super) fn share(&mut self, hash: u64, pair: &Pair) {
         self.bytes += pair.value().len();
-        Arc::make_mut(&mut self.shards[place(hash)]).replace(hash, pair, SHARD_SHIFT);
+        Arc::make_mut(&mut self.shards[place(hash)]).replace(hash, pair);
     }
 
     pub(super) fn remove(&mut self, hash: u64, key: &[u8]) -> Option<Pair> {
         let (shard, wanted) = (&mut self.shards[place(hash)], Wanted { hash, key });
         // Do not copy a shared shard if the key is absent.
-        self.bytes -= key.len() + shard.get(wanted, SHARD_SHIFT)?.value().len();
+        self.bytes -= key.len() + shard.get(wanted)?.value().len();
         self.length -= 1;
-        Arc::make_mut(shard).remove(wanted, SHARD_SHIFT)
+        Arc::make_mut(shard).remove(wanted)
     }
 
     /// Returns all pairs, in order.

@@ -8,6 +8,7 @@
 
 use core::cmp::Ordering;
 
+use super::SHARD_SHIFT;
 use super::pair::Pair;
 
 /// The maximum length of a chunk, which bounds the cost of an insertion; a longer one is split in two.
@@ -50,9 +51,9 @@ impl Slot {
 }
 
 impl Shard {
-    /// Returns the pair with this key. `shift` is the number of hash bits that vary within the shard.
-    pub(crate) fn get(&self, wanted: Wanted<'_>, shift: u32) -> Option<&Pair> {
-        let found = self.find(wanted, shift).ok()?;
+    /// Returns the pair with this key.
+    pub(crate) fn get(&self, wanted: Wanted<'_>) -> Option<&Pair> {
+        let found = self.find(wanted).ok()?;
         Some(&self.chunk(found.chunk)[found.place].pair)
     }
 
@@ -61,10 +62,9 @@ impl Shard {
         &mut self,
         wanted: Wanted<'_>,
         value: &[&[u8]],
-        shift: u32,
         scratch: &mut Vec<u8>,
     ) -> Option<usize> {
-        match self.find(wanted, shift) {
+        match self.find(wanted) {
             Ok(found) => {
                 let pair = &mut self.chunk_mut(found.chunk)[found.place].pair;
                 let length = pair.value().len();
@@ -87,16 +87,16 @@ impl Shard {
     }
 
     /// Replaces the pair with the same key.
-    pub(crate) fn replace(&mut self, hash: u64, pair: &Pair, shift: u32) {
+    pub(crate) fn replace(&mut self, hash: u64, pair: &Pair) {
         let key = pair.key();
-        if let Ok(found) = self.find(Wanted { hash, key }, shift) {
+        if let Ok(found) = self.find(Wanted { hash, key }) {
             self.chunk_mut(found.chunk)[found.place].pair = pair.clone();
         }
     }
 
     /// Removes a pair.
-    pub(crate) fn remove(&mut self, wanted: Wanted<'_>, shift: u32) -> Option<Pair> {
-        let Position { chunk, place } = self.find(wanted, shift).ok()?;
+    pub(crate) fn remove(&mut self, wanted: Wanted<'_>) -> Option<Pair> {
+        let Position { chunk, place } = self.find(wanted).ok()?;
         let slots = self.chunk_mut(chunk);
         let removed = slots.remove(place);
         if slots.is_empty() && !self.rest.is_empty() {
@@ -125,15 +125,15 @@ impl Shard {
     }
 
     /// Reads a slot near the one with this hash, to load it into the cache.
-    pub(super) fn look_near(&self, hash: u64, shift: u32) -> u64 {
-        let slot = self.first.get(guess(hash, self.first.len(), shift));
+    pub(super) fn look_near(&self, hash: u64) -> u64 {
+        let slot = self.first.get(guess(hash, self.first.len()));
         slot.map_or(0, |slot| slot.hash)
     }
 
     /// Reads a pair with this hash, to load it into the cache.
-    pub(crate) fn look_at(&self, hash: u64, shift: u32) -> u8 {
+    pub(crate) fn look_at(&self, hash: u64) -> u8 {
         // Do not compare keys: each comparison would wait for the previous cache miss.
-        let found = self.find_by(hash, shift, |slot| slot.hash.cmp(&hash));
+        let found = self.find_by(hash, |slot| slot.hash.cmp(&hash));
         found.map_or(0, |found| self.chunk(found.chunk)[found.place].pair.look())
     }
 
@@ -152,19 +152,14 @@ impl Shard {
     }
 
     /// Returns the position of a key, or the position at which to insert it.
-    fn find(&self, wanted: Wanted<'_>, shift: u32) -> Result<Position, Position> {
-        self.find_by(wanted.hash, shift, |slot| slot.cmp(wanted))
+    fn find(&self, wanted: Wanted<'_>) -> Result<Position, Position> {
+        self.find_by(wanted.hash, |slot| slot.cmp(wanted))
     }
 
     /// Does the same with an ordering of the slots.
-    fn find_by(
-        &self,
-        hash: u64,
-        shift: u32,
-        order: impl Fn(&Slot) -> Ordering,
-    ) -> Result<Position, Position> {
+    fn find_by(&self, hash: u64, order: impl Fn(&Slot) -> Ordering) -> Result<Position, Position> {
         let (chunk, found) = if self.rest.is_empty() {
-            let guess = guess(hash, self.first.len(), shift);
+            let guess = guess(hash, self.first.len());
             (0, search(&self.first, guess, order))
         } else {
             let chunk = self.rest.partition_point(|slots| order(&slots[0]).is_le());
@@ -176,9 +171,9 @@ impl Shard {
 }
 
 /// Estimates the index of a hash among `length` evenly distributed ones.
-fn guess(hash: u64, length: usize, shift: u32) -> usize {
-    let within = hash & ((1 << shift) - 1);
-    let guess = (u128::from(within) * length as u128) >> shift;
+fn guess(hash: u64, length: usize) -> usize {
+    let within = hash & ((1 << SHARD_SHIFT) - 1);
+    let guess = (u128::from(within) * length as u128) >> SHARD_SHIFT;
     usize::try_from(guess).unwrap_or(0)
 }
 
