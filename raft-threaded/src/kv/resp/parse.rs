@@ -152,29 +152,25 @@ impl Parser {
                 if !self.take_bulk(length, input)? {
                     return Ok(None);
                 }
-            } else if self.expected > 0 {
-                let Some(line) = self.take_line(input)? else {
-                    return Ok(None);
-                };
-                self.begin_bulk(&line)?;
-            } else if input.first() == Some(&b'*') {
-                let Some(line) = self.take_line(input)? else {
-                    return Ok(None);
-                };
-                self.expected = self.array_length(&line)?;
-                continue;
             } else {
                 let Some(line) = self.take_line(input)? else {
                     return Ok(None);
                 };
-                let arguments = inline::words(&line).ok_or(ParseError::Unterminated)?;
-                let Some(name) = arguments.first() else {
+                if self.expected > 0 {
+                    self.begin_bulk(&line)?;
+                } else if line.first() == Some(&b'*') {
+                    self.expected = self.array_length(&line)?;
                     continue;
-                };
-                if name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:") {
-                    return Err(ParseError::Http);
+                } else {
+                    let arguments = inline::words(&line).ok_or(ParseError::Unterminated)?;
+                    let Some(name) = arguments.first() else {
+                        continue;
+                    };
+                    if name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:") {
+                        return Err(ParseError::Http);
+                    }
+                    return Ok(Some(Request::Command(arguments)));
                 }
-                return Ok(Some(Request::Command(arguments)));
             }
             if self.expected == 0 && self.bulk.is_none() && self.skip == 0 {
                 return Ok(Some(self.finish()));

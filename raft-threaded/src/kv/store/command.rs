@@ -461,13 +461,9 @@ impl Arguments<'_> {
             return Ok(None);
         }
         let early = || CommandError("an argument ends too early".to_string());
-        let (length, rest) = rest.split_first_chunk::<LENGTH_BYTES>().ok_or_else(early)?;
-        let length = u32::from_le_bytes(*length) as usize;
-        if length > rest.len() {
-            return Err(early());
-        }
+        let (argument, _) = split_argument(rest).ok_or_else(early)?;
         let start = self.at + LENGTH_BYTES;
-        self.at = start + length;
+        self.at = start + argument.len();
         Ok(Some(self.bytes.slice(start..self.at)))
     }
 
