@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, LazyLock, Mutex};
-use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
@@ -15,6 +14,7 @@ use raft_core::{Span, Time};
 
 use crate::base::clock::{self, span};
 use crate::base::mutex::lock;
+use crate::base::threads::spawn;
 
 /// The addresses of a name, or the reason why there are none.
 pub(crate) type Found = Result<Vec<SocketAddr>, String>;
@@ -39,9 +39,19 @@ const STAGGER: Span = Span::from_millis(250);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimeLimit {
     /// The limit for all addresses, and for the lookup if that has no limit of its own.
-    pub(crate) in_all: Duration,
+    in_all: Duration,
     /// Whether the first lookup of a name may take longer.
-    pub(crate) after_lookup: bool,
+    after_lookup: bool,
+}
+
+impl TimeLimit {
+    /// Returns a limit that includes the first lookup of a name.
+    pub(crate) const fn strict(in_all: Duration) -> Self {
+        Self {
+            in_all,
+            after_lookup: false,
+        }
+    }
 }
 
 impl From<Duration> for TimeLimit {
@@ -83,12 +93,6 @@ pub(crate) fn renew(known: &mut Vec<SocketAddr>, found: &[SocketAddr]) {
     }
 }
 
-impl std::fmt::Debug for Names {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Names").finish_non_exhaustive()
-    }
-}
-
 impl Names {
     /// Returns the names that the operating system's resolver knows.
     pub(crate) fn of_system() -> Self {
@@ -122,9 +126,7 @@ impl Names {
         let entry = entries.entry(name.to_string()).or_default();
         if entry.waiting.is_empty() {
             let (names, name) = (self.clone(), name.to_string());
-            let thread = thread::Builder::new().name("raft-resolver".to_string());
-            thread
-                .spawn(move || names.ask(&name))
+            spawn("raft-resolver", move || names.ask(&name))
                 .map_err(|error| format!("cannot start a thread to resolve a name: {error}"))?;
             entry.asked = clock::now();
         }
@@ -344,8 +346,7 @@ where
             let ended = attempt(address, Duration::from_nanos(left.0));
             let _ = sender.send(Event::Ended(address, ended));
         };
-        let thread = thread::Builder::new().name("raft-connect".to_string());
-        if let Err(error) = thread.spawn(work) {
+        if let Err(error) = spawn("raft-connect", work) {
             let _ = self.sender.send(Event::Ended(address, Err(error.into())));
         }
     }

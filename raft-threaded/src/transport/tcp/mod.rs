@@ -28,7 +28,7 @@ use self::copied_store::{CopiedStores, Origin, copy_of};
 use self::incoming::{Incoming, IncomingError, Turn, hosts};
 use self::outgoing::{Need, Outgoing, PEER_INTERVAL, PEER_SILENCE};
 use self::peers::Peers;
-use self::rejections::{Rejected, advice, refusal};
+use self::rejections::{Rejected, refusal};
 use self::who_is::AskOverTcp;
 use super::handshake::{HelloError, Introduction, OPAQUE};
 use super::{Contact, Inquiry, Transport, TransportEvent};
@@ -165,18 +165,21 @@ impl Transport for Tcp {
     }
 
     fn reaches(&self, member: Member) -> bool {
-        self.peers.reaches(member)
+        self.peers.get(member).is_some_and(Outgoing::is_established)
     }
 
     fn contact(&self, member: Member, now: Time) -> Contact {
         if let Some(found) = self.copied_stores.of(member, now) {
             return Contact::TwoProcesses(hosts(&found));
         }
-        let since = match self.peers.reached_since(member, now) {
+        let Some(peer) = self.peers.get(member) else {
+            return Contact::Unreachable(Some("its address is not known".to_string()));
+        };
+        let since = match peer.reached_since(now) {
             Ok(since) => since,
             Err(reason) => return Contact::Unreachable(reason),
         };
-        if self.peers.is_unanswered(member, now) {
+        if peer.is_unanswered(now) {
             return Contact::Unanswered;
         }
         let incoming = self.incoming.values();
@@ -361,7 +364,7 @@ impl Transport for Tcp {
                     {
                         self.wanted_at = Some(now);
                     }
-                    events.extend(refusal(&error).map(TransportEvent::Refused));
+                    events.extend(refusal(&error).map(|(kind, _)| TransportEvent::Refused(kind)));
                     self.end(token, &error, now, registry);
                 }
             }
@@ -480,17 +483,7 @@ impl Tcp {
             return;
         };
         let address = incoming.stream().peer_addr().ok();
-        if refusal(error).is_none() {
-            if let Some(member) = incoming.from {
-                let node = member.node.0;
-                // Over a bad link, this would be logged every few seconds.
-                if self.refusals.allows(None, format!("{node}: {error}"), now) {
-                    info!(node, %error, "a peer's connection ended");
-                } else {
-                    debug!(node, %error, "a peer's connection ended");
-                }
-            }
-        } else {
+        if let Some((_, next)) = refusal(error) {
             let from = address.map(|address| address.ip());
             if let Some(machine) = from {
                 self.rejected.note(machine, error.to_string(), now);
@@ -498,13 +491,20 @@ impl Tcp {
             // One line is enough for both processes.
             let from = from.filter(|_| !matches!(error, IncomingError::TwoProcesses(..)));
             if self.refusals.allows(from, error.to_string(), now) {
-                let next = advice(error);
                 let address = address.map(display);
                 if matches!(error, IncomingError::Refused(_)) {
                     warn!(address, %error, next, "a peer rejected a connection");
                 } else {
                     warn!(address, %error, next, "rejected a connection");
                 }
+            }
+        } else if let Some(member) = incoming.from {
+            let node = member.node.0;
+            // Over a bad link, this would be logged every few seconds.
+            if self.refusals.allows(None, format!("{node}: {error}"), now) {
+                info!(node, %error, "a peer's connection ended");
+            } else {
+                debug!(node, %error, "a peer's connection ended");
             }
         }
         incoming.refuse(error);
