@@ -39,6 +39,9 @@ use super::{Node, Role};
 /// Election timeouts of silence after which a blank store may listen to another cluster.
 const SILENCE_TIMEOUTS: u64 = 4;
 
+/// Leaves the 31 bits of a cluster's id that choose its first term.
+const FIRST_TERM_SHIFT: u32 = 97;
+
 /// The cluster that a blank store replies to.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Joining {
@@ -170,14 +173,15 @@ impl Node {
         self.become_cluster_of_one(ticket, cluster, store, Some(address));
     }
 
-    /// Appends the first entry of a new cluster. It has term 1, which gets no leader: all voters write the same entry.
+    /// Appends the first entry of a new cluster. Its term gets no leader: all voters write the same entry.
     pub(super) fn on_bootstrap(&mut self, cluster: ClusterId, voters: Vec<Member>) {
         let is_untouched = self.occupied_by().is_none() && self.hard_state.term == Term(0);
         let is_valid = cluster != ClusterId::NONE && voters.len() <= MEMBERS_MAX;
         if !is_untouched || !is_valid || !voters.contains(&self.me()) {
             return;
         }
-        let (term, index) = (Term(1), Index(1));
+        // A session is named by its entry. With equal terms, a group would take the sessions of others for its own.
+        let (term, index) = (Term(1 + (cluster.0 >> FIRST_TERM_SHIFT) as u64), Index(1));
         self.become_follower(term, None);
         self.identity.cluster = cluster;
         self.persistence.identity_changed(self.identity);

@@ -195,7 +195,7 @@ impl<S: StateMachine> Executor<S> {
             self.machine.restore(image.machine);
         });
         self.stopwatch.ended(Method::Restore, id.index);
-        self.sessions = image.sessions;
+        self.sessions = *image.sessions;
         self.agreed = image.agreed;
         tell_restored(&mut self.machine, id, image.agreed);
         // Events of a restore belong to no entry.
@@ -225,7 +225,7 @@ impl<S: StateMachine> Executor<S> {
         let is_sound = self.is_sound_after("StateMachine::image");
         Some(ReplicaImage {
             agreed: self.agreed,
-            sessions: self.sessions.clone(),
+            sessions: self.sessions.clone().into(),
             machine: machine.ok().filter(|_| is_sound)?,
         })
     }

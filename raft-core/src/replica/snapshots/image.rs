@@ -5,6 +5,7 @@
 //!
 //! Invariant: an image is complete, of a known version and without trailing bytes before it replaces anything.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::vec;
 
@@ -24,7 +25,8 @@ const PART_BYTES: usize = 64 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaImage<I> {
     pub(crate) agreed: Versions,
-    pub(crate) sessions: Sessions,
+    /// Boxed, because an image determines the size of every output.
+    pub(crate) sessions: Box<Sessions>,
     pub(crate) machine: I,
 }
 
@@ -88,7 +90,7 @@ impl<I: Image> Image for ReplicaImage<I> {
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
         let image = Self {
             agreed: read_head(source)?,
-            sessions: Sessions::read(source)?,
+            sessions: Sessions::read(source)?.into(),
             machine: I::read(source)?,
         };
         if source.read(&mut [0])? > 0 {
@@ -119,7 +121,7 @@ mod tests {
         sessions.register(EntryId::of(1, 7), 8, 100);
         ReplicaImage {
             agreed: AGREED,
-            sessions,
+            sessions: sessions.into(),
             machine: Serde(300),
         }
     }
@@ -169,7 +171,7 @@ mod tests {
         assert_eq!(copy.machine, image().machine);
         assert_eq!(copy.agreed, AGREED);
         let clock = image().sessions.clock();
-        assert_eq!(copy.sessions, Sessions::starting_at(clock));
+        assert_eq!(*copy.sessions, Sessions::starting_at(clock));
         assert_ne!(copy.sessions, image().sessions);
     }
 

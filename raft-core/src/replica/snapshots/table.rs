@@ -208,7 +208,7 @@ mod tests {
         let id = EntryId::of(1, 7);
         let image = ReplicaImage {
             agreed: Versions::default(),
-            sessions: Sessions::default(),
+            sessions: Sessions::default().into(),
             machine: Serde(5_u8),
         };
         let value = encode(&snapshot(7), &image).unwrap();

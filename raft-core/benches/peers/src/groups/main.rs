@@ -21,7 +21,7 @@ use crate::callgrind::{instructions, profile};
 use crate::clock::processor_nanos;
 use crate::figures::{Ratio, Runs};
 use crate::hosts::{Blob, Host, Hosts, Ours, Setup};
-use crate::tikv::{Mode, Tikv};
+use crate::tikv::{Mode, Proposing, Tikv};
 
 const USAGE: &str = "usage: groups [--quick | --instructions]";
 const GROUPS: usize = 1_000;
@@ -76,22 +76,23 @@ fn round<H: Loaded>(hosts: &mut Hosts<H>, command: &Bytes) {
 #[derive(Clone, Copy, Debug)]
 enum Core {
     Ours,
-    /// With these values of `Mode::skip_bcast_commit` and `Mode::proposed_together`.
-    Tikv(bool, u64),
+    /// With these values of `Mode::skip_bcast_commit` and `Mode::proposing`.
+    Tikv(bool, Proposing),
 }
 
 impl Core {
-    const ALL: [Self; 4] = [
+    const ALL: [Self; 5] = [
         Self::Ours,
-        Self::Tikv(false, 1),
-        Self::Tikv(true, 1),
-        Self::Tikv(true, OUTSTANDING),
+        Self::Tikv(false, Proposing::Copied),
+        Self::Tikv(true, Proposing::Copied),
+        Self::Tikv(true, Proposing::Shared(1)),
+        Self::Tikv(true, Proposing::Shared(OUTSTANDING)),
     ];
 
     /// Starts hosts whose logs keep so many entries in memory; returns a function that runs one round.
     fn start(self, kept: u64) -> Box<dyn FnMut()> {
         let command = Bytes::from_iter((0..COMMAND_BYTES).map(|_| 7));
-        let Self::Tikv(skip_bcast_commit, proposed_together) = self else {
+        let Self::Tikv(skip_bcast_commit, proposing) = self else {
             let mut options = Options::default();
             if kept != KEPT_BY_DEFAULT {
                 options.tail_bytes_max = kept * ENTRY_BYTES;
@@ -106,7 +107,7 @@ impl Core {
         };
         let mut hosts = Tikv::elected(Mode {
             skip_bcast_commit,
-            proposed_together,
+            proposing,
             kept,
         });
         Box::new(move || round(&mut hosts, &command))
@@ -131,20 +132,24 @@ impl Core {
 
 fn compare(rows: &[u64]) {
     println!(
-        "| entries in memory | ours | tikv | skip_bcast_commit | ratio | also proposed together | ratio |\n\
-         | --: | --: | --: | --: | --: | --: | --: |"
+        "| entries in memory | ours | tikv | skip_bcast_commit | ratio | also shared bytes | ratio | also one message | ratio |\n\
+         | --: | --: | --: | --: | --: | --: | --: | --: | --: |"
     );
     for &kept in rows {
-        let mut rates = [const { Vec::new() }; 4];
+        let mut rates = [const { Vec::new() }; 5];
         for _ in 0..RUNS {
             for (rates, core) in rates.iter_mut().zip(Core::ALL) {
                 rates.push(core.run(kept));
             }
         }
-        let [ours, tikv, quiet, together] = rates.map(Runs::new);
-        let ratio = Ratio::of(ours.median, tikv.median.max(quiet.median));
-        let least = Ratio::of(ours.median, together.median);
-        println!("| {kept} | {ours} | {tikv} | {quiet} | **{ratio}** | {together} | **{least}** |");
+        let [ours, tikv, quiet, shared, together] = rates.map(Runs::new);
+        let ratio = |other: u64| Ratio::of(ours.median, other);
+        println!(
+            "| {kept} | {ours} | {tikv} | {quiet} | **{}** | {shared} | {} | {together} | {} |",
+            ratio(tikv.median.max(quiet.median)),
+            ratio(shared.median),
+            ratio(together.median)
+        );
     }
     println!("\nThousands of commits per second: median (least–most).");
 }

@@ -1,7 +1,7 @@
 //! A host with many nodes of tikv's `raft`, which has no such layer itself.
 //!
-//! Where there is a choice, it takes the one that is faster for that core: groups are positions in an array, a proposal
-//! shares the bytes of the command, appends are batched, and a node is asked for a `Ready` only after it received input.
+//! Where there is a choice, it takes the one that is faster for that core: groups are positions in an array,
+//! appends are batched, and a node is asked for a `Ready` only after it received input.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -22,10 +22,18 @@ const TICK: Span = Span::from_millis(50);
 pub(crate) struct Mode {
     /// Whether followers learn of a commit with the next append, as in our core, instead of immediately.
     pub(crate) skip_bcast_commit: bool,
-    /// The commands in one proposal message. `RawNode::propose` takes one; more need a message that the driver builds.
-    pub(crate) proposed_together: u64,
+    pub(crate) proposing: Proposing,
     /// The applied entries that a log keeps. It is compacted when it has an eighth more.
     pub(crate) kept: u64,
+}
+
+/// The way in which commands reach the leader.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Proposing {
+    /// With `RawNode::propose`. Each command is copied into its entry, as in our core.
+    Copied,
+    /// In messages that the driver builds, with so many commands each. All entries share the same bytes.
+    Shared(u64),
 }
 
 struct Group {
@@ -179,14 +187,23 @@ impl Host for Tikv {
 
 impl Loaded for Tikv {
     fn propose(&mut self, _: Time, group: usize, count: u64, command: &Bytes) {
-        let together = self.mode.proposed_together;
+        let proposing = self.mode.proposing;
         let group = self.wake(group);
+        let raft = &group.node.raft;
+        let (from, term, last) = (raft.id, raft.term, raft.raft_log.last_index());
+        let indexes = (1..=count).map(|n| (term, last + n));
+        group.proposals.extend(indexes);
+        let Proposing::Shared(together) = proposing else {
+            for _ in 0..count {
+                let proposed = group.node.propose(Vec::new(), command.to_vec());
+                proposed.expect("a proposal to the leader");
+            }
+            return;
+        };
         let entry = |_| Entry {
             data: command.clone(),
             ..Entry::default()
         };
-        let raft = &group.node.raft;
-        let (from, term, last) = (raft.id, raft.term, raft.raft_log.last_index());
         for _ in 0..count / together {
             let mut message = Message {
                 from,
@@ -196,9 +213,6 @@ impl Loaded for Tikv {
             message.set_msg_type(MessageType::MsgPropose);
             group.node.step(message).expect("a proposal to the leader");
         }
-        group
-            .proposals
-            .extend((1..=count).map(|n| (term, last + n)));
     }
 
     fn replied(&self) -> u64 {
