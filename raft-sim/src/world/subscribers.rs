@@ -141,8 +141,9 @@ impl<S: Machine> World<S> {
         let (end, commit) = (batch.end, own(self.judge.commit_index()));
         let limit = CUT_OFF_TIMEOUTS * self.setup.options.election_timeout.0;
         let found = (batch.events.iter()).map(|it| (it.position, &it.key, &it.value));
-        // On hosts, pulses keep a node with a leader up to date.
-        let is_linked = self.is_hosted() && status.leader.is_some();
+        // On hosts, pulses keep a node up to date until it loses its leader, and the limit counts from then.
+        let is_recent = (status.leader_change).is_some_and(|lost| (at - lost.at).0 <= limit);
+        let is_linked = self.is_hosted() && (status.leader.is_some() || is_recent);
         let is_stale = !is_linked && replica.staleness(at).is_none_or(|age| age.0 > limit);
         if !is_own || replica.is_wrong() || !(after..=commit).contains(&end) {
             let text = "is served by another cluster or a wrong state, or is sent back or beyond the commit index";
