@@ -138,7 +138,10 @@ impl<S: StateMachine> Groups<S> {
         let Some(place) = self.slots.of(id) else {
             return self.finish(request, Err(GroupsError::NoReplica(id.group)));
         };
-        if !force && Admin::check_reset(&self.slots[place].replica.status()).is_err() {
+        let status = self.slots[place].replica.status();
+        // A removal that is not committed may be lost, and the group then needs this vote.
+        let is_final = status.configured.index <= status.commit_index || status.removed.is_some();
+        if !force && (!is_final || Admin::check_reset(&status).is_err()) {
             return self.finish(request, Err(GroupsError::StillAMember(id.group)));
         }
         self.close(place);

@@ -168,3 +168,20 @@ fn changes_end_when_their_replica_is_deleted() {
     assert_eq!(late.map(|it| world.result(it)), [gone; 4]);
     assert!(world.replies.is_empty());
 }
+
+/// Regression: the leader lost the entry with the removal in a crash, and needed the vote of the deleted replica for ever.
+#[test]
+fn a_replica_is_not_deleted_before_its_removal_is_committed() {
+    let is_alone = |it: &World, host| it.status(host, 1).configuration.members().len() == 1;
+    let mut world = World::new(2).with_groups(1, &[1, 2]);
+    world.begin_detach(1, 1, 2);
+    assert!(world.run_until(1_000, |it| is_alone(it, 1)));
+    world.crash(1);
+    assert!(world.run_until(1_000, |it| is_alone(it, 2)));
+    let deleted = world.delete(2, 1, false);
+    world.restart(1);
+    world.run(5_000);
+    assert_eq!(world.write(1, 1, 7), Ok(1));
+    assert_eq!(deleted, Err(GroupsError::StillAMember(GroupId(1))));
+    assert_eq!(world.delete(2, 1, false), Ok(()));
+}
