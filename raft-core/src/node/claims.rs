@@ -15,6 +15,9 @@ use crate::types::{Boot, Member, Span, Term, Time};
 use super::follower::Follower;
 use super::{Node, Role};
 
+/// Heartbeats without a reply after which a leader withdraws its claim: pulses may arrive although messages do not.
+const UNANSWERED_MAX: u8 = 20;
+
 /// A member with which a node exchanges claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Partner {
@@ -56,7 +59,7 @@ impl Node {
                 term,
                 boot: Some(peer.boot.unwrap_or_default()),
                 link: peer.link,
-                claims: true,
+                claims: peer.unanswered < UNANSWERED_MAX,
             }))
     }
 

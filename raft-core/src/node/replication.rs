@@ -165,6 +165,7 @@ impl Node {
             for peer in leader.peers.values_mut() {
                 peer.tell(leader.settled.1, leader.settled.0);
                 peer.ask(leader.round);
+                peer.unanswered = peer.unanswered.saturating_add(self.is_claimed.into());
             }
         }
     }

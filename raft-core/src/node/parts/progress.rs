@@ -67,6 +67,8 @@ pub(crate) struct Progress {
     pub(crate) link: LinkState,
     /// Whether the peer's answer to the latest regular heartbeats shows that it knows the whole log to be committed.
     is_told: bool,
+    /// The number of regular heartbeats since the last reply to one. Only a leader that makes claims counts them.
+    pub(crate) unanswered: u8,
     /// The boot of the peer in its last answer.
     pub(crate) boot: Option<Boot>,
     /// The latest round that the peer answered.
@@ -107,6 +109,7 @@ impl Progress {
             claimed: Time(0),
             link: LinkState::Up,
             is_told: false,
+            unanswered: 0,
             boot: None,
             round: Round(0),
             confirmed: None,
@@ -211,6 +214,7 @@ impl Progress {
     /// Records the answer to a heartbeat: the peer's log agrees with the leader's up to `received`, durable or not.
     pub(crate) fn heard(&mut self, round: Round, received: Index) {
         self.round = self.round.max(round);
+        self.unanswered = 0;
         let answered = self.asked.filter(|(asked, _)| round >= *asked);
         if answered.is_some() {
             self.asked = None;

@@ -44,7 +44,8 @@ fn any_replica_of_an_idle_group_answers_without_waiting_for_a_timer() {
 fn claims_answer_no_read() {
     let mut world = idle();
     world.lose(|work| work.packet().is_some_and(|it| !it.is_pulse()));
-    assert_eq!(world.read(1, 1), Err(Rejection::NoQuorum.into()));
+    let refused = Rejection::NotLeader { leader: None };
+    assert_eq!(world.read(1, 1), Err(refused.into()));
     world.heal();
     world.settle();
     assert_eq!(world.read(1, 1), Ok(0));
@@ -283,4 +284,24 @@ fn a_slow_call_after_an_idle_time_cuts_off_no_subscriber() {
     let is_cut_off = |it: &World| it.replica(2, 1).current_until() <= it.now;
     assert!(!world.run_until(900, is_cut_off));
     assert!(world.run_until(500, is_cut_off));
+}
+
+/// Pulses go ahead of queued packets, so they can arrive while nothing else does.
+#[test]
+fn a_leader_of_which_only_pulses_arrive_is_replaced() {
+    let mut world = idle();
+    world.lose(|work| work.host == 1 && work.packet().is_some_and(|it| !it.is_pulse()));
+    world.propose(1, 1, 7);
+    world.run(30_000);
+    assert!(matches!(world.leaders(1)[..], [2 | 3]));
+}
+
+/// The other members commit, and this one hears only pulses of them.
+#[test]
+fn subscribers_of_a_follower_that_gets_only_pulses_are_cut_off() {
+    let mut world = idle();
+    world.lose(|work| work.touches(3) && work.packet().is_some_and(|it| !it.is_pulse()));
+    world.write(1, 1, 7).unwrap();
+    world.run(30_000);
+    assert!(world.replica(3, 1).current_until() <= world.now);
 }
