@@ -69,7 +69,11 @@ impl Node {
         let aside = follower.aside.as_deref();
         let wants_to_lead = aside.is_some_and(|it| it.ask_after.is_some() && is_voter());
         let reported = aside.and_then(|aside| aside.reported);
+        // Only heartbeats find out that a state machine hangs.
+        let may_hang = self.apply.applied < self.applicable()
+            && self.now >= follower.contact + self.options.election_timeout;
         self.is_claimed
+            && !may_hang
             && !wants_to_lead
             && reported.is_none_or(|(fitness, _)| fitness.is_healthy)
             && !self.rare().vacancy.holds_requests()

@@ -305,3 +305,20 @@ fn subscribers_of_a_follower_that_gets_only_pulses_are_cut_off() {
     world.run(30_000);
     assert!(world.replica(3, 1).current_until() <= world.now);
 }
+
+/// Regression: the group was silent before the follower could notice, so its leader handed over to it.
+#[test]
+fn a_follower_whose_state_machine_hangs_at_the_last_entry_is_no_successor() {
+    for (hung, other) in [(2, 3), (3, 2)] {
+        let mut world = World::with(3, |_, it| it.defers_calls = true).with_groups(1, ALL);
+        world.hold(move |it| it.host == hung && matches!(it.output, GroupsOutput::Task(..)));
+        world.write(1, 1, 7).unwrap();
+        world.run(3_000);
+        world.tell(1, 1, Input::StorageFull);
+        world.run(3_000);
+        assert_eq!(world.leaders(1), [other]);
+        world.tell(1, 1, Input::StorageAvailable);
+        world.release();
+        world.settle();
+    }
+}
