@@ -384,7 +384,9 @@ impl Node {
     /// Returns the bytes of entries in memory, those of them that are not durable, and the requests of own callers.
     pub(crate) fn usage(&self) -> (u64, u64, u32) {
         let requests = self.rare().table.own();
-        (self.log.tail_bytes(), self.log.undurable_bytes(), requests)
+        // After a halt, no entry waits for the disk.
+        let undurable = u64::from(!self.is_over) * self.log.undurable_bytes();
+        (self.log.tail_bytes(), undurable, requests)
     }
 
     pub(crate) fn is_halted(&self) -> bool {

@@ -190,3 +190,20 @@ fn a_host_receives_a_limited_number_of_snapshots_at_a_time() {
     assert_eq!(world.result(requests[0]), Ok(()));
     world.settle();
 }
+
+/// Regression: their entries counted as waiting for the disk for ever, so all other replicas answered `Busy`.
+#[test]
+fn halted_replicas_use_up_no_budget_for_writes() {
+    let mut world = World::with(1, |_, it| it.host.undurable_bytes_max = 2_000);
+    world = world.with_groups(9, &[1]);
+    for group in 1..=8 {
+        for value in 0..30 {
+            world.propose(1, group, value);
+        }
+        world.tell(1, group, Input::StorageFailed);
+    }
+    world.settle();
+    let requests = [1, 2, 3].map(|value| world.propose(1, 9, value));
+    assert_eq!(requests.map(|it| world.reply(it)), [Ok(1), Ok(2), Ok(3)]);
+    assert_eq!(world.groups(1).status().undurable_bytes, 0);
+}
