@@ -30,9 +30,13 @@ impl<S: StateMachine> Groups<S> {
                 link.ends = link.ends.min(self.now + self.options.link_timeout);
             }
         }
-        for host in hosts.iter().filter(|host| **host != self.node) {
+        let own = self.node;
+        for &host in hosts.iter().filter(|host| **host != own) {
+            if !self.links.contains_key(&host) {
+                self.link_changed(host);
+            }
             let link = Link::new(self.random.next_u64(), Time::NEVER);
-            self.links.entry(*host).or_insert(link).ends = Time::NEVER;
+            self.links.entry(host).or_insert(link).ends = Time::NEVER;
         }
     }
 

@@ -152,3 +152,15 @@ fn more_claims_than_one_pulse_holds_arrive_in_pulses_below_60_kb() {
     // Each of the 900 boots and terms can take eight more bytes.
     assert!((40_000..60_000 - 900 * 16).contains(&longest.unwrap()));
 }
+
+/// Regression: the leaders did not learn of the new link, and sent heartbeats until the host returned.
+#[test]
+fn groups_fall_silent_when_a_host_that_is_down_is_listed() {
+    let mut world = World::new(3).with_groups(1, ALL);
+    world.crash(3);
+    world.groups_mut(1).set_hosts(&nodes(&[1, 2]));
+    world.run(1_000);
+    assert!(!world.is_silent());
+    world.groups_mut(1).set_hosts(&nodes(ALL));
+    world.settle();
+}
