@@ -158,7 +158,9 @@ pub enum GroupsError {
     #[error("this host has no such replica of group {0}")]
     NoReplica(GroupId),
     /// The replica does not know of its removal.
-    #[error("the replica of group {0} is a member, as far as it knows; detach its host first")]
+    #[error(
+        "the replica of group {0} is a member, as far as it knows; detach its host first, or use `force` if that has succeeded"
+    )]
     StillAMember(GroupId),
     /// The change of membership failed, or its outcome is not known.
     #[error(transparent)]

@@ -185,3 +185,16 @@ fn a_replica_is_not_deleted_before_its_removal_is_committed() {
     assert_eq!(deleted, Err(GroupsError::StillAMember(GroupId(1))));
     assert_eq!(world.delete(2, 1, false), Ok(()));
 }
+
+/// Regression: the error told the operator to detach the host, which was done.
+#[test]
+fn the_refusal_to_delete_a_halted_replica_names_the_way_out() {
+    let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+    world.tell(3, 1, raft_core::Input::StorageFailed);
+    assert_eq!(world.detach(1, 1, 3), Ok(()));
+    world.settle();
+    let error = world.delete(3, 1, false).unwrap_err();
+    assert!(error.to_string().contains("`force`"), "{error}");
+    assert_eq!(world.delete(3, 1, true), Ok(()));
+    assert_eq!(world.attach(1, 1, 3), Ok(()));
+}
