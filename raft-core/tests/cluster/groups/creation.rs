@@ -210,3 +210,21 @@ fn a_creation_survives_a_crash_of_any_host_at_any_step() {
         check_group(&mut world, ALL);
     }
 }
+
+#[test]
+fn a_creation_cannot_be_repeated_once_one_of_its_blank_stores_is_deleted() {
+    let mut world = World::new(2);
+    world.hold(|work| work.host == 2 && work.writes().is_some());
+    assert_eq!(
+        world.create(1, 1, &[1, 2]),
+        Err(GroupsError::NoAnswer(NodeId(2)))
+    );
+    world.restart(2);
+    world.heal();
+    assert_eq!(world.status(2, 1).identity.cluster, ClusterId::NONE);
+    assert_eq!(world.delete(2, 1, false), Ok(()));
+    let result = world.create(1, 1, &[1, 2]);
+    assert!(matches!(result, Err(GroupsError::OtherCluster { .. })));
+    assert_eq!(world.delete(1, 1, true), Ok(()));
+    assert_eq!(world.create(1, 1, &[1, 2]), Ok(()));
+}
