@@ -207,3 +207,24 @@ fn halted_replicas_use_up_no_budget_for_writes() {
     assert_eq!(requests.map(|it| world.reply(it)), [Ok(1), Ok(2), Ok(3)]);
     assert_eq!(world.groups(1).status().undurable_bytes, 0);
 }
+
+/// A replica waits for the permit, and its state machine hangs before its turn comes.
+#[test]
+fn a_state_machine_that_hangs_while_it_waits_for_a_permit_does_not_keep_it() {
+    let mut world = World::with(1, |_, it| {
+        (it.defers_calls, it.host.snapshots_taken_max) = (true, 1);
+    });
+    world = world.with_groups(3, &[1]);
+    world.hold(takes);
+    let first = world.request(1, 1, Replica::snapshot);
+    world.request(1, 2, Replica::snapshot);
+    world.run(100);
+    world.hold(|work| matches!(work.output, GroupsOutput::Task(id, _) if id.group.0 == 2));
+    world.propose(1, 2, 7);
+    world.run(100);
+    let job = world.held.remove(0);
+    world.perform(job);
+    assert_eq!(world.reply(first), Ok(0));
+    let third = world.request(1, 3, Replica::snapshot);
+    assert_eq!(world.reply(third), Ok(0));
+}
