@@ -15,6 +15,9 @@ use crate::types::{Boot, Member, Span, Term, Time};
 use super::follower::Follower;
 use super::{Node, Role};
 
+/// Heartbeats without a reply after which a leader withdraws its claim: pulses may arrive although messages do not.
+const UNANSWERED_MAX: u8 = 20;
+
 /// A member with which a node exchanges claims.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Partner {
@@ -56,7 +59,7 @@ impl Node {
                 term,
                 boot: Some(peer.boot.unwrap_or_default()),
                 link: peer.link,
-                claims: true,
+                claims: peer.unanswered < UNANSWERED_MAX,
             }))
     }
 
@@ -66,7 +69,11 @@ impl Node {
         let aside = follower.aside.as_deref();
         let wants_to_lead = aside.is_some_and(|it| it.ask_after.is_some() && is_voter());
         let reported = aside.and_then(|aside| aside.reported);
+        // Only heartbeats find out that a state machine hangs.
+        let may_hang = self.apply.applied < self.applicable()
+            && self.now >= follower.contact + self.options.election_timeout;
         self.is_claimed
+            && !may_hang
             && !wants_to_lead
             && reported.is_none_or(|(fitness, _)| fitness.is_healthy)
             && !self.rare().vacancy.holds_requests()
