@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 
 use crate::event::Input;
 use crate::replica::{Replica, StateMachine};
+use crate::types::Time;
 
 use super::Groups;
 use super::slot::Place;
@@ -120,8 +121,11 @@ impl<S: StateMachine> Groups<S> {
         let before = core::mem::replace(&mut self.slots[place].permits, wanted);
         if wanted.0 != before.0 {
             self.slots[place].replica.bar_snapshots(true);
+            self.slots[place].permit_ends = Time::NEVER;
             if let Some(next) = self.taking.set_wanted(place, wanted.0) {
-                self.slots[next].replica.bar_snapshots(false);
+                let slot = &mut self.slots[next];
+                slot.replica.bar_snapshots(false);
+                slot.permit_ends = self.now + slot.replica.node().options().request_timeout;
                 self.schedule.mark_ready(next);
             }
         }

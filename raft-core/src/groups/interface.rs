@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use crate::error::OptionsError;
 use crate::event::Input;
 use crate::membership::change::MEMBERS_MAX;
 use crate::replica::{Done, Output, RequestError, SnapshotDone, SnapshotJob, StateMachine, Task};
@@ -23,7 +24,9 @@ pub struct ReplicaId {
     pub boot: Boot,
 }
 
-/// An event or a request for a host. Each request ends in one [`GroupsOutput::Done`].
+/// An event or a request for a host.
+///
+/// Each request ends in one [`GroupsOutput::Done`], which names only its id. So the ids have to differ within the host.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum GroupsInput<S: StateMachine> {
@@ -146,7 +149,7 @@ pub enum GroupsError {
     Busy,
     /// A host has a replica of another group with the same id, such as one that was created on other hosts.
     #[error(
-        "host {host} has a replica with this group id in cluster {found}; use another id, or the hosts it was created on"
+        "host {host} has a replica with this group id in cluster {found}; use another id, or delete that replica if it is a leftover"
     )]
     OtherCluster {
         /// The host.
@@ -162,6 +165,9 @@ pub enum GroupsError {
         "the replica of group {0} is a member, as far as it knows; detach its host first, or use `force` if that has succeeded"
     )]
     StillAMember(GroupId),
+    /// Another `Attach` or `Detach` of the replica has this request id, and goes on.
+    #[error("a pending change of this replica has the same request id; use a new id")]
+    RequestInUse,
     /// The change of membership failed, or its outcome is not known.
     #[error(transparent)]
     Change(#[from] RequestError),
@@ -173,6 +179,12 @@ pub enum GroupsError {
         /// The id in the replica's identity.
         found: NodeId,
     },
+    /// The store of a replica to insert was created with voters. It could elect a leader beside that of the group.
+    #[error("the new store of group {0} has voters; create it with `Configuration::default()`")]
+    NotBlank(GroupId),
+    /// The timeouts of a replica to insert and those of the host are in different units.
+    #[error("the host's options do not fit the replica's `election_timeout`: {0}")]
+    Options(#[from] OptionsError),
     /// The group of a replica to insert has another one here that has not halted, or its store is being created or deleted.
     #[error("this host already has a replica of group {0}, or is creating or deleting one")]
     Occupied(GroupId),

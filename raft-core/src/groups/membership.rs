@@ -62,6 +62,9 @@ impl<S: StateMachine> Groups<S> {
         let changes = slot
             .changes
             .get_or_insert(Box::new(Changes { admin, open }));
+        if changes.open.contains_key(&request) {
+            return self.finish(request, Err(GroupsError::RequestInUse));
+        }
         let (status, change) = (slot.replica.status(), MembershipChange::new([change]));
         let step = changes.admin.attach(self.now, &status, request, change);
         self.take_step(place, request, step);

@@ -1,10 +1,10 @@
 //! Options of a host: their meaning, defaults and legal ranges.
 
 use crate::error::OptionsError;
-use crate::options::check_ranges;
+use crate::options::{Options, check_ranges};
 use crate::types::Span;
 
-/// Options of a host with many groups. Each replica also has its own [`Options`](crate::Options).
+/// Options of a host with many groups. Each replica also has its own [`Options`].
 ///
 /// Spans are in the unit of the driver's clock, and the defaults assume nanoseconds. Every value is at least 1.
 ///
@@ -41,7 +41,8 @@ pub struct GroupsOptions {
     ///
     /// Default 512.
     pub campaigns_max: u32,
-    /// The maximum number of snapshots that are taken at the same time. Further replicas wait in order.
+    /// The maximum number of snapshots that are taken at the same time. Further replicas wait in order. One whose state
+    /// machine is in a task loses its turn after its `request_timeout`.
     ///
     /// Default 2.
     pub snapshots_taken_max: u32,
@@ -107,5 +108,12 @@ impl GroupsOptions {
             ("undurable_bytes_max", self.undurable_bytes_max, 1, u64::MAX),
             count("requests_max", self.requests_max),
         ])
+    }
+
+    /// Checks that a replica counts time in the unit of its host. Units differ by a factor of 1,000 or more.
+    pub(super) fn check_unit(&self, replica: &Options) -> Result<(), OptionsError> {
+        let (found, election) = (self.link_timeout.0, replica.election_timeout.0);
+        let (least, most) = (election / 500, election.saturating_mul(500));
+        check_ranges([("link_timeout", found, least, most)])
     }
 }

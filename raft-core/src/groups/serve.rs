@@ -81,6 +81,10 @@ impl<S: StateMachine> Groups<S> {
             slot.give(now, Input::ReleaseMemory);
         }
         if slot.deadline <= now && slot.next_deadline() <= now {
+            if slot.permit_ends <= now {
+                slot.permit_ends = Time::NEVER;
+                slot.replica.end_postponement();
+            }
             if slot.replica.node().is_campaign_due(now) {
                 if self.campaigns < self.options.campaigns_max {
                     self.campaigns += 1;

@@ -31,6 +31,8 @@ pub(super) struct Slot<S: StateMachine> {
     pub(super) is_throttled: bool,
     /// Whether it has or awaits the permit to take a snapshot, and that to receive one.
     pub(super) permits: (bool, bool),
+    /// When it has to return the permit to take a snapshot, unless it has begun one. Its state machine may hang.
+    pub(super) permit_ends: Time,
     /// The latest offer of a snapshot, while it waits for a permit.
     pub(super) offer: Option<Box<Envelope>>,
     /// The earliest deadline of the replica and its helpers at the last drain.
@@ -54,6 +56,7 @@ impl<S: StateMachine> Slot<S> {
             usage: Usage::default(),
             is_throttled: false,
             permits: (false, false),
+            permit_ends: Time::NEVER,
             offer: None,
             deadline: Time::NEVER,
             idle_at: Time::NEVER,
@@ -74,7 +77,7 @@ impl<S: StateMachine> Slot<S> {
         let changes = self.changes.as_ref().and_then(|it| it.next_deadline());
         let time = |deadline: Option<Time>| deadline.unwrap_or(Time::NEVER);
         let helpers = time(changes).min(time(self.backoff.next_deadline()));
-        time(self.replica.next_deadline()).min(helpers)
+        time(self.replica.next_deadline()).min(helpers.min(self.permit_ends))
     }
 }
 

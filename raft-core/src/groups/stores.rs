@@ -36,7 +36,8 @@ impl<S: StateMachine> Groups<S> {
     ///
     /// # Errors
     ///
-    /// If it has another node id than this host, its group has a replica here, or `replicas_max` is reached.
+    /// If it has another node id than this host, has a configuration but no cluster, or counts time in another unit; if its
+    /// group has a replica here; or if `replicas_max` is reached.
     pub fn insert(&mut self, at: Time, replica: Replica<S>) -> Result<ReplicaId, GroupsError> {
         self.now = self.now.max(at);
         let (Identity { group, member, .. }, boot) = (replica.identity(), replica.status().boot);
@@ -44,6 +45,11 @@ impl<S: StateMachine> Groups<S> {
         if found != expected {
             return Err(GroupsError::OtherNode { expected, found });
         }
+        let is_blank = replica.identity().cluster == ClusterId::NONE;
+        if is_blank && !replica.status().configuration.voters.is_empty() {
+            return Err(GroupsError::NotBlank(group));
+        }
+        self.options.check_unit(replica.node().options())?;
         let mut caller = None;
         match (self.slots.of_group(group), self.stores.get(&group)) {
             (None, None) if self.is_full() => return Err(GroupsError::Full(self.node)),

@@ -65,7 +65,8 @@ impl<S: Machine + 'static> Run<S> {
                 .is_some_and(|it| it.last.index > Index(0))
         });
         let is_new = able.is_empty() || world.judge.commit_index() == Index(0);
-        let may_be_lost = !world.deleted.is_empty() && (is_new || !self.can_go_on_with(&able));
+        let has_lost_stores = !world.deleted.is_subset(&world.released);
+        let may_be_lost = has_lost_stores && (is_new || !self.can_go_on_with(&able));
         if !has_settled && may_be_lost && !self.is_over() {
             self.hit("lost-group");
             self.recreate();

@@ -97,10 +97,13 @@ impl<S: Machine> World<S> {
         let Some(id) = find(self) else {
             return false;
         };
+        let status = self.status(node).filter(|it| !force && it.last.index.0 > 0);
+        let released = status.map(|it| it.identity.member);
         self.tell_host(at, node, GroupsInput::Delete { request, id, force });
         if find(self).is_some() {
             return false;
         }
+        self.released.extend(released);
         let call = self.process_mut(node).and_then(|it| it.call.take());
         self.end(node, "deleted");
         let late = &mut self.server_mut(node).late;

@@ -98,6 +98,8 @@ pub(crate) struct World<S: Machine> {
     pub(super) hosts: Vec<Option<Host<S>>>,
     /// The stores that were deleted or lost on hosts.
     pub(crate) deleted: BTreeSet<Member>,
+    /// The stores with entries that a host agreed to delete without force. The group has to do without them.
+    pub(crate) released: BTreeSet<Member>,
     /// The cluster that is checked.
     pub(super) cluster: ClusterId,
     /// The cluster that was created last, even if it has no members.
@@ -287,6 +289,7 @@ impl<S: Machine> World<S> {
             group,
             hosts: members.iter().map(|_| None).collect(),
             deleted: BTreeSet::new(),
+            released: BTreeSet::new(),
             cluster,
             last_cluster: CLUSTER,
             leaving: BTreeMap::new(),

@@ -14,7 +14,7 @@ use crate::types::EntryId;
 /// A replica stores the results of this many commands for each session, which limits its memory.
 pub const SESSION_WINDOW: u64 = 16;
 
-/// The id of a client's session: the entry that began it, which makes it unique.
+/// The id of a client's session: the entry that began it. It is unique within its group only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub EntryId);
 

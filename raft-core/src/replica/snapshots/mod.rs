@@ -187,6 +187,11 @@ impl<S: StateMachine> Replica<S> {
         self.snapshots.is_barred = is_barred;
     }
 
+    /// Stops waiting to take a snapshot. It waits again once the state machine is back from its task.
+    pub(crate) const fn end_postponement(&mut self) {
+        self.snapshots.is_postponed = false;
+    }
+
     /// Returns whether a snapshot is being taken, or waits until that is allowed.
     pub(crate) const fn is_taking(&self) -> bool {
         self.snapshots.taking.is_some() || self.snapshots.is_postponed

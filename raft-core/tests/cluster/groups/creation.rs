@@ -228,3 +228,10 @@ fn a_creation_cannot_be_repeated_once_one_of_its_blank_stores_is_deleted() {
     assert_eq!(world.delete(1, 1, true), Ok(()));
     assert_eq!(world.create(1, 1, &[1, 2]), Ok(()));
 }
+
+/// Otherwise the ids of their first sessions would be equal, and a client at the wrong group would get another's replies.
+#[test]
+fn groups_begin_in_different_terms() {
+    let world = World::new(1).with_groups(2, &[1]);
+    assert_ne!(world.status(1, 1).term, world.status(1, 2).term);
+}

@@ -198,3 +198,16 @@ fn the_refusal_to_delete_a_halted_replica_names_the_way_out() {
     assert_eq!(world.delete(3, 1, true), Ok(()));
     assert_eq!(world.attach(1, 1, 3), Ok(()));
 }
+
+#[test]
+fn a_request_id_that_is_in_use_is_refused_and_its_change_goes_on() {
+    let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+    world.hold(|work| work.writes().is_some());
+    let request = world.begin_detach(1, 1, 3);
+    let (id, host) = (world.id(1, 1), NodeId(2));
+    world.handle(1, GroupsInput::Detach { request, id, host });
+    assert_eq!(world.result(request), Err(GroupsError::RequestInUse));
+    world.release();
+    world.settle();
+    assert_eq!(world.voters(1, 1), [1, 2]);
+}

@@ -3,8 +3,9 @@
 use raft_core::groups::{GroupsError, GroupsInput, GroupsOutput, Packet, ReplicaId};
 use raft_core::replica::{Replica, RequestError};
 use raft_core::{ClusterId, GroupId, Identity, Index, Input, Member, NodeId, StorageId, Term};
+use raft_core::{Configuration, Options, Restored, Span};
 
-use super::host::{Program, Store};
+use super::host::{Journal, Program, Store};
 use super::world::World;
 
 const ALL: &[u64] = &[1, 2, 3];
@@ -189,4 +190,25 @@ fn a_packet_for_another_host_is_dropped() {
     }
     assert!(world.is_silent());
     assert_eq!(world.groups(3).status().dropped, count);
+}
+
+/// Such a store would elect itself, beside the leader of the group.
+#[test]
+fn a_new_store_with_voters_is_refused() {
+    let (mut world, identity) = (World::new(1), blank(1, 1));
+    let restored = Restored::new(identity, Configuration::of_voters([identity.member]));
+    let (now, options) = (world.now, Options::default());
+    let replica = Replica::new(now, options, restored, Journal::default()).unwrap();
+    let error = world.groups_mut(1).insert(now, replica).unwrap_err();
+    assert_eq!(error, GroupsError::NotBlank(GroupId(1)));
+}
+
+#[test]
+fn a_replica_that_counts_in_another_unit_is_refused() {
+    let mut world = World::with(1, |_, it| {
+        (it.host.pulse_interval, it.host.link_timeout) = (Span(50), Span(250));
+    });
+    let error = insert(&mut world, blank(1, 1)).unwrap_err().to_string();
+    assert!(error.contains("`election_timeout`: "), "{error}");
+    assert!(error.contains("link_timeout"), "{error}");
 }
