@@ -57,7 +57,7 @@ struct Store {
     entries: BTreeMap<u64, Entry>,
 }
 
-/// What has happened on all hosts in one phase.
+/// The counts of all hosts in one phase.
 #[derive(Default)]
 struct Counts {
     pulses: u64,

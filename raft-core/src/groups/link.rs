@@ -56,7 +56,7 @@ pub(super) struct Link {
     echo: Option<Stamp>,
     /// The arrival of the newest echo.
     pub(super) heard: Time,
-    /// Never for a listed host. The link to any other one lasts while that one lists this host.
+    /// Never for a listed host. The link to any other one lasts while its peer lists this host.
     pub(super) ends: Time,
     up: Option<Up>,
 }

@@ -80,7 +80,7 @@ impl<S: StateMachine> Groups<S> {
     /// Creates a host without replicas. All of its replicas have the id `node`.
     ///
     /// Draw `seed` from the operating system's randomness at every start: the ids of new stores come from it, and a store
-    /// with the id of a deleted one would break that one's promises.
+    /// with the id of a deleted one would break the promises of its predecessor.
     ///
     /// # Errors
     ///

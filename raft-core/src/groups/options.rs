@@ -33,7 +33,7 @@ pub struct GroupsOptions {
     ///
     /// Default 16,384; at most 262,144.
     pub replicas_max: u32,
-    /// The maximum number of replicas that one drain serves.
+    /// The maximum number of replicas that a drain serves.
     ///
     /// Default 256.
     pub drain_replicas_max: u32,

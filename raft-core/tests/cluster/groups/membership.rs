@@ -207,7 +207,8 @@ fn a_request_id_that_is_in_use_is_refused_and_its_change_goes_on() {
     let (id, host) = (world.id(1, 1), NodeId(2));
     world.handle(1, GroupsInput::Detach { request, id, host });
     assert_eq!(world.result(request), Err(GroupsError::RequestInUse));
+    world.done.remove(&request);
     world.release();
-    world.settle();
+    assert_eq!(world.result(request), Ok(()));
     assert_eq!(world.voters(1, 1), [1, 2]);
 }

@@ -28,7 +28,7 @@ const GROUPS: usize = 1_000;
 const OUTSTANDING: u64 = 8;
 const ROUND_COMMITS: u64 = GROUPS as u64 * OUTSTANDING;
 const COMMAND_BYTES: u64 = 128;
-/// What an entry counts in the limits of our core.
+/// The size of an entry in the limits of our core.
 const ENTRY_BYTES: u64 = COMMAND_BYTES + 65;
 /// The entries that each replica keeps in memory: few, or its share of the default `GroupsOptions::tail_bytes_max`.
 const KEPT_FEW: u64 = 64;
