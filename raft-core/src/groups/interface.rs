@@ -106,6 +106,7 @@ pub enum GroupsOutput<S: StateMachine> {
     CreateStore(Identity),
     /// Drop the pending work of a replica, delete its store, and report [`GroupsInput::StoreDeleted`]. No crash may leave a
     /// part of the log that can be opened: call [`Wal::wipe`](crate::wal::Wal::wipe) first, or durably rename the folder.
+    /// Repeat a deletion that fails.
     DeleteStore(ReplicaId),
     /// A request to the host has ended.
     Done {

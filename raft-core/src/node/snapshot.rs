@@ -364,7 +364,8 @@ impl Node {
     /// until they have it.
     #[cold]
     pub(super) fn offer_snapshots(&mut self) {
-        let Role::Leader(leader) = &self.role else {
+        // The peers of an idle leader that need a snapshot are behind links that are down.
+        let Some(leader) = self.role.as_leader().filter(|_| !self.is_idle()) else {
             return;
         };
         let waiting = leader.peers.iter();

@@ -141,6 +141,12 @@ impl<S: Machine + 'static> Run<S> {
         });
     }
 
+    /// Returns the time for which a request to a host waits for other hosts; 0 without hosts.
+    pub(super) fn call_timeout(&self) -> Span {
+        let hosting = self.cluster.world.setup.hosting;
+        hosting.map_or(Span(0), |it| it.options.call_timeout)
+    }
+
     fn is_awake(&self, node: NodeId) -> bool {
         self.cluster.is_up(node) && !self.cluster.is_paused(node)
     }

@@ -371,7 +371,8 @@ impl<S: Machine + 'static> Run<S> {
             run.cluster.world.judge.requests.open().next().is_none()
         });
         let rounds = u64::from(self.plan.options.catch_up_rounds);
-        let patience = rounds * self.plan.options.catch_up_timeout.0;
+        // An attachment at a host may first wait for the other host, and then for a leader.
+        let patience = rounds * self.plan.options.catch_up_timeout.0 + 2 * self.call_timeout().0;
         let ended = self.run_until(end + Span(patience), |run| {
             run.cluster.world.orders.is_empty()
         });

@@ -26,6 +26,9 @@ impl<S: Machine + 'static> Run<S> {
         self.cluster.links.mend_all();
         self.in_each_group(|run| run.heal(&run.cluster.nodes()));
         self.in_each_group(Self::recover_group);
+        // A creation that is still pending would replace the stores that are deleted next.
+        let end = self.cluster.now() + self.call_timeout();
+        self.run_until(end, |_| false);
         self.in_each_group(Self::tidy_group);
         self.fall_silent(None);
         let mut draw = Draw::new(self.plan.seed, OUTAGE);
@@ -45,6 +48,8 @@ impl<S: Machine + 'static> Run<S> {
         for node in self.cluster.nodes() {
             if self.harmed.contains(&node) {
                 self.delete(node, true);
+                // A leader that needed this store steps down.
+                self.wait(2, |_| false);
             }
             // A host refuses a store while it deletes it, or waits for another one.
             self.patiently(|run| {

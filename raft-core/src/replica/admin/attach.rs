@@ -306,9 +306,9 @@ fn exists(change: &MemberChange, configuration: &Configuration) -> bool {
         | MemberChange::Remove { .. }
         | MemberChange::SetAddress { .. } => return false,
     };
-    // An empty address keeps the known one.
-    let has_address = address.is_empty() || configuration.addresses.get(member) == Some(address);
-    members.contains(member) && has_address
+    // A configuration lists no empty addresses.
+    let known = configuration.addresses.get(member);
+    members.contains(member) && known.map_or(address.is_empty(), |known| known == address)
 }
 
 /// Returns a node that was to be added as a learner, and is a voter with the same store.

@@ -1,6 +1,6 @@
 //! Idle groups are silent, and wake for every reason that needs it.
 
-use raft_core::groups::{GroupsInput, GroupsOutput};
+use raft_core::groups::{GroupsInput, GroupsOutput, Packet};
 use raft_core::record::{Occasion, Recording};
 use raft_core::replica::{Filter, Position, RequestError, WatchRefusal};
 use raft_core::{Index, Input, MemberChange, MembershipChange, NodeId, Rejection, Span};
@@ -321,4 +321,32 @@ fn a_follower_whose_state_machine_hangs_at_the_last_entry_is_no_successor() {
         world.release();
         world.settle();
     }
+}
+
+/// Each offer would cause another report of the transport, and each report another offer.
+#[test]
+fn an_idle_leader_offers_no_snapshot_behind_a_link_that_is_down() {
+    let mut world = idle();
+    let leader = world.leaders(1)[0];
+    let lost = leader % 3 + 1;
+    let peer = world.status(lost, 1).identity.member;
+    world.crash(lost);
+    assert_eq!(world.write(leader, 1, 7), Ok(1));
+    world.run(5_000);
+    world.request(leader, 1, |replica, at, request| {
+        replica.make_room(at);
+        replica.snapshot(at, request);
+    });
+    world.settle();
+    let is_offer = |it: &&Packet| format!("{it:?}").contains("InstallSnapshot");
+    let offers = |world: &World| world.sent.iter().filter(is_offer).count();
+    let before = offers(&world);
+    world.tell(leader, 1, Input::PeerUnreachable { peer });
+    world.run(1_000);
+    assert_eq!(offers(&world), before);
+
+    world.restart(lost);
+    world.settle();
+    assert!(offers(&world) > before);
+    assert_eq!(world.values(lost, 1), [7]);
 }
