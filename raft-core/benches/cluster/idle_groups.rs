@@ -31,8 +31,7 @@ fn messages_while_idle(hosts: &mut Hosts<Ours>) -> u64 {
 }
 
 /// Wakes groups from the whole range of ids with one command each, and lets them become idle and free their memory.
-#[inline(never)]
-fn counted_requests(hosts: &mut Hosts<Ours>, groups: u64, rounds: u64) {
+fn requests(hosts: &mut Hosts<Ours>, groups: u64, rounds: u64) {
     let command = Blob(Bytes::from_iter((0..COMMAND_BYTES).map(|_| 7)));
     for round in 0..rounds {
         for number in 0..FEW {
@@ -44,12 +43,20 @@ fn counted_requests(hosts: &mut Hosts<Ours>, groups: u64, rounds: u64) {
     }
 }
 
+/// Callgrind counts only this function.
+#[inline(never)]
+fn counted_requests(hosts: &mut Hosts<Ours>, groups: u64, rounds: u64) {
+    requests(hosts, groups, rounds);
+}
+
 /// The run under callgrind.
 pub(crate) fn run(groups: u64, rounds: u64) {
     let mut hosts = hosts(groups);
+    // At the next allocations, glibc merges and sorts the memory that the elections have freed. It does so once.
+    requests(&mut hosts, groups, rounds);
     counted_requests(&mut hosts, groups, rounds);
     let replied: u64 = hosts.hosts.iter().map(|host| host.replied).sum();
-    assert_eq!(replied, rounds * FEW * COMMAND_BYTES);
+    assert_eq!(replied, 2 * rounds * FEW * COMMAND_BYTES);
     assert_eq!(messages_while_idle(&mut hosts), 0, "groups are idle again");
     // Freeing them would take long under callgrind.
     std::mem::forget(hosts);
