@@ -18,7 +18,7 @@ use raft_core::{Bytes, NodeId, Span};
 use raft_sim::graphs::{Course, Digraph};
 use raft_sim::incident::Incident;
 use raft_sim::scenario::{self, ScenarioError};
-use raft_sim::{Invariant, Profile, RegisterWorkload, Report, Schedule, Simulation};
+use raft_sim::{Invariant, Profile, RegisterWorkload, Report, Schedule, Simulation, Violation};
 
 /// Held while a bug is switched on, because the switch is global to the process.
 static SWITCH: Mutex<()> = Mutex::new(());
@@ -136,7 +136,9 @@ fn search(bug: Bug) -> Row {
     let simulation = simulation(bug);
     for first in (0..SEEDS_MAX).step_by(usize::try_from(BLOCK).unwrap()) {
         for report in block(&simulation, first) {
-            let Some(violation) = report.violation else {
+            // Most runs notice a lost permit earlier, when a follower gets no snapshot. G6 has to prove itself, too.
+            let counts = |it: &Violation| bug != Bug::H11 || it.invariant == Invariant::G6;
+            let Some(violation) = report.violation.filter(counts) else {
                 continue;
             };
             let shrunk = simulation.shrink(report.seed).unwrap();

@@ -14,7 +14,6 @@ use crate::judge::Invariant;
 use crate::machine::Machine;
 use crate::order::Order;
 use crate::workload::Draw;
-use crate::world::World;
 
 /// The number of times in which a settled group may prove to be silent. Each lasts four election timeouts.
 const WINDOWS: u64 = 20;
@@ -258,17 +257,17 @@ impl<S: Machine + 'static> Run<S> {
             let end = self.cluster.now() + self.plan.options.heartbeat_interval;
             self.run_until(end, |_| false);
         }
-        let is_led = |it: &&World<S>| it.status(host).is_some_and(|it| it.leader.is_some());
-        let other = self
-            .cluster
-            .worlds()
-            .skip(1)
-            .find(is_led)
-            .map(|it| it.group);
-        let Some(other) = other else {
+        // Only the selected group has a status.
+        let is_led = |run: &mut Self| {
+            let status = run.cluster.world.status(host);
+            status.is_some_and(|it| it.leader.is_some())
+        };
+        let mut others = self.cluster.groups().filter(|group| *group != stuck);
+        let Some(other) = others.find(|group| self.in_group(*group, is_led)) else {
             return;
         };
         self.in_group(other, |run| {
+            run.hit("stuck-replica");
             let commits = run.commits_something(&[host]);
             let applied = run.cluster.world.status(host).map(|it| it.last_applied);
             run.cluster.snapshot(host);

@@ -24,7 +24,13 @@ fn groups_are_created_moved_deleted_and_recreated_under_faults() {
             hits.extend(report.hits.into_keys());
         }
     }
-    for expected in ["membership", "reset", "recreated", "isolate"] {
+    for expected in [
+        "membership",
+        "reset",
+        "recreated",
+        "isolate",
+        "stuck-replica",
+    ] {
         assert!(hits.contains(expected), "{expected}: {hits:?}");
     }
 }
