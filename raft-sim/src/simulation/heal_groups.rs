@@ -34,6 +34,9 @@ impl<S: Machine + 'static> Run<S> {
         let host = NodeId(draw.between(1, self.plan.nodes));
         self.lose_host(host, &mut draw);
         self.fall_silent(None);
+        // After a restart, a node does not campaign until the promises of its previous boot have ended.
+        let end = self.cluster.now() + Span(2 * self.plan.options.lease_promise.0);
+        self.run_until(end, |_| false);
         self.in_each_group(|run| {
             if draw.percent(20) && run.plan.priorities.is_empty() {
                 run.transfer_while_idle();
