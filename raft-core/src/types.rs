@@ -294,6 +294,17 @@ impl Sub for Time {
     }
 }
 
+/// One opening of a store. Jobs and their completions carry it, so that none reaches a later replica of the group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ReplicaId {
+    /// The group.
+    pub group: GroupId,
+    /// The id that the store had when it was opened.
+    pub store: StorageId,
+    /// The number of that opening.
+    pub boot: Boot,
+}
+
 #[cfg(test)]
 mod tests {
     use alloc::format;

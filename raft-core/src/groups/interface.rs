@@ -7,22 +7,11 @@ use crate::error::OptionsError;
 use crate::event::Input;
 use crate::membership::change::MEMBERS_MAX;
 use crate::replica::{Done, Output, RequestError, SnapshotDone, SnapshotJob, StateMachine, Task};
-use crate::types::{Boot, ClusterId, GroupId, Identity, NodeId, RequestId, StorageId};
+use crate::types::{ClusterId, GroupId, Identity, NodeId, ReplicaId, RequestId};
 
 #[cfg(doc)]
 use super::Groups;
 use super::packet::Packet;
-
-/// One opening of a store. Jobs and their completions carry it, so that none reaches a later replica of the group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ReplicaId {
-    /// The group.
-    pub group: GroupId,
-    /// The id that the store had when it was opened.
-    pub store: StorageId,
-    /// The number of that opening.
-    pub boot: Boot,
-}
 
 /// An event or a request for a host.
 ///

@@ -34,7 +34,7 @@ use crate::types::{GroupId, NodeId, Time};
 
 use self::budget::{Permits, Usage};
 use self::calls::Calls;
-pub use self::interface::{GroupsError, GroupsInput, GroupsOutput, GroupsStatus, ReplicaId};
+pub use self::interface::{GroupsError, GroupsInput, GroupsOutput, GroupsStatus};
 use self::link::Link;
 pub use self::options::GroupsOptions;
 use self::packet::Content;
@@ -42,6 +42,7 @@ pub use self::packet::{HostMessage, Packet};
 use self::schedule::Schedule;
 use self::slot::{Place, Slots};
 use self::stores::Pending;
+pub use crate::types::ReplicaId;
 
 /// The replicas of one host, at most one of each group.
 ///
