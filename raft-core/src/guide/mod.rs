@@ -51,6 +51,9 @@ pub mod many_groups {}
 #[doc = include_str!("../../docs/wal-format.md")]
 pub mod log_format {}
 
+#[doc = include_str!("../../docs/shared-log-format.md")]
+pub mod shared_log_format {}
+
 #[doc = include_str!("from_raft_rs.md")]
 pub mod from_raft_rs {}
 

@@ -45,13 +45,17 @@ pub(super) struct Chain {
 }
 
 /// Reads the headers of all segments, following the chain back from the newest one.
-pub(super) fn open_chain<D: Disk>(disk: &mut D, names: &[String]) -> Result<Chain, RecoveryError> {
+pub(super) fn open_chain<D: Disk>(
+    disk: &mut D,
+    names: &[String],
+    version: u16,
+) -> Result<Chain, RecoveryError> {
     let mut numbers: Vec<u64> = names.iter().filter_map(|n| segment_number(n)).collect();
     numbers.sort_unstable_by(|one, other| other.cmp(one));
     let mut chain = Chain::default();
     let mut wanted = numbers.first().copied();
     for number in numbers {
-        let segment = read_header(disk, number)?;
+        let segment = read_header(disk, number, version)?;
         check_same_store(&chain, &segment)?;
         if Some(number) != wanted {
             // Left behind by a crash between naming a new segment and removing an old one.
@@ -101,7 +105,11 @@ pub(super) fn remove_segments<D: Disk>(
     Ok(())
 }
 
-pub(super) fn read_header<D: Disk>(disk: &mut D, number: u64) -> Result<Segment, RecoveryError> {
+pub(super) fn read_header<D: Disk>(
+    disk: &mut D,
+    number: u64,
+    version: u16,
+) -> Result<Segment, RecoveryError> {
     let file = disk.open(&segment_name(number))?;
     let mut bytes = [0; HEADER_BYTES];
     let read = disk.read_at(&file, 0, &mut bytes)?;
@@ -109,7 +117,7 @@ pub(super) fn read_header<D: Disk>(disk: &mut D, number: u64) -> Result<Segment,
         let found = format!("{read} bytes");
         return Err(damaged(number, 0, "a segment header of 128 bytes", found));
     }
-    let segment = segment_of(number, &bytes)?;
+    let segment = segment_of(number, &bytes, version)?;
     check_length(&segment.header, disk.length(&file)?)?;
     Ok(segment)
 }
@@ -125,8 +133,12 @@ pub(super) fn check_length(header: &Header, length: u64) -> Result<(), RecoveryE
 }
 
 /// Reads the first bytes of segment `number`.
-pub(super) fn segment_of(number: u64, bytes: &HeaderBytes) -> Result<Segment, RecoveryError> {
-    let (header, crc) = Header::decode(number, bytes)?;
+pub(super) fn segment_of(
+    number: u64,
+    bytes: &HeaderBytes,
+    version: u16,
+) -> Result<Segment, RecoveryError> {
+    let (header, crc) = Header::decode(number, bytes, version)?;
     if header.number != number || header.link.previous >= number {
         let expected = format!("segment {number}");
         let found = format!("{} after {}", header.number, header.link.previous);

@@ -3,10 +3,12 @@
 use alloc::boxed::Box;
 use alloc::string::String;
 
+use crate::codec::CODEC_ID;
 use crate::error::OptionsError;
 use crate::types::Identity;
 
 use super::disk::DiskError;
+use super::segment::{SHARED_VERSION, VERSION};
 
 /// Reason why a log cannot be opened. An operator has to act. Unless the disk failed in the middle, nothing was
 /// changed.
@@ -27,8 +29,8 @@ pub enum RecoveryError {
         /// The file.
         file: String,
     },
-    /// The file was written by another version.
-    #[error("{file} has format {version} with codec {codec}, expected format 1 with codec 1")]
+    /// The file was written by another version, or is a host's log where a server's was expected, or the reverse.
+    #[error("{file} has format {version} with codec {codec}, expected {}", expected_format(*.version, *.codec))]
     Version {
         /// The file.
         file: String,
@@ -82,4 +84,15 @@ pub enum RecoveryError {
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
+}
+
+/// Returns what was expected in place of a format. Each kind of log refuses the format of the other.
+const fn expected_format(version: u16, codec: u8) -> &'static str {
+    match (version, codec) {
+        (VERSION, CODEC_ID) => {
+            "format 2, the shared log of a host; this is the log of a single server"
+        }
+        (SHARED_VERSION, CODEC_ID) => "format 1 with codec 1; format 2 is the shared log of a host",
+        _ => "format 1 with codec 1",
+    }
 }

@@ -93,7 +93,7 @@ pub fn inspect<D: Disk>(
     mut show: impl FnMut(InspectedFile),
 ) -> Result<(), RecoveryError> {
     let names = disk.list()?;
-    let chain = open_chain(disk, &names)?;
+    let chain = open_chain(disk, &names, super::LOG_VERSION)?;
     let newest = chain.headers.last().ok_or(RecoveryError::Empty)?;
     let (end, damage) = read(disk, newest, None)?;
     let state = last_state(&end)?;

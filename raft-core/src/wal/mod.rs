@@ -23,6 +23,7 @@ mod recovery;
 mod rotation;
 mod salvage;
 mod segment;
+mod shared;
 mod snapshot_arrival;
 mod snapshot_error;
 mod snapshot_file;
@@ -59,6 +60,7 @@ use self::record::{Control, Kind, append_pad, append_record, encode_content, pad
 use self::rotation::Current;
 pub use self::salvage::{Contradiction, SalvageError, Salvaged, salvage};
 use self::segment::{Beginning, Header, Link, segment_name, segment_number};
+pub use self::shared::{SharedEvent, SharedSpace, SharedTask, SharedWal, SharedWalOptions};
 pub use self::snapshot_error::SnapshotError;
 pub use self::snapshot_image::SnapshotReader;
 use self::snapshot_name::{is_snapshot, is_whole_snapshot};
@@ -129,25 +131,12 @@ impl<D: Disk> Wal<D> {
         identity: Identity,
         configuration: &Configuration,
     ) -> Result<(), RecoveryError> {
-        let names = disk.list()?;
-        let is_used = |name: &&String| segment_number(name).is_some() || is_whole_snapshot(name);
-        if let Some(file) = names.iter().find(is_used) {
-            return Err(RecoveryError::Exists { file: file.clone() });
-        }
-        // Remove the leftovers of an earlier store.
-        let is_spare = |name: &str| name == SPARE_NAME || name == FRESH_NAME || is_kept(name);
-        for name in names.iter().filter(|it| is_spare(it) || is_snapshot(it)) {
-            disk.remove(name)?;
-        }
         let header = Header::new(1, identity, identity.member.store, Link::default());
-        let state = State::new(configuration, header.number);
-        let beginning = Beginning::new(header, (0, block_of(disk)), &[state.record()]);
-        let file = disk.create(FRESH_NAME)?;
-        disk.write_at(&file, 0, &beginning.bytes)?;
-        disk.sync(&file)?;
-        disk.rename(FRESH_NAME, &segment_name(1))?;
-        disk.sync_directory()?;
-        Ok(())
+        create_log(
+            disk,
+            header,
+            State::new(configuration, header.number).record(),
+        )
     }
 
     /// Returns the identity of the store.
@@ -415,6 +404,31 @@ impl<D: Disk> Wal<D> {
     fn check_failed(&self) -> Result<(), DiskError> {
         self.failed.clone().map_or(Ok(()), Err)
     }
+}
+
+/// Writes the first segment of a log, unless the disk already holds one.
+fn create_log<D: Disk>(
+    disk: &mut D,
+    header: Header,
+    start: (Kind, Vec<u8>),
+) -> Result<(), RecoveryError> {
+    let names = disk.list()?;
+    let is_used = |name: &&String| segment_number(name).is_some() || is_whole_snapshot(name);
+    if let Some(file) = names.iter().find(is_used) {
+        return Err(RecoveryError::Exists { file: file.clone() });
+    }
+    // Remove the leftovers of an earlier store.
+    let is_spare = |name: &str| name == SPARE_NAME || name == FRESH_NAME || is_kept(name);
+    for name in names.iter().filter(|it| is_spare(it) || is_snapshot(it)) {
+        disk.remove(name)?;
+    }
+    let beginning = Beginning::new(header, (0, block_of(disk)), &[start]);
+    let file = disk.create(FRESH_NAME)?;
+    disk.write_at(&file, 0, &beginning.bytes)?;
+    disk.sync(&file)?;
+    disk.rename(FRESH_NAME, &segment_name(1))?;
+    disk.sync_directory()?;
+    Ok(())
 }
 
 /// Returns the block size of the disk, limited to sizes that records can fill.

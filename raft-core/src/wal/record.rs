@@ -340,7 +340,7 @@ fn decode_content(record: &Record) -> Result<Content, DecodeError> {
 }
 
 /// Removes a part with a length prefix from the front.
-fn split_part(rest: &mut Bytes) -> Result<Bytes, DecodeError> {
+pub(super) fn split_part(rest: &mut Bytes) -> Result<Bytes, DecodeError> {
     const PART: &str = "a part of a record";
     codec::need(PART, 4, rest.len())?;
     let length = rest.get_u32_le();

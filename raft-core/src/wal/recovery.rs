@@ -26,7 +26,8 @@ use super::state::State;
 use super::walk::{Walk, load_tail, read_all, summarize, walk};
 use super::wipe::remove_snapshots;
 use super::{
-    Current, FRESH_NAME, RecoveryError, Wal, WalOptions, WalStats, block_of, missing_segment,
+    Current, FRESH_NAME, LOG_VERSION, RecoveryError, Wal, WalOptions, WalStats, block_of,
+    missing_segment,
 };
 
 /// The newest segment without its torn tail, and the state of the store at its end.
@@ -111,7 +112,7 @@ impl<D: Disk> Wal<D> {
     fn newest(disk: &mut D) -> Result<Newest<D::File>, RecoveryError> {
         let names = disk.list()?;
         let newest = names.iter().filter_map(|name| segment_number(name)).max();
-        let segment = read_header(disk, newest.ok_or(RecoveryError::Empty)?)?;
+        let segment = read_header(disk, newest.ok_or(RecoveryError::Empty)?, LOG_VERSION)?;
         Newest::read(disk, segment)
     }
 
@@ -127,7 +128,7 @@ impl<D: Disk> Wal<D> {
     pub fn recover(mut disk: D, options: WalOptions) -> Result<(Self, Restored), RecoveryError> {
         options.validate()?;
         let names = disk.list()?;
-        let chain = open_chain(&mut disk, &names)?;
+        let chain = open_chain(&mut disk, &names, LOG_VERSION)?;
         let last = chain.headers.last().ok_or(RecoveryError::Empty)?;
         let newest = Newest::read(&mut disk, *last)?;
         let (number, base) = (newest.segment.header.number, newest.state.base.id.index);

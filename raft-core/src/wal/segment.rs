@@ -22,6 +22,8 @@ pub(super) type HeaderBytes = [u8; HEADER_BYTES];
 const MAGIC: [u8; 8] = *b"raft-wal";
 /// Version of the segment format. A new kind of record increments it.
 pub(super) const VERSION: u16 = 1;
+/// Version of the format of a shared log.
+pub(super) const SHARED_VERSION: u16 = 2;
 /// Offset of the header's checksum, which covers everything before it.
 const CHECKSUM_AT: usize = 124;
 
@@ -39,6 +41,8 @@ pub(super) struct Link {
 /// The header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
+    /// Version of the format: that of one store, or that of a shared log.
+    pub(super) version: u16,
     pub(super) number: u64,
     pub(super) identity: Identity,
     /// Store id of the segment written before this one; it differs only after a change of the store id.
@@ -59,6 +63,7 @@ impl Header {
         link: Link,
     ) -> Self {
         Self {
+            version: VERSION,
             number,
             identity,
             former,
@@ -85,7 +90,7 @@ impl Header {
     fn encode(&self) -> (Vec<u8>, u32) {
         let mut fields = Vec::with_capacity(HEADER_BYTES);
         fields.extend_from_slice(&MAGIC);
-        fields.extend_from_slice(&VERSION.to_le_bytes());
+        fields.extend_from_slice(&self.version.to_le_bytes());
         fields.push(CODEC_ID);
         fields.extend_from_slice(&[0; 5]);
         fields.extend_from_slice(&self.number.to_le_bytes());
@@ -109,7 +114,11 @@ impl Header {
     ///
     /// The checksum is verified before any other field: a flipped bit could make the file look like one of another
     /// program or of a later version. Its position and the bytes that it covers are the same in every version.
-    pub(super) fn decode(number: u64, bytes: &HeaderBytes) -> Result<(Self, u32), RecoveryError> {
+    pub(super) fn decode(
+        number: u64,
+        bytes: &HeaderBytes,
+        wanted: u16,
+    ) -> Result<(Self, u32), RecoveryError> {
         let expected = crc32fast::hash(&bytes[..CHECKSUM_AT]);
         let found = (&bytes[CHECKSUM_AT..]).get_u32_le();
         if expected != found {
@@ -123,7 +132,7 @@ impl Header {
         let mut fields = &bytes[8..];
         let version = fields.get_u16_le();
         let codec = fields.get_u8();
-        if version != VERSION || codec != CODEC_ID {
+        if version != wanted || codec != CODEC_ID {
             return Err(RecoveryError::Version {
                 file: segment_name(number),
                 version,
@@ -150,6 +159,7 @@ impl Header {
             member,
         };
         let mut header = Self::new(number, identity, former, link);
+        header.version = version;
         (header.begun, header.allocated) = (begun, allocated);
         Ok((header, found))
     }

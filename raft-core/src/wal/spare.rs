@@ -194,13 +194,24 @@ pub(super) fn seal<D: Disk>(
     link: Link,
     footer: &Footer,
 ) -> Result<(), DiskError> {
+    seal_with(disk, file, seed, link, |out| {
+        crate::codec::encode_value(footer, out)
+    })
+}
+
+/// As [`seal`], for a footer in any format.
+pub(super) fn seal_with<D: Disk>(
+    disk: &mut D,
+    file: &D::File,
+    seed: Seed,
+    link: Link,
+    footer: impl FnOnce(&mut Vec<u8>),
+) -> Result<(), DiskError> {
     if !link.end.is_multiple_of(block_of(disk)) {
         return disk.sync(file);
     }
     let mut bytes = Vec::new();
-    append_record(seed, link.chain, Kind::Footer, &mut bytes, |out| {
-        crate::codec::encode_value(footer, out);
-    });
+    append_record(seed, link.chain, Kind::Footer, &mut bytes, footer);
     match disk.write_at(file, link.end, &bytes) {
         Ok(()) | Err(DiskError::Full { .. }) => disk.sync(file),
         Err(error) => Err(error),
@@ -208,7 +219,7 @@ pub(super) fn seal<D: Disk>(
 }
 
 /// Writes the next zeros of a file that will have `size` bytes; returns its new length.
-fn fill_step<D: Disk>(
+pub(super) fn fill_step<D: Disk>(
     disk: &mut D,
     file: &D::File,
     filled: u64,
@@ -267,7 +278,7 @@ pub(super) fn begin_whole<D: Disk>(
 }
 
 /// Extends a file with zeros to a size.
-fn fill<D: Disk>(disk: &mut D, file: &D::File, size: u64) -> Result<(), DiskError> {
+pub(super) fn fill<D: Disk>(disk: &mut D, file: &D::File, size: u64) -> Result<(), DiskError> {
     let mut filled = disk.length(file)?;
     while filled < size {
         filled = fill_step(disk, file, filled, size)?;

@@ -2,5 +2,6 @@
 
 mod folder;
 mod golden;
+mod shared;
 mod wal;
 mod wal_changes;

@@ -13,6 +13,7 @@ use crate::entry::Entry;
 use crate::log::TermRuns;
 use crate::membership::configuration::Configuration;
 use crate::types::{EntryId, Identity, Index, Term};
+use crate::wal::LOG_VERSION;
 use crate::wal::chain::{Segment, check_length, segment_of};
 use crate::wal::disk::{Disk, DiskError};
 use crate::wal::rebuilt::Recovered;
@@ -311,7 +312,7 @@ impl Found {
         let file = disk.open(&segment_name(number));
         let read = file.and_then(|file| disk.read_at(&file, 0, &mut bytes));
         let read = read.map_err(RecoveryError::from);
-        match read.and_then(|_| segment_of(number, &bytes)) {
+        match read.and_then(|_| segment_of(number, &bytes, LOG_VERSION)) {
             Ok(segment) => return Some(segment),
             Err(error) => self.damage.push(error),
         }
@@ -320,7 +321,7 @@ impl Found {
         (0..HEADER_BYTES * 8).find_map(|bit| {
             let mut other = bytes;
             other[bit / 8] ^= 1 << (bit % 8);
-            segment_of(number, &other).ok()
+            segment_of(number, &other, LOG_VERSION).ok()
         })
     }
 }

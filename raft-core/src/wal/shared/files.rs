@@ -1,0 +1,464 @@
+//! The files of a shared log: appending, syncing, beginning and removing segments.
+//!
+//! Invariant: a segment never grows. Its records and its footer fit into the file as it was synced before it was named.
+
+use alloc::collections::VecDeque;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::entry::Entry;
+use crate::types::Index;
+use crate::wal::chain::Segment;
+use crate::wal::record::{
+    Control, Kind, Record, append_pad, append_record, encode_content, padded, read_record,
+};
+use crate::wal::rotation::Current;
+use crate::wal::segment::{Beginning, Header, Link, Summary, segment_name, segment_number};
+use crate::wal::spare::{SPARE_NAME, Spare, fill, fill_step, name_segment, recycle, seal_with};
+use crate::wal::walk::read_range;
+use crate::wal::{Disk, DiskError, REST_BYTES, WalStats, block_of, no_retry};
+
+use super::format::{PLACE_BYTES, Place, Write};
+
+/// Upper limit for the end of a segment that only urgent records may use.
+const URGENT_BYTES_MAX: u64 = 1 << 20;
+/// Number of sealed segments that are kept open for reading.
+const OPEN_MAX: usize = 32;
+
+/// How much of the last space a record may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    /// Entries and new stores leave two segments free for cleaning.
+    Ordinary,
+    /// Copies may use those.
+    Cleaning,
+    /// Records that free space or cannot wait may use any space.
+    Urgent,
+}
+
+/// The segments and the spare.
+#[derive(Debug)]
+pub(super) struct Files<D: Disk> {
+    disk: D,
+    segment_bytes: u64,
+    /// Oldest first, with consecutive numbers. The last one is being written.
+    segments: VecDeque<Segment>,
+    /// Length of all segments.
+    pub(super) bytes: u64,
+    /// Its summary stays empty.
+    pub(super) current: Current,
+    file: D::File,
+    /// The places in the current segment.
+    footer: Vec<u8>,
+    /// Records that are not synced, kept in case the disk reports only at the sync that it is full.
+    buffer: Vec<u8>,
+    /// Length of the part of `buffer` that is written.
+    written: usize,
+    spare: Option<Spare<D::File>>,
+    /// Sealed segments that were read, the latest last.
+    open: VecDeque<(u64, D::File)>,
+    /// Whether there was no space for a whole spare at the last attempt.
+    pub(super) is_starved: bool,
+    /// Whether there was no space for the buffer at the last attempt. Nothing is appended then.
+    pub(super) is_stalled: bool,
+    pub(super) failed: Option<DiskError>,
+    pub(super) stats: WalStats,
+}
+
+/// Returns the error for a record without space.
+pub(super) fn full() -> DiskError {
+    let name = SPARE_NAME.to_string();
+    DiskError::Full { name }
+}
+
+/// Returns the header of the segment that follows this one.
+pub(super) const fn header_after(header: &Header, link: Link) -> Header {
+    Header {
+        number: header.number + 1,
+        link,
+        ..*header
+    }
+}
+
+/// Writes the start of a segment into the spare, and syncs it.
+pub(super) fn begin<D: Disk>(
+    disk: &mut D,
+    spare: &Spare<D::File>,
+    header: Header,
+    records: &[(Kind, Vec<u8>)],
+) -> Result<Beginning, DiskError> {
+    let beginning = Beginning::new(header, (spare.filled, block_of(disk)), records);
+    disk.write_at(&spare.file, 0, &beginning.bytes)?;
+    disk.sync(&spare.file)?;
+    Ok(beginning)
+}
+
+impl<D: Disk> Files<D> {
+    /// Continues a log in the segment that was just begun, whose places are in `footer`.
+    pub(super) fn new(
+        disk: D,
+        segment_bytes: u64,
+        sealed: Vec<Segment>,
+        (file, beginning, footer): (D::File, &Beginning, Vec<u8>),
+    ) -> Self {
+        let mut segments = VecDeque::from(sealed);
+        segments.push_back(beginning.segment);
+        Self {
+            disk,
+            segment_bytes,
+            bytes: segments.iter().map(|it| it.header.allocated).sum(),
+            segments,
+            current: Current::new(beginning, Summary::default()),
+            file,
+            footer,
+            buffer: Vec::new(),
+            written: 0,
+            spare: None,
+            open: VecDeque::new(),
+            is_starved: false,
+            is_stalled: false,
+            failed: None,
+            stats: WalStats::default(),
+        }
+    }
+
+    pub(super) fn spare_bytes(&self) -> u64 {
+        self.spare.as_ref().map_or(0, |spare| spare.filled)
+    }
+
+    /// Returns how much of the files records of this size take, with their share of start records and reserves.
+    pub(super) fn space_for(&self, bytes: u64) -> u64 {
+        bytes.saturating_mul(self.segment_bytes) / self.usable_bytes()
+    }
+
+    /// Returns how much of `segment_bytes` is left for entries. A start record takes at most half of its segment.
+    pub(super) fn usable_bytes(&self) -> u64 {
+        let size = self.segment_bytes;
+        size - self.current.begun.min(size / 2) - (size / 8).min(URGENT_BYTES_MAX)
+    }
+
+    /// Returns whether a nearly full disk has space for copies of this size, and still some for urgent records.
+    pub(super) fn has_space_for(&mut self, bytes: u64) -> bool {
+        let size = self.segment_bytes;
+        let free = self.disk.free_bytes().unwrap_or(2 * size) + self.spare_bytes();
+        let segments = self.space_for(bytes).next_multiple_of(size);
+        self.current.end + 2 * bytes < self.current.allocated || segments + size / 2 <= free
+    }
+
+    pub(super) const fn is_synced(&self) -> bool {
+        self.current.synced == self.current.end
+    }
+
+    /// Appends a record and returns its place. If it does not fit, returns the space that it needs in a new segment.
+    pub(super) fn append(
+        &mut self,
+        write: &Write,
+        entries: &[Entry],
+        need: Need,
+    ) -> Result<Place, u64> {
+        let Current {
+            seed,
+            chain,
+            end,
+            synced,
+            begun,
+            allocated,
+            ..
+        } = self.current;
+        let before = self.buffer.len();
+        let chain = append_record(seed, chain, write.kind(), &mut self.buffer, |out| {
+            write.encode(synced, entries, out);
+        });
+        let (size, block) = ((self.buffer.len() - before) as u64, block_of(&self.disk));
+        let closing = (self.footer.len() + PLACE_BYTES) as u64 + REST_BYTES;
+        let is_free = need == Need::Urgent || end == begun;
+        let reserved = if is_free {
+            0
+        } else {
+            (allocated / 8).min(URGENT_BYTES_MAX)
+        };
+        if padded(end + size, block) + closing + reserved > allocated {
+            self.buffer.truncate(before);
+            return Err(padded(size, block) + PLACE_BYTES as u64 + REST_BYTES);
+        }
+        self.current.end += size;
+        self.current.chain = chain;
+        self.stats.bytes += size;
+        let place = Place::new(write.first, seed.number, end, size);
+        if write.first != Index(0) {
+            place.encode(write.slot, &mut self.footer);
+        }
+        Ok(place)
+    }
+
+    /// Writes the records that are only in memory.
+    pub(super) fn flush(&mut self) -> Result<(), DiskError> {
+        let news = &self.buffer[self.written..];
+        if !news.is_empty() {
+            let offset = self.current.end - news.len() as u64;
+            let result = self.disk.write_at(&self.file, offset, news);
+            self.is_stalled |= result.is_err();
+            self.remember_failure(result)?;
+            self.written = self.buffer.len();
+        }
+        Ok(())
+    }
+
+    /// Makes all records durable. It fills the last block, so that no later write can damage them.
+    pub(super) fn sync(&mut self) -> Result<(), DiskError> {
+        if self.is_synced() {
+            return Ok(());
+        }
+        let Current {
+            seed, chain, end, ..
+        } = self.current;
+        let (before, block) = (self.buffer.len(), block_of(&self.disk));
+        self.current.chain = append_pad(seed, chain, (end, block), &mut self.buffer);
+        self.current.end += (self.buffer.len() - before) as u64;
+        self.flush()?;
+        let result = self.disk.sync(&self.file);
+        (self.written, self.is_stalled) = (0, result.is_err());
+        self.remember_failure(result)?;
+        self.buffer.clear();
+        self.current.synced = self.current.end;
+        self.stats.syncs += 1;
+        Ok(())
+    }
+
+    /// Records that everything is synced, if it is, and syncs that record if it is the last one.
+    pub(super) fn rest(&mut self, is_last: bool) -> Result<(), DiskError> {
+        let Current {
+            seed, chain, end, ..
+        } = self.current;
+        if !self.is_synced() {
+            return Ok(());
+        }
+        let control = Control {
+            watermark: end,
+            hard_state: None,
+        };
+        let mut record = Vec::new();
+        append_record(seed, chain, Kind::Close, &mut record, |out| {
+            encode_content(&control, None, &[], out);
+        });
+        match self.disk.write_at(&self.file, end, &record) {
+            Ok(()) if is_last => self.disk.sync(&self.file),
+            Ok(()) | Err(DiskError::Full { .. }) => Ok(()),
+            Err(error) => self.remember_failure(Err(error)),
+        }
+    }
+
+    /// Seals the current segment and begins the next one, with `room` bytes after its start record.
+    pub(super) fn rotate(
+        &mut self,
+        start: (Kind, Vec<u8>),
+        room: u64,
+        need: Need,
+    ) -> Result<(), DiskError> {
+        let found = self.check_files();
+        self.remember_failure(found)?;
+        let records = [start];
+        self.make_spare(Beginning::size(&records, block_of(&self.disk)) + room, need)?;
+        self.sync()?;
+        let Current {
+            seed, chain, end, ..
+        } = self.current;
+        let link = Link {
+            previous: seed.number,
+            end,
+            chain,
+        };
+        let footer = |out: &mut Vec<u8>| out.extend_from_slice(&self.footer);
+        let sealed = seal_with(&mut self.disk, &self.file, seed, link, footer);
+        self.remember_failure(sealed)?;
+        let spare = self
+            .spare
+            .take()
+            .unwrap_or_else(|| unreachable!("a spare was just filled"));
+        let header = header_after(&self.segments[self.segments.len() - 1].header, link);
+        let beginning =
+            begin(&mut self.disk, &spare, header, &records).inspect_err(|_| self.drop_spare())?;
+        let named = name_segment(&mut self.disk, header.number);
+        self.remember_failure(named)?;
+        self.file = spare.file;
+        self.segments.push_back(beginning.segment);
+        self.bytes += beginning.segment.header.allocated;
+        self.current = Current::new(&beginning, Summary::default());
+        self.footer.clear();
+        self.stats.segments += 1;
+        Ok(())
+    }
+
+    /// Returns an error if a segment was deleted or moved: no start would accept what is written afterwards.
+    fn check_files(&mut self) -> Result<(), DiskError> {
+        // A failed listing, for example with too many open files, says nothing about the log.
+        let Ok(names) = self.disk.list() else {
+            return Ok(());
+        };
+        let mut found: Vec<u64> = names.iter().filter_map(|it| segment_number(it)).collect();
+        found.sort_unstable();
+        let mut expected = self.segments.iter().map(|it| it.header.number);
+        let missing = expected.find(|number| found.binary_search(number).is_err());
+        missing
+            .map(segment_name)
+            .map_or(Ok(()), |name| Err(DiskError::NotFound { name }))
+    }
+
+    /// Completes a spare for at least `needed` bytes.
+    fn make_spare(&mut self, needed: u64, need: Need) -> Result<(), DiskError> {
+        loop {
+            match self.fill_spare(self.segment_bytes.max(2 * needed), need) {
+                Ok(true) => {}
+                Ok(false) => return Ok(()),
+                Err(DiskError::Full { .. }) if need == Need::Urgent => break,
+                Err(error) => return Err(error),
+            }
+        }
+        // Even a small segment has room for some more votes, if possible.
+        let small = match self.small_spare(needed + self.segment_bytes.min(URGENT_BYTES_MAX) / 4) {
+            Err(DiskError::Full { .. }) => self.small_spare(needed),
+            small => small,
+        };
+        self.spare = Some(small.inspect_err(|_| self.drop_spare())?);
+        Ok(())
+    }
+
+    fn small_spare(&mut self, filled: u64) -> Result<Spare<D::File>, DiskError> {
+        let file = self.disk.create(SPARE_NAME)?;
+        fill(&mut self.disk, &file, filled)?;
+        self.disk.sync(&file)?;
+        Ok(Spare { file, filled })
+    }
+
+    /// Does one step of zero-filling a spare of this size. Returns whether there is more to do.
+    pub(super) fn fill_spare(&mut self, size: u64, need: Need) -> Result<bool, DiskError> {
+        if self.spare_bytes() >= size {
+            return Ok(false);
+        }
+        let more = self.grow_spare(size, need);
+        match &more {
+            Ok(more) => self.is_starved &= *more || need != Need::Ordinary,
+            Err(error) => {
+                self.is_starved |= matches!(error, DiskError::Full { .. });
+                self.drop_spare();
+            }
+        }
+        more
+    }
+
+    fn grow_spare(&mut self, size: u64, need: Need) -> Result<bool, DiskError> {
+        let reserved = if need == Need::Ordinary {
+            2 * self.segment_bytes
+        } else {
+            0
+        };
+        let spare = match &mut self.spare {
+            Some(spare) => spare,
+            None if self
+                .disk
+                .free_bytes()
+                .is_some_and(|free| free < size + reserved) =>
+            {
+                return Err(full());
+            }
+            None => {
+                let file = self.disk.create(SPARE_NAME)?;
+                self.spare.insert(Spare { file, filled: 0 })
+            }
+        };
+        spare.filled = fill_step(&mut self.disk, &spare.file, spare.filled, size)?;
+        if spare.filled >= size {
+            self.disk.sync(&spare.file)?;
+        }
+        Ok(spare.filled < size)
+    }
+
+    /// Removes the spare. A file that could not be removed is overwritten by the next spare.
+    fn drop_spare(&mut self) {
+        self.spare = None;
+        let _ = self.disk.remove(SPARE_NAME);
+    }
+
+    /// Removes the oldest segment durably. It becomes the spare if there is none, unless cleaning needs its space.
+    pub(super) fn remove_oldest(&mut self) -> Result<(), DiskError> {
+        let Header {
+            number, allocated, ..
+        } = self.segments[0].header;
+        let name = segment_name(number);
+        self.open.retain(|(open, _)| *open != number);
+        let is_wanted = self.spare_bytes() < self.segment_bytes
+            && !self.is_starved
+            && allocated == self.segment_bytes;
+        let removed = match is_wanted.then(|| self.disk.open(&name)) {
+            Some(Ok(file)) => recycle(&mut self.disk, file, number, self.segment_bytes)
+                .map(|spare| self.spare = spare),
+            Some(Err(_)) | None => self
+                .disk
+                .remove(&name)
+                .and_then(|()| self.disk.sync_directory()),
+        };
+        self.remember_failure(removed.map_err(no_retry))?;
+        self.segments.pop_front();
+        self.bytes -= allocated;
+        Ok(())
+    }
+
+    /// Reads a record with one call of the disk. Returns `None` if it is damaged.
+    pub(super) fn read(&mut self, place: Place) -> Result<Option<Record>, DiskError> {
+        let (offset, size) = (u64::from(place.offset), u64::from(place.size));
+        let position = self
+            .segments
+            .partition_point(|it| it.header.number < place.segment);
+        let Segment { seed, header } = self.segments[position];
+        let bytes = if offset + size > header.allocated {
+            return Ok(None);
+        } else if seed != self.current.seed {
+            match self.read_sealed(place) {
+                Err(DiskError::NotFound { .. }) => return Ok(None),
+                read => read?,
+            }
+        } else if let Some(start) = offset.checked_sub(self.current.synced) {
+            let start = usize::try_from(start).unwrap_or(usize::MAX);
+            Bytes::copy_from_slice(&self.buffer[start..][..place.size as usize])
+        } else {
+            read_range(&mut self.disk, &self.file, offset, size)?
+        };
+        Ok(read_record(seed, &bytes, offset, offset).ok())
+    }
+
+    fn read_sealed(&mut self, place: Place) -> Result<Bytes, DiskError> {
+        let known = self
+            .open
+            .iter()
+            .position(|(open, _)| *open == place.segment);
+        let file = match known.and_then(|position| self.open.remove(position)) {
+            Some((_, file)) => file,
+            None => self.disk.open(&segment_name(place.segment))?,
+        };
+        let bytes = read_range(
+            &mut self.disk,
+            &file,
+            place.offset.into(),
+            place.size.into(),
+        );
+        if self.open.len() == OPEN_MAX {
+            self.open.pop_front();
+        }
+        self.open.push_back((place.segment, file));
+        bytes
+    }
+
+    /// Marks the log as failed after any error except a full disk: the contents of the disk are unknown then.
+    fn remember_failure(&mut self, result: Result<(), DiskError>) -> Result<(), DiskError> {
+        if let Err(error @ (DiskError::Failed { .. } | DiskError::NotFound { .. })) = &result {
+            self.failed.get_or_insert_with(|| error.clone());
+        }
+        result
+    }
+
+    pub(super) fn check_failed(&self) -> Result<(), DiskError> {
+        self.failed.clone().map_or(Ok(()), Err)
+    }
+}

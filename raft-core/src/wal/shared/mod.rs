@@ -1,0 +1,214 @@
+//! The shared log: the stores of many replicas in one chain of segments, with one sync for all.
+//!
+//! Read first: `docs/shared-log-format.md`.
+//!
+//! Invariant: the newest segment alone says which stores exist, and holds all their state except the contents of
+//! entries. Older segments only supply entries, and only for the slots that this state names.
+
+mod cleaning;
+mod files;
+mod format;
+mod interface;
+mod reading;
+mod recovery;
+mod store;
+mod tasks;
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+use core::fmt;
+
+use crate::action::ReadLog;
+use crate::types::{Boot, GroupId, ReplicaId};
+
+use self::cleaning::Cleaner;
+use self::files::Files;
+use self::format::Head;
+pub use self::interface::{SharedEvent, SharedSpace, SharedTask, SharedWalOptions};
+use self::store::{Store, Usage};
+use self::tasks::Waiting;
+use super::{Disk, DiskError, WalStats};
+
+/// The log of all replicas of a host.
+///
+/// [`push`](Self::push) any number of tasks, then call [`sync`](Self::sync) and [`maintain`](Self::maintain), and pass
+/// their events on. Repeat that at once while [`has_work`](Self::has_work) or `maintain` returns true, and from time to
+/// time while [`is_full`](Self::is_full) does.
+pub struct SharedWal<D: Disk> {
+    files: Files<D>,
+    options: SharedWalOptions,
+    head: Head,
+    stores: BTreeMap<GroupId, Box<Store>>,
+    usage: Usage,
+    /// Size of the records in the places of all stores.
+    retained: u64,
+    tasks: VecDeque<(ReplicaId, SharedTask)>,
+    reads: VecDeque<(ReplicaId, ReadLog)>,
+    /// The replicas whose tasks wait for space, or that have not yet been told that there is space again.
+    waiting: BTreeMap<ReplicaId, Waiting>,
+    /// Whether space was freed since the waiting tasks were last tried.
+    is_freed: bool,
+    /// Events that are true after the next sync.
+    unsynced: Vec<SharedEvent>,
+    /// Events that need no sync.
+    notices: Vec<SharedEvent>,
+    cleaner: Cleaner,
+}
+
+impl<D: Disk> SharedWal<D> {
+    /// Returns the number of this start, which is part of the id of every replica.
+    pub const fn boot(&self) -> Boot {
+        self.head.boot
+    }
+
+    /// Queues a task. For [`SharedTask::Open`], only the group in the id counts. Tasks of a replica that does not exist are
+    /// ignored.
+    pub fn push(&mut self, id: ReplicaId, task: SharedTask) {
+        self.tasks.push_back((id, task));
+    }
+
+    /// Writes all tasks that have space to the disk, without a sync.
+    ///
+    /// # Errors
+    ///
+    /// As [`SharedWal::sync`].
+    ///
+    /// # Panics
+    ///
+    /// As [`SharedWal::sync`].
+    pub fn write(&mut self) -> Result<(), DiskError> {
+        self.files.check_failed()?;
+        self.perform_all()?;
+        unless_full(self.files.flush()).map(drop)
+    }
+
+    /// Makes all tasks that have space durable with one sync, and answers some reads.
+    ///
+    /// # Errors
+    ///
+    /// The error of the disk; a full disk causes events instead. No task is lost, and the call may be repeated unless
+    /// [`SharedWal::has_failed`]. The events that were added are valid.
+    ///
+    /// # Panics
+    ///
+    /// If a task does not fit its store: a write that leaves a gap or lowers the term, a compaction that no snapshot
+    /// covers, or a new store with entries.
+    pub fn sync(&mut self, events: &mut Vec<SharedEvent>) -> Result<(), DiskError> {
+        self.files.check_failed()?;
+        let before = self.position();
+        self.perform_all()?;
+        let has_news = self.position() != before;
+        if unless_full(self.files.sync())?.is_some() {
+            events.append(&mut self.unsynced);
+            self.report_available();
+        } else {
+            self.report_stall();
+        }
+        if has_news {
+            self.earn(before);
+        }
+        self.ask_for_room(has_news);
+        events.append(&mut self.notices);
+        self.answer_reads(events)
+    }
+
+    /// Does one short step of preparing the next segment or of cleaning. Returns whether there is more to do at once.
+    ///
+    /// # Errors
+    ///
+    /// As [`SharedWal::sync`].
+    pub fn maintain(&mut self, events: &mut Vec<SharedEvent>) -> Result<bool, DiskError> {
+        self.files.check_failed()?;
+        let more = self.tidy();
+        events.append(&mut self.notices);
+        more
+    }
+
+    /// Returns whether [`SharedWal::sync`] and [`SharedWal::maintain`] can make progress now.
+    pub fn has_work(&self) -> bool {
+        let can_sync =
+            !self.files.is_stalled && (!self.files.is_synced() || !self.unsynced.is_empty());
+        let can_retry = self.is_freed && !self.waiting.is_empty();
+        can_sync
+            || can_retry
+            || !self.tasks.is_empty()
+            || !self.reads.is_empty()
+            || !self.notices.is_empty()
+    }
+
+    /// Returns whether some replica waits for space.
+    pub fn is_full(&self) -> bool {
+        self.files.is_stalled || !self.waiting.is_empty()
+    }
+
+    /// Records on the disk that everything is synced, if it is. See [`Wal::rest`](super::Wal::rest).
+    ///
+    /// # Errors
+    ///
+    /// The error of the disk, after which the log refuses all operations. A full disk is not an error.
+    pub fn rest(&mut self) -> Result<(), DiskError> {
+        self.files.check_failed()?;
+        self.files.rest(false)
+    }
+
+    /// Closes the log: syncs all tasks that have space and records that they are synced.
+    ///
+    /// # Errors
+    ///
+    /// The error of the disk; everything that was synced before stays.
+    pub fn close(mut self) -> Result<(), DiskError> {
+        self.write()?;
+        self.files.sync()?;
+        self.files.rest(true)
+    }
+
+    /// Returns whether the log refuses all operations because the contents of the disk are unknown. A restart recovers
+    /// the log.
+    pub const fn has_failed(&self) -> bool {
+        self.files.failed.is_some()
+    }
+
+    /// Returns the counters of this log since it was opened.
+    pub const fn stats(&self) -> WalStats {
+        self.files.stats
+    }
+
+    /// Returns the space that the log takes.
+    pub fn space(&self) -> SharedSpace {
+        SharedSpace {
+            file_bytes: self.files.bytes + self.files.spare_bytes(),
+            retained_bytes: self.retained,
+            copied_bytes: self.cleaner.copied,
+        }
+    }
+
+    /// Returns the segment and the offset of the next record.
+    const fn position(&self) -> (u64, u64) {
+        (self.files.current.seed.number, self.files.current.end)
+    }
+
+    /// Returns the store of a replica, and never that of its successor.
+    fn store(&self, id: ReplicaId) -> Option<&Store> {
+        let store = self.stores.get(&id.group)?;
+        (store.id(self.head.boot) == id).then_some(store)
+    }
+}
+
+impl<D: Disk> fmt::Debug for SharedWal<D> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("SharedWal");
+        fields
+            .field("boot", &self.head.boot)
+            .field("stores", &self.stores.len());
+        fields.field("space", &self.space()).finish_non_exhaustive()
+    }
+}
+
+/// Turns the error for a full disk into `None`.
+fn unless_full<T>(result: Result<T, DiskError>) -> Result<Option<T>, DiskError> {
+    match result {
+        Err(DiskError::Full { .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}

@@ -1,0 +1,304 @@
+//! The shared log on a disk that loses unsynced data, tears writes, fills up and loses power.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::wildcard_enum_match_arm,
+    clippy::cast_possible_truncation,
+    reason = "a test may panic, and handles only the cases that it checks"
+)]
+
+mod model;
+
+use raft_core::wal::{RecoveryError, SharedEvent, SharedTask, SharedWal, Wal, WalOptions};
+use raft_core::{
+    ClusterId, Configuration, GroupId, Identity, Index, Member, NodeId, Restored, StorageId,
+};
+use raft_sim::MemoryDisk;
+
+use self::model::{Dice, Host, SEGMENT, new_disk, options};
+
+const IDENTITY: Identity = Identity {
+    group: GroupId(0),
+    cluster: ClusterId(9),
+    member: Member {
+        node: NodeId(1),
+        store: StorageId(5),
+    },
+};
+
+fn host_of(disk: &MemoryDisk, segments: u64, groups: u64) -> Host {
+    let mut host = Host::start(disk, segments).unwrap();
+    (0..groups).for_each(|group| host.open(group));
+    host.settle();
+    host
+}
+
+fn contents(disk: &MemoryDisk) -> Vec<(Option<Vec<u8>>, String)> {
+    let names = disk.names().into_iter();
+    names.map(|name| (disk.file(&name), name)).collect()
+}
+
+/// Each life ends after a random number of operations of the disk, some of them during recovery.
+#[test]
+fn acknowledged_tasks_of_all_replicas_survive_every_crash() {
+    let wanted = std::env::var("RAFT_CRASH_IMAGES").map_or(2_000, |it| it.parse().unwrap());
+    let (mut images, mut copied) = (0_u64, 0);
+    for seed in 0.. {
+        let (disk, mut dice) = (new_disk(), Dice(seed));
+        if seed % 2 == 0 {
+            disk.set_block_bytes(512 << (1 + dice.below(3)));
+        }
+        disk.set_late(seed % 3 == 0);
+        let mut host = Host::start(&disk, 8).unwrap();
+        for _ in 0..20 {
+            disk.turn_off_after(disk.operations() + dice.below(120));
+            let capacity = (dice.below(4) == 0).then(|| disk.used() + dice.below(3 * SEGMENT));
+            disk.set_capacity(capacity);
+            for _ in 0..60 {
+                (0..dice.below(8)).for_each(|_| host.act(&mut dice));
+                if host.round().is_err() || (dice.below(4) == 0 && host.wal.rest().is_err()) {
+                    break;
+                }
+            }
+            copied += host.wal.space().copied_bytes;
+            disk.set_capacity(None);
+            for pattern in [0, u64::MAX, dice.0, !dice.0] {
+                let image = disk.image();
+                image.lose_power(pattern);
+                image.turn_off_after(image.operations() + dice.below(12));
+                drop(SharedWal::recover(image.clone(), options(8)));
+                image.lose_power(dice.0);
+                host.check(&Host::start(&image, 8).unwrap());
+            }
+            // If only the process ends, what the next one finds must survive a power failure.
+            if dice.below(2) == 0 {
+                disk.lose_power(dice.0);
+            }
+            disk.turn_off_after(u64::MAX);
+            let next = Host::start(&disk, 8).unwrap();
+            host.check(&next);
+            host = next;
+            images += 5;
+        }
+        if images >= wanted {
+            break;
+        }
+    }
+    println!("{images} images, {copied} bytes copied");
+    assert!(copied > 0);
+}
+
+#[test]
+fn a_flipped_bit_is_reported_or_harmless() {
+    let disk = new_disk();
+    let mut host = host_of(&disk, 64, 2);
+    for round in 0..20 {
+        host.append(round % 2, round % 3, 2, 200);
+        host.settle();
+    }
+    let Host { wal, stores, .. } = host;
+    wal.close().unwrap();
+    // The long variant flips every bit.
+    let step = if std::env::var_os("RAFT_CRASH_IMAGES").is_some() {
+        1
+    } else {
+        67
+    };
+    let (mut refused, mut halted) = (0, 0);
+    for (bytes, name) in contents(&disk) {
+        for bit in (0..bytes.unwrap().len() as u64 * 8).step_by(step) {
+            let image = disk.image();
+            image.flip(&name, bit);
+            let before = image.operations();
+            let Ok(next) = Host::start(&image, 64) else {
+                assert_eq!(image.operations(), before);
+                refused += 1;
+                continue;
+            };
+            assert!(next.damaged.len() <= 1);
+            let mut expected = stores.clone();
+            for (group, from) in &next.damaged {
+                expected
+                    .get_mut(group)
+                    .unwrap()
+                    .log
+                    .retain(|it| it.id.index < *from);
+                halted += 1;
+            }
+            assert_eq!(next.stores, expected, "bit {bit} of {name}");
+        }
+    }
+    assert!(refused > 0 && halted > 0);
+}
+
+/// Group 0 never compacts, ten groups are idle, and the others compact only when they are asked.
+#[test]
+fn space_and_copies_are_bounded_however_groups_lag() {
+    for burst in [1, 10, 60] {
+        let (disk, mut dice) = (new_disk(), Dice(burst));
+        let (mut host, limit) = (host_of(&disk, 32, 15), 32 * SEGMENT);
+        (5..15).for_each(|group| host.append(group, 0, 3, 300));
+        let mut written = 0;
+        for _ in 0..6_000 / burst {
+            for _ in 0..burst {
+                let group = dice.below(5);
+                if !host.full.contains(&group) {
+                    host.append(group, 0, 1, 400);
+                    written += 1;
+                }
+            }
+            host.round().unwrap();
+            let asked = std::mem::take(&mut host.asked);
+            asked.range(1..).for_each(|group| host.compact(*group, 0));
+            assert!(
+                disk.used() <= limit * 3 / 2 + 3 * SEGMENT,
+                "{}",
+                disk.used()
+            );
+            assert!(host.wal.space().retained_bytes <= limit / 2 + SEGMENT);
+        }
+        host.settle();
+        let (space, stats) = (host.wal.space(), host.wal.stats());
+        assert_eq!(space.file_bytes, disk.used());
+        assert!(written > 3_500 && host.full.contains(&0), "{written}");
+        assert!(
+            (1..=stats.bytes / 2).contains(&space.copied_bytes),
+            "{space:?} {stats:?}"
+        );
+        host.check(&Host::start(&disk, 32).unwrap());
+    }
+}
+
+#[test]
+fn a_full_disk_allows_votes_and_deletions_and_is_cleaned() {
+    for late in [false, true] {
+        let disk = new_disk();
+        disk.set_late(late);
+        disk.set_capacity(Some(12 * SEGMENT));
+        let mut host = host_of(&disk, 1_000, 3);
+        host.append(2, 0, 1, 100);
+        let fills = |_| {
+            host.append(0, 0, 1, 3_000);
+            host.settle();
+            host.wal.is_full()
+        };
+        assert!((0..100).any(fills));
+        assert_eq!(host.full, [0].into());
+        host.vote(1);
+        host.settle();
+        assert!(host.is_durable(1));
+        assert!(!host.is_durable(0));
+        assert!(host.asked.contains(&0));
+        host.delete(0);
+        host.settle();
+        assert!(host.is_durable(0) && !host.wal.is_full());
+        for _ in 0..5 {
+            host.append(1, 0, 1, 3_000);
+            host.settle();
+        }
+        assert!(host.is_durable(1) && host.wal.space().copied_bytes > 0);
+        host.check(&Host::start(&disk, 1_000).unwrap());
+    }
+}
+
+#[test]
+fn cleaning_passes_a_damaged_record_and_keeps_it_damaged() {
+    let disk = new_disk();
+    let mut host = host_of(&disk, 4, 2);
+    host.append(0, 0, 1, 100);
+    host.append(0, 0, 1, 333);
+    host.settle();
+    let (bytes, name) = contents(&disk)
+        .into_iter()
+        .rfind(|it| it.1.ends_with(".wal"))
+        .unwrap();
+    let record = &host.stores[&0].log[1].payload;
+    let raft_core::Payload::Command(command) = record else {
+        panic!()
+    };
+    let at = bytes
+        .unwrap()
+        .windows(command.len())
+        .position(|it| it == command);
+    disk.flip(&name, at.unwrap() as u64 * 8);
+    for _ in 0..40 {
+        host.append(1, 0, 1, 2_000);
+        host.compact(1, 0);
+        host.settle();
+    }
+    assert!(!disk.names().contains(&name));
+    assert_eq!(
+        Host::start(&disk, 4).unwrap().damaged,
+        [(0, Index(2))].into()
+    );
+}
+
+#[test]
+fn a_missing_segment_refuses_the_start() {
+    let disk = new_disk();
+    let mut host = host_of(&disk, 64, 1);
+    for _ in 0..8 {
+        host.append(0, 0, 1, 3_000);
+        host.settle();
+    }
+    let names: Vec<String> = disk
+        .names()
+        .into_iter()
+        .filter(|it| it.ends_with(".wal"))
+        .collect();
+    for name in &names[..names.len() - 1] {
+        let mut image = disk.image();
+        raft_core::wal::Disk::remove(&mut image, name).unwrap();
+        let error = SharedWal::recover(image, options(64)).unwrap_err();
+        assert!(matches!(error, RecoveryError::Damaged { file, .. } if file == *name));
+    }
+}
+
+#[test]
+fn writes_of_all_replicas_share_one_sync_and_one_event_each() {
+    let disk = new_disk();
+    let mut host = host_of(&disk, 64, 10);
+    (0..30).for_each(|task| host.append(task % 10, 0, 1, 0));
+    let (before, mut events) = (disk.syncs(), Vec::new());
+    host.wal.sync(&mut events).unwrap();
+    host.wal.sync(&mut events).unwrap();
+    assert_eq!((disk.syncs() - before, events.len()), (1, 10));
+}
+
+#[test]
+fn tasks_of_a_deleted_replica_do_not_reach_its_successor() {
+    let disk = new_disk();
+    let mut host = host_of(&disk, 64, 1);
+    let former = host.id(0);
+    host.delete(0);
+    host.settle();
+    host.open(0);
+    host.settle();
+    host.wal.push(former, SharedTask::Delete);
+    let second = Box::new(Restored::new(IDENTITY, Configuration::default()));
+    host.wal.push(former, SharedTask::Open(second));
+    let mut events = Vec::new();
+    host.wal.sync(&mut events).unwrap();
+    assert!(matches!(events[..], [SharedEvent::Refused(IDENTITY)]));
+    host.check(&Host::start(&disk, 64).unwrap());
+}
+
+#[test]
+fn each_kind_of_log_refuses_the_other() {
+    let (mut host, mut server) = (new_disk(), MemoryDisk::new());
+    Wal::create(&mut server, IDENTITY, &Configuration::default()).unwrap();
+    let before = (contents(&host), contents(&server));
+    let error = Wal::recover(host.clone(), WalOptions::default()).unwrap_err();
+    assert!(matches!(error, RecoveryError::Version { version: 2, .. }));
+    assert!(
+        error
+            .to_string()
+            .contains("format 2 is the shared log of a host")
+    );
+    let error = SharedWal::recover(server.clone(), options(8)).unwrap_err();
+    assert!(matches!(error, RecoveryError::Version { version: 1, .. }));
+    assert!(error.to_string().contains("expected format 2"));
+    assert_eq!(SharedWal::peek(&mut server), Err(error));
+    assert_eq!(SharedWal::peek(&mut host), Ok((NodeId(1), ClusterId(7))));
+    assert_eq!((contents(&host), contents(&server)), before);
+}
