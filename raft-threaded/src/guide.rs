@@ -5,6 +5,7 @@
 //! | How do I replicate my own state machine? | [`embedding`] |
 //! | How do programs learn of changes at once? | [`watching`] |
 //! | What happens if my code panics, fails or hangs? | [`failures`] |
+//! | How do I run and operate thousands of groups in one process? | [`hosts`] |
 //! | What do nodes need, and what to do after a failure? | [`operations`] |
 //! | What do the health checks, metrics and log messages mean? | [`monitoring`] |
 //! | How do I restart, upgrade, repair, back up or change a cluster, step by step? | [`procedures`] |
@@ -29,6 +30,11 @@ pub mod watching {}
 
 #[doc = include_str!("../docs/failures.md")]
 pub mod failures {}
+
+/// [monitoring]: monitoring#hosts
+#[doc = ""]
+#[doc = include_str!("../docs/hosts.md")]
+pub mod hosts {}
 
 /// [administration]: embedding#administration
 /// [monitoring]: monitoring

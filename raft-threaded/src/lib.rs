@@ -60,6 +60,7 @@
 //! | learn of changes | [`Client::watch`], [`RemoteClient::watch`], [`Watch`] |
 //! | operate a cluster from another process | [`RemoteAdmin`] |
 //! | add a node | [`init_joiner`], [`Joiner`] |
+//! | run many groups in one process | [`Host`], [`init_host`], [`HostOptions`], [`HostStatus`] |
 //! | test without sockets and files | [`Network`] |
 //!
 //! Only authors of a transport need [`custom_transport`].
@@ -104,8 +105,9 @@
 //! | `bin/raft-kv/` | the program: its arguments and commands |
 //! | `kv/` | the key-value server for Redis clients; `kv/store/` has all code that can make its replicas differ |
 //! | `remote/` | clients in other processes, and their port |
+//! | `host/` | starting and stopping hosts, and requests to them |
 //! | `server/` | starting and stopping servers, clients in the same process, metrics |
-//! | `runtime/` | the main loop (`host/`), the state of a replica (`group/`), log lines and the status (`report/`) |
+//! | `runtime/` | the main loop (`main_loop/`), the replica of a server (`single/`) or those of a host (`hosted/`), the clients of a replica (`group/`), log lines and the status (`report/`) |
 //! | `transport/` | messages between nodes: over TCP, in one process, or by a custom transport |
 //! | `storage/` | disks, data folders, and the threads that write the log and snapshots |
 //! | `net/` | sockets, name lookup, TLS and passwords |
@@ -130,6 +132,7 @@
 mod base;
 #[cfg(any(doc, doctest))]
 pub mod guide;
+mod host;
 #[cfg(feature = "raft-kv")]
 pub mod kv;
 mod net;
@@ -165,6 +168,9 @@ pub mod resp {
 pub use self::custom_transport::{
     Courier, FrameError, Hello, HelloError, Introduction, Mailbox, Opening,
 };
+pub use self::host::Host;
+pub use self::host::options::HostOptions;
+pub use self::host::start::init_host;
 pub use self::net::password::{Password, PasswordError};
 #[cfg(feature = "tls")]
 pub use self::net::tls::TlsOptions;
@@ -201,6 +207,8 @@ pub use self::types::address::{
     parse_address, parse_listen_address, parse_node_id, parse_nodes,
 };
 pub use self::types::error::{ClientError, JoinerError, SalvageError, StartError, StopError};
+pub use self::types::host_error::HostError;
+pub use self::types::host_status::{GroupStatus, HostStatus, LinkStatus, Trouble};
 pub use self::types::log_stats::SyncTimes;
 pub use self::types::membership::MoveError;
 pub use self::types::membership::{Alone, Force, Joiner, Part};

@@ -142,6 +142,13 @@ impl<S: StateMachine> Groups<S> {
         Some(&mut self.slots[place].replica)
     }
 
+    /// Returns a replica without queueing it for a drain, to take results such as [`Replica::take_panic`]. After an input or
+    /// a request, call [`Groups::replica_mut`] as well.
+    pub fn replica_after_drain(&mut self, id: ReplicaId) -> Option<&mut Replica<S>> {
+        let place = self.slots.of(id)?;
+        Some(&mut self.slots[place].replica)
+    }
+
     /// Returns the counters of this host.
     #[must_use]
     pub fn status(&self) -> GroupsStatus {

@@ -108,6 +108,12 @@ impl<'a> Status<'a> {
             .map(move |(member, peer)| (member, peer.contact(now), peer.disk))
     }
 
+    /// Returns the time of the node's last input, to which [`Status::contacts`] refers.
+    #[must_use]
+    pub const fn at(&self) -> Time {
+        self.now
+    }
+
     /// Returns whether the log has a configuration with this node. If the latest one is without it, the node was removed;
     /// otherwise it has not received the entry yet that adds it.
     #[must_use]

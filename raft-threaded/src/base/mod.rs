@@ -9,6 +9,7 @@ pub(crate) mod inbox;
 mod inbox_tests;
 pub(crate) mod log_limit;
 pub(crate) mod mutex;
+pub(crate) mod pool;
 pub(crate) mod process;
 pub(crate) mod random;
 pub(crate) mod request_map;

@@ -46,8 +46,15 @@ impl<W> RequestMap<W> {
         }
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.late.is_empty() && self.early.is_empty()
+    }
+
     /// Adds a client. Its request id must be greater than all before.
     pub(crate) fn insert(&mut self, request: RequestId, waiter: W) {
+        if self.late.is_empty() {
+            self.first = self.first.max(request.0);
+        }
         while self.place(request).is_some_and(|place| place >= PLACES) {
             match self.late.pop_front() {
                 Some(Some(waiter)) => drop(self.early.insert(RequestId(self.first), waiter)),

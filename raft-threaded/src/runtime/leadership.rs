@@ -158,6 +158,10 @@ impl Subscribers {
         self.all.push(subscriber);
     }
 
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
     /// Reports the present state to all receivers. Call this before messages are sent, because the leader gives up its
     /// token together with the message that lets another node take over.
     pub(crate) fn report<S: StateMachine>(&mut self, now: Time, replica: &Replica<S>) {

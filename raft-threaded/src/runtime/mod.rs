@@ -1,12 +1,15 @@
-//! The threads that drive a replica. The first page of the crate lists them.
+//! The threads that drive replicas. The first page of the crate lists them.
 //!
-//! [`host`] owns what a server has once, [`group`] what belongs to its replica, and [`report`] only reports. Only a group is
-//! generic over the state machine. [`front`] and [`request`] are the extension point for client protocols.
+//! [`main_loop`] owns what a process has once. It drives either the [`single`] replica of a server, or the [`hosted`] ones of
+//! a host. [`group`] has what belongs to each replica in both cases, and [`report`] only reports. [`front`] and [`request`]
+//! are the extension point for client protocols.
 
 pub(crate) mod front;
 pub(crate) mod group;
-pub(crate) mod host;
+pub(crate) mod hosted;
 pub(crate) mod leadership;
+pub(crate) mod main_loop;
 pub(crate) mod report;
 pub(crate) mod request;
 pub(crate) mod resources;
+pub(crate) mod single;

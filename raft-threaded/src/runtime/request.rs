@@ -44,7 +44,7 @@ pub(crate) enum Answer<R> {
 }
 
 /// A generator of unique request ids.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RequestIds(u64);
 
 impl RequestIds {
@@ -146,7 +146,7 @@ impl MemberOp {
     }
 
     /// Returns the new addresses of members.
-    pub(super) fn addresses_mut(&mut self) -> Vec<&mut String> {
+    pub(crate) fn addresses_mut(&mut self) -> Vec<&mut String> {
         match self {
             Self::Attach { joiners, .. } => joiners.iter_mut().map(|j| &mut j.address).collect(),
             Self::Move { to, .. } => vec![&mut to.address],

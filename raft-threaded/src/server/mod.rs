@@ -9,7 +9,7 @@ pub(crate) mod feed;
 pub(crate) mod metrics;
 pub(crate) mod network;
 pub(crate) mod ports;
-mod start;
+pub(crate) mod start;
 
 use std::fmt;
 use std::io;
@@ -37,10 +37,11 @@ use crate::net::stream::Security;
 use crate::net::tls::TlsOptions;
 use crate::runtime::front::{Front, NoFront};
 use crate::runtime::group::calls::Call;
-use crate::runtime::host::io::Io;
-use crate::runtime::host::threads::{self, Threads};
-use crate::runtime::host::{Host, TCP_TOKENS};
-use crate::runtime::leadership::{LeadershipEvents, reports};
+use crate::runtime::leadership::LeadershipEvents;
+use crate::runtime::main_loop::io::Io;
+use crate::runtime::main_loop::threads::{self, Threads};
+use crate::runtime::main_loop::{MainLoop, TCP_TOKENS};
+use crate::runtime::report::recorder::Recorder;
 use crate::runtime::request::Setting;
 use crate::runtime::resources::Resources;
 use crate::server::client::Client;
@@ -230,7 +231,7 @@ where
         let jobs_waiting = options.node.inflight_persists_max as usize + 1_024;
         let (jobs, jobs_taken) = crossbeam_channel::bounded(jobs_waiting);
         let resources = Resources::watch(
-            options.data,
+            options.data.clone(),
             options.log.segment_bytes,
             security.clone(),
             front.unused_passwords(),
@@ -239,12 +240,13 @@ where
         let (node, served) = ((options.node, restored), (machine, front));
         let (group, handle, SnapshotThreads { threads, ended }) =
             start_group(node, served, store, &wakeup, None)?;
-        let io = Io::new(registry, transport, resources);
-        let host = Host::new(io, (Box::new(jobs), log_events), group, &wakeup);
+        let mut io = Io::new(registry, transport, resources);
+        io.recorder = Recorder::start(options.data, identity.member.node);
+        let main_loop = MainLoop::new(io, (Box::new(jobs), log_events), group, &wakeup);
         let write = move || writer::run(LogWork::new(wal, log_outlet, ended), &jobs_taken);
         let log =
             spawn("raft-log", write).map_err(StartError::system("cannot start the log thread"))?;
-        let (ended, driving) = threads::start(host, poll, wakeup, &options.node, locked)
+        let (ended, driving) = threads::start(main_loop, poll, wakeup, &options.node, locked)
             .map_err(StartError::system("cannot start the replica thread"))?;
         let replica = Driver {
             ended,
@@ -362,10 +364,7 @@ where
     /// [The guide](crate::guide::embedding) says what a token guarantees.
     #[must_use]
     pub fn leadership(&self) -> LeadershipEvents {
-        let (subscriber, mut events) = reports();
-        events.service = self.handle.calls.service();
-        self.handle.calls.send(Call::ReportLeadership(subscriber));
-        events
+        self.client().requests.leadership()
     }
 
     /// Returns a function that stops the server from another thread, for example from a signal handler's, while this
@@ -494,7 +493,7 @@ impl<S: StateMachine> Drop for Server<S> {
 }
 
 /// Returns the length limit of a message: its entries and some overhead.
-fn frame_bytes_max(options: &Options) -> u64 {
+pub(crate) fn frame_bytes_max(options: &Options) -> u64 {
     options.append_bytes_max.max(options.command_bytes_max) + (8 << 20)
 }
 

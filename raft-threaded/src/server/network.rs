@@ -14,9 +14,9 @@ use crate::base::random::random;
 use crate::base::serving::{Service, WOULD_DEADLOCK};
 use crate::base::threads::spawn;
 use crate::runtime::front::NoFront;
-use crate::runtime::host::Host;
-use crate::runtime::host::io::Io;
-use crate::runtime::host::shared::{Entry, SharedThread};
+use crate::runtime::main_loop::MainLoop;
+use crate::runtime::main_loop::io::Io;
+use crate::runtime::main_loop::shared::{Entry, SharedThread};
 use crate::runtime::resources::Resources;
 use crate::server::ports::Ports;
 use crate::server::start::{LOG_EVENTS_WAITING, poller, start_group, versions};
@@ -222,10 +222,13 @@ impl Network {
         let (log_outlet, log_events) = inbox::silent(LOG_EVENTS_WAITING);
         let log = Box::new(InlineLog::new(LogWork::new(wal, log_outlet, ended)));
         let io = Io::new(registry, Box::new(port), Resources::default());
-        let host = Host::new(io, (log, log_events), group, wakeup);
+        let main_loop = MainLoop::new(io, (log, log_events), group, wakeup);
         let (ends, ended) = crossbeam_channel::bounded(1);
-        let host = Box::new(host);
-        self.shared.admit(Entry { host, ended: ends });
+        let main_loop = Box::new(main_loop);
+        self.shared.admit(Entry {
+            main_loop,
+            ended: ends,
+        });
         Ok(Server {
             identity,
             handle,

@@ -8,14 +8,15 @@ use raft_core::wal::Disk;
 use raft_core::{Options, Restored, Versions};
 use tracing::info;
 
-use crate::base::inbox::{Outlet, Wakeup};
+use crate::base::inbox::Wakeup;
 use crate::base::random::random;
 use crate::runtime::front::Front;
-use crate::runtime::group::calls::Call;
-use crate::runtime::group::{Group, Hosted};
-use crate::runtime::host::WAKER;
-use crate::runtime::host::io::AnyGroup;
-use crate::runtime::host::shared::SharedThread;
+use crate::runtime::group::Hosted;
+use crate::runtime::group::calls::CallOutlet;
+use crate::runtime::main_loop::WAKER;
+use crate::runtime::main_loop::io::AnyGroup;
+use crate::runtime::main_loop::shared::SharedThread;
+use crate::runtime::single::Single;
 use crate::server::feed::Feed;
 use crate::server::ports::Counts;
 use crate::storage::snapshots::{AbortableStore, SnapshotThreads, SnapshotWorkers};
@@ -26,7 +27,7 @@ pub(crate) const LOG_EVENTS_WAITING: usize = 1_024;
 
 /// The client's side of a server.
 pub(crate) struct ServerHandle<S: StateMachine> {
-    pub(crate) calls: Outlet<Call<S>>,
+    pub(crate) calls: CallOutlet<S>,
     /// The thread whose servers clients can drive, if any.
     pub(crate) shared: Option<Arc<SharedThread>>,
     /// Counters of the ports for clients in other processes.
@@ -79,9 +80,9 @@ pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Se
         .map_err(StartError::system("cannot start the snapshot threads"))?;
     // Servers that share a thread could not go on during a call.
     let has_threads = shared.is_none();
-    let group = || Group::new((options, restored), served, snapshots, wakeup, has_threads);
+    let group = || Single::new((options, restored), served, snapshots, wakeup, has_threads);
     let group = MachineFailure::catch("StateMachine", group).map_err(StartError::from);
-    let group = match group.and_then(|group| Ok(group?)) {
+    let (group, calls) = match group.and_then(|group| Ok(group?)) {
         Ok(group) => group,
         Err(error) => {
             // The threads keep the data folder locked, which would fail the next start.
@@ -90,7 +91,7 @@ pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Se
         }
     };
     let handle = ServerHandle {
-        calls: group.outlet.clone(),
+        calls,
         shared,
         counts: Arc::default(),
         feed: Arc::default(),

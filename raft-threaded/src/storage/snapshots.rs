@@ -71,6 +71,27 @@ impl<D: Disk> AbortableStore<D> {
     }
 }
 
+/// The snapshots of which backups are being made, with the time of the last request for each.
+#[derive(Debug, Default)]
+pub(crate) struct Copied(BTreeMap<EntryId, Time>);
+
+impl Copied {
+    /// Notes a request for a part of a backup, or exempts the snapshots of backups from a removal.
+    pub(crate) fn follow<I>(&mut self, now: Time, work: &mut Work<I>) {
+        if let Work::Copy(_, id, _) = work {
+            self.0.insert(*id, now);
+        } else if let Work::Job(SnapshotJob::Retain(keep)) = work {
+            keep.extend(self.present(now));
+        }
+    }
+
+    /// Returns the snapshots that have to be kept.
+    pub(crate) fn present(&mut self, now: Time) -> impl Iterator<Item = EntryId> {
+        self.0.retain(|_, asked| now < *asked + COPIED_KEPT);
+        self.0.keys().copied()
+    }
+}
+
 /// The handle to the snapshot threads, which end when it is dropped.
 #[derive(Debug)]
 pub(crate) struct SnapshotWorkers<I> {
@@ -79,8 +100,7 @@ pub(crate) struct SnapshotWorkers<I> {
     /// For reading chunks that are sent to peers.
     reads: Option<Sender<Work<I>>>,
     pub(crate) events: Inbox<SnapshotEvent<I>>,
-    /// Snapshots of which backups are being made, with the time of the last request for each.
-    copied: BTreeMap<EntryId, Time>,
+    copied: Copied,
     ending: Arc<AtomicBool>,
 }
 
@@ -120,7 +140,7 @@ impl<I: Image> SnapshotWorkers<I> {
             jobs,
             reads,
             events,
-            copied: BTreeMap::new(),
+            copied: Copied::default(),
             ending,
         };
         Ok((snapshots, SnapshotThreads { threads, ended }))
@@ -128,12 +148,7 @@ impl<I: Image> SnapshotWorkers<I> {
 
     /// Queues a job. Returns false if the thread has panicked. After [`SnapshotWorkers::end`] the job is dropped.
     pub(crate) fn queue(&mut self, now: Time, mut work: Work<I>) -> bool {
-        if let Work::Copy(_, id, _) = work {
-            self.copied.insert(id, now);
-        } else if let Work::Job(SnapshotJob::Retain(keep)) = &mut work {
-            self.copied.retain(|_, asked| now < *asked + COPIED_KEPT);
-            keep.extend(self.copied.keys());
-        }
+        self.copied.follow(now, &mut work);
         let is_read = matches!(work, Work::Job(SnapshotJob::Read(_)) | Work::Copy(..));
         let jobs = if is_read { &self.reads } else { &self.jobs };
         jobs.as_ref().is_none_or(|jobs| jobs.send(work).is_ok())
@@ -167,17 +182,12 @@ fn run<I: Image, D: Disk>(
         if ending.load(Ordering::SeqCst) {
             break;
         }
-        let (used, method) = match &job {
-            Work::Job(SnapshotJob::Take(meta, _)) => (ImageUse::Take(meta.id), "Image::write"),
-            Work::Job(SnapshotJob::Restore(id)) => (ImageUse::Restore(*id), "Image::read"),
-            Work::Job(SnapshotJob::Hash(_)) => (ImageUse::Hash, "Image::drop"),
-            Work::Job(_) | Work::Copy(..) => (ImageUse::None, ""),
-        };
-        let event = MachineFailure::catch(method, || carry_out(&mut store, &mut told, job, ending));
-        if let (Err(_), ImageUse::Take(id)) = (&event, &used) {
-            store.abandon(*id);
+        let event = perform(&mut store, job, ending);
+        if let Some(SnapshotEvent::Done(done)) = &event {
+            tell(&mut told, done);
+        } else if let Some(SnapshotEvent::Copied(_, _, Err(failure))) = &event {
+            tell_unreadable(&mut told, failure);
         }
-        let event = event.unwrap_or_else(|panic| Some(SnapshotEvent::Panicked(used, panic)));
         // The replica thread may be waiting for this thread to end instead of receiving events.
         if event.is_none_or(|event| !events.send_until(event, || ending.load(Ordering::SeqCst))) {
             break;
@@ -185,10 +195,27 @@ fn run<I: Image, D: Disk>(
     }
 }
 
-/// Returns `None` if the server stops in the meantime.
+/// Does one job, and catches a panic of the program's code. Returns `None` if the replica stops in the meantime.
+pub(crate) fn perform<I: Image, D: Disk>(
+    store: &mut SnapshotStore<D>,
+    job: Work<I>,
+    ending: &AtomicBool,
+) -> Option<SnapshotEvent<I>> {
+    let (used, method) = match &job {
+        Work::Job(SnapshotJob::Take(meta, _)) => (ImageUse::Take(meta.id), "Image::write"),
+        Work::Job(SnapshotJob::Restore(id)) => (ImageUse::Restore(*id), "Image::read"),
+        Work::Job(SnapshotJob::Hash(_)) => (ImageUse::Hash, "Image::drop"),
+        Work::Job(_) | Work::Copy(..) => (ImageUse::None, ""),
+    };
+    let event = MachineFailure::catch(method, || carry_out(store, job, ending));
+    if let (Err(_), ImageUse::Take(id)) = (&event, &used) {
+        store.abandon(*id);
+    }
+    event.unwrap_or_else(|panic| Some(SnapshotEvent::Panicked(used, panic)))
+}
+
 fn carry_out<I: Image, D: Disk>(
     store: &mut SnapshotStore<D>,
-    told: &mut LogLimit,
     work: Work<I>,
     ending: &AtomicBool,
 ) -> Option<SnapshotEvent<I>> {
@@ -196,7 +223,6 @@ fn carry_out<I: Image, D: Disk>(
     let mut done = match work {
         Work::Copy(request, id, offset) => {
             let part = store.chunk(id, offset, PART_BYTES);
-            let part = part.inspect_err(|failure| tell_unreadable(told, failure));
             return Some(SnapshotEvent::Copied(request, id, part));
         }
         Work::Job(SnapshotJob::Hash(state)) => SnapshotDone::Hashed(state.hash_unless(&has_ended)),
@@ -215,7 +241,6 @@ fn carry_out<I: Image, D: Disk>(
         thread::park_timeout(RETRY_PAUSE);
         done = SnapshotJob::Restore(*id).run(store);
     }
-    tell(told, &done);
     Some(SnapshotEvent::Done(done))
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Buf;
 use raft_core::codec::{CODEC_ID, FORMAT_MINOR, FORMAT_VERSION};
-use raft_core::{Boot, ClusterId, GroupId, Identity, Member, Versions};
+use raft_core::{Boot, ClusterId, GroupId, Identity, Member, NodeId, StorageId, Versions};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,33 @@ use crate::base::advice::Advised;
 const MAGIC: [u8; 8] = *b"raft-tcp";
 /// The start of the body of a frame with an opaque message. Like [`MAGIC`], it is too high for the length of an envelope.
 pub(super) const OPAQUE: [u8; 8] = *b"raft-opq";
+
+/// The group in the hello of a host with many groups. Servers and hosts therefore refuse each other.
+const HOSTS: GroupId = GroupId(u64::MAX);
+
+/// Returns the name of a host as a peer. It stands for all stores on that host.
+pub(crate) const fn host_member(node: NodeId) -> Member {
+    let store = StorageId(0);
+    Member { node, store }
+}
+
+/// Returns the identity with which a host connects to others.
+pub(crate) const fn host_identity(node: NodeId, cluster: ClusterId) -> Identity {
+    let (group, member) = (HOSTS, host_member(node));
+    Identity {
+        group,
+        cluster,
+        member,
+    }
+}
+
+/// Returns the peer whose connections carry the messages of a member, for a process with this identity.
+pub(super) fn peer_of(own: &Identity, member: Member) -> Member {
+    match own.group {
+        HOSTS => host_member(member.node),
+        _ => member,
+    }
+}
 
 /// The first frame from a dialer. A peer sends it again when its own address changes, or when it is stopping.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +157,7 @@ fn misaddressed(wanted: Member, found: Member) -> String {
 fn name_of((group, cluster): (GroupId, ClusterId)) -> String {
     match group {
         GroupId(0) => format!("cluster {cluster}"),
+        HOSTS => format!("the hosts of cluster {cluster}"),
         GroupId(_) => format!("group {group} of cluster {cluster}"),
     }
 }

@@ -114,6 +114,9 @@ pub(crate) trait Transport: Send {
         false
     }
 
+    /// Queues an opaque message for another host, ahead of the messages that wait.
+    fn send_ahead(&mut self, _to: Member, _message: &[u8]) {}
+
     /// Sends all queued messages.
     fn flush(&mut self, now: Time, registry: &Registry, events: &mut Vec<TransportEvent>);
 

@@ -2,6 +2,8 @@
 
 pub(crate) mod address;
 pub(crate) mod error;
+pub(crate) mod host_error;
+pub(crate) mod host_status;
 pub(crate) mod log_stats;
 pub(crate) mod membership;
 pub(crate) mod remote_error;

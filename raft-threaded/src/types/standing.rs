@@ -7,7 +7,7 @@ use crate::types::error::ClientError;
 use crate::types::membership::Force;
 
 /// The silence of the leader after which an attachment counts as abandoned.
-const ABANDONED_AFTER: Span = Span::from_millis(120_000);
+pub(crate) const ABANDONED_AFTER: Span = Span::from_millis(120_000);
 
 /// Returns the name shown in the status.
 pub(crate) fn name(status: &Status<'_>, now: Time) -> &'static str {

@@ -111,7 +111,7 @@ pub(crate) struct Failures {
     /// The failure after which the state cannot be trusted.
     pub(crate) fatal: Option<Box<MachineFailure>>,
     pub(crate) image: Option<Box<MachineFailure>>,
-    requests: BTreeMap<RequestId, Box<MachineFailure>>,
+    pub(super) requests: BTreeMap<RequestId, Box<MachineFailure>>,
 }
 
 impl Failures {
@@ -172,7 +172,7 @@ impl<S: StateMachine> Replica<S> {
         self.failures.fatal.as_deref()
     }
 
-    /// Returns the cause of a [`RequestError::Panicked`]. It is kept until this call, which has to precede the next task.
+    /// Returns the cause of a [`RequestError::Panicked`]. It is kept until this call.
     pub fn take_panic(&mut self, request: RequestId) -> Option<Box<MachineFailure>> {
         let own = self.failures.requests.remove(&request);
         own.or_else(|| self.executor.as_mut()?.failures.requests.remove(&request))

@@ -7,19 +7,23 @@ use raft_core::{ClusterId, Input, Outcome, RequestId, RoleKind, StorageId};
 use super::{Group, Hosted};
 use crate::base::random::random;
 use crate::runtime::front::Front;
-use crate::runtime::host::io::{AnyGroup, Io};
+use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::incidents::{Incident, occasion};
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, Setting};
 use crate::storage::snapshots::Work;
 use crate::types::error::ClientError;
 use crate::types::membership::Move;
 
-impl<S: Hosted, F: Front<S>> Group<S, F> {
+impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
     pub(super) fn on_admin(&mut self, io: &mut Io, request: RequestId, op: AdminOp) {
         let view = io.view(self.replica.status());
-        let client = self.front.client_of(request);
-        let text = self.reporter.audit.note_order(&view, request, &op, client);
-        self.reporter.note_order(io.now, text);
+        let client = self.state.front.client_of(request);
+        let text = self
+            .state
+            .reporter
+            .audit
+            .note_order(&view, request, &op, client);
+        self.state.reporter.note_order(io.now, text);
         let begun = match op {
             AdminOp::Members(op) => self.change_members(io, request, op),
             AdminOp::Leader(op) => return self.change_leader(io, request, &op),
@@ -44,14 +48,14 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
     }
 
     /// Returns the recording to save in the data folder, if there is one.
-    pub(super) fn incident(&self, io: &Io, reason: &str) -> Option<Incident> {
+    pub(crate) fn incident(&self, io: &Io, reason: &str) -> Option<Incident> {
         let node = self.replica.identity().member.node;
         let data = io.resources.data()?;
         Some(Incident::new(data, node, self.recording(reason)))
     }
 
     /// Saves a recording in the data folder, if there is one, and waits for that.
-    pub(super) fn record_now(&self, io: &Io, reason: &str) {
+    pub(crate) fn record_now(&self, io: &Io, reason: &str) {
         if let Some(incident) = self.incident(io, reason) {
             incident.save();
         }
@@ -75,7 +79,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             }
             (LeaderOp::Retire, true) => {
                 // Tell the other nodes that this one is stopping.
-                self.reporter.leader_changes.is_stopping = true;
+                self.state.reporter.leader_changes.is_stopping = true;
                 io.transport.say_goodbye();
                 None
             }
@@ -118,7 +122,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 return Err(SnapshotRefusal::WrongState.into());
             }
             LocalOp::ReadSnapshot(id, offset) => {
-                self.queue_snapshot_work(io, Work::Copy(request, id, offset))
+                self.state.copies.push(Work::Copy(request, id, offset))
             }
             LocalOp::Record => {
                 let pieces = self.recording("an operator asked for it");

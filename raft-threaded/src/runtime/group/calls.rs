@@ -1,6 +1,8 @@
 //! Calls from other threads to a group.
 
 use bytes::Bytes;
+use crossbeam_channel::TrySendError;
+use raft_core::groups::ReplicaId;
 use raft_core::replica::StateMachine;
 use raft_core::{ClusterId, RequestId};
 
@@ -9,9 +11,11 @@ use super::membership::Asked;
 use super::publisher::Update;
 use super::replies::{Completion, Waiter};
 use super::{Group, Hosted};
+use crate::base::inbox::Outlet;
+use crate::base::serving::Service;
 use crate::runtime::front::Front;
-use crate::runtime::host::io::Io;
 use crate::runtime::leadership::Subscriber;
+use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOutcome, Request};
 use crate::types::status::ServerStatus;
 
@@ -37,33 +41,70 @@ pub(crate) enum Call<S: StateMachine> {
     Shutdown,
 }
 
-impl<S: Hosted, F: Front<S>> Group<S, F> {
-    pub(super) fn on_call(&mut self, io: &mut Io, call: Call<S>) {
+/// A call, and the replica that it is for.
+pub(crate) type Addressed<S> = (ReplicaId, Call<S>);
+
+/// The sending side of the calls to one replica. All replicas of a host share the channel.
+pub(crate) struct CallOutlet<S: StateMachine> {
+    pub(crate) outlet: Outlet<Addressed<S>>,
+    pub(crate) to: ReplicaId,
+}
+
+impl<S: StateMachine> Clone for CallOutlet<S> {
+    fn clone(&self) -> Self {
+        let (outlet, to) = (self.outlet.clone(), self.to);
+        Self { outlet, to }
+    }
+}
+
+impl<S: StateMachine> CallOutlet<S> {
+    /// As [`Outlet::send`].
+    pub(crate) fn send(&self, call: Call<S>) -> bool {
+        self.outlet.send((self.to, call))
+    }
+
+    /// As [`Outlet::put`].
+    #[expect(clippy::result_large_err, reason = "it returns the call")]
+    pub(crate) fn put(&self, call: Call<S>) -> Result<(), TrySendError<Addressed<S>>> {
+        self.outlet.put((self.to, call))
+    }
+
+    pub(crate) fn notify(&self) {
+        self.outlet.notify();
+    }
+
+    pub(crate) fn service(&self) -> Service {
+        self.outlet.service()
+    }
+}
+
+impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+    pub(crate) fn on_call(&mut self, io: &mut Io, call: Call<S>) {
         match call {
             Call::Request(request, waiter) => {
                 let id = self.wait_for(waiter);
                 self.on_request(io, id, request);
             }
-            Call::Inspect(inspect) => self.reads.inspections.push(inspect),
+            Call::Inspect(inspect) => self.state.reads.inspections.push(inspect),
             Call::Asked(request, cluster, asked) => self.on_asked(io, request, cluster, asked),
             Call::Read(request, pieces) => {
                 self.answer_admin(io, request, Ok(AdminOutcome::Recorded(pieces)))
             }
             Call::Status(answer) => {
-                let (served, needed) = (self.front.served(), self.backoff.needed_bytes());
-                let replica = (&self.replica).into();
-                answer.end(Ok(self.reporter.status(io, replica, served, needed)));
+                let (served, needed) = (self.state.front.served(), self.state.needed_bytes);
+                let replica = (&*self.replica).into();
+                answer.end(Ok(self.state.reporter.status(io, replica, served, needed)));
             }
-            Call::ReportLeadership(subscriber) => self.leadership.add(subscriber),
-            Call::Publish(answer) => self.publisher.waiting = Some(answer),
+            Call::ReportLeadership(subscriber) => self.state.leadership.add(subscriber),
+            Call::Publish(answer) => self.state.publisher.waiting = Some(answer),
             Call::Advertise(address) => self.replica.advertise(io.now, address),
             Call::Shutdown => io.stopping = Some(Ok(())),
         }
     }
 
-    pub(super) fn wait_for(&mut self, waiter: Waiter<S::Reply>) -> RequestId {
-        let id = self.ids.next();
-        self.waiters.insert(id, waiter);
+    pub(crate) fn wait_for(&mut self, waiter: Waiter<S::Reply>) -> RequestId {
+        let id = self.state.ids.next();
+        self.state.waiters.insert(id, waiter);
         id
     }
 }

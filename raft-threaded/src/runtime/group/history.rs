@@ -8,7 +8,7 @@ use raft_core::{RequestId, Span, Time};
 use super::calls::Call;
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
-use crate::runtime::host::io::Io;
+use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::incidents::occasion;
 use crate::runtime::report::recorder::Job;
 use crate::runtime::request::AdminOutcome;
@@ -23,25 +23,26 @@ const BURST: Span = Span::from_millis(600_000);
 
 /// The next recording of an incident.
 #[derive(Debug, Default)]
-pub(super) struct Autosave {
+pub(crate) struct Autosave {
     /// When it is due, when the incident began, and its cause.
-    pub(super) next: Option<(Time, Time, String)>,
+    pub(crate) next: Option<(Time, Time, String)>,
     /// The time up to which earlier ones have used their share.
     used_until: Time,
 }
 
-impl<S: Hosted, F: Front<S>> Group<S, F> {
+impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
     /// Looks at the node, and passes on what is new.
     #[cold]
-    pub(super) fn keep_history(&mut self, io: &mut Io) {
+    pub(crate) fn keep_history(&mut self, io: &mut Io) {
         let (now, view) = (io.now, io.view(self.replica.status()));
-        self.reporter
-            .update_journal(&view, self.front.served().no_room);
-        for error in self.front.take_failed() {
-            self.reporter.journal.note(now, Kind::Failed, error);
+        self.state
+            .reporter
+            .update_journal(&view, self.state.front.served().no_room);
+        for error in self.state.front.take_failed() {
+            self.state.reporter.journal.note(now, Kind::Failed, error);
         }
-        let next = &mut self.autosave.next;
-        if let Some((since, cause)) = self.reporter.journal.take_incident() {
+        let next = &mut self.state.autosave.next;
+        if let Some((since, cause)) = self.state.reporter.journal.take_incident() {
             next.get_or_insert((now + AROUND, since, cause));
         }
         if next.as_ref().is_some_and(|(due, ..)| *due <= now) {
@@ -51,21 +52,21 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
     }
 
     fn write_notes(&mut self, io: &mut Io, all: bool) {
-        let notes = self.reporter.journal.take(io.now, all);
+        let notes = self.state.reporter.journal.take(io.now, all);
         if !notes.is_empty() {
             io.recorder.send(Job::Note(notes));
         }
     }
 
     fn save_incident(&mut self, io: &mut Io) {
-        let Some((_, since, cause)) = self.autosave.next.take() else {
+        let Some((_, since, cause)) = self.state.autosave.next.take() else {
             return;
         };
-        if self.autosave.used_until > io.now + BURST {
+        if self.state.autosave.used_until > io.now + BURST {
             let text = "saved no recording of the incident: there are too many";
-            return self.reporter.journal.note(io.now, Kind::Remark, text);
+            return self.state.reporter.journal.note(io.now, Kind::Remark, text);
         }
-        self.autosave.used_until = self.autosave.used_until.max(io.now) + INTERVAL;
+        self.state.autosave.used_until = self.state.autosave.used_until.max(io.now) + INTERVAL;
         self.save(io, INCIDENT, since, &cause);
     }
 
@@ -80,7 +81,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
 
     /// Completes the history of a server that stops.
     #[cold]
-    pub(super) fn end_history(&mut self, io: &mut Io) {
+    pub(crate) fn end_history(&mut self, io: &mut Io) {
         self.keep_history(io);
         let (text, is_clean) = match &io.stopping {
             // The text of a panic may have data of clients.
@@ -92,7 +93,10 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         };
         self.write_notes(io, true);
         self.save_incident(io);
-        self.reporter.journal.note(io.now, Kind::Stopped, text);
+        self.state
+            .reporter
+            .journal
+            .note(io.now, Kind::Stopped, text);
         self.write_notes(io, true);
         if is_clean {
             self.save(io, STOP, io.now, "the node stopped");
@@ -106,13 +110,13 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         request: RequestId,
         number: usize,
     ) -> Result<(), ClientError> {
-        if io.resources.data().is_none() {
-            // A server in memory has no history.
+        if !io.recorder.is_running() {
+            // Servers in memory and hosts have no history.
             self.answer_admin(io, request, Ok(AdminOutcome::Recorded(Vec::new())));
             return Ok(());
         }
         self.write_notes(io, true);
-        let outlet = self.outlet.clone();
+        let outlet = self.state.outlet.clone();
         let read = move |data: &Path| {
             // A file may be removed meanwhile, and an empty attachment says that it cannot be read.
             let pieces = history::attachment(data, number, true)

@@ -1,13 +1,13 @@
 //! Calls of the program's state machine. They run apart from the state of the server, which can go on meanwhile.
 
-use raft_core::replica::{Done, MachineFailure, Stale, StateMachine};
+use raft_core::replica::{Done, MachineFailure, Stale, StateMachine, Task};
 use raft_core::{Input, Rejection, RequestId, RoleKind};
 use tracing::warn;
 
 use super::replies::{Completion, Waiter};
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
-use crate::runtime::host::io::{AnyGroup, Io, Job, JobDone};
+use crate::runtime::main_loop::io::{Io, Job, JobDone};
 use crate::runtime::request::Answer;
 use crate::types::error::ClientError;
 
@@ -34,7 +34,7 @@ impl<S: StateMachine> Default for MachineReads<S> {
 }
 
 impl<S: StateMachine> MachineReads<S> {
-    const fn is_empty(&self) -> bool {
+    pub(super) const fn is_empty(&self) -> bool {
         self.inspections.is_empty() && self.stale.is_empty()
     }
 
@@ -47,14 +47,19 @@ impl<S: StateMachine> MachineReads<S> {
 type Results<S> = (Done<S>, Vec<(RequestId, Answered<S>)>);
 type Answered<S> = Result<<S as StateMachine>::Reply, Box<MachineFailure>>;
 
-impl<S: Hosted, F: Front<S>> Group<S, F> {
-    pub(super) fn due_calls(&mut self) -> Option<Job> {
-        if !self.replica.has_calls() && self.reads.is_empty() {
+impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+    pub(crate) fn due_calls(&mut self) -> Option<Job> {
+        if !self.replica.has_calls() && self.state.reads.is_empty() {
             return None;
         }
         let task = self.replica.take_task()?;
-        let reads = core::mem::take(&mut self.reads);
-        Some(Box::new(move || {
+        Some(self.job(task))
+    }
+
+    /// Returns the job for a task of the replica, and for the reads that wait.
+    pub(crate) fn job(&mut self, task: Task<S>) -> Job {
+        let reads = core::mem::take(&mut self.state.reads);
+        Box::new(move || {
             let mut done = task.run();
             for inspect in reads.inspections {
                 inspect(done.machine());
@@ -63,13 +68,14 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             let stale = stale.map(|(request, query)| (request, done.try_answer(query)));
             let stale = stale.collect();
             Box::<Results<S>>::new((done, stale))
-        }))
+        })
     }
 
-    pub(super) fn finish_calls(&mut self, io: &Io, done: JobDone) {
+    pub(crate) fn finish_calls(&mut self, io: &Io, done: JobDone) {
         let results = done.downcast::<Results<S>>();
         let (done, stale) = *results.expect("a job returns to its group");
         self.replica.put_back(io.now, done);
+        self.state.calling_since = None;
         if stale.is_empty() {
             return;
         }
@@ -89,22 +95,24 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
 
     /// Transfers leadership if a call of the state machine lasts longer than the request timeout, after which commands
     /// are refused. Repeated after the same time if it fails.
-    pub(super) fn leave_hanging_machine(&mut self, io: &Io) {
+    pub(crate) fn leave_hanging_machine(&mut self, io: &Io) {
         if !self.replica.is_calling() {
-            self.calling_since = None;
-            self.reporter.leader_changes.machine_hangs = false;
+            self.state.calling_since = None;
+            self.state.reporter.leader_changes.machine_hangs = false;
             return;
         }
-        let since = *self.calling_since.get_or_insert(io.now);
-        if io.now < since + self.request_timeout || self.replica.status().role != RoleKind::Leader {
+        let since = *self.state.calling_since.get_or_insert(io.now);
+        if io.now < since + self.state.request_timeout
+            || self.replica.status().role != RoleKind::Leader
+        {
             return;
         }
-        self.calling_since = Some(io.now);
+        self.state.calling_since = Some(io.now);
         warn!(
             "a call of the state machine has not returned for {} ms; transferring leadership",
-            self.request_timeout.0 / 1_000_000
+            self.state.request_timeout.0 / 1_000_000
         );
-        self.reporter.leader_changes.machine_hangs = true;
+        self.state.reporter.leader_changes.machine_hangs = true;
         let request = self.wait_for(Waiter::Admin(Completion::call(drop)));
         self.input(io.now, Input::TransferLeadership { request, to: None });
     }

@@ -15,7 +15,7 @@ use super::calls::Call;
 use super::{Group, Hosted};
 use crate::base::threads::spawn;
 use crate::runtime::front::Front;
-use crate::runtime::host::io::{AnyGroup, Io};
+use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOutcome, MemberOp};
 use crate::transport::Inquiry;
 use crate::types::address::is_one_place;
@@ -38,7 +38,7 @@ pub(crate) enum Verified {
     Init(Move),
 }
 
-impl<S: Hosted, F: Front<S>> Group<S, F> {
+impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
     pub(super) fn change_members(
         &mut self,
         io: &mut Io,
@@ -73,9 +73,13 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 change.expect = expect;
                 AdminStep::Change(change)
             }
-            MemberOp::Move { to, expect, .. } => {
-                (self.admin).move_member(io.now, &status, request, (to.node, to.address), expect)
-            }
+            MemberOp::Move { to, expect, .. } => (self.state.admin).move_member(
+                io.now,
+                &status,
+                request,
+                (to.node, to.address),
+                expect,
+            ),
             MemberOp::Change(change) => AdminStep::Change(change),
         };
         self.take_step(io, request, step);
@@ -90,14 +94,14 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         result: Result<Outcome, RequestError>,
     ) {
         let status = self.replica.status();
-        if let Some(step) = self.admin.finished(io.now, &status, request, result) {
+        if let Some(step) = self.state.admin.finished(io.now, &status, request, result) {
             self.take_step(io, request, step);
         }
     }
 
     /// Continues with the requests that wait for a leader or for its configuration.
-    pub(super) fn poll_admin(&mut self, io: &mut Io) {
-        while let Some((request, step)) = self.admin.poll(io.now, &self.replica.status()) {
+    pub(crate) fn poll_admin(&mut self, io: &mut Io) {
+        while let Some((request, step)) = self.state.admin.poll(io.now, &self.replica.status()) {
             if let AdminStep::Change(change) = &step
                 && change.changes.iter().any(|it| it.added().is_some())
             {
@@ -107,7 +111,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                     continue;
                 }
                 let index = change.expect.map(|id| id.index.0);
-                (self.reporter.audit).note_resumed(request, index);
+                (self.state.reporter.audit).note_resumed(request, index);
             }
             self.take_step(io, request, step);
         }
@@ -121,7 +125,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         expected: ClusterId,
         asked: Asked,
     ) {
-        self.asking -= 1;
+        self.state.asking -= 1;
         let found = self.replica.identity().cluster;
         let continued = asked.and_then(|verified| match verified {
             _ if found != expected => {
@@ -133,7 +137,8 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                 for (member, versions) in joiners.zip(versions) {
                     self.replica.introduce(member, versions);
                 }
-                let step = (self.admin).attach(io.now, &self.replica.status(), request, change);
+                let step =
+                    (self.state.admin).attach(io.now, &self.replica.status(), request, change);
                 self.take_step(io, request, step);
                 Ok(())
             }
@@ -207,10 +212,10 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
         ask: impl FnOnce(&dyn Inquiry) -> Asked + Send + 'static,
     ) -> Result<(), ClientError> {
         const BUSY: Rejection = Rejection::Busy(Quota::Requests);
-        if self.asking >= ASKING_MAX {
+        if self.state.asking >= ASKING_MAX {
             return Err(BUSY.into());
         }
-        let (outlet, inquiry) = (self.outlet.clone(), io.transport.inquiry());
+        let (outlet, inquiry) = (self.state.outlet.clone(), io.transport.inquiry());
         let cluster = io.transport.identity().cluster;
         let spawned = spawn("raft-asking", move || {
             outlet.send(Call::Asked(request, cluster, ask(&*inquiry)));
@@ -219,7 +224,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             warn!(%error, "cannot start a thread to ask other nodes for their identity");
             return Err(BUSY.into());
         }
-        self.asking += 1;
+        self.state.asking += 1;
         Ok(())
     }
 }

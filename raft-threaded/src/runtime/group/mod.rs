@@ -1,58 +1,37 @@
-//! A replica with its clients, its snapshots and its administration.
+//! A replica with its clients and its administration, as a server and a host have them.
 //!
-//! Read first: [`AnyGroup`], through which the host drives it.
+//! Read first: [`Group`]. The owner of the replica drains it, and carries out the work for the network and the disk.
 
 mod admin;
 pub(crate) mod calls;
 mod history;
 pub(crate) mod machine_calls;
 mod membership;
-mod peers;
 pub(crate) mod publisher;
 pub(crate) mod replies;
-mod requests;
-mod snapshots;
+pub(crate) mod requests;
 
-use std::sync::Arc;
+use raft_core::groups::ReplicaId;
+use raft_core::replica::{Admin, Output, Position, Replica, RequestError, StateMachine};
+use raft_core::wal::{Chunk, SnapshotError};
+use raft_core::{EntryId, Event, Input, Options, Outcome, RequestId, Restored, Span, Time};
 
-use bytes::Bytes;
-use mio::Registry;
-use raft_core::replica::{
-    Admin, MachineFailure, Output, Position, Replica, RequestError, SnapshotBackoff, SnapshotJob,
-    StateMachine,
-};
-use raft_core::wal::{DiskError, LogTask};
-use raft_core::{
-    Action, Body, Envelope, Event, Input, Member, Observation, Options, Outcome, Refusal,
-    RequestId, RestoreError, Restored, Span, Time,
-};
-use tracing::{error, info};
-
-use self::calls::Call;
+use self::calls::CallOutlet;
 use self::history::Autosave;
 use self::machine_calls::MachineReads;
 use self::publisher::Publisher;
 use self::replies::Waiter;
-use crate::base::clock;
-use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::request_map::RequestMap;
 use crate::runtime::front::Front;
-use crate::runtime::host::io::{AnyGroup, Io, Job, JobDone};
 use crate::runtime::leadership::Subscribers;
+use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::Reporter;
-use crate::runtime::report::alerts::report_halt;
-use crate::runtime::report::incidents::{self, MEMORY_BYTES};
-use crate::runtime::request::{AdminOutcome, Answer, Request, RequestIds};
-use crate::storage::log::writer::{LogEvent, LogJob, WriteId};
-use crate::storage::snapshots::{SnapshotWorkers, Work};
-use crate::types::error::{ClientError, StopError};
+use crate::runtime::request::{AdminOutcome, Answer, RequestIds};
+use crate::storage::snapshots::Work;
+use crate::types::error::ClientError;
 
 /// Maximum number of calls from in-process clients per round.
-const CALLS: usize = 4_096;
-/// Capacity of the queue of these calls.
-const CALLS_WAITING: usize = 8_192;
-/// The interval between two comparisons of the members' states, unless `Server::compare_states` sets another one.
-const COMPARE_INTERVAL: Span = Span::from_millis(600_000);
+pub(crate) const CALLS: usize = 4_096;
 /// How long an attachment waits for a leader.
 const LEADER_TIMEOUT: Span = Span::from_millis(30_000);
 
@@ -66,23 +45,23 @@ pub(crate) trait Hosted:
 
 impl<S> Hosted for S where S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static {}
 
-/// A replica, and the state that a server keeps for it.
-pub(crate) struct Group<S: StateMachine, F> {
-    replica: Replica<S>,
-    front: F,
-    snapshots: SnapshotWorkers<S::Image>,
-    backoff: SnapshotBackoff,
-    /// Whether the latest attempt to take a snapshot failed for lack of space.
-    snapshot_lacks_space: bool,
-    admin: Admin,
-    reporter: Reporter,
-    autosave: Autosave,
-    leadership: Subscribers,
-    publisher: Publisher,
-    calls: Inbox<Call<S>>,
-    /// For clients, and for threads that query other nodes.
-    pub(crate) outlet: Outlet<Call<S>>,
-    ids: RequestIds,
+/// A replica, and the state that is kept for its clients.
+pub(crate) struct Group<'a, S: StateMachine, F> {
+    pub(crate) replica: &'a mut Replica<S>,
+    pub(crate) state: &'a mut GroupState<S, F>,
+}
+
+/// The clients of a replica, and its reports.
+pub(crate) struct GroupState<S: StateMachine, F> {
+    pub(crate) front: F,
+    pub(crate) admin: Admin,
+    pub(crate) reporter: Reporter,
+    pub(crate) autosave: Autosave,
+    pub(crate) leadership: Subscribers,
+    pub(crate) publisher: Publisher,
+    /// For threads that query other nodes.
+    outlet: CallOutlet<S>,
+    pub(crate) ids: RequestIds,
     waiters: RequestMap<Waiter<S::Reply>>,
     /// Calls of the state machine that are not the replica's.
     reads: MachineReads<S>,
@@ -92,43 +71,29 @@ pub(crate) struct Group<S: StateMachine, F> {
     /// The start of the calls of the state machine that are running.
     calling_since: Option<Time>,
     /// Whether a write was accepted since the last input of the node, so that further requests need no check.
-    takes_writes: bool,
-    /// Forwarded proposals that wait for the front. Each peer limits how many it has in flight.
-    held: Vec<Input>,
-    outputs: Vec<Output<S>>,
-    requests: Vec<(RequestId, Request<S>)>,
+    pub(crate) takes_writes: bool,
+    /// Whether [`Group::input`] was called since the owner cleared this.
+    pub(crate) has_input: bool,
+    /// Reads of backups, which the owner passes on.
+    pub(crate) copies: Vec<Work<S::Image>>,
+    /// The space that must be free before a full disk accepts writes.
+    pub(crate) needed_bytes: Option<u64>,
 }
 
-impl<S: Hosted, F: Front<S>> Group<S, F> {
-    /// Creates the replica. If the host has threads of its own, it goes on during calls of the state machine.
+impl<S: StateMachine, F> GroupState<S, F> {
     pub(crate) fn new(
-        (options, restored): (Options, Restored),
-        (machine, front): (S, F),
-        snapshots: SnapshotWorkers<S::Image>,
-        wakeup: &Arc<Wakeup>,
-        has_threads: bool,
-    ) -> Result<Self, RestoreError> {
-        let mut replica = Replica::new(clock::now(), options, restored, machine)?;
-        replica.contain_panics();
-        replica.time_calls(clock::now);
-        if has_threads {
-            replica.defer_calls();
-        }
-        replica.record(MEMORY_BYTES);
-        replica.compare_states(COMPARE_INTERVAL);
-        let (outlet, calls) = inbox(CALLS_WAITING, wakeup);
-        Ok(Self {
-            reporter: Reporter::new(&replica.status(), options.election_timeout),
-            replica,
+        options: &Options,
+        front: F,
+        reporter: Reporter,
+        outlet: CallOutlet<S>,
+    ) -> Self {
+        Self {
             front,
-            snapshots,
-            backoff: SnapshotBackoff::new(&options),
-            snapshot_lacks_space: false,
-            admin: Admin::new(&options, LEADER_TIMEOUT),
+            admin: Admin::new(options, LEADER_TIMEOUT),
+            reporter,
             autosave: Autosave::default(),
             leadership: Subscribers::default(),
-            publisher: Publisher::new(&options),
-            calls,
+            publisher: Publisher::new(options),
             outlet,
             ids: RequestIds::default(),
             waiters: RequestMap::default(),
@@ -137,41 +102,48 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             request_timeout: options.request_timeout,
             calling_since: None,
             takes_writes: false,
-            held: Vec::new(),
-            outputs: Vec::new(),
-            requests: Vec::new(),
-        })
-    }
-
-    /// Stops the server after a fatal disk error.
-    fn lose_disk(&mut self, io: &mut Io, error: DiskError) {
-        error!(%error, "the log failed; nothing more will be acknowledged");
-        self.input(io.now, Input::StorageFailed);
-        io.stopping = Some(Err(StopError::Log(error)));
-    }
-
-    /// Stops the server after a failure of the program's code. Waiting clients learn that it has stopped.
-    fn lose_machine(&self, io: &mut Io, failure: Box<MachineFailure>) {
-        if !matches!(io.stopping, Some(Err(_))) {
-            let error = StopError::Machine(failure);
-            error!("stopping: {error}");
-            self.record_now(io, "the state machine failed");
-            io.stopping = Some(Err(error));
+            has_input: false,
+            copies: Vec::new(),
+            needed_bytes: None,
         }
     }
 
-    /// Updates the transport after the node has joined or left a cluster.
-    fn follow_identity(&self, io: &mut Io) {
-        let identity = self.replica.identity();
-        if identity != io.transport.identity() {
-            info!(cluster = %identity.cluster, store = %identity.member.store, "the node's identity has changed");
-            io.transport.set_identity(identity, io.now, &io.registry);
-        }
+    /// Returns whether reads wait for the state machine, of which the replica does not know.
+    pub(crate) const fn has_reads(&self) -> bool {
+        !self.reads.is_empty()
     }
 
-    fn on_output(&mut self, io: &mut Io, output: Output<S>) {
+    /// Returns whether nobody waits for the replica or follows it.
+    pub(crate) fn is_unused(&self) -> bool {
+        let is_followed = !self.leadership.is_empty() || self.publisher.is_used();
+        self.waiters.is_empty() && self.reads.is_empty() && !is_followed
+    }
+
+    /// Returns the earliest deadline of its administration and its subscribers.
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
+        let deadlines = [
+            self.admin.next_deadline(),
+            self.leadership.next_deadline(),
+            self.publisher.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+}
+
+impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+    pub(crate) fn input(&mut self, at: Time, input: Input) {
+        (self.state.takes_writes, self.state.has_input) = (false, true);
+        self.replica.handle(Event { at, input });
+    }
+
+    /// Handles an output that ends a request.
+    #[inline]
+    pub(crate) fn end_request(&mut self, io: &mut Io, output: Output<S>) {
+        #[expect(
+            clippy::wildcard_enum_match_arm,
+            reason = "the others are work for the owner"
+        )]
         match output {
-            Output::Action(action) => self.on_action(io, action),
             Output::Reply { request, result } => match result {
                 Ok(reply) => self.answer(request, Answer::Reply(reply)),
                 Err(RequestError::Panicked) => {
@@ -194,227 +166,33 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             }
             Output::Snapshot { request, result } => {
                 let result = result.map(AdminOutcome::Snapshot);
-                let result = result.map_err(|refusal| self.reporter.snapshot_error(refusal));
+                let result = result.map_err(|refusal| self.state.reporter.snapshot_error(refusal));
                 self.answer_admin(io, request, result);
             }
-            Output::TakeSnapshot { .. }
-            | Output::RestoreSnapshot { .. }
-            | Output::ReadChunk(_)
-            | Output::BeginReceive { .. }
-            | Output::WriteChunk { .. }
-            | Output::FinishReceive { .. }
-            | Output::RetainSnapshots { .. } => {
-                let job = output.into_snapshot_job().expect("each of them has a job");
-                self.queue_snapshot_work(io, Work::Job(job));
-            }
+            _ => unreachable!("this output ends no request"),
         }
     }
 
-    fn on_action(&mut self, io: &mut Io, action: Action) {
-        match action {
-            Action::Send(envelope) => io.transport.send(envelope, &mut io.transport_events),
-            Action::Persist(persist) => io.log_jobs.push(LogJob::Write(LogTask::Persist(persist))),
-            Action::ReadLog(read) => io.log_jobs.push(LogJob::Read(read)),
-            Action::CompactLog(up_to) => io.log_jobs.push(LogJob::Write(LogTask::Compact(up_to))),
-            Action::Wipe { store } => {
-                // The log is wiped only after all work on snapshots has ended.
-                self.snapshots.end();
-                io.log_jobs.push(LogJob::Write(LogTask::Wipe(store)));
-            }
-            Action::Observed(observation) => {
-                self.reporter
-                    .observe(&io.view(self.replica.status()), &observation);
-                self.keep_history(io);
-                if let Observation::Configuration { id, configuration } = observation {
-                    self.admin.configured(id, &configuration);
-                    io.transport.set_members(&configuration, io.now);
-                }
-            }
-            Action::Alert(alert) => {
-                let view = io.view(self.replica.status());
-                self.reporter
-                    .alert(&view, &alert, self.replica.divergence());
-                if self.reporter.is_incident(&alert, io.now)
-                    && let Some(incident) = self.incident(io, &alert.to_string())
-                {
-                    incident.save_in_background();
-                }
-            }
-            Action::Halt(reason) => {
-                report_halt(reason);
-                if incidents::is_recorded(reason) {
-                    self.record_now(io, &format!("the node halted: {reason}"));
-                }
-                io.stop(Err(StopError::Halted(reason)));
-            }
-            Action::Apply { .. }
-            | Action::Resolve { .. }
-            | Action::TakeSnapshot
-            | Action::RestoreSnapshot { .. }
-            | Action::ReceiveSnapshot { .. } => {
-                unreachable!("the replica carries out these actions itself")
-            }
-            other => unreachable!("unknown action: {other:?}"),
+    /// Answers the request for a part of a backup.
+    pub(crate) fn copied(
+        &mut self,
+        io: &Io,
+        request: RequestId,
+        id: EntryId,
+        part: Result<Chunk, SnapshotError>,
+    ) {
+        if part.is_err() {
+            self.replica.snapshot_damaged(io.now, id);
         }
+        self.answer_admin(io, request, Ok(AdminOutcome::Part(part)));
     }
 }
 
-impl<S: Hosted, F: Front<S>> AnyGroup for Group<S, F> {
-    fn on_ready(&mut self, event: &mio::event::Event, registry: &Registry) {
-        self.front.on_ready(event, registry);
-    }
-
-    fn input(&mut self, at: Time, input: Input) {
-        self.takes_writes = false;
-        self.replica.handle(Event { at, input });
-    }
-
-    fn receive(&mut self, now: Time, envelope: Box<Envelope>) {
-        let is_write = matches!(envelope.body, Body::ForwardProposals { .. });
-        let input = Input::Receive(envelope);
-        if is_write && (!self.held.is_empty() || self.front.holds_writes()) {
-            self.held.push(input);
-        } else {
-            self.input(now, input);
-        }
-    }
-
-    fn receive_opaque(&mut self, from: Member, message: Bytes) {
-        self.front.receive(from, message);
-    }
-
-    fn on_log_event(&mut self, io: &mut Io, event: LogEvent) {
-        let input = match event {
-            LogEvent::Persisted(WriteId { store, boot, id }, stats) => {
-                io.log_stats = stats;
-                Input::Persisted { store, boot, id }
-            }
-            LogEvent::Read(ticket, outcome) => Input::LogRead { ticket, outcome },
-            LogEvent::Wiped(store) => Input::Wiped { store },
-            LogEvent::Full(needed) => self.backoff.log_needs(Some(needed)),
-            LogEvent::Available => {
-                self.retry_snapshot(io);
-                self.backoff.log_needs(None)
-            }
-            LogEvent::RunningOut => return self.replica.make_room(io.now),
-            LogEvent::Failed(error) => return self.lose_disk(io, error),
-        };
-        self.input(io.now, input);
-    }
-
-    fn count_refused(&mut self, refusal: Refusal) {
-        self.replica.count_refused(refusal);
-    }
-
-    fn take_input(&mut self, io: &mut Io) -> bool {
-        self.leave_hanging_machine(io);
-        self.take_snapshot_events(io);
-        let mut taken = 0;
-        while taken < CALLS
-            && let Some(call) = self.calls.take()
-        {
-            self.on_call(io, call);
-            taken += 1;
-        }
-        self.take_requests(io);
-        if self.admin.next_deadline().is_some() {
-            self.poll_admin(io);
-        }
-        // Tick last, so that a message from the leader that has arrived prevents an election timeout.
-        let deadline = self.replica.next_deadline();
-        if deadline.is_some_and(|due| due <= io.now) {
-            self.input(io.now, Input::Tick);
-        }
-        if self.reporter.is_due(io.now) {
-            self.reporter.check(&io.view(self.replica.status()));
-            self.keep_history(io);
-        }
-        taken == CALLS
-    }
-
-    fn take_requests(&mut self, io: &mut Io) {
-        let mut requests = core::mem::take(&mut self.requests);
-        let (replica, served, backoff) = (&self.replica, self.front.served(), &self.backoff);
-        let status = || {
-            self.reporter
-                .status(io, replica.into(), served, backoff.needed_bytes())
-        };
-        self.front
-            .take_requests(&mut self.ids, &status, &mut requests);
-        for (id, request) in requests.drain(..) {
-            self.on_request(io, id, request);
-        }
-        self.requests = requests;
-        if self.may_release_held() {
-            for input in core::mem::take(&mut self.held) {
-                self.input(io.now, input);
-            }
-        }
-    }
-
-    fn carry_out(&mut self, io: &mut Io) -> bool {
-        self.takes_writes = false;
-        let mut outputs = core::mem::take(&mut self.outputs);
-        self.publisher.share_commit(io.now, &mut self.replica);
-        self.replica.drain(&mut outputs);
-        if let Some(failure) = self.replica.machine_failure() {
-            self.lose_machine(io, Box::new(failure.clone()));
-            outputs.clear();
-        } else if let Some(panic) = self.replica.take_image_panic() {
-            self.reporter.note_snapshot_panic(panic);
-        }
-        self.follow_identity(io);
-        self.leadership.report(io.now, &self.replica);
-        if let Some(state) = self.replica.take_frozen() {
-            self.queue_snapshot_work(io, Work::Job(SnapshotJob::Hash(state)));
-        }
-        let has_outputs = !outputs.is_empty();
-        for output in outputs.drain(..) {
-            self.on_output(io, output);
-        }
-        self.outputs = outputs;
-        self.publisher.publish(io.now, &mut self.replica);
-        has_outputs
-    }
-
-    fn next_job(&mut self) -> Option<Job> {
-        self.due_calls()
-    }
-
-    fn take_back(&mut self, io: &mut Io, done: JobDone) {
-        self.finish_calls(io, done);
-    }
-
-    fn end_turn(&mut self, io: &mut Io, start: Time) -> bool {
-        // The front also reads the state machine.
-        let at_hand = !self.replica.is_calling() && self.replica.machine_failure().is_none();
-        let has_messages = at_hand && self.settle_front(io);
-        self.front.flush(&io.registry);
-        self.reporter
-            .note_turn(start, self.replica.take_longest_call());
-        if io.stopping.is_some() {
-            self.end_history(io);
-            self.front.flush(&io.registry);
-        }
-        has_messages || self.may_release_held() || at_hand && self.front.has_work()
-    }
-
-    fn next_deadline(&self, now: Time) -> Option<Time> {
-        // Overdue work of the front waits for the state machine, which is being called.
-        let front = self.front.next_deadline();
-        let deadlines = [
-            self.replica.next_deadline(),
-            self.backoff.next_deadline(),
-            self.admin.next_deadline(),
-            self.leadership.next_deadline(),
-            self.publisher.next_deadline(),
-            self.reporter.next_deadline(self.autosave.next.is_some()),
-            front.filter(|due| !self.replica.is_calling() || *due > now),
-        ];
-        deadlines.into_iter().flatten().min()
-    }
-
-    fn record_panic(&self, io: &Io) {
-        self.record_now(io, "the server panicked");
+/// Returns the id of the replica of a store that was opened.
+pub(crate) const fn id_of(restored: &Restored) -> ReplicaId {
+    ReplicaId {
+        group: restored.identity.group,
+        store: restored.identity.member.store,
+        boot: restored.boot,
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct Update {
 }
 
 /// Sends an update when the replica has news, and once in an election timeout.
-pub(super) struct Publisher {
+pub(crate) struct Publisher {
     pub(super) waiting: Option<Completion<Update>>,
     due: Time,
     /// The end of the events that were sent.
@@ -50,13 +50,18 @@ impl Publisher {
         }
     }
 
-    pub(super) fn next_deadline(&self) -> Option<Time> {
+    /// Returns whether it has ever had a subscriber.
+    pub(super) fn is_used(&self) -> bool {
+        self.waiting.is_some() || self.due > Time(0)
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Time> {
         self.waiting.is_some().then_some(self.due)
     }
 
     /// Lets a leader tell its peers of the commit of new events at once. Their subscribers would wait for the next heartbeat.
     #[inline]
-    pub(super) fn share_commit<S: StateMachine>(&mut self, at: Time, replica: &mut Replica<S>) {
+    pub(crate) fn share_commit<S: StateMachine>(&mut self, at: Time, replica: &mut Replica<S>) {
         let latest = replica.event_log().map(EventLog::latest).ok();
         if core::mem::replace(&mut self.shared, latest) != latest
             && replica.status().role == RoleKind::Leader
@@ -68,7 +73,7 @@ impl Publisher {
         }
     }
 
-    pub(super) fn publish<S: StateMachine>(&mut self, now: Time, replica: &mut Replica<S>) {
+    pub(crate) fn publish<S: StateMachine>(&mut self, now: Time, replica: &mut Replica<S>) {
         if self.waiting.is_none() {
             return;
         }

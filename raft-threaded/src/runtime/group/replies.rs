@@ -10,7 +10,7 @@ use tracing::error;
 use super::{Group, Hosted};
 use crate::base::slot::Outcome;
 use crate::runtime::front::Front;
-use crate::runtime::host::io::Io;
+use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOutcome, Answer};
 use crate::types::error::ClientError;
 
@@ -118,51 +118,51 @@ impl<R> Waiter<R> {
     }
 }
 
-impl<S: Hosted, F: Front<S>> Group<S, F> {
+impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
     /// Sends the result of a request that has succeeded.
     pub(super) fn answer(&mut self, request: RequestId, answer: Answer<S::Reply>) {
-        match (self.waiters.remove(request), answer) {
+        match (self.state.waiters.remove(request), answer) {
             (Some(Waiter::Read(client)), Answer::Reply(reply)) => {
                 let position = self.replica.position_of(request);
                 let position = position.expect("the last drain has answered the query");
                 client.end(Ok((reply, position)));
             }
             (Some(waiter), answer) => waiter.end(Ok(answer)),
-            (None, answer) => self.front.answer(request, Ok(answer)),
+            (None, answer) => self.state.front.answer(request, Ok(answer)),
         }
     }
 
     /// Sends an error to the client, for any type of request.
     pub(super) fn fail(&mut self, io: &Io, request: RequestId, error: ClientError) {
-        let (view, audit) = (io.view(self.replica.status()), &self.reporter.audit);
+        let (view, audit) = (io.view(self.replica.status()), &self.state.reporter.audit);
         let better = audit.no_majority_left(&view, request, &error);
         let error = better.unwrap_or(error);
         if let ClientError::Panicked(panic) = &error {
             error!("a request has failed: {panic}");
         }
-        self.reporter.note_failed(request, &error, io.now);
-        let audit = &self.reporter.audit;
-        if let Some(waiter) = self.waiters.remove(request) {
+        self.state.reporter.note_failed(request, &error, io.now);
+        let audit = &self.state.reporter.audit;
+        if let Some(waiter) = self.state.waiters.remove(request) {
             waiter.end(Err(error));
         } else if let Some(explained) = audit.explain_change(&view, &error) {
-            self.front.refuse_change(request, error, &explained);
+            self.state.front.refuse_change(request, error, &explained);
         } else {
-            self.front.answer(request, Err(error));
+            self.state.front.answer(request, Err(error));
         }
     }
 
     /// Sends the result of an administrative request.
-    pub(super) fn answer_admin(
+    pub(crate) fn answer_admin(
         &mut self,
         io: &Io,
         request: RequestId,
         result: Result<AdminOutcome, ClientError>,
     ) {
-        self.admin.cancel(request);
+        self.state.admin.cancel(request);
         match result {
             Ok(outcome) => {
-                let text = self.reporter.audit.note_done(request, &outcome);
-                self.reporter.note_order(io.now, text);
+                let text = self.state.reporter.audit.note_done(request, &outcome);
+                self.state.reporter.note_order(io.now, text);
                 self.answer(request, Answer::Admin(outcome));
             }
             Err(error) => self.fail(io, request, error),

@@ -6,20 +6,20 @@ use tracing::error;
 
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
-use crate::runtime::host::io::Io;
+use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOp, Answer, Request};
 use crate::types::error::ClientError;
 use crate::types::standing;
 
 /// Drops a command or a query. A panic does not change the outcome of its request.
-fn discard<T>(request: T) {
+pub(crate) fn discard<T>(request: T) {
     if let Err(panic) = MachineFailure::catch("drop", || drop(request)) {
         error!("cannot drop a request: {panic}");
     }
 }
 
-impl<S: Hosted, F: Front<S>> Group<S, F> {
-    pub(super) fn on_request(&mut self, io: &mut Io, id: RequestId, request: Request<S>) {
+impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
+    pub(crate) fn on_request(&mut self, io: &mut Io, id: RequestId, request: Request<S>) {
         if let Some(error) = self.refusal(io, &request) {
             self.fail(io, id, error);
             return discard(request);
@@ -47,8 +47,8 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             Request::Query(consistency, query) => {
                 self.replica.query_with(now, id, consistency, query);
             }
-            Request::QueryStale(query) if self.reads.has_room() => {
-                self.reads.stale.push((id, query));
+            Request::QueryStale(query) if self.state.reads.has_room() => {
+                self.state.reads.stale.push((id, query));
             }
             Request::QueryStale(_) => {
                 let busy = Rejection::Busy(Quota::StateMachine);
@@ -61,7 +61,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
 
     /// Returns an error if the request would probably stay unanswered.
     fn refusal(&mut self, io: &Io, request: &Request<S>) -> Option<ClientError> {
-        if self.takes_writes && !matches!(request, Request::Admin(..)) {
+        if self.state.takes_writes && !matches!(request, Request::Admin(..)) {
             return None;
         }
         let status = self.replica.status();
@@ -74,7 +74,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             | Request::EndSession(_)
             | Request::ProposeIn(..) => {
                 let refusal = outside.or_else(|| Some(self.out_of_reach(io)?.into()));
-                self.takes_writes = refusal.is_none();
+                self.state.takes_writes = refusal.is_none();
                 refusal
             }
             // Lost queries can be repeated.

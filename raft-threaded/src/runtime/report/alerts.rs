@@ -122,7 +122,7 @@ pub(super) enum Stall {
 /// The time after which a stall is logged.
 const STALL_LASTS: Span = Span::from_millis(200);
 
-fn urgency(alert: &Alert) -> Level {
+pub(crate) fn urgency(alert: &Alert) -> Level {
     match alert {
         Alert::Removed { .. } | Alert::TwoLeaders { .. } | Alert::StatesDiffer { .. } => {
             Level::ERROR

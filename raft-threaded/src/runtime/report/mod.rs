@@ -10,6 +10,7 @@ mod leader_changes;
 pub(crate) mod recorder;
 mod slow_calls;
 mod status;
+pub(crate) mod summary;
 
 use raft_core::record::{Journal, Kind};
 use raft_core::replica::RequestError;

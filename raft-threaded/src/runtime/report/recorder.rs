@@ -66,6 +66,10 @@ impl Recorder {
         }
     }
 
+    pub(crate) const fn is_running(&self) -> bool {
+        self.thread.is_some()
+    }
+
     /// Queues a job; returns whether it did.
     pub(crate) fn send(&mut self, job: Job) -> bool {
         let Some((jobs, _)) = &self.thread else {

@@ -18,7 +18,7 @@ use super::diagnosis::{
 use super::leader_changes::LeaderChanges;
 use crate::base::clock;
 use crate::runtime::front::Served;
-use crate::runtime::host::io::Io;
+use crate::runtime::main_loop::io::Io;
 use crate::types::error::ClientError;
 use crate::types::standing;
 use crate::types::status::{

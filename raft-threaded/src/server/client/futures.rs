@@ -15,6 +15,7 @@ use raft_core::{
 use crate::base::slot::Slot;
 use crate::runtime::group::calls::Call;
 use crate::runtime::group::replies::{Completion, Waiter};
+use crate::runtime::leadership::{LeadershipEvents, reports};
 use crate::runtime::request::{
     AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp, Request, Setting,
 };
@@ -304,6 +305,14 @@ impl<S: StateMachine> AsyncClient<S> {
         self.local(attachment.map_or(LocalOp::Record, LocalOp::History), read)
     }
 
+    /// Creates a receiver for changes of leadership.
+    pub(crate) fn leadership(&self) -> LeadershipEvents {
+        let (subscriber, mut events) = reports();
+        events.service = self.handle.calls.service();
+        self.handle.calls.send(Call::ReportLeadership(subscriber));
+        events
+    }
+
     /// Tells the other members the address of a client port.
     pub(crate) fn advertise(&self, address: String) {
         self.handle.calls.send(Call::Advertise(address));
@@ -380,12 +389,12 @@ impl<S: StateMachine> AsyncClient<S> {
     pub(crate) fn put(&self, call: Call<S>) -> Result<(), ClientError> {
         let (call, error) = match self.handle.calls.put(call) {
             Ok(()) => return Ok(()),
-            Err(TrySendError::Full(call)) => {
+            Err(TrySendError::Full((_, call))) => {
                 // The queue may be full of calls for which the server was never woken.
                 self.notify();
                 (call, ClientError::Overloaded)
             }
-            Err(TrySendError::Disconnected(call)) => (call, ClientError::Stopped),
+            Err(TrySendError::Disconnected((_, call))) => (call, ClientError::Stopped),
         };
         if let Call::Request(_, waiter) = call {
             waiter.forget();

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use crate::base::serving::Service;
 use crate::base::slot::Outcome;
-use crate::runtime::host::shared::SharedThread;
+use crate::runtime::main_loop::shared::SharedThread;
 use crate::types::error::ClientError;
 
 /// A request that is under way. Await it on any executor, or block the thread with [`Pending::wait`].

@@ -132,11 +132,13 @@ impl<S: StateMachine> Drop for Queue<S> {
 #[cfg(test)]
 mod tests {
     use mio::{Poll, Token};
+    use raft_core::groups::ReplicaId;
     use raft_core::replica::Serde;
+    use raft_core::{Boot, GroupId, StorageId};
 
     use super::*;
     use crate::base::inbox::{self, Inbox, Wakeup};
-    use crate::runtime::group::calls::Call;
+    use crate::runtime::group::calls::{Call, CallOutlet};
     use crate::server::counter::Counter;
     use crate::server::start::ServerHandle;
 
@@ -144,7 +146,7 @@ mod tests {
     struct Subject {
         queue: Queue<Counter>,
         wakeup: Arc<Wakeup>,
-        calls: Inbox<Call<Counter>>,
+        calls: Inbox<(ReplicaId, Call<Counter>)>,
         _poll: Poll,
     }
 
@@ -152,8 +154,10 @@ mod tests {
         let poll = Poll::new().unwrap();
         let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
         let (outlet, calls) = inbox::inbox(room, &wakeup);
+        let (group, store, boot) = (GroupId(0), StorageId(1), Boot(1));
+        let to = ReplicaId { group, store, boot };
         let handle = ServerHandle {
-            calls: outlet,
+            calls: CallOutlet { outlet, to },
             shared: None,
             counts: Arc::default(),
             feed: Arc::default(),

@@ -33,6 +33,8 @@ pub struct FileDisk {
     /// Whether files are opened read-only.
     only_reads: bool,
     lock: Option<Arc<Lock>>,
+    /// Whether it is a subfolder, which is created with its first file. `handle` is then that of the data folder.
+    is_subfolder: bool,
     /// Number of written bytes after which a sync follows automatically, if any.
     step: Option<u64>,
     /// Bytes written since the last sync.
@@ -105,6 +107,7 @@ impl FileDisk {
             handle: Arc::new(handle),
             only_reads: true,
             lock: None,
+            is_subfolder: false,
             step: None,
             unsynced: 0,
         })
@@ -156,6 +159,23 @@ impl FileDisk {
         Self {
             step: Some(STEP_BYTES),
             ..self.clone()
+        }
+    }
+
+    /// Returns a folder within this one, which need not exist. It keeps the lock.
+    pub(crate) fn subfolder(&self, name: &str) -> Self {
+        Self {
+            directory: self.directory.join(name),
+            is_subfolder: true,
+            ..self.clone()
+        }
+    }
+
+    /// Removes this subfolder with its files, if it exists.
+    pub(crate) fn remove_folder(&self) -> io::Result<()> {
+        match fs::remove_dir_all(&self.directory) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
         }
     }
 
@@ -293,6 +313,10 @@ impl Disk for FileDisk {
     }
 
     fn create(&mut self, name: &str) -> Result<NamedFile, DiskError> {
+        if self.is_subfolder {
+            let made = Self::create_directory(&self.directory);
+            made.map_err(|error| failed("creating the folder of", name, &error))?;
+        }
         let file = private::create(&self.directory.join(name));
         let file = file.map_err(|error| failed("creating", name, &error))?;
         let name = name.to_string();
@@ -352,7 +376,12 @@ impl Disk for FileDisk {
     }
 
     fn list(&mut self) -> Result<Vec<String>, DiskError> {
-        list(&self.directory).map_err(|error| failed("listing", "the directory", &error))
+        match list(&self.directory) {
+            Err(error) if self.is_subfolder && error.kind() == ErrorKind::NotFound => {
+                Ok(Vec::new())
+            }
+            names => names.map_err(|error| failed("listing", "the directory", &error)),
+        }
     }
 
     fn block_bytes(&self) -> u64 {
@@ -365,7 +394,11 @@ impl Disk for FileDisk {
     }
 
     fn sync_directory(&mut self) -> Result<(), DiskError> {
-        self.handle.sync_all().map_err(|error| DiskError::Failed {
+        let synced = match self.is_subfolder {
+            true => File::open(&self.directory).and_then(|handle| handle.sync_all()),
+            false => self.handle.sync_all(),
+        };
+        synced.map_err(|error| DiskError::Failed {
             operation: "syncing",
             name: self.directory.display().to_string(),
             message: error.to_string(),

@@ -9,8 +9,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use raft_core::replica::{Image, ReplicaImage};
-use raft_core::wal::{self, Chunk, SnapshotError, SnapshotStore, WalOptions};
-use raft_core::{ClusterId, EntryId, NodeId};
+use raft_core::wal::{self, Chunk, Disk, SnapshotError, SnapshotStore, Wal, WalOptions};
+use raft_core::{ClusterId, EntryId, Identity, NodeId, Restored};
 
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
@@ -121,6 +121,29 @@ pub fn restore_backup(
     let filled = target.fill(new);
     filled.map_err(|error| StartError::data(data, error))?;
     Ok((identity.cluster, last))
+}
+
+/// Writes the snapshot of a new group to its folder on a host. Returns the store, in which this member is the only voter.
+pub(crate) fn restore_snapshot(
+    backup: &Path,
+    identity: Identity,
+    mut folder: FileDisk,
+) -> Result<Restored, BackupError> {
+    let (mut disk, name) = opened(backup)?;
+    // The store is made with a small log of its own, which is then removed.
+    let options = WalOptions {
+        segment_bytes: 64 << 10,
+        ..WalOptions::default()
+    };
+    let restored = wal::restore_backup((&mut disk, &name), folder.clone(), identity, "", options);
+    restored.map_err(|error| not_restored(backup, error))?;
+    let (_, restored) = Wal::recover(folder.clone(), options).map_err(StartError::from)?;
+    for name in folder.list().map_err(SnapshotError::from)? {
+        if !name.ends_with(".snap") {
+            folder.remove(&name).map_err(SnapshotError::from)?;
+        }
+    }
+    Ok(restored)
 }
 
 /// Verifies a backup, and decodes it by restoring it in memory, which takes the size of the file in addition to that of

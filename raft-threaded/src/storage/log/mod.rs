@@ -1,6 +1,7 @@
 //! Writing and reading the log: on a thread of its own ([`writer`]), or inline if the disk does not block.
 
 mod read_ahead;
+pub(crate) mod shared;
 pub(crate) mod writer;
 
 use crossbeam_channel::Sender;

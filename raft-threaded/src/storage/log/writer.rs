@@ -7,7 +7,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
-use raft_core::wal::{Disk, DiskError, LogTask, Wal};
+use raft_core::groups::ReplicaId;
+use raft_core::wal::{Disk, DiskError, LogTask, SharedEvent, SharedSpace, SharedTask, Wal};
 use raft_core::{Boot, LogReadOutcome, PersistId, ReadLog, ReadTicket, Span, StorageId, Time};
 use tracing::{error, info, warn};
 
@@ -23,6 +24,8 @@ pub(crate) enum LogJob {
     Write(LogTask),
     /// Read entries.
     Read(ReadLog),
+    /// Tasks for the shared log of a host.
+    Shared(Vec<(ReplicaId, SharedTask)>),
     /// Close the log and end the thread.
     Close,
 }
@@ -54,8 +57,18 @@ pub(crate) enum LogEvent {
     Full(u64),
     /// The disk has space again, after [`LogEvent::RunningOut`] or [`LogEvent::Full`].
     Available,
+    /// Results of the shared log of a host.
+    Shared(Box<SharedResults>),
     /// The log failed permanently.
     Failed(DiskError),
+}
+
+/// The events of a shared log, and its counters afterwards.
+#[derive(Debug)]
+pub(crate) struct SharedResults {
+    pub(crate) events: Vec<SharedEvent>,
+    pub(crate) stats: LogStats,
+    pub(crate) space: SharedSpace,
 }
 
 /// Pause before an operation of the disk is retried.
@@ -68,7 +81,7 @@ const PREPARE_AFTER_BYTES: u64 = 256 << 10;
 /// Idle time after which the log writes an idle marker. Under load, the next write would immediately overwrite it.
 /// Right after the thread prepared the next segment it writes the marker without this delay, at most once for each
 /// segment.
-const QUIET: Duration = Duration::from_millis(10);
+pub(super) const QUIET: Duration = Duration::from_millis(10);
 
 /// Runs until the log is closed, all senders are gone, or the disk fails.
 pub(crate) fn run<D: Disk>(mut thread: LogWork<D>, jobs: &Receiver<LogJob>) {
@@ -93,6 +106,16 @@ pub(crate) fn run<D: Disk>(mut thread: LogWork<D>, jobs: &Receiver<LogJob>) {
             return;
         }
     }
+}
+
+/// Returns whether to try again after an error that left the log intact. `failing` is the time of the first one in a row.
+pub(crate) fn may_retry(failing: &mut Option<Time>, failure: &DiskError) -> bool {
+    let now = clock::now();
+    let since = *failing.get_or_insert_with(|| {
+        warn!(%failure, "an operation of the log failed; the log is intact, trying again");
+        now
+    });
+    now < since + RETRY_TIMEOUT
 }
 
 /// The log and its queued jobs.
@@ -174,6 +197,7 @@ impl<D: Disk> LogWork<D> {
         match job {
             LogJob::Write(work) => self.waiting.push_back(work),
             LogJob::Read(read) => self.reads.push_back(read),
+            LogJob::Shared(_) => unreachable!("a host has a shared log"),
             LogJob::Close => return true,
         }
         false
@@ -190,15 +214,8 @@ impl<D: Disk> LogWork<D> {
             self.failing = None;
             return true;
         };
-        if !self.wal.has_failed() {
-            let now = clock::now();
-            let since = *self.failing.get_or_insert_with(|| {
-                warn!(%failure, "an operation of the log failed; the log is intact, trying again");
-                now
-            });
-            if now < since + RETRY_TIMEOUT {
-                return true;
-            }
+        if !self.wal.has_failed() && may_retry(&mut self.failing, &failure) {
+            return true;
         }
         self.events.send(LogEvent::Failed(failure));
         false

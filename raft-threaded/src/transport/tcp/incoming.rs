@@ -14,7 +14,7 @@ use crate::net::stream::Stream;
 use crate::net::wrong_protocol::{is_http, is_tls, refuse_http};
 use crate::transport::TransportEvent;
 use crate::transport::handshake::{
-    Hello, HelloError, Introduction, OPAQUE, Opening, Situation, is_of_later_version,
+    Hello, HelloError, Introduction, OPAQUE, Opening, Situation, is_of_later_version, peer_of,
 };
 
 /// Maximum length of a frame before the dialer has sent its hello.
@@ -243,7 +243,7 @@ impl Incoming {
             }
             (decoded, _) => decoded?,
         };
-        if envelope.from.member != from {
+        if peer_of(&own.identity, envelope.from.member) != from {
             return Err(IncomingError::Impostor {
                 expected: from,
                 found: envelope.from.member,

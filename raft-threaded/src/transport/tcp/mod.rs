@@ -30,7 +30,7 @@ use self::outgoing::{Need, Outgoing, PEER_INTERVAL, PEER_SILENCE};
 use self::peers::Peers;
 use self::rejections::{Rejected, refusal};
 use self::who_is::AskOverTcp;
-use super::handshake::{HelloError, Introduction, OPAQUE};
+use super::handshake::{HelloError, Introduction, OPAQUE, peer_of};
 use super::{Contact, Inquiry, Transport, TransportEvent};
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::{Found, Names};
@@ -133,6 +133,10 @@ impl Tcp {
         })
     }
 
+    fn peer_of(&self, member: Member) -> Member {
+        peer_of(&self.peers.own().identity, member)
+    }
+
     /// Announces to peers that they may send opaque messages.
     pub(crate) fn take_opaque(&mut self) {
         self.peers.take_opaque();
@@ -165,10 +169,13 @@ impl Transport for Tcp {
     }
 
     fn reaches(&self, member: Member) -> bool {
-        self.peers.get(member).is_some_and(Outgoing::is_established)
+        self.peers
+            .get(self.peer_of(member))
+            .is_some_and(Outgoing::is_established)
     }
 
     fn contact(&self, member: Member, now: Time) -> Contact {
+        let member = self.peer_of(member);
         if let Some(found) = self.copied_stores.of(member, now) {
             return Contact::TwoProcesses(hosts(&found));
         }
@@ -209,7 +216,8 @@ impl Transport for Tcp {
     }
 
     fn send(&mut self, envelope: Box<Envelope>, events: &mut Vec<TransportEvent>) {
-        let Some(peer) = self.peers.addressed(envelope.to) else {
+        let to = self.peer_of(envelope.to);
+        let Some(peer) = self.peers.addressed(to) else {
             return;
         };
         if !peer.is_open() {
@@ -222,7 +230,7 @@ impl Transport for Tcp {
             if let Body::ForwardProposals { .. } = envelope.body {
                 peer.ask();
             }
-            self.unsent.insert(envelope.to);
+            self.unsent.insert(to);
         } else {
             events.push(TransportEvent::Unreachable(envelope.to));
         }
@@ -240,6 +248,16 @@ impl Transport for Tcp {
         let bytes_max = self.queue_bytes_max / 2;
         let peer = self.peers.addressed(to);
         peer.is_some_and(|peer| peer.push_frame(frame, bytes_max))
+    }
+
+    fn send_ahead(&mut self, to: Member, message: &[u8]) {
+        if let Some(peer) = self.peers.addressed(to) {
+            peer.push_ahead(
+                small_frame(&[&OPAQUE, message].concat()),
+                self.queue_bytes_max,
+            );
+            self.unsent.insert(to);
+        }
     }
 
     fn flush(&mut self, now: Time, registry: &Registry, events: &mut Vec<TransportEvent>) {
@@ -340,7 +358,7 @@ impl Transport for Tcp {
                 if let TransportEvent::Received(envelope) = &event
                     && envelope.body.is_answer()
                 {
-                    answer = Some(envelope.from.member);
+                    answer = Some(peer_of(&self.peers.own().identity, envelope.from.member));
                 }
                 events.push(event);
             });

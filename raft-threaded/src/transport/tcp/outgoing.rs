@@ -324,6 +324,13 @@ impl Outgoing {
         fits
     }
 
+    /// Queues a small frame ahead of those that wait. It also fits into a queue that messages have filled.
+    pub(super) fn push_ahead(&mut self, frame: Bytes, bytes_max: u64) {
+        if self.is_open() && self.queue.bytes() <= 2 * bytes_max {
+            self.queue.push_ahead(frame);
+        }
+    }
+
     /// Connects if the backoff is over, or gives up an attempt that takes too long.
     ///
     /// A name is looked up for each attempt. If it has known addresses, the attempt does not wait for the result: a

@@ -9,11 +9,14 @@ use crate::net::frame::Encoded;
 
 /// Maximum number of buffers in one vectored write.
 const SLICES: usize = 64;
+/// Bulk parts up to this size are copied, so that one write takes many small messages.
+const COPIED_BYTES_MAX: usize = 1 << 10;
 
 /// Frames to send. The first one may be partly sent.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    parts: VecDeque<Bytes>,
+    /// Each part, and whether it begins with a frame.
+    parts: VecDeque<(Bytes, bool)>,
     /// Small messages after the last part, collected in a reused buffer.
     gathered: BytesMut,
     bytes: u64,
@@ -29,9 +32,11 @@ impl Queue {
     pub(super) fn push(&mut self, frame: Encoded<'_>) {
         self.bytes += frame.len();
         frame.put_head(&mut self.gathered);
-        if !frame.bulk.is_empty() {
+        if frame.bulk.len() <= COPIED_BYTES_MAX {
+            self.gathered.extend_from_slice(&frame.bulk);
+        } else {
             self.seal();
-            self.parts.push_back(frame.bulk);
+            self.parts.push_back((frame.bulk, false));
         }
     }
 
@@ -39,7 +44,15 @@ impl Queue {
     pub(super) fn push_frame(&mut self, frame: Bytes) {
         self.seal();
         self.bytes += frame.len() as u64;
-        self.parts.push_back(frame);
+        self.parts.push_back((frame, true));
+    }
+
+    /// Queues an encoded frame as early as possible. The first part stays first: it is the hello, or may be partly sent.
+    pub(super) fn push_ahead(&mut self, frame: Bytes) {
+        self.bytes += frame.len() as u64;
+        let next = self.parts.iter().skip(1).position(|(_, begins)| *begins);
+        let place = next.map_or(self.parts.len(), |next| next + 1);
+        self.parts.insert(place, (frame, true));
     }
 
     /// Writes as much as the stream accepts.
@@ -47,7 +60,7 @@ impl Queue {
         self.seal();
         while !self.parts.is_empty() {
             let mut slices = [IoSlice::new(&[]); SLICES];
-            for (slice, part) in slices.iter_mut().zip(&self.parts) {
+            for (slice, (part, _)) in slices.iter_mut().zip(&self.parts) {
                 *slice = IoSlice::new(part);
             }
             let parts = self.parts.len().min(SLICES);
@@ -70,14 +83,14 @@ impl Queue {
 
     fn seal(&mut self) {
         if !self.gathered.is_empty() {
-            self.parts.push_back(self.gathered.split().freeze());
+            self.parts.push_back((self.gathered.split().freeze(), true));
         }
     }
 
     /// Removes sent bytes from the front.
     fn advance(&mut self, mut written: usize) {
         self.bytes -= written as u64;
-        while let Some(front) = self.parts.front_mut() {
+        while let Some((front, _)) = self.parts.front_mut() {
             if written < front.len() {
                 front.advance(written);
                 return;

@@ -1,4 +1,4 @@
-//! The interface between a host and its group.
+//! The interface between the main loop and its replicas.
 
 use std::any::Any;
 
@@ -17,11 +17,11 @@ use crate::types::error::StopError;
 use crate::types::log_stats::LogStats;
 
 /// Calls of the state machine, which take as long as the program's code does.
-pub(crate) type Job = Box<dyn FnOnce() -> JobDone>;
+pub(crate) type Job = Box<dyn FnOnce() -> JobDone + Send>;
 /// The state machine with the results of its calls. Only its group knows the type.
 pub(crate) type JobDone = Box<dyn Any + Send>;
 
-/// The resources that a host lends to its group.
+/// The resources that the main loop lends to its replicas.
 pub(crate) struct Io {
     pub(crate) now: Time,
     /// For registering sockets with the poller.
@@ -42,12 +42,8 @@ impl Io {
         transport: Box<dyn Transport>,
         resources: Resources,
     ) -> Self {
-        let node = transport.identity().member.node;
-        let recorder = resources
-            .data()
-            .map(|data| Recorder::start(data.to_path_buf(), node));
         Self {
-            recorder: recorder.unwrap_or_default(),
+            recorder: Recorder::default(),
             now: clock::now(),
             registry,
             transport,
@@ -75,15 +71,15 @@ impl Io {
     }
 }
 
-/// A group with any state machine.
+/// The replica of a server, or all replicas of a host, with any state machine.
 pub(crate) trait AnyGroup: Send {
     /// Handles an event of a client's socket.
-    fn on_ready(&mut self, event: &Event, registry: &Registry);
+    fn on_ready(&mut self, _event: &Event, _registry: &Registry) {}
     fn input(&mut self, now: Time, input: Input);
     /// Handles a message of a peer.
     fn receive(&mut self, now: Time, envelope: Box<Envelope>);
-    /// Handles a message for the front.
-    fn receive_opaque(&mut self, from: Member, message: Bytes);
+    /// Handles a message for the front, or for the host.
+    fn receive_opaque(&mut self, now: Time, from: Member, message: Bytes);
     fn on_log_event(&mut self, io: &mut Io, event: LogEvent);
     /// Counts a message that the transport has refused.
     fn count_refused(&mut self, refusal: Refusal);
@@ -93,12 +89,14 @@ pub(crate) trait AnyGroup: Send {
     fn take_requests(&mut self, io: &mut Io);
     /// Carries out the outputs of the replica. Returns true if there were any.
     fn carry_out(&mut self, io: &mut Io) -> bool;
-    /// Returns the calls of the state machine that are due, unless earlier ones are running.
-    fn next_job(&mut self) -> Option<Job>;
-    fn take_back(&mut self, io: &mut Io, done: JobDone);
+    /// Returns the calls of the state machine that are due, unless earlier ones are running. A host has a pool for them.
+    fn next_job(&mut self) -> Option<Job> {
+        None
+    }
+    fn take_back(&mut self, _io: &mut Io, _done: JobDone) {}
     /// Writes replies at the end of the turn that began at `start`. Returns true if requests are left.
     fn end_turn(&mut self, io: &mut Io, start: Time) -> bool;
     fn next_deadline(&self, now: Time) -> Option<Time>;
     /// Saves a recording after a panic.
-    fn record_panic(&self, io: &Io);
+    fn record_panic(&mut self, _io: &Io) {}
 }

@@ -18,9 +18,9 @@ use crate::base::clock::until;
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::serving::Service;
 use crate::base::threads::spawn;
-use crate::runtime::host::io::JobDone;
-use crate::runtime::host::standby::Standby;
-use crate::runtime::host::{Host, Next, PANICKED, Raised, Turn, dispose, wait};
+use crate::runtime::main_loop::io::JobDone;
+use crate::runtime::main_loop::standby::Standby;
+use crate::runtime::main_loop::{MainLoop, Next, PANICKED, Raised, Turn, dispose, wait};
 use crate::storage::disk::file::FileDisk;
 use crate::types::error::StopError;
 
@@ -29,7 +29,7 @@ const EVENTS: usize = 1_024;
 
 /// Everything that the driving thread needs.
 struct Driver {
-    host: Host,
+    main_loop: MainLoop,
     poll: Poll,
     events: Events,
     wakeup: Arc<Wakeup>,
@@ -86,7 +86,7 @@ impl Threads {
 
 /// Starts the threads. Also returns a channel for the result of the server.
 pub(crate) fn start(
-    host: Host,
+    main_loop: MainLoop,
     poll: Poll,
     wakeup: Arc<Wakeup>,
     options: &Options,
@@ -104,7 +104,7 @@ pub(crate) fn start(
         is_calling: Arc::clone(&is_calling),
     });
     let driver = Box::new(Driver {
-        host,
+        main_loop,
         poll,
         events: Events::with_capacity(EVENTS),
         wakeup,
@@ -142,8 +142,8 @@ impl Drivers {
             }
         }));
         if worked.is_err() {
-            if let Some(driver) = self.standby.take() {
-                driver.host.group.record_panic(&driver.host.io);
+            if let Some(mut driver) = self.standby.take() {
+                driver.main_loop.group.record_panic(&driver.main_loop.io);
             }
             // If the other thread drives, it ends the server.
             if !self.returns.send(None) {
@@ -160,7 +160,7 @@ impl Drivers {
 
     /// Drives until the server ends, or until the other thread has taken over.
     fn drive(&self, mut driver: Box<Driver>) {
-        let mut turn = driver.host.resume();
+        let mut turn = driver.main_loop.resume();
         loop {
             turn = match turn {
                 Turn::Call(job) => {
@@ -175,8 +175,8 @@ impl Drivers {
                         return;
                     };
                     driver = state;
-                    driver.host.take_back(done);
-                    driver.host.resume()
+                    driver.main_loop.take_back(done);
+                    driver.main_loop.resume()
                 }
                 Turn::Over(Next::End(result)) => {
                     self.end(dispose(driver, result));
@@ -197,13 +197,13 @@ impl Driver {
         wait(&mut self.poll, &mut self.events, timeout);
         self.wakeup.clear();
         match self.returned.take() {
-            Some(Some(done)) => self.host.take_back(done),
+            Some(Some(done)) => self.main_loop.take_back(done),
             Some(None) => {
-                self.host.group.record_panic(&self.host.io);
-                self.host.io.stop(Err(PANICKED));
+                self.main_loop.group.record_panic(&self.main_loop.io);
+                self.main_loop.io.stop(Err(PANICKED));
             }
             None => {}
         }
-        self.host.turn(&self.events)
+        self.main_loop.turn(&self.events)
     }
 }

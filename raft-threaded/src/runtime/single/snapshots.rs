@@ -4,15 +4,15 @@ use raft_core::replica::SnapshotDone;
 use raft_core::wal::SnapshotError;
 use tracing::warn;
 
-use super::replies::{Completion, Waiter};
-use super::{Group, Hosted};
+use super::Single;
 use crate::runtime::front::Front;
-use crate::runtime::host::io::Io;
-use crate::runtime::request::AdminOutcome;
+use crate::runtime::group::Hosted;
+use crate::runtime::group::replies::{Completion, Waiter};
+use crate::runtime::main_loop::io::Io;
 use crate::storage::snapshots::{ImageUse, SnapshotEvent, Work};
 use crate::types::error::StopError;
 
-impl<S: Hosted, F: Front<S>> Group<S, F> {
+impl<S: Hosted, F: Front<S>> Single<S, F> {
     pub(super) fn queue_snapshot_work(&mut self, io: &mut Io, work: Work<S::Image>) {
         if !self.snapshots.queue(io.now, work) {
             io.stop(Err(StopError::Panicked { thread: "snapshot" }));
@@ -23,7 +23,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
     /// next attempt.
     pub(super) fn retry_snapshot(&mut self, io: &Io) {
         if core::mem::take(&mut self.snapshot_lacks_space) {
-            let request = self.wait_for(Waiter::Admin(Completion::call(drop)));
+            let request = self.group().wait_for(Waiter::Admin(Completion::call(drop)));
             self.replica.snapshot(io.now, request);
         }
     }
@@ -37,7 +37,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                     self.lose_disk(io, error)
                 }
                 SnapshotEvent::Panicked(ImageUse::Take(id), panic) => {
-                    self.reporter.note_snapshot_panic(panic);
+                    self.state.reporter.note_snapshot_panic(panic);
                     self.replica.snapshot_failed(io.now, id);
                 }
                 SnapshotEvent::Panicked(ImageUse::Restore(id), mut panic) => {
@@ -55,14 +55,11 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
                         self.snapshot_lacks_space =
                             matches!(result, Err(SnapshotError::Full { .. }));
                     }
-                    self.reporter.note_snapshot(&done);
+                    self.state.reporter.note_snapshot(&done);
                     self.backoff.report(&mut self.replica, io.now, done);
                 }
                 SnapshotEvent::Copied(request, id, part) => {
-                    if part.is_err() {
-                        self.replica.snapshot_damaged(io.now, id);
-                    }
-                    self.answer_admin(io, request, Ok(AdminOutcome::Part(part)));
+                    self.group().copied(io, request, id, part)
                 }
             }
         }

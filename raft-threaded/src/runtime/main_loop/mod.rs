@@ -1,4 +1,4 @@
-//! The main loop of a server, with the parts that it has once: poller, transport and log.
+//! The main loop of a server or a host, with the parts that it has once: poller, transport and log.
 //!
 //! Each round collects all input that has arrived, passes it to the replica, drains its actions once, and writes once
 //! to each connection. This batches proposals and syncs (group commit). Messages are sent before the log thread
@@ -77,7 +77,7 @@ impl Drop for Raised<'_> {
 
 /// How far a turn has come.
 enum Turn {
-    /// The state machine has to be called. Then the turn goes on: see [`Host::take_back`] and [`Host::resume`].
+    /// The state machine has to be called. Then the turn goes on: see [`MainLoop::take_back`] and [`MainLoop::resume`].
     Call(Job),
     Over(Next),
 }
@@ -102,7 +102,7 @@ enum Lookup {
 }
 
 /// The state that the driving thread owns.
-pub(crate) struct Host {
+pub(crate) struct MainLoop {
     io: Io,
     log: Box<dyn LogWriter>,
     log_events: Inbox<LogEvent>,
@@ -117,7 +117,7 @@ pub(crate) struct Host {
     is_log_full: bool,
 }
 
-impl Host {
+impl MainLoop {
     pub(crate) fn new(
         io: Io,
         (log, log_events): (Box<dyn LogWriter>, Inbox<LogEvent>),
@@ -242,7 +242,9 @@ impl Host {
         for event in found.drain(..) {
             match event {
                 TransportEvent::Received(envelope) => self.group.receive(now, envelope),
-                TransportEvent::Opaque(from, message) => self.group.receive_opaque(from, message),
+                TransportEvent::Opaque(from, message) => {
+                    self.group.receive_opaque(now, from, message)
+                }
                 TransportEvent::Unreachable(peer) => {
                     self.group.input(now, Input::PeerUnreachable { peer })
                 }
@@ -306,7 +308,7 @@ impl Host {
 }
 
 /// Saves a recording if the thread panics. Its last call is the one that panicked.
-impl Drop for Host {
+impl Drop for MainLoop {
     fn drop(&mut self) {
         if thread::panicking() {
             self.group.record_panic(&self.io);

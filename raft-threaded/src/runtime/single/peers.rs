@@ -2,9 +2,10 @@
 
 use raft_core::{Input, Member};
 
-use super::{Group, Hosted};
+use super::Single;
 use crate::runtime::front::{Front, Peers};
-use crate::runtime::host::io::{AnyGroup, Io};
+use crate::runtime::group::Hosted;
+use crate::runtime::main_loop::io::{AnyGroup, Io};
 use crate::transport::Transport;
 
 struct PeerAccess<'a> {
@@ -27,7 +28,7 @@ impl Peers for PeerAccess<'_> {
     }
 }
 
-impl<S: Hosted, F: Front<S>> Group<S, F> {
+impl<S: Hosted, F: Front<S>> Single<S, F> {
     /// Shows the replica to the front. Returns true if there are messages for another turn to send.
     pub(super) fn settle_front(&mut self, io: &mut Io) -> bool {
         let mut peers = PeerAccess {
@@ -35,7 +36,7 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
             has_sent: false,
             awaiting_commit: Vec::new(),
         };
-        self.front.settled(&self.replica, &mut peers);
+        self.state.front.settled(&self.replica, &mut peers);
         let has_messages = peers.has_sent || !peers.awaiting_commit.is_empty();
         for peer in peers.awaiting_commit {
             self.input(io.now, Input::CommitAwaited { peer });
@@ -45,6 +46,6 @@ impl<S: Hosted, F: Front<S>> Group<S, F> {
 
     /// Whether forwarded proposals wait although the front no longer asks for that.
     pub(super) fn may_release_held(&self) -> bool {
-        !self.held.is_empty() && !self.front.holds_writes()
+        !self.held.is_empty() && !self.state.front.holds_writes()
     }
 }

@@ -21,19 +21,19 @@ use crate::base::clock::until;
 use crate::base::inbox::Wakeup;
 use crate::base::mutex::lock;
 use crate::base::serving::Service;
-use crate::runtime::host::{Host, Next, PANICKED, Raised, Turn, dispose, wait};
+use crate::runtime::main_loop::{MainLoop, Next, PANICKED, Raised, Turn, dispose, wait};
 use crate::types::error::StopError;
 
 /// Maximum number of rounds that a client drives before the thread takes over. One request needs fewer.
 const ROUNDS: usize = 16;
 
 /// A server on the shared thread.
-pub(crate) trait AnyHost: Send {
+pub(crate) trait AnyLoop: Send {
     /// Runs one turn, with its calls of the state machine.
     fn turn(&mut self, events: &Events) -> Next;
 }
 
-impl AnyHost for Host {
+impl AnyLoop for MainLoop {
     fn turn(&mut self, events: &Events) -> Next {
         // Without a log thread, nothing else checks whether a full disk has space again. Heartbeats ensure regular
         // turns.
@@ -56,7 +56,7 @@ impl AnyHost for Host {
 
 /// A server, and the channel for its result.
 pub(crate) struct Entry {
-    pub(crate) host: Box<dyn AnyHost>,
+    pub(crate) main_loop: Box<dyn AnyLoop>,
     pub(crate) ended: Sender<Result<(), StopError>>,
 }
 
@@ -99,8 +99,8 @@ impl SharedThread {
     }
 
     /// Adds a server.
-    pub(crate) fn admit(&self, host: Entry) {
-        lock(&self.servers).entries.push(host);
+    pub(crate) fn admit(&self, main_loop: Entry) {
+        lock(&self.servers).entries.push(main_loop);
         self.wakeup.notify();
     }
 
@@ -193,15 +193,15 @@ impl Servers {
         let (mut now, mut earliest, mut at) = (false, None::<Time>, 0);
         while let Some(entry) = self.entries.get_mut(at) {
             // A panic stops only its own server.
-            let turn = catch_unwind(AssertUnwindSafe(|| entry.host.turn(&self.none)));
+            let turn = catch_unwind(AssertUnwindSafe(|| entry.main_loop.turn(&self.none)));
             match turn.unwrap_or(Next::End(Err(PANICKED))) {
                 Next::Now => now = true,
                 Next::Later(due) => earliest = earliest.into_iter().chain(due).min(),
                 Next::End(result) => {
                     now = true;
                     // Drop the server before sending its result: the receiver may start another one on the same disk.
-                    let Entry { host, ended } = self.entries.remove(at);
-                    let _ = ended.send(dispose(host, result));
+                    let Entry { main_loop, ended } = self.entries.remove(at);
+                    let _ = ended.send(dispose(main_loop, result));
                     continue;
                 }
             }
@@ -233,7 +233,7 @@ mod tests {
         turns: mpsc::Sender<ThreadId>,
     }
 
-    impl AnyHost for Told {
+    impl AnyLoop for Told {
         fn turn(&mut self, _events: &Events) -> Next {
             let _ = self.turns.send(thread::current().id());
             self.next.try_recv().unwrap_or(Next::Later(None))
@@ -242,7 +242,7 @@ mod tests {
 
     /// A shared thread with one such server, which sleeps.
     struct Asleep {
-        host: Arc<SharedThread>,
+        main_loop: Arc<SharedThread>,
         thread: thread::JoinHandle<()>,
         tell: mpsc::Sender<Next>,
         turned: mpsc::Receiver<ThreadId>,
@@ -252,22 +252,22 @@ mod tests {
     fn asleep() -> Asleep {
         let poll = Poll::new().unwrap();
         let wakeup = Wakeup::new(poll.registry(), Token(0)).unwrap();
-        let host = Arc::new(SharedThread::new(wakeup));
+        let main_loop = Arc::new(SharedThread::new(wakeup));
         let (tell, next) = mpsc::channel();
         let (turns, turned) = mpsc::channel();
         let (ends, ended) = crossbeam_channel::bounded(1);
-        host.admit(Entry {
-            host: Box::new(Told { next, turns }),
+        main_loop.admit(Entry {
+            main_loop: Box::new(Told { next, turns }),
             ended: ends,
         });
-        let driven = Arc::clone(&host);
+        let driven = Arc::clone(&main_loop);
         let thread = spawn("shared", move || driven.run(poll)).unwrap();
-        while lock(&host.servers).asleep.is_none() {
+        while lock(&main_loop.servers).asleep.is_none() {
             thread::yield_now();
         }
         while turned.try_recv().is_ok() {}
         Asleep {
-            host,
+            main_loop,
             thread,
             tell,
             turned,
@@ -279,14 +279,14 @@ mod tests {
     fn a_waiting_client_drives_the_server_while_its_thread_sleeps() {
         let asleep = asleep();
         asleep.tell.send(Next::Now).unwrap();
-        asleep.host.drive();
+        asleep.main_loop.drive();
         let drove: Vec<ThreadId> = asleep.turned.try_iter().collect();
         assert_eq!(drove, [thread::current().id(); 2]);
-        assert!(lock(&asleep.host.servers).asleep.is_some());
+        assert!(lock(&asleep.main_loop.servers).asleep.is_some());
         asleep.tell.send(Next::End(Ok(()))).unwrap();
-        asleep.host.drive();
+        asleep.main_loop.drive();
         assert_eq!(asleep.ended.recv().unwrap(), Ok(()));
-        asleep.host.close();
+        asleep.main_loop.close();
         asleep.thread.join().unwrap();
     }
 
@@ -296,7 +296,7 @@ mod tests {
         let asleep = asleep();
         let soon = clock::now() + raft_core::Span::from_millis(1);
         asleep.tell.send(Next::Later(Some(soon))).unwrap();
-        asleep.host.drive();
+        asleep.main_loop.drive();
         let by_thread = || asleep.turned.recv_timeout(Duration::from_secs(60));
         assert_eq!(by_thread(), Ok(thread::current().id()));
         let own = asleep.thread.thread().id();
@@ -309,7 +309,7 @@ mod tests {
         for _ in 0..=ROUNDS {
             asleep.tell.send(Next::Now).unwrap();
         }
-        asleep.host.drive();
+        asleep.main_loop.drive();
         let drove: Vec<ThreadId> = asleep.turned.iter().take(ROUNDS + 1).collect();
         assert_eq!(drove[..ROUNDS], [thread::current().id(); ROUNDS]);
         assert_eq!(drove[ROUNDS], asleep.thread.thread().id());

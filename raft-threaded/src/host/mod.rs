@@ -1,0 +1,314 @@
+//! Many groups in one process, with one set of threads, one connection for each peer, and one log.
+
+pub(crate) mod handle;
+pub(crate) mod options;
+pub(crate) mod start;
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::fmt;
+use std::path::Path;
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+use raft_core::groups::GroupsInput;
+use raft_core::replica::StateMachine;
+use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, StorageId};
+
+use self::handle::HostHandle;
+use self::start::parse_hosts;
+use crate::base::random::random;
+use crate::runtime::leadership::LeadershipEvents;
+use crate::runtime::main_loop::threads::Threads;
+use crate::server::client::Client;
+use crate::server::ports::Ports;
+use crate::storage::folder::backup::restore_snapshot;
+use crate::storage::folder::recordings::save_recording;
+use crate::types::error::{ClientError, StopError};
+use crate::types::host_error::HostError;
+use crate::types::host_status::{GroupStatus, HostStatus};
+use crate::types::membership::Force;
+
+/// The number of groups that [`Host::create_all`] creates at the same time.
+const CREATED_AT_ONCE: usize = 512;
+
+/// A process with replicas of many groups. [The guide](crate::guide::hosts) shows how to use and operate it.
+///
+/// Threads can share it. Dropping it shuts it down cleanly, like [`Host::shutdown`].
+pub struct Host<S: StateMachine> {
+    id: NodeId,
+    pub(crate) handle: HostHandle<S>,
+    pub(crate) ports: Ports,
+    running: Option<Running>,
+}
+
+/// The threads of a host.
+struct Running {
+    /// Receives the result when the main loop has ended.
+    ended: Receiver<Result<(), StopError>>,
+    threads: Threads,
+    log: JoinHandle<()>,
+    /// Disconnected when the threads of the pools have ended, and how long to wait for that.
+    pools: Receiver<Infallible>,
+    patience: Duration,
+}
+
+impl<S> Host<S>
+where
+    S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static,
+{
+    /// Returns the id in the data folder, which all replicas of this host have.
+    #[must_use]
+    pub const fn id(&self) -> NodeId {
+        self.id
+    }
+
+    /// Replaces the list of hosts until the next start, see [`HostOptions::hosts`](options::HostOptions::hosts).
+    ///
+    /// # Errors
+    ///
+    /// If an address is invalid or given twice, or the host has stopped.
+    pub fn set_hosts(
+        &self,
+        hosts: impl IntoIterator<Item = (NodeId, String)>,
+    ) -> Result<(), HostError> {
+        let hosts = parse_hosts(&hosts.into_iter().collect());
+        let hosts = hosts.map_err(|error| HostError::Hosts(error.to_string()))?;
+        Ok(self
+            .handle
+            .call(|replicas, io| replicas.set_hosts(io, hosts))?)
+    }
+
+    /// Creates a group with a voter on each of these hosts, which need not include this one. It returns once the group is
+    /// durable on all of them. The group has a leader one or two election timeouts later.
+    ///
+    /// # Errors
+    ///
+    /// If a host is unknown, refuses, or does not answer within `call_timeout`. A repetition with the same hosts, at any host,
+    /// continues the same group, and succeeds if it exists already.
+    pub fn create(&self, group: GroupId, hosts: &[NodeId]) -> Result<(), HostError> {
+        self.create_all([(group, hosts.to_vec())])
+    }
+
+    /// Creates many groups as [`Host::create`] does, but with few syncs for all.
+    ///
+    /// # Errors
+    ///
+    /// The first error. Other groups may have been created, or still be in creation; the call can be repeated.
+    pub fn create_all(
+        &self,
+        groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
+    ) -> Result<(), HostError> {
+        let mut pending = VecDeque::new();
+        for (group, hosts) in groups {
+            let create = move |request| GroupsInput::Create {
+                request,
+                group,
+                hosts,
+            };
+            pending.push_back(
+                self.handle
+                    .request(|replicas, io, done| replicas.ask(io, done, create)),
+            );
+            if pending.len() == CREATED_AT_ONCE
+                && let Some(oldest) = pending.pop_front()
+            {
+                oldest.wait()??;
+            }
+        }
+        pending.into_iter().try_for_each(|request| request.wait()?)
+    }
+
+    /// Adds a voter on another host to a group of which this host is a member. It returns once the new replica has caught up.
+    ///
+    /// # Errors
+    ///
+    /// If the other host is unknown, refuses or does not answer, or if the leader refuses. The call can be repeated.
+    pub fn attach(&self, group: GroupId, host: NodeId) -> Result<(), HostError> {
+        let id = self.handle.id(group)?;
+        let attach = move |request| GroupsInput::Attach { request, id, host };
+        self.handle
+            .request(move |replicas, io, done| replicas.ask(io, done, attach))
+            .wait()?
+    }
+
+    /// Removes the member on a host from a group of which this host is a member. The replica stays until its host
+    /// [deletes](Host::delete) it.
+    ///
+    /// # Errors
+    ///
+    /// If the leader refuses, or the outcome is not known. A repetition that fails with `NotAMember` has succeeded before.
+    pub fn detach(&self, group: GroupId, host: NodeId) -> Result<(), HostError> {
+        let id = self.handle.id(group)?;
+        let detach = move |request| GroupsInput::Detach { request, id, host };
+        self.handle
+            .request(move |replicas, io, done| replicas.ask(io, done, detach))
+            .wait()?
+    }
+
+    /// Deletes the replica of a group on this host. When it returns, the deletion is durable, and the state machine was dropped
+    /// unless it hangs. The program can then remove the machine's own files.
+    ///
+    /// # Errors
+    ///
+    /// Without force, if the replica does not know that its removal is committed. It may learn that a moment after
+    /// [`Host::detach`] has returned at another host, or never if it was cut off.
+    pub fn delete(&self, group: GroupId, force: Force) -> Result<(), HostError> {
+        let id = self.handle.id(group)?;
+        self.handle
+            .request(move |replicas, io, done| replicas.delete(io, id, force, done))
+            .wait()?
+    }
+
+    /// Creates a group from a [backup](Client::backup), with this host as its only voter. [Attach](Host::attach) the others next.
+    /// It is a new cluster, as after [`restore_backup`](crate::restore_backup), so first delete the old replicas of this id.
+    ///
+    /// # Errors
+    ///
+    /// If this host has a replica of the group, the backup is damaged, the disk is full, or the program refuses.
+    pub fn restore(&self, group: GroupId, backup: &Path) -> Result<(), HostError> {
+        let draw = || random().map_err(|_| ClientError::NoRandomness);
+        let (node, store, cluster) = (self.id, StorageId(draw()?), ClusterId(draw()?));
+        let (member, backup) = (Member { node, store }, backup.to_path_buf());
+        let identity = Identity {
+            group,
+            cluster,
+            member,
+        };
+        let fill =
+            move |folder| restore_snapshot(&backup, identity, folder).map_err(|it| it.to_string());
+        self.handle
+            .request(move |replicas, io, done| replicas.restore(io, (identity, done), fill))
+            .wait()?
+    }
+
+    /// Returns a client of this host's replica of a group. The call is cheap, and allowed in callbacks.
+    ///
+    /// Once that replica has halted or is deleted, the client returns [`ClientError::Stopped`], even if the host gets another one.
+    ///
+    /// # Errors
+    ///
+    /// If this host has no replica of the group.
+    pub fn client(&self, group: GroupId) -> Result<Client<S>, HostError> {
+        self.handle.client(group)
+    }
+
+    /// Reports changes of role, term and leader in a group, as [`Server::leadership`](crate::Server::leadership).
+    ///
+    /// # Errors
+    ///
+    /// If this host has no replica of the group.
+    pub fn leadership(&self, group: GroupId) -> Result<LeadershipEvents, HostError> {
+        Ok(self.client(group)?.requests.leadership())
+    }
+
+    /// Returns the status of the host, or `None` once it has stopped.
+    #[must_use]
+    pub fn status(&self) -> Option<HostStatus> {
+        self.handle.status()
+    }
+
+    /// Returns the status of each replica, in the order of their groups; none once the host has stopped. Filter it by
+    /// [`GroupStatus::trouble`] to find the groups that need attention.
+    pub fn groups(&self) -> impl Iterator<Item = GroupStatus> + use<S> {
+        self.handle.groups().unwrap_or_default().into_iter()
+    }
+
+    /// Records the latest calls of a replica from now on, in about `bytes_max` of memory. 0 ends the recording. Nothing is
+    /// recorded while the replica's entries in memory take more than an eighth of that.
+    ///
+    /// # Errors
+    ///
+    /// If this host has no replica of the group, or has stopped.
+    pub fn record(&self, group: GroupId, bytes_max: usize) -> Result<(), HostError> {
+        let id = self.handle.id(group)?;
+        Ok(self
+            .handle
+            .call(move |replicas, _| replicas.record(id, bytes_max))?)
+    }
+
+    /// Saves the [recording](Host::record) of a replica to a new file for `raft-sim incident`, also after the replica has halted.
+    ///
+    /// # Errors
+    ///
+    /// If the replica is not recorded, or the file exists or cannot be written.
+    pub fn save_recording(&self, group: GroupId, to: &Path) -> Result<(), HostError> {
+        let id = self.handle.id(group)?;
+        let pieces = self
+            .handle
+            .call(move |replicas, _| replicas.recording(id))?;
+        let missing =
+            || HostError::Recording("call `Host::record` first, with enough memory".into());
+        save_recording(to, &pieces.ok_or_else(missing)?)
+            .map_err(|error| HostError::Recording(error.to_string()))
+    }
+
+    /// Returns whether the host has stopped on its own; [`Host::wait`] returns the reason.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.running.as_ref().is_none_or(|it| !it.ended.is_empty())
+    }
+
+    /// Shuts down cleanly: acknowledged commands are durable, and the log is closed. The groups that this host leads hold
+    /// elections, unless their leadership was transferred before.
+    ///
+    /// # Errors
+    ///
+    /// As [`Server::shutdown`](crate::Server::shutdown).
+    pub fn shutdown(mut self) -> Result<(), StopError> {
+        self.stop();
+        self.join()
+    }
+
+    /// Waits until the host stops, which only a failure of its log causes.
+    ///
+    /// # Errors
+    ///
+    /// The reason why it stopped.
+    pub fn wait(mut self) -> Result<(), StopError> {
+        self.join()
+    }
+}
+
+impl<S: StateMachine> Host<S> {
+    fn stop(&self) {
+        self.handle.steps.send(Box::new(|_, io| io.stop(Ok(()))));
+    }
+
+    fn join(&mut self) -> Result<(), StopError> {
+        let Some(running) = self.running.take() else {
+            return Ok(());
+        };
+        if self.handle.steps.service().would_deadlock() {
+            // The threads end by themselves.
+            self.ports.close();
+            return Err(StopError::WouldDeadlock);
+        }
+        let panicked = |thread| StopError::Panicked { thread };
+        let result = running.ended.recv().unwrap_or(Err(panicked("replica")));
+        running.threads.join();
+        self.ports.close();
+        running.log.join().map_err(|_| panicked("log"))?;
+        match running.pools.recv_timeout(running.patience) {
+            Err(RecvTimeoutError::Timeout) => result.and(Err(StopError::MachineHangs)),
+            Err(RecvTimeoutError::Disconnected) => result,
+        }
+    }
+}
+
+impl<S: StateMachine> fmt::Debug for Host<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Host")
+            .field("id", &self.id)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<S: StateMachine> Drop for Host<S> {
+    fn drop(&mut self) {
+        self.stop();
+        // There is no caller to report an error to.
+        let _ = self.join();
+    }
+}

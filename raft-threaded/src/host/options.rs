@@ -1,0 +1,67 @@
+//! The options of a host.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use raft_core::groups::GroupsOptions;
+use raft_core::wal::SharedWalOptions;
+use raft_core::{NodeId, Options};
+
+#[cfg(feature = "tls")]
+use crate::net::tls::TlsOptions;
+
+/// The data folder, addresses and tunables of a [`Host`](crate::Host).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct HostOptions {
+    /// The data folder, created by [`init_host`](crate::init_host).
+    pub data: PathBuf,
+    /// The address to listen on for other hosts.
+    pub listen: SocketAddr,
+    /// All hosts with their addresses, as `host:port`. Include this one: hosts that do not list it yet answer there.
+    pub hosts: BTreeMap<NodeId, String>,
+    /// Encryption of connections, and authentication of hosts.
+    ///
+    /// Default none: every machine that reaches the ports is trusted, and traffic can be read on the way.
+    #[cfg(feature = "tls")]
+    pub tls: Option<TlsOptions>,
+    /// Tunables of each replica; times are in nanoseconds.
+    pub node: Options,
+    /// The budgets that all replicas share. The host sets `pulse_interval` and `link_timeout` to the heartbeat interval and the
+    /// election timeout of `node`, which should be the same on all hosts.
+    pub groups: GroupsOptions,
+    /// Tunables of the log.
+    pub log: SharedWalOptions,
+    /// The interval at which the members of each group [compare their states](crate::Server::compare_states).
+    ///
+    /// Default 0, which means never, because each comparison wakes an idle group.
+    pub compare_interval: Duration,
+    /// The memory for the latest [events](crate::guide::watching) of each replica.
+    ///
+    /// Default 256 KiB.
+    pub event_bytes_max: usize,
+}
+
+impl HostOptions {
+    /// Creates options with every tunable at its default.
+    pub fn new(
+        data: impl Into<PathBuf>,
+        listen: SocketAddr,
+        hosts: impl IntoIterator<Item = (NodeId, String)>,
+    ) -> Self {
+        Self {
+            data: data.into(),
+            listen,
+            hosts: hosts.into_iter().collect(),
+            #[cfg(feature = "tls")]
+            tls: None,
+            node: Options::default(),
+            groups: GroupsOptions::default(),
+            log: SharedWalOptions::default(),
+            compare_interval: Duration::ZERO,
+            event_bytes_max: 256 << 10,
+        }
+    }
+}

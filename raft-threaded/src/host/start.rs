@@ -1,0 +1,244 @@
+//! The data folder of a host, and its start.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::groups::Groups;
+use raft_core::replica::StateMachine;
+use raft_core::wal::{Disk, SharedWal};
+use raft_core::{ClusterId, GroupId, NodeId, RestoreError, Restored, Versions};
+use tracing::{info, warn};
+
+use super::handle::HostHandle;
+use super::options::HostOptions;
+use super::{Host, Running};
+use crate::base::clock;
+use crate::base::inbox::inbox;
+use crate::base::random::random;
+use crate::base::threads::spawn;
+use crate::net::listener::listen;
+use crate::net::stream::Security;
+use crate::runtime::hosted::{Replicas, SNAPSHOTS, Setup};
+use crate::runtime::main_loop::io::Io;
+use crate::runtime::main_loop::{MainLoop, TCP_TOKENS, threads};
+use crate::runtime::resources::Resources;
+use crate::server::frame_bytes_max;
+use crate::server::ports::Ports;
+use crate::server::start::{LOG_EVENTS_WAITING, poller};
+use crate::storage::disk::file::FileDisk;
+use crate::storage::folder::{check_unused, open, recovery};
+use crate::storage::log::shared;
+use crate::transport::Introduction;
+use crate::transport::handshake::host_identity;
+use crate::transport::tcp::Tcp;
+use crate::types::address::{is_one_place, parse_address};
+use crate::types::error::StartError;
+
+/// Creates the data folder of a [`Host`], without groups. All hosts that work together get the same `cluster`, such as a random
+/// number, and refuse other hosts.
+///
+/// A host never creates its folder by itself, so a disk that is not mounted does not look like an empty host.
+///
+/// # Errors
+///
+/// If `cluster` is 0, or if the folder cannot be created or is not empty.
+pub fn init_host(node: NodeId, cluster: ClusterId, data: &Path) -> Result<(), StartError> {
+    if cluster == ClusterId::NONE {
+        return Err(invalid(
+            "cannot create a host",
+            "expected a cluster id above 0".into(),
+        ));
+    }
+    FileDisk::create_directory(data).map_err(|error| StartError::data(data, error))?;
+    check_unused(data)?;
+    SharedWal::create(&mut FileDisk::open(data)?, node, cluster)
+        .map_err(|error| recovery(data, error))
+}
+
+impl<S> Host<S>
+where
+    S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static,
+{
+    /// Opens the data folder, recovers the log, and starts all replicas.
+    ///
+    /// `machine` returns a new state machine for a group: now for each replica in the folder, and later on another thread for each
+    /// new one. If it returns `None` or panics, a new replica is refused, and an existing one counts as
+    /// [halted](crate::Trouble::Halted).
+    ///
+    /// # Errors
+    ///
+    /// If the folder is in use or holds no usable log of a host, if the address is in use, or if an option is invalid.
+    pub fn start(
+        mut options: HostOptions,
+        machine: impl Fn(GroupId) -> Option<S> + Send + Sync + 'static,
+    ) -> Result<Self, StartError> {
+        complete(&mut options)?;
+        let (data, hosts) = (&options.data, parse_hosts(&options.hosts)?);
+        let mut disk = open_host(data)?;
+        let (node, cluster) = SharedWal::peek(&mut disk).map_err(|error| recovery(data, error))?;
+        let groups = Groups::new(clock::now(), node, options.groups, random()?)
+            .map_err(RestoreError::from)?;
+        let security = security(&options, node)?;
+        // Listen before opening the log: a start that fails because the port is in use must not consume a boot number.
+        let listener = listen(options.listen, "hosts")?;
+        let mut ports = Ports::new(security.clone());
+        ports.peers = listener.local_addr().ok();
+        let recovered = SharedWal::recover(disk.clone(), options.log);
+        let (wal, stores) = recovered.map_err(|error| recovery(data, error))?;
+        info!(node = node.0, %cluster, boot = wal.boot().0, replicas = stores.len(), "recovered");
+        remove_leftovers(&disk, &stores);
+
+        let (poll, registry, wakeup) = poller()?;
+        let own = Introduction {
+            identity: host_identity(node, cluster),
+            boot: wal.boot(),
+            versions: Versions::default(),
+        };
+        let setup = Setup {
+            host: own.identity,
+            boot: own.boot,
+            machine: Box::new(machine),
+            options: Arc::new(options.node),
+            compare_interval: clock::span(options.compare_interval),
+            event_bytes_max: options.event_bytes_max,
+            replicas_max: options.groups.replicas_max as usize,
+            disk: disk.clone(),
+        };
+        // The folder stays locked while a state machine, which can have files there, may be called.
+        let (alive, pools) = crossbeam_channel::bounded(0);
+        let mut replicas = Replicas::new(groups, setup, &wakeup, &Arc::new((disk.clone(), alive)));
+        stores
+            .into_iter()
+            .for_each(|restored| replicas.start(restored));
+
+        let tcp = Tcp::new(
+            own,
+            (listener, security.clone()),
+            TCP_TOKENS,
+            frame_bytes_max(&options.node),
+            &registry,
+        );
+        let tcp = tcp.map_err(StartError::system("cannot poll the port for hosts"))?;
+        let (log_outlet, log_events) = inbox(LOG_EVENTS_WAITING, &wakeup);
+        let resources = Resources::watch(
+            data.clone(),
+            options.log.segment_bytes,
+            security,
+            Box::new(|| None),
+            log_outlet.clone(),
+        );
+        let mut io = Io::new(registry, Box::new(tcp), resources);
+        replicas.set_hosts(&mut io, hosts);
+        let handle = HostHandle::new(&replicas);
+        // The driving thread must never wait for the log. The budgets of the groups limit this queue.
+        let (jobs, taken) = crossbeam_channel::unbounded();
+        let main_loop = MainLoop::new(
+            io,
+            (Box::new(jobs), log_events),
+            Box::new(replicas),
+            &wakeup,
+        );
+        let log = spawn("raft-log", move || shared::run(wal, &taken, log_outlet));
+        let log = log.map_err(StartError::system("cannot start the log thread"))?;
+        let (ended, threads) = threads::start(main_loop, poll, wakeup, &options.node, disk)
+            .map_err(StartError::system("cannot start the replica thread"))?;
+        let patience = Duration::from_nanos(options.node.request_timeout.0);
+        let running = Some(Running {
+            ended,
+            threads,
+            log,
+            pools,
+            patience,
+        });
+        Ok(Self {
+            id: node,
+            handle,
+            ports,
+            running,
+        })
+    }
+}
+
+/// Checks the options of the replicas, and sets those that follow from them.
+fn complete(options: &mut HostOptions) -> Result<(), StartError> {
+    options.node.validate().map_err(RestoreError::from)?;
+    // Mix in randomness, so that hosts with the same seed do not time out in step.
+    options.node.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
+    options.groups.pulse_interval = options.node.heartbeat_interval;
+    options.groups.link_timeout = options.node.election_timeout;
+    Ok(())
+}
+
+/// Returns the hosts with their addresses in normal form.
+pub(super) fn parse_hosts(
+    hosts: &BTreeMap<NodeId, String>,
+) -> Result<BTreeMap<NodeId, String>, StartError> {
+    let mut parsed: BTreeMap<NodeId, String> = BTreeMap::new();
+    for (&second, text) in hosts {
+        let address = parse_address(text).map_err(|error| {
+            invalid(
+                "invalid list of hosts",
+                format!("'{text}' of host {second} is no address: {error}"),
+            )
+        })?;
+        if let Some((&first, _)) = parsed
+            .iter()
+            .find(|(_, other)| is_one_place(other, &address))
+        {
+            return Err(StartError::SameAddress {
+                address,
+                first,
+                second,
+            });
+        }
+        parsed.insert(second, address);
+    }
+    Ok(parsed)
+}
+
+fn invalid(what: &'static str, why: String) -> StartError {
+    StartError::system(what)(io::Error::new(ErrorKind::InvalidInput, why))
+}
+
+/// Opens a data folder. The advice for one without a log is not that for a server.
+fn open_host(data: &Path) -> Result<FileDisk, StartError> {
+    match open(data) {
+        Err(error) if matches!(error, StartError::NoLog { .. }) || !data.exists() => {
+            let why = "it holds no log; check that its disk is mounted, or create the folder of a new host with `init_host`";
+            Err(StartError::data(data, io::Error::other(why)))
+        }
+        opened => opened,
+    }
+}
+
+#[cfg_attr(
+    not(feature = "tls"),
+    expect(
+        unused_variables,
+        clippy::unnecessary_wraps,
+        reason = "there are no keys"
+    )
+)]
+fn security(options: &HostOptions, node: NodeId) -> Result<Security, StartError> {
+    #[cfg(feature = "tls")]
+    if let Some(tls) = options.tls.clone() {
+        return Ok(tls.keys(node)?.into());
+    }
+    Ok(Security::default())
+}
+
+/// Removes the snapshots of stores whose creation or deletion a crash has interrupted.
+fn remove_leftovers(disk: &FileDisk, stores: &[Restored]) {
+    let groups: BTreeSet<u64> = stores.iter().map(|it| it.identity.group.0).collect();
+    let mut folder = disk.subfolder(SNAPSHOTS);
+    for name in folder.list().unwrap_or_default() {
+        if name.parse().is_ok_and(|group| !groups.contains(&group))
+            && let Err(error) = folder.subfolder(&name).remove_folder()
+        {
+            warn!(group = name, %error, "cannot remove the snapshots of a deleted replica");
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! The clients and the state machines of a host's replicas. A replica has the state for them only while it is in use.
+
+use raft_core::groups::{Groups, GroupsError, GroupsInput, ReplicaId};
+use raft_core::replica::{Output, StateMachine, Task};
+use raft_core::{Input, NodeId, Outcome, Span, Time};
+use tracing::info_span;
+
+use super::snapshots::Lane;
+use super::{Replicas, Step};
+use crate::runtime::front::NoFront;
+use crate::runtime::group::calls::{Call, CallOutlet};
+use crate::runtime::group::replies::Waiter;
+use crate::runtime::group::requests::discard;
+use crate::runtime::group::{Group, GroupState, Hosted};
+use crate::runtime::main_loop::io::{Io, JobDone};
+use crate::runtime::report::Reporter;
+use crate::runtime::request::{AdminOp, AdminOutcome, LocalOp, MemberOp, Request};
+use crate::types::error::{ClientError, JoinerError};
+use crate::types::host_error::HostError;
+
+/// The time without use after which the state of a replica is dropped.
+const IDLE: Span = Span::from_millis(1_000);
+/// The number of timers that one turn runs.
+const TIMERS_MAX: usize = 256;
+
+/// The state of a replica that is in use.
+pub(super) struct Active<S: StateMachine> {
+    pub(super) state: GroupState<S, NoFront>,
+    pub(super) lane: Option<Box<Lane<S::Image>>>,
+    /// The start of the job that has the state machine.
+    pub(super) calling_since: Option<Time>,
+    used: Time,
+    /// Its place in the timers of the host.
+    timer: Time,
+}
+
+impl<S: Hosted> Replicas<S> {
+    /// Returns the state of a replica for a use, unless the replica has halted or is gone.
+    pub(super) fn activate(
+        &mut self,
+        now: Time,
+        id: ReplicaId,
+    ) -> Option<(&mut Active<S>, &mut Groups<S>)> {
+        let entry = self.entries.get_mut(&id.group);
+        let entry = entry.filter(|entry| entry.id == id && entry.failure.is_none())?;
+        let active = entry.active.get_or_insert_with(|| {
+            let (outlet, timer) = (self.calls.0.clone(), now + IDLE);
+            let outlet = CallOutlet { outlet, to: id };
+            let mut state =
+                GroupState::new(&self.setup.options, NoFront, Reporter::default(), outlet);
+            state.ids = entry.ids;
+            self.timers.insert((timer, id.group));
+            Box::new(Active {
+                state,
+                lane: None,
+                calling_since: None,
+                used: now,
+                timer,
+            })
+        });
+        active.used = now;
+        Some((active, &mut self.groups))
+    }
+
+    /// Returns a replica for inputs, and queues it for a drain.
+    pub(super) fn group(&mut self, now: Time, id: ReplicaId) -> Option<Group<'_, S, NoFront>> {
+        let (Active { state, .. }, groups) = self.activate(now, id)?;
+        let replica = groups.replica_mut(id)?;
+        Some(Group { replica, state })
+    }
+
+    pub(super) fn on_call(&mut self, io: &mut Io, id: ReplicaId, mut call: Call<S>) {
+        let (node, mut _span) = (self.setup.host.member.node, None);
+        if let Call::Request(Request::Admin(op), _) = &mut call {
+            _span = Some(info_span!("group", id = id.group.0).entered());
+            if let Some(refusal) = refusal(op, node) {
+                return fail(call, refusal);
+            }
+        }
+        if let Call::Request(Request::Admin(AdminOp::Local(LocalOp::Reset(force))), waiter) = call {
+            return self.delete(
+                io,
+                id,
+                force,
+                Box::new(move |result| end_reset(waiter, node, result)),
+            );
+        }
+        // A call that is dropped reports that the replica has stopped.
+        let Some(mut group) = self.group(io.now, id) else {
+            return discard(call);
+        };
+        if matches!(call, Call::Status(_)) {
+            // The times in the status of an idle replica are those of its last input.
+            group.input(io.now, Input::Tick);
+        }
+        group.on_call(io, call);
+        if let Some(copy) = group.state.copies.pop() {
+            self.queue_snapshot_work(io, id, copy);
+        }
+    }
+
+    pub(super) fn end_request(&mut self, io: &mut Io, id: ReplicaId, output: Output<S>) {
+        if let Some((Active { state, .. }, groups)) = self.activate(io.now, id)
+            && let Some(replica) = groups.replica_after_drain(id)
+        {
+            Group { replica, state }.end_request(io, output);
+        } else {
+            discard(output);
+        }
+    }
+
+    /// Runs a task of a replica in the pool, together with the reads that wait.
+    pub(super) fn call_machine(&mut self, io: &Io, id: ReplicaId, task: Task<S>) {
+        let Some((active, groups)) = self.activate(io.now, id) else {
+            return self.drop_machine(io, id, Box::new(task));
+        };
+        active.calling_since = Some(io.now);
+        let replica = groups
+            .replica_after_drain(id)
+            .expect("each entry without a failure has a replica");
+        let job = Group {
+            replica,
+            state: &mut active.state,
+        }
+        .job(task);
+        self.machines.push(io.now, move || -> Step<S> {
+            let done = job();
+            Box::new(move |replicas, io| replicas.take_machine_back(io, id, done))
+        });
+    }
+
+    fn take_machine_back(&mut self, io: &Io, id: ReplicaId, done: JobDone) {
+        let Some((active, groups)) = self.activate(io.now, id) else {
+            return self.drop_machine(io, id, done);
+        };
+        active.calling_since = None;
+        let replica = groups
+            .replica_mut(id)
+            .expect("each entry without a failure has a replica");
+        let mut group = Group {
+            replica,
+            state: &mut active.state,
+        };
+        group.finish_calls(io, done);
+        group.state.publisher.share_commit(io.now, group.replica);
+    }
+
+    /// Reports to the clients of a replica after its drain or at its timer, and sets the timer again.
+    pub(super) fn settle(&mut self, io: &mut Io, id: ReplicaId) {
+        let Some(active) = self
+            .entries
+            .get_mut(&id.group)
+            .and_then(|it| it.active.as_mut())
+        else {
+            return;
+        };
+        let Some(replica) = self.groups.replica_after_drain(id) else {
+            return;
+        };
+        let mut group = Group {
+            replica,
+            state: &mut active.state,
+        };
+        group.state.takes_writes = false;
+        group.state.leadership.report(io.now, group.replica);
+        group.state.publisher.publish(io.now, group.replica);
+        group.leave_hanging_machine(io);
+        if group.state.admin.next_deadline().is_some() {
+            group.poll_admin(io);
+        }
+        if let Some(panic) = group.replica.take_image_panic() {
+            self.summary
+                .warn("replicas cannot take snapshots", id.group, &panic);
+            group.state.reporter.note_snapshot_panic(panic);
+        }
+        let reads = group.state.has_reads().then(|| group.replica.take_task());
+        let due = group
+            .state
+            .next_deadline()
+            .into_iter()
+            .fold(io.now + IDLE, Time::min);
+        if core::mem::take(&mut group.state.has_input) {
+            self.groups.replica_mut(id);
+        }
+        if due < active.timer {
+            self.timers.remove(&(active.timer, id.group));
+            self.timers.insert((due, id.group));
+            active.timer = due;
+        }
+        if let Some(task) = reads.flatten() {
+            self.call_machine(io, id, task);
+        }
+    }
+
+    /// Looks at the replicas whose timers have expired, and drops the state of those that are no longer in use.
+    pub(super) fn run_timers(&mut self, io: &mut Io) {
+        for _ in 0..TIMERS_MAX {
+            let Some((due, group)) = self.timers.first().copied().filter(|it| it.0 <= io.now)
+            else {
+                return;
+            };
+            self.timers.pop_first();
+            let Some(entry) = self.entries.get_mut(&group) else {
+                continue;
+            };
+            let Some(active) = entry.active.as_mut().filter(|it| it.timer == due) else {
+                continue;
+            };
+            let (id, replica) = (entry.id, self.groups.replica(entry.id));
+            let is_busy = replica.is_some_and(|it| it.is_calling() || it.receiving().is_some())
+                || active
+                    .lane
+                    .as_mut()
+                    .is_some_and(|lane| lane.is_busy(io.now));
+            if active.used + IDLE <= io.now && active.state.is_unused() && !is_busy {
+                (entry.ids, entry.active) = (active.state.ids, None);
+            } else {
+                active.timer = Time(u64::MAX);
+                self.settle(io, id);
+            }
+        }
+    }
+
+    /// Halts a replica because of a failure that it does not know of.
+    pub(super) fn halt(&mut self, io: &Io, id: ReplicaId, failure: String) {
+        self.groups
+            .handle(io.now, GroupsInput::Replica(id, Input::StorageFailed));
+        self.note_failure(id, failure);
+    }
+
+    /// Ends the requests of a replica that has halted. The first reason is kept.
+    pub(super) fn note_failure(&mut self, id: ReplicaId, failure: String) {
+        let entry = self.entries.get_mut(&id.group);
+        if let Some(entry) = entry.filter(|entry| entry.id == id && entry.failure.is_none()) {
+            self.summary
+                .warn("replicas have halted", id.group, &failure);
+            entry.failure = Some(failure.into());
+            discard(entry.active.take());
+        }
+    }
+}
+
+/// Returns the error for an order that names an address: only hosts have addresses, not their replicas.
+fn refusal(op: &mut AdminOp, node: NodeId) -> Option<ClientError> {
+    let (address, method) = match op {
+        AdminOp::Local(LocalOp::Init { address, .. }) => (address, "create"),
+        AdminOp::Members(op @ MemberOp::Move { .. }) => (op.addresses_mut().pop()?, "set_hosts"),
+        AdminOp::Members(op) => (op.addresses_mut().pop()?, "attach"),
+        AdminOp::Leader(_) | AdminOp::AgreeVersion(_) | AdminOp::Local(_) => return None,
+    };
+    let error = format!("the replicas of a host have no addresses; use `Host::{method}`");
+    let address = address.clone();
+    Some(
+        JoinerError::NotAPeer {
+            node,
+            address,
+            error,
+        }
+        .into(),
+    )
+}
+
+fn fail<S: StateMachine>(call: Call<S>, error: ClientError) {
+    if let Call::Request(_, Waiter::Admin(client)) = call {
+        client.end(Err(error));
+    }
+}
+
+/// Answers a reset, which deletes the replica.
+fn end_reset<R>(waiter: Waiter<R>, node: NodeId, result: Result<(), HostError>) {
+    if let Waiter::Admin(client) = waiter {
+        client.end(match result {
+            Ok(()) => Ok(AdminOutcome::Node(Outcome::Emptied)),
+            Err(HostError::Groups(GroupsError::StillAMember(_))) => {
+                Err(ClientError::StillAMember { node })
+            }
+            Err(_) => Err(ClientError::Stopped),
+        });
+    }
+}

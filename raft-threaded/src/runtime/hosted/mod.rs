@@ -1,0 +1,384 @@
+//! The replicas of a host: [`Groups`] decides, and this carries its outputs to the transport, the shared log and two pools.
+//!
+//! Read first: [`AnyGroup`], through which the main loop drives them.
+//!
+//! Invariant: the driving thread never waits for the disk or for a state machine, and a turn does no work for idle replicas.
+
+mod clients;
+mod snapshots;
+mod status;
+mod stores;
+
+use std::any::Any;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use raft_core::groups::{Groups, GroupsInput, GroupsOutput, Packet, ReplicaId};
+use raft_core::replica::{Output, StateMachine};
+use raft_core::wal::{SharedEvent, SharedSpace, SharedTask};
+use raft_core::{
+    Action, Configuration, Envelope, GroupId, Input, Member, NodeId, Observation, Refusal,
+    RequestId, RoleKind, Time,
+};
+use tracing::{Level, error};
+
+use self::clients::Active;
+use self::stores::{Deletion, Opening};
+pub(crate) use self::stores::{SNAPSHOTS, Setup};
+use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
+use crate::base::pool::Pool;
+use crate::runtime::group::calls::Addressed;
+use crate::runtime::group::{CALLS, Hosted};
+use crate::runtime::main_loop::io::{AnyGroup, Io};
+use crate::runtime::report::alerts::urgency;
+use crate::runtime::report::summary::Summary;
+use crate::runtime::request::RequestIds;
+use crate::storage::log::writer::{LogEvent, LogJob};
+use crate::storage::snapshots::Work;
+use crate::transport::handshake::host_member;
+use crate::types::error::StopError;
+use crate::types::host_error::HostError;
+
+/// Capacity of the queues of calls and of steps.
+const WAITING: usize = 16_384;
+/// The limits of the pools. So many state machines can hang before others have to wait.
+const MACHINE_THREADS_MAX: usize = 64;
+const SNAPSHOT_THREADS_MAX: usize = 16;
+/// The first id of requests to the host. Those of the replicas' clients stay below it.
+const FIRST_REQUEST: u64 = 1 << 63;
+const FULL: &str = "the disk is full, or the log has reached `log_bytes_max`";
+
+/// Work for the driving thread: a request to the host, or the result of a job in a pool.
+pub(crate) type Step<S> = Box<dyn FnOnce(&mut Replicas<S>, &mut Io) + Send>;
+
+/// The receiver of the result of a request to the host.
+pub(crate) type Done = Box<dyn FnOnce(Result<(), HostError>) + Send>;
+
+/// The replicas that clients can get, for other threads.
+pub(crate) type Directory = Arc<Mutex<BTreeMap<GroupId, Listed>>>;
+
+/// A replica in the [`Directory`].
+pub(crate) struct Listed {
+    pub(crate) id: ReplicaId,
+    /// A value that all of its clients share, once it has one.
+    pub(crate) shared: Option<Arc<dyn Any + Send + Sync>>,
+}
+
+/// A store of this host.
+struct Entry<S: StateMachine> {
+    id: ReplicaId,
+    ids: RequestIds,
+    /// The state for clients, the state machine and snapshots, while the replica needs it.
+    active: Option<Box<Active<S>>>,
+    /// Why the replica has halted, or could not be started.
+    failure: Option<Box<str>>,
+}
+
+/// All replicas of a host.
+pub(crate) struct Replicas<S: StateMachine> {
+    groups: Groups<S>,
+    setup: Arc<Setup<S>>,
+    entries: BTreeMap<GroupId, Entry<S>>,
+    opening: BTreeMap<GroupId, Opening<S>>,
+    deleting: BTreeMap<GroupId, Deletion>,
+    pub(crate) directory: Directory,
+    /// When to look at active replicas.
+    timers: BTreeSet<(Time, GroupId)>,
+    pub(crate) calls: (Outlet<Addressed<S>>, Inbox<Addressed<S>>),
+    pub(crate) steps: (Outlet<Step<S>>, Inbox<Step<S>>),
+    machines: Pool<Step<S>>,
+    snapshots: Pool<Step<S>>,
+    /// The pending requests to the host, and the last id of one.
+    requests: (BTreeMap<RequestId, Done>, RequestId),
+    log_tasks: Vec<(ReplicaId, SharedTask)>,
+    space: SharedSpace,
+    summary: Summary,
+    /// The number of messages that replicas have sent, and that of invalid ones.
+    sent: u64,
+    refused: u64,
+    outputs: Vec<GroupsOutput<S>>,
+}
+
+impl<S: Hosted> Replicas<S> {
+    /// Creates a host without replicas. `presence` is dropped once no thread can call the program's code any more.
+    pub(crate) fn new(
+        groups: Groups<S>,
+        setup: Setup<S>,
+        wakeup: &Arc<Wakeup>,
+        presence: &Arc<impl Send + Sync + 'static>,
+    ) -> Self {
+        let steps = inbox(WAITING, wakeup);
+        let panicked = || -> Step<S> {
+            Box::new(|_, io| io.stop(Err(StopError::Panicked { thread: "pool" })))
+        };
+        let pool = |limits| {
+            Pool::new(
+                limits,
+                (steps.0.clone(), panicked),
+                Box::new(Arc::clone(presence)),
+            )
+        };
+        Self {
+            groups,
+            setup: Arc::new(setup),
+            entries: BTreeMap::new(),
+            opening: BTreeMap::new(),
+            deleting: BTreeMap::new(),
+            directory: Directory::default(),
+            timers: BTreeSet::new(),
+            calls: inbox(WAITING, wakeup),
+            machines: pool(("raft-machines", MACHINE_THREADS_MAX)),
+            snapshots: pool(("raft-snapshots", SNAPSHOT_THREADS_MAX)),
+            steps,
+            requests: (BTreeMap::new(), RequestId(FIRST_REQUEST)),
+            log_tasks: Vec::new(),
+            space: SharedSpace::default(),
+            summary: Summary::default(),
+            sent: 0,
+            refused: 0,
+            outputs: Vec::new(),
+        }
+    }
+
+    /// Sets the other hosts.
+    pub(crate) fn set_hosts(&mut self, io: &mut Io, hosts: BTreeMap<NodeId, String>) {
+        self.groups
+            .set_hosts(&Vec::from_iter(hosts.keys().copied()));
+        let addresses: BTreeMap<_, _> = hosts
+            .into_iter()
+            .map(|(node, address)| (host_member(node), address))
+            .collect();
+        let members = addresses
+            .keys()
+            .copied()
+            .chain([io.transport.identity().member]);
+        let mut peers = Configuration::of_voters(members);
+        peers.addresses = addresses;
+        io.transport.set_members(&peers, io.now);
+    }
+
+    /// Passes a request to [`Groups`].
+    pub(crate) fn ask(
+        &mut self,
+        io: &Io,
+        done: Done,
+        input: impl FnOnce(RequestId) -> GroupsInput<S>,
+    ) {
+        let request = self.wait_for(done);
+        self.groups.handle(io.now, input(request));
+    }
+
+    fn wait_for(&mut self, done: Done) -> RequestId {
+        let (pending, last) = &mut self.requests;
+        last.0 += 1;
+        pending.insert(*last, done);
+        *last
+    }
+
+    fn finish(&mut self, request: RequestId, result: Result<(), HostError>) {
+        if let Some(done) = self.requests.0.remove(&request) {
+            done(result);
+        }
+    }
+
+    /// Takes results of the pools, requests to the host, and calls of clients. Returns true if more may be waiting.
+    fn take_calls(&mut self, io: &mut Io) -> bool {
+        let mut taken = [0; 2];
+        while taken[0] < CALLS
+            && let Some(step) = self.steps.1.take()
+        {
+            step(self, io);
+            taken[0] += 1;
+        }
+        while taken[1] < CALLS
+            && let Some((id, call)) = self.calls.1.take()
+        {
+            self.on_call(io, id, call);
+            taken[1] += 1;
+        }
+        taken.contains(&CALLS)
+    }
+
+    fn on_output(&mut self, io: &mut Io, output: GroupsOutput<S>) {
+        match output {
+            GroupsOutput::Send(Packet::Group(envelope)) => {
+                self.sent += 1;
+                io.transport.send(envelope, &mut io.transport_events);
+            }
+            GroupsOutput::Send(packet) => {
+                let mut bytes = Vec::new();
+                packet.encode(&mut bytes);
+                io.transport.send_ahead(host_member(packet.to()), &bytes);
+            }
+            GroupsOutput::Replica(id, Output::Action(action)) => self.on_action(id, action),
+            GroupsOutput::Replica(id, output) => self.end_request(io, id, output),
+            GroupsOutput::Snapshot(id, job) => self.queue_snapshot_work(io, id, Work::Job(job)),
+            GroupsOutput::Task(id, task) => self.call_machine(io, id, *task),
+            GroupsOutput::Drained(id) => self.settle(io, id),
+            GroupsOutput::CreateStore(identity) => self.create_store(io, identity),
+            // The deletion has begun with its request.
+            GroupsOutput::DeleteStore(_) => {}
+            GroupsOutput::Done { request, result } => {
+                self.finish(request, result.map_err(Into::into))
+            }
+            other => unreachable!("unknown output: {:?}", core::mem::discriminant(&other)),
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "no other action reaches a host"
+    )]
+    fn on_action(&mut self, id: ReplicaId, action: Action) {
+        match action {
+            Action::Persist(persist) => self.log_tasks.push((id, SharedTask::Persist(persist))),
+            Action::ReadLog(read) => self.log_tasks.push((id, SharedTask::Read(read))),
+            Action::CompactLog(up_to) => self.log_tasks.push((id, SharedTask::Compact(up_to))),
+            Action::Observed(Observation::Role {
+                role: RoleKind::Leader,
+                ..
+            }) => self.summary.note("replicas became leaders", id.group),
+            Action::Observed(Observation::Leader { leader: None, .. }) => {
+                self.summary.note("replicas lost their leaders", id.group)
+            }
+            Action::Observed(Observation::Configuration {
+                id: entry,
+                configuration,
+            }) => {
+                self.summary
+                    .note("replicas got new configurations", id.group);
+                if let Some(active) = self
+                    .entries
+                    .get_mut(&id.group)
+                    .and_then(|it| it.active.as_mut())
+                {
+                    active.state.admin.configured(entry, &configuration);
+                }
+            }
+            Action::Alert(alert) if urgency(&alert) != Level::DEBUG => {
+                let is_serious = urgency(&alert) == Level::ERROR;
+                let cause = if is_serious {
+                    "replicas raised serious alerts"
+                } else {
+                    "replicas raised alerts"
+                };
+                self.summary.warn(cause, id.group, &alert);
+            }
+            Action::Halt(reason) => {
+                let failure = self.groups.replica(id).and_then(|it| it.machine_failure());
+                let failure = failure.map_or_else(|| reason.to_string(), ToString::to_string);
+                self.note_failure(id, failure);
+            }
+            Action::Observed(_) | Action::Alert(_) => {}
+            other => unreachable!("unexpected action: {other:?}"),
+        }
+    }
+
+    fn on_shared_event(&mut self, io: &Io, event: SharedEvent) {
+        match event {
+            SharedEvent::Input(id, input) => {
+                if matches!(input, Input::StorageFull) {
+                    self.summary.warn("replicas reject writes", id.group, &FULL);
+                }
+                self.groups.handle(io.now, GroupsInput::Replica(id, input));
+            }
+            SharedEvent::MakeRoom(id) => {
+                if let Some(replica) = self.groups.replica_mut(id) {
+                    replica.make_room(io.now);
+                }
+            }
+            SharedEvent::Opened(restored) => self.on_opened(&restored),
+            SharedEvent::Refused(identity) => self.refuse_store(io, identity, FULL.to_string()),
+            SharedEvent::Deleted(id) => self.on_deleted(io, id),
+            other => unreachable!("unknown event: {other:?}"),
+        }
+    }
+}
+
+impl<S: Hosted> AnyGroup for Replicas<S> {
+    fn input(&mut self, now: Time, input: Input) {
+        // The links tell the replicas of hosts that cannot be reached.
+        if let Input::PeerDown { peer } = input {
+            self.groups.handle(now, GroupsInput::HostDown(peer.node));
+        }
+    }
+
+    fn receive(&mut self, now: Time, envelope: Box<Envelope>) {
+        self.groups
+            .handle(now, GroupsInput::Receive(Packet::Group(envelope)));
+    }
+
+    fn receive_opaque(&mut self, now: Time, from: Member, message: Bytes) {
+        match Packet::decode(&message) {
+            Ok(packet) if packet.sender() == from.node => {
+                self.groups.handle(now, GroupsInput::Receive(packet))
+            }
+            Ok(_) | Err(_) => self.refused += 1,
+        }
+    }
+
+    fn on_log_event(&mut self, io: &mut Io, event: LogEvent) {
+        if let LogEvent::Shared(results) = event {
+            (io.log_stats, self.space) = (results.stats, results.space);
+            for event in results.events {
+                self.on_shared_event(io, event);
+            }
+        } else if let LogEvent::Failed(error) = event {
+            error!(%error, "the log failed; nothing more will be acknowledged");
+            io.stop(Err(StopError::Log(error)));
+        }
+    }
+
+    fn count_refused(&mut self, _refusal: Refusal) {
+        self.refused += 1;
+    }
+
+    fn take_input(&mut self, io: &mut Io) -> bool {
+        self.groups.handle(io.now, GroupsInput::Tick);
+        self.run_timers(io);
+        self.summary.tick(io.now);
+        self.take_calls(io)
+    }
+
+    fn take_requests(&mut self, io: &mut Io) {
+        self.groups.handle(io.now, GroupsInput::Tick);
+        self.take_calls(io);
+    }
+
+    fn carry_out(&mut self, io: &mut Io) -> bool {
+        let mut outputs = core::mem::take(&mut self.outputs);
+        self.groups.drain(&mut outputs);
+        let has_outputs = !outputs.is_empty();
+        for output in outputs.drain(..) {
+            self.on_output(io, output);
+        }
+        self.outputs = outputs;
+        if !self.log_tasks.is_empty() {
+            let next = Vec::with_capacity(self.log_tasks.len());
+            io.log_jobs.push(LogJob::Shared(core::mem::replace(
+                &mut self.log_tasks,
+                next,
+            )));
+        }
+        self.machines.flush(io.now);
+        self.snapshots.flush(io.now);
+        has_outputs
+    }
+
+    fn end_turn(&mut self, io: &mut Io, _start: Time) -> bool {
+        self.summary.tick(io.now);
+        !self.log_tasks.is_empty()
+    }
+
+    fn next_deadline(&self, _now: Time) -> Option<Time> {
+        let deadlines = [
+            Some(self.groups.next_deadline()),
+            self.timers.first().map(|(due, _)| *due),
+            self.machines.next_deadline(),
+            self.snapshots.next_deadline(),
+            self.summary.next_deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+}

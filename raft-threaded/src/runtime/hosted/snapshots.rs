@@ -1,0 +1,171 @@
+//! Work on the snapshots of a host's replicas, each of which has a folder of its own.
+//!
+//! Invariant: one job of a replica runs at a time, in order. Jobs of different replicas run side by side.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use raft_core::Time;
+use raft_core::groups::{GroupsInput, ReplicaId};
+use raft_core::replica::SnapshotDone;
+use raft_core::wal::{DiskError, SnapshotError, SnapshotStore};
+
+use super::{Replicas, Step};
+use crate::base::clock;
+use crate::runtime::group::Hosted;
+use crate::runtime::group::requests::discard;
+use crate::runtime::main_loop::io::Io;
+use crate::storage::disk::abortable::AbortableDisk;
+use crate::storage::disk::file::FileDisk;
+use crate::storage::log::writer::{RETRY_PAUSE, may_retry};
+use crate::storage::snapshots::{Copied, ImageUse, SnapshotEvent, Work, perform};
+
+type Store = SnapshotStore<AbortableDisk<FileDisk>>;
+
+/// The jobs of one replica. When it is dropped, the job that runs can no longer write.
+pub(super) struct Lane<I> {
+    waiting: VecDeque<Work<I>>,
+    is_running: bool,
+    /// `None` before the first job, and while one runs.
+    store: Option<Store>,
+    copied: Copied,
+    ending: Arc<AtomicBool>,
+}
+
+impl<I> Lane<I> {
+    fn new() -> Self {
+        Self {
+            waiting: VecDeque::new(),
+            is_running: false,
+            store: None,
+            copied: Copied::default(),
+            ending: Arc::default(),
+        }
+    }
+
+    pub(super) fn is_busy(&mut self, now: Time) -> bool {
+        self.is_running || self.copied.present(now).next().is_some()
+    }
+}
+
+impl<I> Drop for Lane<I> {
+    fn drop(&mut self) {
+        self.ending.store(true, Ordering::SeqCst);
+    }
+}
+
+fn open(disk: &AbortableDisk<FileDisk>, ending: &AtomicBool) -> Result<Store, DiskError> {
+    let mut failing = None;
+    loop {
+        match SnapshotStore::open(disk.clone()) {
+            Err(error) if !ending.load(Ordering::SeqCst) && may_retry(&mut failing, &error) => {
+                clock::sleep(RETRY_PAUSE)
+            }
+            opened => return opened,
+        }
+    }
+}
+
+impl<S: Hosted> Replicas<S> {
+    pub(super) fn queue_snapshot_work(&mut self, io: &Io, id: ReplicaId, mut work: Work<S::Image>) {
+        let Some((active, _)) = self.activate(io.now, id) else {
+            return discard(work);
+        };
+        let lane = active.lane.get_or_insert_with(|| Box::new(Lane::new()));
+        lane.copied.follow(io.now, &mut work);
+        lane.waiting.push_back(work);
+        if !lane.is_running {
+            self.start_snapshot_work(io, id, None);
+        }
+    }
+
+    /// Starts the next job of a replica, once the one before has returned the store.
+    fn start_snapshot_work(&mut self, io: &Io, id: ReplicaId, returned: Option<Store>) {
+        let Some(lane) = self.activate(io.now, id).and_then(|it| it.0.lane.as_mut()) else {
+            return;
+        };
+        let (store, work) = (returned.or(lane.store.take()), lane.waiting.pop_front());
+        lane.is_running = work.is_some();
+        let Some(work) = work else {
+            lane.store = store;
+            return;
+        };
+        let (ending, setup) = (Arc::clone(&lane.ending), Arc::clone(&self.setup));
+        self.snapshots.push(io.now, move || -> Step<S> {
+            let disk = || AbortableDisk::new(setup.folder(id.group), Arc::clone(&ending));
+            match store.map_or_else(|| open(&disk(), &ending), Ok) {
+                Ok(mut store) => {
+                    let event = perform(&mut store, work, &ending);
+                    Box::new(move |replicas, io| {
+                        event
+                            .into_iter()
+                            .for_each(|event| replicas.on_snapshot_event(io, id, event));
+                        replicas.start_snapshot_work(io, id, Some(store));
+                    })
+                }
+                Err(error) => {
+                    Box::new(move |replicas, io| replicas.halt(io, id, error.to_string()))
+                }
+            }
+        });
+    }
+
+    fn on_snapshot_event(&mut self, io: &Io, id: ReplicaId, event: SnapshotEvent<S::Image>) {
+        let Some(mut group) = self.group(io.now, id) else {
+            return discard(event);
+        };
+        match event {
+            SnapshotEvent::Copied(request, snapshot, part) => {
+                group.copied(io, request, snapshot, part)
+            }
+            SnapshotEvent::Done(SnapshotDone::Restored(_, Err(error))) => {
+                self.halt(io, id, format!("cannot restore its snapshot: {error}"))
+            }
+            SnapshotEvent::Done(done) => {
+                group.state.reporter.note_snapshot(&done);
+                self.summarize(id, &done);
+                self.groups
+                    .handle(io.now, GroupsInput::SnapshotDone(id, done));
+            }
+            SnapshotEvent::Panicked(ImageUse::Take(snapshot), panic) => {
+                group.replica.snapshot_failed(io.now, snapshot);
+                group.state.reporter.note_snapshot_panic(panic);
+            }
+            SnapshotEvent::Panicked(ImageUse::Hash, panic) => {
+                self.summary
+                    .warn("replicas cannot compare their states", id.group, &panic)
+            }
+            SnapshotEvent::Panicked(ImageUse::Restore(_) | ImageUse::None, panic) => {
+                self.halt(io, id, panic.to_string())
+            }
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "most results are not worth a line"
+    )]
+    fn summarize(&mut self, ReplicaId { group, .. }: ReplicaId, done: &SnapshotDone<S::Image>) {
+        let summary = &mut self.summary;
+        match done {
+            SnapshotDone::Taken(_, Ok(_)) => summary.note("replicas took snapshots", group),
+            SnapshotDone::ReceivedAll(_, Ok(_)) => {
+                summary.note("replicas received snapshots", group)
+            }
+            SnapshotDone::Taken(_, Err(error)) => {
+                summary.warn("replicas cannot take snapshots", group, error)
+            }
+            // Usually, a later snapshot has replaced a missing one.
+            SnapshotDone::Read(_, Err(SnapshotError::Missing { .. })) => {}
+            SnapshotDone::Read(_, Err(error)) | SnapshotDone::Retained(Err(error)) => {
+                summary.warn("replicas cannot read or remove snapshots", group, error)
+            }
+            other => {
+                if let Some((_, error)) = other.receive_failure() {
+                    summary.warn("replicas cannot receive snapshots", group, error);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The status of a host and of its replicas, and their recordings.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use raft_core::groups::ReplicaId;
+use raft_core::replica::{Replica, Standing};
+use raft_core::{DiskHealth, GroupId, Members, NodeId, ProgressState, RoleKind, Term, Time};
+
+use super::{Entry, Replicas};
+use crate::runtime::group::Hosted;
+use crate::runtime::main_loop::io::Io;
+use crate::runtime::report::diagnosis::VOTER_SILENCE_MAX;
+use crate::runtime::report::incidents::occasion;
+use crate::transport::Contact;
+use crate::transport::handshake::host_member;
+use crate::types::host_status::{GroupStatus, HostStatus, LinkStatus, Trouble};
+use crate::types::standing::ABANDONED_AFTER;
+
+/// The number of replicas that are looked at in one step, so that a list of all does not delay the groups.
+const PAGE: usize = 1_024;
+
+impl<S: Hosted> Replicas<S> {
+    /// Returns the status of the host, without the counts of replicas.
+    pub(crate) fn status(&self, io: &Io) -> HostStatus {
+        let (groups, log, measured) = (
+            self.groups.status(),
+            io.log_stats,
+            io.resources.latest(None),
+        );
+        let link = |(host, is_up): (NodeId, bool)| LinkStatus {
+            host,
+            is_up,
+            trouble: (!is_up).then(|| why_down(io.transport.contact(host_member(host), io.now))),
+        };
+        HostStatus {
+            id: self.setup.host.member.node,
+            cluster: self.setup.host.cluster,
+            boot: self.setup.boot.0,
+            links: self.groups.links().map(link).collect(),
+            tail_bytes: groups.tail_bytes,
+            undurable_bytes: groups.undurable_bytes,
+            pending_requests: groups.requests,
+            group_messages: self.sent,
+            dropped_messages: groups.dropped + self.refused,
+            log_syncs: log.wal.syncs,
+            log_writes: log.wal.persists,
+            log_bytes: log.wal.bytes,
+            log_sync_times: log.sync_times,
+            log_file_bytes: self.space.file_bytes,
+            log_retained_bytes: self.space.retained_bytes,
+            log_copied_bytes: self.space.copied_bytes,
+            space: measured.space,
+            certificates: measured.certificates,
+            ..HostStatus::default()
+        }
+    }
+
+    /// Returns the status of the next replicas.
+    pub(crate) fn page(&self, io: &Io, from: Bound<GroupId>) -> Vec<GroupStatus> {
+        let down = self.groups.links().filter(|(_, is_up)| !is_up);
+        let down: Vec<NodeId> = down.map(|(host, _)| host).collect();
+        let entries = self.entries.range((from, Bound::Unbounded)).take(PAGE);
+        entries
+            .map(|(_, entry)| self.group_status(io.now, entry, &down))
+            .collect()
+    }
+
+    /// Sets the memory for the recording of a replica.
+    pub(crate) fn record(&mut self, id: ReplicaId, bytes_max: usize) {
+        if let Some(replica) = self.groups.replica_mut(id) {
+            replica.record(bytes_max);
+        }
+    }
+
+    /// Returns the recording of a replica, also after it has halted.
+    pub(crate) fn recording(&self, id: ReplicaId) -> Option<Vec<Bytes>> {
+        self.groups
+            .replica(id)?
+            .recording(&occasion("the program asked for it"))
+    }
+
+    fn group_status(&self, now: Time, entry: &Entry<S>, down: &[NodeId]) -> GroupStatus {
+        let replica = self.groups.replica(entry.id);
+        let status = replica.map(Replica::status);
+        let hosts = |members: &Members| members.iter().map(|member| member.node).collect();
+        let halted = entry
+            .failure
+            .as_deref()
+            .map(|it| Trouble::Halted(it.to_string()));
+        let running = status.filter(|_| halted.is_none());
+        let calling_since = entry.active.as_ref().and_then(|it| it.calling_since);
+        let hangs =
+            calling_since.is_some_and(|since| since + self.setup.options.request_timeout <= now);
+        GroupStatus {
+            group: entry.id.group,
+            role: running.map_or(RoleKind::Follower, |it| it.role),
+            term: status.map_or(Term(0), |it| it.term),
+            leader: running.and_then(|it| it.leader).map(|leader| leader.node),
+            voters: status.map_or_else(Vec::new, |it| hosts(&it.configuration.voters)),
+            learners: status.map_or_else(Vec::new, |it| hosts(&it.configuration.learners)),
+            commit_index: status.map_or(0, |it| it.commit_index.0),
+            applied_index: status.map_or(0, |it| it.last_applied.0),
+            trouble: halted.or_else(|| trouble(replica?, now, hangs, down)),
+        }
+    }
+}
+
+/// Returns the trouble of a replica that runs. `down` are the hosts whose links are down.
+fn trouble<S: Hosted>(
+    replica: &Replica<S>,
+    now: Time,
+    hangs: bool,
+    down: &[NodeId],
+) -> Option<Trouble> {
+    let status = replica.status();
+    Some(
+        match (status.disk, Standing::of(&status, now, ABANDONED_AFTER)) {
+            _ if replica.is_wrong() => Trouble::WrongState,
+            _ if hangs => Trouble::MachineHangs,
+            (DiskHealth::Full, _) => Trouble::DiskFull,
+            (DiskHealth::Stalled, _) => Trouble::DiskStalled,
+            (_, Standing::Waiting | Standing::Joining) => Trouble::Joining,
+            (_, Standing::Outside | Standing::RemovedBy(_)) => Trouble::Removed,
+            _ if status.leader.is_none() => Trouble::NoLeader,
+            (DiskHealth::Healthy, Standing::Member) => {
+                let mut peers = status.contacts().zip(status.replication());
+                let ((lagging, ..), _) = peers.find(|((peer, contact, disk), (_, state))| {
+                    let is_silent =
+                        down.contains(&peer.node) || *contact + VOTER_SILENCE_MAX <= status.at();
+                    is_silent || *disk != DiskHealth::Healthy || *state == ProgressState::Snapshot
+                })?;
+                Trouble::Lagging(lagging.node)
+            }
+        },
+    )
+}
+
+fn why_down(contact: Contact) -> String {
+    match contact {
+        Contact::Unreachable(Some(reason)) => format!("it cannot be reached: {reason}"),
+        Contact::Unreachable(None) => "it cannot be reached".to_string(),
+        Contact::Unheard => "it does not connect to this host: check its list of hosts".to_string(),
+        Contact::Rejected(reason) => format!("this host rejects it: {reason}"),
+        Contact::TwoProcesses(hosts) => format!("it runs twice, {hosts}"),
+        Contact::Open | Contact::Heard(_) | Contact::Unanswered => "it does not answer".to_string(),
+    }
+}

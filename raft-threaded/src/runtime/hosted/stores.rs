@@ -1,0 +1,300 @@
+//! The creation and the deletion of a host's stores, with their state machines and their folders.
+//!
+//! Invariant: a group is in at most one of `opening`, `entries` and `deleting`, and only then may it have a folder.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, Sender, bounded};
+use raft_core::groups::{GroupsError, GroupsInput, ReplicaId};
+use raft_core::replica::{MachineFailure, Replica, StateMachine};
+use raft_core::wal::SharedTask;
+use raft_core::{Boot, Configuration, GroupId, Identity, Options, RequestId, Restored, Span};
+use tracing::warn;
+
+use super::{Done, Entry, Listed, Replicas, Step};
+use crate::base::clock;
+use crate::base::mutex::lock;
+use crate::runtime::group::requests::discard;
+use crate::runtime::group::{Hosted, id_of};
+use crate::runtime::main_loop::io::Io;
+use crate::runtime::request::RequestIds;
+use crate::storage::disk::file::FileDisk;
+use crate::types::host_error::HostError;
+use crate::types::membership::Force;
+
+/// The subfolder of the data folder that has a folder of snapshots for each group.
+pub(crate) const SNAPSHOTS: &str = "snapshots";
+
+/// What the replicas of a host are made of.
+pub(crate) struct Setup<S> {
+    /// The identity of the host, and the number of this start.
+    pub(crate) host: Identity,
+    pub(crate) boot: Boot,
+    pub(crate) machine: Box<dyn Fn(GroupId) -> Option<S> + Send + Sync>,
+    pub(crate) options: Arc<Options>,
+    pub(crate) compare_interval: Span,
+    pub(crate) event_bytes_max: usize,
+    pub(crate) replicas_max: usize,
+    pub(crate) disk: FileDisk,
+}
+
+/// A store that is being created.
+pub(super) struct Opening<S: StateMachine> {
+    /// Its replica, while the log writes.
+    replica: Option<Box<Replica<S>>>,
+    /// The request of the program, unless another host has asked for the store.
+    done: Option<Done>,
+}
+
+/// A store that is being deleted.
+pub(super) struct Deletion {
+    id: ReplicaId,
+    request: RequestId,
+    /// A channel that ends when its state machine is dropped.
+    dropped: (Option<Sender<Infallible>>, Receiver<Infallible>),
+}
+
+impl<S: Hosted> Setup<S> {
+    /// Returns the folder for the snapshots of a group.
+    pub(crate) fn folder(&self, group: GroupId) -> FileDisk {
+        self.disk
+            .in_steps()
+            .subfolder(&format!("{SNAPSHOTS}/{}", group.0))
+    }
+
+    /// Creates the replica of a store, or returns why there is none. It calls the program's code.
+    fn replica(&self, restored: Restored) -> Result<Replica<S>, String> {
+        let create = || {
+            let machine = (self.machine)(restored.identity.group);
+            let machine = machine.ok_or("the program has returned no state machine for it")?;
+            let replica = Replica::new(clock::now(), Arc::clone(&self.options), restored, machine);
+            replica.map_err(|error| error.to_string())
+        };
+        let created = MachineFailure::catch("Host::start(machine)", create);
+        let mut replica = created.map_err(|panic| panic.to_string())??;
+        replica.contain_panics();
+        replica.defer_calls();
+        replica.compare_states(self.compare_interval);
+        replica.keep_events(self.event_bytes_max);
+        Ok(replica)
+    }
+
+    fn remove_folder(&self, group: GroupId) {
+        if let Err(error) = self.folder(group).remove_folder() {
+            warn!(group = group.0, %error, "cannot remove the snapshots of a deleted replica; the next start does");
+        }
+    }
+}
+
+impl<S: Hosted> Replicas<S> {
+    /// Adds a store that the log has recovered.
+    pub(crate) fn start(&mut self, restored: Restored) {
+        let id = id_of(&restored);
+        self.insert(id, self.setup.replica(restored));
+    }
+
+    /// Adds a store. One without a replica counts as halted, so that it can be deleted and stops no other group.
+    fn insert(&mut self, id: ReplicaId, replica: Result<Replica<S>, String>) {
+        let entry = Entry {
+            id,
+            ids: RequestIds::default(),
+            active: None,
+            failure: None,
+        };
+        self.entries.insert(id.group, entry);
+        lock(&self.directory).insert(id.group, Listed { id, shared: None });
+        let insert = |replica| {
+            self.groups
+                .insert(clock::now(), replica)
+                .map_err(|it| it.to_string())
+        };
+        if let Err(failure) = replica.and_then(insert) {
+            self.note_failure(id, failure);
+        }
+    }
+
+    /// Creates a blank store for which another host has asked.
+    pub(super) fn create_store(&mut self, io: &Io, identity: Identity) {
+        if self.has_store(identity.group) {
+            return self
+                .groups
+                .handle(io.now, GroupsInput::StoreRefused(identity));
+        }
+        self.open(io, identity, None, move |_| {
+            Ok(Restored::new(identity, Configuration::default()))
+        });
+    }
+
+    /// Creates a store with the contents that `fill` returns, and whose snapshot it has written to the folder.
+    pub(crate) fn restore(
+        &mut self,
+        io: &Io,
+        (identity, done): (Identity, Done),
+        fill: impl FnOnce(FileDisk) -> Result<Restored, String> + Send + 'static,
+    ) {
+        if self.has_store(identity.group) {
+            done(Err(GroupsError::Occupied(identity.group).into()));
+        } else if self.entries.len() + self.opening.len() >= self.setup.replicas_max {
+            done(Err(GroupsError::Full(identity.member.node).into()));
+        } else {
+            self.open(io, identity, Some(done), fill);
+        }
+    }
+
+    fn has_store(&self, group: GroupId) -> bool {
+        self.entries.contains_key(&group)
+            || self.opening.contains_key(&group)
+            || self.deleting.contains_key(&group)
+    }
+
+    /// Makes the replica first and its store second, so that a refusal of the program leaves nothing.
+    fn open(
+        &mut self,
+        io: &Io,
+        identity: Identity,
+        done: Option<Done>,
+        fill: impl FnOnce(FileDisk) -> Result<Restored, String> + Send + 'static,
+    ) {
+        let (group, setup) = (identity.group, Arc::clone(&self.setup));
+        self.opening.insert(
+            group,
+            Opening {
+                replica: None,
+                done,
+            },
+        );
+        self.machines.push(io.now, move || -> Step<S> {
+            let made = fill(setup.folder(group)).and_then(|mut restored| {
+                restored.boot = setup.boot;
+                Ok((
+                    Box::new(setup.replica(restored.clone())?),
+                    Box::new(restored),
+                ))
+            });
+            Box::new(move |replicas, io| match made {
+                Ok((replica, restored)) => {
+                    replicas
+                        .opening
+                        .entry(group)
+                        .and_modify(|it| it.replica = Some(replica));
+                    replicas
+                        .log_tasks
+                        .push((id_of(&restored), SharedTask::Open(restored)));
+                }
+                Err(cause) => replicas.refuse_store(io, identity, cause),
+            })
+        });
+    }
+
+    pub(super) fn on_opened(&mut self, restored: &Restored) {
+        let id = id_of(restored);
+        let Some(Opening {
+            replica: Some(replica),
+            done,
+        }) = self.opening.remove(&id.group)
+        else {
+            unreachable!("the log opens only the stores that it was asked for");
+        };
+        self.summary.note("replicas were created", id.group);
+        self.insert(id, Ok(*replica));
+        done.into_iter().for_each(|done| done(Ok(())));
+    }
+
+    /// Ends the creation of a store that has failed, once its state machine and its folder are gone.
+    pub(super) fn refuse_store(&mut self, io: &Io, identity: Identity, cause: String) {
+        let (group, setup) = (identity.group, Arc::clone(&self.setup));
+        self.summary.warn("stores were refused", group, &cause);
+        let replica = self
+            .opening
+            .get_mut(&group)
+            .and_then(|it| it.replica.take());
+        self.snapshots.push(io.now, move || -> Step<S> {
+            discard(replica);
+            setup.remove_folder(group);
+            Box::new(move |replicas, io| {
+                replicas
+                    .groups
+                    .handle(io.now, GroupsInput::StoreRefused(identity));
+                if let Some(done) = replicas.opening.remove(&group).and_then(|it| it.done) {
+                    done(Err(HostError::Store { group, cause }));
+                }
+            })
+        });
+    }
+
+    /// Stops a replica and deletes its store, unless it is a member.
+    pub(crate) fn delete(&mut self, io: &Io, id: ReplicaId, force: Force, done: Done) {
+        if self.entries.get(&id.group).is_none_or(|it| it.id != id) {
+            return done(Err(HostError::NoReplica(id.group)));
+        }
+        let (request, force) = (self.wait_for(done), force == Force::Yes);
+        // The state machine must not be dropped on this thread.
+        let mut task = None;
+        if let Some(replica) = self.groups.replica_mut(id) {
+            task = replica.take_task();
+            self.groups
+                .handle(io.now, GroupsInput::Delete { request, id, force });
+        } else if !force {
+            return self.finish(request, Err(GroupsError::StillAMember(id.group).into()));
+        }
+        if self.groups.replica(id).is_none() {
+            lock(&self.directory).remove(&id.group);
+            let active = self.entries.remove(&id.group).and_then(|it| it.active);
+            let has_machine =
+                task.is_some() || active.as_ref().is_some_and(|it| it.calling_since.is_some());
+            let (sender, receiver) = bounded(0);
+            let dropped = (has_machine.then_some(sender), receiver);
+            discard(active);
+            self.deleting.insert(
+                id.group,
+                Deletion {
+                    id,
+                    request,
+                    dropped,
+                },
+            );
+            self.log_tasks.push((id, SharedTask::Delete));
+        }
+        if let Some(task) = task {
+            self.call_machine(io, id, task);
+        }
+    }
+
+    /// Drops the state machine of a replica that has halted or is gone, on another thread.
+    pub(super) fn drop_machine(&mut self, io: &Io, id: ReplicaId, machine: Box<dyn Send>) {
+        let deletion = self.deleting.get_mut(&id.group).filter(|it| it.id == id);
+        let dropped = deletion.and_then(|it| it.dropped.0.take());
+        self.machines.push(io.now, move || -> Step<S> {
+            discard(machine);
+            drop(dropped);
+            Box::new(|_, _| ())
+        });
+    }
+
+    /// Removes the snapshots once the deletion is durable, and ends the request once the state machine is dropped.
+    pub(super) fn on_deleted(&mut self, io: &Io, id: ReplicaId) {
+        let Some(deletion) = self.deleting.get(&id.group) else {
+            unreachable!("the log deletes only the stores that it was asked to");
+        };
+        let (request, dropped, setup) = (
+            deletion.request,
+            deletion.dropped.1.clone(),
+            Arc::clone(&self.setup),
+        );
+        self.summary.note("replicas were deleted", id.group);
+        self.snapshots.push(io.now, move || -> Step<S> {
+            setup.remove_folder(id.group);
+            // The program may remove the machine's files next. One that hangs must not prevent the deletion.
+            let _ = dropped.recv_timeout(Duration::from_nanos(setup.options.request_timeout.0));
+            Box::new(move |replicas, io| {
+                replicas.deleting.remove(&id.group);
+                replicas
+                    .groups
+                    .handle(io.now, GroupsInput::StoreDeleted(id));
+                replicas.finish(request, Ok(()));
+            })
+        });
+    }
+}

@@ -1,0 +1,72 @@
+//! The log lines of a host about its groups: at most one for each cause and second.
+
+use std::collections::BTreeMap;
+
+use raft_core::{GroupId, Span, Time};
+use tracing::{info, warn};
+
+const INTERVAL: Span = Span::from_millis(1_000);
+
+/// The events that were not logged yet.
+#[derive(Debug, Default)]
+pub(crate) struct Summary {
+    causes: BTreeMap<&'static str, Series>,
+    due: Option<Time>,
+}
+
+/// Events with the same cause.
+#[derive(Debug)]
+struct Series {
+    count: u64,
+    /// The group of the first one, and its details if it needs attention.
+    first: (GroupId, Option<String>),
+}
+
+impl Summary {
+    /// Counts an ordinary event.
+    pub(crate) fn note(&mut self, cause: &'static str, group: GroupId) {
+        self.add(cause, || (group, None));
+    }
+
+    /// Counts an event that needs attention.
+    pub(crate) fn warn(&mut self, cause: &'static str, group: GroupId, details: &impl ToString) {
+        self.add(cause, || (group, Some(details.to_string())));
+    }
+
+    pub(crate) const fn next_deadline(&self) -> Option<Time> {
+        self.due
+    }
+
+    /// Logs the events once the first of them is a second old.
+    pub(crate) fn tick(&mut self, now: Time) {
+        if !self.causes.is_empty() && *self.due.get_or_insert(now + INTERVAL) <= now {
+            self.flush();
+        }
+    }
+
+    fn add(&mut self, cause: &'static str, first: impl FnOnce() -> (GroupId, Option<String>)) {
+        let new = || Series {
+            count: 0,
+            first: first(),
+        };
+        self.causes.entry(cause).or_insert_with(new).count += 1;
+    }
+
+    fn flush(&mut self) {
+        self.due = None;
+        for (cause, Series { count, first }) in core::mem::take(&mut self.causes) {
+            match first {
+                (GroupId(first_group), None) => info!(count, first_group, "{cause}"),
+                (GroupId(first_group), Some(details)) => {
+                    warn!(count, first_group, details, "{cause}")
+                }
+            }
+        }
+    }
+}
+
+impl Drop for Summary {
+    fn drop(&mut self) {
+        self.flush();
+    }
+}

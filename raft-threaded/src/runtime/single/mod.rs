@@ -1,0 +1,360 @@
+//! The only replica of a server, with its own log and its own snapshot threads.
+//!
+//! Read first: [`AnyGroup`], through which the main loop drives it.
+
+mod peers;
+mod snapshots;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mio::Registry;
+use raft_core::replica::{
+    MachineFailure, Output, Replica, SnapshotBackoff, SnapshotJob, StateMachine,
+};
+use raft_core::wal::{DiskError, LogTask};
+use raft_core::{
+    Action, Body, Envelope, Input, Member, Observation, Options, Refusal, RequestId, RestoreError,
+    Restored, Span, Time,
+};
+use tracing::{error, info};
+
+use crate::base::clock;
+use crate::base::inbox::{Inbox, Wakeup, inbox};
+use crate::runtime::front::Front;
+use crate::runtime::group::calls::{Addressed, CallOutlet};
+use crate::runtime::group::{CALLS, Group, GroupState, Hosted, id_of};
+use crate::runtime::main_loop::io::{AnyGroup, Io, Job, JobDone};
+use crate::runtime::report::Reporter;
+use crate::runtime::report::alerts::report_halt;
+use crate::runtime::report::incidents::{self, MEMORY_BYTES};
+use crate::runtime::request::Request;
+use crate::storage::log::writer::{LogEvent, LogJob, WriteId};
+use crate::storage::snapshots::{SnapshotWorkers, Work};
+use crate::types::error::StopError;
+
+/// Capacity of the queue of calls from in-process clients.
+const CALLS_WAITING: usize = 8_192;
+/// The interval between two comparisons of the members' states, unless `Server::compare_states` sets another one.
+const COMPARE_INTERVAL: Span = Span::from_millis(600_000);
+
+/// A replica, and the state that a server keeps for it.
+pub(crate) struct Single<S: StateMachine, F> {
+    replica: Replica<S>,
+    state: GroupState<S, F>,
+    snapshots: SnapshotWorkers<S::Image>,
+    backoff: SnapshotBackoff,
+    /// Whether the latest attempt to take a snapshot failed for lack of space.
+    snapshot_lacks_space: bool,
+    calls: Inbox<Addressed<S>>,
+    /// Forwarded proposals that wait for the front. Each peer limits how many it has in flight.
+    held: Vec<Input>,
+    outputs: Vec<Output<S>>,
+    requests: Vec<(RequestId, Request<S>)>,
+}
+
+impl<S: Hosted, F: Front<S>> Single<S, F> {
+    /// Creates the replica, and the outlet for its clients. If the server has threads of its own, it goes on during calls of
+    /// the state machine.
+    pub(crate) fn new(
+        (options, restored): (Options, Restored),
+        (machine, front): (S, F),
+        snapshots: SnapshotWorkers<S::Image>,
+        wakeup: &Arc<Wakeup>,
+        has_threads: bool,
+    ) -> Result<(Self, CallOutlet<S>), RestoreError> {
+        let to = id_of(&restored);
+        let mut replica = Replica::new(clock::now(), options, restored, machine)?;
+        replica.contain_panics();
+        replica.time_calls(clock::now);
+        if has_threads {
+            replica.defer_calls();
+        }
+        replica.record(MEMORY_BYTES);
+        replica.compare_states(COMPARE_INTERVAL);
+        let (outlet, calls) = inbox(CALLS_WAITING, wakeup);
+        let outlet = CallOutlet { outlet, to };
+        let reporter = Reporter::new(&replica.status(), options.election_timeout);
+        let single = Self {
+            replica,
+            state: GroupState::new(&options, front, reporter, outlet.clone()),
+            snapshots,
+            backoff: SnapshotBackoff::new(&options),
+            snapshot_lacks_space: false,
+            calls,
+            held: Vec::new(),
+            outputs: Vec::new(),
+            requests: Vec::new(),
+        };
+        Ok((single, outlet))
+    }
+
+    const fn group(&mut self) -> Group<'_, S, F> {
+        let (replica, state) = (&mut self.replica, &mut self.state);
+        Group { replica, state }
+    }
+
+    /// Stops the server after a fatal disk error.
+    fn lose_disk(&mut self, io: &mut Io, error: DiskError) {
+        error!(%error, "the log failed; nothing more will be acknowledged");
+        self.input(io.now, Input::StorageFailed);
+        io.stopping = Some(Err(StopError::Log(error)));
+    }
+
+    /// Stops the server after a failure of the program's code. Waiting clients learn that it has stopped.
+    fn lose_machine(&mut self, io: &mut Io, failure: Box<MachineFailure>) {
+        if !matches!(io.stopping, Some(Err(_))) {
+            let error = StopError::Machine(failure);
+            error!("stopping: {error}");
+            self.group().record_now(io, "the state machine failed");
+            io.stopping = Some(Err(error));
+        }
+    }
+
+    /// Updates the transport after the node has joined or left a cluster.
+    fn follow_identity(&self, io: &mut Io) {
+        let identity = self.replica.identity();
+        if identity != io.transport.identity() {
+            info!(cluster = %identity.cluster, store = %identity.member.store, "the node's identity has changed");
+            io.transport.set_identity(identity, io.now, &io.registry);
+        }
+    }
+
+    fn on_output(&mut self, io: &mut Io, output: Output<S>) {
+        match output {
+            Output::Action(action) => self.on_action(io, action),
+            Output::Reply { .. }
+            | Output::Done { .. }
+            | Output::Registered { .. }
+            | Output::Snapshot { .. } => self.group().end_request(io, output),
+            Output::TakeSnapshot { .. }
+            | Output::RestoreSnapshot { .. }
+            | Output::ReadChunk(_)
+            | Output::BeginReceive { .. }
+            | Output::WriteChunk { .. }
+            | Output::FinishReceive { .. }
+            | Output::RetainSnapshots { .. } => {
+                let job = output.into_snapshot_job().expect("each of them has a job");
+                self.queue_snapshot_work(io, Work::Job(job));
+            }
+        }
+    }
+
+    fn on_action(&mut self, io: &mut Io, action: Action) {
+        match action {
+            Action::Send(envelope) => io.transport.send(envelope, &mut io.transport_events),
+            Action::Persist(persist) => io.log_jobs.push(LogJob::Write(LogTask::Persist(persist))),
+            Action::ReadLog(read) => io.log_jobs.push(LogJob::Read(read)),
+            Action::CompactLog(up_to) => io.log_jobs.push(LogJob::Write(LogTask::Compact(up_to))),
+            Action::Wipe { store } => {
+                // The log is wiped only after all work on snapshots has ended.
+                self.snapshots.end();
+                io.log_jobs.push(LogJob::Write(LogTask::Wipe(store)));
+            }
+            Action::Observed(observation) => {
+                self.state
+                    .reporter
+                    .observe(&io.view(self.replica.status()), &observation);
+                self.group().keep_history(io);
+                if let Observation::Configuration { id, configuration } = observation {
+                    self.state.admin.configured(id, &configuration);
+                    io.transport.set_members(&configuration, io.now);
+                }
+            }
+            Action::Alert(alert) => {
+                let view = io.view(self.replica.status());
+                self.state
+                    .reporter
+                    .alert(&view, &alert, self.replica.divergence());
+                if self.state.reporter.is_incident(&alert, io.now)
+                    && let Some(incident) = self.group().incident(io, &alert.to_string())
+                {
+                    incident.save_in_background();
+                }
+            }
+            Action::Halt(reason) => {
+                report_halt(reason);
+                if incidents::is_recorded(reason) {
+                    self.group()
+                        .record_now(io, &format!("the node halted: {reason}"));
+                }
+                io.stop(Err(StopError::Halted(reason)));
+            }
+            Action::Apply { .. }
+            | Action::Resolve { .. }
+            | Action::TakeSnapshot
+            | Action::RestoreSnapshot { .. }
+            | Action::ReceiveSnapshot { .. } => {
+                unreachable!("the replica carries out these actions itself")
+            }
+            other => unreachable!("unknown action: {other:?}"),
+        }
+    }
+}
+
+impl<S: Hosted, F: Front<S>> AnyGroup for Single<S, F> {
+    fn on_ready(&mut self, event: &mio::event::Event, registry: &Registry) {
+        self.state.front.on_ready(event, registry);
+    }
+
+    fn input(&mut self, at: Time, input: Input) {
+        self.group().input(at, input);
+    }
+
+    fn receive(&mut self, now: Time, envelope: Box<Envelope>) {
+        let is_write = matches!(envelope.body, Body::ForwardProposals { .. });
+        let input = Input::Receive(envelope);
+        if is_write && (!self.held.is_empty() || self.state.front.holds_writes()) {
+            self.held.push(input);
+        } else {
+            self.input(now, input);
+        }
+    }
+
+    fn receive_opaque(&mut self, _now: Time, from: Member, message: Bytes) {
+        self.state.front.receive(from, message);
+    }
+
+    fn on_log_event(&mut self, io: &mut Io, event: LogEvent) {
+        let input = match event {
+            LogEvent::Persisted(WriteId { store, boot, id }, stats) => {
+                io.log_stats = stats;
+                Input::Persisted { store, boot, id }
+            }
+            LogEvent::Read(ticket, outcome) => Input::LogRead { ticket, outcome },
+            LogEvent::Wiped(store) => Input::Wiped { store },
+            LogEvent::Full(needed) => self.backoff.log_needs(Some(needed)),
+            LogEvent::Available => {
+                self.retry_snapshot(io);
+                self.backoff.log_needs(None)
+            }
+            LogEvent::RunningOut => return self.replica.make_room(io.now),
+            LogEvent::Failed(error) => return self.lose_disk(io, error),
+            LogEvent::Shared(_) => unreachable!("a server has a log of its own"),
+        };
+        self.input(io.now, input);
+    }
+
+    fn count_refused(&mut self, refusal: Refusal) {
+        self.replica.count_refused(refusal);
+    }
+
+    fn take_input(&mut self, io: &mut Io) -> bool {
+        self.group().leave_hanging_machine(io);
+        self.take_snapshot_events(io);
+        self.state.needed_bytes = self.backoff.needed_bytes();
+        let mut taken = 0;
+        while taken < CALLS
+            && let Some((_, call)) = self.calls.take()
+        {
+            self.group().on_call(io, call);
+            taken += 1;
+        }
+        self.take_requests(io);
+        if self.state.admin.next_deadline().is_some() {
+            self.group().poll_admin(io);
+        }
+        // Tick last, so that a message from the leader that has arrived prevents an election timeout.
+        let deadline = self.replica.next_deadline();
+        if deadline.is_some_and(|due| due <= io.now) {
+            self.input(io.now, Input::Tick);
+        }
+        if self.state.reporter.is_due(io.now) {
+            self.state.reporter.check(&io.view(self.replica.status()));
+            self.group().keep_history(io);
+        }
+        taken == CALLS
+    }
+
+    fn take_requests(&mut self, io: &mut Io) {
+        let mut requests = core::mem::take(&mut self.requests);
+        let (replica, served, backoff) = (&self.replica, self.state.front.served(), &self.backoff);
+        let status = || {
+            self.state
+                .reporter
+                .status(io, replica.into(), served, backoff.needed_bytes())
+        };
+        self.state
+            .front
+            .take_requests(&mut self.state.ids, &status, &mut requests);
+        for (id, request) in requests.drain(..) {
+            self.group().on_request(io, id, request);
+        }
+        self.requests = requests;
+        if self.may_release_held() {
+            for input in core::mem::take(&mut self.held) {
+                self.input(io.now, input);
+            }
+        }
+    }
+
+    fn carry_out(&mut self, io: &mut Io) -> bool {
+        self.state.takes_writes = false;
+        let mut outputs = core::mem::take(&mut self.outputs);
+        self.state.publisher.share_commit(io.now, &mut self.replica);
+        self.replica.drain(&mut outputs);
+        if let Some(failure) = self.replica.machine_failure() {
+            self.lose_machine(io, Box::new(failure.clone()));
+            outputs.clear();
+        } else if let Some(panic) = self.replica.take_image_panic() {
+            self.state.reporter.note_snapshot_panic(panic);
+        }
+        self.follow_identity(io);
+        self.state.leadership.report(io.now, &self.replica);
+        if let Some(state) = self.replica.take_frozen() {
+            self.queue_snapshot_work(io, Work::Job(SnapshotJob::Hash(state)));
+        }
+        while let Some(copy) = self.state.copies.pop() {
+            self.queue_snapshot_work(io, copy);
+        }
+        let has_outputs = !outputs.is_empty();
+        for output in outputs.drain(..) {
+            self.on_output(io, output);
+        }
+        self.outputs = outputs;
+        self.state.publisher.publish(io.now, &mut self.replica);
+        has_outputs
+    }
+
+    fn next_job(&mut self) -> Option<Job> {
+        self.group().due_calls()
+    }
+
+    fn take_back(&mut self, io: &mut Io, done: JobDone) {
+        self.group().finish_calls(io, done);
+    }
+
+    fn end_turn(&mut self, io: &mut Io, start: Time) -> bool {
+        // The front also reads the state machine.
+        let at_hand = !self.replica.is_calling() && self.replica.machine_failure().is_none();
+        let has_messages = at_hand && self.settle_front(io);
+        self.state.front.flush(&io.registry);
+        self.state
+            .reporter
+            .note_turn(start, self.replica.take_longest_call());
+        if io.stopping.is_some() {
+            self.group().end_history(io);
+            self.state.front.flush(&io.registry);
+        }
+        has_messages || self.may_release_held() || at_hand && self.state.front.has_work()
+    }
+
+    fn next_deadline(&self, now: Time) -> Option<Time> {
+        // Overdue work of the front waits for the state machine, which is being called.
+        let front = self.state.front.next_deadline();
+        let deadlines = [
+            self.replica.next_deadline(),
+            self.backoff.next_deadline(),
+            self.state.next_deadline(),
+            self.state
+                .reporter
+                .next_deadline(self.state.autosave.next.is_some()),
+            front.filter(|due| !self.replica.is_calling() || *due > now),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    fn record_panic(&mut self, io: &Io) {
+        self.group().record_now(io, "the server panicked");
+    }
+}

@@ -1,0 +1,114 @@
+//! The thread that owns the shared log of a host. It passes on all queued tasks, then syncs once.
+
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, RecvTimeoutError};
+use raft_core::wal::{Disk, DiskError, SharedEvent, SharedWal};
+use tracing::warn;
+
+use super::writer::{LogEvent, LogJob, QUIET, RETRY_PAUSE, SharedResults, may_retry};
+use crate::base::clock;
+use crate::base::inbox::Outlet;
+use crate::types::log_stats::{LogStats, SyncTimes};
+
+/// Runs until the log is closed, all senders are gone, or the disk fails.
+pub(crate) fn run<D: Disk>(wal: SharedWal<D>, jobs: &Receiver<LogJob>, events: Outlet<LogEvent>) {
+    let sync_times = SyncTimes::default();
+    let mut log = SharedLog {
+        wal,
+        events,
+        sync_times,
+    };
+    let (mut pause, mut failing) = (Duration::ZERO, None);
+    loop {
+        let (is_idle, is_closing) = log.collect(jobs, pause);
+        let rests = is_idle && pause >= QUIET;
+        pause = match log.work(rests) {
+            Ok(pause) => {
+                failing = None;
+                pause
+            }
+            Err(failure) if !log.wal.has_failed() && may_retry(&mut failing, &failure) => {
+                RETRY_PAUSE
+            }
+            Err(failure) => {
+                log.events.send(LogEvent::Failed(failure));
+                return;
+            }
+        };
+        if is_closing {
+            break;
+        }
+    }
+    if let Err(failure) = log.wal.close() {
+        warn!(%failure, "the log was not closed cleanly; the next start recovers what is on the disk");
+    }
+}
+
+struct SharedLog<D: Disk> {
+    wal: SharedWal<D>,
+    events: Outlet<LogEvent>,
+    sync_times: SyncTimes,
+}
+
+impl<D: Disk> SharedLog<D> {
+    /// Waits for a job, then takes all others that are queued. Returns whether there was none, and whether to close the log.
+    fn collect(&mut self, jobs: &Receiver<LogJob>, pause: Duration) -> (bool, bool) {
+        let first = match jobs.recv_timeout(pause) {
+            Ok(first) => first,
+            Err(error) => return (true, error == RecvTimeoutError::Disconnected),
+        };
+        for job in [first].into_iter().chain(jobs.try_iter()) {
+            let LogJob::Shared(tasks) = job else {
+                return (false, true);
+            };
+            tasks
+                .into_iter()
+                .for_each(|(id, task)| self.wal.push(id, task));
+        }
+        (false, false)
+    }
+
+    /// Syncs, does a step of background work, and returns how long to wait for the next job. If the log `rests`, it gets the
+    /// idle marker.
+    fn work(&mut self, rests: bool) -> Result<Duration, DiskError> {
+        let (begun, syncs, mut events) = (clock::now(), self.wal.stats().syncs, Vec::new());
+        let synced = self.wal.sync(&mut events);
+        if self.wal.stats().syncs != syncs {
+            self.sync_times.add(begun, clock::now());
+        }
+        self.report(events, rests);
+        synced?;
+        let mut events = Vec::new();
+        let has_more = self.wal.maintain(&mut events);
+        self.report(events, false);
+        if has_more? || self.wal.has_work() {
+            return Ok(Duration::ZERO);
+        }
+        if !rests {
+            return Ok(QUIET);
+        }
+        self.wal.rest()?;
+        Ok(if self.wal.is_full() {
+            RETRY_PAUSE
+        } else {
+            Duration::MAX
+        })
+    }
+
+    /// Passes on events. Without any, it sends the counters only if they have to be `exact`.
+    fn report(&self, events: Vec<SharedEvent>, exact: bool) {
+        if exact || !events.is_empty() {
+            let (wal, sync_times, space) = (self.wal.stats(), self.sync_times, self.wal.space());
+            let stats = LogStats { wal, sync_times };
+            self.events.send(LogEvent::Shared(
+                SharedResults {
+                    events,
+                    stats,
+                    space,
+                }
+                .into(),
+            ));
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The status of a host, and that of each of its replicas.
+
+use raft_core::{ClusterId, GroupId, NodeId, RoleKind, Term};
+use serde::Serialize;
+
+use crate::types::log_stats::SyncTimes;
+use crate::types::status::{CertificateStatus, SpaceStatus};
+
+/// The status of a [`Host`](crate::Host). Counters begin at its start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct HostStatus {
+    /// The id of the host.
+    pub id: NodeId,
+    /// The cluster of hosts that it belongs to.
+    pub cluster: ClusterId,
+    /// The number of this start.
+    pub boot: u64,
+    /// The number of replicas.
+    pub replicas: usize,
+    /// The number of those that lead.
+    pub leaders: usize,
+    /// The number of those with any [`Trouble`].
+    pub troubled: usize,
+    /// The number of those with [`Trouble::NoLeader`].
+    pub leaderless: usize,
+    /// The number of those with [`Trouble::Lagging`].
+    pub lagging: usize,
+    /// The number of those with [`Trouble::Halted`].
+    pub halted: usize,
+    /// The links to other hosts.
+    pub links: Vec<LinkStatus>,
+    /// The size of all entries in memory.
+    pub tail_bytes: u64,
+    /// The size of those that are not durable yet.
+    pub undurable_bytes: u64,
+    /// The number of pending commands and queries.
+    pub pending_requests: u64,
+    /// The number of messages that the replicas have sent. It stays the same while all groups are idle.
+    pub group_messages: u64,
+    /// The number of messages that were invalid, or meant for a replica that is not here.
+    pub dropped_messages: u64,
+    /// The number of syncs of the log.
+    pub log_syncs: u64,
+    /// The number of writes that they made durable.
+    pub log_writes: u64,
+    /// The size of the records that were written.
+    pub log_bytes: u64,
+    /// The durations of the syncs.
+    pub log_sync_times: SyncTimes,
+    /// The size of the log's files.
+    pub log_file_bytes: u64,
+    /// The size of the records that are still needed.
+    pub log_retained_bytes: u64,
+    /// The size of the records that were copied to free old segments.
+    pub log_copied_bytes: u64,
+    /// The space on the disk. `snapshot_bytes` is not measured.
+    pub space: Option<SpaceStatus>,
+    /// The certificates, if connections are encrypted.
+    pub certificates: Option<CertificateStatus>,
+}
+
+/// The link to another host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct LinkStatus {
+    /// The other host.
+    pub host: NodeId,
+    /// Whether pulses arrive in both directions.
+    pub is_up: bool,
+    /// Why the link is down, if it is.
+    pub trouble: Option<String>,
+}
+
+/// The status of one replica of a host. [`Client::status`](crate::Client::status) has the details.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct GroupStatus {
+    /// The group.
+    pub group: GroupId,
+    /// The role of the replica.
+    pub role: RoleKind,
+    /// Its term.
+    pub term: Term,
+    /// The host of the leader, if it knows one.
+    pub leader: Option<NodeId>,
+    /// The hosts of the voters, according to its log.
+    pub voters: Vec<NodeId>,
+    /// The hosts of the learners.
+    pub learners: Vec<NodeId>,
+    /// The last entry that it knows to be committed.
+    pub commit_index: u64,
+    /// The last entry that it has applied.
+    pub applied_index: u64,
+    /// The most serious reason why it needs attention.
+    pub trouble: Option<Trouble>,
+}
+
+/// A reason why a replica needs attention, the most serious first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Trouble {
+    /// It has stopped for this reason. Restart the host once the cause is gone, or replace the replica.
+    #[error("it has halted: {0}")]
+    Halted(String),
+    /// Its state differs from that of the majority. Replace it.
+    #[error("its state is wrong")]
+    WrongState,
+    /// A call of its state machine has lasted for longer than the request timeout.
+    #[error("its state machine hangs")]
+    MachineHangs,
+    /// Its writes wait for space: on the disk, or within `log_bytes_max`.
+    #[error("there is no space for its entries")]
+    DiskFull,
+    /// A write to the log takes too long.
+    #[error("the disk stalls")]
+    DiskStalled,
+    /// It is being created or attached, or is left from a request that failed.
+    #[error("it is no member yet")]
+    Joining,
+    /// It was removed from its group. Delete it.
+    #[error("it was removed from its group")]
+    Removed,
+    /// It knows no leader.
+    #[error("it knows no leader")]
+    NoLeader,
+    /// It leads, and the member on this host does not answer, needs a snapshot, or cannot store entries.
+    #[error("the member on host {0} does not keep up")]
+    Lagging(NodeId),
+}
