@@ -24,7 +24,7 @@ const PANIC: u64 = 2_000;
 /// A query that panics.
 const BAD: bool = true;
 
-/// What a test shares with the state machines of one host.
+/// The switches that a test shares with the state machines of one host.
 #[derive(Default)]
 struct Probe {
     gate: Mutex<()>,

@@ -20,7 +20,7 @@ use crate::types::host_error::HostError;
 
 /// The time without use after which the state of a replica is dropped.
 const IDLE: Span = Span::from_millis(1_000);
-/// The number of timers that one turn runs.
+/// The maximum number of timers in a turn.
 const TIMERS_MAX: usize = 256;
 
 /// The state of a replica that is in use.

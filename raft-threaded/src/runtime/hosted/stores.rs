@@ -27,7 +27,7 @@ use crate::types::membership::Force;
 /// The subfolder of the data folder that has a folder of snapshots for each group.
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 
-/// What the replicas of a host are made of.
+/// The settings and resources for new replicas of a host.
 pub(crate) struct Setup<S> {
     /// The identity of the host, and the number of this start.
     pub(crate) host: Identity,

@@ -9,7 +9,7 @@ use crate::net::frame::Encoded;
 
 /// Maximum number of buffers in one vectored write.
 const SLICES: usize = 64;
-/// Bulk parts up to this size are copied, so that one write takes many small messages.
+/// Bulk parts up to this size are copied, so that many small messages fit into one write.
 const COPIED_BYTES_MAX: usize = 1 << 10;
 
 /// Frames to send. The first one may be partly sent.
