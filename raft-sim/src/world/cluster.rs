@@ -18,9 +18,10 @@ use rand_core::{Rng, SeedableRng};
 
 use super::disk::MemoryDisk;
 use super::events::{Scheduled, Seat};
-use super::mechanism::{Setup, World};
+use super::mechanism::World;
 use super::network::{Links, Network};
 use super::sessions::Heard;
+use super::setup::Setup;
 use crate::judge::Violation;
 use crate::machine::{Machine, OpId, Watched, place};
 use crate::schedule::Recorder;

@@ -7,12 +7,12 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
+use raft_core::groups::GroupsError;
 use raft_core::replica::{
     Admin, Output, Replica, RequestError, Serial, SessionId, SnapshotRefusal, StateMachine,
 };
-use raft_core::wal::{DiskError, RecoveryError, Wal, WalOptions};
+use raft_core::wal::{DiskError, RecoveryError, Wal};
 use raft_core::{
     Alert, Boot, ClusterId, Configuration, Consistency, Entry, EntryId, Envelope, Event, GroupId,
     HaltReason, HardState, Identity, Index, Input, Member, NodeId, Options, Outcome, Payload,
@@ -20,22 +20,22 @@ use raft_core::{
 };
 
 use super::alone::{AloneCounts, Leaving};
-use super::disk::{DiskTraits, MemoryDisk};
-use super::hosts::{Host, Hosting};
+use super::disk::MemoryDisk;
+use super::hosts::Host;
 use super::lifecycle::ORDERS_OF_GROUP;
 use super::machine_store::MachineStore;
 use super::programs::Agreements;
 use super::recordings::Recordings;
 use super::server::{Owner, Process, Server};
+use super::setup::Setup;
 use super::snapshot_lane::SnapshotLane;
 use super::subscribers::{BUDGETS, Subscriber};
 use crate::answers::Answers;
 use crate::judge::{Invariant, Judge, Violation};
-use crate::machine::{Machine, Methods, OpId, Tagged, Watched, place};
+use crate::machine::{Machine, OpId, Tagged, Watched, place};
 use crate::order::{Order, member};
 use crate::schedule_line::Trouble;
 use crate::trace::{Happening, Trace};
-use crate::workload::{Hooks, Idle};
 
 /// A command, with its serial if it belongs to a session.
 type Proposal<S> = (<S as StateMachine>::Command, Option<Serial>);
@@ -141,73 +141,6 @@ const CLUSTER: ClusterId = ClusterId(0xc1);
 /// Commands of operators are numbered above the requests of clients.
 pub(super) const ORDERS: u64 = 1 << 62;
 
-/// The configuration of a new world.
-pub(crate) struct Setup<S: Machine> {
-    pub(crate) nodes: u64,
-    /// Servers that are not members at first.
-    pub(crate) spares: u64,
-    pub(crate) options: Options,
-    /// Election priorities of servers that differ from the options.
-    pub(crate) priorities: Vec<u32>,
-    pub(crate) wal_options: WalOptions,
-    pub(crate) hooks: Hooks<S>,
-    /// Whether state machines keep their state on their nodes' disks.
-    pub(crate) keeps_state: bool,
-    pub(crate) methods: Option<Methods>,
-    /// The longest duration of a call of a state machine while its node goes on. If it is zero, replicas call their state
-    /// machines themselves, which takes no time.
-    pub(crate) slow_calls: Span,
-    /// The interval at which replicas compare their states; 0 if they do not.
-    pub(crate) compare_interval: Span,
-    /// The version of commands that all programs know at first, if it is simulated. Some commands then need version 1.
-    pub(crate) program: Option<u32>,
-    pub(crate) disk_traits: DiskTraits,
-    /// Whether images are checked from the start. Otherwise that begins with the first snapshot, so that a machine without
-    /// proper images can be tested in a cluster that takes none.
-    pub(crate) checks_images: bool,
-    pub(crate) hosting: Option<Hosting>,
-}
-
-impl<S: Machine> Clone for Setup<S> {
-    fn clone(&self) -> Self {
-        Self {
-            priorities: self.priorities.clone(),
-            hooks: self.hooks.clone(),
-            ..*self
-        }
-    }
-}
-
-impl<S: Machine> Setup<S> {
-    /// Returns equal servers with ordinary disks, whose state machines take no time.
-    pub(crate) fn plain(nodes: u64, spares: u64, options: Options) -> Self
-    where
-        S: Default + 'static,
-    {
-        Self {
-            nodes,
-            spares,
-            options,
-            priorities: Vec::new(),
-            keeps_state: false,
-            methods: None,
-            slow_calls: Span(0),
-            compare_interval: Span(0),
-            program: None,
-            disk_traits: DiskTraits::default(),
-            wal_options: WAL_OPTIONS,
-            hooks: Arc::new(Idle(S::default)),
-            checks_images: false,
-            hosting: None,
-        }
-    }
-
-    /// Returns the number of servers, members or not.
-    pub(crate) const fn servers(&self) -> u64 {
-        self.nodes + self.spares
-    }
-}
-
 /// The number of unneeded log files that are kept for reuse, in every other run.
 const FILES_KEPT: usize = 2;
 
@@ -216,12 +149,6 @@ const LEADER_TIMEOUTS: u64 = 120;
 
 /// The messages that nodes have forwarded before they start, in every eighth run: almost those of a whole boot.
 const NUMBERS_USED: u64 = (1 << 32) - 20;
-
-/// Options of simulated logs: small segments, so that they change often.
-pub(crate) const WAL_OPTIONS: WalOptions = WalOptions {
-    segment_bytes: 64 << 10,
-    tail_bytes_max: 16 << 10,
-};
 
 /// Creates a store for a member of a cluster, or for a node without one.
 pub(super) fn create(
@@ -442,8 +369,12 @@ impl<S: Machine> World<S> {
                     Some(host) => host.insert(at, replica).map(Owner::Host),
                     None => Ok(Owner::Process(Box::new(replica))),
                 };
-                // A host refuses a store that it is deleting.
-                let Ok(owner) = owner else { return Ok(()) };
+                let owner = match owner {
+                    Ok(owner) => owner,
+                    // A host refuses a store that it is deleting.
+                    Err(GroupsError::Occupied(_)) => return Ok(()),
+                    Err(error) => panic!("a host accepts the replica of its own store: {error}"),
+                };
                 let server = self.server_mut(node);
                 server.halted = None;
                 server.process = Some(Process::new(owner, admin, wal, snapshots, begun));

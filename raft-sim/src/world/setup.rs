@@ -1,0 +1,84 @@
+//! The configuration of a new world.
+
+use std::sync::Arc;
+
+use raft_core::wal::WalOptions;
+use raft_core::{Options, Span};
+
+use super::disk::DiskTraits;
+use super::hosts::Hosting;
+use crate::machine::{Machine, Methods};
+use crate::workload::{Hooks, Idle};
+
+/// Options of simulated logs: small segments, so that they change often.
+pub(crate) const WAL_OPTIONS: WalOptions = WalOptions {
+    segment_bytes: 64 << 10,
+    tail_bytes_max: 16 << 10,
+};
+
+/// The configuration of a new world.
+pub(crate) struct Setup<S: Machine> {
+    pub(crate) nodes: u64,
+    /// Servers that are not members at first.
+    pub(crate) spares: u64,
+    pub(crate) options: Options,
+    /// Election priorities of servers that differ from the options.
+    pub(crate) priorities: Vec<u32>,
+    pub(crate) wal_options: WalOptions,
+    pub(crate) hooks: Hooks<S>,
+    /// Whether state machines keep their state on their nodes' disks.
+    pub(crate) keeps_state: bool,
+    pub(crate) methods: Option<Methods>,
+    /// The longest duration of a call of a state machine while its node goes on. If it is zero, replicas call their state
+    /// machines themselves, which takes no time.
+    pub(crate) slow_calls: Span,
+    /// The interval at which replicas compare their states; 0 if they do not.
+    pub(crate) compare_interval: Span,
+    /// The version of commands that all programs know at first, if it is simulated. Some commands then need version 1.
+    pub(crate) program: Option<u32>,
+    pub(crate) disk_traits: DiskTraits,
+    /// Whether images are checked from the start. Otherwise that begins with the first snapshot, so that a machine without
+    /// proper images can be tested in a cluster that takes none.
+    pub(crate) checks_images: bool,
+    pub(crate) hosting: Option<Hosting>,
+}
+
+impl<S: Machine> Clone for Setup<S> {
+    fn clone(&self) -> Self {
+        Self {
+            priorities: self.priorities.clone(),
+            hooks: self.hooks.clone(),
+            ..*self
+        }
+    }
+}
+
+impl<S: Machine> Setup<S> {
+    /// Returns equal servers with ordinary disks, whose state machines take no time.
+    pub(crate) fn plain(nodes: u64, spares: u64, options: Options) -> Self
+    where
+        S: Default + 'static,
+    {
+        Self {
+            nodes,
+            spares,
+            options,
+            priorities: Vec::new(),
+            keeps_state: false,
+            methods: None,
+            slow_calls: Span(0),
+            compare_interval: Span(0),
+            program: None,
+            disk_traits: DiskTraits::default(),
+            wal_options: WAL_OPTIONS,
+            hooks: Arc::new(Idle(S::default)),
+            checks_images: false,
+            hosting: None,
+        }
+    }
+
+    /// Returns the number of servers, members or not.
+    pub(crate) const fn servers(&self) -> u64 {
+        self.nodes + self.spares
+    }
+}
