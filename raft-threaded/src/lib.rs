@@ -201,6 +201,7 @@ pub use self::storage::folder::offline::{
 };
 pub use self::storage::folder::recordings::{RecordError, save_recording};
 pub use self::storage::folder::salvage::salvage;
+pub use self::storage::folder::host_files::inspect_host;
 pub use self::storage::folder::{Seat, identity_of, init, init_joiner, inspect};
 pub use self::types::address::{
     AddressError, InvalidAddress, InvalidNode, ListenAddressError, NodeIdError, check_address,

@@ -157,7 +157,7 @@ fn is_covered<D: Disk>(
 }
 
 /// If the end of the log `is_unreadable`, so may be the records of later snapshots. Then all later ones count as needed.
-fn inspect_snapshots<D: Disk>(
+pub(super) fn inspect_snapshots<D: Disk>(
     disk: &mut D,
     names: Vec<String>,
     state: &State,
@@ -229,7 +229,7 @@ impl InspectedSegment {
 }
 
 /// Reads all records of a segment and finds damage. The next segment's link gives the end of the records.
-fn read<D: Disk>(
+pub(super) fn read<D: Disk>(
     disk: &mut D,
     segment: &Segment,
     next: Option<Link>,

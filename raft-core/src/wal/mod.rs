@@ -60,7 +60,9 @@ use self::record::{Control, Kind, append_pad, append_record, encode_content, pad
 use self::rotation::Current;
 pub use self::salvage::{Contradiction, SalvageError, Salvaged, salvage};
 use self::segment::{Beginning, Header, Link, segment_name, segment_number};
-pub use self::shared::{SharedEvent, SharedSpace, SharedTask, SharedWal, SharedWalOptions};
+pub use self::shared::{
+    InspectedHostFile, SharedEvent, SharedSpace, SharedTask, SharedWal, SharedWalOptions,
+};
 pub use self::snapshot_error::SnapshotError;
 pub use self::snapshot_image::SnapshotReader;
 use self::snapshot_name::{is_snapshot, is_whole_snapshot};

@@ -61,3 +61,38 @@ fn logs_of_stopped_nodes_can_be_verified_and_dumped() {
     let said = refused(&["wal", "verify", &data]);
     assert!(said.contains("must not vote"), "{said}");
 }
+
+#[test]
+fn the_log_of_a_host_can_be_verified_and_dumped() {
+    use raft_core::groups::ReplicaId;
+    use raft_core::wal::{SharedTask, SharedWal, SharedWalOptions};
+    use raft_core::{
+        ClusterId, Configuration, GroupId, Identity, Member, NodeId, Restored, StorageId,
+    };
+
+    let folder = tempfile::tempdir().unwrap();
+    let (node, group, store, cluster) = (NodeId(1), GroupId(7), StorageId(5), ClusterId(3));
+    let mut disk = raft_threaded::FileDisk::open(folder.path()).unwrap();
+    SharedWal::create(&mut disk, node, cluster).unwrap();
+    let (mut wal, _) = SharedWal::recover(disk, SharedWalOptions::default()).unwrap();
+    let identity = Identity {
+        group,
+        cluster,
+        member: Member { node, store },
+    };
+    let restored = Box::new(Restored::new(identity, Configuration::default()));
+    let boot = wal.boot();
+    wal.push(ReplicaId { group, store, boot }, SharedTask::Open(restored));
+    wal.close().unwrap();
+    let data = folder.path().display().to_string();
+    let said = done(&["wal", "dump", &data]);
+    assert!(said.contains("open     group 7: cluster"), "{said}");
+    done(&["wal", "verify", &data]);
+    let segment = newest_segment(folder.path());
+    let mut bytes = std::fs::read(&segment).unwrap();
+    // This byte is in the first record.
+    bytes[150] ^= 1;
+    std::fs::write(&segment, bytes).unwrap();
+    let said = refused(&["wal", "verify", &data]);
+    assert!(said.contains("damaged"), "{said}");
+}

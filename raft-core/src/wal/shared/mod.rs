@@ -8,6 +8,7 @@
 mod cleaning;
 mod files;
 mod format;
+mod inspection;
 mod interface;
 mod reading;
 mod recovery;
@@ -25,6 +26,7 @@ use crate::types::{Boot, GroupId, ReplicaId};
 use self::cleaning::Cleaner;
 use self::files::Files;
 use self::format::Head;
+pub use self::inspection::InspectedHostFile;
 pub use self::interface::{SharedEvent, SharedSpace, SharedTask, SharedWalOptions};
 use self::store::{Store, Usage};
 use self::tasks::Waiting;

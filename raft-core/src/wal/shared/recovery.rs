@@ -34,10 +34,24 @@ use super::{SharedWal, SharedWalOptions};
 const FRESH_BYTES: u64 = 1 << 20;
 
 /// The stores according to the newest segment.
-struct Stores {
+pub(super) struct Stores {
     head: Head,
-    by_slot: BTreeMap<Slot, Box<Store>>,
+    pub(super) by_slot: BTreeMap<Slot, Box<Store>>,
     slots: BTreeMap<GroupId, Slot>,
+}
+
+/// A verified log, and what a start has to write.
+pub(super) struct Loaded<F> {
+    pub(super) stores: Stores,
+    usage: Usage,
+    /// The newest segment, its file and its footer.
+    last: Segment,
+    file: F,
+    footer: Vec<u8>,
+    /// The header of the fresh segment, its records and their places.
+    header: Header,
+    records: Records,
+    fresh_footer: Vec<u8>,
 }
 
 /// The newest segment without its torn tail.
@@ -106,31 +120,17 @@ impl<D: Disk> SharedWal<D> {
         options.validate()?;
         let names = disk.list()?;
         let chain = open_chain(&mut disk, &names, SHARED_VERSION)?;
-        if let Some(pair) = chain
-            .headers
-            .windows(2)
-            .find(|it| it[0].header.number + 1 != it[1].header.number)
-        {
-            return Err(missing_segment(pair[1].header.number - 1));
-        }
-        let last = *chain.headers.last().ok_or(RecoveryError::Empty)?;
-        let file = disk.open(&segment_name(last.header.number))?;
-        let Newest {
-            mut stores,
-            link,
+        let Loaded {
+            stores,
+            usage,
+            last,
+            file,
             footer,
-            unsynced,
-        } = Newest::read(&last, &read_all(&mut disk, &file)?)?;
-        let header = header_after(&last.header, link);
-        let (records, fresh_footer) = stores.rewrite(header.number, &unsynced);
-        let mut usage = Usage::new(chain.headers[0].header.number);
-        for pair in chain.headers.windows(2) {
-            let footer = read_places(&mut disk, &pair[0], pair[1].header.link)?;
-            stores.take_in(pair[0].header.number, &footer, &mut usage);
-        }
-        stores.take_in(link.previous, &footer, &mut usage);
-        stores.take_in(header.number, &fresh_footer, &mut usage);
-        stores.check_places(&chain, &mut usage)?;
+            header,
+            records,
+            fresh_footer,
+        } = Loaded::read(&mut disk, &chain)?;
+        let link = header.link;
 
         // Everything above only reads. Names that may be in a cache only are made durable before anything depends on
         // them, and the fresh segment before the footer overwrites what it replaces.
@@ -175,6 +175,50 @@ impl<D: Disk> SharedWal<D> {
         };
         wal.cleaner.credit = wal.retained;
         Ok((wal, restored))
+    }
+}
+
+impl<F> Loaded<F> {
+    pub(super) fn read<D: Disk<File = F>>(
+        disk: &mut D,
+        chain: &Chain,
+    ) -> Result<Self, RecoveryError> {
+        if let Some(pair) = chain
+            .headers
+            .windows(2)
+            .find(|it| it[0].header.number + 1 != it[1].header.number)
+        {
+            return Err(missing_segment(pair[1].header.number - 1));
+        }
+        let last = *chain.headers.last().ok_or(RecoveryError::Empty)?;
+        let file = disk.open(&segment_name(last.header.number))?;
+        let Newest {
+            mut stores,
+            link,
+            footer,
+            unsynced,
+        } = Newest::read(&last, &read_all(disk, &file)?)?;
+        let header = header_after(&last.header, link);
+        let (records, fresh_footer) = stores.rewrite(header.number, &unsynced);
+        let mut usage = Usage::new(chain.headers[0].header.number);
+        for pair in chain.headers.windows(2) {
+            let footer = read_places(disk, &pair[0], pair[1].header.link)?;
+            stores.take_in(pair[0].header.number, &footer, &mut usage);
+        }
+        stores.take_in(link.previous, &footer, &mut usage);
+        stores.take_in(header.number, &fresh_footer, &mut usage);
+        stores.check_places(chain, &mut usage)?;
+
+        Ok(Self {
+            stores,
+            usage,
+            last,
+            file,
+            footer,
+            header,
+            records,
+            fresh_footer,
+        })
     }
 }
 

@@ -9,7 +9,10 @@
 
 mod model;
 
-use raft_core::wal::{RecoveryError, SharedEvent, SharedTask, SharedWal, Wal, WalOptions};
+use raft_core::wal::{
+    InspectedFile, InspectedHostFile, RecoveryError, SharedEvent, SharedTask, SharedWal, Wal,
+    WalOptions,
+};
 use raft_core::{
     ClusterId, Configuration, GroupId, Identity, Index, Member, NodeId, Restored, StorageId,
 };
@@ -227,6 +230,14 @@ fn cleaning_passes_a_damaged_record_and_keeps_it_damaged() {
         host.settle();
     }
     assert!(!disk.names().contains(&name));
+    let mut damaged = 0;
+    let count = |it: InspectedHostFile| {
+        damaged += u32::from(
+            matches!(it.file, InspectedFile::Segment(it) if it.is_needed && it.damage.is_some()),
+        );
+    };
+    SharedWal::inspect(&mut disk.clone(), |_| None, count).unwrap();
+    assert_eq!(damaged, 1);
     assert_eq!(
         Host::start(&disk, 4).unwrap().damaged,
         [(0, Index(2))].into()

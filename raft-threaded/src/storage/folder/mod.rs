@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod history;
+pub(crate) mod host_files;
 pub(crate) mod offline;
 pub(crate) mod recordings;
 pub(crate) mod salvage;

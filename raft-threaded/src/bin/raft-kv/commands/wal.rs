@@ -4,8 +4,8 @@ use std::fmt::{Display, Write as _};
 use std::path::PathBuf;
 
 use raft_core::wal::{InspectedFile, InspectedRecord, InspectedSegment, RecoveryError};
-use raft_core::{Entry, NodeId, Payload};
-use raft_threaded::parse_node_id;
+use raft_core::{Entry, GroupId, NodeId, Payload};
+use raft_threaded::{StartError, parse_node_id};
 
 use super::cluster::list;
 use crate::failure::Failure;
@@ -85,20 +85,24 @@ pub(crate) fn run(verb: &Verb) -> Result<(), Failure> {
         Verb::Salvage(arguments) => return salvage(arguments),
     };
     let mut damaged = 0;
-    raft_threaded::inspect(data, |file| {
-        let (about, is_needed, damage, said) = match &file {
+    let mut show = |file: &InspectedFile, groups: &[Option<GroupId>]| {
+        let (about, is_needed, damage, said) = match file {
             InspectedFile::Segment(segment) => {
                 let span = span(segment.records.iter().flat_map(|record| &record.entries));
                 let (span, damage) = (span.as_deref(), segment.damage.as_ref());
                 (
-                    format!("{}  {}", segment.file, span.unwrap_or("no entries")),
+                    if groups.is_empty() {
+                        format!("{}  {}", segment.file, span.unwrap_or("no entries"))
+                    } else {
+                        format!("{}  {} records", segment.file, segment.records.len())
+                    },
                     segment.is_needed,
                     damage.map(|damage| format!("damaged: {}", finding(damage))),
-                    dump.map_or_else(String::new, |entries| records(segment, entries)),
+                    dump.map_or_else(String::new, |entries| records(segment, groups, entries)),
                 )
             }
             InspectedFile::Snapshot(snapshot) => (
-                format!("snapshot up to entry {}", snapshot.id),
+                format!("{}snapshot up to entry {}", owner(groups, 0), snapshot.id),
                 snapshot.is_needed,
                 snapshot.damage.as_ref().map(ToString::to_string),
                 String::new(),
@@ -106,9 +110,28 @@ pub(crate) fn run(verb: &Verb) -> Result<(), Failure> {
         };
         damaged += u32::from(is_needed && damage.is_some());
         print!("{about}  {}\n{said}", verdict(is_needed, damage));
-    })?;
+    };
+    let inspected = raft_threaded::inspect(data, |file| show(&file, &[]));
+    let is_host = matches!(
+        &inspected,
+        Err(StartError::Recovery {
+            error: RecoveryError::Version { version: 2, .. },
+            ..
+        })
+    );
+    if is_host {
+        raft_threaded::inspect_host(data, |it| show(&it.file, &it.groups))?;
+    } else {
+        inspected?;
+    }
     if damaged == 0 {
         return Ok(());
+    }
+    if is_host {
+        return Err(format!(
+            "damaged files that this host may need: {damaged}; replace it from its peers"
+        )
+        .into());
     }
     Err(format!(
         "damaged files that this node needs: {damaged}; it must not vote again: `raft-kv wal salvage` creates a \
@@ -199,13 +222,23 @@ fn span<'a>(mut entries: impl DoubleEndedIterator<Item = &'a Entry>) -> Option<S
     }
 }
 
-fn records(segment: &InspectedSegment, entries: bool) -> String {
+/// Names the group of a host's record or snapshot.
+fn owner(groups: &[Option<GroupId>], position: usize) -> String {
+    let group = groups.get(position).copied().flatten();
+    group.map_or_else(String::new, |group| format!("group {}: ", group.0))
+}
+
+fn records(segment: &InspectedSegment, groups: &[Option<GroupId>], entries: bool) -> String {
     let mut text = String::new();
     let mut row = |offset: &dyn Display, kind: &dyn Display, content: String| {
         let _ = writeln!(text, "{offset:>10}  {kind:<7}  {content}");
     };
-    for record in &segment.records {
-        row(&record.offset, &record.kind, said(record));
+    for (position, record) in segment.records.iter().enumerate() {
+        row(
+            &record.offset,
+            &record.kind,
+            owner(groups, position) + &said(record),
+        );
         for entry in record.entries.iter().filter(|_| entries) {
             row(&"", &entry.id.to_string(), content(entry));
         }
