@@ -16,6 +16,7 @@ mod recording;
 mod remote;
 #[cfg(feature = "servers")]
 mod resp;
+mod shared_log;
 
 pub use self::backup::backup;
 pub use self::cluster::cluster;
@@ -27,6 +28,7 @@ pub use self::recording::recording;
 pub use self::remote::client_frames;
 #[cfg(feature = "servers")]
 pub use self::resp::resp;
+pub use self::shared_log::shared_wal;
 
 /// The name of a target and its function.
 pub type Target = (&'static str, fn(&[u8]));
@@ -35,6 +37,7 @@ pub type Target = (&'static str, fn(&[u8]));
 pub const TARGETS: &[Target] = &[
     ("decode_message", decode_message),
     ("wal_recover", wal_recover),
+    ("shared_wal", shared_wal),
     ("node_step", node_step),
     ("cluster", cluster),
     #[cfg(feature = "servers")]
