@@ -215,7 +215,9 @@ impl<S: StateMachine> Replica<S> {
         let mut executor = self.executor.take()?;
         executor.now = self.now;
         if !executor.failures.requests.is_empty() {
-            self.failures.requests.append(&mut executor.failures.requests);
+            self.failures
+                .requests
+                .append(&mut executor.failures.requests);
         }
         **self.machine_calls.get_or_insert_default() = executor.stopwatch.calls;
         let mut calls = core::mem::take(&mut *self.calls);
