@@ -527,3 +527,36 @@ fn mistakes_get_errors_with_their_causes() {
     let error = hosts.client(1, 0).attach(vec![joiner]).unwrap_err();
     assert!(error.to_string().contains("`Host::attach`"), "{error}");
 }
+
+#[cfg(feature = "raft-kv")]
+#[test]
+fn a_damaged_snapshot_is_found_by_verify_and_halts_only_its_replica() {
+    let mut hosts = Hosts::new(1);
+    hosts.options.get_mut(&1).unwrap().log.segment_bytes = 64 << 10;
+    let mut hosts = hosts.with_groups(1);
+    hosts.add(1, 0, 2);
+    let backup = hosts.folder.path().join("backup");
+    hosts.client(1, 0).backup(&backup).unwrap();
+    // The log of a restored group begins after its snapshot.
+    hosts.host(1).restore(GroupId(1), &backup).unwrap();
+    hosts.stop(1);
+    let data = hosts.options[&1].data.clone();
+    let verify = ["wal", "verify", "--data", data.to_str().unwrap()];
+    assert!(crate::support::done(&verify).contains("group 1: snapshot"));
+
+    let mut files = std::fs::read_dir(data.join("snapshots/1")).unwrap();
+    let snapshot = files.next().unwrap().unwrap().path();
+    assert!(files.next().is_none());
+    let mut bytes = std::fs::read(&snapshot).unwrap();
+    bytes[20] ^= 1;
+    std::fs::write(snapshot, bytes).unwrap();
+    assert!(crate::support::refused(&verify).contains("may need: 1"));
+    hosts.start(1);
+    eventually("a halt", || {
+        hosts
+            .group(1, 1)
+            .trouble
+            .filter(|it| matches!(it, Trouble::Halted(_)))
+    });
+    assert_eq!(hosts.sum(1, 0), 2);
+}
