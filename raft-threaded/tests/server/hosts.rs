@@ -541,7 +541,7 @@ fn a_damaged_snapshot_is_found_by_verify_and_halts_only_its_replica() {
     hosts.host(1).restore(GroupId(1), &backup).unwrap();
     hosts.stop(1);
     let data = hosts.options[&1].data.clone();
-    let verify = ["wal", "verify", "--data", data.to_str().unwrap()];
+    let verify = ["wal", "verify", data.to_str().unwrap()];
     assert!(crate::support::done(&verify).contains("group 1: snapshot"));
 
     let mut files = std::fs::read_dir(data.join("snapshots/1")).unwrap();
