@@ -1,4 +1,4 @@
-//! `raft-kv` under faults and upgrades, checked with the tools of `raft-sim`.
+//! `raft-kv` and hosts under faults and upgrades, checked with the tools of `raft-sim`.
 
 #![cfg(feature = "raft-kv")]
 #![expect(
@@ -9,6 +9,7 @@
 
 mod clients;
 mod histories;
+mod hosts;
 mod logged;
 mod recordings;
 mod simulated_kv;

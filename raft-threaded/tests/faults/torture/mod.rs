@@ -4,7 +4,7 @@
 //! --test faults torture:: -- --nocapture`. The history of the clients is checked for linearizability. If the check fails,
 //! the history is saved for `raft-sim check`.
 
-mod disks;
+pub(crate) mod disks;
 mod faults;
 pub(crate) mod links;
 mod rolled_back;
