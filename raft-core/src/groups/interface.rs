@@ -137,9 +137,10 @@ pub enum GroupsError {
         "`replicas_max` requests to create or attach are pending; try again when some have ended"
     )]
     Busy,
-    /// A host has a replica of another group with the same id, such as one that was created on other hosts.
+    /// A host has a replica of another group with the same id, such as one that was created on other hosts, or whose
+    /// members have changed since.
     #[error(
-        "host {host} has a replica with this group id in cluster {found}; use another id, or delete that replica if it is a leftover"
+        "host {host} has a replica with this group id in cluster {found}: the group exists with other stores; attach hosts to it, or use another id"
     )]
     OtherCluster {
         /// The host.

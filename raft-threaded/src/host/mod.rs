@@ -86,7 +86,8 @@ where
     /// # Errors
     ///
     /// If a host is unknown, refuses, or does not answer within `call_timeout`. A repetition with the same hosts, at any host,
-    /// continues the same group, and succeeds if it exists already.
+    /// continues the same group. Once a member has been moved or replaced, it fails with `OtherCluster`, and may leave blank
+    /// replicas: create each group once, not at every start.
     pub fn create(&self, group: GroupId, hosts: &[NodeId]) -> Result<(), HostError> {
         self.create_all([(group, hosts.to_vec())])
     }
@@ -124,7 +125,8 @@ where
     ///
     /// # Errors
     ///
-    /// If the other host is unknown, refuses or does not answer, or if the leader refuses. The call can be repeated.
+    /// If the other host is unknown, refuses or does not answer, or if the leader refuses. The call can be repeated. After
+    /// `AlreadyAMember`, [`Host::groups`] at the other host shows whether it has succeeded, or the member's store is lost.
     pub fn attach(&self, group: GroupId, host: NodeId) -> Result<(), HostError> {
         let id = self.handle.id(group)?;
         let attach = move |request| GroupsInput::Attach { request, id, host };
@@ -138,7 +140,8 @@ where
     ///
     /// # Errors
     ///
-    /// If the leader refuses, or the outcome is not known. A repetition that fails with `NotAMember` has succeeded before.
+    /// If there is no leader, the leader refuses, or the outcome is not known. Repeat the call at a member that stays: if that
+    /// fails with `NotAMember`, it has succeeded before.
     pub fn detach(&self, group: GroupId, host: NodeId) -> Result<(), HostError> {
         let id = self.handle.id(group)?;
         let detach = move |request| GroupsInput::Detach { request, id, host };
@@ -203,7 +206,8 @@ where
         Ok(self.client(group)?.requests.leadership())
     }
 
-    /// Returns the status of the host, or `None` once it has stopped.
+    /// Returns the status of the host, or `None` once it has stopped. Like [`Host::groups`], it waits for the host, so it
+    /// also returns nothing in a callback or in a state machine.
     #[must_use]
     pub fn status(&self) -> Option<HostStatus> {
         self.handle.status()

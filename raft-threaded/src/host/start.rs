@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raft_core::groups::Groups;
 use raft_core::replica::StateMachine;
-use raft_core::wal::{Disk, SharedWal};
+use raft_core::wal::{Disk, RecoveryError, SharedWal};
 use raft_core::{ClusterId, GroupId, NodeId, RestoreError, Restored, Versions};
 use tracing::{info, warn};
 
@@ -78,7 +78,7 @@ where
         complete(&mut options)?;
         let (data, hosts) = (&options.data, parse_hosts(&options.hosts)?);
         let mut disk = open_host(data)?;
-        let (node, cluster) = SharedWal::peek(&mut disk).map_err(|error| recovery(data, error))?;
+        let (node, cluster) = SharedWal::peek(&mut disk).map_err(|error| unusable(data, error))?;
         let groups = Groups::new(clock::now(), node, options.groups, random()?)
             .map_err(RestoreError::from)?;
         let security = security(&options, node)?;
@@ -87,7 +87,7 @@ where
         let mut ports = Ports::new(security.clone());
         ports.peers = listener.local_addr().ok();
         let recovered = SharedWal::recover(disk.clone(), options.log);
-        let (wal, stores) = recovered.map_err(|error| recovery(data, error))?;
+        let (wal, stores) = recovered.map_err(|error| unusable(data, error))?;
         info!(node = node.0, %cluster, boot = wal.boot().0, replicas = stores.len(), "recovered");
         remove_leftovers(&disk, &stores);
 
@@ -165,6 +165,7 @@ where
 /// Checks the options of the replicas, and sets those that follow from them.
 fn complete(options: &mut HostOptions) -> Result<(), StartError> {
     options.node.validate().map_err(RestoreError::from)?;
+    options.log.validate().map_err(RestoreError::from)?;
     // Mix in randomness, so that hosts with the same seed do not time out in step.
     options.node.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
     options.groups.pulse_interval = options.node.heartbeat_interval;
@@ -201,6 +202,24 @@ pub(super) fn parse_hosts(
 
 fn invalid(what: &'static str, why: String) -> StartError {
     StartError::system(what)(io::Error::new(ErrorKind::InvalidInput, why))
+}
+
+/// Returns the error for a log that does not open. That of a host cannot be salvaged.
+fn unusable(data: &Path, error: RecoveryError) -> StartError {
+    let RecoveryError::Damaged {
+        file,
+        offset,
+        expected,
+        found,
+    } = error
+    else {
+        return recovery(data, error);
+    };
+    let why = format!(
+        "the log is damaged: {file} at offset {offset}: expected {expected}, found {found}; keep the files, and replace \
+         this host from its peers"
+    );
+    StartError::data(data, io::Error::new(ErrorKind::InvalidData, why))
 }
 
 /// Opens a data folder. The advice for one without a log is not that for a server.

@@ -13,7 +13,7 @@ const MAGIC: [u8; 8] = *b"raft-tcp";
 pub(super) const OPAQUE: [u8; 8] = *b"raft-opq";
 
 /// The group in the hello of a host with many groups. Servers and hosts therefore refuse each other.
-const HOSTS: GroupId = GroupId(u64::MAX);
+pub(super) const HOSTS: GroupId = GroupId(u64::MAX);
 
 /// Returns the name of a host as a peer. It stands for all stores on that host.
 pub(crate) const fn host_member(node: NodeId) -> Member {

@@ -32,6 +32,11 @@ const EXPECTED: &str = "expected HOST:PORT with a port from 1 to 65535, for inst
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidAddress {
+    /// It was given for a replica of a [`Host`](crate::Host).
+    #[error(
+        "the replicas of a host have none; use `Host::create`, `Host::attach` or `Host::set_hosts`"
+    )]
+    OfReplica,
     /// The text is empty.
     #[error("{expected}; found nothing", expected = EXPECTED)]
     Empty,

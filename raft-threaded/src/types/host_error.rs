@@ -10,9 +10,7 @@ use crate::types::error::ClientError;
 #[non_exhaustive]
 pub enum HostError {
     /// This host has no replica of the group.
-    #[error(
-        "this host has no replica of group {0}; ask one of the group's hosts, or create the group"
-    )]
+    #[error("this host has no replica of group {0}; ask one of the group's hosts")]
     NoReplica(GroupId),
     /// A group was not created or changed, or the outcome is not known.
     #[error(transparent)]

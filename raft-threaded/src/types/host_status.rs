@@ -124,7 +124,8 @@ pub enum Trouble {
     /// It knows no leader.
     #[error("it knows no leader")]
     NoLeader,
-    /// It leads, and the member on this host does not answer, needs a snapshot, or cannot store entries.
+    /// It leads, and the member on this host has not answered for an election timeout, lacks entries that it has to
+    /// get again, or cannot store them.
     #[error("the member on host {0} does not keep up")]
     Lagging(NodeId),
 }

@@ -14,8 +14,9 @@ use crate::runtime::group::requests::discard;
 use crate::runtime::group::{Group, GroupState, Hosted};
 use crate::runtime::main_loop::io::{Io, JobDone};
 use crate::runtime::report::Reporter;
-use crate::runtime::request::{AdminOp, AdminOutcome, LocalOp, MemberOp, Request};
-use crate::types::error::{ClientError, JoinerError};
+use crate::runtime::request::{AdminOp, AdminOutcome, LocalOp, Request};
+use crate::types::address::InvalidAddress;
+use crate::types::error::ClientError;
 use crate::types::host_error::HostError;
 
 /// The time without use after which the state of a replica is dropped.
@@ -73,7 +74,7 @@ impl<S: Hosted> Replicas<S> {
         let (node, mut _span) = (self.setup.host.member.node, None);
         if let Call::Request(Request::Admin(op), _) = &mut call {
             _span = Some(info_span!("group", id = id.group.0).entered());
-            if let Some(refusal) = refusal(op, node) {
+            if let Some(refusal) = refusal(op) {
                 return fail(call, refusal);
             }
         }
@@ -241,23 +242,13 @@ impl<S: Hosted> Replicas<S> {
 }
 
 /// Returns the error for an order that names an address: only hosts have addresses, not their replicas.
-fn refusal(op: &mut AdminOp, node: NodeId) -> Option<ClientError> {
-    let (address, method) = match op {
-        AdminOp::Local(LocalOp::Init { address, .. }) => (address, "create"),
-        AdminOp::Members(op @ MemberOp::Move { .. }) => (op.addresses_mut().pop()?, "set_hosts"),
-        AdminOp::Members(op) => (op.addresses_mut().pop()?, "attach"),
+fn refusal(op: &mut AdminOp) -> Option<ClientError> {
+    let address = match op {
+        AdminOp::Local(LocalOp::Init { address, .. }) => address,
+        AdminOp::Members(op) => op.addresses_mut().pop()?,
         AdminOp::Leader(_) | AdminOp::AgreeVersion(_) | AdminOp::Local(_) => return None,
     };
-    let error = format!("the replicas of a host have no addresses; use `Host::{method}`");
-    let address = address.clone();
-    Some(
-        JoinerError::NotAPeer {
-            node,
-            address,
-            error,
-        }
-        .into(),
-    )
+    Some(ClientError::address(address, InvalidAddress::OfReplica))
 }
 
 fn fail<S: StateMachine>(call: Call<S>, error: ClientError) {

@@ -10,7 +10,6 @@ use raft_core::{DiskHealth, GroupId, Members, NodeId, ProgressState, RoleKind, T
 use super::{Entry, Replicas};
 use crate::runtime::group::Hosted;
 use crate::runtime::main_loop::io::Io;
-use crate::runtime::report::diagnosis::VOTER_SILENCE_MAX;
 use crate::runtime::report::incidents::occasion;
 use crate::transport::Contact;
 use crate::transport::handshake::host_member;
@@ -101,39 +100,43 @@ impl<S: Hosted> Replicas<S> {
             learners: status.map_or_else(Vec::new, |it| hosts(&it.configuration.learners)),
             commit_index: status.map_or(0, |it| it.commit_index.0),
             applied_index: status.map_or(0, |it| it.last_applied.0),
-            trouble: halted.or_else(|| trouble(replica?, now, hangs, down)),
+            trouble: halted.or_else(|| self.trouble(replica?, now, hangs, down)),
         }
     }
-}
 
-/// Returns the trouble of a replica that runs. `down` are the hosts whose links are down.
-fn trouble<S: Hosted>(
-    replica: &Replica<S>,
-    now: Time,
-    hangs: bool,
-    down: &[NodeId],
-) -> Option<Trouble> {
-    let status = replica.status();
-    Some(
-        match (status.disk, Standing::of(&status, now, ABANDONED_AFTER)) {
-            _ if replica.is_wrong() => Trouble::WrongState,
-            _ if hangs => Trouble::MachineHangs,
-            (DiskHealth::Full, _) => Trouble::DiskFull,
-            (DiskHealth::Stalled, _) => Trouble::DiskStalled,
-            (_, Standing::Waiting | Standing::Joining) => Trouble::Joining,
-            (_, Standing::Outside | Standing::RemovedBy(_)) => Trouble::Removed,
-            _ if status.leader.is_none() => Trouble::NoLeader,
-            (DiskHealth::Healthy, Standing::Member) => {
-                let mut peers = status.contacts().zip(status.replication());
-                let ((lagging, ..), _) = peers.find(|((peer, contact, disk), (_, state))| {
-                    let is_silent =
-                        down.contains(&peer.node) || *contact + VOTER_SILENCE_MAX <= status.at();
-                    is_silent || *disk != DiskHealth::Healthy || *state == ProgressState::Snapshot
-                })?;
-                Trouble::Lagging(lagging.node)
-            }
-        },
-    )
+    /// Returns the trouble of a replica that runs. `down` are the hosts whose links are down.
+    fn trouble(
+        &self,
+        replica: &Replica<S>,
+        now: Time,
+        hangs: bool,
+        down: &[NodeId],
+    ) -> Option<Trouble> {
+        let (status, silence_max) = (replica.status(), self.setup.options.election_timeout);
+        Some(
+            match (status.disk, Standing::of(&status, now, ABANDONED_AFTER)) {
+                _ if replica.is_wrong() => Trouble::WrongState,
+                _ if hangs => Trouble::MachineHangs,
+                (DiskHealth::Full, _) => Trouble::DiskFull,
+                (DiskHealth::Stalled, _) => Trouble::DiskStalled,
+                (_, Standing::Waiting | Standing::Joining) => Trouble::Joining,
+                (_, Standing::Outside | Standing::RemovedBy(_)) => Trouble::Removed,
+                _ if status.leader.is_none() => Trouble::NoLeader,
+                (DiskHealth::Healthy, Standing::Member) => {
+                    let mut peers = status.contacts().zip(status.replication());
+                    let ((lagging, ..), _) =
+                        peers.find(|((peer, contact, disk), (_, state))| {
+                            let is_silent =
+                                down.contains(&peer.node) || *contact + silence_max <= status.at();
+                            is_silent
+                                || *disk != DiskHealth::Healthy
+                                || *state != ProgressState::Replicate
+                        })?;
+                    Trouble::Lagging(lagging.node)
+                }
+            },
+        )
+    }
 }
 
 fn why_down(contact: Contact) -> String {

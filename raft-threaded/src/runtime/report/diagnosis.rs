@@ -146,7 +146,7 @@ pub(crate) fn list<'a>(troubles: impl Iterator<Item = (NodeId, &'a str)>) -> Opt
 }
 
 /// The silence after which a leader does not count on a voter. Voters answer several heartbeats per second.
-pub(crate) const VOTER_SILENCE_MAX: Span = Span::from_millis(2_000);
+const VOTER_SILENCE_MAX: Span = Span::from_millis(2_000);
 
 /// Returns whether this node can exchange messages with a member, if it can know.
 pub(crate) fn is_reachable(

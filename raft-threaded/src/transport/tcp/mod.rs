@@ -30,7 +30,7 @@ use self::outgoing::{Need, Outgoing, PEER_INTERVAL, PEER_SILENCE};
 use self::peers::Peers;
 use self::rejections::{Rejected, refusal};
 use self::who_is::AskOverTcp;
-use super::handshake::{HelloError, Introduction, OPAQUE, peer_of};
+use super::handshake::{HOSTS, HelloError, Introduction, OPAQUE, peer_of};
 use super::{Contact, Inquiry, Transport, TransportEvent};
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::{Found, Names};
@@ -501,7 +501,16 @@ impl Tcp {
             return;
         };
         let address = incoming.stream().peer_addr().ok();
-        if let Some((_, next)) = refusal(error) {
+        if let Some((_, mut next)) = refusal(error) {
+            let is_identity = matches!(
+                error,
+                IncomingError::Hello(HelloError::Cluster { .. } | HelloError::Misaddressed { .. })
+                    | IncomingError::Copy(_)
+                    | IncomingError::TwoProcesses(..)
+            );
+            if is_identity && self.identity().group == HOSTS {
+                next = "compare the ids that both hosts got from `init_host` with their lists of hosts".into();
+            }
             let from = address.map(|address| address.ip());
             if let Some(machine) = from {
                 self.rejected.note(machine, error.to_string(), now);
