@@ -158,8 +158,11 @@ impl<T> Drop for Pool<T> {
         let mut queue = lock(&self.shared.queue);
         queue.is_closed = true;
         // A job may own a state machine, whose code must not run under the lock.
-        let _jobs = core::mem::take(&mut queue.jobs);
+        let jobs = core::mem::take(&mut queue.jobs);
         drop(queue);
         self.shared.changed.notify_all();
+        for job in jobs.into_iter().chain(self.batch.drain(..)) {
+            let _ = catch_unwind(AssertUnwindSafe(|| drop(job)));
+        }
     }
 }

@@ -125,7 +125,8 @@ where
         let (log_outlet, log_events) = inbox(LOG_EVENTS_WAITING, &wakeup);
         let resources = Resources::watch(
             data.clone(),
-            options.log.segment_bytes,
+            // The log begins a segment for entries only if two more fit.
+            3 * options.log.segment_bytes,
             security,
             Box::new(|| None),
             log_outlet.clone(),

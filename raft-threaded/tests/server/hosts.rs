@@ -1,5 +1,7 @@
 //! `Host`: many groups in one process.
 
+mod limits;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};

@@ -7,7 +7,7 @@ use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use crate::action::{CompactLog, Persist};
-use crate::entry::Entry;
+use crate::entry::{Entry, Payload};
 use crate::event::Input;
 use crate::node::Restored;
 use crate::snapshot::SnapshotMeta;
@@ -25,6 +25,13 @@ use super::{SharedEvent, SharedTask, SharedWal, unless_full};
 pub(super) type Waiting = VecDeque<SharedTask>;
 
 impl SharedTask {
+    /// Returns whether the task writes commands. The first entry of a leader is none, and must not wait for a compaction:
+    /// after a restart, nothing can be applied or compacted before that entry is committed.
+    fn has_commands(&self) -> bool {
+        let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
+        matches!(self, Self::Persist(persist) if persist.entries.iter().any(is_command))
+    }
+
     /// Returns whether the task frees space or cannot wait for it.
     fn is_urgent(&self) -> bool {
         match self {
@@ -148,7 +155,7 @@ impl<D: Disk> SharedWal<D> {
             return Ok(());
         };
         // The limit of a replica is what all together leave unused, so those that cannot compact never take it all.
-        if !is_urgent && store.places.bytes > self.unretained() {
+        if !is_urgent && task.has_commands() && store.places.bytes > self.unretained() {
             return Err(full());
         }
         let (slot, base) = (store.slot, store.terms.base().index);
@@ -201,7 +208,7 @@ impl<D: Disk> SharedWal<D> {
                 self.unsynced.push(SharedEvent::Opened(restored));
                 self.stores.insert(identity.group, Box::new(store));
             }
-            Some(_) | None => self.unsynced.push(SharedEvent::Refused(identity)),
+            Some(_) | None => self.notices.push(SharedEvent::Refused(identity)),
         }
         Ok(())
     }

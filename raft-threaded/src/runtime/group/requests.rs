@@ -11,10 +11,10 @@ use crate::runtime::request::{AdminOp, Answer, Request};
 use crate::types::error::ClientError;
 use crate::types::standing;
 
-/// Drops a command or a query. A panic does not change the outcome of its request.
+/// Drops a value of the program, such as a command. A panic does not change the outcome of any request.
 pub(crate) fn discard<T>(request: T) {
     if let Err(panic) = MachineFailure::catch("drop", || drop(request)) {
-        error!("cannot drop a request: {panic}");
+        error!("cannot drop a request or a state: {panic}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! The replicas of a host: [`Groups`] decides, and this carries its outputs to the transport, the shared log and two pools.
+//! The replicas of a host: [`Groups`] decides, and this carries its outputs to the transport, the shared log and the pools.
 //!
 //! Read first: [`AnyGroup`], through which the main loop drives them.
 //!
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use raft_core::groups::{Groups, GroupsInput, GroupsOutput, Packet, ReplicaId};
-use raft_core::replica::{Output, StateMachine};
+use raft_core::replica::{Output, Replica, StateMachine};
 use raft_core::wal::{SharedEvent, SharedSpace, SharedTask};
 use raft_core::{
     Action, Configuration, Envelope, GroupId, Input, Member, NodeId, Observation, Refusal,
@@ -29,6 +29,7 @@ pub(crate) use self::stores::{SNAPSHOTS, Setup};
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::pool::Pool;
 use crate::runtime::group::calls::Addressed;
+use crate::runtime::group::requests::discard;
 use crate::runtime::group::{CALLS, Hosted};
 use crate::runtime::main_loop::io::{AnyGroup, Io};
 use crate::runtime::report::alerts::urgency;
@@ -42,9 +43,8 @@ use crate::types::host_error::HostError;
 
 /// Capacity of the queues of calls and of steps.
 const WAITING: usize = 16_384;
-/// The limits of the pools. So many state machines can hang before others have to wait.
-const MACHINE_THREADS_MAX: usize = 64;
-const SNAPSHOT_THREADS_MAX: usize = 16;
+/// The limit of each pool. So many state machines can hang before others have to wait.
+const THREADS_MAX: usize = 64;
 /// The first id of requests to the host. Those of the replicas' clients stay below it.
 const FIRST_REQUEST: u64 = 1 << 63;
 const FULL: &str = "the disk is full, or the log has reached `log_bytes_max`";
@@ -89,6 +89,8 @@ pub(crate) struct Replicas<S: StateMachine> {
     pub(crate) steps: (Outlet<Step<S>>, Inbox<Step<S>>),
     machines: Pool<Step<S>>,
     snapshots: Pool<Step<S>>,
+    /// Apart from the others, so that replicas can be deleted however many of them hang.
+    removals: Pool<Step<S>>,
     /// The pending requests to the host, and the last id of one.
     requests: (BTreeMap<RequestId, Done>, RequestId),
     log_tasks: Vec<(ReplicaId, SharedTask)>,
@@ -112,9 +114,9 @@ impl<S: Hosted> Replicas<S> {
         let panicked = || -> Step<S> {
             Box::new(|_, io| io.stop(Err(StopError::Panicked { thread: "pool" })))
         };
-        let pool = |limits| {
+        let pool = |name| {
             Pool::new(
-                limits,
+                (name, THREADS_MAX),
                 (steps.0.clone(), panicked),
                 Box::new(Arc::clone(presence)),
             )
@@ -128,8 +130,9 @@ impl<S: Hosted> Replicas<S> {
             directory: Directory::default(),
             timers: BTreeSet::new(),
             calls: inbox(WAITING, wakeup),
-            machines: pool(("raft-machines", MACHINE_THREADS_MAX)),
-            snapshots: pool(("raft-snapshots", SNAPSHOT_THREADS_MAX)),
+            machines: pool("raft-machines"),
+            snapshots: pool("raft-snapshots"),
+            removals: pool("raft-removals"),
             steps,
             requests: (BTreeMap::new(), RequestId(FIRST_REQUEST)),
             log_tasks: Vec::new(),
@@ -363,6 +366,7 @@ impl<S: Hosted> AnyGroup for Replicas<S> {
         }
         self.machines.flush(io.now);
         self.snapshots.flush(io.now);
+        self.removals.flush(io.now);
         has_outputs
     }
 
@@ -377,8 +381,26 @@ impl<S: Hosted> AnyGroup for Replicas<S> {
             self.timers.first().map(|(due, _)| *due),
             self.machines.next_deadline(),
             self.snapshots.next_deadline(),
+            self.removals.next_deadline(),
             self.summary.next_deadline(),
         ];
         deadlines.into_iter().flatten().min()
+    }
+}
+
+/// Drops the state machines one by one: a second panic while the first unwinds would abort the process.
+impl<S: StateMachine> Drop for Replicas<S> {
+    fn drop(&mut self) {
+        for entry in self.entries.values() {
+            discard(
+                self.groups
+                    .replica_after_drain(entry.id)
+                    .and_then(Replica::take_task),
+            );
+        }
+        core::mem::take(&mut self.opening)
+            .into_values()
+            .for_each(discard);
+        core::iter::from_fn(|| self.steps.1.take()).for_each(discard);
     }
 }

@@ -136,7 +136,9 @@ impl<S: Hosted> Replicas<S> {
     ) {
         if self.has_store(identity.group) {
             done(Err(GroupsError::Occupied(identity.group).into()));
-        } else if self.entries.len() + self.opening.len() >= self.setup.replicas_max {
+        } else if self.entries.len() + self.opening.len() + self.deleting.len()
+            >= self.setup.replicas_max
+        {
             done(Err(GroupsError::Full(identity.member.node).into()));
         } else {
             self.open(io, identity, Some(done), fill);
@@ -210,7 +212,7 @@ impl<S: Hosted> Replicas<S> {
             .opening
             .get_mut(&group)
             .and_then(|it| it.replica.take());
-        self.snapshots.push(io.now, move || -> Step<S> {
+        self.removals.push(io.now, move || -> Step<S> {
             discard(replica);
             setup.remove_folder(group);
             Box::new(move |replicas, io| {
@@ -284,7 +286,7 @@ impl<S: Hosted> Replicas<S> {
             Arc::clone(&self.setup),
         );
         self.summary.note("replicas were deleted", id.group);
-        self.snapshots.push(io.now, move || -> Step<S> {
+        self.removals.push(io.now, move || -> Step<S> {
             setup.remove_folder(id.group);
             // The program may remove the machine's files next. One that hangs must not prevent the deletion.
             let _ = dropped.recv_timeout(Duration::from_nanos(setup.options.request_timeout.0));

@@ -82,6 +82,14 @@ impl<D: Disk> SharedLog<D> {
         let mut events = Vec::new();
         let has_more = self.wal.maintain(&mut events);
         self.report(events, false);
+        // While the log is intact, the next segment can wait: a write that needs it fails by itself.
+        if has_more.is_err() && !self.wal.has_failed() {
+            return Ok(if self.wal.has_work() {
+                QUIET
+            } else {
+                RETRY_PAUSE
+            });
+        }
         if has_more? || self.wal.has_work() {
             return Ok(Duration::ZERO);
         }
