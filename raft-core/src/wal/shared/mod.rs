@@ -51,6 +51,8 @@ pub struct SharedWal<D: Disk> {
     waiting: BTreeMap<ReplicaId, Waiting>,
     /// Whether space was freed since the waiting tasks were last tried.
     is_freed: bool,
+    /// Whether [`SharedWal::write`] has appended records since the last sync.
+    has_written: bool,
     /// Events that are true after the next sync.
     unsynced: Vec<SharedEvent>,
     /// Events that need no sync.
@@ -81,7 +83,10 @@ impl<D: Disk> SharedWal<D> {
     /// As [`SharedWal::sync`].
     pub fn write(&mut self) -> Result<(), DiskError> {
         self.files.check_failed()?;
+        let before = self.position();
         self.perform_all()?;
+        self.has_written |= self.position() != before;
+        self.earn(before);
         unless_full(self.files.flush()).map(drop)
     }
 
@@ -100,7 +105,7 @@ impl<D: Disk> SharedWal<D> {
         self.files.check_failed()?;
         let before = self.position();
         self.perform_all()?;
-        let has_news = self.position() != before;
+        let has_news = core::mem::take(&mut self.has_written) || self.position() != before;
         if unless_full(self.files.sync())?.is_some() {
             events.append(&mut self.unsynced);
             self.report_available();

@@ -169,6 +169,7 @@ impl<D: Disk> SharedWal<D> {
             reads: VecDeque::new(),
             waiting: BTreeMap::new(),
             is_freed: false,
+            has_written: false,
             unsynced: Vec::new(),
             notices: Vec::new(),
             cleaner: Cleaner::default(),

@@ -137,7 +137,8 @@ fn a_flipped_bit_is_reported_or_harmless() {
 /// Group 0 never compacts, ten groups are idle, and the others compact only when they are asked.
 #[test]
 fn space_and_copies_are_bounded_however_groups_lag() {
-    for burst in [1, 10, 60] {
+    // Tasks that `write` had taken once earned no credit for cleaning, and the files grew without limit.
+    for (burst, writes_first) in [(1, false), (10, false), (10, true), (60, false)] {
         let (disk, mut dice) = (new_disk(), Dice(burst));
         let (mut host, limit) = (host_of(&disk, 32, 15), 32 * SEGMENT);
         (5..15).for_each(|group| host.append(group, 0, 3, 300));
@@ -149,6 +150,9 @@ fn space_and_copies_are_bounded_however_groups_lag() {
                     host.append(group, 0, 1, 400);
                     written += 1;
                 }
+            }
+            if writes_first {
+                host.wal.write().unwrap();
             }
             host.round().unwrap();
             let asked = std::mem::take(&mut host.asked);
