@@ -10,7 +10,7 @@ use raft_core::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::judge::{Violation, mix};
-use crate::simulation::{GROUP, Profile, Report, Scope, Verdict};
+use crate::simulation::{GROUP, Profile, Report, SHARED_LOG, Scope, Verdict};
 
 /// The result of one run, written as a line of JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,6 +134,7 @@ impl Record {
             && self.nodes_asked == other.nodes_asked
             && self.time_ns == other.time_ns
             && self.hits.contains_key(GROUP) == other.hits.contains_key(GROUP)
+            && self.hits.contains_key(SHARED_LOG) == other.hits.contains_key(SHARED_LOG)
             && (self.from, self.to) == (other.from, other.to)
     }
 }
@@ -345,6 +346,9 @@ impl Sweep {
             }
             if record.hits.contains_key(GROUP) {
                 flags += " --groups";
+            }
+            if record.hits.contains_key(SHARED_LOG) {
+                flags += " --shared-log";
             }
             flags += &format!(" --time {}ms", record.time_ns / 1_000_000);
             if let Some(bug) = &record.planted {

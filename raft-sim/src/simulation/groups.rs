@@ -5,6 +5,7 @@
 use std::mem::{replace, take};
 
 use raft_core::groups::GroupsOptions;
+use raft_core::wal::SharedWalOptions;
 use raft_core::{GroupId, Index, NodeId, Span};
 
 use super::agenda::Act;
@@ -34,7 +35,10 @@ impl Plan {
                 FaultKind::Order { .. } | FaultKind::SoloStopped { .. }
             )
         });
-        let (groups, gap) = (plan.hosting(groups).groups, draw.pick(&[1, 3, 10]) * SECOND);
+        let (groups, gap) = (
+            plan.hosting(groups, false).groups,
+            draw.pick(&[1, 3, 10]) * SECOND,
+        );
         let mut at = draw.below(gap);
         while at < plan.time.0 && plan.profile.is_swarm() {
             plan.draw_move(&mut draw, at, groups);
@@ -71,7 +75,7 @@ impl Plan {
     }
 
     /// Draws the number of groups, more often a small one, and the options of the hosts.
-    pub(super) fn hosting(&self, (fewest, most): (u64, u64)) -> Hosting {
+    pub(super) fn hosting(&self, (fewest, most): (u64, u64), shares_log: bool) -> Hosting {
         let (mut draw, mut options) = (Draw::new(self.seed, HOSTS), GroupsOptions::default());
         let groups = draw.between(fewest, most).min(draw.between(fewest, most));
         options.pulse_interval = self.options.heartbeat_interval;
@@ -83,7 +87,44 @@ impl Plan {
         options.tail_bytes_max = draw.pick(&[1_000, options.tail_bytes_max]);
         options.undurable_bytes_max = draw.pick(&[1_000, options.undurable_bytes_max]);
         options.requests_max = draw.pick(&[10, options.requests_max]);
-        Hosting { groups, options }
+        let log = shares_log.then(|| self.draw_shared_log(&mut draw, groups));
+        Hosting {
+            groups,
+            options,
+            log,
+        }
+    }
+
+    /// Draws a small shared log, so that it is cleaned often. The state of all stores takes a small part of a segment.
+    fn draw_shared_log(&self, draw: &mut Draw, groups: u64) -> SharedWalOptions {
+        let mut options = SharedWalOptions::default();
+        let pages = if self.disk_traits().large_blocks {
+            8
+        } else {
+            2
+        };
+        options.segment_bytes = (pages + groups / 3) * (4 << 10);
+        options.log_bytes_max = draw.pick(&[4, 4, 6, 16]) * options.segment_bytes;
+        options
+    }
+
+    /// Removes the faults that damage or replace the log of a single store. Half of the crashes between actions wait long, so
+    /// that they can meet a copy.
+    pub(super) fn share_logs(&mut self) {
+        for fault in &mut self.faults {
+            if let FaultKind::Crash { actions } | FaultKind::PowerLoss { actions, .. } =
+                &mut fault.kind
+            {
+                *actions = actions.map(|it| if it % 2 == 1 { 100 * it } else { it });
+            }
+        }
+        self.faults.retain(|fault| {
+            let is_outside = matches!(
+                fault.kind,
+                FaultKind::Rollback { .. } | FaultKind::Lies { .. } | FaultKind::Clone
+            );
+            !is_outside && !fault.kind.ends_a_store()
+        });
     }
 }
 
@@ -131,7 +172,8 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Starts a host, and the stores on it that do not run.
     pub(super) fn start_host(&mut self, node: NodeId) {
-        self.cluster.start_host(node);
+        let started = self.cluster.start_host(node);
+        self.check_start(node, started);
         self.in_each_group(|run| {
             if run.cluster.world.has_store(node) {
                 run.start_store(node);
@@ -139,6 +181,10 @@ impl<S: Machine + 'static> Run<S> {
                 run.discard(node);
             }
         });
+    }
+
+    pub(super) fn has_shared_log(&self) -> bool {
+        self.cluster.world.shared_options().is_some()
     }
 
     /// Returns the time for which a request to a host waits for other hosts; 0 without hosts.
@@ -194,7 +240,8 @@ impl<S: Machine + 'static> Run<S> {
         }
         let is_useless = self.harmed.contains(&node) || self.lost.contains(&node);
         let is_deleted = self.cluster.delete(node, force || is_useless);
-        if is_useless || (force && !is_deleted) {
+        // In a shared log, a store without a replica is being created or deleted.
+        if is_useless || (force && !is_deleted && !self.has_shared_log()) {
             self.discard(node);
         }
         is_deleted

@@ -35,7 +35,7 @@ pub use self::plan::{Asked, Plan, Scope, Target};
 pub(crate) use self::plan::{MILLI, READY, TURN};
 pub use self::profile::Profile;
 pub use self::report::{Report, Verdict};
-pub(crate) use self::run::{Course, GROUP, Keep, Run};
+pub(crate) use self::run::{Course, GROUP, Keep, Run, SHARED_LOG};
 pub(crate) use self::sessions::AGAIN;
 use crate::judge::Violation;
 use crate::panics::quietly;
@@ -54,6 +54,8 @@ pub struct Simulation<W> {
     compare_interval: Span,
     /// The fewest and the most groups, if the machines host many.
     groups: Option<(u64, u64)>,
+    /// Whether the replicas of a host share one log.
+    shares_log: bool,
     /// The plan of every seed, if a fuzzer's input determines it.
     fixed: Option<Plan>,
     /// The bytes of that input for each request.
@@ -73,6 +75,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             },
             compare_interval: Span(0),
             groups: None,
+            shares_log: false,
             fixed: None,
             inputs: Arc::default(),
         }
@@ -119,6 +122,22 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         self
     }
 
+    /// Keeps the replicas of each host in one small [shared log](raft_core::wal::SharedWal), instead of one log for each.
+    /// These runs have no faults that damage, empty or roll back a disk.
+    ///
+    /// # Panics
+    ///
+    /// If [`Simulation::groups`] was not called before.
+    #[must_use]
+    pub fn shared_log(mut self) -> Self {
+        assert!(
+            self.groups.is_some(),
+            "a shared log needs hosts: call `groups` first"
+        );
+        self.shares_log = true;
+        self
+    }
+
     /// Sets the simulated time during which faults happen. The default is a minute.
     #[must_use]
     pub const fn time(mut self, time: Span) -> Self {
@@ -143,10 +162,14 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     #[must_use]
     pub fn plan(&self, seed: u64) -> Plan {
         let fixed = self.fixed.clone();
-        fixed.unwrap_or_else(|| match self.groups {
+        let mut plan = fixed.unwrap_or_else(|| match self.groups {
             Some(groups) => Plan::draw_on_hosts(seed, &self.scope, groups),
             None => Plan::draw(seed, &self.scope),
-        })
+        });
+        if self.shares_log {
+            plan.share_logs();
+        }
+        plan
     }
 
     pub(crate) fn source(&self, plan: &Plan) -> RequestSource<W::Machine> {
@@ -172,7 +195,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         let is_plain = plan.nodes == 1 && plan.profile == Profile::Reference;
         let groups = self.groups.filter(|_| !is_plain);
         Setup {
-            hosting: groups.map(|groups| plan.hosting(groups)),
+            hosting: groups.map(|groups| plan.hosting(groups, self.shares_log)),
             nodes: plan.nodes,
             spares: plan.spares,
             options: plan.options,

@@ -31,6 +31,8 @@ pub(super) const OPERATOR_DELAY: Span = Span(1_000_000_000);
 
 /// The name under which a report counts the groups on hosts.
 pub(crate) const GROUP: &str = "group";
+/// The name under which a report counts the hosts with a shared log.
+pub(crate) const SHARED_LOG: &str = "shared-log";
 
 /// Records to keep in addition to the report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -419,12 +421,19 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     pub(super) fn start_store(&mut self, node: NodeId) {
-        if self.cluster.is_running(node) || self.lost.contains(&node) {
+        // The stores of a shared log start only with their host.
+        if self.cluster.is_running(node) || self.lost.contains(&node) || self.has_shared_log() {
             return;
         }
-        match self.cluster.start(node) {
+        let started = self.cluster.start(node);
+        self.check_start(node, started);
+    }
+
+    /// Handles a failed start as an operator would.
+    pub(super) fn check_start(&mut self, node: NodeId, started: Result<(), RecoveryError>) {
+        match started {
             Ok(()) => {}
-            Err(RecoveryError::Disk(_)) if self.cluster.disk(node).is_read_only() => {
+            Err(RecoveryError::Disk(_)) if self.cluster.log_disk(node).is_read_only() => {
                 self.hit("read-only");
                 self.cluster.mend_disk(node);
                 self.after(OPERATOR_DELAY, Act::Restart(node));
@@ -469,6 +478,15 @@ impl<S: Machine + 'static> Run<S> {
             ("solo-undone", counts.alone.undone),
             ("solo-untold", counts.alone.untold),
             ("solo-behind", counts.alone.behind),
+            (
+                SHARED_LOG,
+                cluster.world.shared_options().map_or(0, |_| plan.nodes),
+            ),
+            ("log-copy", counts.shared.copies),
+            ("interrupted-copy", counts.shared.interrupted),
+            ("deleted-store", counts.shared.deletions),
+            ("recovered-store", counts.shared.recovered),
+            ("make-room", counts.shared.asked),
             ("lost-message", odd.lost),
             ("cut-message", odd.cut),
             ("repeated-message", odd.repeated),

@@ -186,11 +186,12 @@ impl<S: Machine + 'static> Run<S> {
     fn crash_while_starting(&mut self, node: NodeId, operations: u64, pattern: u64) -> bool {
         self.cluster.kill(node);
         self.cluster.perform(&Step::TurnOff { node, operations });
-        self.cluster.start_host(node);
-        let mut cut_short = false;
-        self.in_each_group(|run| {
-            cut_short |= !run.lost.contains(&node) && run.cluster.start(node).is_err();
-        });
+        let mut cut_short = self.cluster.start_host(node).is_err();
+        if !self.has_shared_log() {
+            self.in_each_group(|run| {
+                cut_short |= !run.lost.contains(&node) && run.cluster.start(node).is_err();
+            });
+        }
         // The machine is off now, whether or not the recovery completed.
         self.cluster.lose_power_with(node, pattern);
         cut_short

@@ -22,6 +22,7 @@ use super::mechanism::World;
 use super::network::{Links, Network};
 use super::sessions::Heard;
 use super::setup::Setup;
+use super::shared_log::new_disk;
 use crate::judge::Violation;
 use crate::machine::{Machine, OpId, Watched, place};
 use crate::schedule::Recorder;
@@ -48,6 +49,8 @@ pub struct Cluster<S: Machine> {
     /// The delay of messages on a link that healed.
     pub(crate) healthy_delay: Span,
     pub(super) seats: Vec<Seat>,
+    /// The disk of each host's shared log, if hosts have such logs.
+    pub(super) shared_disks: Vec<MemoryDisk>,
     /// Messages that may arrive again much later.
     pub(super) old: Vec<Flight>,
     pub(crate) last_op: OpId,
@@ -143,7 +146,13 @@ impl<S: Machine> Cluster<S> {
         let nodes = usize::try_from(setup.servers()).unwrap_or(usize::MAX);
         let others = (1..setup.hosting.map_or(1, |hosting| hosting.groups)).map(GroupId);
         let others = others.map(|group| World::of_group(setup.clone(), group).into());
+        let hosts = setup
+            .hosting
+            .and_then(|it| it.log)
+            .map_or(0, |_| setup.servers());
+        let disks = (1..=hosts).map(|host| new_disk(NodeId(host), setup.disk_traits));
         Self {
+            shared_disks: disks.collect(),
             others: others.collect(),
             broken: None,
             rng: ChaCha8Rng::seed_from_u64(setup.options.seed),

@@ -27,6 +27,8 @@ pub(super) struct Seat {
     pub(super) slow: u64,
     /// The time that each operation of the log takes in addition.
     pub(super) lag: Span,
+    /// The size of the segments that starts have added to the shared log since it was last within `log_bytes_max`.
+    pub(super) started_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,6 +42,8 @@ pub(super) struct Scheduled {
 pub(super) enum What {
     Deliver(u32),
     Tick(NodeId),
+    /// A step of a host's shared log, with its number.
+    SharedLog(NodeId, u64),
     /// An event of one boot of a node.
     Process(GroupId, NodeId, Boot, Work),
 }
@@ -66,7 +70,7 @@ impl PartialOrd for Scheduled {
 }
 
 /// The interval between attempts to write to a full disk.
-const FULL_RETRY: Span = Span::from_millis(200);
+pub(super) const FULL_RETRY: Span = Span::from_millis(200);
 /// How often the same deadline may expire. Several timers can have the same deadline.
 const MET_MAX: u32 = 16;
 /// How often a host may be drained in one millisecond.
@@ -112,6 +116,11 @@ impl<S: Machine> Cluster<S> {
         match what {
             What::Deliver(slot) => self.deliver(slot),
             What::Tick(node) => self.tick(node),
+            What::SharedLog(node, timer) => {
+                if !self.postponed(node, what) {
+                    self.step_shared(node, timer);
+                }
+            }
             What::Process(group, node, boot, work) => self.in_group(group, |it| {
                 // The boot may be over, or the node paused.
                 if it.boot(node) == Some(boot) && !it.postponed(node, what) {
@@ -141,7 +150,7 @@ impl<S: Machine> Cluster<S> {
         paused
     }
 
-    fn count(&mut self, kind: u64, node: NodeId) {
+    pub(super) fn count(&mut self, kind: u64, node: NodeId) {
         self.events += 1;
         self.hash = mix(mix(self.hash, self.world.now.0), kind << 8 | node.0);
     }

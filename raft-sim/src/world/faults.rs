@@ -4,6 +4,8 @@ use raft_core::{NodeId, Span, Time};
 use rand_core::Rng;
 
 use super::cluster::Cluster;
+use super::server::Death;
+use super::steps::affect;
 use crate::machine::{Machine, place};
 use crate::schedule_line::Step;
 use crate::trace::Happening;
@@ -12,6 +14,13 @@ impl<S: Machine> Cluster<S> {
     /// Records a step and executes it. The caller collects its effects, if it has any.
     pub(crate) fn perform(&mut self, step: &Step) {
         self.record(|| step.clone());
+        if let Some(disk) = self.shared_disks.get(place(step.node())) {
+            affect(disk, step);
+            // The other disks of the host have no log.
+            if matches!(step, Step::FailSync { .. }) {
+                return;
+            }
+        }
         let at = self.local(step.node());
         let perform = |it: &mut Self| it.world.step(at, step).expect("only a start can fail");
         let ends = matches!(step, Step::Kill { .. } | Step::LosePower { .. });
@@ -40,6 +49,14 @@ impl<S: Machine> Cluster<S> {
     pub(crate) fn lose_power_with(&mut self, node: NodeId, pattern: u64) {
         self.perform(&Step::LosePower { node, pattern });
         self.collect(node);
+    }
+
+    /// Lets a scheduled crash happen.
+    pub(super) fn die(&mut self, node: NodeId, death: Death) {
+        match death.power {
+            Some(pattern) => self.lose_power_with(node, pattern),
+            None => self.kill(node),
+        }
     }
 
     /// Cuts all links between two groups of nodes, in both directions.
@@ -94,7 +111,7 @@ impl<S: Machine> Cluster<S> {
 
     /// Repairs a node's disk if it does not accept writes.
     pub(crate) fn mend_disk(&mut self, node: NodeId) {
-        if !self.disk(node).is_whole() {
+        if !self.log_disk(node).is_whole() {
             self.perform(&Step::MendDisk { node });
         }
     }

@@ -9,6 +9,7 @@ use std::mem::{swap, take};
 
 use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, Packet, ReplicaId};
 use raft_core::replica::{Output, SnapshotJob};
+use raft_core::wal::{RecoveryError, SharedTask, SharedWalOptions};
 use raft_core::{Action, GroupId, Input, NodeId, Span, Time};
 use rand_core::Rng;
 
@@ -16,6 +17,7 @@ use super::cluster::Cluster;
 use super::lifecycle::group_of_order;
 use super::mechanism::World;
 use super::server::Owner;
+use super::shared_log::SharedLane;
 use crate::judge::{ImageOf, Invariant};
 use crate::machine::{Machine, Watched, place};
 
@@ -24,6 +26,8 @@ use crate::machine::{Machine, Watched, place};
 pub(crate) struct Hosting {
     pub(crate) groups: u64,
     pub(crate) options: GroupsOptions,
+    /// The options of the log that the replicas of a host share. Without them, each has its own.
+    pub(crate) log: Option<SharedWalOptions>,
 }
 
 /// The running process of a machine with many groups.
@@ -31,6 +35,7 @@ pub(crate) struct Host<S: Machine> {
     pub(super) groups: Groups<Watched<S>>,
     /// Requests to create and to delete stores, which take some time.
     chores: Vec<GroupsOutput<Watched<S>>>,
+    pub(super) log: Option<SharedLane>,
 }
 
 /// The outputs of one replica in a drain of its host.
@@ -84,7 +89,7 @@ impl<S: Machine> World<S> {
     }
 
     /// Gives a host an input for a replica that it does not have, and checks that no other one reacts (G1).
-    fn tell_in_vain(&mut self, at: Time, node: NodeId, input: GroupsInput<Watched<S>>) {
+    pub(super) fn tell_in_vain(&mut self, at: Time, node: NodeId, input: GroupsInput<Watched<S>>) {
         let ready = |world: &Self| world.host(node).map(|groups| groups.status().ready);
         let before = ready(self);
         self.tell_host(at, node, input);
@@ -146,17 +151,29 @@ impl<S: Machine> Cluster<S> {
         self.is_running(node) || self.world.host(node).is_some()
     }
 
-    /// Starts the process of a host without replicas, unless it runs.
-    pub(crate) fn start_host(&mut self, node: NodeId) {
+    /// Starts the process of a host unless it runs. It starts the replicas of a shared log, and no others.
+    ///
+    /// # Errors
+    ///
+    /// If the shared log cannot be recovered. The host is down then.
+    pub(crate) fn start_host(&mut self, node: NodeId) -> Result<(), RecoveryError> {
         let Some(hosting) = self.world.setup.hosting.filter(|_| !self.is_up(node)) else {
-            return;
+            return Ok(());
         };
         let (at, seed) = (self.local(node), self.rng.next_u64().into());
         let mut groups = Groups::new(at, node, hosting.options, seed).expect("legal options");
         groups.set_hosts(&self.nodes());
-        let chores = Vec::new();
-        self.world.hosts[place(node)] = Some(Host { groups, chores });
+        let (chores, log) = (Vec::new(), None);
+        self.world.hosts[place(node)] = Some(Host {
+            groups,
+            chores,
+            log,
+        });
         self.schedule_tick(node);
+        let recovered = hosting
+            .log
+            .map_or(Ok(()), |log| self.recover_shared(node, log));
+        recovered.inspect_err(|_| self.kill(node))
     }
 
     /// Returns the time until a host with new inputs is drained.
@@ -212,9 +229,9 @@ impl<S: Machine> Cluster<S> {
         }
         self.select(selected);
         self.check_budgets(node);
-        match death.map(|death| death.power) {
-            Some(Some(pattern)) => self.lose_power_with(node, pattern),
-            Some(None) => self.kill(node),
+        self.schedule_shared(node);
+        match death {
+            Some(death) => self.die(node, death),
             None => self.schedule_tick(node),
         }
     }
@@ -229,6 +246,9 @@ impl<S: Machine> Cluster<S> {
             self.world.create_store(at, identity);
         } else if let GroupsOutput::DeleteStore(id) = chore {
             self.select(id.group);
+            if self.world.shared_options().is_some() {
+                return self.world.change_shared(node, id, SharedTask::Delete);
+            }
             self.world.discard_store(node);
             self.world
                 .tell_host(at, node, GroupsInput::StoreDeleted(id));

@@ -1,6 +1,6 @@
 //! The stores of a group on hosts: their creation and deletion, and the commands of operators that lead to them.
 //!
-//! Invariant: a machine has a store of the group exactly if its disk has files.
+//! Invariant: a machine has a store of the group exactly if its disk has files, or its shared log may have one.
 
 use std::mem::{replace, swap, take};
 
@@ -12,6 +12,7 @@ use raft_core::{Configuration, GroupId, Identity, Input, NodeId, RequestId, Time
 use super::cluster::Cluster;
 use super::disk::MemoryDisk;
 use super::mechanism::{ORDERS, World};
+use super::shared_log::Presence;
 use crate::judge::Invariant;
 use crate::machine::Machine;
 use crate::order::{Order, member};
@@ -33,7 +34,8 @@ impl<S: Machine> World<S> {
     }
 
     pub(crate) fn has_store(&self, node: NodeId) -> bool {
-        !self.server(node).disk.names().is_empty()
+        let server = self.server(node);
+        server.presence != Presence::Absent || !server.disk.names().is_empty()
     }
 
     /// Creates a blank store and inserts its replica, unless the disk refuses or has a store that does not open.
@@ -44,6 +46,9 @@ impl<S: Machine> World<S> {
             self.report(node, Invariant::DeletedStaysDeleted, text);
         }
         if !self.has_store(node) {
+            if self.shared_options().is_some() {
+                return self.open_shared(identity);
+            }
             let mut disk = self.server(node).disk.clone();
             let created = Wal::create(&mut disk, identity, &Configuration::default());
             if created.is_ok() && self.start(at, node).is_ok() {
@@ -58,7 +63,7 @@ impl<S: Machine> World<S> {
     pub(crate) fn discard_store(&mut self, node: NodeId) {
         let (server, none) = (self.server_mut(node), member(node, 0));
         server.disk.become_image(&MemoryDisk::new());
-        server.halted = None;
+        (server.halted, server.presence) = (None, Presence::Absent);
         let former = server.member;
         self.deleted.extend((former != none).then_some(former));
         self.is_now(node, none);

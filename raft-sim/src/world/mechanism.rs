@@ -20,7 +20,7 @@ use raft_core::{
 };
 
 use super::alone::{AloneCounts, Leaving};
-use super::disk::MemoryDisk;
+use super::disk::{DiskTraits, MemoryDisk};
 use super::hosts::Host;
 use super::lifecycle::ORDERS_OF_GROUP;
 use super::machine_store::MachineStore;
@@ -28,6 +28,7 @@ use super::programs::Agreements;
 use super::recordings::Recordings;
 use super::server::{Owner, Process, Server};
 use super::setup::Setup;
+use super::shared_log::SharedCounts;
 use super::snapshot_lane::SnapshotLane;
 use super::subscribers::{BUDGETS, Subscriber};
 use crate::answers::Answers;
@@ -86,6 +87,7 @@ pub(crate) struct Counts {
     /// Alerts about replicas with different states.
     pub(crate) differences: u64,
     pub(crate) alone: AloneCounts,
+    pub(crate) shared: SharedCounts,
 }
 
 /// The simulated servers and the invariant checker.
@@ -163,6 +165,21 @@ pub(super) fn create(
         member,
     };
     Wal::create(disk, identity, begins)
+}
+
+/// Recovers a log from a disk that may refuse an operation, and tries again if it does.
+pub(super) fn refusing_once<T>(
+    disk: &MemoryDisk,
+    traits: DiskTraits,
+    recover: impl Fn() -> Result<T, RecoveryError>,
+) -> Result<T, RecoveryError> {
+    disk.set_refusing(traits.refusing);
+    let recovered = recover();
+    disk.set_refusing(None);
+    match recovered {
+        Err(RecoveryError::Disk(DiskError::Failed { .. })) => recover(),
+        recovered => recovered,
+    }
 }
 
 /// Returns the replica of a process, or of its host.
@@ -318,22 +335,29 @@ impl<S: Machine> World<S> {
         let (server, setup) = (self.server(node), &self.setup);
         assert!(server.process.is_none(), "node {node} is already running");
         let disk = server.disk.clone();
-        disk.set_refusing(setup.disk_traits.refusing);
-        let recovered = match Wal::recover(disk.clone(), setup.wal_options) {
-            // The start failed for a temporary reason, and is tried again.
-            Err(RecoveryError::Disk(DiskError::Failed { .. })) => {
-                disk.set_refusing(None);
-                Wal::recover(disk.clone(), setup.wal_options)
-            }
-            recovered => recovered,
-        };
-        disk.set_refusing(None);
-        let (mut wal, restored) = recovered?;
+        let recover = || Wal::recover(disk.clone(), setup.wal_options);
+        let (mut wal, restored) = refusing_once(&disk, setup.disk_traits, recover)?;
         if setup.options.seed.is_multiple_of(2) {
             wal.keep_files(FILES_KEPT);
         }
-        let snapshots = SnapshotLane::new(disk.clone(), &setup.options)?;
+        self.start_replica(at, node, restored, Some(wal))
+    }
+
+    /// Starts the replica of a store that is open, in its own log or in the shared one.
+    pub(super) fn start_replica(
+        &mut self,
+        at: Time,
+        node: NodeId,
+        mut restored: Restored,
+        wal: Option<Wal<MemoryDisk>>,
+    ) -> Result<(), RecoveryError> {
+        let disk = self.server(node).disk.clone();
+        let snapshots = SnapshotLane::new(disk.clone(), &self.setup.options)?;
         self.recovered(node, &restored);
+        if wal.is_none() {
+            // A shared log returns no entries. These were read only for the checker.
+            restored.tail.clear();
+        }
         self.counts.starts += 1;
         self.note(|| Happening::up(node, &restored));
         if restored.boot > Boot(1) {
@@ -446,6 +470,9 @@ impl<S: Machine> World<S> {
 
     /// Tells the checker that a stopped node was removed as a voter, if nothing was left to write.
     fn remember_removal(&mut self, node: NodeId) {
+        if self.shared_lane(node).is_some_and(|lane| !lane.is_done()) {
+            return;
+        }
         let server = self.server(node);
         let process = server.process.as_ref();
         let is_at_rest = |process: &&Process<S>| {
@@ -548,13 +575,7 @@ impl<S: Machine> World<S> {
         let boot = process.boot;
         let done = process.lane_step(&server.disk);
         if let Some((store, id)) = done.synced {
-            // If the disk lied about the sync, the write does not count as durable.
-            if done.is_real {
-                self.settle_synced(node, id);
-                self.judge.synced(node, id);
-                let index = self.judge.durable_index(node);
-                self.note(|| Happening::Durable { node, index });
-            }
+            self.synced(node, id, done.is_real);
             self.handle(at, node, Input::Persisted { store, boot, id });
         }
         if let Some(wiped) = done.wiped {
@@ -574,6 +595,16 @@ impl<S: Machine> World<S> {
             self.counts.full += u64::from(matches!(input, Input::StorageFull));
             self.note(|| Happening::disk(node, &input));
             self.handle(at, node, input);
+        }
+    }
+
+    /// Records that a write was synced. If the disk lied about that, the write does not count as durable.
+    pub(super) fn synced(&mut self, node: NodeId, id: PersistId, is_real: bool) {
+        if is_real {
+            self.settle_synced(node, id);
+            self.judge.synced(node, id);
+            let index = self.judge.durable_index(node);
+            self.note(|| Happening::Durable { node, index });
         }
     }
 

@@ -19,6 +19,7 @@ mod requests;
 mod server;
 mod sessions;
 mod setup;
+mod shared_log;
 mod snapshot_lane;
 mod steps;
 mod subscribers;

@@ -3,7 +3,7 @@
 //! Invariant: all actions of one drain are checked before any of them has an effect.
 
 use raft_core::replica::{Output, RequestError, SnapshotJob};
-use raft_core::wal::LogTask;
+use raft_core::wal::{LogTask, SharedTask};
 use raft_core::{
     Action, Alert, ChangeRefusal, ClusterId, HaltReason, NodeId, Observation, Persist, Rejection,
     RoleKind,
@@ -142,7 +142,9 @@ impl<S: Machine> World<S> {
             }
             Output::Action(Action::Persist(persist)) => self.persist(node, persist),
             Output::Action(Action::ReadLog(request)) => {
-                if let Some(process) = self.process_mut(node) {
+                if self.shared_options().is_some() {
+                    self.push_shared(node, SharedTask::Read(request));
+                } else if let Some(process) = self.process_mut(node) {
                     process.reads.push_back(request);
                 }
             }
@@ -219,7 +221,14 @@ impl<S: Machine> World<S> {
     }
 
     fn lane_push(&mut self, node: NodeId, task: LogTask) {
-        if let Some(process) = self.process_mut(node) {
+        if self.shared_options().is_some() {
+            let task = match task {
+                LogTask::Persist(persist) => SharedTask::Persist(persist),
+                LogTask::Compact(log) => SharedTask::Compact(log),
+                LogTask::Wipe(_) => unreachable!("a host deletes stores, and empties none"),
+            };
+            self.push_shared(node, task);
+        } else if let Some(process) = self.process_mut(node) {
             process.lane_push(task);
         }
     }

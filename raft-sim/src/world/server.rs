@@ -16,6 +16,7 @@ use raft_core::{
 
 use super::disk::MemoryDisk;
 use super::programs::Program;
+use super::shared_log::Presence;
 use super::snapshot_lane::SnapshotLane;
 use crate::machine::{Machine, Watched};
 
@@ -23,6 +24,8 @@ use crate::machine::{Machine, Watched};
 pub(crate) struct Server<S: Machine> {
     pub(crate) member: Member,
     pub(crate) disk: MemoryDisk,
+    /// Whether the shared log of its host has its store.
+    pub(super) presence: Presence,
     pub(crate) process: Option<Process<S>>,
     pub(crate) halted: Option<HaltReason>,
     pub(crate) death: Option<Death>,
@@ -70,7 +73,8 @@ pub(crate) struct Process<S: Machine> {
     /// The last entry whose effect came from the machine's own store or from a snapshot.
     pub(super) since: Index,
     pub(crate) boot: Boot,
-    wal: Wal<MemoryDisk>,
+    /// Its own log. With a shared one, its log lane gets no work.
+    wal: Option<Wal<MemoryDisk>>,
     /// Inputs since its last actions.
     pub(crate) inputs: usize,
     /// Tasks for the log lane that are not written yet.
@@ -99,12 +103,19 @@ pub(crate) struct LaneStep {
     pub(crate) changed: Option<Input>,
 }
 
+/// Returns the log of a process whose log lane has work.
+const fn own(wal: &mut Option<Wal<MemoryDisk>>) -> &mut Wal<MemoryDisk> {
+    wal.as_mut()
+        .expect("only a process with its own log uses its lane")
+}
+
 impl<S: Machine> Server<S> {
     pub(crate) const fn new(member: Member, disk: MemoryDisk, version: Option<u32>) -> Self {
         let since = Time(0);
         Self {
             member,
             disk,
+            presence: Presence::Absent,
             process: None,
             halted: None,
             death: None,
@@ -121,7 +132,7 @@ impl<S: Machine> Process<S> {
     pub(super) fn new(
         owner: Owner<S>,
         admin: Admin,
-        wal: Wal<MemoryDisk>,
+        wal: Option<Wal<MemoryDisk>>,
         snapshots: SnapshotLane<S>,
         (boot, since): (Boot, Index),
     ) -> Self {
@@ -186,7 +197,7 @@ impl<S: Machine> Process<S> {
         }
         // The next step fails for the same reason, and reports it.
         self.full = self.perform_waiting().is_err();
-        if self.written.is_some() && self.wal.write().is_err() {
+        if self.written.is_some() && own(&mut self.wal).write().is_err() {
             self.full = true;
         }
     }
@@ -199,7 +210,7 @@ impl<S: Machine> Process<S> {
         }
         let was_full = core::mem::take(&mut self.full);
         let mut result = match self.written {
-            Some(id) => self.wal.sync().map(|()| {
+            Some(id) => own(&mut self.wal).sync().map(|()| {
                 self.written = None;
                 step.synced = Some(id);
                 step.is_real = disk.is_durable(".wal");
@@ -224,10 +235,11 @@ impl<S: Machine> Process<S> {
         }
         step.wiped = self.wiped.take();
         for read in self.reads.drain(..) {
-            step.read.push((read.ticket, self.wal.read(&read)));
+            step.read
+                .push((read.ticket, own(&mut self.wal).read(&read)));
         }
         self.lane_begin();
-        if self.written.is_none() && self.wal.rest().is_err() {
+        if self.written.is_none() && own(&mut self.wal).rest().is_err() {
             self.failed = true;
             step.changed = Some(Input::StorageFailed);
         }
@@ -245,7 +257,7 @@ impl<S: Machine> Process<S> {
                 // Otherwise a snapshot file that is written later would reappear.
                 LogTask::Wipe(_) => self.snapshots.jobs.clear(),
             }
-            self.wal.perform(&self.waiting)?;
+            own(&mut self.wal).perform(&self.waiting)?;
             match self.waiting.pop_front() {
                 Some(LogTask::Persist(persist)) => self.written = Some((persist.store, persist.id)),
                 Some(LogTask::Wipe(store)) => self.wiped = Some(store),
@@ -258,7 +270,7 @@ impl<S: Machine> Process<S> {
     /// Retries the waiting tasks. A full disk has enough space again only if the next segment fits, too.
     fn make_room(&mut self) -> Result<(), DiskError> {
         self.perform_waiting()?;
-        while self.wal.maintain()? {}
+        while own(&mut self.wal).maintain()? {}
         Ok(())
     }
 }

@@ -3,9 +3,31 @@
 use raft_core::wal::RecoveryError;
 use raft_core::{Input, Time};
 
+use super::disk::MemoryDisk;
 use super::mechanism::World;
 use crate::machine::Machine;
 use crate::schedule_line::Step;
+
+/// Executes the part of a step that concerns a disk.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "most steps concern a process"
+)]
+pub(super) fn affect(disk: &MemoryDisk, step: &Step) {
+    match step {
+        Step::LosePower { pattern, .. } => disk.lose_power(*pattern),
+        Step::TurnOff { operations, .. } => {
+            disk.turn_off_after(disk.operations().saturating_add(*operations));
+        }
+        Step::Flip { file, bit, .. } => disk.flip(file, *bit),
+        Step::FailSync { .. } => disk.fail_next_sync(),
+        Step::MendDisk { .. } => disk.mend(),
+        Step::Room { bytes, .. } => {
+            disk.set_capacity(bytes.map(|bytes| disk.used().saturating_add(bytes)));
+        }
+        _ => {}
+    }
+}
 
 impl<S: Machine> World<S> {
     /// Executes a step that is complete in itself. Messages and client commands are handled elsewhere.
@@ -15,7 +37,6 @@ impl<S: Machine> World<S> {
     /// If the node should start, and its log cannot be recovered.
     pub(crate) fn step(&mut self, at: Time, step: &Step) -> Result<(), RecoveryError> {
         let node = step.node();
-        let disk = |world: &Self| world.server(node).disk.clone();
         match step {
             Step::Timeout { .. } => self.handle(at, node, Input::Tick),
             Step::Disk { .. } => self.lane(at, node),
@@ -39,15 +60,11 @@ impl<S: Machine> World<S> {
             Step::Kill { .. } => self.kill(node),
             Step::LosePower { pattern, .. } => self.lose_power(node, *pattern),
             Step::Doom { death, .. } => self.server_mut(node).death = Some(*death),
-            Step::TurnOff { operations, .. } => {
-                disk(self).turn_off_after(disk(self).operations().saturating_add(*operations));
-            }
-            Step::Flip { file, bit, .. } => disk(self).flip(file, *bit),
-            Step::FailSync { .. } => disk(self).fail_next_sync(),
-            Step::MendDisk { .. } => disk(self).mend(),
-            Step::Room { bytes, .. } => {
-                disk(self).set_capacity(bytes.map(|bytes| disk(self).used().saturating_add(bytes)));
-            }
+            Step::TurnOff { .. }
+            | Step::Flip { .. }
+            | Step::FailSync { .. }
+            | Step::MendDisk { .. }
+            | Step::Room { .. } => affect(&self.server(node).disk, step),
             Step::Start { .. }
             | Step::Deliver { .. }
             | Step::Request { .. }

@@ -36,6 +36,41 @@ fn groups_are_created_moved_deleted_and_recreated_under_faults() {
 }
 
 #[test]
+fn a_shared_log_is_cleaned_and_recovered_under_faults() {
+    let mut hits = std::collections::BTreeSet::new();
+    let simulation = Simulation::new(RegisterWorkload)
+        .groups(2..=30)
+        .shared_log()
+        .profile(Profile::Detected)
+        .time(Span::from_millis(10_000));
+    // Short runs that together have all of the events below.
+    for seed in [28, 70, 89] {
+        let report = simulation.run(seed);
+        assert_eq!(report.verdict, Verdict::Clean, "{report}");
+        assert_eq!(report.hits["shared-log"], report.nodes);
+        hits.extend(report.hits.into_keys());
+    }
+    for expected in [
+        "log-copy",
+        "make-room",
+        "deleted-store",
+        "recovered-store",
+        "interrupted-copy",
+        "power-loss",
+        "full-disk",
+        "failed-sync",
+    ] {
+        assert!(hits.contains(expected), "{expected}: {hits:?}");
+    }
+}
+
+#[test]
+#[should_panic(expected = "a shared log needs hosts")]
+fn a_shared_log_without_hosts_is_refused() {
+    let _ = Simulation::new(RegisterWorkload).shared_log();
+}
+
+#[test]
 fn a_seed_determines_its_run_with_and_without_a_trace() {
     let simulation = on_hosts(RegisterWorkload).nodes(3);
     let (report, trace) = simulation.trace(1);

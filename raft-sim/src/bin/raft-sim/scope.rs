@@ -35,6 +35,9 @@ pub(crate) struct Arguments {
     /// Run 2 to 30 groups on hosts that share links and faults; --nodes is then the number of hosts, by default 3 to 7.
     #[arg(long)]
     pub(crate) groups: bool,
+    /// Keep the replicas of each host in one shared log; no disk is then damaged, emptied or rolled back.
+    #[arg(long, requires = "groups")]
+    pub(crate) shared_log: bool,
     #[command(flatten)]
     pub(crate) planting: Planting,
 }
@@ -53,6 +56,9 @@ impl Arguments {
         }
         if self.groups {
             simulation = simulation.groups(GROUPS);
+        }
+        if self.shared_log {
+            simulation = simulation.shared_log();
         }
         Ok(simulation)
     }

@@ -120,6 +120,9 @@ fn test(arguments: &Arguments, shrunk: &Shrunk, schedule: &Schedule) -> String {
         if arguments.scope.groups {
             body += &format!("\n        .groups({:?})", scope::GROUPS);
         }
+        if arguments.scope.shared_log {
+            body += "\n        .shared_log()";
+        }
         if let Some(interval) = arguments.scope.compare_interval() {
             body += &format!("\n        .comparing(raft_core::Span({}))", interval.0);
         }

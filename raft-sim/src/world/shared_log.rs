@@ -1,0 +1,365 @@
+//! Hosts whose replicas share one log. It has a disk of its own; snapshots and state machines stay on those of the groups.
+//!
+//! Read first: `raft-core/docs/shared-log-format.md`.
+//!
+//! Invariant: the log syncs its writes before it takes new tasks. A start finds every store whose creation was reported,
+//! unless its deletion has begun, and none whose deletion was reported.
+
+use std::collections::BTreeMap;
+
+use raft_core::groups::{GroupsInput, ReplicaId};
+use raft_core::wal::{
+    DiskError, RecoveryError, SharedEvent, SharedTask, SharedWal, SharedWalOptions,
+};
+use raft_core::{
+    Boot, ClusterId, Configuration, GroupId, HaltReason, Identity, Input, LogReadOutcome, NodeId,
+    ReadLog, ReadTicket, Restored, Span, Time,
+};
+
+use super::cluster::Cluster;
+use super::disk::{DiskTraits, MemoryDisk};
+use super::events::{FULL_RETRY, What};
+use super::mechanism::{World, refusing_once};
+use crate::judge::Invariant;
+use crate::machine::{Machine, place};
+use crate::trace::Happening;
+
+/// The shared log of a running host. It stands for the thread that owns it in production.
+pub(super) struct SharedLane {
+    wal: SharedWal<MemoryDisk>,
+    /// Tasks that are not written yet.
+    waiting: Vec<(ReplicaId, SharedTask)>,
+    is_syncing: bool,
+    /// Whether there is background work to do.
+    has_more: bool,
+    /// The number of the event of its next step. Other events are out of date.
+    timer: Option<u64>,
+}
+
+/// Whether a shared log has the store of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    Absent,
+    /// Its creation or its deletion is not known to be durable.
+    Changing,
+    Durable,
+}
+
+/// Numbers of events in shared logs so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SharedCounts {
+    /// Steps in which cleaning copied entries, and crashes before their sync.
+    pub(crate) copies: u64,
+    pub(crate) interrupted: u64,
+    pub(crate) deletions: u64,
+    /// Stores that a start found.
+    pub(crate) recovered: u64,
+    /// Requests to make room.
+    pub(crate) asked: u64,
+}
+
+/// Returns a disk with the empty log of a host.
+pub(super) fn new_disk(node: NodeId, traits: DiskTraits) -> MemoryDisk {
+    let mut disk = MemoryDisk::with(traits);
+    SharedWal::create(&mut disk, node, ClusterId(1))
+        .expect("a log can be created on an empty disk");
+    disk
+}
+
+/// Returns the size of a log without its spare.
+fn segment_bytes(disk: &MemoryDisk) -> u64 {
+    let names = disk.names().into_iter().filter(|it| it.ends_with(".wal"));
+    let files = names.filter_map(|name| disk.file(&name));
+    files.map(|bytes| bytes.len() as u64).sum()
+}
+
+impl SharedLane {
+    /// Whether all tasks are durable.
+    pub(super) fn is_done(&self) -> bool {
+        self.waiting.is_empty() && !self.is_syncing && !self.wal.is_full()
+    }
+
+    /// Writes the waiting tasks, and returns whether there is anything to do. The next step reports errors.
+    fn begin(&mut self) -> bool {
+        for (id, task) in self.waiting.drain(..) {
+            self.wal.push(id, task);
+        }
+        self.is_syncing = self.has_more || self.wal.has_work();
+        if self.is_syncing {
+            let _ = self.wal.write();
+        }
+        self.is_syncing
+    }
+
+    /// Does a step of background work, and marks the log as idle if it is.
+    fn maintain(&mut self, events: &mut Vec<SharedEvent>) -> Result<(), DiskError> {
+        self.has_more = self.wal.maintain(events)?;
+        if self.waiting.is_empty() && !self.has_more {
+            self.wal.rest()?;
+        }
+        Ok(())
+    }
+
+    /// Reads all entries of a store into its tail, for the checker. Returns whether none is missing.
+    fn read_back(&mut self, restored: &mut Restored) -> Result<bool, DiskError> {
+        let (base, to) = (restored.terms.base().index, restored.terms.last().index);
+        let read = ReadLog {
+            ticket: ReadTicket(0),
+            from: base.next(),
+            to,
+            bytes_max: u64::MAX,
+        };
+        let (id, mut events) = (id_of(restored.identity, restored.boot), Vec::new());
+        self.wal.push(id, SharedTask::Read(read));
+        self.wal.sync(&mut events)?;
+        if let Some(SharedEvent::Input(_, Input::LogRead { outcome, .. })) = events.pop()
+            && let LogReadOutcome::Entries(entries) = outcome
+        {
+            restored.tail = entries;
+        }
+        Ok(restored.tail.len() as u64 == to.0 - base.0)
+    }
+}
+
+const fn id_of(identity: Identity, boot: Boot) -> ReplicaId {
+    let (group, store) = (identity.group, identity.member.store);
+    ReplicaId { group, store, boot }
+}
+
+fn group_of(event: &SharedEvent) -> GroupId {
+    match event {
+        SharedEvent::Opened(restored) => restored.identity.group,
+        SharedEvent::Refused(identity) => identity.group,
+        SharedEvent::Input(id, _) | SharedEvent::MakeRoom(id) | SharedEvent::Deleted(id) => {
+            id.group
+        }
+        _ => unreachable!("the simulator does not handle this event"),
+    }
+}
+
+impl<S: Machine> World<S> {
+    /// Returns the options of the hosts' shared logs, if they have such logs.
+    pub(crate) fn shared_options(&self) -> Option<SharedWalOptions> {
+        self.setup.hosting?.log
+    }
+
+    pub(super) fn shared_lane(&mut self, node: NodeId) -> Option<&mut SharedLane> {
+        self.hosts[place(node)].as_mut()?.log.as_mut()
+    }
+
+    /// Adds a task of a node's running replica. The tasks of one that hangs never reach the log.
+    pub(super) fn push_shared(&mut self, node: NodeId, task: SharedTask) {
+        if self.process(node).is_some_and(|it| !it.is_stuck)
+            && let Some(id) = self.id(node)
+            && let Some(lane) = self.shared_lane(node)
+        {
+            lane.waiting.push((id, task));
+        }
+    }
+
+    /// Begins to create a blank store in the shared log.
+    pub(super) fn open_shared(&mut self, identity: Identity) {
+        let restored = Restored::new(identity, Configuration::default());
+        let id = id_of(identity, restored.boot);
+        self.change_shared(identity.member.node, id, SharedTask::Open(restored.into()));
+    }
+
+    /// Begins to create or to delete a store.
+    pub(super) fn change_shared(&mut self, node: NodeId, id: ReplicaId, task: SharedTask) {
+        self.server_mut(node).presence = Presence::Changing;
+        if let Some(lane) = self.shared_lane(node) {
+            lane.waiting.push((id, task));
+        }
+    }
+
+    /// Passes on an event of the log. `is_real` says whether its last sync has made everything durable.
+    fn on_shared(&mut self, at: Time, node: NodeId, event: SharedEvent, is_real: bool) {
+        match event {
+            SharedEvent::Opened(restored) => {
+                self.server_mut(node).presence = Presence::Durable;
+                self.start_replica(at, node, *restored, None)
+                    .expect("an empty disk can take snapshots");
+            }
+            SharedEvent::Refused(identity) => {
+                self.discard_store(node);
+                self.tell_host(at, node, GroupsInput::StoreRefused(identity));
+            }
+            SharedEvent::Deleted(id) => {
+                self.counts.shared.deletions += 1;
+                self.discard_store(node);
+                self.tell_host(at, node, GroupsInput::StoreDeleted(id));
+            }
+            SharedEvent::Input(id, input) if self.id(node) != Some(id) => {
+                self.tell_in_vain(at, node, GroupsInput::Replica(id, input));
+            }
+            SharedEvent::Input(_, input) => {
+                if let Input::Persisted { id, .. } = input {
+                    self.synced(node, id, is_real);
+                } else if matches!(input, Input::StorageFull | Input::StorageAvailable) {
+                    self.counts.full += u64::from(matches!(input, Input::StorageFull));
+                    self.note(|| Happening::disk(node, &input));
+                }
+                self.handle(at, node, input);
+            }
+            SharedEvent::MakeRoom(id) if self.id(node) == Some(id) => {
+                self.counts.shared.asked += 1;
+                if let Some(replica) = self.given(node) {
+                    replica.make_room(at);
+                }
+            }
+            SharedEvent::MakeRoom(_) | _ => {}
+        }
+    }
+
+    /// Checks what a start has found of this group (G2, D1), and starts its replica.
+    fn restore_shared(
+        &mut self,
+        at: Time,
+        node: NodeId,
+        found: Option<Restored>,
+    ) -> Result<(), RecoveryError> {
+        let presence = self.server(node).presence;
+        let Some(mut restored) = found else {
+            if presence == Presence::Durable {
+                let text = "recovery does not find a store that was never deleted".to_string();
+                self.report(node, Invariant::RecoversWhatWasSynced, text);
+            }
+            self.discard_store(node);
+            return Ok(());
+        };
+        if presence == Presence::Absent || self.deleted.contains(&restored.identity.member) {
+            let text = "recovery finds a store that was deleted".to_string();
+            self.report(node, Invariant::DeletedStaysDeleted, text);
+            return Ok(());
+        }
+        if let Some(lane) = self.shared_lane(node)
+            && !lane.read_back(&mut restored)?
+        {
+            let text = "recovery finds a log whose entries cannot all be read".to_string();
+            self.report(node, Invariant::RecoversWhatWasSynced, text);
+        }
+        self.counts.shared.recovered += 1;
+        self.server_mut(node).presence = Presence::Durable;
+        self.start_replica(at, node, restored, None)
+    }
+}
+
+impl<S: Machine> Cluster<S> {
+    /// Returns the disk with a node's log: the shared one, or else that of the selected group.
+    pub(crate) fn log_disk(&self, node: NodeId) -> MemoryDisk {
+        let shared = self.shared_disks.get(place(node)).cloned();
+        shared.unwrap_or_else(|| self.disk(node))
+    }
+
+    /// Recovers the shared log of a host that has just started, and starts all of its replicas.
+    pub(super) fn recover_shared(
+        &mut self,
+        node: NodeId,
+        options: SharedWalOptions,
+    ) -> Result<(), RecoveryError> {
+        let (at, disk) = (self.local(node), self.log_disk(node));
+        let recover = || SharedWal::recover(disk.clone(), options);
+        let before = segment_bytes(&disk);
+        let recovered = refusing_once(&disk, self.world.setup.disk_traits, recover);
+        self.seat_mut(node).started_bytes += segment_bytes(&disk).saturating_sub(before);
+        let (wal, stores) = recovered?;
+        if let Some(host) = &mut self.world.hosts[place(node)] {
+            host.log = Some(SharedLane {
+                wal,
+                waiting: Vec::new(),
+                is_syncing: false,
+                has_more: true,
+                timer: None,
+            });
+        }
+        let stores = stores.into_iter().map(|it| (it.identity.group, it));
+        let mut stores: BTreeMap<_, _> = stores.collect();
+        for group in self.groups() {
+            let selected = self.select(group);
+            let started = self.world.restore_shared(at, node, stores.remove(&group));
+            self.collect(node);
+            self.select(selected);
+            started?;
+        }
+        self.schedule_shared(node);
+        Ok(())
+    }
+
+    /// Writes the waiting tasks unless a sync is in progress, and schedules the next step.
+    pub(super) fn schedule_shared(&mut self, node: NodeId) {
+        let Some(lane) = self.world.shared_lane(node).filter(|it| !it.is_syncing) else {
+            return;
+        };
+        let takes = if lane.begin() {
+            let (slow, lag) = (self.seat(node).slow, self.seat(node).lag);
+            Span((1 + self.draw(self.network.sync_max)) * slow + lag.0)
+        } else if lane.wal.is_full() && lane.timer.is_none() {
+            FULL_RETRY
+        } else {
+            return;
+        };
+        let timer = self.scheduled;
+        self.schedule(self.now() + takes, What::SharedLog(node, timer));
+        if let Some(lane) = self.world.shared_lane(node) {
+            lane.timer = Some(timer);
+        }
+    }
+
+    /// Completes the sync in progress, does a step of background work, and writes the waiting tasks.
+    pub(super) fn step_shared(&mut self, node: NodeId, timer: u64) {
+        let (at, disk, mut events) = (self.local(node), self.log_disk(node), Vec::new());
+        let lane = self.world.shared_lane(node);
+        let Some(lane) = lane.filter(|it| it.timer == Some(timer)) else {
+            return;
+        };
+        (lane.timer, lane.is_syncing) = (None, false);
+        let copied = lane.wal.space().copied_bytes;
+        let synced = lane.wal.sync(&mut events);
+        let is_real = disk.is_durable(".wal");
+        let result = synced.and_then(|()| lane.maintain(&mut events));
+        let has_copied = lane.wal.space().copied_bytes > copied;
+        self.count(8, node);
+        for event in events {
+            self.in_group(group_of(&event), |it| {
+                it.world.on_shared(at, node, event, is_real);
+                it.collect(node);
+            });
+        }
+        if result.is_err() {
+            self.kill(node);
+            return self.world.halt(node, HaltReason::StorageFailed);
+        }
+        self.schedule_shared(node);
+        self.check_files(node);
+        if has_copied {
+            self.world.counts.shared.copies += 1;
+            self.interrupt_copy(node);
+        }
+    }
+
+    /// Lets a scheduled crash of a host happen now, before a copy is synced. Few crashes would meet one otherwise.
+    fn interrupt_copy(&mut self, node: NodeId) {
+        let death = self.worlds().find_map(|world| world.server(node).death);
+        if let Some(death) = death {
+            self.world.counts.dooms += 1;
+            self.world.counts.shared.interrupted += 1;
+            self.die(node, death);
+        }
+    }
+
+    /// Checks that the files stay below 1.5 times `log_bytes_max` plus three segments and those of recent starts (G3).
+    fn check_files(&mut self, node: NodeId) {
+        let Some(options) = self.world.shared_options() else {
+            return;
+        };
+        let (used, seat) = (self.log_disk(node).used(), self.seat_mut(node));
+        if used <= options.log_bytes_max + options.segment_bytes {
+            seat.started_bytes = 0;
+        }
+        let limit = options.log_bytes_max / 2 * 3 + 3 * options.segment_bytes + seat.started_bytes;
+        if used > limit {
+            let text = format!("its shared log takes {used} bytes, limit {limit}");
+            self.world.report(node, Invariant::BudgetsHold, text);
+        }
+    }
+}
