@@ -47,7 +47,13 @@ fn profile(bug: Bug) -> Profile {
 fn simulation(bug: Bug) -> Simulation<RegisterWorkload> {
     let simulation = Simulation::new(RegisterWorkload).profile(profile(bug));
     if is_of_hosts(bug) {
-        return simulation.groups(2..=30).time(Span::from_millis(20_000));
+        let simulation = simulation.groups(2..=30).time(Span::from_millis(20_000));
+        let is_shared = matches!(bug, Bug::H15 | Bug::H16 | Bug::H17 | Bug::H18);
+        return if is_shared {
+            simulation.shared_log()
+        } else {
+            simulation
+        };
     }
     simulation
 }
@@ -121,6 +127,19 @@ fn broken_by(name: &str) -> String {
     }
 }
 
+/// Returns the invariant that has to prove itself on a bug which other checks often notice first.
+fn aim_of(bug: Bug) -> Option<Invariant> {
+    let aims = [
+        // A follower gets no snapshot.
+        (Bug::H11, Invariant::G6),
+        // The log refuses to start.
+        (Bug::H16, Invariant::RecoversWhatWasSynced),
+        (Bug::H17, Invariant::RecoversWhatWasSynced),
+    ];
+    let found = aims.into_iter().find(|(known, _)| *known == bug);
+    found.map(|(_, aim)| aim)
+}
+
 fn search(bug: Bug) -> Row {
     if let Some(name) = scenario_for(bug) {
         return Row {
@@ -136,8 +155,7 @@ fn search(bug: Bug) -> Row {
     let simulation = simulation(bug);
     for first in (0..SEEDS_MAX).step_by(usize::try_from(BLOCK).unwrap()) {
         for report in block(&simulation, first) {
-            // Most runs notice a lost permit earlier, when a follower gets no snapshot. G6 has to prove itself, too.
-            let counts = |it: &Violation| bug != Bug::H11 || it.invariant == Invariant::G6;
+            let counts = |it: &Violation| aim_of(bug).is_none_or(|aim| aim == it.invariant);
             let Some(violation) = report.violation.filter(counts) else {
                 continue;
             };
@@ -249,8 +267,8 @@ switched on:
 ```
 
 - *Profile*: the class of faults in the run (`--profile`). *Scenario*: a text scenario shows the bug, because random
-  runs do not find it within minutes. The bugs H01 to H14 need hosts with many groups (`--groups --time 20s`), whose
-  scenarios are in `tests/cluster/links.rs`.
+  runs do not find it within minutes. The bugs H01 to H18 need hosts with many groups (`--groups --time 20s`), whose
+  scenarios are in `tests/cluster/links.rs`. H15 to H18 also need `--shared-log`.
 - *Caught by*: the broken invariant. I20 is a panic, because nodes also check their own state. V1 for a scenario: no
   leader was elected. *Missed*: not caught in 4,000 runs.
 - *Seed* and *events*: the first run that caught the bug when it was searched for, and the number of events until
