@@ -17,7 +17,7 @@ use crate::runtime::hosted::{Directory, Done, Replicas, Step};
 use crate::runtime::main_loop::io::Io;
 use crate::server::client::Client;
 use crate::server::client::pending::Pending;
-use crate::server::feed::Feed;
+use crate::server::feed::{Feed, Feeds};
 use crate::server::ports::Counts;
 use crate::server::start::ServerHandle;
 use crate::types::error::ClientError;
@@ -31,6 +31,7 @@ pub(crate) struct HostHandle<S: StateMachine> {
     directory: Directory,
     /// Counters of the ports for clients in other processes.
     pub(crate) counts: Arc<Counts>,
+    feeds: Arc<Feeds>,
 }
 
 impl<S: StateMachine> Clone for HostHandle<S> {
@@ -39,6 +40,7 @@ impl<S: StateMachine> Clone for HostHandle<S> {
             steps: self.steps.clone(),
             calls: self.calls.clone(),
             directory: Arc::clone(&self.directory),
+            feeds: Arc::clone(&self.feeds),
             counts: Arc::clone(&self.counts),
         }
     }
@@ -51,6 +53,7 @@ impl<S: Hosted> HostHandle<S> {
             calls: replicas.calls.0.clone(),
             directory: Arc::clone(&replicas.directory),
             counts: Arc::default(),
+            feeds: Arc::default(),
         }
     }
 
@@ -67,7 +70,7 @@ impl<S: Hosted> HostHandle<S> {
             .ok_or(HostError::NoReplica(group))?;
         let feed = listed
             .shared
-            .get_or_insert_with(|| Arc::new(Feed::default()));
+            .get_or_insert_with(|| Arc::new(Feed::among(&self.feeds)));
         let (outlet, to) = (self.calls.clone(), listed.id);
         Ok(Client::new(ServerHandle {
             calls: CallOutlet { outlet, to },

@@ -1,16 +1,17 @@
-//! A copy of a node's events and members, from which all subscribers of a server read.
+//! A copy of a node's events and members, from which all subscribers of a replica read.
 //!
-//! The thread `raft-events` starts with the first subscription. It updates the copy, and wakes the subscribers.
+//! The thread `raft-events` updates the copies that have subscribers, and wakes these. It runs while there are any, and a host
+//! has one for all its replicas.
 //!
 //! Invariant: the node never waits for this lock, and subscribers have only a position here, no queue.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
-use crossbeam_channel::{RecvTimeoutError, bounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use raft_core::replica::{Batch, EventLog, Filter, MachineFailure, Position, WatchRefusal};
 use raft_core::{Span, Time};
 use tracing::error;
@@ -24,12 +25,24 @@ use crate::types::roster::Roster;
 
 /// The size of a batch for a subscriber.
 const BATCH_BYTES: usize = 1 << 20;
-/// The interval at which the age of the copy is checked while the node sends no update.
+/// The interval at which the age of the copies is checked.
 const CHECK: Duration = Duration::from_millis(250);
 
 /// The copy, shared by a server and its clients. No code of the program runs under the lock.
 #[derive(Default)]
-pub(crate) struct Feed(Mutex<State>);
+pub(crate) struct Feed(Mutex<State>, Arc<Feeds>);
+
+/// The thread that some feeds share. It ends when none of them has its sender.
+#[derive(Default)]
+pub(crate) struct Feeds(Mutex<Weak<Sender<Note>>>);
+
+/// A message to the thread, about the feed with a key.
+enum Note {
+    /// Follow the feed. The function asks its node for the next update.
+    Follow(usize, Arc<Feed>, Box<dyn Fn() + Send>),
+    /// The update; `None` if the node has stopped.
+    Answered(usize, Option<Update>),
+}
 
 #[derive(Default)]
 pub(crate) struct State {
@@ -41,7 +54,13 @@ pub(crate) struct State {
     pub(crate) has_stopped: bool,
     /// The subscribers to wake at the next change.
     wakers: BTreeMap<u64, Waker>,
+    /// The number of subscriptions so far, and of those that remain.
     subscriptions: u64,
+    subscribers: usize,
+    /// Whether the thread has the feed, or had it until the node stopped.
+    is_followed: bool,
+    /// Whether the copy was not followed for some time since its last update.
+    is_outdated: bool,
 }
 
 impl State {
@@ -52,7 +71,8 @@ impl State {
     }
 
     fn log(&self) -> Result<&EventLog, WatchRefusal> {
-        let log = self.log.as_ref().ok_or(WatchRefusal::CutOff)?;
+        let log = self.log.as_ref().filter(|_| !self.is_outdated);
+        let log = log.ok_or(WatchRefusal::CutOff)?;
         log.as_ref().map_err(|refusal| *refusal)
     }
 
@@ -65,15 +85,19 @@ impl State {
             self.log = Some(update.events.map(|(start, batch)| {
                 let mut log = log.unwrap_or(EventLog::new(start));
                 log.forget(start);
-                log.extend(batch.events, batch.end);
+                // A node that was not asked for some time may begin again with its first event.
+                let known = log.latest();
+                let new = batch.events.into_iter().filter(|it| it.position > known);
+                log.extend(new, batch.end);
                 log
             }));
             roster.cluster = update.cluster;
             roster.members = update.members.unwrap_or(roster.members);
-            self.current_until = update.current_until;
+            (self.current_until, self.is_outdated) = (update.current_until, false);
             self.request_timeout = Some(update.request_timeout);
         }
-        roster.is_current = clock::now() < self.current_until && !self.has_stopped;
+        roster.is_current =
+            clock::now() < self.current_until && !self.has_stopped && !self.is_outdated;
         let is_new = roster != *self.roster;
         if is_new {
             self.roster = Arc::new(roster);
@@ -84,39 +108,83 @@ impl State {
     }
 }
 
+impl Feeds {
+    /// Returns the sender to the thread, and starts that if necessary.
+    fn thread(&self) -> io::Result<Arc<Sender<Note>>> {
+        let mut running = lock(&self.0);
+        if let Some(sender) = running.upgrade() {
+            return Ok(sender);
+        }
+        let (sender, notes) = unbounded();
+        spawn("raft-events", move || Self::run(&notes))?;
+        let sender = Arc::new(sender);
+        *running = Arc::downgrade(&sender);
+        Ok(sender)
+    }
+
+    /// Keeps one request for an update under way for each feed.
+    fn run(notes: &Receiver<Note>) {
+        let (mut followed, mut check_at) = (BTreeMap::new(), clock::after(CHECK));
+        loop {
+            match notes.recv_timeout(clock::until(check_at)) {
+                Ok(Note::Follow(key, feed, ask)) => {
+                    ask();
+                    followed.insert(key, (feed, ask));
+                }
+                Ok(Note::Answered(key, update)) => match followed[&key].0.take(update) {
+                    true => followed[&key].1(),
+                    false => drop(followed.remove(&key)),
+                },
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            if check_at <= clock::now() {
+                followed.values().for_each(|(feed, _)| feed.update(None));
+                check_at = clock::after(CHECK);
+            }
+        }
+    }
+}
+
 impl Feed {
-    /// Adds a subscriber. The first one starts the thread, which gets its updates through `ask`.
+    /// Creates a feed that shares its thread with others.
+    pub(crate) fn among(feeds: &Arc<Feeds>) -> Self {
+        Self(Mutex::default(), Arc::clone(feeds))
+    }
+
+    /// Adds a subscriber. While there are any, the thread gets updates through `ask`.
     pub(crate) fn subscribe(
         self: &Arc<Self>,
         ask: impl Fn(Completion<Update>) + Send + 'static,
     ) -> io::Result<Subscription> {
         let mut state = lock(&self.0);
-        if state.subscriptions == 0 {
-            let feed = Arc::clone(self);
-            spawn("raft-events", move || feed.run(ask))?;
+        if !state.is_followed {
+            let (thread, key) = (self.1.thread()?, Arc::as_ptr(self).addr());
+            let sender = Arc::clone(&thread);
+            let ask = move || {
+                let sender = Arc::clone(&sender);
+                let answer = move |update| drop(sender.send(Note::Answered(key, update)));
+                ask(Completion::call(move |update| answer(update.ok())));
+            };
+            let _ = thread.send(Note::Follow(key, Arc::clone(self), Box::new(ask)));
+            state.is_followed = true;
         }
         state.subscriptions += 1;
+        state.subscribers += 1;
         Ok(Subscription(Arc::clone(self), state.subscriptions))
     }
 
-    /// Follows the node until it has stopped.
-    fn run(&self, ask: impl Fn(Completion<Update>)) {
-        loop {
-            let (answer, answered) = bounded(1);
-            ask(Completion::call(move |update| drop(answer.send(update))));
-            let update = loop {
-                match answered.recv_timeout(CHECK) {
-                    Ok(update) => break update.ok(),
-                    Err(RecvTimeoutError::Timeout) => self.update(None),
-                    Err(RecvTimeoutError::Disconnected) => break None,
-                }
-            };
-            if update.is_none() {
-                lock(&self.0).has_stopped = true;
-                return self.update(None);
-            }
-            self.update(update);
+    /// Takes the answer of the node, which has none if it has stopped. Returns whether to ask again.
+    fn take(&self, update: Option<Update>) -> bool {
+        let has_stopped = update.is_none();
+        lock(&self.0).has_stopped = has_stopped;
+        self.update(update);
+        let mut state = lock(&self.0);
+        if state.subscribers == 0 && !has_stopped {
+            (state.is_followed, state.is_outdated) = (false, true);
+            state.update(None);
         }
+        state.is_followed && !has_stopped
     }
 
     fn update(&self, update: Option<Update>) {
@@ -152,6 +220,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
+        self.state().subscribers -= 1;
         let _former = self.state().wakers.remove(&self.1);
     }
 }
