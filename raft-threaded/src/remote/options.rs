@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use raft_core::GroupId;
+
 use crate::net::password::Password;
 use crate::types::address::parse_address;
 
@@ -152,8 +154,13 @@ pub struct RemoteOptions {
     /// The addresses of the client ports, preferably all. Any server accepts any request; the client stays with one
     /// until it fails.
     pub nodes: Vec<String>,
+    /// The group to use, if the addresses are those of hosts. The client then knows only the hosts in `nodes`, so name all
+    /// to which a replica may move. A host refuses a client without a group, and a server refuses one with a group.
+    ///
+    /// Default: none.
+    pub group: Option<GroupId>,
     /// Whether the client learns the addresses of all members, and of new ones, once it has connected. It then keeps a
-    /// connection even while it is idle, and survives the replacement of all servers in `nodes`.
+    /// connection even while it is idle, and survives the replacement of all servers in `nodes`. It has no effect with a `group`.
     ///
     /// Default: true.
     pub follows_members: bool,
@@ -184,6 +191,7 @@ impl RemoteOptions {
     pub fn new<A: Into<String>>(nodes: impl IntoIterator<Item = A>) -> Self {
         Self {
             nodes: nodes.into_iter().map(Into::into).collect(),
+            group: None,
             follows_members: true,
             password: None,
             #[cfg(feature = "tls")]
@@ -197,6 +205,8 @@ impl RemoteOptions {
     /// Returns why no request can succeed with these options, if so. Limits the patience to what timers accept.
     pub(super) fn check(&mut self) -> Result<(), String> {
         self.patience = self.patience.min(Duration::from_secs(365 * 86_400));
+        // Hosts do not advertise their ports.
+        self.follows_members &= self.group.is_none();
         if self.nodes.is_empty() {
             return Err("there is no server to ask".to_string());
         }

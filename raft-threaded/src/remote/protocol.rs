@@ -1,12 +1,12 @@
-//! The messages between a [`RemoteClient`](super::RemoteClient) and the client port of a server: format "client 1.2".
+//! The messages between a [`RemoteClient`](super::RemoteClient) and the client port of a server or host: format "client 1.3".
 //!
 //! Both directions are streams of frames: the length of the body and its CRC-32 (`u32` each), then the body. All
 //! numbers are little-endian.
 //!
 //! | body | fields |
 //! | --- | --- |
-//! | hello, the client's first | magic `raft-cli`, major and minor version (`u16` each), length of the password (`u16`), password |
-//! | welcome, the server's first | magic, major and minor version, 0, longest request (`u64`), most requests without an answer (`u32`); since 1.2 the node's id and its roster, as a value of [`super::calls`] |
+//! | hello, the client's first | magic `raft-cli`, major and minor version (`u16` each), length of the password (`u16`), password; since 1.3 the group |
+//! | welcome, the server's first | magic, major and minor version, 0, longest request (`u64`), most requests without an answer (`u32`); since 1.2 the node's id and its roster, as a value of [`super::calls`]; since 1.3 the group |
 //! | refusal, instead of it or before the end | magic, major and minor version, code of the failure (`u8`), text in UTF-8 |
 //! | request | id (`u64`), kind (`u8`), fields |
 //! | answer, in any order | id of the request, kind (`u8`), fields |
@@ -25,6 +25,9 @@
 //! | new session | 1 | term and index (`u64` each) |
 //! | failure | 2 to 7, see [`failure`] | text in UTF-8 |
 //!
+//! The group is an optional value of [`super::calls`]. Only a host and its clients send it; all other messages keep the minor version 2.
+//! A client sends no request unless the welcome repeats its group, which that of an older server does not.
+//!
 //! Another major version is refused. In a later minor version, a hello or welcome may be longer, and there may be more
 //! kinds of requests and answers. A server uses only the answers of the client's minor version.
 //! An older server ignores the rest of a longer hello, and refuses a request of an unknown kind without ending the
@@ -35,7 +38,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use raft_core::replica::{Sequence, Serial, SessionId};
-use raft_core::{Consistency, EntryId, Index, NodeId, Term};
+use raft_core::{Consistency, EntryId, GroupId, Index, NodeId, Term};
 
 use crate::net::client_memory::Excess;
 use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, take_frame};
@@ -46,10 +49,10 @@ use crate::types::roster::Roster;
 
 const MAGIC: [u8; 8] = *b"raft-cli";
 /// The major and the minor version of the format.
-pub(super) const VERSION: (u16, u16) = (1, 2);
+pub(super) const VERSION: (u16, u16) = (1, 3);
 
-/// The longest hello or welcome: a hello with the longest password.
-pub(super) const HELLO_BYTES_MAX: u64 = 14 + u16::MAX as u64;
+/// The longest hello or welcome: a hello with the longest password and a group.
+pub(super) const HELLO_BYTES_MAX: u64 = 24 + u16::MAX as u64;
 /// The length of a request besides its command or query.
 pub(super) const REQUEST_HEADER_BYTES: u64 = 41;
 /// The longest answer.
@@ -61,6 +64,7 @@ pub(super) struct Hello {
     /// The client's minor version.
     pub(super) minor: u16,
     pub(super) password: Bytes,
+    pub(super) group: Option<GroupId>,
 }
 
 /// The first message of a server.
@@ -77,8 +81,8 @@ pub(super) struct Terms {
     pub(super) request_bytes_max: u64,
     /// The number of requests that may be without an answer, besides polls.
     pub(super) requests_max: u32,
-    /// The node and its members; `None` for a server before 1.2, which knows no calls.
-    pub(super) member: Option<(NodeId, Roster)>,
+    /// The node, its members and, at a host, their group; `None` for a server before 1.2, which knows no calls.
+    pub(super) member: Option<(NodeId, Roster, Option<GroupId>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,6 +122,14 @@ pub(super) enum Refusal {
     WrongPassword,
     #[error("a password is required")]
     NoPassword,
+    #[error("this port belongs to a host of many groups: name one in `RemoteOptions::group`")]
+    NoGroup,
+    #[error("this port belongs to a server, which has no groups: unset `RemoteOptions::group`")]
+    NoHost,
+    #[error("{0}")]
+    NoReplica(String),
+    #[error("the group's replica on this host was deleted, or has halted")]
+    Stopped,
     #[error("the server is full: its limit for clients is {0}")]
     Full(usize),
     #[error("{0}")]
@@ -143,7 +155,11 @@ impl Refusal {
             | Self::Tls(_)
             | Self::Version(_)
             | Self::WrongPassword
-            | Self::NoPassword => Failure::NotHere,
+            | Self::NoPassword
+            | Self::NoGroup
+            | Self::NoHost
+            | Self::NoReplica(_)
+            | Self::Stopped => Failure::NotHere,
         };
         frame(|out| Welcome::Refused(failure, sentence).put(out))
     }
@@ -196,10 +212,11 @@ pub(super) fn put_frame(out: &mut BytesMut, put: impl FnOnce(&mut BytesMut)) {
     header[4..].copy_from_slice(&crc32fast::hash(body).to_le_bytes());
 }
 
-fn put_prefix(out: &mut BytesMut) {
+/// Appends the magic and the version of a message with or without a group.
+fn put_prefix(group: Option<GroupId>, out: &mut BytesMut) {
     out.put_slice(&MAGIC);
     out.put_u16_le(VERSION.0);
-    out.put_u16_le(VERSION.1);
+    out.put_u16_le(group.map_or(CALLS_MINOR, |_| VERSION.1));
 }
 
 /// Removes the magic and the version, and returns the minor version.
@@ -255,18 +272,22 @@ const fn failure(code: u8) -> Result<Failure, Refusal> {
 }
 
 impl Hello {
-    /// Returns the hello of a client of this version.
+    /// Returns the hello of a client without a group.
     pub(super) const fn new(password: Bytes) -> Self {
-        let minor = VERSION.1;
-        Self { minor, password }
+        Self {
+            minor: CALLS_MINOR,
+            password,
+            group: None,
+        }
     }
 
     pub(super) fn put(&self, out: &mut BytesMut) {
-        put_prefix(out);
+        put_prefix(self.group, out);
         // A longer password than fits is refused by the server.
         let password = &self.password[..self.password.len().min(u16::MAX.into())];
         out.put_u16_le(u16::try_from(password.len()).unwrap_or(u16::MAX));
         out.put_slice(password);
+        out.extend(self.group.map(|_| calls::encode(&self.group, &[])));
     }
 
     pub(super) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
@@ -275,8 +296,11 @@ impl Hello {
         if body.len() < length {
             return Err(Refusal::Malformed);
         }
-        let password = body.split_to(length);
-        Ok(Self { minor, password })
+        Ok(Self {
+            minor,
+            password: body.split_to(length),
+            group: calls::take(&mut body).flatten(),
+        })
     }
 }
 
@@ -287,17 +311,19 @@ impl Welcome {
     }
 
     pub(super) fn put(&self, out: &mut BytesMut) {
-        put_prefix(out);
         match self {
             Self::Accepted(terms) => {
+                put_prefix(terms.member.as_ref().and_then(|(.., group)| *group), out);
                 out.put_u8(0);
                 out.put_u64_le(terms.request_bytes_max);
                 out.put_u32_le(terms.requests_max);
-                if let Some(member) = &terms.member {
-                    out.put_slice(&calls::encode(member, &[]));
+                if let Some((node, roster, group)) = &terms.member {
+                    out.put_slice(&calls::encode(&(node, roster), &[]));
+                    out.extend(group.map(|_| calls::encode(group, &[])));
                 }
             }
             Self::Refused(failure, why) => {
+                put_prefix(None, out);
                 out.put_u8(code(*failure));
                 out.put_slice(why.as_bytes());
             }
@@ -310,7 +336,9 @@ impl Welcome {
             0 => Ok(Self::Accepted(Terms {
                 request_bytes_max: body.try_get_u64_le()?,
                 requests_max: body.try_get_u32_le()?,
-                member: calls::take(&mut body).filter(|_| minor >= CALLS_MINOR),
+                member: calls::take(&mut body)
+                    .filter(|_| minor >= CALLS_MINOR)
+                    .map(|(node, roster)| (node, roster, calls::take(&mut body).flatten())),
             })),
             code => Ok(Self::Refused(failure(code)?, text(&body))),
         }

@@ -6,6 +6,7 @@ mod embedded;
 mod failures;
 mod following;
 mod futures;
+mod host_remote;
 mod hosts;
 mod leadership;
 mod ledgers;

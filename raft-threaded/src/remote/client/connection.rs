@@ -19,7 +19,7 @@ use crate::net::stream::Stream;
 use crate::remote::framed::Framed;
 use crate::remote::options::RemoteOptions;
 use crate::remote::protocol::{
-    ANSWER_BYTES_MAX, Answer, HELLO_BYTES_MAX, Hello, Terms, Welcome, frame,
+    ANSWER_BYTES_MAX, Answer, HELLO_BYTES_MAX, Hello, Refusal, Terms, Welcome, frame,
 };
 use crate::types::retry::Failure;
 
@@ -163,11 +163,18 @@ pub(crate) fn connect(address: &str, options: &RemoteOptions) -> Result<Accepted
     #[cfg(not(feature = "tls"))]
     let ca = None;
     let mut stream = dial(address, ca, within)?;
-    let hello = Hello::new((options.password.as_ref()).map_or_else(Bytes::new, Password::first));
+    let mut hello =
+        Hello::new((options.password.as_ref()).map_or_else(Bytes::new, Password::first));
+    hello.group = options.group;
     let frame = frame(|out| hello.put(out));
     stream.write_all(&frame)?;
     stream.flush()?;
     let terms = welcome(&mut stream)?;
+    // An older server ignores the group, and would apply the commands to its own state.
+    if terms.member.as_ref().and_then(|(.., group)| *group) != options.group {
+        let why = Refusal::NoHost.to_string();
+        return Err(Failed(Failure::NotHere, Cause::Refusal(why)));
+    }
     Ok(Accepted { stream, terms })
 }
 

@@ -4,9 +4,11 @@ use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
+use mio::Token;
 use raft_core::replica::{MachineFailure, StateMachine};
 use raft_core::{Bytes, Time};
 
+use super::event_loop::SERVER;
 use super::orders;
 use crate::base::clock::span;
 use crate::net::client_memory::{Budget, FAREWELL, Use};
@@ -30,6 +32,8 @@ pub(super) struct Connection {
     intake: Intake,
     pub(crate) from: SocketAddr,
     pub(crate) stage: Stage,
+    /// The key of the replica that gets the requests. It never changes for a client.
+    pub(super) target: Token,
     /// When anything was last received or sent.
     active: Time,
     /// The requests without an answer, and their size.
@@ -86,6 +90,7 @@ impl Connection {
             intake: Intake::new(BytesMut::new(), options.request_bytes_max),
             from,
             stage: Stage::Stranger { since: now },
+            target: SERVER,
             active: now,
             waiting: 0,
             waiting_bytes: 0,

@@ -1,4 +1,4 @@
-//! The client port of a server: a thread with its own sockets, on top of the in-process [`AsyncClient`].
+//! The client port of a server or host: a thread with its own sockets, on top of the in-process [`AsyncClient`].
 //!
 //! Invariant: the thread that drives the server only passes results on; encoding and sockets cost it no time.
 
@@ -13,7 +13,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
 use raft_core::replica::{MachineFailure, StateMachine};
-use raft_core::{NodeId, Span, Time};
+use raft_core::{GroupId, NodeId, Span, Time};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::{error, warn};
@@ -23,6 +23,8 @@ use super::polls::Polls;
 use crate::base::clock;
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
+use crate::base::threads::spawn;
+use crate::host::handle::HostHandle;
 use crate::net::client_memory::Budget;
 use crate::net::listener::{accept, listen};
 use crate::net::socket_options::prepare_client;
@@ -31,13 +33,15 @@ use crate::remote::framed::Framed;
 use crate::remote::options::ClientPort;
 use crate::remote::protocol::{Hello, Received, Refusal, Terms, Welcome, put_frame};
 use crate::server::client::futures::AsyncClient;
-use crate::server::ports::Counts;
+use crate::server::ports::{Counts, Open, Ports};
 use crate::types::error::{ClientError, StartError};
 use crate::types::roster::Roster;
 
 const WAKER: Token = Token(0);
 const LISTENER: Token = Token(1);
 const FIRST_CONNECTION: usize = 2;
+/// The key of a server's replica among the targets.
+pub(super) const SERVER: Token = Token(0);
 
 /// The number of messages that are taken from a connection before others get their turn.
 const TURN_MESSAGES: usize = 256;
@@ -58,11 +62,24 @@ const WELCOME_MEMBERS_MAX: usize = 60;
 /// The result of a request for the thread of the port, after its connection, its id and its size.
 pub(super) type Done<R> = (Token, u64, usize, Result<Outcome<R>, ClientError>);
 
+/// The owner of a port.
+pub(super) enum Owner<S: StateMachine> {
+    Server(AsyncClient<S>),
+    Host(HostHandle<S>),
+}
+
+/// A replica that gets requests.
+pub(super) struct Target<S: StateMachine> {
+    pub(super) client: AsyncClient<S>,
+    pub(super) polls: Polls,
+}
+
 pub(super) struct Port<S: StateMachine> {
     pub(super) options: ClientPort,
-    pub(super) client: AsyncClient<S>,
+    owner: Owner<S>,
     pub(super) node: NodeId,
-    pub(super) polls: Polls,
+    /// The replica of a server, or those of a host by the token of each connection.
+    pub(super) targets: BTreeMap<Token, Target<S>>,
     security: Security,
     poll: Poll,
     listener: TcpListener,
@@ -83,8 +100,8 @@ pub(super) struct Port<S: StateMachine> {
     has_freed: bool,
     /// The use and the limit of memory in the counters.
     published: [u64; 2],
-    /// Whether the server has to be woken for requests.
-    pub(super) has_passed_on: bool,
+    /// A client whose server has to be woken for requests. One wake-up serves all replicas of a host.
+    pub(super) to_wake: Option<AsyncClient<S>>,
     /// No connection ends on its own before this time.
     look_at: Time,
     /// Whether the state machine has encoded any reply; `None` before the first one.
@@ -97,16 +114,21 @@ pub(super) struct Port<S: StateMachine> {
 
 impl<S> Port<S>
 where
-    S: StateMachine<Command: Send, Reply: Send> + 'static,
+    S: StateMachine<Command: Send, Reply: Send> + Send + 'static,
     S::Query: Serialize + DeserializeOwned + Send,
 {
-    /// Opens and advertises a port, and returns it with its address.
-    pub(super) fn open(
+    /// Opens a port, starts its thread, and returns its address. The port closes with `ports`.
+    pub(super) fn start(
         mut options: ClientPort,
         node: NodeId,
-        client: AsyncClient<S>,
-        security: Security,
-    ) -> Result<(Self, SocketAddr), StartError> {
+        owner: Owner<S>,
+        counts: Arc<Counts>,
+        ports: &Ports,
+    ) -> Result<SocketAddr, StartError> {
+        if options.password.is_some() || options.admin_password.is_some() {
+            ports.warn_of_open_peer_port();
+        }
+        counts.exist.store(true, Ordering::Relaxed);
         let invalid = |why| io::Error::new(ErrorKind::InvalidInput, why);
         let checked = options.check().map_err(invalid);
         checked.map_err(StartError::system("cannot open the client port"))?;
@@ -126,15 +148,20 @@ where
         let memory = memory.max(request_bytes_max.saturating_add(SPARE_BYTES));
         let (to_results, results) = unbounded();
         let address = listener.local_addr().map_err(system)?;
-        let subscription = client.subscribe().map_err(system)?;
-        client.advertise(options.advertised(address));
+        let mut targets = BTreeMap::new();
+        if let Owner::Server(client) = &owner {
+            let polls = Polls::new(client.subscribe().map_err(system)?, &wakeup);
+            client.advertise(options.advertised(address));
+            let client = client.clone();
+            targets.insert(SERVER, Target { client, polls });
+        }
         let port = Self {
             options,
-            counts: client.counts(),
-            client,
+            counts,
+            owner,
             node,
-            polls: Polls::new(subscription, &wakeup),
-            security,
+            targets,
+            security: ports.security.clone(),
             poll,
             listener,
             accept_at: Some(Time(0)),
@@ -148,18 +175,27 @@ where
             without_memory: BTreeSet::new(),
             has_freed: false,
             published: [0; 2],
-            has_passed_on: false,
+            to_wake: None,
             look_at: Time(u64::MAX),
             encodes: None,
             refusals: LogLimit::default(),
             scratch: vec![0; SCRATCH_BYTES],
             now: clock::now(),
         };
-        Ok((port, address))
+        let system = StartError::system("cannot start the thread of the client port");
+        let stopping = Arc::new(AtomicBool::new(false));
+        let (wakeup, flag) = (Arc::clone(&port.wakeup), Arc::clone(&stopping));
+        let thread = spawn("raft-clients", move || port.run(&flag)).map_err(system)?;
+        ports.add(Open {
+            stopping,
+            wakeup,
+            thread,
+        });
+        Ok(address)
     }
 
     /// Serves clients until `stopping` is set, which happens after the server has completed all requests.
-    pub(super) fn run(mut self, stopping: &AtomicBool) {
+    fn run(mut self, stopping: &AtomicBool) {
         let mut events = Events::with_capacity(1_024);
         loop {
             self.wakeup.clear();
@@ -177,12 +213,16 @@ where
                 error!("cannot drop the reply to a remote client: {panic}");
             }
             self.accept();
-            self.answer_polls();
+            let targets = self.targets.iter();
+            let due = targets.filter(|(_, it)| it.polls.is_due(self.now));
+            for key in due.map(|(key, _)| *key).collect::<Vec<_>>() {
+                self.answer_polls(key);
+            }
             for token in core::mem::take(&mut self.ready) {
                 self.serve(token);
             }
-            if core::mem::take(&mut self.has_passed_on) {
-                self.client.notify();
+            if let Some(client) = self.to_wake.take() {
+                client.notify();
             }
             self.end_overdue();
             if is_last {
@@ -191,8 +231,8 @@ where
             self.end_excessive();
             if core::mem::take(&mut self.has_freed) {
                 self.ready.append(&mut self.without_memory);
-                if self.polls.lacks_room {
-                    self.polls.look_at = Some(Time(0));
+                for target in self.targets.values_mut().filter(|it| it.polls.lacks_room) {
+                    target.polls.look_at = Some(Time(0));
                 }
             }
             self.counts
@@ -206,14 +246,16 @@ where
     }
 
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
+        let polls = || self.targets.values().map(|target| &target.polls);
         let dues = [
             Some(self.look_at),
             self.accept_at,
             self.budget.next_check(),
-            self.polls.look_at,
+            polls().filter_map(|it| it.look_at).min(),
         ];
         let due = dues.into_iter().flatten().min().unwrap_or(self.look_at);
-        let has_work = !self.ready.is_empty() || !self.polls.fresh.is_empty() || due <= self.now;
+        let has_work =
+            !self.ready.is_empty() || polls().any(|it| it.is_due(self.now)) || due <= self.now;
         let timeout = if has_work || !self.wakeup.sleep() {
             Some(Duration::ZERO)
         } else if due == Time(u64::MAX) {
@@ -252,7 +294,10 @@ where
         let stream = Framed::new(stream, self.poll.registry(), token)?;
         self.next_token += 1;
         self.make_room();
-        let connection = Connection::new(stream, from, &self.options, self.now);
+        let mut connection = Connection::new(stream, from, &self.options, self.now);
+        if let Owner::Host(_) = self.owner {
+            connection.target = token;
+        }
         let ends_at = connection.ends_at(&self.options, self.now);
         self.look_at = self.look_at.min(ends_at);
         self.connections.insert(token, connection);
@@ -329,7 +374,7 @@ where
         }
     }
 
-    fn admit(&self, connection: &mut Connection, hello: &Hello) -> Result<(), Refusal> {
+    fn admit(&mut self, connection: &mut Connection, hello: &Hello) -> Result<(), Refusal> {
         let is_admin = self.options.is_admin(&hello.password);
         connection.admin_password = is_admin.then(|| hello.password.clone());
         if let Some(password) = &self.options.password
@@ -346,18 +391,49 @@ where
         if self.connections.values().filter(is_client).count() >= self.options.clients_max {
             return Err(Refusal::Full(self.options.clients_max));
         }
+        self.bind(connection.target, hello.group)?;
         connection.stage = Stage::Client;
         self.counts.connected();
-        let mut roster = Roster::clone(&self.polls.roster);
+        let mut roster = Roster::clone(&self.targets[&connection.target].polls.roster);
         roster.members.truncate(WELCOME_MEMBERS_MAX);
         let terms = Terms {
-            member: Some((self.node, roster)),
+            member: Some((self.node, roster, hello.group)),
             request_bytes_max: self.options.request_bytes_max,
             requests_max: self.options.requests_max,
         };
         let welcome = Welcome::Accepted(terms);
         put_frame(&mut connection.stream.output, |out| welcome.put(out));
         Ok(())
+    }
+
+    /// Finds the replica for a new client, and keeps it under this key.
+    fn bind(&mut self, key: Token, group: Option<GroupId>) -> Result<(), Refusal> {
+        let client = match (&self.owner, group) {
+            (Owner::Server(_), None) => return Ok(()),
+            (Owner::Server(_), Some(_)) => return Err(Refusal::NoHost),
+            (Owner::Host(_), None) => return Err(Refusal::NoGroup),
+            (Owner::Host(host), Some(group)) => host.client(group),
+        };
+        let refusal = |error: &dyn ToString| Refusal::NoReplica(error.to_string());
+        let client = client.map_err(|error| refusal(&error))?.to_async();
+        let subscription = client.subscribe().map_err(|error| refusal(&error))?;
+        if subscription.state().has_stopped {
+            return Err(Refusal::Stopped);
+        }
+        let polls = Polls::new(subscription, &self.wakeup);
+        self.targets.insert(key, Target { client, polls });
+        Ok(())
+    }
+
+    /// Ends the connection of a client with a reason.
+    fn dismiss(&mut self, token: Token, refusal: &Refusal) {
+        if let Some(mut connection) = self.connections.remove(&token) {
+            if connection.stage == Stage::Client {
+                self.refuse(&mut connection, refusal);
+            }
+            self.connections.insert(token, connection);
+            self.ready.insert(token);
+        }
     }
 
     fn refuse(&mut self, connection: &mut Connection, refusal: &Refusal) {
@@ -380,7 +456,8 @@ where
             if let Some(connection) = self.connections.get_mut(&token) {
                 connection.answered(bytes);
                 if connection.stage == Stage::Client {
-                    let answer = answer::<S>(result, &mut self.encodes, &self.polls.roster);
+                    let roster = &self.targets[&connection.target].polls.roster;
+                    let answer = answer::<S>(result, &mut self.encodes, roster);
                     connection.answer(id, &answer);
                 }
                 self.ready.insert(token);
@@ -388,16 +465,19 @@ where
         }
     }
 
-    /// Answers the polls that have news, as far as there is memory.
-    fn answer_polls(&mut self) {
-        for mut poll in self.polls.take_due(self.now) {
+    /// Answers the polls for a replica that have news, as far as there is memory.
+    fn answer_polls(&mut self, key: Token) {
+        let Some(Target { polls, .. }) = self.targets.get_mut(&key) else {
+            return;
+        };
+        for mut poll in polls.take_due(self.now) {
             let Some(connection) = self.connections.get_mut(&poll.token) else {
                 continue;
             };
             let has_room =
                 connection.stream.output.len() < EVENT_OUTPUT_BYTES && self.budget.share() > 0;
-            let Some(answer) = self.polls.answer(&mut poll, has_room, self.now) else {
-                self.polls.park(poll);
+            let Some(answer) = polls.answer(&mut poll, has_room, self.now) else {
+                polls.park(poll);
                 continue;
             };
             connection.poll_bytes -= poll.bytes();
@@ -407,12 +487,19 @@ where
             self.has_freed |= connection.count(&mut self.budget, self.now);
             self.ready.insert(poll.token);
         }
+        // The client of a host connects again: to another host, or to a later replica here.
+        if key != SERVER && polls.subscription.state().has_stopped {
+            self.dismiss(key, &Refusal::Stopped);
+        }
     }
 
     fn end(&mut self, token: Token) {
         if let Some(mut connection) = self.connections.remove(&token) {
-            if connection.poll_bytes > 0 {
-                self.polls.parked.retain(|poll| poll.token != token);
+            self.targets.remove(&token);
+            if connection.poll_bytes > 0
+                && let Some(target) = self.targets.get_mut(&SERVER)
+            {
+                target.polls.parked.retain(|poll| poll.token != token);
             }
             connection.stream.close(self.poll.registry());
             self.budget.release(connection.counted);
@@ -437,11 +524,7 @@ where
         let uses = clients.map(|(token, connection)| (*token, connection.usage(self.now)));
         let uses: Vec<_> = uses.collect();
         for (token, excess) in self.budget.over(self.now, &uses) {
-            if let Some(mut connection) = self.connections.remove(&token) {
-                self.refuse(&mut connection, &excess.into());
-                self.connections.insert(token, connection);
-                self.ready.insert(token);
-            }
+            self.dismiss(token, &excess.into());
         }
         // The next check follows if one of them still does not read, or still has no memory.
         let unread = uses.iter().filter(|(_, used)| used.unread.is_some());

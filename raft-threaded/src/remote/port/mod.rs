@@ -1,4 +1,4 @@
-//! The port that serves clients in other processes: [`Server::serve_clients`] starts its [`event_loop`].
+//! The port that serves clients in other processes: `serve_clients` of a [`Server`] or [`Host`] starts its [`event_loop`].
 
 mod connection;
 mod event_loop;
@@ -8,17 +8,15 @@ mod requests;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_core::replica::StateMachine;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::event_loop::Port;
+use self::event_loop::{Owner, Port};
 use super::options::ClientPort;
-use crate::base::threads::spawn;
+use crate::host::Host;
 use crate::server::Server;
-use crate::server::ports::Open;
 use crate::types::error::StartError;
 
 impl<S> Server<S>
@@ -68,23 +66,25 @@ where
     where
         S::Query: Serialize + DeserializeOwned,
     {
-        let ports = &self.ports;
-        if port.password.is_some() || port.admin_password.is_some() {
-            ports.warn_of_open_peer_port();
-        }
-        let client = self.client().to_async();
-        client.counts().exist.store(true, Ordering::Relaxed);
-        let node = self.identity().member.node;
-        let (port, address) = Port::open(port, node, client, ports.security.clone())?;
-        let stopping = Arc::new(AtomicBool::new(false));
-        let (wakeup, flag) = (Arc::clone(&port.wakeup), Arc::clone(&stopping));
-        let system = StartError::system("cannot start the thread of the client port");
-        let thread = spawn("raft-clients", move || port.run(&flag)).map_err(system)?;
-        ports.add(Open {
-            stopping,
-            wakeup,
-            thread,
-        });
-        Ok(address)
+        let (node, client) = (self.identity().member.node, self.client().to_async());
+        let counts = client.counts();
+        Port::start(port, node, Owner::Server(client), counts, &self.ports)
+    }
+}
+
+impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> Host<S> {
+    /// Opens one port for the clients of all groups, as [`Server::serve_clients`] does for one. Each client names its
+    /// [group](crate::RemoteOptions::group). The limits apply to all groups together, and the port is not advertised.
+    ///
+    /// # Errors
+    ///
+    /// As [`Server::serve_clients`].
+    pub fn serve_clients(&self, port: ClientPort) -> Result<SocketAddr, StartError>
+    where
+        S::Query: Serialize + DeserializeOwned,
+    {
+        let owner = Owner::Host(self.handle.clone());
+        let counts = Arc::clone(&self.handle.counts);
+        Port::start(port, self.id(), owner, counts, &self.ports)
     }
 }

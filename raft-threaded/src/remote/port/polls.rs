@@ -70,9 +70,9 @@ impl Wake for Changed {
     }
 }
 
-/// The polls of a port.
+/// The polls for one replica.
 pub(super) struct Polls {
-    subscription: Subscription,
+    pub(super) subscription: Subscription,
     changed: Arc<Changed>,
     /// The latest roster, and the checksum of its encoding.
     pub(super) roster: Arc<Roster>,
@@ -98,6 +98,12 @@ impl Polls {
             look_at: None,
             lacks_room: false,
         }
+    }
+
+    /// Returns whether [`Polls::take_due`] has anything to do.
+    pub(super) fn is_due(&self, now: Time) -> bool {
+        let is_time = self.look_at.is_some_and(|at| at <= now);
+        is_time || !self.fresh.is_empty() || self.changed.0.load(Ordering::SeqCst)
     }
 
     /// Removes the polls that may have an answer now.

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use tracing::info;
 
 use super::connection::{Connection, NO_ENCODING, Outcome};
-use super::event_loop::Port;
+use super::event_loop::{Port, SERVER};
 use super::orders;
 use super::polls::{Poll, Wanted};
 use crate::remote::calls::{self, FILTER_BYTES_MAX, Order, encode};
@@ -31,7 +31,7 @@ type Asked = (Token, u64, usize);
 
 impl<S> Port<S>
 where
-    S: StateMachine<Command: Send, Reply: Send> + 'static,
+    S: StateMachine<Command: Send, Reply: Send> + Send + 'static,
     S::Query: Serialize + DeserializeOwned + Send,
 {
     /// Passes a request on to the server, or answers it if that is impossible.
@@ -55,9 +55,10 @@ where
         self.counts.asked();
         // A call that was not accepted has no effect.
         let not_done = |error: ClientError| Answer::Failed(Failure::NotDone, error.to_string());
-        match call.and_then(|call| self.client.put(call).map_err(not_done)) {
+        let client = &self.targets[&connection.target].client;
+        match call.and_then(|call| client.put(call).map_err(not_done)) {
             Ok(()) => {
-                self.has_passed_on = true;
+                self.to_wake.get_or_insert_with(|| client.clone());
                 connection.asked(bytes);
             }
             Err(answer) => connection.answer(id, &answer),
@@ -169,7 +170,9 @@ where
         }
         let poll = Poll::new(token, id, wanted, wait, self.now);
         connection.poll_bytes += poll.bytes();
-        self.polls.fresh.push(poll);
+        if let Some(target) = self.targets.get_mut(&connection.target) {
+            target.polls.fresh.push(poll);
+        }
         Ok(None)
     }
 
@@ -190,11 +193,13 @@ where
             };
             return Err(Answer::Failed(Failure::NotHere, why.to_string()));
         }
-        if order == Order::Members && self.polls.roster.members.is_empty() {
+        let roster = &self.targets[&connection.target].polls.roster;
+        // The rosters of a host name no members.
+        if order == Order::Members && connection.target == SERVER && roster.members.is_empty() {
             let why = ClientError::NoCluster { node: self.node }.to_string();
             return Err(Answer::Failed(Failure::NotDone, why));
         }
-        if order == Order::Members && !self.polls.roster.is_current {
+        if order == Order::Members && !roster.is_current {
             let why = WatchRefusal::CutOff.to_string();
             return Err(Answer::Failed(Failure::NotDone, why));
         }

@@ -108,7 +108,7 @@ impl Driver {
         let token = Token(FIRST_NODE + server);
         let open = result.and_then(|accepted| {
             let member = accepted.terms.member.as_ref();
-            let cluster = member.map_or(ClusterId::NONE, |(_, roster)| roster.cluster);
+            let cluster = member.map_or(ClusterId::NONE, |(_, roster, _)| roster.cluster);
             let checked = self.nodes.check(server, cluster);
             checked.inspect_err(|_| self.note_other_cluster(server, cluster))?;
             Open::new(accepted, &self.registry, token, self.options.patience).map_err(Failed::from)
@@ -117,9 +117,9 @@ impl Driver {
         match open {
             Ok(open) => {
                 let member = open.terms.member.clone();
-                self.nodes[server].id = member.as_ref().map(|(node, _)| *node);
+                self.nodes[server].id = member.as_ref().map(|(node, ..)| *node);
                 self.nodes[server].link = Link::Open(open);
-                if let Some((_, mut roster)) = member.filter(|_| self.options.follows_members) {
+                if let Some((_, mut roster, _)) = member.filter(|_| self.options.follows_members) {
                     // It may be incomplete, or older than the reply to the last poll.
                     roster.is_current = false;
                     self.nodes.learn(roster);
@@ -213,7 +213,7 @@ impl Driver {
 
 /// Returns why a server cannot take a call, if so.
 fn unfit(call: &Call, terms: &Terms) -> Option<Cause> {
-    let Some((found, _)) = &terms.member else {
+    let Some((found, ..)) = &terms.member else {
         let why =
             "the server runs an earlier release of this library, which lacks this call: upgrade it";
         return Some(Cause::Refusal(why.to_string()));

@@ -1,0 +1,385 @@
+//! Clients of hosts in other processes: `Host::serve_clients` and `RemoteOptions::group`.
+
+#![cfg(feature = "raft-kv")]
+
+use std::cell::RefCell;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::task::{Context, Wake, Waker};
+use std::thread::{self, ThreadId};
+use std::time::Duration;
+
+use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
+use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine};
+use raft_core::{ClusterId, GroupId, NodeId};
+use raft_threaded::{
+    ClientPort, Force, Host, HostOptions, Network, NetworkOptions, Password, RemoteAdmin,
+    RemoteClient, RemoteError, RemoteOptions, init_host,
+};
+use tempfile::TempDir;
+
+use crate::support::{Authority, Numbers, eventually, free_port, next_number};
+
+/// The number at which the replicas on host 1 panic.
+pub(crate) const POISON: u64 = 666;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Keeps and emits numbers.
+pub(crate) struct List {
+    host: NodeId,
+    numbers: Vec<u64>,
+    outbox: Outbox,
+}
+
+impl List {
+    fn at(host: NodeId) -> Simple<Self> {
+        let (numbers, outbox) = Default::default();
+        Simple(Self {
+            host,
+            numbers,
+            outbox,
+        })
+    }
+}
+
+impl SimpleMachine for List {
+    type Command = u64;
+    type Query = ();
+    type Reply = Vec<u64>;
+    type Image = Vec<u64>;
+
+    fn apply(&mut self, Applied { command, .. }: Applied<u64>) -> Vec<u64> {
+        assert_ne!((self.host, command), (NodeId(1), POISON), "planned panic");
+        self.numbers.push(command);
+        self.outbox.emit("number", &Described(command));
+        self.numbers.clone()
+    }
+
+    fn outbox(&mut self) -> Option<&mut Outbox> {
+        Some(&mut self.outbox)
+    }
+
+    fn query(&self, (): &()) -> Vec<u64> {
+        self.numbers.clone()
+    }
+
+    fn image(&self) -> Vec<u64> {
+        self.numbers.clone()
+    }
+
+    fn restore(&mut self, image: Vec<u64>) {
+        self.numbers = image;
+    }
+}
+
+type Lists = RemoteClient<Simple<List>>;
+
+/// Hosts with the ids from 1 on, and their client ports.
+pub(crate) struct Hosts {
+    pub(crate) hosts: Vec<Host<Simple<List>>>,
+    /// The options of a client of all hosts, without a group.
+    options: RemoteOptions,
+    folder: TempDir,
+}
+
+impl Hosts {
+    /// Starts hosts, with TLS and passwords if they are protected.
+    pub(crate) fn start(count: u64, is_protected: bool) -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        let authority = is_protected.then(|| Authority::new(folder.path(), "authority"));
+        let peer = |id| (NodeId(id), format!("127.0.0.1:{}", free_port()));
+        let peers: Vec<_> = (1..=count).map(peer).collect();
+        let password = Password::new("sesame").filter(|_| is_protected);
+        let (mut hosts, mut addresses) = (Vec::new(), Vec::new());
+        for (node, address) in peers.clone() {
+            let data = folder.path().join(format!("host-{node}"));
+            init_host(node, ClusterId(7), &data).unwrap();
+            let mut options = HostOptions::new(&data, address.parse().unwrap(), peers.clone());
+            options.log.segment_bytes = 1 << 20;
+            let name = format!("raft-node-{node}");
+            options.tls = authority.as_ref().map(|it| it.certify(&data, &[&name]));
+            let host = Host::start(options, move |_| Some(List::at(node))).unwrap();
+            let mut port = ClientPort::new(any_port());
+            port.password.clone_from(&password);
+            port.admin_password = Password::new("admin");
+            addresses.push(host.serve_clients(port).unwrap().to_string());
+            hosts.push(host);
+        }
+        let mut options = RemoteOptions::new(addresses);
+        (options.timeout, options.password) = (PATIENCE, password);
+        options.tls_ca = authority.map(|authority| authority.file);
+        Self {
+            hosts,
+            options,
+            folder,
+        }
+    }
+
+    /// Creates a group on the hosts with these ids.
+    pub(crate) fn create(&self, group: u64, nodes: &[u64]) {
+        let nodes: Vec<_> = nodes.iter().copied().map(NodeId).collect();
+        self.hosts[0].create(GroupId(group), &nodes).unwrap();
+    }
+
+    fn options(&self, group: u64) -> RemoteOptions {
+        let mut options = self.options.clone();
+        options.group = Some(GroupId(group));
+        options
+    }
+
+    pub(crate) fn client(&self, group: u64) -> Lists {
+        RemoteClient::new(self.options(group)).unwrap()
+    }
+
+    /// Returns a client that knows only the first host.
+    fn client_of_first(&self, group: u64) -> Lists {
+        let mut options = self.options(group);
+        options.nodes.truncate(1);
+        RemoteClient::new(options).unwrap()
+    }
+}
+
+pub(crate) fn any_port() -> SocketAddr {
+    SocketAddr::from(([127, 0, 0, 1], 0))
+}
+
+fn push(client: &Lists, number: u64) -> Vec<u64> {
+    client.propose(&Described(number)).unwrap()
+}
+
+fn watch(client: &Lists) -> Numbers {
+    client.watch(client.position().unwrap(), Filter::ALL)
+}
+
+/// Checks that a command is refused with this cause. A client that kept trying would report another error.
+#[track_caller]
+fn check_refused(options: RemoteOptions, cause: &str) {
+    let result = Lists::new(options).unwrap().propose(&Described(1));
+    let is_refused = matches!(&result, Err(RemoteError::Refused(why)) if why.contains(cause));
+    assert!(is_refused, "expected '{cause}', got {result:?}");
+}
+
+#[test]
+fn one_protected_port_keeps_the_commands_and_events_of_groups_apart() {
+    let hosts = Hosts::start(3, true);
+    // The first host has no replica of the last group.
+    let groups = [(1, &[1, 2, 3][..]), (2, &[1]), (u64::MAX, &[2, 3])];
+    let clients = groups.map(|(group, nodes)| {
+        hosts.create(group, nodes);
+        let client = hosts.client(group);
+        (group, watch(&client), client)
+    });
+    for (group, _, client) in &clients {
+        assert_eq!(push(client, *group), [*group]);
+        assert_eq!(push(client, 0), [*group, 0]);
+    }
+    for (group, mut numbers, client) in clients {
+        assert_eq!(client.query(&Described(())).unwrap(), [group, 0]);
+        assert_eq!([(); 2].map(|()| next_number(&mut numbers)), [group, 0]);
+    }
+    // Without the password, a client does not learn which groups exist.
+    for group in [1, 9] {
+        let mut options = hosts.options(group);
+        options.password = Password::new("wrong");
+        check_refused(options, "the password is wrong");
+    }
+}
+
+#[test]
+fn an_administrator_acts_on_one_group() {
+    let hosts = Hosts::start(3, false);
+    hosts.create(1, &[1, 2]);
+    hosts.create(2, &[2, 3]);
+    push(&hosts.client(1), 10);
+    push(&hosts.client(2), 20);
+    let mut options = hosts.options(2);
+    let refused = RemoteAdmin::new(options.clone()).unwrap().members();
+    assert!(refused.unwrap_err().to_string().contains("administration"));
+    options.password = Password::new("admin");
+    let admin = RemoteAdmin::new(options).unwrap();
+    let members = admin.members().unwrap();
+    assert_eq!(Vec::from_iter(members.iter().map(|it| it.id.0)), [2, 3]);
+
+    let follower = members.iter().find(|it| !it.leader).unwrap().id;
+    let term = admin.transfer_leadership(Some(follower)).unwrap();
+    let leads = || admin.status(follower).ok().filter(|it| it.role == "leader");
+    let status = eventually("the new leader", leads);
+    assert!(status.id == follower && status.term >= term, "{status:?}");
+
+    let file = hosts.folder.path().join("backup");
+    admin.backup(NodeId(3), &file).unwrap();
+    hosts.hosts[0].restore(GroupId(3), &file).unwrap();
+    assert_eq!(push(&hosts.client(3), 30), [20, 30]);
+}
+
+#[test]
+fn a_client_with_the_wrong_kind_of_port_or_an_unknown_group_is_told_so() {
+    let hosts = Hosts::start(2, false);
+    hosts.create(0, &[1]);
+    check_refused(hosts.options.clone(), "name one in `RemoteOptions::group`");
+    check_refused(hosts.options(9), "group 9");
+    assert_eq!(hosts.client(0).query(&Described(())).unwrap(), [0; 0]);
+
+    let (network, node) = (Network::new().unwrap(), NodeId(1));
+    let disk = Network::init(&[node]).unwrap().remove(0);
+    let server = network
+        .start(NetworkOptions::default(), disk, List::at(node))
+        .unwrap();
+    let address = server.serve_clients(ClientPort::new(any_port())).unwrap();
+    let mut options = hosts.options(0);
+    options.nodes = vec![address.to_string()];
+    check_refused(options, "unset `RemoteOptions::group`");
+    assert_eq!(server.status().unwrap().refused_clients, Some(1));
+}
+
+/// A server before format 1.3 ignores the end of the hello, and would apply the commands to its own state.
+#[test]
+fn a_client_with_a_group_sends_no_request_to_an_older_server() {
+    let frame = |body: &[u8]| {
+        let header = [u32::try_from(body.len()).unwrap(), crc32fast::hash(body)];
+        [header.map(u32::to_le_bytes).as_flattened(), body].concat()
+    };
+    let limits = b"\0\0\0\0\x01\0\0\0\0\0\x04\0\0";
+    // Since 1.2 with node 1 and an empty roster of cluster 9.
+    for (minor, member) in [(1, &b""[..]), (2, b"\x01\x09\x01\0")] {
+        let welcome = frame(&[&b"raft-cli\x01\0"[..], &[minor, 0], limits, member].concat());
+        let listener = TcpListener::bind(any_port()).unwrap();
+        let mut options = RemoteOptions::new([listener.local_addr().unwrap().to_string()]);
+        (options.group, options.patience) = (Some(GroupId(5)), PATIENCE);
+        let serve = move || {
+            let (mut stream, mut received) = (listener.accept().unwrap().0, Vec::new());
+            stream.write_all(&welcome).unwrap();
+            stream.read_to_end(&mut received).unwrap();
+            received
+        };
+        let server = thread::Builder::new().spawn(serve).unwrap();
+        check_refused(options, "unset `RemoteOptions::group`");
+        let hello = frame(b"raft-cli\x01\0\x03\0\0\0\x01\x05");
+        assert_eq!(server.join().unwrap(), hello);
+    }
+}
+
+#[test]
+fn clients_follow_a_replica_that_moves_away_and_back() {
+    let hosts = Hosts::start(2, false);
+    let (group, [first, second]) = (GroupId(1), [&hosts.hosts[0], &hosts.hosts[1]]);
+    let relocate = |from: &Host<_>, to: &Host<_>| {
+        eventually("a new member", || from.attach(group, to.id()).ok());
+        eventually("a removal", || to.detach(group, from.id()).ok());
+        from.delete(group, Force::Yes).unwrap();
+    };
+    hosts.create(1, &[1]);
+    let (client, narrow) = (hosts.client(1), hosts.client_of_first(1));
+    // It is connected to the first replica, and sends nothing until there is another one.
+    let idle = hosts.client_of_first(1);
+    let mut numbers = watch(&client);
+    assert_eq!(push(&narrow, 1), [1]);
+    assert_eq!(idle.query(&Described(())).unwrap(), [1]);
+    assert_eq!(next_number(&mut numbers), 1);
+
+    relocate(first, second);
+    assert_eq!(push(&client, 2), [1, 2]);
+    assert_eq!(next_number(&mut numbers), 2);
+    let error = narrow.query(&Described(())).unwrap_err();
+    assert!(matches!(error, RemoteError::Refused(_)), "{error}");
+
+    relocate(second, first);
+    assert_eq!(push(&client, 3), [1, 2, 3]);
+    assert_eq!(push(&narrow, 4), [1, 2, 3, 4]);
+    assert_eq!(push(&idle, 5), [1, 2, 3, 4, 5]);
+    assert_eq!([(); 3].map(|()| next_number(&mut numbers)), [3, 4, 5]);
+}
+
+#[test]
+fn a_halted_replica_sends_only_its_own_clients_to_the_next_host() {
+    let hosts = Hosts::start(3, false);
+    hosts.create(1, &[1, 2, 3]);
+    hosts.create(2, &[1]);
+    let (client, other) = (hosts.client(1), hosts.client_of_first(2));
+    let mut numbers = watch(&client);
+    assert_eq!(push(&other, 1), [1]);
+    let retries = other.retries();
+
+    assert_eq!(push(&client, POISON), [POISON]);
+    assert_eq!(push(&client, 2), [POISON, 2]);
+    assert_eq!([(); 2].map(|()| next_number(&mut numbers)), [POISON, 2]);
+    let narrow = hosts.client_of_first(1);
+    let cause = eventually("a halt", || narrow.query(&Described(())).err());
+    assert!(cause.to_string().contains("halted"), "{cause}");
+    assert_eq!(push(&other, 2), [1, 2]);
+    assert_eq!(other.retries(), retries);
+}
+
+#[test]
+fn a_group_with_idle_clients_and_subscribers_becomes_silent() {
+    let hosts = Hosts::start(3, false);
+    hosts.create(1, &[1, 2, 3]);
+    let client = hosts.client(1);
+    let mut numbers = watch(&client);
+    push(&client, 1);
+    assert_eq!(next_number(&mut numbers), 1);
+    let work = || {
+        let all = hosts.hosts.iter().map(|host| host.status().unwrap());
+        Vec::from_iter(all.map(|it| (it.group_messages, it.log_writes)))
+    };
+    eventually("two seconds of silence", || {
+        let before = work();
+        assert_eq!(numbers.wait_timeout(Duration::from_secs(2)), Ok(None));
+        (work() == before).then_some(())
+    });
+    push(&client, 2);
+    assert_eq!(next_number(&mut numbers), 2);
+}
+
+/// Reports the thread that wakes it. That thread keeps the channel open until it ends.
+struct Witness(Sender<ThreadId>);
+
+impl Wake for Witness {
+    fn wake(self: Arc<Self>) {
+        thread_local!(static KEPT: RefCell<Option<Sender<ThreadId>>> = const { RefCell::new(None) });
+        KEPT.set(Some(self.0.clone()));
+        self.0.send(thread::current().id()).unwrap();
+    }
+}
+
+#[test]
+fn the_subscribers_of_all_groups_share_a_thread_that_ends_with_the_last() {
+    let hosts = Hosts::start(1, false);
+    let (sender, threads) = unbounded();
+    let waker = Waker::from(Arc::new(Witness(sender)));
+    let subscribers = [1, 2, 3].map(|group| {
+        hosts.create(group, &[1]);
+        let (remote, local) = (
+            hosts.client(group),
+            hosts.hosts[0].client(GroupId(group)).unwrap(),
+        );
+        let start = remote.position().unwrap();
+        let mut numbers: Numbers = local.watch(start, Filter::ALL);
+        assert!(
+            numbers
+                .poll_next(&mut Context::from_waker(&waker))
+                .is_pending()
+        );
+        push(&remote, group);
+        (
+            start,
+            threads.recv_timeout(PATIENCE).unwrap(),
+            remote,
+            numbers,
+        )
+    });
+    let [(start, first, ..), (_, second, ..), (_, third, ..)] = subscribers;
+    assert_eq!([second, third], [first; 2]);
+    drop((subscribers, waker));
+    assert_eq!(
+        threads.recv_timeout(PATIENCE),
+        Err(RecvTimeoutError::Disconnected)
+    );
+
+    // A later subscriber also gets the events of the time in which there was none.
+    let local = hosts.hosts[0].client(GroupId(1)).unwrap();
+    local.propose(Described(4)).unwrap();
+    let mut numbers: Numbers = hosts.client(1).watch(start, Filter::ALL);
+    assert_eq!([(); 2].map(|()| next_number(&mut numbers)), [1, 4]);
+}
