@@ -1,6 +1,8 @@
 //! Many groups in one process, with one set of threads, one connection for each peer, and one log.
 
 pub(crate) mod handle;
+#[cfg(feature = "metrics")]
+mod metrics;
 pub(crate) mod options;
 pub(crate) mod start;
 

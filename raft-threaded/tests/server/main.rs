@@ -6,6 +6,7 @@ mod embedded;
 mod failures;
 mod following;
 mod futures;
+mod host_metrics;
 mod host_remote;
 mod hosts;
 mod leadership;

@@ -11,7 +11,7 @@ use mio::{Events, Interest, Poll, Token};
 use raft_core::{Span, Time};
 use tracing::warn;
 
-use super::{REQUEST_BYTES_MAX, Responder, Response};
+use super::{REQUEST_BYTES_MAX, Report, Responder, Response};
 use crate::base::clock;
 use crate::net::listener::accept;
 use crate::net::stream::non_blocking;
@@ -65,7 +65,7 @@ impl Connections {
         })
     }
 
-    pub(super) fn serve(mut self, mut responder: Responder) {
+    pub(super) fn serve(mut self, mut responder: Responder<impl Report>) {
         let mut events = Events::with_capacity(CONNECTIONS_MAX);
         loop {
             let is_idle = self.open.is_empty() && !self.accept_failed;
@@ -116,7 +116,7 @@ impl Connections {
 
 impl Connection {
     /// Does what is possible without waiting. Returns whether the connection stays open.
-    fn advance(&mut self, responder: &mut Responder) -> io::Result<bool> {
+    fn advance(&mut self, responder: &mut Responder<impl Report>) -> io::Result<bool> {
         let mut scratch = [0; REQUEST_BYTES_MAX];
         if let Stage::Receiving | Stage::Draining = self.stage {
             match non_blocking(|| self.stream.read(&mut scratch))? {

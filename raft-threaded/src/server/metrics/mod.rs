@@ -1,19 +1,21 @@
-//! Metrics and health checks of a server over HTTP.
+//! Metrics and health checks of a server or host over HTTP.
 //!
 //! Invariant: each connection carries one request and is closed after the response.
 
 mod connections;
-mod prometheus;
-mod readiness;
+pub(crate) mod prometheus;
+pub(crate) mod readiness;
 
 use std::net::SocketAddr;
 use std::task::{Poll, ready};
+
+use prometheus_client::collector::Collector;
 
 use crate::base::clock;
 use crate::base::threads::spawn;
 use crate::net::listener::listen;
 use crate::server::metrics::connections::Connections;
-use crate::server::metrics::prometheus::Format;
+use crate::server::metrics::prometheus::{Format, Metrics};
 use crate::server::metrics::readiness::{Reads, why_no_read, why_not_ready};
 use crate::types::error::{ClientError, StartError};
 use crate::types::status::ServerStatus;
@@ -42,7 +44,7 @@ pub fn serve_metrics(
     address: SocketAddr,
     ask: impl Fn() -> Option<ServerStatus> + Send + 'static,
 ) -> Result<SocketAddr, StartError> {
-    serve(address, ask, None)
+    serve(address, move || ask().map(Metrics), None)
 }
 
 /// Like [`serve_metrics`], but `GET /ready` also performs a linearizable read, and returns 503 if that fails or takes
@@ -73,12 +75,13 @@ pub fn serve_metrics_with_reads(
     ask: impl Fn() -> Option<ServerStatus> + Send + 'static,
     read: impl Fn() -> Result<(), ClientError> + Send + 'static,
 ) -> Result<SocketAddr, StartError> {
-    serve(address, ask, Some(Reads::start(read)?))
+    let reads = Reads::start(read)?;
+    serve(address, move || ask().map(Metrics), Some(reads))
 }
 
-fn serve(
+pub(crate) fn serve<R: Report>(
     address: SocketAddr,
-    ask: impl Fn() -> Option<ServerStatus> + Send + 'static,
+    ask: impl Fn() -> Option<R> + Send + 'static,
     reads: Option<Reads>,
 ) -> Result<SocketAddr, StartError> {
     let listener = listen(address, "metrics")?;
@@ -95,13 +98,22 @@ fn serve(
     started.map_err(StartError::system("cannot start the metrics thread"))
 }
 
+/// The status of a server or a host, with its metrics.
+pub(crate) trait Report: Collector + Clone {
+    /// The answer if there is no status, and whether `/health` succeeds then.
+    const ABSENT: (&str, bool);
+
+    /// Returns the text for `/ready`: an error if clients should go elsewhere.
+    fn readiness(&self, reads: Option<&mut Reads>) -> Poll<Result<String, String>>;
+}
+
 /// Computes the responses to requests.
-struct Responder {
-    ask: Box<dyn Fn() -> Option<ServerStatus> + Send>,
+struct Responder<R> {
+    ask: Box<dyn Fn() -> Option<R> + Send>,
     reads: Option<Reads>,
     /// The result of `ask`, which all requests of a round share. `None` until one needs it.
     #[expect(clippy::option_option, reason = "the result is an option")]
-    status: Option<Option<ServerStatus>>,
+    status: Option<Option<R>>,
 }
 
 enum Response {
@@ -112,7 +124,7 @@ enum Response {
     Now(Vec<u8>),
 }
 
-impl Responder {
+impl<R: Report> Responder<R> {
     fn respond(&mut self, request: &[u8]) -> Response {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut parsed = httparse::Request::new(&mut headers);
@@ -157,37 +169,41 @@ impl Responder {
             return Poll::Ready(("404 Not Found", TEXT, why));
         }
         let Some(status) = self.status.get_or_insert_with(&self.ask) else {
-            let starting = "the server has not started yet\n".to_string();
-            // `/health` succeeds: a restart would only interrupt the recovery of a long log.
-            let is_well = path == "/health";
-            return Poll::Ready((if is_well { WELL } else { NOT_WELL }, TEXT, starting));
+            let (text, is_healthy) = R::ABSENT;
+            let is_well = is_healthy && path == "/health";
+            return Poll::Ready((if is_well { WELL } else { NOT_WELL }, TEXT, text.into()));
         };
         if path == "/metrics" {
             let format = Format::preferred(request.headers);
             return Poll::Ready((WELL, format.content_type(), format.encode(status.clone())));
         }
-        let mut why = None;
-        if path == "/ready" {
-            why = why_not_ready(status, self.reads.is_some());
-            if let (None, Some(reads)) = (&why, &mut self.reads) {
-                let failure = ready!(reads.why_not(clock::now()));
-                why = failure.map(|failure| why_no_read(failure, status));
-            }
+        if path == "/health" {
+            return Poll::Ready((WELL, TEXT, "ok\n".to_string()));
         }
-        Poll::Ready(match why {
-            Some(why) => (NOT_WELL, TEXT, format!("{why}\n")),
-            None => (WELL, TEXT, well(path, status)),
+        Poll::Ready(match ready!(status.readiness(self.reads.as_mut())) {
+            Ok(text) => (WELL, TEXT, format!("{text}\n")),
+            Err(why) => (NOT_WELL, TEXT, format!("{why}\n")),
         })
     }
 }
 
-/// Returns the text of a successful answer. A node that only answers reads stays ready, because no other node is better
-/// for its clients.
-fn well(path: &str, status: &ServerStatus) -> String {
-    match (&status.writes_fail, &status.divergence) {
-        _ if path != "/ready" => "ok\n".to_string(),
-        (Some(why), _) => format!("ok, but writes fail: {why}\n"),
-        (None, Some(divergence)) => format!("ok, but states differ: {}\n", divergence.text),
-        (None, None) => "ok\n".to_string(),
+impl Report for Metrics {
+    // `/health` succeeds: a restart would only interrupt the recovery of a long log.
+    const ABSENT: (&str, bool) = ("the server has not started yet\n", true);
+
+    fn readiness(&self, reads: Option<&mut Reads>) -> Poll<Result<String, String>> {
+        let status = &self.0;
+        let mut why = why_not_ready(status, reads.is_some());
+        if let (None, Some(reads)) = (&why, reads) {
+            let failure = ready!(reads.why_not(clock::now()));
+            why = failure.map(|failure| why_no_read(failure, status));
+        }
+        // A node that only answers reads stays ready, because no other node is better for its clients.
+        Poll::Ready(match (why, &status.writes_fail, &status.divergence) {
+            (Some(why), ..) => Err(why),
+            (None, Some(why), _) => Ok(format!("ok, but writes fail: {why}")),
+            (None, None, Some(it)) => Ok(format!("ok, but states differ: {}", it.text)),
+            (None, None, None) => Ok("ok".to_string()),
+        })
     }
 }

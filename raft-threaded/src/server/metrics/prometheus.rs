@@ -62,9 +62,9 @@ impl Format {
         }
     }
 
-    pub(crate) fn encode(self, status: ServerStatus) -> String {
+    pub(crate) fn encode(self, metrics: impl Collector) -> String {
         let mut registry = Registry::with_prefix("raft");
-        registry.register_collector(Box::new(Metrics(status)));
+        registry.register_collector(Box::new(metrics));
         let mut encoded = String::new();
         let written = prometheus_client::encoding::text::encode(&mut encoded, &registry);
         written.unwrap_or_else(|_| unreachable!("writing to a string cannot fail"));
@@ -96,7 +96,7 @@ fn text_of(open_metrics: &str) -> String {
 }
 
 /// A metric without labels: its name, its description, and its value if the server has one.
-type Plain = (&'static str, &'static str, Option<u64>);
+pub(crate) type Plain = (&'static str, &'static str, Option<u64>);
 
 #[rustfmt::skip]
 fn gauges(status: &ServerStatus) -> [Plain; 39] {
@@ -174,40 +174,14 @@ const fn is_refused(certificates: &CertificateStatus, status: &ServerStatus) -> 
     certificates.refusal.is_some() || by_all
 }
 
-/// Returns when each certificate expires, in seconds since 1970.
-fn expiries(status: &ServerStatus) -> impl Iterator<Item = (&'static str, u64)> {
-    let certificates = status.certificates.iter().flat_map(|certificates| {
-        [
-            ("node", certificates.expires),
-            ("authority", certificates.authority_expires),
-            ("unused", certificates.unused_expires),
-        ]
-    });
-    certificates.filter_map(|(certificate, expires)| Some((certificate, expires?)))
-}
-
-#[derive(Debug)]
-struct Metrics(ServerStatus);
+#[derive(Clone, Debug)]
+pub(super) struct Metrics(pub(super) ServerStatus);
 
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let status = &self.0;
-        for (name, help, value) in gauges(status) {
-            if let Some(value) = value {
-                let to = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
-                ConstGauge::new(value).encode(to)?;
-            }
-        }
-        let mut expiries = expiries(status).peekable();
-        if expiries.peek().is_some() {
-            let (name, help) = ("certificate_expiry_timestamp", "Expiry of a certificate");
-            let unit = Some(&Unit::Seconds);
-            let mut to = encoder.encode_descriptor(name, help, unit, MetricType::Gauge)?;
-            for (certificate, expires) in expiries {
-                let labels = [("certificate", certificate)];
-                to.encode_family(&labels)?.encode_gauge(&expires)?;
-            }
-        }
+        encode_plain(&mut encoder, MetricType::Gauge, &gauges(status))?;
+        encode_expiries(&mut encoder, status.certificates.as_ref())?;
         let help = "Always 1; the labels are the version and the formats of the program";
         let mut to = encoder.encode_descriptor("build_info", help, None, MetricType::Gauge)?;
         let formats = &status.formats;
@@ -225,12 +199,7 @@ impl Collector for Metrics {
             let labels = [("cluster_id", status.cluster_id.as_str())];
             to.encode_family(&labels)?.encode_gauge(&1_u64)?;
         }
-        for (name, help, value) in counters(status) {
-            if let Some(value) = value {
-                let to = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-                ConstCounter::new(value).encode(to)?;
-            }
-        }
+        encode_plain(&mut encoder, MetricType::Counter, &counters(status))?;
         let help = "Changes of leader that this node has seen";
         let mut to =
             encoder.encode_descriptor("leader_changes", help, None, MetricType::Counter)?;
@@ -246,16 +215,57 @@ impl Collector for Metrics {
             "Whether this node can exchange messages with a member; complete on the leader only";
         let reachable = |peer: &MemberStatus| peer.reachable.map(u64::from);
         encode_peers(&mut encoder, status, ("peer_reachable", help), reachable)?;
-        let times = &status.log_sync_times;
-        let help = "Duration of log syncs";
-        let kind = MetricType::Histogram;
-        let mut to = encoder.encode_descriptor("log_sync", help, Some(&Unit::Seconds), kind)?;
-        let bounds = SyncTimes::BOUNDS_MICROS.iter().map(|bound| seconds(*bound));
-        let bounds = bounds.chain([f64::INFINITY]);
-        let buckets: Vec<(f64, u64)> = bounds.zip(times.counts).collect();
-        let count = times.counts.iter().sum();
-        to.encode_histogram::<NoLabelSet>(seconds(times.micros), count, &buckets, None)
+        encode_syncs(&mut encoder, &status.log_sync_times)
     }
+}
+
+/// Encodes the gauges or the counters that have a value.
+pub(crate) fn encode_plain(
+    encoder: &mut DescriptorEncoder<'_>,
+    kind: MetricType,
+    metrics: &[Plain],
+) -> fmt::Result {
+    for (name, help, value) in metrics {
+        let Some(value) = *value else { continue };
+        let to = encoder.encode_descriptor(name, help, None, kind)?;
+        if matches!(kind, MetricType::Counter) {
+            ConstCounter::new(value).encode(to)?;
+        } else {
+            ConstGauge::new(value).encode(to)?;
+        }
+    }
+    Ok(())
+}
+
+/// Encodes when each certificate expires, in seconds since 1970.
+pub(crate) fn encode_expiries(
+    encoder: &mut DescriptorEncoder<'_>,
+    status: Option<&CertificateStatus>,
+) -> fmt::Result {
+    let Some(status) = status else { return Ok(()) };
+    let (name, help) = ("certificate_expiry_timestamp", "Expiry of a certificate");
+    let mut to = encoder.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?;
+    for (certificate, expires) in [
+        ("node", status.expires),
+        ("authority", status.authority_expires),
+        ("unused", status.unused_expires),
+    ] {
+        let Some(expires) = expires else { continue };
+        let labels = [("certificate", certificate)];
+        to.encode_family(&labels)?.encode_gauge(&expires)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn encode_syncs(encoder: &mut DescriptorEncoder<'_>, times: &SyncTimes) -> fmt::Result {
+    let help = "Duration of log syncs";
+    let kind = MetricType::Histogram;
+    let mut to = encoder.encode_descriptor("log_sync", help, Some(&Unit::Seconds), kind)?;
+    let bounds = SyncTimes::BOUNDS_MICROS.iter().map(|bound| seconds(*bound));
+    let bounds = bounds.chain([f64::INFINITY]);
+    let buckets: Vec<(f64, u64)> = bounds.zip(times.counts).collect();
+    let count = times.counts.iter().sum();
+    to.encode_histogram::<NoLabelSet>(seconds(times.micros), count, &buckets, None)
 }
 
 /// Encodes a gauge for each member with a value. A node that is being replaced is a member twice, and gets the lower one.

@@ -1,0 +1,83 @@
+//! The metrics and health checks of a host. No metric has a label for each group.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::task::Poll;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::metrics::MetricType::{Counter, Gauge};
+use raft_core::replica::StateMachine;
+
+use super::Host;
+use crate::server::metrics::prometheus::{encode_expiries, encode_plain, encode_syncs};
+use crate::server::metrics::{Report, readiness::Reads, serve};
+use crate::types::error::StartError;
+use crate::types::host_status::HostStatus;
+
+impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> Host<S> {
+    /// Serves `/metrics`, `/health` and `/ready` until the process ends, as [`serve_metrics`](crate::serve_metrics) does for a
+    /// server. The host is ready unless it has replicas and none serves clients. Once it has stopped, all paths return 503.
+    ///
+    /// # Errors
+    ///
+    /// If the address is in use.
+    pub fn serve_metrics(&self, address: SocketAddr) -> Result<SocketAddr, StartError> {
+        let handle = self.handle.clone();
+        serve(address, move || handle.status().map(Metrics), None)
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Metrics(HostStatus);
+
+impl Report for Metrics {
+    const ABSENT: (&str, bool) = ("the host has stopped\n", false);
+
+    fn readiness(&self, _: Option<&mut Reads>) -> Poll<Result<String, String>> {
+        let (all, leaderless, halted) = (self.0.replicas, self.0.leaderless, self.0.halted);
+        Poll::Ready(match self.0.troubled {
+            // A leader whose member lags still serves.
+            some if all > 0 && some - self.0.lagging == all => Err(format!(
+                "all {all} replicas are in trouble: {leaderless} without a leader, {halted} halted"
+            )),
+            0 => Ok("ok".to_string()),
+            some => Ok(format!("ok, but {some} of {all} replicas are in trouble")),
+        })
+    }
+}
+
+impl Collector for Metrics {
+    #[rustfmt::skip]
+    fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
+        let (status, space) = (&self.0, self.0.space.as_ref());
+        encode_plain(&mut encoder, Gauge, &[
+            ("replicas", "Replicas on this host", Some(status.replicas as u64)),
+            ("leaders", "Replicas that lead their group", Some(status.leaders as u64)),
+            ("leaderless_replicas", "Replicas that know no leader", Some(status.leaderless as u64)),
+            ("lagging_replicas", "Leaders with a member that does not keep up", Some(status.lagging as u64)),
+            ("halted_replicas", "Replicas that have halted", Some(status.halted as u64)),
+            ("troubled_replicas", "Replicas with any trouble", Some(status.troubled as u64)),
+            ("pending_requests", "Requests without an outcome", Some(status.pending_requests)),
+            ("tail_bytes", "Size of the entries in memory", Some(status.tail_bytes)),
+            ("undurable_bytes", "Size of the entries that wait for a sync", Some(status.undurable_bytes)),
+            ("log_disk_bytes", "Disk space that the log takes", Some(status.log_file_bytes)),
+            ("log_retained_bytes", "Size of the records that are still needed", Some(status.log_retained_bytes)),
+            ("disk_free_bytes", "Free space on the disk of the data folder", space.map(|space| space.free_bytes)),
+            ("disk_total_bytes", "Size of the disk of the data folder", space.map(|space| space.total_bytes)),
+        ])?;
+        encode_plain(&mut encoder, Counter, &[
+            ("group_messages", "Messages that replicas have sent since the start", Some(status.group_messages)),
+            ("dropped_messages", "Messages that were invalid, or for a replica that is not here", Some(status.dropped_messages)),
+            ("log_writes", "Writes of the log since the start", Some(status.log_writes)),
+            ("log_bytes", "Bytes of records in the log since the start", Some(status.log_bytes)),
+            ("log_copied_bytes", "Bytes copied out of old segments since the start", Some(status.log_copied_bytes)),
+        ])?;
+        let mut to = encoder.encode_descriptor("peer_reachable", "Whether the link to another host is up", None, Gauge)?;
+        for link in &status.links {
+            to.encode_family(&[("peer", link.host.0)])?.encode_gauge(&u64::from(link.is_up))?;
+        }
+        encode_expiries(&mut encoder, status.certificates.as_ref())?;
+        encode_syncs(&mut encoder, &status.log_sync_times)
+    }
+}
