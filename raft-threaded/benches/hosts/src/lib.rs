@@ -43,6 +43,9 @@ struct Args {
     /// Duration of each measurement, after its warm-up.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     seconds: u64,
+    /// Duration of the load before each measurement of rates.
+    #[arg(long, default_value_t = 500)]
+    warm_up_ms: u64,
     /// A folder on a disk, for the data. By default the folder of this program.
     #[arg(long)]
     dir: Option<PathBuf>,
@@ -82,6 +85,7 @@ fn measure(args: Args, counts_heap: bool) -> Result<()> {
     let bench = Bench {
         dir,
         rounds: args.rounds.into(),
+        warm_up: Duration::from_millis(args.warm_up_ms),
         duration: Duration::from_secs(args.seconds),
     };
     table::print_header();

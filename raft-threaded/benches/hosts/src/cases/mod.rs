@@ -39,6 +39,7 @@ pub(crate) enum Case {
 pub(crate) struct Bench {
     pub(crate) dir: PathBuf,
     pub(crate) rounds: usize,
+    pub(crate) warm_up: Duration,
     pub(crate) duration: Duration,
 }
 

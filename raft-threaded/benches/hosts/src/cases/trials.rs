@@ -12,9 +12,9 @@ use crate::node::load::{CLIENTS, COMMAND_BYTES};
 use crate::orders::{Counters, Kind, Load, Meters, Order, Outcome};
 
 const NODES: usize = 3;
-const WARM_UP: Duration = Duration::from_millis(500);
-/// The time that groups get to become idle: two election timeouts, after which they have freed their buffers.
-const SETTLING: Duration = Duration::from_millis(500);
+/// The time that a host gets to become idle. It drops the state for the clients of a replica after a second without use.
+const HOST_SETTLING: Duration = Duration::from_millis(1_500);
+const SERVER_SETTLING: Duration = Duration::from_millis(300);
 /// The interval at which nodes are asked for the groups that they lead, during a failover.
 const LED_INTERVAL: Duration = Duration::from_millis(5);
 /// The failover of one group takes a random time, so a round has several.
@@ -94,18 +94,22 @@ impl Usage {
 impl Bench {
     pub(super) fn idle_trial(&self, kind: Kind, groups: usize) -> Result<Usage> {
         let mut cluster = self.elected(kind, groups)?;
-        clock::sleep(SETTLING);
+        settle(kind);
         self.observe(&mut cluster)
     }
 
     pub(super) fn load_trial(&self, setup: Setup) -> Result<Usage> {
         let mut cluster = self.elected(setup.kind, setup.groups)?;
+        if setup.groups > 2 * setup.active {
+            // The idle majority has only just been elected.
+            settle(setup.kind);
+        }
         let before: Vec<Vec<u64>> = cluster.ask(&Order::Terms)?;
         if setup.last_hangs {
             hang(&mut cluster, setup.groups - 1)?;
         }
         cluster.tell(&endless_load(setup.active))?;
-        clock::sleep(WARM_UP);
+        clock::sleep(self.warm_up);
         let usage = self.observe(&mut cluster)?;
         let outcome = cluster.finish_load()?;
 
@@ -124,7 +128,7 @@ impl Bench {
 
     pub(super) fn heap_trial(&self, groups: usize) -> Result<Heap> {
         let idle_heap = |cluster: &mut Cluster| -> Result<u64> {
-            clock::sleep(2 * SETTLING);
+            settle(Kind::Host);
             let meters: Vec<Meters> = cluster.ask(&Order::Meters)?;
             Ok(meters.iter().map(|node| node.heap_bytes).fold(0, u64::max))
         };
@@ -153,7 +157,7 @@ impl Bench {
         let leader = cluster.plan.leader(0);
         let orphans = cluster.plan.led_by(leader).count();
         cluster.tell(&Order::Watch { leader })?;
-        clock::sleep(SETTLING);
+        settle(kind);
 
         let killed_at = clock::now();
         let _killed = cluster.kill(leader)?;
@@ -261,6 +265,14 @@ impl Log {
         let opened = micros(opened);
         Ok(Opening { opened, checked })
     }
+}
+
+/// Waits until groups without requests are idle.
+fn settle(kind: Kind) {
+    clock::sleep(match kind {
+        Kind::Host => HOST_SETTLING,
+        Kind::Servers | Kind::Tikv(_) => SERVER_SETTLING,
+    });
 }
 
 /// Makes the state machine of a group hang on all nodes.

@@ -9,6 +9,9 @@ use crate::node::machine::{Machine, State};
 use crate::node::{Standing, System};
 use crate::orders::{Counters, Plan, node_id, position};
 
+/// The number of groups whose elections a node starts at once. More would delay each other beyond their timeouts.
+const PORTION: usize = 128;
+
 pub(super) struct OneHost {
     host: Host<Machine>,
     nodes: Vec<NodeId>,
@@ -33,7 +36,12 @@ impl OneHost {
 impl System for OneHost {
     fn create(&self, groups: &[usize]) -> Result<()> {
         let with_nodes = |group: &usize| (group_id(*group), self.nodes.clone());
-        Ok(self.host.create_all(groups.iter().map(with_nodes))?)
+        for groups in groups.chunks(PORTION) {
+            self.host.create_all(groups.iter().map(with_nodes))?;
+            // Campaign before the others time out, so that few groups need a transfer.
+            self.campaign(groups)?;
+        }
+        Ok(())
     }
 
     fn standings(&self) -> Result<Vec<Standing>> {
@@ -48,8 +56,7 @@ impl System for OneHost {
     }
 
     fn campaign(&self, groups: &[usize]) -> Result<()> {
-        // In portions, so that the elections do not delay heartbeats and cause further ones.
-        for groups in groups.chunks(256) {
+        for groups in groups.chunks(PORTION) {
             let campaign = |group: &usize| {
                 let client = self.host.client(group_id(*group))?;
                 Ok(client.to_async().campaign())
