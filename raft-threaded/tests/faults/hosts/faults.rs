@@ -6,7 +6,7 @@ use std::time::Duration;
 use raft_core::{GroupId, NodeId};
 use rustix::process::Signal;
 
-use super::process::Process;
+use super::process::{Process, poll};
 use super::work::Cluster;
 use crate::support::eventually;
 use crate::torture::disks::{Failing, Refusing};
@@ -52,7 +52,7 @@ pub(super) struct Strike<'a> {
 impl<'a> Strike<'a> {
     /// Aims at the host that leads the most groups.
     pub(super) fn new(cluster: &'a Cluster, links: &'a Links, lasts: Duration) -> Self {
-        let (victim, led) = eventually("a host that leads its share of the groups", || {
+        let (victim, led) = poll("a host that leads its share of the groups", || {
             let hosts = cluster.processes.values().map(|it| (it, led_by(it)));
             let most = hosts.max_by_key(|(_, led)| led.len());
             most.filter(|(_, led)| led.len() as u64 >= cluster.groups / 5)
@@ -121,10 +121,13 @@ impl<'a> Strike<'a> {
         let Some(_full) = Failing::new(self.victim.id(), Refusing::Writes) else {
             return false;
         };
-        // The limit of the log also causes refusals, but only in a few large replicas at a time.
-        eventually("many replicas to find the disk full, and refusals", || {
-            let full = self.victim.status().full as u64;
-            (full >= self.cluster.groups / 4 && refusals() > before).then_some(())
+        // The limit of the log also causes refusals, but then the log goes on with votes and compactions.
+        let mut syncs = None;
+        poll("many replicas to find the disk full, and refusals", || {
+            let status = self.victim.status();
+            let has_stopped = syncs.replace(status.syncs) == Some(status.syncs);
+            let are_full = status.full as u64 >= self.cluster.groups / 4;
+            (has_stopped && are_full && refusals() > before).then_some(())
         });
         self.wait_for_writes();
         true
@@ -133,7 +136,7 @@ impl<'a> Strike<'a> {
     /// Waits until the other hosts have lost their links to the victim, and have taken over.
     fn wait_for_failover(&self) {
         for other in self.others() {
-            eventually("the link to go down", || {
+            poll("the link to go down", || {
                 (!other.status().linked.contains(&self.victim.node)).then_some(())
             });
         }

@@ -25,7 +25,7 @@ use tempfile::TempDir;
 
 use self::faults::{Fault, Strike};
 use self::history::{History, Kind};
-use self::process::{LastWords, Process};
+use self::process::{LastWords, Process, poll};
 use self::program::{Order, Settings, Status};
 use self::work::Cluster;
 use crate::support::{eventually, free_port};
@@ -36,6 +36,8 @@ struct Scale {
     groups: u64,
     segment_bytes: u64,
     log_bytes_max: u64,
+    /// The election timeout. If a busy machine delays pulses or syncs for longer, all groups hold elections again and again.
+    election_millis: u64,
     /// The operations that each host gets in 10 ms, while it keeps up.
     burst: u64,
     /// The number of replicas that are moved at the same time.
@@ -50,15 +52,17 @@ impl Scale {
             Ok(seconds) => Self {
                 groups: 1_000,
                 segment_bytes: 1 << 20,
-                log_bytes_max: 8 << 20,
-                burst: 16,
+                log_bytes_max: 16 << 20,
+                election_millis: 1_000,
+                burst: 12,
                 operators: 20,
                 seconds: seconds.parse().expect("a number of seconds"),
             },
             Err(_) => Self {
                 groups: 100,
-                segment_bytes: 64 << 10,
-                log_bytes_max: 512 << 10,
+                segment_bytes: 128 << 10,
+                log_bytes_max: 768 << 10,
+                election_millis: 400,
                 burst: 2,
                 operators: 5,
                 seconds: 0,
@@ -104,6 +108,7 @@ impl Stage {
                 hosts: hosts.to_vec(),
                 segment_bytes: scale.segment_bytes,
                 log_bytes_max: scale.log_bytes_max,
+                election_millis: scale.election_millis,
             };
             init_host(node, ClusterId(1), &settings.data).unwrap();
             (node, Process::new(node, settings))
@@ -217,7 +222,7 @@ impl Stage {
     /// Waits until all links are up, and there are as many new writes and reads as groups.
     fn wait_for_progress(&self) {
         for process in self.processes() {
-            eventually("all links to be up", || {
+            poll("all links to be up", || {
                 (process.status().linked.len() == 3).then_some(())
             });
         }
@@ -236,7 +241,7 @@ impl Stage {
     fn wait_for_coverage(&self) {
         let cluster = &self.cluster;
         let wait = |what, count: &dyn Fn() -> u64| {
-            eventually(what, || {
+            poll(what, || {
                 self.processes().for_each(|it| drop(it.status()));
                 (count() > 0).then_some(())
             });
@@ -287,12 +292,11 @@ impl Stage {
 
     fn wait_for_rest(&self) {
         let mut last = LastWords::default();
-        eventually("all groups to have a leader and no trouble", || {
+        poll("all groups to have a leader and no trouble", || {
             let Some(reason) = self.unrest() else {
                 return Some(());
             };
             last.0 = reason;
-            thread::park_timeout(Duration::from_millis(50));
             None
         });
     }
@@ -335,4 +339,5 @@ fn many_groups_keep_every_acknowledged_write_under_faults_and_moves() {
     );
     seen.judge(stage.folder.path());
     seen.judge_with_a_lost_write();
+    println!("history checked at {} ms", cluster.history.now() / 1_000);
 }

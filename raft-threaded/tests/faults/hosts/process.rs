@@ -146,11 +146,10 @@ impl Process {
     /// Repeats an order until it succeeds.
     pub(super) fn insist(&self, order: &Order) {
         let mut last = LastWords::default();
-        eventually("the success of an order", || match self.ask(order) {
+        poll("the success of an order", || match self.ask(order) {
             Answer::Done => Some(()),
             answer => {
                 last.0 = format!("host {} answers {order:?} with {answer:?}", self.node);
-                thread::park_timeout(Duration::from_millis(50));
                 None
             }
         });
@@ -182,6 +181,16 @@ impl Process {
             answer => panic!("host {} lists no groups: {answer:?}", self.node),
         }
     }
+}
+
+/// Waits as `eventually` does, but asks less often, because a status takes a host time for each of its groups.
+pub(super) fn poll<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
+    eventually(what, || {
+        ask().or_else(|| {
+            thread::park_timeout(Duration::from_millis(40));
+            None
+        })
+    })
 }
 
 /// The latest reason for waiting, which is printed if the wait fails.

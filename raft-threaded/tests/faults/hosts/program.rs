@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 /// The variable with the [`Settings`].
 pub(super) const SETTINGS: &str = "RAFT_HOST_SETTINGS";
 /// The bytes that each command has besides its text, so that the log fills quickly.
-const PADDING: usize = 400;
+const PADDING: usize = 600;
 
 static IMAGES: AtomicU64 = AtomicU64::new(0);
 static RESTORES: AtomicU64 = AtomicU64::new(0);
@@ -35,6 +35,7 @@ pub(super) struct Settings {
     pub(super) hosts: Vec<(NodeId, String)>,
     pub(super) segment_bytes: u64,
     pub(super) log_bytes_max: u64,
+    pub(super) election_millis: u64,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,6 +76,7 @@ pub(super) struct Status {
     pub(super) troubled: usize,
     /// The number of replicas without space for their entries.
     pub(super) full: usize,
+    pub(super) syncs: u64,
     pub(super) file_bytes: u64,
     pub(super) copied_bytes: u64,
     pub(super) images: u64,
@@ -161,9 +163,10 @@ fn options(settings: Settings) -> HostOptions {
     let mut options = HostOptions::new(&settings.data, listen, settings.hosts);
     options.log.segment_bytes = settings.segment_bytes;
     options.log.log_bytes_max = settings.log_bytes_max;
+    options.node.election_timeout = Span::from_millis(settings.election_millis);
     // Requests end within a fault, so that their errors become part of the history.
-    options.node.request_timeout = Span::from_millis(1_000);
-    options.groups.call_timeout = Span::from_millis(5_000);
+    options.node.request_timeout = Span::from_millis(2 * settings.election_millis);
+    options.groups.call_timeout = Span::from_millis(10 * settings.election_millis);
     // Busy groups take snapshots by themselves, and followers that were away need them.
     options.node.snapshot_log_bytes = 16 << 10;
     options.node.compact_keep_bytes = 0;
@@ -252,6 +255,7 @@ fn status(host: &Appenders) -> Answer {
             .groups()
             .filter(|it| it.trouble == Some(Trouble::DiskFull))
             .count(),
+        syncs: status.log_syncs,
         file_bytes: status.log_file_bytes,
         copied_bytes: status.log_copied_bytes,
         images: IMAGES.load(Ordering::Relaxed),

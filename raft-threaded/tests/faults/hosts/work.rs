@@ -12,7 +12,7 @@ use rand_core::{Rng, SeedableRng};
 
 use super::history::{History, Kind};
 use super::process::Process;
-use super::program::Order;
+use super::program::{Answer, Order};
 
 /// The hosts, and what is known of them.
 pub(super) struct Cluster {
@@ -92,21 +92,32 @@ impl Cluster {
         let from = hosts.remove(draw % 3);
         let member = &self.processes[&hosts[draw / 3 % 2]];
         let remove = || {
-            member.insist(&Order::Detach(group, from));
-            self.processes[&from].insist(&Order::Delete(group));
+            self.insist(member, &Order::Detach(group, from));
+            self.insist(&self.processes[&from], &Order::Delete(group));
         };
         if to_same_host {
             remove();
-            member.insist(&Order::Attach(group, from));
+            self.insist(member, &Order::Attach(group, from));
             hosts.push(from);
             self.replaced.fetch_add(1, Ordering::Relaxed);
         } else {
-            member.insist(&Order::Attach(group, spare));
+            self.insist(member, &Order::Attach(group, spare));
             remove();
             hosts.push(spare);
             self.moved.fetch_add(1, Ordering::Relaxed);
         }
         hosts.sort_unstable();
         self.placement.lock().unwrap().insert(group, hosts);
+    }
+
+    /// Repeats an order until it succeeds. Each fault may interrupt it, so the time limit begins after the last one.
+    fn insist(&self, process: &Process, order: &Order) {
+        while !self.stop.load(Ordering::Relaxed) {
+            if matches!(process.ask(order), Answer::Done) {
+                return;
+            }
+            thread::park_timeout(Duration::from_millis(50));
+        }
+        process.insist(order);
     }
 }
