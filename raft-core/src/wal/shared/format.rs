@@ -38,7 +38,7 @@ pub(super) struct Image {
     pub(super) configurations: Vec<(Index, Arc<Configuration>)>,
 }
 
-/// What a `Change` record does to its slot.
+/// The effect of a `Change` record on its slot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Operation {
     Open(Box<Image>),

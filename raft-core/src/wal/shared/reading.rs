@@ -15,7 +15,7 @@ use super::{SharedEvent, SharedWal};
 
 /// Bytes of entries after which a sync leaves further reads to the next one.
 const READ_BYTES: u64 = 4 << 20;
-/// What a read counts at least.
+/// The least size that a read counts for.
 const READ_BYTES_MIN: u64 = 4 << 10;
 
 impl<D: Disk> SharedWal<D> {

@@ -1,4 +1,4 @@
-//! What the shared log knows about one replica.
+//! The state of one replica in the shared log.
 //!
 //! Invariant: places ascend in index and in position. An entry is in the last place that begins at or before it.
 
