@@ -39,6 +39,8 @@ pub(super) struct Cleaner {
     is_blocked: bool,
     /// Whether to look for replicas that should compact.
     pub(super) wants_room: bool,
+    /// Whether all replicas together retained more than three quarters of their limit after the last sync.
+    is_crowded: bool,
 }
 
 /// An incomplete copy of one replica's log.
@@ -96,15 +98,21 @@ impl<D: Disk> SharedWal<D> {
     /// A request may come at a time when the replica can do nothing. So it is repeated with every new segment, and with
     /// every fruitless attempt to continue.
     pub(super) fn ask_for_room(&mut self, has_news: bool) {
+        let (limit, oldest) = (self.unretained(), self.usage.oldest);
+        let is_crowded = self.retained > 3 * limit;
+        self.cleaner.wants_room |= is_crowded && !self.cleaner.is_crowded;
+        self.cleaner.is_crowded = is_crowded;
         let is_stuck = !has_news && self.is_full() && !self.has_work();
         if !core::mem::take(&mut self.cleaner.wants_room) && !is_stuck {
             return;
         }
-        let (limit, oldest) = (self.unretained(), self.usage.oldest);
         let is_short = self.files.is_starved && oldest < self.position().0;
+        let count = self.stores.len() as u64;
         for store in self.stores.values_mut() {
             let is_oldest = store.places.first().is_some_and(|it| it.segment == oldest);
-            store.is_asked = store.is_large(limit) || (is_short && is_oldest);
+            // Among many replicas of one size, none is large until almost no space is left for any of them.
+            let crowds = is_crowded && store.places.bytes >= self.retained / count;
+            store.is_asked = store.is_large(limit) || crowds || (is_short && is_oldest);
             if store.is_asked {
                 self.notices
                     .push(SharedEvent::MakeRoom(store.id(self.head.boot)));

@@ -176,6 +176,29 @@ fn space_and_copies_are_bounded_however_groups_lag() {
     }
 }
 
+/// Regression: replicas of one size were asked for snapshots just before the limit, and then all of them rejected writes.
+#[test]
+fn many_replicas_of_one_size_have_time_to_compact() {
+    const GROUPS: u64 = 20;
+    let disk = new_disk();
+    let (mut host, mut snapshots) = (host_of(&disk, 256, GROUPS), 0);
+    for round in 0..600 {
+        (0..GROUPS).for_each(|group| host.append(group, 0, 1, 300));
+        host.settle();
+        assert_eq!(host.full, [].into(), "round {round}");
+        // A snapshot takes up to ten rounds.
+        if round % 10 == 0 {
+            for group in std::mem::take(&mut host.asked) {
+                host.compact(group, 0);
+                snapshots += 1;
+            }
+            host.settle();
+            host.asked.clear();
+        }
+    }
+    assert!((GROUPS..20 * GROUPS).contains(&snapshots), "{snapshots}");
+}
+
 #[test]
 fn a_full_disk_allows_votes_and_deletions_and_is_cleaned() {
     for late in [false, true] {
