@@ -262,14 +262,15 @@ fn a_client_with_a_group_sends_no_request_to_an_older_server() {
 
 #[test]
 fn clients_follow_a_replica_that_moves_away_and_back() {
-    let hosts = Hosts::start(2, false);
+    let hosts = Hosts::start(3, false);
     let (group, [first, second]) = (GroupId(1), [&hosts.hosts[0], &hosts.hosts[1]]);
     let relocate = |from: &Host<_>, to: &Host<_>| {
         eventually("a new member", || from.attach(group, to.id()).ok());
         eventually("a removal", || to.detach(group, from.id()).ok());
         from.delete(group, Force::Yes).unwrap();
     };
-    hosts.create(1, &[1]);
+    // The replica on host 3 stays, and has the events that new ones lack.
+    hosts.create(1, &[1, 3]);
     let (client, narrow) = (hosts.client(1), hosts.client_of_first(1));
     // It is connected to the first replica, and sends nothing until there is another one.
     let idle = hosts.client_of_first(1);
