@@ -88,7 +88,7 @@ pub enum SharedEvent {
     Refused(Identity),
     /// An input for a replica: `Persisted`, `LogRead`, `StorageFull` or `StorageAvailable`.
     Input(ReplicaId, Input),
-    /// The replica retains too much: call [`Replica::make_room`](crate::Replica::make_room).
+    /// The replica retains too much: call [`Replica::make_room`](crate::replica::Replica::make_room).
     MakeRoom(ReplicaId),
     /// A deletion is durable.
     Deleted(ReplicaId),
