@@ -46,7 +46,7 @@ fn each_error_names_its_cause() {
     check(GroupsError::Busy, "`replicas_max` requests to create");
     let other = GroupsError::OtherCluster { host, found };
     check(other, "host 7 has a replica with this group id");
-    check(other, &format!("in cluster {found};"));
+    check(other, &format!("in cluster {found}: the group exists"));
     check(GroupsError::NoReplica(group), "no such replica of group 9");
     check(GroupsError::StillAMember(group), "group 9 is a member");
     check(GroupsError::Occupied(group), "has a replica of group 9");
