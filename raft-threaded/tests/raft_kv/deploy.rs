@@ -124,7 +124,10 @@ impl Pod {
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         self.child = Some(command.spawn().unwrap());
-        eventually("the node to answer", || Client::connect(self.client).ok());
+        // A connection proves nothing: before it creates its folder, the node listens for a moment to check the port.
+        eventually("the node to answer", || {
+            Client::connect(self.client).ok()?.call(&["PING"]).ok()
+        });
     }
 
     fn stop(&mut self) {
