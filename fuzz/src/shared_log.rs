@@ -6,6 +6,11 @@ use raft_core::wal::SharedWal;
 use self::model::{Dice, Host, SEGMENT, new_disk};
 
 #[expect(dead_code, reason = "the tests of the log use the rest of their model")]
+#[expect(
+    clippy::unwrap_used,
+    clippy::cast_possible_truncation,
+    reason = "it is the code of a test, which may panic"
+)]
 #[path = "../../raft-core/tests/disk/shared/model.rs"]
 mod model;
 
