@@ -283,7 +283,8 @@ impl Node {
     pub(super) fn tell_outsider(&mut self, outsider: Member, session: Session, last: EntryId) {
         let configured = self.configurations.latest_id();
         let committed = configured.index <= self.commit_index;
-        if committed && last < configured && !self.configuration().contains(outsider) {
+        // An outsider may have the entry that removes it, and not know that this is committed.
+        if committed && last <= self.log.last() && !self.configuration().contains(outsider) {
             self.send(outsider, session, Body::NotAMember { configured });
         }
     }
@@ -304,8 +305,13 @@ impl Node {
 
     /// Returns the latest configuration without this node that other nodes reported, unless its log has a later one.
     pub(super) fn removed_by(&self) -> Option<EntryId> {
+        self.rare().told_outside.filter(|told| self.is_news(*told))
+    }
+
+    /// Returns whether this node's log has neither a later configuration than this committed one, nor its commit.
+    fn is_news(&self, committed: EntryId) -> bool {
         let known = self.configurations.latest_id();
-        self.rare().told_outside.filter(|told| *told > known)
+        committed > known || (committed == known && known.index > self.commit_index)
     }
 
     /// Handles a report that this node is not a member any more. It only raises an alert, because the node's own log
@@ -313,8 +319,7 @@ impl Node {
     #[cold]
     pub(super) fn on_not_a_member(&mut self, from: Member, configured: EntryId) {
         // Other nodes may know of different changes. Reports of older ones are ignored.
-        let latest = self.configurations.latest_id();
-        if configured > self.removed_by().unwrap_or(latest) {
+        if self.is_news(configured) && Some(configured) > self.removed_by() {
             self.rare_mut().told_outside = Some(configured);
             self.outbox.push(Action::Alert(Alert::Removed {
                 by: from,

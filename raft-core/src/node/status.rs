@@ -51,8 +51,8 @@ pub struct Status<'a> {
     pub configuration: &'a Configuration,
     /// Entry that contains this configuration.
     pub configured: EntryId,
-    /// Latest configuration without this node that other nodes reported, if the log has no later one: the node was
-    /// removed while it was away.
+    /// Latest configuration without this node that other nodes reported, unless the log has a later one or has committed
+    /// it: the node was removed while it was away.
     pub removed: Option<EntryId>,
     /// Counts of refused messages.
     pub refused: &'a Refused,

@@ -67,14 +67,16 @@ fn not_a_member(actions: &[Action]) -> Option<EntryId> {
 }
 
 #[test]
-fn only_committed_removals_unknown_to_the_sender_are_reported() {
+fn only_committed_removals_that_the_sender_may_not_know_are_reported() {
     let configured = id(1, 1);
     for (commit, from, last, expected) in [
         (1, 3, id(0, 0), Some(configured)),
         // The entry may still be truncated.
         (0, 3, id(0, 0), None),
-        // The sender already has the entry.
-        (1, 3, configured, None),
+        // The sender has the entry, and may not know that it is committed.
+        (1, 3, configured, Some(configured)),
+        // The sender has a later entry, which may add it again.
+        (1, 3, id(1, 2), None),
         // The sender is a member.
         (1, 2, id(0, 0), None),
     ] {
@@ -118,7 +120,7 @@ fn a_learner_without_a_leader_asks_whether_it_is_a_member() {
 }
 
 #[test]
-fn a_removal_raises_one_alert_until_the_log_contains_it() {
+fn a_removal_raises_one_alert_until_the_log_has_committed_it() {
     let mut subject = Subject::new(3);
     let configured = id(1, 1);
     let alerts = |actions: Vec<Action>| {
@@ -132,5 +134,7 @@ fn a_removal_raises_one_alert_until_the_log_contains_it() {
     assert_eq!(subject.node.status().removed, Some(configured));
     let entries = vec![configuration_entry(1, 1, of(&[2, 3]))];
     subject.receive(2, 1, session(1), append(id(0, 0), 0, entries));
+    assert_eq!(subject.node.status().removed, Some(configured));
+    subject.receive(2, 1, session(1), append(configured, 1, vec![]));
     assert_eq!(subject.node.status().removed, None);
 }

@@ -212,3 +212,20 @@ fn a_request_id_that_is_in_use_is_refused_and_its_change_goes_on() {
     assert_eq!(world.result(request), Ok(()));
     assert_eq!(world.voters(1, 1), [1, 2]);
 }
+
+/// Regression: a replica that had the entry of its removal, but missed the commit, was never told. Only force could delete it.
+#[test]
+fn a_replica_that_has_missed_only_the_commit_of_its_removal_learns_of_it() {
+    let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+    let request = world.begin_detach(1, 1, 3);
+    let is_outside = |it: &World| it.status(3, 1).configuration.members().len() == 2;
+    assert!(world.run_until(1_000, is_outside));
+    world.lose(|work| work.touches(3));
+    assert_eq!(world.result(request), Ok(()));
+    world.run(30_000);
+    let status = world.status(3, 1);
+    assert!(status.commit_index < status.configured.index);
+    world.heal();
+    world.run(2_000);
+    assert_eq!(world.delete(3, 1, false), Ok(()));
+}
