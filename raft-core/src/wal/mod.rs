@@ -9,6 +9,7 @@
 mod backup;
 mod chain;
 mod compaction;
+mod current;
 mod damage;
 mod disk;
 mod error;
@@ -48,6 +49,7 @@ use crate::types::{ClusterId, HardState, Identity, Index};
 
 pub use self::backup::{RESTORE_TERM_STEP, restore_backup, verify_backup};
 use self::chain::Segment;
+use self::current::Current;
 pub use self::disk::{Disk, DiskError};
 pub use self::error::RecoveryError;
 use self::growth::Growth;
@@ -56,8 +58,7 @@ pub use self::inspection::{
 };
 pub use self::options::{WalOptions, WalStats};
 use self::reading::Point;
-use self::record::{Control, Kind, append_pad, append_record, encode_content, padded};
-use self::rotation::Current;
+use self::record::{Control, Kind, append_record, encode_content, padded};
 pub use self::salvage::{Contradiction, SalvageError, Salvaged, salvage};
 use self::segment::{Beginning, Header, Link, segment_name, segment_number};
 pub use self::shared::{
@@ -99,10 +100,6 @@ pub struct Wal<D: Disk> {
     file: D::File,
     /// The sealed segment that was read last, kept open.
     reading: Option<(u64, D::File)>,
-    /// Records that are not synced, kept in case the disk reports only at the sync that it is full.
-    buffer: Vec<u8>,
-    /// Length of the part of `buffer` that is written.
-    written: usize,
     /// Positions from which entries can be read, ascending by index.
     points: Vec<Point>,
     /// Positions at which reads ended, the latest last.
@@ -197,17 +194,17 @@ impl<D: Disk> Wal<D> {
             hard_state,
         };
         let kind = change.map_or(Kind::Persist, |_| Kind::Change);
-        let before = self.buffer.len();
+        let before = self.current.buffer.len();
         let Current { seed, chain, .. } = self.current;
-        let chain = append_record(seed, chain, kind, &mut self.buffer, |out| {
+        let chain = append_record(seed, chain, kind, &mut self.current.buffer, |out| {
             encode_content(&control, change, entries, out);
         });
-        let size = (self.buffer.len() - before) as u64;
+        let size = (self.current.buffer.len() - before) as u64;
         let used = self.current.end > self.current.begun;
         // The padding of the last block and a `Close` record have to fit, too.
         let needed = padded(self.current.end + size, self.block) + REST_BYTES;
         if used && needed > self.options.segment_bytes.min(self.current.allocated) {
-            self.buffer.truncate(before);
+            self.current.buffer.truncate(before);
             self.rotate(room, size)?;
             return self.record(hard_state, change, entries, room);
         }
@@ -290,10 +287,10 @@ impl<D: Disk> Wal<D> {
     /// operations, because the result of a failed sync is unknown.
     pub fn sync(&mut self) -> Result<(), DiskError> {
         self.check_failed()?;
-        if self.current.synced == self.current.end {
+        if self.current.is_synced() {
             return Ok(());
         }
-        self.pad();
+        self.current.pad(self.block);
         self.flush()?;
         let result = self.disk.sync(&self.file);
         self.settle(result)?;
@@ -304,19 +301,8 @@ impl<D: Disk> Wal<D> {
 
     /// Updates the log after a sync of all written records.
     fn settle(&mut self, synced: Result<(), DiskError>) -> Result<(), DiskError> {
-        self.written = 0;
-        self.remember_failure(synced)?;
-        self.buffer.clear();
-        self.current.synced = self.current.end;
-        Ok(())
-    }
-
-    /// Fills the last block, so that no later write can damage synced records.
-    fn pad(&mut self) {
-        let before = self.buffer.len();
-        let (seed, chain, end) = (self.current.seed, self.current.chain, self.current.end);
-        self.current.chain = append_pad(seed, chain, (end, self.block), &mut self.buffer);
-        self.current.end += (self.buffer.len() - before) as u64;
+        let settled = self.current.settle(synced);
+        self.remember_failure(settled)
     }
 
     /// Does one step of background work, which prepares the next segment. Returns whether there is more to do.
@@ -365,34 +351,13 @@ impl<D: Disk> Wal<D> {
     /// depends on the record.
     pub fn rest(&mut self) -> Result<(), DiskError> {
         self.check_failed()?;
-        let Current { seed, chain, .. } = self.current;
-        let (end, synced) = (self.current.end, self.current.synced);
-        let control = Control {
-            watermark: synced,
-            hard_state: None,
-        };
-        let mut record = Vec::new();
-        append_record(seed, chain, Kind::Close, &mut record, |out| {
-            encode_content(&control, None, &[], out);
-        });
-        if synced != end {
-            return Ok(());
-        }
-        match self.disk.write_at(&self.file, end, &record) {
-            Ok(()) | Err(DiskError::Full { .. }) => Ok(()),
-            Err(error) => self.remember_failure(Err(error)),
-        }
+        let rested = self.current.rest(&mut self.disk, &self.file);
+        self.remember_failure(rested).map(drop)
     }
 
-    /// Writes the records that are only in memory. If a full disk interrupts it, the next call writes them again at
-    /// the same offset.
     fn flush(&mut self) -> Result<(), DiskError> {
-        let news = &self.buffer[self.written..];
-        let offset = self.current.end - news.len() as u64;
-        let result = self.disk.write_at(&self.file, offset, news);
-        self.remember_failure(result)?;
-        self.written = self.buffer.len();
-        Ok(())
+        let flushed = self.current.flush(&mut self.disk, &self.file);
+        self.remember_failure(flushed)
     }
 
     /// Marks the log as failed after any error except a full disk: the contents of the disk are unknown then.

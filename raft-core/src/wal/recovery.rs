@@ -181,8 +181,6 @@ impl<D: Disk> Wal<D> {
             file,
             reading: None,
             ended: Vec::new(),
-            buffer: Vec::new(),
-            written: 0,
             since_snapshot,
             points: recovered.points().to_vec(),
             spare: spare_left,

@@ -52,8 +52,6 @@ impl<D: Disk> Wal<D> {
         self.make_room(Room::Scarce, Beginning::size(&beginning, self.block))?;
         self.begin_segment(identity, Link::default(), beginning)?;
         // Records that are not written yet are dropped.
-        self.buffer.clear();
-        self.written = 0;
         self.identity = identity;
         self.last = Index(0);
         self.oldest_synced = state.oldest;

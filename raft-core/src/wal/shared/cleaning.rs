@@ -142,7 +142,7 @@ impl<D: Disk> SharedWal<D> {
     /// Removes the oldest segment if it is not needed, and further ones while the log is too large. Returns whether it did.
     pub(super) fn remove_unneeded(&mut self) -> Result<bool, DiskError> {
         let before = self.usage.oldest;
-        while self.can_remove() && self.files.is_synced() {
+        while self.can_remove() && self.files.current.is_synced() {
             self.files.remove_oldest()?;
             self.usage.forget_oldest();
             self.cleaner.price = 0;

@@ -11,11 +11,10 @@ use bytes::Bytes;
 use crate::entry::Entry;
 use crate::types::Index;
 use crate::wal::chain::Segment;
-use crate::wal::record::{
-    Control, Kind, Record, append_pad, append_record, encode_content, padded, read_record,
-};
-use crate::wal::rotation::Current;
-use crate::wal::segment::{Beginning, Header, Link, Summary, segment_name, segment_number};
+use crate::wal::current::Current;
+use crate::wal::record::{Kind, Record, append_record, padded, read_record};
+use crate::wal::rotation::check_files;
+use crate::wal::segment::{Beginning, Header, Link, Summary, segment_name};
 use crate::wal::spare::{SPARE_NAME, Spare, fill, fill_step, name_segment, recycle, seal_with};
 use crate::wal::walk::read_range;
 use crate::wal::{Disk, DiskError, REST_BYTES, WalStats, block_of, no_retry};
@@ -52,10 +51,6 @@ pub(super) struct Files<D: Disk> {
     file: D::File,
     /// The places in the current segment.
     footer: Vec<u8>,
-    /// Records that are not synced, kept in case the disk reports only at the sync that it is full.
-    buffer: Vec<u8>,
-    /// Length of the part of `buffer` that is written.
-    written: usize,
     spare: Option<Spare<D::File>>,
     /// Sealed segments that were read, the latest last.
     open: VecDeque<(u64, D::File)>,
@@ -113,8 +108,6 @@ impl<D: Disk> Files<D> {
             current: Current::new(beginning, Summary::default()),
             file,
             footer,
-            buffer: Vec::new(),
-            written: 0,
             spare: None,
             open: VecDeque::new(),
             is_starved: false,
@@ -147,10 +140,6 @@ impl<D: Disk> Files<D> {
         self.current.end + 2 * bytes < self.current.allocated || segments + size / 2 <= free
     }
 
-    pub(super) const fn is_synced(&self) -> bool {
-        self.current.synced == self.current.end
-    }
-
     /// Appends a record and returns its place. If it does not fit, returns the space that it needs in a new segment.
     pub(super) fn append(
         &mut self,
@@ -167,11 +156,14 @@ impl<D: Disk> Files<D> {
             allocated,
             ..
         } = self.current;
-        let before = self.buffer.len();
-        let chain = append_record(seed, chain, write.kind(), &mut self.buffer, |out| {
+        let before = self.current.buffer.len();
+        let chain = append_record(seed, chain, write.kind(), &mut self.current.buffer, |out| {
             write.encode(synced, entries, out);
         });
-        let (size, block) = ((self.buffer.len() - before) as u64, block_of(&self.disk));
+        let (size, block) = (
+            (self.current.buffer.len() - before) as u64,
+            block_of(&self.disk),
+        );
         let closing = (self.footer.len() + PLACE_BYTES) as u64 + REST_BYTES;
         let is_free = need == Need::Urgent || end == begun;
         let reserved = if is_free {
@@ -180,7 +172,7 @@ impl<D: Disk> Files<D> {
             (allocated / 8).min(URGENT_BYTES_MAX)
         };
         if padded(end + size, block) + closing + reserved > allocated {
-            self.buffer.truncate(before);
+            self.current.buffer.truncate(before);
             return Err(padded(size, block) + PLACE_BYTES as u64 + REST_BYTES);
         }
         self.current.end += size;
@@ -195,58 +187,30 @@ impl<D: Disk> Files<D> {
 
     /// Writes the records that are only in memory.
     pub(super) fn flush(&mut self) -> Result<(), DiskError> {
-        let news = &self.buffer[self.written..];
-        if !news.is_empty() {
-            let offset = self.current.end - news.len() as u64;
-            let result = self.disk.write_at(&self.file, offset, news);
-            self.is_stalled |= result.is_err();
-            self.remember_failure(result)?;
-            self.written = self.buffer.len();
-        }
-        Ok(())
+        let flushed = self.current.flush(&mut self.disk, &self.file);
+        self.is_stalled |= flushed.is_err();
+        self.remember_failure(flushed)
     }
 
-    /// Makes all records durable. It fills the last block, so that no later write can damage them.
+    /// Makes all records durable.
     pub(super) fn sync(&mut self) -> Result<(), DiskError> {
-        if self.is_synced() {
+        if self.current.is_synced() {
             return Ok(());
         }
-        let Current {
-            seed, chain, end, ..
-        } = self.current;
-        let (before, block) = (self.buffer.len(), block_of(&self.disk));
-        self.current.chain = append_pad(seed, chain, (end, block), &mut self.buffer);
-        self.current.end += (self.buffer.len() - before) as u64;
+        self.current.pad(block_of(&self.disk));
         self.flush()?;
-        let result = self.disk.sync(&self.file);
-        (self.written, self.is_stalled) = (0, result.is_err());
-        self.remember_failure(result)?;
-        self.buffer.clear();
-        self.current.synced = self.current.end;
+        let synced = self.current.settle(self.disk.sync(&self.file));
+        self.is_stalled = synced.is_err();
+        self.remember_failure(synced)?;
         self.stats.syncs += 1;
         Ok(())
     }
 
     /// Records that everything is synced, if it is, and syncs that record if it is the last one.
     pub(super) fn rest(&mut self, is_last: bool) -> Result<(), DiskError> {
-        let Current {
-            seed, chain, end, ..
-        } = self.current;
-        if !self.is_synced() {
-            return Ok(());
-        }
-        let control = Control {
-            watermark: end,
-            hard_state: None,
-        };
-        let mut record = Vec::new();
-        append_record(seed, chain, Kind::Close, &mut record, |out| {
-            encode_content(&control, None, &[], out);
-        });
-        match self.disk.write_at(&self.file, end, &record) {
-            Ok(()) if is_last => self.disk.sync(&self.file),
-            Ok(()) | Err(DiskError::Full { .. }) => Ok(()),
-            Err(error) => self.remember_failure(Err(error)),
+        match self.current.rest(&mut self.disk, &self.file) {
+            Ok(true) if is_last => self.disk.sync(&self.file),
+            rested => self.remember_failure(rested.map(drop)),
         }
     }
 
@@ -257,19 +221,13 @@ impl<D: Disk> Files<D> {
         room: u64,
         need: Need,
     ) -> Result<(), DiskError> {
-        let found = self.check_files();
+        let numbers = self.segments.iter().map(|it| it.header.number);
+        let found = check_files(&mut self.disk, numbers);
         self.remember_failure(found)?;
         let records = [start];
         self.make_spare(Beginning::size(&records, block_of(&self.disk)) + room, need)?;
         self.sync()?;
-        let Current {
-            seed, chain, end, ..
-        } = self.current;
-        let link = Link {
-            previous: seed.number,
-            end,
-            chain,
-        };
+        let (seed, link) = (self.current.seed, self.current.link());
         let footer = |out: &mut Vec<u8>| out.extend_from_slice(&self.footer);
         let sealed = seal_with(&mut self.disk, &self.file, seed, link, footer);
         self.remember_failure(sealed)?;
@@ -289,21 +247,6 @@ impl<D: Disk> Files<D> {
         self.footer.clear();
         self.stats.segments += 1;
         Ok(())
-    }
-
-    /// Returns an error if a segment was deleted or moved: no start would accept what is written afterwards.
-    fn check_files(&mut self) -> Result<(), DiskError> {
-        // A failed listing, for example with too many open files, says nothing about the log.
-        let Ok(names) = self.disk.list() else {
-            return Ok(());
-        };
-        let mut found: Vec<u64> = names.iter().filter_map(|it| segment_number(it)).collect();
-        found.sort_unstable();
-        let mut expected = self.segments.iter().map(|it| it.header.number);
-        let missing = expected.find(|number| found.binary_search(number).is_err());
-        missing
-            .map(segment_name)
-            .map_or(Ok(()), |name| Err(DiskError::NotFound { name }))
     }
 
     /// Completes a spare for at least `needed` bytes.
@@ -421,7 +364,7 @@ impl<D: Disk> Files<D> {
             }
         } else if let Some(start) = offset.checked_sub(self.current.synced) {
             let start = usize::try_from(start).unwrap_or(usize::MAX);
-            Bytes::copy_from_slice(&self.buffer[start..][..place.size as usize])
+            Bytes::copy_from_slice(&self.current.buffer[start..][..place.size as usize])
         } else {
             read_range(&mut self.disk, &self.file, offset, size)?
         };

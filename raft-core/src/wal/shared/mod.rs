@@ -134,8 +134,8 @@ impl<D: Disk> SharedWal<D> {
 
     /// Returns whether [`SharedWal::sync`] and [`SharedWal::maintain`] can make progress now.
     pub fn has_work(&self) -> bool {
-        let can_sync =
-            !self.files.is_stalled && (!self.files.is_synced() || !self.unsynced.is_empty());
+        let can_sync = !self.files.is_stalled
+            && (!self.files.current.is_synced() || !self.unsynced.is_empty());
         let can_retry = self.is_freed && !self.waiting.is_empty();
         can_sync
             || can_retry
