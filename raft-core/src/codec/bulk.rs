@@ -59,7 +59,11 @@ pub fn encode_entries(entries: &[Entry], out: &mut Vec<u8>) {
 ///
 /// If a length, a count, a kind or an index is invalid.
 pub fn decode_entries(block: &Bytes) -> Result<Vec<Entry>, DecodeError> {
-    let mut rest = block.clone();
+    entries_in(block, block)
+}
+
+/// Decodes a run of entries that fills `rest`, which is a part of `block`.
+pub(super) fn entries_in(block: &Bytes, mut rest: &[u8]) -> Result<Vec<Entry>, DecodeError> {
     need("a run of entries", 12, rest.len())?;
     let first = rest.get_u64_le();
     let count = rest.get_u32_le();
@@ -74,9 +78,9 @@ pub fn decode_entries(block: &Bytes) -> Result<Vec<Entry>, DecodeError> {
         let kind = headers.get_u8();
         let payload = take("an entry's payload", headers.get_u32_le().into(), &mut rest)?;
         let payload = match kind {
-            NOOP => finish("a no-op", &payload).map(|()| Payload::Noop)?,
-            COMMAND => Payload::Command(payload),
-            CONFIGURATION => Payload::Configuration(Arc::new(decode_value(&payload)?)),
+            NOOP => finish("a no-op", payload).map(|()| Payload::Noop)?,
+            COMMAND => Payload::Command(block.slice_ref(payload)),
+            CONFIGURATION => Payload::Configuration(Arc::new(decode_value(payload)?)),
             found => return Err(DecodeError::EntryKind { found }),
         };
         let index = Index(first + place);
@@ -85,7 +89,7 @@ pub fn decode_entries(block: &Bytes) -> Result<Vec<Entry>, DecodeError> {
             payload,
         });
     }
-    finish("a run of entries", &rest)?;
+    finish("a run of entries", rest)?;
     Ok(entries)
 }
 
@@ -100,17 +104,17 @@ pub(super) fn encode_commands(commands: &[Bytes], out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes a list of commands that fills `block` exactly. The commands are slices of `block`.
-pub(super) fn decode_commands(block: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
-    let mut rest = block.clone();
+/// Decodes a list of commands that fills `rest`, which is a part of `block`. The commands are slices of `block`.
+pub(super) fn commands_in(block: &Bytes, mut rest: &[u8]) -> Result<Vec<Bytes>, DecodeError> {
     need("a list of commands", 4, rest.len())?;
     let count = rest.get_u32_le();
     let mut lengths = take("the lengths of commands", u64::from(count) * 4, &mut rest)?;
     let mut commands = Vec::with_capacity(count as usize);
     for _ in 0..count {
-        commands.push(take("a command", lengths.get_u32_le().into(), &mut rest)?);
+        let command = take("a command", lengths.get_u32_le().into(), &mut rest)?;
+        commands.push(block.slice_ref(command));
     }
-    finish("a list of commands", &rest)?;
+    finish("a list of commands", rest)?;
     Ok(commands)
 }
 
@@ -124,9 +128,15 @@ pub(crate) fn put_length(length: usize, out: &mut Vec<u8>) {
 
 /// Takes so many bytes from the beginning of `rest`.
 #[inline]
-pub(super) fn take(what: &'static str, bytes: u64, rest: &mut Bytes) -> Result<Bytes, DecodeError> {
+pub(super) fn take<'a>(
+    what: &'static str,
+    bytes: u64,
+    rest: &mut &'a [u8],
+) -> Result<&'a [u8], DecodeError> {
     need(what, bytes, rest.len())?;
-    Ok(rest.split_to(usize_of(bytes)))
+    let taken;
+    (taken, *rest) = rest.split_at(usize_of(bytes));
+    Ok(taken)
 }
 
 /// Converts a length. Lengths of data in memory always fit a `usize`.

@@ -6,8 +6,8 @@ use bytes::{Buf, Bytes};
 
 use crate::message::{Body, Envelope};
 
-use super::bulk::{decode_commands, encode_commands, finish, need, take};
-use super::{DecodeError, decode_entries, decode_value, encode_entries, encode_part};
+use super::bulk::{commands_in, encode_commands, entries_in, finish, need, take};
+use super::{DecodeError, decode_value, encode_entries, encode_part};
 
 /// Appends the control part of a message to `out`, preceded by its length.
 ///
@@ -57,18 +57,18 @@ pub fn encode_bulk(body: &Body, out: &mut Vec<u8>) {
 ///
 /// If the frame is not exactly one message in its canonical encoding.
 pub fn decode_envelope(frame: &Bytes) -> Result<Envelope, DecodeError> {
-    let mut rest = frame.clone();
+    let mut rest = &frame[..];
     need("a message", 4, rest.len())?;
     let control = take("the control part", rest.get_u32_le().into(), &mut rest)?;
-    let mut envelope: Envelope = decode_value(&control)?;
+    let mut envelope: Envelope = decode_value(control)?;
     if let Body::AppendEntries { entries, .. } = &mut envelope.body {
-        *entries = decode_entries(&rest)?.into();
+        *entries = entries_in(frame, rest)?.into();
     } else if let Body::ForwardProposals { commands } = &mut envelope.body {
-        *commands = decode_commands(&rest)?;
+        *commands = commands_in(frame, rest)?;
     } else if let Body::SnapshotChunk { bytes, .. } = &mut envelope.body {
-        *bytes = rest;
+        *bytes = frame.slice_ref(rest);
     } else {
-        finish("the control part", &rest)?;
+        finish("the control part", rest)?;
     }
     Ok(envelope)
 }

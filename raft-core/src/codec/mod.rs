@@ -151,6 +151,7 @@ pub(crate) fn encode_part<T: Serialize>(value: &T, out: &mut Vec<u8>) {
 struct Appender<'a>(&'a mut Vec<u8>);
 
 impl bincode::enc::write::Writer for Appender<'_> {
+    #[inline(always)]
     fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
         self.0.extend_from_slice(bytes);
         Ok(())

@@ -127,7 +127,6 @@ impl Encoded<'_> {
 struct EncodedEntries {
     entries: Arc<[Entry]>,
     bytes: Bytes,
-    crc: Hasher,
 }
 
 impl Encoder {
@@ -135,24 +134,21 @@ impl Encoder {
     pub(crate) fn encode(&mut self, envelope: &Envelope) -> Encoded<'_> {
         self.control.clear();
         codec::encode_control(envelope, &mut self.control);
-        let mut crc = Hasher::new();
-        crc.update(&self.control);
         let bulk = if let Body::AppendEntries { entries, .. } = &envelope.body {
-            let encoded = self.entries(entries);
-            crc.combine(&encoded.crc);
-            encoded.bytes.clone()
+            self.entries(entries).bytes.clone()
         } else if let Body::SnapshotChunk { bytes, .. } = &envelope.body {
             // The chunk is the bulk part without further encoding.
-            crc.update(bytes);
             bytes.clone()
         } else if codec::has_bulk(&envelope.body) {
             let mut bulk = Vec::new();
             codec::encode_bulk(&envelope.body, &mut bulk);
-            crc.update(&bulk);
             Bytes::from(bulk)
         } else {
             Bytes::new()
         };
+        let mut crc = Hasher::new();
+        crc.update(&self.control);
+        crc.update(&bulk);
         Encoded {
             control: &self.control,
             bulk,
@@ -168,12 +164,9 @@ impl Encoder {
         self.last.insert(known.unwrap_or_else(|| {
             let mut bytes = Vec::new();
             codec::encode_entries(entries, &mut bytes);
-            let mut crc = Hasher::new();
-            crc.update(&bytes);
             EncodedEntries {
                 entries: Arc::clone(entries),
                 bytes: Bytes::from(bytes),
-                crc,
             }
         }))
     }
