@@ -266,6 +266,8 @@ impl<S: StateMachine> Groups<S> {
         let slot = &mut self.slots[place];
         if matches!(envelope.body, Body::InstallSnapshot { .. }) && !self.receiving.is_held(place) {
             slot.offer = Some(envelope);
+        } else if self.now < slot.precedes_until && slot.replica.node().outranks(&envelope) {
+            // Pre-votes often cross on busy hosts. If both were granted, the vote would be split.
         } else {
             slot.give(self.now, Input::Receive(envelope));
         }

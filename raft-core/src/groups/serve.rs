@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use crate::action::Action;
 use crate::event::Input;
 use crate::replica::{Output, SnapshotJob, StateMachine};
-use crate::types::Time;
+use crate::types::{Span, Time};
 
 use super::slot::Place;
 use super::{Groups, GroupsOutput, Packet, ReplicaId};
@@ -88,6 +88,7 @@ impl<S: StateMachine> Groups<S> {
             if slot.replica.node().is_campaign_due(now) {
                 if self.campaigns < self.options.campaigns_max {
                     self.campaigns += 1;
+                    slot.precedes_until = now + Span(self.options.link_timeout.0 / 2);
                 } else {
                     slot.give(now, Input::PostponeCampaign);
                 }

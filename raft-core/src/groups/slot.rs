@@ -37,6 +37,8 @@ pub(super) struct Slot<S: StateMachine> {
     pub(super) offer: Option<Box<Envelope>>,
     /// The earliest deadline of the replica and its helpers at the last drain.
     pub(super) deadline: Time,
+    /// Until when its latest campaign takes precedence over those of lesser rivals.
+    pub(super) precedes_until: Time,
     /// When to free its buffers, unless it gets another input.
     pub(super) idle_at: Time,
     /// The host that waits for the identity of the store.
@@ -59,6 +61,7 @@ impl<S: StateMachine> Slot<S> {
             permit_ends: Time::NEVER,
             offer: None,
             deadline: Time::NEVER,
+            precedes_until: Time(0),
             idle_at: Time::NEVER,
             caller: None,
             changes: None,
@@ -84,8 +87,10 @@ impl<S: StateMachine> Slot<S> {
 pub(super) struct Slots<S: StateMachine> {
     slots: Vec<Option<Box<Slot<S>>>>,
     free: Vec<Place>,
-    /// In ascending order. A binary search takes fewer instructions than a tree, and every input needs one.
+    /// In ascending order.
     groups: Vec<(GroupId, Place)>,
+    /// A likely place for the low bits of each group id, which saves most inputs a search. Its length is a power of two.
+    hints: Vec<Place>,
 }
 
 impl<S: StateMachine> Default for Slots<S> {
@@ -94,6 +99,7 @@ impl<S: StateMachine> Default for Slots<S> {
             slots: Vec::new(),
             free: Vec::new(),
             groups: Vec::new(),
+            hints: Vec::from([0]),
         }
     }
 }
@@ -104,6 +110,10 @@ impl<S: StateMachine> Slots<S> {
     }
 
     pub(super) fn of_group(&self, group: GroupId) -> Option<Place> {
+        let hint = self.hints[self.hint_of(group)];
+        if matches!(self.slots.get(hint), Some(Some(slot)) if slot.id.group == group) {
+            return Some(hint);
+        }
         let found = self.groups.binary_search_by_key(&group, |it| it.0);
         found.ok().map(|at| self.groups[at].1)
     }
@@ -130,7 +140,21 @@ impl<S: StateMachine> Slots<S> {
         let at = self.groups.partition_point(|it| it.0 < slot.id.group);
         self.groups.insert(at, (slot.id.group, place));
         self.slots[place] = Some(Box::new(slot));
+        let mut unhinted = at..at + 1;
+        if self.groups.len() > self.hints.len() {
+            self.hints.resize(2 * self.hints.len(), 0);
+            unhinted = 0..self.groups.len();
+        }
+        for &(group, place) in &self.groups[unhinted] {
+            let hint = self.hint_of(group);
+            self.hints[hint] = place;
+        }
         place
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "only the low bits count")]
+    const fn hint_of(&self, group: GroupId) -> usize {
+        group.0 as usize & (self.hints.len() - 1)
     }
 
     pub(super) fn remove(&mut self, place: Place) {

@@ -345,8 +345,8 @@ impl Log {
         self.drop_evicted();
     }
 
-    /// Evicts the entries before `first`.
-    fn leave_memory(&mut self, first: Index) {
+    /// Evicts the entries before `first`, which are durable and committed.
+    pub(crate) fn leave_memory(&mut self, first: Index) {
         if first <= self.first {
             return;
         }

@@ -149,6 +149,9 @@ impl LogSizes {
 
     /// Returns a lower bound for the size of the entries after `from` up to `to`.
     pub(crate) fn between(&self, from: Index, to: Index) -> u64 {
+        if from >= to {
+            return 0;
+        }
         let after = self.later.partition_point(|m| m.index < from);
         let next = Some(&self.first).filter(|first| first.index >= from);
         let next = next.or_else(|| self.later.get(after)).unwrap_or(&self.last);

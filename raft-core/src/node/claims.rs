@@ -3,14 +3,14 @@
 //! Read first: `groups/link.rs`, which carries them. A leader claims to lead each of its peers. A follower claims to follow
 //! once its leader's claim is in force, so a leader stops its heartbeats only for followers that have no election timer.
 //!
-//! Invariant: claims affect timers, the refusal of votes, stepping down and the choice of a successor. No commit, read,
-//! promise or change of membership depends on them.
+//! Invariant: claims affect timers, the refusal of votes, stepping down, the choice of a successor and the entries in
+//! memory. No commit, read, promise or change of membership depends on them.
 
 use crate::event::LinkState;
 use crate::message::DiskHealth;
 use crate::node::parts::progress::Progress;
 use crate::quorum::Tally;
-use crate::types::{Boot, Member, Span, Term, Time};
+use crate::types::{Boot, Index, Member, Span, Term, Time};
 
 use super::follower::Follower;
 use super::{Node, Role};
@@ -151,6 +151,19 @@ impl Node {
             && self.is_fit()
             && leader.peers.values().all(is_quiet)
             && self.has_claims_of_a_majority()
+    }
+
+    /// Evicts the entries that are applied and that every peer has. With the tails of thousands of groups in memory, each new
+    /// entry would take a page that is in no cache.
+    pub(super) fn evict_unneeded(&mut self) {
+        let peers = self
+            .role
+            .as_leader()
+            .into_iter()
+            .flat_map(|it| it.peers.values());
+        let applied = self.apply.applied.min(self.applicable());
+        let unneeded = peers.map(|peer| peer.match_index).fold(applied, Index::min);
+        self.log.leave_memory(unneeded.next());
     }
 
     /// Restarts the heartbeats at `due` if they have stopped and are needed. Every drain calls it, so no reason is missed.

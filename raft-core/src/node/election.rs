@@ -193,6 +193,19 @@ impl Node {
         self.leads().is_none() && at >= self.role_deadline() && self.may_campaign()
     }
 
+    /// Returns whether a message asks for a pre-vote for the same term as this node does, and this node is the better candidate.
+    /// The group decides between equal logs, so that no host wins all such elections.
+    pub(crate) fn outranks(&self, rival: &Envelope) -> bool {
+        let (Role::PreCandidate(campaign), Body::RequestPreVote { last }) =
+            (&self.role, &rival.body)
+        else {
+            return false;
+        };
+        let rank = |last, member: Member| (last, member.node.0 ^ self.identity.group.0);
+        campaign.session.term == rival.session.term
+            && rank(self.log.last(), self.me()) > rank(*last, rival.from.member)
+    }
+
     pub(super) fn on_postpone_campaign(&mut self) {
         if self.is_campaign_due(self.now) {
             self.on_election_timeout(false);

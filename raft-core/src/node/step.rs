@@ -173,6 +173,9 @@ impl Node {
         self.begin_apply();
         self.log
             .evict(self.commit_index, self.options.tail_bytes_max);
+        if self.is_claimed {
+            self.evict_unneeded();
+        }
         self.observe();
     }
 

@@ -6,7 +6,7 @@ use raft_core::groups::{GroupsOutput, Packet};
 use raft_core::replica::{Replica, RequestError, SnapshotJob};
 use raft_core::{Body, Input, Quota, Rejection, RequestId, Span};
 
-use super::world::{Work, World};
+use super::world::{Fate, Work, World};
 
 fn busy(quota: Quota) -> Result<usize, RequestError> {
     Err(Rejection::Busy(quota).into())
@@ -131,10 +131,13 @@ fn a_stuck_log_takes_half_of_the_undurable_bytes() {
 }
 
 #[test]
-fn entries_leave_memory_when_their_group_is_idle_or_the_budget_is_used_up() {
-    let peak = |budget| {
-        let mut world = World::with(2, |_, it| it.host.tail_bytes_max = budget);
-        world = world.with_groups(2, &[1, 2]);
+fn entries_leave_memory_when_all_peers_have_them_the_budget_is_used_up_or_the_group_is_idle() {
+    let peak = |budget, is_one_down| {
+        let mut world = World::with(3, |_, it| it.host.tail_bytes_max = budget);
+        world = world.with_groups(2, &[1, 2, 3]);
+        if is_one_down {
+            world.crash(3);
+        }
         let mut peak = 0;
         for value in 0..60 {
             world.write(1, 1 + value % 2, value).unwrap();
@@ -144,7 +147,25 @@ fn entries_leave_memory_when_their_group_is_idle_or_the_budget_is_used_up() {
         assert_eq!(world.groups(1).status().tail_bytes, 0);
         peak
     };
-    assert!(peak(1 << 20) > 2_000 && peak(500) < 1_000);
+    assert!(peak(1 << 20, true) > 2_000 && peak(500, true) < 1_000);
+    assert!(peak(1 << 20, false) < 500);
+}
+
+/// Both survivors of a failed host often time out before the request of the other arrives.
+#[test]
+fn pre_votes_that_cross_split_no_vote() {
+    let mut world = World::new(3).with_groups(40, &[1, 2, 3]);
+    let term = |world: &World, group| world.status(2, group).term.0;
+    let before = Vec::from_iter((1..=40).map(|group| term(&world, group)));
+    world.crash(1);
+    world.set_rule(|work| Fate::After(vec![if work.packet().is_some() { 40 } else { 1 }]));
+    world.settle();
+    let elections = (1..)
+        .zip(before)
+        .map(|(group, it)| term(&world, group) - it);
+    assert_eq!(elections.max(), Some(1));
+    let winners = BTreeSet::from_iter((1..=40).flat_map(|group| world.leaders(group)));
+    assert_eq!(winners, [2, 3].into());
 }
 
 #[test]
