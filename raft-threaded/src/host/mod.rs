@@ -70,12 +70,13 @@ where
     ///
     /// # Errors
     ///
-    /// If an address is invalid or given twice, or the host has stopped.
+    /// If an address is invalid, if an address or a host is given twice, or if the host has stopped.
     pub fn set_hosts(
         &self,
         hosts: impl IntoIterator<Item = (NodeId, String)>,
     ) -> Result<(), HostError> {
-        let hosts = parse_hosts(&hosts.into_iter().collect());
+        let (hosts, repeated) = options::collect_hosts(hosts);
+        let hosts = parse_hosts(&hosts, repeated);
         let hosts = hosts.map_err(|error| HostError::Hosts(error.to_string()))?;
         Ok(self
             .handle

@@ -42,6 +42,8 @@ pub struct HostOptions {
     ///
     /// Default 256 KiB.
     pub event_bytes_max: usize,
+    /// A host that was given to [`HostOptions::new`] with two addresses.
+    pub(super) repeated: Option<NodeId>,
 }
 
 impl HostOptions {
@@ -51,10 +53,12 @@ impl HostOptions {
         listen: SocketAddr,
         hosts: impl IntoIterator<Item = (NodeId, String)>,
     ) -> Self {
+        let (hosts, repeated) = collect_hosts(hosts);
         Self {
             data: data.into(),
             listen,
-            hosts: hosts.into_iter().collect(),
+            hosts,
+            repeated,
             #[cfg(feature = "tls")]
             tls: None,
             node: Options::default(),
@@ -64,4 +68,17 @@ impl HostOptions {
             event_bytes_max: 256 << 10,
         }
     }
+}
+
+/// Returns the hosts by their ids, and one that has two addresses, if there is any.
+pub(super) fn collect_hosts(
+    list: impl IntoIterator<Item = (NodeId, String)>,
+) -> (BTreeMap<NodeId, String>, Option<NodeId>) {
+    let (mut hosts, mut repeated) = (BTreeMap::new(), None);
+    for (host, address) in list {
+        if *hosts.entry(host).or_insert_with(|| address.clone()) != address {
+            repeated = Some(host);
+        }
+    }
+    (hosts, repeated)
 }

@@ -76,7 +76,10 @@ where
         machine: impl Fn(GroupId) -> Option<S> + Send + Sync + 'static,
     ) -> Result<Self, StartError> {
         complete(&mut options)?;
-        let (data, hosts) = (&options.data, parse_hosts(&options.hosts)?);
+        let (data, hosts) = (
+            &options.data,
+            parse_hosts(&options.hosts, options.repeated)?,
+        );
         let mut disk = open_host(data)?;
         let (node, cluster) = SharedWal::peek(&mut disk).map_err(|error| unusable(data, error))?;
         let groups = Groups::new(clock::now(), node, options.groups, random()?)
@@ -177,7 +180,12 @@ fn complete(options: &mut HostOptions) -> Result<(), StartError> {
 /// Returns the hosts with their addresses in normal form.
 pub(super) fn parse_hosts(
     hosts: &BTreeMap<NodeId, String>,
+    repeated: Option<NodeId>,
 ) -> Result<BTreeMap<NodeId, String>, StartError> {
+    if let Some(host) = repeated {
+        let why = format!("expected one address for each host, found two for host {host}");
+        return Err(invalid("invalid list of hosts", why));
+    }
     let mut parsed: BTreeMap<NodeId, String> = BTreeMap::new();
     for (&second, text) in hosts {
         let address = parse_address(text).map_err(|error| {

@@ -114,8 +114,8 @@ impl<S: StateMachine, F> GroupState<S, F> {
     }
 
     /// Returns whether nobody waits for the replica or follows it.
-    pub(crate) fn is_unused(&self) -> bool {
-        let is_followed = !self.leadership.is_empty() || self.publisher.is_used();
+    pub(crate) fn is_unused(&self, now: Time) -> bool {
+        let is_followed = !self.leadership.is_empty() || self.publisher.is_used(now);
         self.waiters.is_empty() && self.reads.is_empty() && !is_followed
     }
 

@@ -50,9 +50,9 @@ impl Publisher {
         }
     }
 
-    /// Returns whether it has ever had a subscriber.
-    pub(super) fn is_used(&self) -> bool {
-        self.waiting.is_some() || self.due > Time(0)
+    /// Returns whether it has a subscriber. After an update, the next request for one arrives before it is due.
+    pub(super) fn is_used(&self, now: Time) -> bool {
+        self.waiting.is_some() || self.due > now
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Time> {

@@ -213,7 +213,7 @@ impl<S: Hosted> Replicas<S> {
                     .lane
                     .as_mut()
                     .is_some_and(|lane| lane.is_busy(io.now));
-            if active.used + IDLE <= io.now && active.state.is_unused() && !is_busy {
+            if active.used + IDLE <= io.now && active.state.is_unused(io.now) && !is_busy {
                 (entry.ids, entry.active) = (active.state.ids, None);
             } else {
                 active.timer = Time(u64::MAX);
@@ -236,7 +236,9 @@ impl<S: Hosted> Replicas<S> {
             self.summary
                 .warn("replicas have halted", id.group, &failure);
             entry.failure = Some(failure.into());
-            discard(entry.active.take());
+            let active = entry.active.take();
+            entry.is_dropping = active.as_ref().is_some_and(|it| it.calling_since.is_some());
+            discard(active);
         }
     }
 }

@@ -73,13 +73,19 @@ struct Entry<S: StateMachine> {
     active: Option<Box<Active<S>>>,
     /// Why the replica has halted, or could not be started.
     failure: Option<Box<str>>,
+    /// Whether the pool has the state machine of a replica that has halted, and will drop it.
+    is_dropping: bool,
 }
+
+/// Each input and output of a replica needs its entry. The [`Directory`] has their order.
+#[expect(clippy::disallowed_types, reason = "nothing depends on its order")]
+type Entries<S> = std::collections::HashMap<GroupId, Entry<S>>;
 
 /// All replicas of a host.
 pub(crate) struct Replicas<S: StateMachine> {
     groups: Groups<S>,
     setup: Arc<Setup<S>>,
-    entries: BTreeMap<GroupId, Entry<S>>,
+    entries: Entries<S>,
     opening: BTreeMap<GroupId, Opening<S>>,
     deleting: BTreeMap<GroupId, Deletion>,
     pub(crate) directory: Directory,
@@ -124,7 +130,7 @@ impl<S: Hosted> Replicas<S> {
         Self {
             groups,
             setup: Arc::new(setup),
-            entries: BTreeMap::new(),
+            entries: Entries::new(),
             opening: BTreeMap::new(),
             deleting: BTreeMap::new(),
             directory: Directory::default(),
@@ -391,10 +397,11 @@ impl<S: Hosted> AnyGroup for Replicas<S> {
 /// Drops the state machines one by one: a second panic while the first unwinds would abort the process.
 impl<S: StateMachine> Drop for Replicas<S> {
     fn drop(&mut self) {
-        for entry in self.entries.values() {
+        let ids = Vec::from_iter(self.groups.ids());
+        for id in ids {
             discard(
                 self.groups
-                    .replica_after_drain(entry.id)
+                    .replica_after_drain(id)
                     .and_then(Replica::take_task),
             );
         }

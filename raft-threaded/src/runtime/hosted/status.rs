@@ -8,6 +8,7 @@ use raft_core::replica::{Replica, Standing};
 use raft_core::{DiskHealth, GroupId, Members, NodeId, ProgressState, RoleKind, Term, Time};
 
 use super::{Entry, Replicas};
+use crate::base::mutex::lock;
 use crate::runtime::group::Hosted;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::incidents::occasion;
@@ -59,9 +60,13 @@ impl<S: Hosted> Replicas<S> {
     pub(crate) fn page(&self, io: &Io, from: Bound<GroupId>) -> Vec<GroupStatus> {
         let down = self.groups.links().filter(|(_, is_up)| !is_up);
         let down: Vec<NodeId> = down.map(|(host, _)| host).collect();
-        let entries = self.entries.range((from, Bound::Unbounded)).take(PAGE);
-        entries
-            .map(|(_, entry)| self.group_status(io.now, entry, &down))
+        let directory = lock(&self.directory);
+        let listed = directory.range((from, Bound::Unbounded)).take(PAGE);
+        let groups: Vec<GroupId> = listed.map(|(group, _)| *group).collect();
+        drop(directory);
+        groups
+            .iter()
+            .map(|group| self.group_status(io.now, &self.entries[group], &down))
             .collect()
     }
 

@@ -92,27 +92,34 @@ impl<S: Hosted> Replicas<S> {
     /// Adds a store that the log has recovered.
     pub(crate) fn start(&mut self, restored: Restored) {
         let id = id_of(&restored);
-        self.insert(id, self.setup.replica(restored));
+        // A failure shows in the status of the replica.
+        let _ = self.insert(id, self.setup.replica(restored));
     }
 
     /// Adds a store. One without a replica counts as halted, so that it can be deleted and stops no other group.
-    fn insert(&mut self, id: ReplicaId, replica: Result<Replica<S>, String>) {
+    fn insert(
+        &mut self,
+        id: ReplicaId,
+        replica: Result<Replica<S>, String>,
+    ) -> Result<(), GroupsError> {
         let entry = Entry {
             id,
             ids: RequestIds::default(),
             active: None,
             failure: None,
+            is_dropping: false,
         };
         self.entries.insert(id.group, entry);
         lock(&self.directory).insert(id.group, Listed { id, shared: None });
-        let insert = |replica| {
-            self.groups
-                .insert(clock::now(), replica)
-                .map_err(|it| it.to_string())
-        };
-        if let Err(failure) = replica.and_then(insert) {
-            self.note_failure(id, failure);
+        match replica.map(|replica| self.groups.insert(clock::now(), replica)) {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => {
+                self.note_failure(id, error.to_string());
+                return Err(error);
+            }
+            Err(failure) => self.note_failure(id, failure),
         }
+        Ok(())
     }
 
     /// Creates a blank store for which another host has asked.
@@ -200,8 +207,10 @@ impl<S: Hosted> Replicas<S> {
             unreachable!("the log opens only the stores that it was asked for");
         };
         self.summary.note("replicas were created", id.group);
-        self.insert(id, Ok(*replica));
-        done.into_iter().for_each(|done| done(Ok(())));
+        let inserted = self.insert(id, Ok(*replica));
+        if let Some(done) = done {
+            done(inserted.map_err(HostError::from));
+        }
     }
 
     /// Ends the creation of a store that has failed, once its state machine and its folder are gone.
@@ -243,9 +252,11 @@ impl<S: Hosted> Replicas<S> {
         }
         if self.groups.replica(id).is_none() {
             lock(&self.directory).remove(&id.group);
-            let active = self.entries.remove(&id.group).and_then(|it| it.active);
-            let has_machine =
-                task.is_some() || active.as_ref().is_some_and(|it| it.calling_since.is_some());
+            let entry = self.entries.remove(&id.group);
+            let is_dropping = entry.as_ref().is_some_and(|it| it.is_dropping);
+            let active = entry.and_then(|it| it.active);
+            let is_calling = active.as_ref().is_some_and(|it| it.calling_since.is_some());
+            let has_machine = task.is_some() || is_calling || is_dropping;
             let (sender, receiver) = bounded(0);
             let dropped = (has_machine.then_some(sender), receiver);
             discard(active);
@@ -266,13 +277,23 @@ impl<S: Hosted> Replicas<S> {
 
     /// Drops the state machine of a replica that has halted or is gone, on another thread.
     pub(super) fn drop_machine(&mut self, io: &Io, id: ReplicaId, machine: Box<dyn Send>) {
-        let deletion = self.deleting.get_mut(&id.group).filter(|it| it.id == id);
-        let dropped = deletion.and_then(|it| it.dropped.0.take());
+        self.set_dropping(id, true);
         self.machines.push(io.now, move || -> Step<S> {
             discard(machine);
-            drop(dropped);
-            Box::new(|_, _| ())
+            Box::new(move |replicas, _| {
+                replicas.set_dropping(id, false);
+                let deletion = replicas.deleting.get_mut(&id.group);
+                if let Some(deletion) = deletion.filter(|it| it.id == id) {
+                    deletion.dropped.0 = None;
+                }
+            })
         });
+    }
+
+    fn set_dropping(&mut self, id: ReplicaId, is_dropping: bool) {
+        if let Some(entry) = self.entries.get_mut(&id.group).filter(|it| it.id == id) {
+            entry.is_dropping = is_dropping;
+        }
     }
 
     /// Removes the snapshots once the deletion is durable, and ends the request once the state machine is dropped.

@@ -271,3 +271,21 @@ fn a_group_that_has_lost_its_majority_is_rescued_as_the_guide_says() {
     let sum = eventually("a sum", || server.client().query(Described(false)).ok());
     assert_eq!(sum, 1);
 }
+
+/// Regression: the second address silently replaced the first.
+#[test]
+fn a_host_with_two_addresses_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    init_host(NodeId(1), ClusterId(1), folder.path()).unwrap();
+    let twice = || ["127.0.0.1:1", "127.0.0.1:2"].map(|at| (NodeId(2), at.to_string()));
+    let start = |hosts: &[_]| {
+        let listen = "127.0.0.1:0".parse().unwrap();
+        let options = HostOptions::new(folder.path(), listen, hosts.to_vec());
+        Bulkies::start(options, |_| None)
+    };
+    let at_start = start(&twice()).unwrap_err().to_string();
+    let later = start(&[]).unwrap().set_hosts(twice()).unwrap_err();
+    for error in [at_start, later.to_string()] {
+        assert!(error.contains("found two for host 2"), "{error}");
+    }
+}
