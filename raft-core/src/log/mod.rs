@@ -132,6 +132,7 @@ impl Log {
     }
 
     /// Adds entries, which are not durable yet, as a run that can be shared.
+    #[inline(always)]
     pub(crate) fn append_run(&mut self, entries: Arc<[Entry]>) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;
@@ -146,7 +147,7 @@ impl Log {
         self.push_run(run);
     }
 
-    #[inline]
+    #[inline(always)]
     fn note_appended(&mut self, entries: usize, bytes: u64) {
         self.sizes.appended(entries, bytes);
         self.tail_bytes += bytes;
@@ -161,7 +162,7 @@ impl Log {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn push_run(&mut self, run: Run) {
         if self.runs.capacity() == 0 {
             // Many logs never have a second run.
@@ -284,10 +285,12 @@ impl Log {
     }
 
     /// Returns the position of the run that contains `index`, or the number of runs if the index lies after them.
+    #[inline(never)]
     fn place_of(&self, index: Index) -> usize {
         self.runs.partition_point(|run| run.last() < index)
     }
 
+    #[inline(never)]
     fn entry(&self, index: Index) -> Option<&Entry> {
         match self.runs.get(self.place_of(index)) {
             Some(run) => run.get(index),

@@ -61,6 +61,7 @@ impl LogSizes {
     }
 
     /// Records that `entries` entries of `bytes` bytes in total were appended.
+    #[inline(always)]
     pub(crate) fn appended(&mut self, entries: usize, bytes: u64) {
         self.last.index.0 += entries as u64;
         self.last.bytes = self.last.bytes.saturating_add(bytes);
@@ -73,6 +74,7 @@ impl LogSizes {
         }
     }
 
+    #[cold]
     fn thin(&mut self) {
         self.spacing = self.spacing.saturating_mul(2);
         self.keep_apart(self.spacing);

@@ -12,33 +12,41 @@ use super::run::{Run, count};
 impl Log {
     /// Returns the entries from `from`, which is in memory, up to `to`, and their size. The slice contains at least one
     /// entry; more are added only up to `bytes_max`.
+    #[inline(always)]
     pub(crate) fn slice(&mut self, from: Index, to: Index, bytes_max: u64) -> (Arc<[Entry]>, u64) {
         assert!(from >= self.first, "only entries in memory are sliced");
         let to = to.min(self.last().index);
         if !self.open.is_empty() && to >= self.open_first() {
+            self.close_for(from, to, bytes_max);
+        }
+        if let Some(run) = self.run_from(from)
+            && self.is_wanted(run, to, bytes_max)
+            && let Some((shared, bytes)) = run.shared()
+        {
+            return (shared.clone(), bytes);
+        }
+        self.cut(from, to, bytes_max)
+    }
+
+    /// Turns the entries of `open` that a slice needs into a run.
+    #[inline(never)]
+    fn close_for(&mut self, from: Index, to: Index, bytes_max: u64) {
+        if from > self.open_first() {
             self.close_up_to(from.previous());
-            self.close(self.fitting(to, bytes_max));
         }
-        let run = self.run_from(from);
-        let run = run.filter(|run| self.is_wanted(run, to, bytes_max));
-        match run.and_then(Run::shared) {
-            Some((shared, bytes)) => (shared.clone(), bytes),
-            None => self.cut(from, to, bytes_max),
-        }
+        self.close(self.fitting(to, bytes_max));
     }
 
     /// Returns the run that begins at `first`. It is nearly always the newest one or the one before: a follower learns
     /// that entries are committed from the append that follows them.
+    #[inline(always)]
     fn run_from(&self, first: Index) -> Option<&Run> {
-        let begins = |run: &&Run| run.first() == first;
-        let newest = self.runs.back().filter(begins);
-        let before = || {
-            self.runs
-                .get(self.runs.len().wrapping_sub(2))
-                .filter(begins)
-        };
-        let older = || self.runs.get(self.place_of(first)).filter(begins);
-        newest.or_else(before).or_else(older)
+        let begins = |place: usize| self.runs.get(place).filter(|run| run.first() == first);
+        let count = self.runs.len();
+        let newest = self.runs.back().filter(|run| run.first() == first);
+        newest
+            .or_else(|| begins(count.wrapping_sub(2)))
+            .or_else(|| begins(self.place_of(first)))
     }
 
     /// Returns how many entries of `open` up to `to` fit into `bytes_max`; at least one.
@@ -53,6 +61,7 @@ impl Log {
     }
 
     /// Returns whether a run contains exactly the requested entries.
+    #[inline(always)]
     fn is_wanted(&self, run: &Run, to: Index, bytes_max: u64) -> bool {
         let (last, bytes) = (run.last(), run.bytes());
         let next_fits = || {

@@ -54,6 +54,7 @@ impl TermRuns {
 
     /// Returns the term of the entry at `index` or of the base; `None` outside the log.
     #[must_use]
+    #[inline]
     pub fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);

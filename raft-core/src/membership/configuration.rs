@@ -97,6 +97,7 @@ impl Configuration {
     }
 
     /// Returns the largest value that a majority of every set of voters has reached, or `None` without voters.
+    #[inline]
     pub fn reached<T: Copy + Ord + Default>(&self, value: impl Fn(Member) -> T) -> Option<T> {
         let voters = quorum::reached(self.voters.iter().map(|m| value(*m)))?;
         match quorum::reached(self.outgoing.iter().map(|m| value(*m))) {
@@ -173,7 +174,10 @@ impl Configurations {
     }
 
     fn last(&self) -> &(EntryId, Arc<Configuration>) {
-        self.later().last().unwrap_or(&self.base)
+        match self.later.as_deref() {
+            Some([.., last]) => last,
+            Some([]) | None => &self.base,
+        }
     }
 
     /// Returns the configuration in force at `index`, with the entry that made it. `index` must not lie before the

@@ -78,20 +78,16 @@ impl Node {
         if applied < handed {
             return;
         }
+        let to = self.applicable();
         if let Some(rare) = &self.rare {
-            if rare.restoring.is_some() {
-                return;
-            }
-            if rare.restore.is_some() {
+            if rare.restore.is_some() && rare.restoring.is_none() {
                 self.begin_restore();
                 return;
             }
-            if rare.reading.is_some() {
+            if handed >= to || rare.restoring.is_some() || rare.reading.is_some() {
                 return;
             }
-        }
-        let to = self.applicable();
-        if handed >= to {
+        } else if handed >= to {
             return;
         }
         let from = handed.next();
@@ -117,6 +113,7 @@ impl Node {
         }
     }
 
+    #[inline(always)]
     fn hand_out(&mut self, entries: Arc<[Entry]>) {
         if let Some(last) = entries.last() {
             self.apply.handed = last.id.index;

@@ -38,6 +38,8 @@ struct Saved {
     is_over: bool,
     #[serde(skip)]
     outbox: Vec<Action>,
+    #[serde(skip)]
+    spares: SpareEnvelopes,
 }
 
 #[derive(Serialize)]

@@ -155,6 +155,7 @@ impl Node {
 
     /// Evicts the entries that are applied and that every peer has. With the tails of thousands of groups in memory, each new
     /// entry would take a page that is in no cache.
+    #[inline(never)]
     pub(super) fn evict_unneeded(&mut self) {
         let peers = self
             .role

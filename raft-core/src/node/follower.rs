@@ -141,6 +141,7 @@ impl Node {
     /// Follows the sender of a message from the leader of the current term, and restarts the election timer.
     ///
     /// Returns false if another node is known to lead this term, which is impossible in a correct cluster.
+    #[inline(always)]
     pub(super) fn hear_leader(&mut self, envelope: &Envelope) -> bool {
         let leader = envelope.from.member;
         if !matches!(&self.role, Role::Follower(follower) if follower.leader == Some(leader)) {
@@ -198,6 +199,7 @@ impl Node {
         }
     }
 
+    #[inline(always)]
     pub(super) fn on_append_entries(
         &mut self,
         envelope: &Envelope,
@@ -219,9 +221,9 @@ impl Node {
         // Treat the entries as lost, so that the next heartbeat reply tells the leader. The check of the preceding
         // entry still runs.
         let refused = full && !entries.is_empty();
-        let nothing = Arc::default();
-        let entries = if refused { &nothing } else { entries };
-        if refused {
+        let (nothing, mut entries) = (refused.then(Arc::default), entries);
+        if let Some(nothing) = &nothing {
+            entries = nothing;
             self.refuse(leader, Refusal::Undurable);
         }
         match self.agrees_at(previous) {
@@ -274,6 +276,7 @@ impl Node {
     }
 
     /// Returns whether the log contains the entry that precedes an append.
+    #[inline(always)]
     fn agrees_at(&self, previous: EntryId) -> Result<bool, HaltReason> {
         if previous.index < self.log.base().index {
             // A compacted entry was committed in the term of this leader or an earlier one, so the leader has it, too
@@ -302,6 +305,7 @@ impl Node {
     }
 
     /// Appends the new entries, and truncates the log only where an entry differs (S47).
+    #[inline(always)]
     fn accept(&mut self, entries: &Arc<[Entry]>) -> Result<(), HaltReason> {
         let base = self.log.base().index;
         let mut new = entries.len();

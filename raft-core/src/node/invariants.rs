@@ -16,14 +16,21 @@ pub(super) struct Checkpoint {
 
 impl Node {
     /// Runs `work`. If checks are enabled, compares the state before and after it.
+    #[inline(always)]
     pub(super) fn checked(&mut self, work: impl FnOnce(&mut Self)) {
         if self.options.check_invariants {
-            let before = self.checkpoint();
-            work(self);
-            self.check_against(&before);
+            self.run_and_check(work);
         } else {
             work(self);
         }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn run_and_check(&mut self, work: impl FnOnce(&mut Self)) {
+        let before = self.checkpoint();
+        work(self);
+        self.check_against(&before);
     }
 
     pub(super) fn checkpoint(&self) -> Checkpoint {

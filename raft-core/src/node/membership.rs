@@ -428,8 +428,6 @@ impl Node {
 
     /// Advances the change in progress, if possible, and returns whether it did.
     pub(super) fn drive_change(&mut self) -> bool {
-        let latest = self.configurations.latest_index();
-        let committed = self.commit_index;
         let Role::Leader(leader) = &mut self.role else {
             return false;
         };
@@ -437,6 +435,7 @@ impl Node {
         if leader.change.is_none() || leader.transfer.is_some() {
             return false;
         }
+        let (latest, committed) = (self.configurations.latest_index(), self.commit_index);
         // Only one configuration may be uncommitted, and none is appended before the commit index is known.
         if latest > committed || committed < leader.noop {
             return false;

@@ -56,6 +56,7 @@ use crate::node::parts::freshness::Freshness;
 use crate::node::parts::lease_promise::Promise;
 use crate::node::parts::pending_writes::Persistence;
 use crate::node::parts::progress::Progress;
+use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::options::Options;
 use crate::types::{Boot, EntryId, HardState, Identity, Index, Member, Span, Time};
 
@@ -118,6 +119,7 @@ pub struct Node {
     /// Whether the node has halted or its store is being wiped. Nothing else is done then.
     is_over: bool,
     outbox: Vec<Action>,
+    spares: SpareEnvelopes,
 }
 
 /// Role of a node in its term, with the state that only this role has.
@@ -215,6 +217,7 @@ impl Node {
             is_throttled: false,
             is_over: false,
             outbox: Vec::new(),
+            spares: SpareEnvelopes::default(),
         };
         if let Some(snapshot) = restored.snapshot {
             // The state machine starts empty and is restored from the snapshot.

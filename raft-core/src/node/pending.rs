@@ -78,7 +78,7 @@ impl<'a> Status<'a> {
     #[must_use]
     pub fn is_persisted(&self) -> bool {
         let writes = &self.node.0.persistence;
-        !writes.is_writing() && writes.wants(self.last.index, u32::MAX).is_none()
+        !writes.is_writing() && !writes.has_news(self.last.index)
     }
 
     /// Returns the terms of all entries in the log, durable or not.

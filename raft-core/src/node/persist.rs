@@ -43,12 +43,17 @@ impl Node {
     }
 
     pub(super) fn begin_persist(&mut self) {
-        let (last, limit) = (self.log.last().index, self.options.inflight_persists_max);
-        while let Some(from) = self.persistence.wants(last, limit) {
-            if self.begin_persist_from(from, last) == last {
-                return;
-            }
+        if self.persistence.has_news(self.log.last().index) {
+            self.persist_news();
         }
+    }
+
+    #[inline(never)]
+    fn persist_news(&mut self) {
+        let (last, limit) = (self.log.last().index, self.options.inflight_persists_max);
+        while let Some(from) = self.persistence.next_write(limit)
+            && self.begin_persist_from(from, last) < last
+        {}
     }
 
     /// Starts a write of as many entries as it may contain, and returns the index of the last one.

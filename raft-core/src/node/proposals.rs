@@ -116,6 +116,7 @@ impl Node {
         })
     }
 
+    #[inline(always)]
     fn resolve_first(&mut self) {
         let Some(committed) = self.log.id(self.commit_index) else {
             return;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::HaltReason;
 use crate::node::parts::backoff::Backoff;
+use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, ReadTicket, Time};
 
@@ -94,6 +95,15 @@ impl Rare {
         }
     }
 
+    /// Returns whether a drain has to look at more than the proposals in the log.
+    pub(super) fn has_work(&self) -> bool {
+        self.told.is_some()
+            || self.loss.is_some()
+            || !self.solo.is_empty()
+            || self.outgoing.has_proposals()
+            || !self.outgoing.reads.is_empty()
+    }
+
     /// Returns whether all of it can be dropped.
     fn is_nothing(&self, now: Time) -> bool {
         self.told.is_none()
@@ -148,6 +158,7 @@ impl Hash for Node {
             is_throttled,
             is_over,
             outbox,
+            spares: _,
         } = self;
         (options, identity, boot, now, hard_state, role).hash(state);
         (attempt, yielded, timeout, log, configurations, persistence).hash(state);
@@ -194,6 +205,7 @@ impl Node {
     pub(super) fn rest(&mut self) {
         self.log.give_back();
         self.persistence.give_back();
+        self.spares = SpareEnvelopes::default();
         let now = self.now;
         // The next table would use the numbers of tickets again. A leader may still have some, even of closed requests.
         let has_tickets = matches!(&self.role, Role::Leader(leader) if leader.has_tickets());

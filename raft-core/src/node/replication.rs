@@ -94,6 +94,7 @@ impl Leader {
 
 impl Node {
     /// Appends an entry of this leadership.
+    #[inline(always)]
     pub(super) fn append_own(&mut self, payload: Payload) -> EntryId {
         let id = EntryId {
             term: self.hard_state.term,
@@ -109,6 +110,7 @@ impl Node {
         id
     }
 
+    #[inline(always)]
     pub(super) fn append(&mut self, entry: Entry) {
         let configuration = match &entry.payload {
             Payload::Configuration(configuration) => Some(configuration.clone()),
@@ -122,6 +124,7 @@ impl Node {
         }
     }
 
+    #[cold]
     pub(super) fn truncate(&mut self, from: Index) {
         assert!(
             from > self.commit_index,
@@ -201,6 +204,7 @@ impl Node {
         round
     }
 
+    #[inline(always)]
     fn restore_peers(&mut self, peers: ByMember<Progress>) {
         if let Role::Leader(leader) = &mut self.role {
             leader.peers = peers;
@@ -218,6 +222,7 @@ impl Node {
         }
     }
 
+    #[inline(never)]
     fn replicate_to_all(&mut self) {
         let Role::Leader(leader) = &mut self.role else {
             return;
@@ -307,6 +312,7 @@ impl Node {
         self.outbox.push(Action::Send(append));
     }
 
+    #[inline(always)]
     pub(super) fn on_append_reply(&mut self, envelope: &Envelope, outcome: AppendOutcome) {
         let member = envelope.from.member;
         let last = self.log.last().index;
@@ -328,6 +334,7 @@ impl Node {
     }
 
     /// Records which entries a peer has durably. No peer can have more of the log than its leader.
+    #[inline(always)]
     fn acknowledge(&mut self, member: Member, matched: Index) {
         if matched > self.log.last().index {
             self.refuse(member, Refusal::Malformed);
@@ -408,6 +415,7 @@ impl Node {
     }
 
     /// Returns the highest value that a majority of every set of voters has reached. `own` is the value of this leader.
+    #[inline(always)]
     pub(super) fn of_majority<T: Copy + Ord + Default>(
         &self,
         own: T,
@@ -425,6 +433,7 @@ impl Node {
     }
 
     /// Marks the entries up to `index` as committed.
+    #[inline(always)]
     pub(super) fn commit_to(&mut self, index: Index) {
         if index <= self.commit_index {
             return;

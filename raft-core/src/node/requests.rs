@@ -328,7 +328,7 @@ impl Node {
     }
 
     /// Returns the next proposal that the committed log decides, with its outcome.
-    #[inline]
+    #[inline(always)]
     pub(super) fn next_decided(&mut self, committed: EntryId) -> Option<(RequestId, Outcome)> {
         let placed = &mut self.rare.as_mut()?.table.placed;
         if let Some(((request, _), id)) = placed.committed(committed) {

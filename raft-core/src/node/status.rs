@@ -325,6 +325,7 @@ impl Node {
     }
 
     /// Reports what has changed since the last report.
+    #[cold]
     pub(super) fn observe(&mut self) {
         let Some(told) = self.rare.as_mut().and_then(|rare| rare.told.take()) else {
             return;

@@ -33,25 +33,35 @@ impl Node {
     ///
     /// Handle all events that have arrived before you drain: many proposals then become one write and one append for
     /// each peer.
+    #[inline]
     pub fn handle(&mut self, event: Event) {
         let Event { at, input } = event;
-        if self.is_over {
-            let is_end = matches!(input, Input::Wiped { .. } | Input::StorageFailed);
-            if self.rare().halted.is_some() || !is_end {
-                if let Some(request) = input.request() {
-                    self.tell(request, Outcome::Rejected(Rejection::Halted));
-                }
-                return;
-            }
+        if self.is_over && self.ignores(&input) {
+            return;
         }
         // Promises rely on a clock that never runs backwards.
         self.now = self.now.max(at);
         self.checked(|node| node.take_in(input));
     }
 
+    /// Returns whether a node that has halted or is being wiped ignores an input, and rejects its request if so.
+    #[cold]
+    fn ignores(&mut self, input: &Input) -> bool {
+        let is_end = matches!(input, Input::Wiped { .. } | Input::StorageFailed);
+        let ignores = self.rare().halted.is_some() || !is_end;
+        if let Some(request) = input.request().filter(|_| ignores) {
+            self.tell(request, Outcome::Rejected(Rejection::Halted));
+        }
+        ignores
+    }
+
+    #[inline(never)]
     fn take_in(&mut self, input: Input) {
         match input {
-            Input::Receive(envelope) => self.on_receive(&envelope),
+            Input::Receive(envelope) => {
+                self.on_receive(&envelope);
+                self.spares.keep(envelope);
+            }
             Input::Persisted { store, boot, id } => self.on_persisted(store, boot, id),
             Input::Applied { index } => self.on_applied(index),
             Input::Propose { request, command } => self.on_propose(request, command),
@@ -124,10 +134,10 @@ impl Node {
     ///
     /// Messages come before the write that belongs to them, so that followers write in parallel with their leader
     /// (dissertation §10.2.1).
+    #[inline]
     pub fn drain(&mut self, actions: &mut Vec<Action>) {
         if !self.outbox.is_empty() {
-            // Few actions are pending before `work`. Take their memory as well, so that an idle node keeps none.
-            actions.append(&mut core::mem::take(&mut self.outbox));
+            self.hand_over_pending(actions);
         }
         if !self.is_over {
             // Collect the actions in the driver's memory, which is reused. It may contain actions of other nodes, so
@@ -138,6 +148,13 @@ impl Node {
         }
     }
 
+    /// Few actions are pending before `work`. This takes their memory as well, so that an idle node keeps none.
+    #[inline(never)]
+    fn hand_over_pending(&mut self, actions: &mut Vec<Action>) {
+        actions.append(&mut core::mem::take(&mut self.outbox));
+    }
+
+    #[inline(never)]
     fn work(&mut self) {
         self.release_withheld();
         if self.leads().is_some() {
@@ -149,15 +166,12 @@ impl Node {
             self.drive_leaving();
             self.take_held();
         }
-        if self.rare.is_some() {
+        if let Some(rare) = &self.rare {
+            let has_work = rare.has_work();
             self.resolve_decided();
-            self.resolve_solo();
-            if self.rare().loss.is_some() {
-                self.remember_loss();
+            if has_work {
+                self.serve_rare();
             }
-            self.note_vacancy();
-            self.flush_forwards();
-            self.flush_reads();
         }
         self.begin_compact();
         if self.leads().is_some() {
@@ -176,9 +190,23 @@ impl Node {
         if self.is_claimed {
             self.evict_unneeded();
         }
-        self.observe();
+        if self.rare().told.is_some() {
+            self.observe();
+        }
     }
 
+    #[inline(never)]
+    fn serve_rare(&mut self) {
+        self.resolve_solo();
+        if self.rare().loss.is_some() {
+            self.remember_loss();
+        }
+        self.note_vacancy();
+        self.flush_forwards();
+        self.flush_reads();
+    }
+
+    #[inline(always)]
     pub(super) fn on_receive(&mut self, envelope: &Envelope) {
         let checked = self.check_identity(envelope);
         let checked = checked.and_then(|()| self.check_numbers(envelope));
@@ -202,6 +230,7 @@ impl Node {
 
     /// Checks that a message belongs to this cluster, is addressed to this node and comes from the current boot of its
     /// sender.
+    #[inline(always)]
     pub(super) fn check_identity(&mut self, envelope: &Envelope) -> Result<(), Refusal> {
         let from = &envelope.from;
         let foreign = from.cluster != self.identity.cluster && !self.is_blank();
@@ -293,6 +322,7 @@ impl Node {
         term.0.saturating_sub(own) > TERMS_MISSED_MAX && (own > 0 || term.0 > NUMBER_MAX)
     }
 
+    #[inline(always)]
     fn dispatch(&mut self, envelope: &Envelope) {
         match &envelope.body {
             Body::RequestPreVote { last } => self.on_request_pre_vote(envelope, *last),
@@ -372,6 +402,7 @@ impl Node {
     }
 
     /// Returns whether a leader's message is of the current term. Notifies a leader of an earlier term (S18).
+    #[inline(always)]
     fn is_from_leader(&mut self, envelope: &Envelope) -> bool {
         let leader = envelope.from.member;
         if envelope.session.term != envelope.term {
@@ -386,6 +417,7 @@ impl Node {
     }
 
     /// Returns whether a follower's reply belongs to a session of this leadership.
+    #[inline(always)]
     fn is_from_follower(&mut self, envelope: &Envelope) -> bool {
         let from = envelope.from.member;
         let Role::Leader(leader) = &mut self.role else {
@@ -414,6 +446,7 @@ impl Node {
         }
     }
 
+    #[inline]
     pub(super) fn send(&mut self, to: Member, session: Session, body: Body) {
         let envelope = self.envelope(to, session, body);
         self.outbox.push(Action::Send(envelope));
@@ -424,17 +457,16 @@ impl Node {
         self.send(request.from.member, request.session, body);
     }
 
-    pub(super) fn envelope(&self, to: Member, session: Session, body: Body) -> Box<Envelope> {
-        Box::new(Envelope {
-            from: Identity {
-                cluster: self.cluster(),
-                ..self.identity
-            },
-            boot: self.boot,
-            to,
-            term: self.hard_state.term,
-            session,
-            body,
-        })
+    #[inline(always)]
+    pub(super) fn envelope(&mut self, to: Member, session: Session, body: Body) -> Box<Envelope> {
+        let mut envelope = self.spares.take();
+        envelope.from = Identity {
+            cluster: self.cluster(),
+            ..self.identity
+        };
+        (envelope.boot, envelope.to) = (self.boot, to);
+        (envelope.term, envelope.session) = (self.hard_state.term, session);
+        envelope.body = body;
+        envelope
     }
 }

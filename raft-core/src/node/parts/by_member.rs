@@ -52,10 +52,12 @@ impl<V> ByMember<V> {
     }
 
     /// Returns the position of the member, or the position at which to insert it.
+    #[inline(never)]
     fn place(&self, member: Member) -> Result<usize, usize> {
         self.list.binary_search_by_key(&member, |(other, _)| *other)
     }
 
+    #[inline(always)]
     pub(crate) fn get(&self, member: Member) -> Option<&V> {
         if self.list.len() <= FEW {
             let mut list = self.list.iter();
@@ -65,6 +67,7 @@ impl<V> ByMember<V> {
         self.list.get(place).map(|(_, value)| value)
     }
 
+    #[inline(always)]
     pub(crate) fn get_mut(&mut self, member: Member) -> Option<&mut V> {
         if self.list.len() <= FEW {
             let mut list = self.list.iter_mut();

@@ -223,16 +223,19 @@ impl Persistence {
         marks.pop_front().map(|(_, snapshot)| snapshot)
     }
 
-    /// Returns the first entry of the next write if there is anything to write and the lane has capacity. The index
-    /// may lie after the last entry of the log.
-    pub(crate) fn wants(&self, last: Index, inflight_max: u32) -> Option<Index> {
-        let more = self.is_hard_state_changed() || self.next <= last;
-        let wants = match &self.under_way {
-            Some(some) if some.pending.len() >= inflight_max as usize => false,
-            Some(some) => more || some.mark.is_some() || some.identity.is_some(),
-            None => more,
-        };
-        wants.then_some(self.next)
+    /// Returns whether there is anything to write for a log that ends at `last`.
+    #[inline(always)]
+    pub(crate) fn has_news(&self, last: Index) -> bool {
+        // A new identity also changes the hard state.
+        self.next <= last
+            || self.is_hard_state_changed()
+            || self.under_way.as_ref().is_some_and(|it| it.mark.is_some())
+    }
+
+    /// Returns the first entry of the next write if the lane has capacity. The index may lie after the last entry of the log.
+    pub(crate) fn next_write(&self, inflight_max: u32) -> Option<Index> {
+        let pending = self.under_way.as_ref().map_or(0, |it| it.pending.len());
+        (pending < inflight_max as usize).then_some(self.next)
     }
 
     /// Issues a write with the entries up to `to`.

@@ -36,7 +36,7 @@ impl<R: Copy> ProposalQueue<R> {
     }
 
     /// Adds a request that was appended as the entry `id`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, id: EntryId, request: R) {
         let queue = &mut self.waiting;
         match queue.back() {
@@ -67,7 +67,7 @@ impl<R: Copy> ProposalQueue<R> {
     /// Returns the next committed proposal of the same term as the last committed entry. One leader appended both
     /// entries, and leaders only append (§5.3, Log Matching), so there is no need to read the log. This is the usual
     /// case.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn committed(&mut self, committed: EntryId) -> Option<(R, EntryId)> {
         let (id, request) = *self.waiting.front()?;
         let same = id.term == committed.term && id.index <= committed.index;

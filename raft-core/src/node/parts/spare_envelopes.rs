@@ -1,0 +1,65 @@
+//! The memory of received appends and their replies, which the next messages use again.
+//!
+//! Invariant: the contents of a spare envelope have no meaning, and keep no entries alive.
+
+use alloc::boxed::Box;
+use core::fmt;
+
+use crate::message::{Body, Envelope, Session};
+use crate::types::{Boot, ClusterId, GroupId, Identity, Member, NodeId, StorageId, Term};
+
+/// Up to two envelopes: a leader of three voters gets as many replies for each round of appends.
+#[derive(Clone, Default)]
+pub(crate) struct SpareEnvelopes([Option<Box<Envelope>>; 2]);
+
+impl SpareEnvelopes {
+    /// Keeps an envelope if it belongs to replication. Others also arrive at idle nodes, which keep no memory.
+    #[inline(always)]
+    pub(crate) fn keep(&mut self, mut envelope: Box<Envelope>) {
+        if matches!(
+            envelope.body,
+            Body::AppendEntries { .. } | Body::AppendReply(_)
+        ) {
+            envelope.body = Body::StaleTerm;
+            if let Some(free) = self.0.iter_mut().find(|spare| spare.is_none()) {
+                *free = Some(envelope);
+            }
+        }
+    }
+
+    /// Returns an envelope of which every field has to be set.
+    #[inline(always)]
+    pub(crate) fn take(&mut self) -> Box<Envelope> {
+        let [first, second] = &mut self.0;
+        first
+            .take()
+            .or_else(|| second.take())
+            .unwrap_or_else(allocate)
+    }
+}
+
+impl fmt::Debug for SpareEnvelopes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
+}
+
+#[inline(never)]
+fn allocate() -> Box<Envelope> {
+    let member = Member {
+        node: NodeId(0),
+        store: StorageId(0),
+    };
+    Box::new(Envelope {
+        from: Identity {
+            group: GroupId(0),
+            cluster: ClusterId::NONE,
+            member,
+        },
+        boot: Boot(0),
+        to: member,
+        term: Term(0),
+        session: Session::default(),
+        body: Body::StaleTerm,
+    })
+}
