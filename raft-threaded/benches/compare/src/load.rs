@@ -37,7 +37,7 @@ impl Load<'_> {
     /// The load fails, or a reply is an error.
     pub(crate) fn run(self, case: &Case) -> Result<Figure, Failure> {
         match self.system {
-            System::Ours | System::Redis => self.resp(case),
+            System::Ours | System::Baseline | System::Redis => self.resp(case),
             System::Etcd => self.etcd(case),
         }
     }

@@ -97,12 +97,19 @@ pub(crate) fn print(scene: &Scene, plan: Plan<'_>, rounds: &Rounds) -> Result<()
     for system in plan.systems {
         let program = match system {
             System::Ours => scene.raft_kv.display().to_string(),
+            System::Baseline => scene.baseline.display().to_string(),
             System::Redis => "redis-server".to_string(),
             System::Etcd => "etcd".to_string(),
         };
         programs.push(version(&scene.stage, &program, scene.folder.path())?);
     }
     println!("- {}; {}", computer(), programs.join("; "));
+    if !scene.delay.is_zero() {
+        println!(
+            "- delay between the nodes, in each direction: {:?}",
+            scene.delay
+        );
+    }
     let floor = |floor: Option<Spread>| floor.map_or_else(String::new, |f| f.show(write_millis));
     println!(
         "- floors (p50): a write of 128 B with fdatasync {} ms, a round trip over local TCP {} ms",

@@ -12,6 +12,7 @@ mod machine;
 mod memory;
 mod programs;
 mod recovery;
+mod relay;
 mod resp;
 mod rounds;
 mod stage;
@@ -24,6 +25,7 @@ mod writes;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Parser, Subcommand};
 
@@ -51,6 +53,7 @@ Examples:
   compare
   compare --quick --only ours,redis
   compare --rounds 9 --dir /mnt/disk
+  compare --delay-ms 1 --only ours,etcd --baseline /usr/local/bin/raft-kv
   compare failover --etcd
   compare memory
   compare recovery --entries 1000000 --snapshot-mib 256
@@ -69,6 +72,12 @@ struct Arguments {
     /// Systems to measure.
     #[arg(long, value_name = "SYSTEM,…", value_delimiter = ',', default_values = ["ours", "redis", "etcd"])]
     only: Vec<System>,
+    /// Measure this other build of raft-kv in the same rounds, such as an earlier version.
+    #[arg(long, value_name = "PROGRAM")]
+    baseline: Option<PathBuf>,
+    /// Delay all data between the nodes by this time in each direction. Redis has no such data, and clients are not delayed.
+    #[arg(long, value_name = "MS", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=20))]
+    delay_ms: u64,
     #[command(flatten)]
     place: Place,
     #[command(subcommand)]
@@ -167,14 +176,25 @@ enum Other {
         #[command(flatten)]
         place: Place,
     },
-    /// Run one of our servers for `watch`, until standard input closes.
+    /// Measure writes and linearizable reads of `RemoteClient` beside etcd's client.
+    ///
+    /// Each system runs as three processes with default settings. All requests share one connection to the leader.
+    #[cfg(feature = "watch")]
+    Clients {
+        /// Number of rounds; each starts every system once.
+        #[arg(long, value_name = "N", default_value_t = 7, value_parser = clap::value_parser!(u64).range(1..=100))]
+        rounds: u64,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Run one of our servers for `watch` and `clients`, until standard input closes.
     #[cfg(feature = "watch")]
     #[command(hide = true)]
     WatchServer(watch::ours::Node),
 }
 
 impl Arguments {
-    fn plan(&self) -> Plan<'_> {
+    fn plan<'a>(&self, systems: &'a [System]) -> Plan<'a> {
         let (rounds, seconds) = if self.quick {
             (1, 1)
         } else {
@@ -183,7 +203,7 @@ impl Arguments {
         Plan {
             rounds: usize::try_from(rounds).unwrap_or(usize::MAX),
             seconds,
-            systems: &self.only,
+            systems,
         }
     }
 }
@@ -214,18 +234,31 @@ impl Place {
             stage,
             folder,
             raft_kv,
+            baseline: PathBuf::new(),
+            delay: Duration::ZERO,
         })
     }
 }
 
 fn compare(arguments: &Arguments) -> Result<(), Failure> {
-    let plan = arguments.plan();
+    let mut systems = arguments.only.clone();
+    if let Some(program) = &arguments.baseline {
+        if !program.is_file() {
+            return Err(format!(
+                "expected a raft-kv program, found no file {}",
+                program.display()
+            )
+            .into());
+        }
+        systems.push(System::Baseline);
+    }
+    let plan = arguments.plan(&systems);
     let is_measured = |system| plan.systems.contains(&system);
     let with_etcd = is_measured(System::Etcd);
     let needed = [
         (
             "redis-benchmark",
-            is_measured(System::Ours) || is_measured(System::Redis),
+            systems.iter().any(|system| *system != System::Etcd),
         ),
         ("redis-server", is_measured(System::Redis)),
         ("etcd", with_etcd),
@@ -239,10 +272,19 @@ fn compare(arguments: &Arguments) -> Result<(), Failure> {
     } else {
         &[Build::Default]
     };
-    let scene = arguments.place.scene(builds)?;
+    let scene = Scene {
+        baseline: arguments
+            .baseline
+            .as_deref()
+            .map(std::path::absolute)
+            .transpose()?
+            .unwrap_or_default(),
+        delay: Duration::from_millis(arguments.delay_ms),
+        ..arguments.place.scene(builds)?
+    };
     let rounds = Rounds::run(&scene, plan)?;
     machine::print(&scene, plan, &rounds)?;
-    table::print(&rounds);
+    table::print(&rounds, &systems);
     Ok(())
 }
 
@@ -292,6 +334,11 @@ fn run(arguments: &Arguments) -> Result<(), Failure> {
         Some(Other::Watch { rounds, place }) => {
             programs::require(&["etcd"])?;
             watch::run(&place.scene(&[])?, usize::try_from(*rounds)?)
+        }
+        #[cfg(feature = "watch")]
+        Some(Other::Clients { rounds, place }) => {
+            programs::require(&["etcd"])?;
+            watch::clients::run(&place.scene(&[])?, usize::try_from(*rounds)?)
         }
         #[cfg(feature = "watch")]
         Some(Other::WatchServer(node)) => node.serve(),

@@ -68,7 +68,7 @@ impl Build {
     }
 }
 
-/// Builds raft-kv in the workspace's target folder, and copies it, because the next build would replace it.
+/// Builds raft-kv with the profile for production in the workspace's target folder, and copies it, because the next build would replace it.
 ///
 /// # Errors
 ///
@@ -87,7 +87,7 @@ fn built(stage: &Stage, build: Build, to: &Path) -> Result<PathBuf, Failure> {
     let mut command = Command::new(cargo);
     command
         .current_dir(WORKSPACE)
-        .args(["build", "--release", "--locked", "-p", "raft-threaded"])
+        .args(["build", "--profile=dist", "--locked", "-p", "raft-threaded"])
         .args([
             "--bin",
             "raft-kv",

@@ -46,14 +46,14 @@ impl Rounds {
             // The order rotates, because a system can slow the disk for the next one.
             for turn in 0..plan.systems.len() {
                 let system = plan.systems[(round + turn) % plan.systems.len()];
-                rounds.bear(scene, plan, system)?;
+                rounds.run_system(scene, plan, system)?;
             }
         }
         Ok(rounds)
     }
 
     /// Starts one system and runs every load on it.
-    fn bear(&mut self, scene: &Scene, plan: Plan<'_>, system: System) -> Result<(), Failure> {
+    fn run_system(&mut self, scene: &Scene, plan: Plan<'_>, system: System) -> Result<(), Failure> {
         let round = self.rounds.len();
         let name = system.name();
         eprintln!("round {round} of {}: {name} starts", plan.rounds);
@@ -151,7 +151,7 @@ impl Rounds {
 
 /// A running system.
 enum Running {
-    Ours(ours::Cluster),
+    Ours(System, ours::Cluster),
     Redis(redis::Server),
     Etcd(etcd::Cluster),
 }
@@ -159,7 +159,11 @@ enum Running {
 impl Running {
     fn start(scene: &Scene, system: System) -> Result<Self, Failure> {
         Ok(match system {
-            System::Ours => Self::Ours(ours::Cluster::start(scene)?),
+            System::Ours => Self::Ours(system, ours::Cluster::start(scene)?),
+            System::Baseline => Self::Ours(
+                system,
+                ours::Cluster::start_program(scene, &scene.baseline, &[])?,
+            ),
             System::Redis => Self::Redis(redis::Server::start(scene)?),
             System::Etcd => Self::Etcd(etcd::Cluster::start(scene)?),
         })
@@ -167,7 +171,7 @@ impl Running {
 
     fn system(&self) -> System {
         match self {
-            Self::Ours(_) => System::Ours,
+            Self::Ours(system, _) => *system,
             Self::Redis(_) => System::Redis,
             Self::Etcd(_) => System::Etcd,
         }
@@ -176,7 +180,7 @@ impl Running {
     /// Returns the port to which loads are sent.
     fn leader(&mut self) -> Result<u16, Failure> {
         match self {
-            Self::Ours(cluster) => {
+            Self::Ours(_, cluster) => {
                 let leader = cluster.settle()?;
                 Ok(cluster.port(leader))
             }

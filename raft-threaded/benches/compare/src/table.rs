@@ -6,21 +6,30 @@ use crate::rounds::Rounds;
 use crate::systems::System;
 
 /// Prints throughput, ratios and latencies.
-pub(crate) fn print(rounds: &Rounds) {
-    print_rates(rounds);
-    print_latencies(rounds);
+pub(crate) fn print(rounds: &Rounds, systems: &[System]) {
+    print_rates(rounds, systems);
+    print_latencies(rounds, systems);
 }
 
-fn print_rates(rounds: &Rounds) {
-    println!("| requests per second | raft-kv | Redis | etcd | raft-kv / Redis | raft-kv / etcd |");
-    println!("| --- | --: | --: | --: | --: | --: |");
+/// Prints the head of a table with columns of figures.
+pub(crate) fn print_head(title: &str, columns: impl Iterator<Item = String>) {
+    let columns: Vec<String> = columns.collect();
+    println!("| {title} | {} |", columns.join(" | "));
+    println!("| --- |{}", " --: |".repeat(columns.len()));
+}
+
+fn print_rates(rounds: &Rounds, systems: &[System]) {
+    let others = systems.iter().copied().filter(|it| *it != System::Ours);
+    let names = systems.iter().map(|it| it.name().to_string());
+    let ratios = others.clone().map(|it| format!("raft-kv / {}", it.name()));
+    print_head("requests per second", names.chain(ratios));
     for (place, case) in CASES.iter().enumerate() {
         let mut line = format!("| {} |", case.name);
-        for system in System::ALL {
+        for &system in systems {
             let rates = rounds.spread(place, system, |figure| figure.rate);
             line.push_str(&cell(rates, write_rate));
         }
-        for system in [System::Redis, System::Etcd] {
+        for system in others.clone() {
             let ratios = rounds.ratio(place, system, |figure| figure.rate);
             line.push_str(&cell(ratios, write_thousandths));
         }
@@ -29,12 +38,14 @@ fn print_rates(rounds: &Rounds) {
     println!();
 }
 
-fn print_latencies(rounds: &Rounds) {
-    println!("| p50; p99, ms | raft-kv | Redis | etcd |");
-    println!("| --- | --: | --: | --: |");
+fn print_latencies(rounds: &Rounds, systems: &[System]) {
+    print_head(
+        "p50; p99, ms",
+        systems.iter().map(|it| it.name().to_string()),
+    );
     for (place, case) in CASES.iter().enumerate() {
         let mut line = format!("| {} |", case.name);
-        for system in System::ALL {
+        for &system in systems {
             let p50 = rounds.spread(place, system, |figure| figure.p50);
             let p99 = rounds.spread(place, system, |figure| figure.p99);
             let both = p50.zip(p99).map_or("–".to_string(), |(p50, p99)| {

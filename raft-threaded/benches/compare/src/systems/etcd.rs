@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::{ANSWER_PATIENCE, NODES, Scene, eventually, free_port};
-use crate::Failure;
 use crate::stage::{Process, Stage};
+use crate::{Failure, relay};
 
 /// A cluster with its own data folders.
 #[derive(Debug)]
@@ -22,6 +22,8 @@ pub(crate) struct Cluster {
 struct Node {
     name: String,
     peers: u16,
+    /// The port to which its peers connect.
+    advertised: u16,
     clients: u16,
     process: Option<Process>,
 }
@@ -33,15 +35,19 @@ impl Cluster {
     ///
     /// A process ends, or there is no leader for a minute.
     pub(crate) fn start(scene: &Scene) -> Result<Self, Failure> {
-        let nodes = (1..=NODES).map(|id| Node {
-            name: format!("node-{id}"),
-            peers: free_port(),
-            clients: free_port(),
-            process: None,
+        let nodes = (1..=NODES).map(|id| {
+            let peers = free_port();
+            Ok(Node {
+                name: format!("node-{id}"),
+                peers,
+                advertised: relay::to(peers, scene.delay)?,
+                clients: free_port(),
+                process: None,
+            })
         });
         let mut cluster = Self {
             stage: scene.stage.clone(),
-            nodes: nodes.collect(),
+            nodes: nodes.collect::<Result<_, Failure>>()?,
             folder: scene.fresh_folder("etcd-")?,
         };
         for node in 0..NODES {
@@ -58,27 +64,28 @@ impl Cluster {
     /// The process cannot be started.
     pub(crate) fn start_node(&mut self, node: usize) -> Result<(), Failure> {
         let places = self.nodes.iter().map(|node| {
-            let Node { name, peers, .. } = node;
-            format!("{name}=http://127.0.0.1:{peers}")
+            let Node {
+                name, advertised, ..
+            } = node;
+            format!("{name}=http://127.0.0.1:{advertised}")
         });
         let places: Vec<String> = places.collect();
         let Node {
             name,
             peers,
+            advertised,
             clients,
             ..
         } = &self.nodes[node];
         let data = self.folder.path().join(name);
-        let (peers, clients) = (
-            format!("http://127.0.0.1:{peers}"),
-            format!("http://127.0.0.1:{clients}"),
-        );
+        let [peers, advertised, clients] =
+            [peers, advertised, clients].map(|port| format!("http://127.0.0.1:{port}"));
         let mut serve = Command::new("etcd");
         serve
             .args(["--log-level", "error", "--name", name, "--data-dir"])
             .arg(&data)
             .args(["--listen-peer-urls", &peers])
-            .args(["--initial-advertise-peer-urls", &peers])
+            .args(["--initial-advertise-peer-urls", &advertised])
             .args(["--listen-client-urls", &clients])
             .args(["--advertise-client-urls", &clients])
             .args(["--initial-cluster", &places.join(",")]);

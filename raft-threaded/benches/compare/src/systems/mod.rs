@@ -31,16 +31,18 @@ pub(crate) enum System {
     Redis,
     /// Three processes of etcd.
     Etcd,
+    /// Three processes of another build of raft-kv.
+    #[value(skip)]
+    Baseline,
 }
 
 impl System {
-    pub(crate) const ALL: [Self; 3] = [Self::Ours, Self::Redis, Self::Etcd];
-
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Ours => "raft-kv",
             Self::Redis => "Redis",
             Self::Etcd => "etcd",
+            Self::Baseline => "baseline",
         }
     }
 }
@@ -53,6 +55,10 @@ pub(crate) struct Scene {
     pub(crate) folder: tempfile::TempDir,
     /// The measured build of raft-kv; empty if the run does not use it.
     pub(crate) raft_kv: PathBuf,
+    /// The other build of raft-kv; empty if the run has none.
+    pub(crate) baseline: PathBuf,
+    /// The delay between the nodes of a cluster, in each direction.
+    pub(crate) delay: Duration,
     /// The build that generates the load for etcd, if etcd is measured.
     pub(crate) etcd_load: Option<PathBuf>,
 }

@@ -1,15 +1,15 @@
 //! Three processes of raft-kv, with default settings unless a measurement needs others.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
 
 use super::{ANSWER_PATIENCE, NODES, START_PATIENCE, Scene, eventually, free_port, within};
-use crate::Failure;
 use crate::resp::Client;
 use crate::stage::{Process, Stage};
+use crate::{Failure, relay};
 
 const INIT_PATIENCE: Duration = Duration::from_secs(60);
 
@@ -29,6 +29,8 @@ pub(crate) struct Cluster {
 struct Node {
     id: usize,
     peers: u16,
+    /// The port to which its peers connect.
+    advertised: u16,
     clients: u16,
     process: Option<Process>,
 }
@@ -52,17 +54,34 @@ impl Cluster {
         scene: &Scene,
         settings: &'static [&'static str],
     ) -> Result<Self, Failure> {
-        let nodes = (1..=NODES).map(|id| Node {
-            id,
-            peers: free_port(),
-            clients: free_port(),
-            process: None,
+        Self::start_program(scene, &scene.raft_kv, settings)
+    }
+
+    /// Does the same with any build of raft-kv.
+    ///
+    /// # Errors
+    ///
+    /// A process ends, or there is no leader for a minute.
+    pub(crate) fn start_program(
+        scene: &Scene,
+        raft_kv: &Path,
+        settings: &'static [&'static str],
+    ) -> Result<Self, Failure> {
+        let nodes = (1..=NODES).map(|id| {
+            let peers = free_port();
+            Ok(Node {
+                id,
+                peers,
+                advertised: relay::to(peers, scene.delay)?,
+                clients: free_port(),
+                process: None,
+            })
         });
         let mut cluster = Self {
             stage: scene.stage.clone(),
-            raft_kv: scene.raft_kv.clone(),
+            raft_kv: raft_kv.to_path_buf(),
             settings,
-            nodes: nodes.collect(),
+            nodes: nodes.collect::<Result<_, Failure>>()?,
             folder: scene.fresh_folder("ours-")?,
         };
         let seats = cluster.nodes.iter().map(Node::seat);
@@ -211,7 +230,7 @@ impl Cluster {
 impl Node {
     /// Returns the id and peer address, in the format of `raft-kv init`.
     fn seat(&self) -> String {
-        format!("{}=127.0.0.1:{}", self.id, self.peers)
+        format!("{}=127.0.0.1:{}", self.id, self.advertised)
     }
 
     /// Returns the status of the node, if it replies.

@@ -85,6 +85,11 @@ impl Writer for KvClient {
         Self::put(self, key, value, None).await?;
         Ok(())
     }
+
+    async fn get(&mut self, key: String) -> Result<Option<usize>, Failure> {
+        let found = Self::get(self, key, None).await?;
+        Ok(found.kvs().first().map(|pair| pair.value().len()))
+    }
 }
 
 impl Subscriber for Watcher {

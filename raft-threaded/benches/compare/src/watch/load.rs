@@ -66,6 +66,9 @@ pub(super) trait Connect {
 pub(super) trait Writer: Clone + Send + 'static {
     /// Sends a write, and waits for its acknowledgement.
     fn put(&mut self, pair: (String, String)) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Reads a key linearizably, and returns the length of its value.
+    fn get(&mut self, key: String) -> impl Future<Output = Result<Option<usize>, Failure>> + Send;
 }
 
 pub(super) trait Subscriber: Send + 'static {
@@ -189,7 +192,9 @@ async fn receive(
 }
 
 /// Returns the results of all tasks, or the first error.
-async fn join<T: 'static>(mut tasks: JoinSet<Result<T, Failure>>) -> Result<Vec<T>, Failure> {
+pub(super) async fn join<T: 'static>(
+    mut tasks: JoinSet<Result<T, Failure>>,
+) -> Result<Vec<T>, Failure> {
     let mut results = Vec::new();
     while let Some(result) = tasks.join_next().await {
         results.push(result??);

@@ -2,6 +2,7 @@
 //!
 //! Read first: [`load`], which is the same code for both systems.
 
+pub(crate) mod clients;
 mod etcd;
 mod load;
 mod order;

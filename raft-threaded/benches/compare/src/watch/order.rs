@@ -6,7 +6,7 @@ pub(super) const VALUE_BYTES: usize = 128;
 /// A value begins with the number of its write, in this many digits.
 const NUMBER_DIGITS: usize = 8;
 /// Number of keys with the watched prefix.
-const KEYS: usize = 1_000;
+pub(super) const KEYS: usize = 1_000;
 
 /// Returns the key and the value of a write.
 pub(super) fn pair(prefix: &str, write: usize) -> (String, String) {

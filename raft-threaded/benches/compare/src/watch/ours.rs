@@ -193,6 +193,10 @@ impl Writer for Client {
         self.propose(&Described(pair)).await?;
         Ok(())
     }
+
+    async fn get(&mut self, key: String) -> Result<Option<usize>, Failure> {
+        Ok(self.query(&Described(key)).await?.map(|value| value.len()))
+    }
 }
 
 impl Subscriber for Watch<Described<String>> {
