@@ -30,7 +30,7 @@ use crate::server::ports::Ports;
 use crate::server::start::{LOG_EVENTS_WAITING, poller};
 use crate::storage::disk::file::FileDisk;
 use crate::storage::folder::{check_unused, open, recovery};
-use crate::storage::log::shared;
+use crate::storage::log::{shared, writer};
 use crate::transport::Introduction;
 use crate::transport::handshake::host_identity;
 use crate::transport::tcp::Tcp;
@@ -76,10 +76,8 @@ where
         machine: impl Fn(GroupId) -> Option<S> + Send + Sync + 'static,
     ) -> Result<Self, StartError> {
         complete(&mut options)?;
-        let (data, hosts) = (
-            &options.data,
-            parse_hosts(&options.hosts, options.repeated)?,
-        );
+        let data = &options.data;
+        let hosts = parse_hosts(&options.hosts, options.repeated)?;
         let mut disk = open_host(data)?;
         let (node, cluster) = SharedWal::peek(&mut disk).map_err(|error| unusable(data, error))?;
         let groups = Groups::new(clock::now(), node, options.groups, random()?)
@@ -137,8 +135,7 @@ where
         let mut io = Io::new(registry, Box::new(tcp), resources);
         replicas.set_hosts(&mut io, hosts);
         let handle = HostHandle::new(&replicas);
-        // The driving thread must never wait for the log. The budgets of the groups limit this queue.
-        let (jobs, taken) = crossbeam_channel::unbounded();
+        let (jobs, taken) = writer::queue();
         let main_loop = MainLoop::new(
             io,
             (Box::new(jobs), log_events),

@@ -205,9 +205,9 @@ where
     ) -> Result<Self, StartError> {
         options.node.validate().map_err(RestoreError::from)?;
         let disk = open(&options.data)?;
-        let (locked, snapshots) = (disk.clone(), disk.in_steps());
-        let (mut wal, restored) =
-            Wal::recover(disk, options.log).map_err(|error| recovery(&options.data, error))?;
+        let snapshots = disk.in_steps();
+        let (mut wal, restored) = Wal::recover(disk.direct(), options.log)
+            .map_err(|error| recovery(&options.data, error))?;
         wal.keep_files(FILES_KEPT);
         let identity = restored.identity;
 
@@ -228,8 +228,7 @@ where
         let store = AbortableStore::open(snapshots)
             .map_err(|error| recovery(&options.data, error.into()))?;
         let (log_outlet, log_events) = inbox::inbox(LOG_EVENTS_WAITING, &wakeup);
-        let jobs_waiting = options.node.inflight_persists_max as usize + 1_024;
-        let (jobs, jobs_taken) = crossbeam_channel::bounded(jobs_waiting);
+        let (jobs, jobs_taken) = writer::queue();
         let resources = Resources::watch(
             options.data.clone(),
             options.log.segment_bytes,
@@ -246,7 +245,7 @@ where
         let write = move || writer::run(LogWork::new(wal, log_outlet, ended), &jobs_taken);
         let log =
             spawn("raft-log", write).map_err(StartError::system("cannot start the log thread"))?;
-        let (ended, driving) = threads::start(main_loop, poll, wakeup, &options.node, locked)
+        let (ended, driving) = threads::start(main_loop, poll, wakeup, &options.node, disk)
             .map_err(StartError::system("cannot start the replica thread"))?;
         let replica = Driver {
             ended,

@@ -156,8 +156,13 @@ fn a_node_stops_when_its_data_folder_is_deleted() {
         let mut client = Client::connect(node.client).unwrap();
         fs::remove_dir_all(&node.data).unwrap();
         if !is_idle {
-            let reply = client.call(&["SET", "lost", "1"]);
-            assert!(reply.is_err() || reply.is_ok_and(|reply| reply != Value::ok()));
+            // The log looks for its file every 100 ms, and a segment has room for 8,192 syncs.
+            let is_acknowledged = |_: &u32| {
+                client
+                    .call(&["SET", "lost", "1"])
+                    .is_ok_and(|reply| reply == Value::ok())
+            };
+            assert!((0..4_096).take_while(is_acknowledged).count() < 4_096);
         }
         assert!(!node.end().success());
         let log = node.log();

@@ -7,9 +7,14 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_core::wal::{Disk, DiskError};
+use raft_core::{Span, Time};
 
+use crate::base::clock;
+#[cfg(target_os = "linux")]
+use crate::storage::disk::direct::{DirectWriter, Mode};
 use crate::storage::disk::new_file::folder_of;
 use crate::storage::disk::private;
 use crate::types::error::StartError;
@@ -19,6 +24,10 @@ pub(crate) const LOCK_NAME: &str = "lock";
 /// Bytes that a snapshot thread writes between two syncs. Small enough to delay a concurrent sync of the log by only
 /// a few milliseconds, and large enough to write at the speed of the device.
 const STEP_BYTES: u64 = 1 << 20;
+
+/// The interval at which a busy log looks whether its file was deleted. A write in between is lost like all before it, as if
+/// the file had been deleted that much later.
+const CHECK_INTERVAL: Span = Span::from_millis(100);
 
 /// A directory that is usually locked against other processes until this value and all its clones are dropped.
 ///
@@ -39,6 +48,11 @@ pub struct FileDisk {
     step: Option<u64>,
     /// Bytes written since the last sync.
     unsynced: u64,
+    /// From when a sync that needs no system call looks whether its file still exists.
+    check_at: Time,
+    /// The writer of whole blocks, if they bypass the page cache.
+    #[cfg(target_os = "linux")]
+    direct: Option<DirectWriter>,
 }
 
 /// A lock that keeps other processes out of a directory.
@@ -61,9 +75,44 @@ pub struct NamedFile {
     file: File,
     /// The name with which it was opened.
     name: String,
+    /// Whether the page cache or the device may hold data that is not durable.
+    is_dirty: AtomicBool,
+    #[cfg(target_os = "linux")]
+    mode: Mode,
 }
 
 impl NamedFile {
+    fn new(file: File, name: &str) -> Self {
+        Self {
+            file,
+            name: name.to_string(),
+            is_dirty: AtomicBool::new(true),
+            #[cfg(target_os = "linux")]
+            mode: Mode::default(),
+        }
+    }
+
+    /// Returns the file for reads and writes through the page cache.
+    fn buffered(&self) -> io::Result<&File> {
+        #[cfg(target_os = "linux")]
+        self.mode.set(&self.file, false)?;
+        Ok(&self.file)
+    }
+
+    fn is_deleted(&self) -> io::Result<bool> {
+        // After a request for its times, Linux updates them with the next write, which costs more than the write itself.
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::fs::{AtFlags, StatxFlags, statx};
+            if let Ok(found) = statx(&self.file, c"", AtFlags::EMPTY_PATH, StatxFlags::NLINK)
+                && found.stx_mask & StatxFlags::NLINK.bits() != 0
+            {
+                return Ok(found.stx_nlink == 0);
+            }
+        }
+        Ok(self.file.metadata()?.nlink() == 0)
+    }
+
     /// Returns the present name, or the last one of a deleted file, as far as the system tells it. Segments are renamed
     /// while they are open.
     fn name(&self) -> String {
@@ -110,6 +159,9 @@ impl FileDisk {
             is_subfolder: false,
             step: None,
             unsynced: 0,
+            check_at: Time(0),
+            #[cfg(target_os = "linux")]
+            direct: None,
         })
     }
 
@@ -162,6 +214,15 @@ impl FileDisk {
         }
     }
 
+    /// Returns a clone for the log of a server, which is rarely read. On Linux, its whole blocks bypass the page cache.
+    pub(crate) fn direct(&self) -> Self {
+        Self {
+            #[cfg(target_os = "linux")]
+            direct: Some(DirectWriter::new(self.block_bytes)),
+            ..self.clone()
+        }
+    }
+
     /// Returns a folder within this one, which need not exist. It keeps the lock.
     pub(crate) fn subfolder(&self, name: &str) -> Self {
         Self {
@@ -177,6 +238,17 @@ impl FileDisk {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed,
         }
+    }
+
+    /// Writes bytes, and returns whether they are synced.
+    fn write(&mut self, file: &NamedFile, offset: u64, bytes: &[u8]) -> io::Result<bool> {
+        #[cfg(target_os = "linux")]
+        if let Some(direct) = &mut self.direct
+            && let Some(is_synced) = direct.write((&file.file, &file.mode), offset, bytes)?
+        {
+            return Ok(is_synced);
+        }
+        file.buffered()?.write_all_at(bytes, offset).map(|()| false)
     }
 
     /// Syncs after each step, if steps are enabled.
@@ -308,8 +380,7 @@ impl Disk for FileDisk {
         options.read(true).write(!self.only_reads);
         let file = options.open(self.directory.join(name));
         let file = file.map_err(|error| failed("opening", name, &error))?;
-        let name = name.to_string();
-        Ok(NamedFile { file, name })
+        Ok(NamedFile::new(file, name))
     }
 
     fn create(&mut self, name: &str) -> Result<NamedFile, DiskError> {
@@ -319,8 +390,7 @@ impl Disk for FileDisk {
         }
         let file = private::create(&self.directory.join(name));
         let file = file.map_err(|error| failed("creating", name, &error))?;
-        let name = name.to_string();
-        Ok(NamedFile { file, name })
+        Ok(NamedFile::new(file, name))
     }
 
     fn length(&mut self, file: &NamedFile) -> Result<u64, DiskError> {
@@ -337,7 +407,10 @@ impl Disk for FileDisk {
         let mut filled = 0;
         while filled < buffer.len() {
             let at = offset + filled as u64;
-            match file.file.read_at(&mut buffer[filled..], at) {
+            match file
+                .buffered()
+                .and_then(|file| file.read_at(&mut buffer[filled..], at))
+            {
                 Ok(0) => break,
                 Ok(count) => filled += count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -348,18 +421,25 @@ impl Disk for FileDisk {
     }
 
     fn write_at(&mut self, file: &NamedFile, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        file.file
-            .write_all_at(bytes, offset)
-            .map_err(|error| failed("writing", &file.name(), &error))?;
+        let is_synced = self.write(file, offset, bytes);
+        file.is_dirty
+            .fetch_or(!matches!(is_synced, Ok(true)), Ordering::Relaxed);
+        is_synced.map_err(|error| failed("writing", &file.name(), &error))?;
         self.pace(file, bytes.len())
     }
 
     fn sync(&mut self, file: &NamedFile) -> Result<(), DiskError> {
         self.unsynced = 0;
-        // On macOS, this calls `F_FULLFSYNC`: there, `fsync` leaves the data in the cache of the device.
-        let synced = file.file.sync_data().and_then(|()| file.file.metadata());
-        let metadata = synced.map_err(|error| failed("syncing", &file.name(), &error))?;
-        if metadata.nlink() == 0 {
+        let failed = |error| failed("syncing", &file.name(), &error);
+        if file.is_dirty.load(Ordering::Relaxed) {
+            // On macOS, this calls `F_FULLFSYNC`: there, `fsync` leaves the data in the cache of the device.
+            file.file.sync_data().map_err(failed)?;
+            file.is_dirty.store(false, Ordering::Relaxed);
+        } else if clock::now() < self.check_at {
+            return Ok(());
+        }
+        self.check_at = clock::now() + CHECK_INTERVAL;
+        if file.is_deleted().map_err(failed)? {
             // The file was deleted, and its data ends with this process.
             return Err(DiskError::NotFound { name: file.name() });
         }
@@ -407,94 +487,5 @@ impl Disk for FileDisk {
 }
 
 #[cfg(test)]
-mod tests {
-    use raft_core::wal::{Disk, DiskError};
-
-    use super::{FileDisk, STEP_BYTES};
-
-    /// Returns which writes of 64 KiB cause a sync, out of two and a half steps. The file is a device that accepts
-    /// all writes and cannot be synced.
-    fn synced_by(disk: &mut FileDisk) -> Vec<u64> {
-        let block = vec![0; 64 << 10];
-        let length = block.len() as u64;
-        let file = disk.open("device").unwrap();
-        let mut write = |number| disk.write_at(&file, number * length, &block);
-        let numbers = 1..=5 * STEP_BYTES / 2 / length;
-        let syncs = numbers.filter(|number| match write(*number) {
-            Ok(()) => false,
-            Err(DiskError::Failed { operation, .. }) => operation == "syncing",
-            Err(error @ (DiskError::Full { .. } | DiskError::NotFound { .. })) => panic!("{error}"),
-        });
-        syncs.collect()
-    }
-
-    /// Regression: syncing a snapshot of 128 MiB at once delayed all writes of its cluster by 0.2 s, and longer on
-    /// slow devices.
-    #[test]
-    fn snapshots_are_synced_in_steps_and_logs_on_request() {
-        let folder = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink("/dev/null", folder.path().join("device")).unwrap();
-        let mut log = FileDisk::open(folder.path()).unwrap();
-        let mut snapshots = log.in_steps();
-        let file = log.open("device").unwrap();
-        log.sync(&file).expect_err("the device cannot be synced");
-        assert_eq!(synced_by(&mut snapshots), [16, 32]);
-        assert_eq!(synced_by(&mut log), [0; 0]);
-    }
-
-    /// Regression: a node started with copied files, and voted. After a power cut, the files were empty.
-    #[test]
-    fn files_are_synced_before_a_node_relies_on_them() {
-        for (name, is_needed) in [("1.wal", true), ("1.snap", true), ("notes", false)] {
-            let folder = tempfile::tempdir().unwrap();
-            let disk = FileDisk::open(folder.path()).unwrap();
-            disk.sync_files().unwrap();
-            // This device cannot be synced.
-            std::os::unix::fs::symlink("/dev/null", folder.path().join(name)).unwrap();
-            assert_eq!(disk.sync_files().is_err(), is_needed, "{name}");
-        }
-    }
-
-    /// Regression: the data folder of a running node was deleted, and the node continued to acknowledge entries.
-    #[test]
-    fn a_deleted_file_cannot_be_synced() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut disk = FileDisk::open(folder.path()).unwrap();
-        let file = disk.create("log").unwrap();
-        disk.write_at(&file, 0, b"entry").unwrap();
-        disk.sync(&file).unwrap();
-        disk.rename("log", "renamed").unwrap();
-        disk.remove("renamed").unwrap();
-        // Other systems do not tell the present name.
-        let name = if cfg!(target_os = "linux") {
-            "renamed"
-        } else {
-            "log"
-        };
-        let name = name.to_string();
-        assert_eq!(disk.sync(&file), Err(DiskError::NotFound { name }));
-    }
-
-    #[test]
-    fn a_folder_is_locked_until_the_last_clone_is_gone() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = FileDisk::open(folder.path()).unwrap();
-        let snapshots = log.clone();
-        drop(log);
-        FileDisk::open(folder.path()).unwrap_err();
-        drop(snapshots);
-        FileDisk::open(folder.path()).unwrap();
-    }
-
-    /// Regression: a program that created a folder and started a server in it sometimes got the error that the folder
-    /// is in use. Another thread was starting a process, which briefly held a copy of the lock's handle.
-    #[test]
-    fn a_lock_inherited_by_a_child_process_is_released() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = FileDisk::open(folder.path()).unwrap();
-        let inherited = disk.lock.as_ref().unwrap().0.try_clone().unwrap();
-        drop(disk);
-        FileDisk::open(folder.path()).unwrap();
-        drop(inherited);
-    }
-}
+#[path = "file_tests.rs"]
+mod tests;

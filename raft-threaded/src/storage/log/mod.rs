@@ -4,7 +4,8 @@ mod read_ahead;
 pub(crate) mod shared;
 pub(crate) mod writer;
 
-use crossbeam_channel::Sender;
+use std::sync::mpsc::Sender;
+
 use raft_core::wal::Disk;
 
 use crate::storage::log::writer::{LogJob, LogWork};

@@ -1,8 +1,8 @@
 //! The thread that owns the shared log of a host. It passes on all queued tasks, then syncs once.
 
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError};
 use raft_core::wal::{Disk, DiskError, SharedEvent, SharedWal};
 use tracing::warn;
 

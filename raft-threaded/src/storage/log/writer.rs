@@ -4,9 +4,9 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError};
 use raft_core::groups::ReplicaId;
 use raft_core::wal::{Disk, DiskError, LogTask, SharedEvent, SharedSpace, SharedTask, Wal};
 use raft_core::{Boot, LogReadOutcome, PersistId, ReadLog, ReadTicket, Span, StorageId, Time};
@@ -83,6 +83,13 @@ const PREPARE_AFTER_BYTES: u64 = 256 << 10;
 /// segment.
 pub(super) const QUIET: Duration = Duration::from_millis(10);
 
+/// Returns the queue of a log thread. The driving thread never waits for it: the node, or the budgets of a host, limit the jobs.
+///
+/// A receiver of crossbeam would spin and yield before each sleep, although no job follows a sync that soon.
+pub(crate) fn queue() -> (Sender<LogJob>, Receiver<LogJob>) {
+    channel()
+}
+
 /// Runs until the log is closed, all senders are gone, or the disk fails.
 pub(crate) fn run<D: Disk>(mut thread: LogWork<D>, jobs: &Receiver<LogJob>) {
     loop {
@@ -123,7 +130,7 @@ pub(crate) struct LogWork<D: Disk> {
     wal: Wal<D>,
     events: Outlet<LogEvent>,
     /// Disconnected when all snapshot threads have ended.
-    snapshots: Receiver<Infallible>,
+    snapshots: crossbeam_channel::Receiver<Infallible>,
     waiting: VecDeque<LogTask>,
     reads: VecDeque<ReadLog>,
     ahead: ReadAhead,
@@ -150,7 +157,7 @@ impl<D: Disk> LogWork<D> {
     pub(crate) fn new(
         wal: Wal<D>,
         events: Outlet<LogEvent>,
-        snapshots: Receiver<Infallible>,
+        snapshots: crossbeam_channel::Receiver<Infallible>,
     ) -> Self {
         Self {
             wal,

@@ -28,8 +28,9 @@ impl Failing {
     /// Attaches to a process. Returns `None` if `strace` is not installed or not allowed to attach.
     pub(crate) fn new(process: u32, refusing: Refusing) -> Option<Self> {
         let (call, error) = match refusing {
-            Refusing::Writes => ("pwrite64", "ENOSPC"),
-            Refusing::Syncs => ("fdatasync", "EIO"),
+            Refusing::Writes => ("pwrite64,pwritev2", "ENOSPC"),
+            // The log of a server syncs with `pwritev2`.
+            Refusing::Syncs => ("fdatasync,pwritev2", "EIO"),
         };
         let mut strace = Command::new("strace")
             .args(["--follow-forks", "--output=/dev/null"])

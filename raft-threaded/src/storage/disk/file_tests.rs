@@ -1,0 +1,149 @@
+//! Tests of the disk on real files.
+
+use super::*;
+
+/// Returns which writes of 64 KiB cause a sync, out of two and a half steps. The file is a device that accepts
+/// all writes and cannot be synced.
+fn synced_by(disk: &mut FileDisk) -> Vec<u64> {
+    let block = vec![0; 64 << 10];
+    let length = block.len() as u64;
+    let file = disk.open("device").unwrap();
+    let mut write = |number| disk.write_at(&file, number * length, &block);
+    let numbers = 1..=5 * STEP_BYTES / 2 / length;
+    let syncs = numbers.filter(|number| match write(*number) {
+        Ok(()) => false,
+        Err(DiskError::Failed { operation, .. }) => operation == "syncing",
+        Err(error @ (DiskError::Full { .. } | DiskError::NotFound { .. })) => panic!("{error}"),
+    });
+    syncs.collect()
+}
+
+/// Regression: syncing a snapshot of 128 MiB at once delayed all writes of its cluster by 0.2 s, and longer on
+/// slow devices.
+#[test]
+fn snapshots_are_synced_in_steps_and_logs_on_request() {
+    let folder = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink("/dev/null", folder.path().join("device")).unwrap();
+    let mut log = FileDisk::open(folder.path()).unwrap();
+    let mut snapshots = log.in_steps();
+    let file = log.open("device").unwrap();
+    log.sync(&file).expect_err("the device cannot be synced");
+    assert_eq!(synced_by(&mut snapshots), [16, 32]);
+    assert_eq!(synced_by(&mut log), [0; 0]);
+}
+
+/// Regression: a node started with copied files, and voted. After a power cut, the files were empty.
+#[test]
+fn files_are_synced_before_a_node_relies_on_them() {
+    for (name, is_needed) in [("1.wal", true), ("1.snap", true), ("notes", false)] {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = FileDisk::open(folder.path()).unwrap();
+        disk.sync_files().unwrap();
+        // This device cannot be synced.
+        std::os::unix::fs::symlink("/dev/null", folder.path().join(name)).unwrap();
+        assert_eq!(disk.sync_files().is_err(), is_needed, "{name}");
+    }
+}
+
+/// Regression: the data folder of a running node was deleted, and the node continued to acknowledge entries.
+#[test]
+fn a_deleted_file_cannot_be_synced() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = FileDisk::open(folder.path()).unwrap();
+    let file = disk.create("log").unwrap();
+    disk.write_at(&file, 0, b"entry").unwrap();
+    disk.sync(&file).unwrap();
+    disk.rename("log", "renamed").unwrap();
+    disk.remove("renamed").unwrap();
+    // Other systems do not tell the present name.
+    let name = if cfg!(target_os = "linux") {
+        "renamed"
+    } else {
+        "log"
+    };
+    let name = name.to_string();
+    assert_eq!(disk.sync(&file), Err(DiskError::NotFound { name }));
+}
+
+#[test]
+fn a_deleted_file_is_noticed_although_its_writes_sync_themselves() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = FileDisk::open(folder.path()).unwrap().direct();
+    let (file, block) = (disk.create("log").unwrap(), vec![1; 64 << 10]);
+    disk.sync(&file).unwrap();
+    disk.remove("log").unwrap();
+    let noticed_by = clock::now() + CHECK_INTERVAL;
+    loop {
+        let begun = clock::now();
+        disk.write_at(&file, 0, &block).unwrap();
+        match disk.sync(&file) {
+            Ok(()) => assert!(begun < noticed_by),
+            Err(error) => break assert!(matches!(error, DiskError::NotFound { .. })),
+        }
+    }
+}
+
+/// A sync leaves out `fdatasync` only if the file is not dirty.
+#[test]
+fn direct_and_buffered_writes_agree_and_only_whole_blocks_leave_a_file_clean() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = FileDisk::open(folder.path()).unwrap().direct();
+    let (file, block) = (
+        disk.create("log").unwrap(),
+        usize::try_from(disk.block_bytes).unwrap(),
+    );
+    let mut expected = vec![0; 5 << 19];
+    let writes = [
+        (0, expected.len(), true),
+        (block, 2 * block, false),
+        (block, 24, true),
+        (block, block, false),
+        (block + 8, block, true),
+        (0, 1 << 20, true),
+    ];
+    for (value, (offset, length, is_dirty)) in (1..).zip(writes) {
+        expected[offset..][..length].fill(value);
+        disk.write_at(&file, offset as u64, &expected[offset..][..length])
+            .unwrap();
+        let is_direct = format!("{disk:?}").contains("is_refused: false");
+        assert_eq!(
+            file.is_dirty.load(Ordering::Relaxed),
+            is_dirty || !is_direct,
+            "{value}"
+        );
+        let mut found = vec![0; expected.len() - 3];
+        assert_eq!(disk.read_at(&file, 3, &mut found), Ok(found.len()));
+        assert!(found == expected[3..] && fs::read(folder.path().join("log")).unwrap() == expected);
+        disk.sync(&file).unwrap();
+    }
+    disk.write_at(&file, 1, b"buffered").unwrap();
+    disk.write_at(&file, block as u64, &expected[..block])
+        .unwrap();
+    assert!(
+        file.is_dirty.load(Ordering::Relaxed),
+        "a synced block makes no other one durable"
+    );
+}
+
+#[test]
+fn a_folder_is_locked_until_the_last_clone_is_gone() {
+    let folder = tempfile::tempdir().unwrap();
+    let log = FileDisk::open(folder.path()).unwrap();
+    let snapshots = log.clone();
+    drop(log);
+    FileDisk::open(folder.path()).unwrap_err();
+    drop(snapshots);
+    FileDisk::open(folder.path()).unwrap();
+}
+
+/// Regression: a program that created a folder and started a server in it sometimes got the error that the folder
+/// is in use. Another thread was starting a process, which briefly held a copy of the lock's handle.
+#[test]
+fn a_lock_inherited_by_a_child_process_is_released() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = FileDisk::open(folder.path()).unwrap();
+    let inherited = disk.lock.as_ref().unwrap().0.try_clone().unwrap();
+    drop(disk);
+    FileDisk::open(folder.path()).unwrap();
+    drop(inherited);
+}
