@@ -88,7 +88,9 @@ impl<S: StateMachine> Groups<S> {
             if slot.replica.node().is_campaign_due(now) {
                 if self.campaigns < self.options.campaigns_max {
                     self.campaigns += 1;
-                    slot.precedes_until = now + Span(self.options.link_timeout.0 / 2);
+                    // Less than the time to its next campaign, which it may never win.
+                    let timeout = slot.replica.node().options().election_timeout;
+                    slot.precedes_until = now + Span(timeout.0 / 2);
                 } else {
                     slot.give(now, Input::PostponeCampaign);
                 }

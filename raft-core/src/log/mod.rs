@@ -98,10 +98,12 @@ impl Log {
         self.terms.last()
     }
 
+    #[inline(always)]
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
         self.terms.term(index)
     }
 
+    #[inline(always)]
     pub(crate) fn id(&self, index: Index) -> Option<EntryId> {
         self.term(index).map(|term| EntryId { term, index })
     }
@@ -125,6 +127,7 @@ impl Log {
     }
 
     /// Adds an entry, which is not durable yet.
+    #[inline(always)]
     pub(crate) fn append(&mut self, entry: Entry) {
         self.terms.append(entry.id);
         self.note_appended(1, entry.memory_bytes());
@@ -132,7 +135,6 @@ impl Log {
     }
 
     /// Adds entries, which are not durable yet, as a run that can be shared.
-    #[inline(always)]
     pub(crate) fn append_run(&mut self, entries: Arc<[Entry]>) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
             return;

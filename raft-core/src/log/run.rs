@@ -20,6 +20,7 @@ pub(super) struct Run {
 }
 
 impl Run {
+    #[inline(always)]
     pub(super) fn new(entries: Arc<[Entry]>) -> Self {
         Self {
             left: entries.len(),

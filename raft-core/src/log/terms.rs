@@ -54,7 +54,7 @@ impl TermRuns {
 
     /// Returns the term of the entry at `index` or of the base; `None` outside the log.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -66,12 +66,18 @@ impl TermRuns {
     }
 
     /// Returns the run that contains `index`, which is in the log.
+    #[inline(always)]
     fn run_of(&self, index: Index) -> EntryId {
         match self.runs.last() {
             // Nearly all lookups concern the newest run.
             Some(run) if run.index <= index => *run,
-            _ => self.runs[self.runs.partition_point(|run| run.index <= index) - 1],
+            _ => self.search_run(index),
         }
+    }
+
+    #[inline(never)]
+    fn search_run(&self, index: Index) -> EntryId {
+        self.runs[self.runs.partition_point(|run| run.index <= index) - 1]
     }
 
     /// Adds an entry.

@@ -97,7 +97,7 @@ impl Configuration {
     }
 
     /// Returns the largest value that a majority of every set of voters has reached, or `None` without voters.
-    #[inline]
+    #[inline(always)]
     pub fn reached<T: Copy + Ord + Default>(&self, value: impl Fn(Member) -> T) -> Option<T> {
         let voters = quorum::reached(self.voters.iter().map(|m| value(*m)))?;
         match quorum::reached(self.outgoing.iter().map(|m| value(*m))) {

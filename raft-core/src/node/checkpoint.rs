@@ -38,8 +38,6 @@ struct Saved {
     is_over: bool,
     #[serde(skip)]
     outbox: Vec<Action>,
-    #[serde(skip)]
-    spares: SpareEnvelopes,
 }
 
 #[derive(Serialize)]

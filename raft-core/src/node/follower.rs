@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, Alert, HaltReason, Refusal};
 use crate::entry::{Entry, Payload, check_run};
 use crate::message::{AppendOutcome, Body, Envelope, Session};
+use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::types::{EntryId, Index, Member, Round, Span, Term, Time};
 
 use super::fitness::Fitness;
@@ -62,12 +63,14 @@ impl Aside {
 }
 
 /// An append that needs a reply: its leader and session.
-#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 struct Owed {
     leader: Member,
     session: Session,
     /// Whether the reply, or a part of it, is still pending.
     waits: bool,
+    #[serde(skip)]
+    spares: SpareEnvelopes,
 }
 
 /// The leader's offer of a snapshot with the committed entries up to `index`.
@@ -89,15 +92,21 @@ impl Follower {
     /// Records that an append needs a reply.
     #[inline(always)]
     pub(super) fn owe(&mut self, leader: Member, session: Session) {
-        let owed = Owed {
-            leader,
-            session,
-            waits: true,
-        };
-        match &mut self.owed {
-            Some(before) => **before = owed,
-            None => self.owed = Some(Box::new(owed)),
+        if let Some(owed) = &mut self.owed {
+            (owed.leader, owed.session, owed.waits) = (leader, session, true);
+        } else {
+            let (waits, spares) = (true, SpareEnvelopes::default());
+            self.owed = Some(Box::new(Owed {
+                leader,
+                session,
+                waits,
+                spares,
+            }));
         }
+    }
+
+    pub(super) fn spares(&mut self) -> Option<&mut SpareEnvelopes> {
+        self.owed.as_mut().map(|owed| &mut owed.spares)
     }
 
     /// Frees memory that no pending reply or offer needs.

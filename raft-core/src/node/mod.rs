@@ -119,7 +119,6 @@ pub struct Node {
     /// Whether the node has halted or its store is being wiped. Nothing else is done then.
     is_over: bool,
     outbox: Vec<Action>,
-    spares: SpareEnvelopes,
 }
 
 /// Role of a node in its term, with the state that only this role has.
@@ -144,6 +143,16 @@ impl Role {
         match self {
             Self::Leader(leader) => Some(leader),
             Self::Follower(_) | Self::PreCandidate(_) | Self::Candidate(_) => None,
+        }
+    }
+
+    /// Returns the spare envelopes of a leader, or of a follower that gets appends.
+    #[inline(always)]
+    fn spares(&mut self) -> Option<&mut SpareEnvelopes> {
+        match self {
+            Self::Leader(leader) => Some(&mut leader.spares),
+            Self::Follower(follower) => follower.spares(),
+            Self::PreCandidate(_) | Self::Candidate(_) => None,
         }
     }
 
@@ -217,7 +226,6 @@ impl Node {
             is_throttled: false,
             is_over: false,
             outbox: Vec::new(),
-            spares: SpareEnvelopes::default(),
         };
         if let Some(snapshot) = restored.snapshot {
             // The state machine starts empty and is restored from the snapshot.

@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::HaltReason;
 use crate::node::parts::backoff::Backoff;
-use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, ReadTicket, Time};
 
@@ -158,7 +157,6 @@ impl Hash for Node {
             is_throttled,
             is_over,
             outbox,
-            spares: _,
         } = self;
         (options, identity, boot, now, hard_state, role).hash(state);
         (attempt, yielded, timeout, log, configurations, persistence).hash(state);
@@ -205,7 +203,6 @@ impl Node {
     pub(super) fn rest(&mut self) {
         self.log.give_back();
         self.persistence.give_back();
-        self.spares = SpareEnvelopes::default();
         let now = self.now;
         // The next table would use the numbers of tickets again. A leader may still have some, even of closed requests.
         let has_tickets = matches!(&self.role, Role::Leader(leader) if leader.has_tickets());

@@ -94,13 +94,22 @@ impl Node {
     }
 
     /// Starts a round of heartbeats if reads wait for one, and answers the reads that a majority has confirmed.
+    #[inline(always)]
     pub(super) fn confirm_reads(&mut self) {
+        if self
+            .role
+            .as_leader()
+            .is_some_and(|leader| !leader.reads.is_empty())
+        {
+            self.confirm_waiting_reads();
+        }
+    }
+
+    #[inline(never)]
+    fn confirm_waiting_reads(&mut self) {
         let Role::Leader(leader) = &self.role else {
             return;
         };
-        if leader.reads.is_empty() {
-            return;
-        }
         if leader.reads.needs_round() {
             self.broadcast_heartbeat();
         }

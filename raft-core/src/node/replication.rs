@@ -18,6 +18,7 @@ use crate::node::parts::by_member::ByMember;
 use crate::node::parts::lease_promise::Rounds;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::node::parts::read_queue::ReadQueue;
+use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::types::{EntryId, Index, Member, Round, Span, Time};
 
 use super::fitness::Successor;
@@ -61,6 +62,8 @@ pub(super) struct Leader {
     pub(super) lacks_space: bool,
     /// Set once this leader is not a voter any more, until it steps down.
     pub(super) leaving: Option<Leaving>,
+    #[serde(skip)]
+    pub(super) spares: SpareEnvelopes,
 }
 
 impl Leader {
@@ -74,12 +77,18 @@ impl Leader {
         }
     }
 
+    /// Returns whether the membership changes, or proposals wait for the end of a transfer.
+    pub(super) fn has_changes(&self) -> bool {
+        self.change.is_some() || !self.stays_voter || !self.held.is_empty()
+    }
+
     pub(super) fn has_tickets(&self) -> bool {
         !self.reads.is_empty() || self.change.is_some() || self.transfer.is_some()
     }
 
     /// Frees memory that no pending read, proposal or append needs.
     pub(super) fn give_back(&mut self) {
+        self.spares = SpareEnvelopes::default();
         if self.reads.is_empty() {
             self.reads = ReadQueue::default();
         }

@@ -11,8 +11,10 @@ use alloc::vec::Vec;
 use crate::action::{Action, Alert, HaltReason, Outcome, Refusal, Rejection};
 use crate::event::{Event, Input};
 use crate::message::{Body, Control, Envelope, Session};
+use crate::node::parts::spare_envelopes;
 use crate::types::{Boot, Identity, Member, Term};
 
+use super::replication::Leader;
 use super::{Node, Role};
 
 /// Largest accepted jump of the term. No correct node misses so many terms, and larger jumps could exhaust them.
@@ -60,7 +62,9 @@ impl Node {
         match input {
             Input::Receive(envelope) => {
                 self.on_receive(&envelope);
-                self.spares.keep(envelope);
+                if let Some(spares) = self.role.spares() {
+                    spares.keep(envelope);
+                }
             }
             Input::Persisted { store, boot, id } => self.on_persisted(store, boot, id),
             Input::Applied { index } => self.on_applied(index),
@@ -159,12 +163,9 @@ impl Node {
         self.release_withheld();
         if self.leads().is_some() {
             self.advance_commit();
-            // A new configuration may need fewer copies than the one before (S32).
-            while self.drive_change() {
-                self.advance_commit();
+            if self.role.as_leader().is_some_and(Leader::has_changes) {
+                self.drive_changes();
             }
-            self.drive_leaving();
-            self.take_held();
         }
         if let Some(rare) = &self.rare {
             let has_work = rare.has_work();
@@ -190,9 +191,19 @@ impl Node {
         if self.is_claimed {
             self.evict_unneeded();
         }
-        if self.rare().told.is_some() {
+        if self.rare.as_ref().is_some_and(|rare| rare.told.is_some()) {
             self.observe();
         }
+    }
+
+    #[inline(never)]
+    fn drive_changes(&mut self) {
+        // A new configuration may need fewer copies than the one before (S32).
+        while self.drive_change() {
+            self.advance_commit();
+        }
+        self.drive_leaving();
+        self.take_held();
     }
 
     #[inline(never)]
@@ -289,6 +300,7 @@ impl Node {
 
     /// Checks that the numbers in a message leave enough of their range to count on from them, and that a reply is not for
     /// an earlier boot of this node.
+    #[inline(always)]
     fn check_numbers(&self, envelope: &Envelope) -> Result<(), Refusal> {
         let body = &envelope.body;
         let last_round = matches!(
@@ -459,7 +471,7 @@ impl Node {
 
     #[inline(always)]
     pub(super) fn envelope(&mut self, to: Member, session: Session, body: Body) -> Box<Envelope> {
-        let mut envelope = self.spares.take();
+        let mut envelope = spare_envelopes::take(self.role.spares());
         envelope.from = Identity {
             cluster: self.cluster(),
             ..self.identity

@@ -4,7 +4,6 @@
 
 use alloc::vec::Vec;
 
-use super::block_of;
 use super::chain::Segment;
 use super::disk::{Disk, DiskError};
 use super::record::{Control, Kind, Seed, append_pad, append_record, encode_content};
@@ -102,11 +101,7 @@ impl Current {
         append_record(self.seed, self.chain, Kind::Close, &mut record, |out| {
             encode_content(&control, None, &[], out);
         });
-        // A disk would have to read a block to write a part of it.
-        if self.end.is_multiple_of(block_of(disk)) && self.end + block_of(disk) <= self.allocated {
-            record.resize(usize::try_from(block_of(disk)).unwrap_or(record.len()), 0);
-        }
-        match disk.write_at(file, self.end, &record) {
+        match disk.write_marker(file, self.end, &record) {
             Err(DiskError::Full { .. }) => Ok(false),
             written => written.map(|()| true),
         }

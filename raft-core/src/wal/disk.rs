@@ -52,6 +52,20 @@ pub trait Disk {
     /// of the disk.
     fn write_at(&mut self, file: &Self::File, offset: u64, bytes: &[u8]) -> Result<(), DiskError>;
 
+    /// Writes a few bytes that need not become durable, at the start of an unused block. A disk may fill the block with zeros.
+    ///
+    /// # Errors
+    ///
+    /// As [`Disk::write_at`].
+    fn write_marker(
+        &mut self,
+        file: &Self::File,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), DiskError> {
+        self.write_at(file, offset, bytes)
+    }
+
     /// Makes the file's contents and length durable.
     ///
     /// # Errors

@@ -172,7 +172,8 @@ where
     ///
     /// # Errors
     ///
-    /// If this host has a replica of the group, the backup is damaged, the disk is full, or the program refuses.
+    /// If this host has a replica of the group, the backup is damaged, the disk is full, or the program refuses. If other
+    /// stores have reached `replicas_max` meanwhile, a halted replica is left: delete it.
     pub fn restore(&self, group: GroupId, backup: &Path) -> Result<(), HostError> {
         let draw = || random().map_err(|_| ClientError::NoRandomness);
         let (node, store, cluster) = (self.id, StorageId(draw()?), ClusterId(draw()?));

@@ -47,7 +47,7 @@ pub struct HostOptions {
 }
 
 impl HostOptions {
-    /// Creates options with every tunable at its default.
+    /// Creates options with every tunable at its default. If a host is given with two addresses, the start fails.
     pub fn new(
         data: impl Into<PathBuf>,
         listen: SocketAddr,

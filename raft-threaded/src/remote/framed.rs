@@ -22,8 +22,6 @@ pub(super) struct Framed {
     begun: usize,
     is_readable: bool,
     is_writable: bool,
-    /// Whether the end of the input was announced, so that no further event follows.
-    is_ending: bool,
     /// Whether the remote end has closed its side, or the connection has failed.
     pub(super) has_ended: bool,
 }
@@ -43,14 +41,12 @@ impl Framed {
             // Data may have arrived before the registration.
             is_readable: true,
             is_writable: true,
-            is_ending: false,
             has_ended: false,
         })
     }
 
     pub(super) fn on_ready(&mut self, event: &Event) {
-        self.is_ending |= event.is_read_closed() || event.is_error();
-        self.is_readable |= event.is_readable() || self.is_ending;
+        self.is_readable |= event.is_readable() || event.is_read_closed() || event.is_error();
         self.is_writable |= event.is_writable() || event.is_error();
     }
 
@@ -72,8 +68,6 @@ impl Framed {
             return Ok(0);
         };
         input.extend_from_slice(&scratch[..count]);
-        // A partly filled buffer means that the socket is drained, which saves a call to find out.
-        self.is_readable = count == scratch.len() || self.is_ending || self.stream.is_encrypted();
         Ok(count)
     }
 

@@ -4,6 +4,7 @@
 
 use alloc::boxed::Box;
 use core::fmt;
+use core::hash::{Hash, Hasher};
 
 use crate::message::{Body, Envelope, Session};
 use crate::types::{Boot, ClusterId, GroupId, Identity, Member, NodeId, StorageId, Term};
@@ -26,16 +27,22 @@ impl SpareEnvelopes {
             }
         }
     }
+}
 
-    /// Returns an envelope of which every field has to be set.
-    #[inline(always)]
-    pub(crate) fn take(&mut self) -> Box<Envelope> {
-        let [first, second] = &mut self.0;
-        first
-            .take()
-            .or_else(|| second.take())
-            .unwrap_or_else(allocate)
+/// Returns a spare envelope or a new one. Every field has to be set.
+#[inline(always)]
+pub(crate) fn take(spares: Option<&mut SpareEnvelopes>) -> Box<Envelope> {
+    if let Some(SpareEnvelopes([first, second])) = spares
+        && let Some(spare) = first.take().or_else(|| second.take())
+    {
+        return spare;
     }
+    allocate()
+}
+
+/// They do not affect the behavior of a node.
+impl Hash for SpareEnvelopes {
+    fn hash<H: Hasher>(&self, _state: &mut H) {}
 }
 
 impl fmt::Debug for SpareEnvelopes {

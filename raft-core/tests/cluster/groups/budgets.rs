@@ -168,6 +168,21 @@ fn pre_votes_that_cross_split_no_vote() {
     assert_eq!(winners, [2, 3].into());
 }
 
+/// A replica that outranks the others must not ignore them for ever, whatever the timeout of the links.
+#[test]
+fn the_only_replica_that_reaches_a_majority_wins_although_others_outrank_it() {
+    for link_millis in [250, 1_000] {
+        let world = World::with(5, |_, it| {
+            it.host.link_timeout = Span::from_millis(link_millis)
+        });
+        let mut world = world.with_groups(8, &[1, 2, 3, 4, 5]);
+        world.crash(1);
+        world.crash(5);
+        world.lose(|work| work.touches(2) && work.touches(4));
+        assert!(world.run_until(60_000, |it| (1..=8).all(|group| it.leaders(group) == [3])));
+    }
+}
+
 #[test]
 fn replicas_take_snapshots_in_the_order_of_their_requests() {
     let mut world = World::new(1).with_groups(5, &[1]);

@@ -61,13 +61,14 @@ impl DirectWriter {
         (file, mode): (&File, &Mode),
         offset: u64,
         bytes: &[u8],
+        may_sync: bool,
     ) -> io::Result<Option<bool>> {
         let is_aligned = offset.is_multiple_of(self.block_bytes as u64)
             && bytes.len().is_multiple_of(self.block_bytes);
         if self.is_refused || !is_aligned {
             return Ok(None);
         }
-        let is_synced = bytes.len() < PIECE_BYTES;
+        let is_synced = may_sync && bytes.len() < PIECE_BYTES;
         let flags = if is_synced {
             ReadWriteFlags::DSYNC
         } else {

@@ -50,6 +50,7 @@ pub struct FileDisk {
     unsynced: u64,
     /// From when a sync that needs no system call looks whether its file still exists.
     check_at: Time,
+    check_interval: Span,
     /// The writer of whole blocks, if they bypass the page cache.
     #[cfg(target_os = "linux")]
     direct: Option<DirectWriter>,
@@ -160,6 +161,7 @@ impl FileDisk {
             step: None,
             unsynced: 0,
             check_at: Time(0),
+            check_interval: Span(0),
             #[cfg(target_os = "linux")]
             direct: None,
         })
@@ -219,6 +221,7 @@ impl FileDisk {
         Self {
             #[cfg(target_os = "linux")]
             direct: Some(DirectWriter::new(self.block_bytes)),
+            check_interval: CHECK_INTERVAL,
             ..self.clone()
         }
     }
@@ -240,11 +243,26 @@ impl FileDisk {
         }
     }
 
-    /// Writes bytes, and returns whether they are synced.
-    fn write(&mut self, file: &NamedFile, offset: u64, bytes: &[u8]) -> io::Result<bool> {
+    /// Writes bytes, and returns whether they are synced. That is only tried if nothing else in the file needs a sync.
+    #[cfg_attr(
+        not(target_os = "linux"),
+        expect(
+            unused_variables,
+            clippy::needless_pass_by_ref_mut,
+            reason = "it has no direct I/O"
+        )
+    )]
+    fn write(
+        &mut self,
+        file: &NamedFile,
+        offset: u64,
+        bytes: &[u8],
+        is_clean: bool,
+    ) -> io::Result<bool> {
         #[cfg(target_os = "linux")]
         if let Some(direct) = &mut self.direct
-            && let Some(is_synced) = direct.write((&file.file, &file.mode), offset, bytes)?
+            && let Some(is_synced) =
+                direct.write((&file.file, &file.mode), offset, bytes, is_clean)?
         {
             return Ok(is_synced);
         }
@@ -421,11 +439,34 @@ impl Disk for FileDisk {
     }
 
     fn write_at(&mut self, file: &NamedFile, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let is_synced = self.write(file, offset, bytes);
-        file.is_dirty
-            .fetch_or(!matches!(is_synced, Ok(true)), Ordering::Relaxed);
-        is_synced.map_err(|error| failed("writing", &file.name(), &error))?;
+        // A new file may have been deleted before it gets its header, and can then still be replaced.
+        if offset == 0 {
+            self.check_at = Time(0);
+        }
+        let is_clean = !file.is_dirty.swap(true, Ordering::Relaxed);
+        let is_synced = self.write(file, offset, bytes, is_clean);
+        let is_synced = is_synced.map_err(|error| failed("writing", &file.name(), &error))?;
+        file.is_dirty.store(!is_synced, Ordering::Relaxed);
         self.pace(file, bytes.len())
+    }
+
+    /// A part of a block would go through the page cache, and the next direct write would have to wait for it.
+    #[cfg(target_os = "linux")]
+    fn write_marker(
+        &mut self,
+        file: &NamedFile,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), DiskError> {
+        let mut block = bytes.to_vec();
+        if self.direct.is_some()
+            && offset.is_multiple_of(self.block_bytes)
+            && offset + self.block_bytes <= self.length(file)?
+        {
+            block.resize(usize::try_from(self.block_bytes).unwrap_or(bytes.len()), 0);
+        }
+        file.is_dirty.store(true, Ordering::Relaxed);
+        self.write_at(file, offset, &block)
     }
 
     fn sync(&mut self, file: &NamedFile) -> Result<(), DiskError> {
@@ -438,7 +479,7 @@ impl Disk for FileDisk {
         } else if clock::now() < self.check_at {
             return Ok(());
         }
-        self.check_at = clock::now() + CHECK_INTERVAL;
+        self.check_at = clock::now() + self.check_interval;
         if file.is_deleted().map_err(failed)? {
             // The file was deleted, and its data ends with this process.
             return Err(DiskError::NotFound { name: file.name() });

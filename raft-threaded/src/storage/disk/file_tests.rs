@@ -1,6 +1,10 @@
 //! Tests of the disk on real files.
 
+use raft_core::wal::{Wal, WalOptions};
+use raft_core::{ClusterId, Configuration, GroupId, Identity, Member, NodeId, Persist, StorageId};
+
 use super::*;
+use crate::base::fixtures::{empty_write, noop};
 
 /// Returns which writes of 64 KiB cause a sync, out of two and a half steps. The file is a device that accepts
 /// all writes and cannot be synced.
@@ -75,7 +79,7 @@ fn a_deleted_file_is_noticed_although_its_writes_sync_themselves() {
     let noticed_by = clock::now() + CHECK_INTERVAL;
     loop {
         let begun = clock::now();
-        disk.write_at(&file, 0, &block).unwrap();
+        disk.write_at(&file, 64 << 10, &block).unwrap();
         match disk.sync(&file) {
             Ok(()) => assert!(begun < noticed_by),
             Err(error) => break assert!(matches!(error, DiskError::NotFound { .. })),
@@ -116,12 +120,12 @@ fn direct_and_buffered_writes_agree_and_only_whole_blocks_leave_a_file_clean() {
         assert!(found == expected[3..] && fs::read(folder.path().join("log")).unwrap() == expected);
         disk.sync(&file).unwrap();
     }
-    disk.write_at(&file, 1, b"buffered").unwrap();
+    disk.write_marker(&file, block as u64, b"marker").unwrap();
     disk.write_at(&file, block as u64, &expected[..block])
         .unwrap();
     assert!(
         file.is_dirty.load(Ordering::Relaxed),
-        "a synced block makes no other one durable"
+        "a synced block would make no other one durable"
     );
 }
 
@@ -146,4 +150,40 @@ fn a_lock_inherited_by_a_child_process_is_released() {
     drop(disk);
     FileDisk::open(folder.path()).unwrap();
     drop(inherited);
+}
+
+/// An operator with a full disk may well delete the file with this name.
+#[test]
+fn a_deleted_spare_is_replaced() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = FileDisk::open(folder.path()).unwrap();
+    let member = Member {
+        node: NodeId(1),
+        store: StorageId(1),
+    };
+    let identity = Identity {
+        group: GroupId(0),
+        cluster: ClusterId(1),
+        member,
+    };
+    Wal::create(&mut disk, identity, &Configuration::of_voters([member])).unwrap();
+    let options = WalOptions {
+        segment_bytes: 64 << 10,
+        ..WalOptions::default()
+    };
+    let (mut wal, restored) = Wal::recover(disk.direct(), options).unwrap();
+    while wal.maintain().unwrap() {}
+    fs::remove_file(folder.path().join("spare")).unwrap();
+    for index in 1..=40 {
+        let persist = Persist {
+            entries: [noop(1, index)].into(),
+            ..empty_write(index, &restored)
+        };
+        // The log thread tries again, unless the log has failed.
+        wal.append(&persist)
+            .or_else(|_| wal.append(&persist))
+            .unwrap();
+        wal.sync().unwrap();
+    }
+    assert!(wal.stats().segments > 0);
 }
