@@ -51,7 +51,7 @@ impl Node {
     #[inline(never)]
     fn persist_news(&mut self) {
         let (last, limit) = (self.log.last().index, self.options.inflight_persists_max);
-        while let Some(from) = self.persistence.next_write(limit)
+        while let Some(from) = self.persistence.next_write(limit, self.storage_full)
             && self.begin_persist_from(from, last) < last
         {}
     }

@@ -309,3 +309,24 @@ fn an_append_that_overlaps_the_compacted_log_is_accepted() {
     let actions = subject.receive(2, 2, session(2), contradiction);
     assert!(super::subject::halted(&actions).is_some());
 }
+
+/// Regression: writes waited for space in a shared log, the snapshot that would free it waited for them, and the replica
+/// stayed full for ever.
+#[test]
+fn on_a_full_disk_the_mark_of_a_snapshot_passes_the_limit_of_writes() {
+    let options = Options {
+        inflight_persists_max: 1,
+        ..Options::default()
+    };
+    let mut subject = Subject::with(1, options);
+    subject.elect();
+    let (request, command) = (RequestId(1), Bytes::from("waits"));
+    let proposed = subject.step(Input::Propose { request, command });
+    assert_eq!(persists(&proposed).count(), 1);
+    let snapshot = subject.node.snapshot_meta(Index(1)).unwrap();
+    let taken = subject.step(Input::SnapshotTaken { snapshot });
+    assert_eq!(persists(&taken).count(), 0);
+    let full = subject.step(Input::StorageFull);
+    let marks = Vec::from_iter(persists(&full).map(|write| write.snapshot.is_some()));
+    assert_eq!(marks, [true]);
+}

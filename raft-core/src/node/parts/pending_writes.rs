@@ -233,9 +233,13 @@ impl Persistence {
     }
 
     /// Returns the first entry of the next write if the lane has capacity. The index may lie after the last entry of the log.
-    pub(crate) fn next_write(&self, inflight_max: u32) -> Option<Index> {
-        let pending = self.under_way.as_ref().map_or(0, |it| it.pending.len());
-        (pending < inflight_max as usize).then_some(self.next)
+    ///
+    /// On a full disk there is room for one more write with a snapshot mark: the pending ones may wait for the space that it frees.
+    pub(crate) fn next_write(&self, inflight_max: u32, is_full: bool) -> Option<Index> {
+        let has_room = self.under_way.as_ref().is_none_or(|it| {
+            it.pending.len() < inflight_max as usize + usize::from(is_full && it.mark.is_some())
+        });
+        has_room.then_some(self.next)
     }
 
     /// Issues a write with the entries up to `to`.
