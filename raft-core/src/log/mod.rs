@@ -23,7 +23,7 @@ use crate::codec::outline;
 use crate::entry::Entry;
 use crate::types::{EntryId, Index, Term};
 
-use self::run::{Run, bytes_between, count};
+use self::run::{Run, between, bytes_between, count};
 use self::sizes::LogSizes;
 pub use self::terms::TermRuns;
 
@@ -340,7 +340,10 @@ impl Log {
                 to = run.last().next();
                 continue;
             }
-            while let Some(entry) = run.get(to).filter(|_| left > bytes_max && to <= limit) {
+            for entry in between(run.entries(), run.first(), to, limit) {
+                if left <= bytes_max {
+                    break;
+                }
                 left -= entry.memory_bytes();
                 to = to.next();
             }

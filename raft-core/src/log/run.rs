@@ -73,11 +73,17 @@ impl Run {
     }
 }
 
-/// Returns the size of the entries in `from..=to`, of a list that begins at `first`.
+/// Returns the entries in `from..=to`, of a list that begins at `first`.
+pub(super) fn between(entries: &[Entry], first: Index, from: Index, to: Index) -> &[Entry] {
+    let end = count(first, to).min(entries.len());
+    let start = count(first, from.previous()).min(end);
+    &entries[start..end]
+}
+
+/// Returns the size of the entries that [`between`] returns.
 pub(super) fn bytes_between(entries: &[Entry], first: Index, from: Index, to: Index) -> u64 {
-    let (skipped, wanted) = (count(first, from.previous()), count(first, to));
-    let wanted = entries.iter().take(wanted).skip(skipped);
-    wanted.map(Entry::memory_bytes).sum()
+    let wanted = between(entries, first, from, to);
+    wanted.iter().map(Entry::memory_bytes).sum()
 }
 
 /// Returns the number of entries from `first` to `last`.
