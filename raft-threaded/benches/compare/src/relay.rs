@@ -3,7 +3,7 @@
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::sync::mpsc::channel;
-use std::thread::{sleep, spawn};
+use std::thread::{Builder, sleep};
 use std::time::Duration;
 
 use crate::clock::now;
@@ -15,7 +15,7 @@ use crate::systems::free_port;
 ///
 /// # Errors
 ///
-/// The port cannot be opened.
+/// The port cannot be opened, or no thread can be started.
 pub(crate) fn to(port: u16, delay: Duration) -> io::Result<u16> {
     if delay.is_zero() {
         return Ok(port);
@@ -27,7 +27,7 @@ pub(crate) fn to(port: u16, delay: Duration) -> io::Result<u16> {
             // The node may not have started yet. The dialer tries again.
             let _ = connect(dialer, port, delay);
         }
-    });
+    })?;
     Ok(own)
 }
 
@@ -49,7 +49,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Resul
                 .send((now() + delay, buffer[..count].to_vec()))
                 .is_ok()
         {}
-    });
+    })?;
     spawn(move || {
         for (due, bytes) in receiver {
             sleep(due.saturating_duration_since(now()));
@@ -58,6 +58,9 @@ fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Resul
             }
         }
         let _ = to.shutdown(Shutdown::Both);
-    });
-    Ok(())
+    })
+}
+
+fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    Builder::new().name("relay".into()).spawn(work).map(drop)
 }
