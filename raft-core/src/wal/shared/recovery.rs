@@ -343,9 +343,15 @@ impl Stores {
 
     /// Adds the places of a segment. Those of slots without a store are ignored.
     fn take_in(&mut self, segment: u64, footer: &[u8], usage: &mut Usage) {
-        for (slot, place) in Place::decode_all(segment, footer) {
-            if let Some(store) = self.by_slot.get_mut(&slot) {
-                store.places.push(place, usage);
+        // The records of thousands of stores alternate, so visiting a store for each would miss the cache every time.
+        // The sort is stable: the places of a store keep the order of their records.
+        let mut places: Vec<(Slot, Place)> = Place::decode_all(segment, footer).collect();
+        places.sort_by_key(|(slot, _)| *slot);
+        for run in places.chunk_by(|(one, _), (other, _)| one == other) {
+            if let Some(store) = self.by_slot.get_mut(&run[0].0) {
+                for (_, place) in run {
+                    store.places.push(*place, usage);
+                }
             }
         }
     }
