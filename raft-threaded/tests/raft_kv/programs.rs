@@ -88,15 +88,18 @@ fn shebang_lines_and_limits_are_obeyed_and_only_limits_undo_writes() {
 /// The worker predicts replies only for declared keys, and only for some time.
 #[test]
 fn a_script_sees_its_writes_with_and_without_declared_keys() {
-    const SCRIPT: &str = "for i = 1, 5000 do redis.call('incr', 'a') if i == tonumber(ARGV[1]) then \
-        redis.call('incrbyfloat', 'a', 1) end end return redis.call('getdel', 'a')";
+    // With this key, 62 commands fill the memory for predictions. A short one would need thousands of round trips to the
+    // node, which a busy machine does not finish within the time limit of a script.
+    const SCRIPT: &str = "local a = ('a'):rep(4096) for i = 1, 100 do redis.call('incr', a) \
+        if i == tonumber(ARGV[1]) then redis.call('incrbyfloat', a, 1) end end return redis.call('getdel', a)";
+    let key = "a".repeat(4096);
     let cluster = Cluster::started(1);
     let mut client = Client::connect(cluster.nodes[0].client).unwrap();
     let script = format!(
         r#"
-        EVAL "{SCRIPT}" 1 a 0 -> "5000"
-        EVAL "{SCRIPT}" 1 a 7 -> "5001"
-        EVAL "{SCRIPT}" 0 7 -> "5001"
+        EVAL "{SCRIPT}" 1 {key} 0 -> "100"
+        EVAL "{SCRIPT}" 1 {key} 7 -> "101"
+        EVAL "{SCRIPT}" 0 7 -> "101"
         "#
     );
     check(&mut client, &script);
