@@ -204,12 +204,23 @@ fn check_version(rest: &mut Bytes) -> Result<(), RecordingError> {
     let version: String = take_value(&mut after).map_err(|cause| content("the version", cause))?;
     if format != FORMAT || version != VERSION {
         return Err(RecordingError::Version {
-            found: alloc::format!("{version} (format {format})"),
-            own: alloc::format!("{VERSION} (format {FORMAT})"),
+            found: release_name(&version, format),
+            own: release_name(VERSION, FORMAT),
         });
     }
     *rest = rest.slice(rest.len() - after.len()..);
     Ok(())
+}
+
+/// Names the program that writes recordings with this version and format.
+///
+/// Several releases have the version 0.1.0. The format tells them apart, and the reader needs the commit to build one.
+fn release_name(version: &str, format: u16) -> String {
+    match (version, format) {
+        ("0.1.0", 2) => alloc::format!("{version} (commit 9b253b3, format {format})"),
+        ("0.1.0", 5) => alloc::format!("{version} (commit 951e40cc, format {format})"),
+        _ => alloc::format!("{version} (format {format})"),
+    }
 }
 
 fn need(what: &str, needed: usize, rest: &Bytes) -> Result<(), RecordingError> {

@@ -324,6 +324,29 @@ fn a_refusal_names_the_cause() {
     assert!(matches!(error, Err(RecordingError::Content { .. })));
 }
 
+/// The bytes of a recording before its format, which is followed by the length and the text of its version.
+const MAGIC_BYTES: usize = 8;
+
+/// Returns a recording as if another version of the crate had written it. No checksum covers the version.
+fn with_version(file: &[u8], version: &str) -> Vec<u8> {
+    let (start, rest) = file.split_at(MAGIC_BYTES + 2);
+    let sections = &rest[1 + usize::from(rest[0])..];
+    let length = u8::try_from(version.len()).expect("a version is short");
+    [start, &[length], version.as_bytes(), sections].concat()
+}
+
+/// Three releases have the version 0.1.0, so that number did not tell an operator which program to build.
+#[test]
+fn the_refusal_of_a_released_recording_names_the_commit_that_replays_it() {
+    for (format, commit) in [(2, "9b253b3"), (5, "951e40cc")] {
+        let mut file = with_version(&small(), "0.1.0");
+        file[MAGIC_BYTES] = format;
+        let error = Recording::read(&file.into()).expect_err("another version wrote it");
+        let advice = format!("replay it with 0.1.0 (commit {commit}, format {format})");
+        assert!(error.to_string().ends_with(&advice), "{error}");
+    }
+}
+
 /// Returns a recording that begins in the middle of a run with faults.
 fn with_a_past() -> Bytes {
     let simulation = Simulation::new(RegisterWorkload)
@@ -340,8 +363,9 @@ fn with_a_past() -> Bytes {
 #[test]
 fn a_changed_recording_form_needs_a_new_format_number() {
     const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/recordings.rec");
-    let file = std::fs::read(FILE).map(Bytes::from);
-    let read = file.ok().map(|file| Recording::read(&file));
+    // A new version number alone is no reason to write the file again, which would hide a changed form.
+    let file = std::fs::read(FILE).map(|file| with_version(&file, env!("CARGO_PKG_VERSION")));
+    let read = file.ok().map(|file| Recording::read(&file.into()));
     let why = match read {
         Some(Ok(recording)) => {
             if recording.replay().all(|step| step.is_same) {

@@ -236,7 +236,7 @@ pub(crate) fn writes_fail(
         });
         return Some(named.collect::<Vec<_>>().join(", "));
     }
-    // Nodes with version 0.1 do not tell the others that their disk is full.
+    // Nodes of the first release (commit 56d1120) do not tell the others that their disk is full.
     let node = leader.node;
     if status.leader_full {
         return Some(format!(
