@@ -3,6 +3,7 @@
 mod build;
 mod list;
 mod page;
+mod part;
 mod run;
 mod tree;
 mod weave;
@@ -10,11 +11,13 @@ mod weave;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::list::Mutant;
+use crate::part::Part;
 
 /// Report which mutants of a package no test catches
 ///
@@ -26,6 +29,7 @@ use crate::list::Mutant;
 ///   mutants                       test all mutants
 ///   mutants --missed --write      test the mutants missed last time, and update the page
 ///   mutants --only src/quorum.rs  test one file
+///   mutants --part 2/4            test the second of four equal parts
 #[derive(Parser)]
 #[command(verbatim_doc_comment)]
 struct Args {
@@ -46,6 +50,9 @@ struct Args {
     /// Test only mutants whose name contains this text, such as a file or function.
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
+    /// Test only every N-th mutant, beginning with the K-th.
+    #[arg(long, value_name = "K/N", conflicts_with = "write")]
+    part: Option<Part>,
     /// Test only the mutants missed last time.
     #[arg(long)]
     missed: bool,
@@ -80,8 +87,9 @@ fn mutate(args: &Args) -> Result<bool, String> {
     rustix::process::setrlimit(rustix::process::Resource::As, limit)
         .map_err(|error| error.to_string())?;
 
-    let mut tests = run::look(&built.programs, &into);
-    tests.retain(|test| test.time.as_secs_f64() <= args.within);
+    let within = Duration::try_from_secs_f64(args.within)
+        .map_err(|_| format!("expected seconds after --within, found {}", args.within))?;
+    let tests = run::look(&built.programs, within, &into);
     let list = fs::read_to_string(into.join("missed")).unwrap_or_default();
     let before: BTreeSet<_> = list.lines().collect();
     let name = |id: &u32| &*mutants[id].name;
@@ -89,6 +97,7 @@ fn mutate(args: &Args) -> Result<bool, String> {
         args.only
             .as_ref()
             .is_none_or(|only| name(id).contains(only))
+            && args.part.is_none_or(|part| part.contains(*id))
             && (!args.missed || before.contains(name(id)))
     };
     let chosen: BTreeSet<_> = built.woven.iter().copied().filter(wanted).collect();
@@ -123,13 +132,16 @@ fn mutate(args: &Args) -> Result<bool, String> {
         page = page::written(&page, &all, &missed);
         fs::write(&path, &page).map_err(|error| error.to_string())?;
     }
+    // A part does not fail for the mutants of another one.
+    missed.retain(|name| tried.contains(name));
     let new = page::without_reason(&page, &missed);
     new.iter()
         .for_each(|name| println!("no reason in {path}: {name}"));
     println!(
-        "{} of {} mutants are caught; {} more do not compile",
-        all.len() - missed.len(),
-        all.len(),
+        "{} of {} tested mutants are caught; {} were not tested, and {} more do not compile",
+        tried.len() - missed.len(),
+        tried.len(),
+        all.len() - chosen.len(),
         mutants.len() - all.len()
     );
     Ok(new.is_empty())

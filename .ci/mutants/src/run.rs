@@ -60,12 +60,12 @@ impl Test {
     }
 }
 
-/// Returns all tests that pass without a mutant, with the mutants that each reaches.
+/// Returns all tests that pass within a time without a mutant, with the mutants that each reaches.
 #[expect(
     clippy::disallowed_methods,
     reason = "tests run in the order of their duration"
 )]
-pub fn look(programs: &[(PathBuf, PathBuf)], scratch: &Path) -> Vec<Test> {
+pub fn look(programs: &[(PathBuf, PathBuf)], within: Duration, scratch: &Path) -> Vec<Test> {
     let mut names = Vec::new();
     for (program, folder) in programs {
         let listed = Command::new(program)
@@ -90,21 +90,20 @@ pub fn look(programs: &[(PathBuf, PathBuf)], scratch: &Path) -> Vec<Test> {
             time: Duration::ZERO,
             reaches: BTreeSet::new(),
         };
-        let minutes = Duration::from_secs(600);
-        test.passes(&reached.to_string_lossy(), minutes);
+        let started = Instant::now();
+        match test.passes("0", within) {
+            Some(true) => test.time = started.elapsed(),
+            Some(false) => return eprintln!("skipped, fails without a mutant: {name}"),
+            None => return,
+        }
+        test.passes(&reached.to_string_lossy(), Duration::from_secs(600));
         let ids = fs::read(&reached).unwrap_or_default();
         let _ = fs::remove_file(&reached);
         test.reaches = ids
             .chunks_exact(4)
             .map(|id| u32::from_le_bytes([id[0], id[1], id[2], id[3]]))
             .collect();
-        let started = Instant::now();
-        if test.passes("0", minutes) == Some(true) {
-            test.time = started.elapsed();
-            tests.lock().expect("no thread panics").push(test);
-        } else {
-            eprintln!("skipped, fails without a mutant: {name}");
-        }
+        tests.lock().expect("no thread panics").push(test);
     });
     let mut tests = tests.into_inner().expect("no thread panics");
     tests.sort_by_key(|test| test.time);
