@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::Time;
 use raft_core::record::Recording;
+use raft_core::{Boot, NodeId, Time};
 
 use super::replayed::{Message, Replayed};
 
@@ -28,9 +28,9 @@ impl Shift {
 /// Messages by their key: the time, or `None` if there were several.
 type Once = BTreeMap<u64, Option<Time>>;
 
-fn once<'a>(messages: impl Iterator<Item = &'a Message>) -> Once {
+fn once(messages: &[&Message], peer: NodeId) -> Once {
     let mut all = Once::new();
-    for message in messages {
+    for message in messages.iter().filter(|message| message.peer == peer) {
         let at = all.entry(message.key).or_insert(Some(message.at));
         if *at != Some(message.at) {
             *at = None;
@@ -39,11 +39,97 @@ fn once<'a>(messages: impl Iterator<Item = &'a Message>) -> Once {
     all
 }
 
-/// Returns the least difference between arrival and departure of the messages from one node to another.
-fn fastest(from: &Replayed, to: &Replayed) -> Option<i128> {
-    let sent = once(from.sent.iter().filter(|sent| sent.peer == to.node));
-    let received = to.received.iter().filter(|got| got.peer == from.node);
-    let received = once(received);
+/// One run of a node, which has one clock. Each of its recordings may have only some of its messages.
+struct Process<'a> {
+    node: NodeId,
+    boot: Boot,
+    sent: Vec<&'a Message>,
+    received: Vec<&'a Message>,
+    /// The calendar time of its machine minus its own time, or 0 if that is unknown.
+    calendar: i128,
+}
+
+/// Returns the calendar time of a recording's machine minus the time of its node, or 0 if that is unknown.
+pub(super) fn calendar_offset(recording: &Recording) -> i128 {
+    let occasion = recording.occasion();
+    if occasion.unix_nanos == 0 {
+        return 0;
+    }
+    i128::from(occasion.unix_nanos) - i128::from(occasion.at.0)
+}
+
+/// Returns the shift of each replay, given their [calendar offsets](calendar_offset). The first one's clock is the reference.
+pub(super) fn align(replays: &[Replayed], calendars: &[i128]) -> Vec<Shift> {
+    let mut processes: Vec<Process<'_>> = Vec::new();
+    let mut places = Vec::new();
+    for (replay, calendar) in replays.iter().zip(calendars) {
+        let is_same = |process: &Process<'_>| replay.is_of(process.node, process.boot);
+        let place = processes.iter().position(is_same).unwrap_or_else(|| {
+            processes.push(Process {
+                node: replay.node,
+                boot: replay.boot,
+                sent: Vec::new(),
+                received: Vec::new(),
+                calendar: *calendar,
+            });
+            processes.len() - 1
+        });
+        processes[place].sent.extend(&replay.sent);
+        processes[place].received.extend(&replay.received);
+        places.push(place);
+    }
+    let shifts = align_processes(&processes);
+    places.into_iter().map(|place| shifts[place]).collect()
+}
+
+/// Aligns each process over the chain of links with the least error (Dijkstra's algorithm). The direct link to the reference
+/// may be the one that has delayed all messages.
+fn align_processes(processes: &[Process<'_>]) -> Vec<Shift> {
+    // The least error found so far for each process, with the shift that has it.
+    let mut best: Vec<Option<(u64, Shift)>> = vec![None; processes.len()];
+    let mut shifts = BTreeMap::new();
+    let mut open: Vec<usize> = (0..processes.len()).collect();
+    while let Some(&first) = open.first() {
+        let reached = open.iter().filter_map(|&place| Some((place, best[place]?)));
+        // A process that exchanged no messages with the aligned ones is placed by its calendar clock.
+        let by_calendar = Shift {
+            nanos: processes[first].calendar,
+            error: (first == 0).then_some(0),
+        };
+        let (known, (distance, base)) = reached
+            .min_by_key(|(_, (distance, _))| *distance)
+            .unwrap_or((first, (0, by_calendar)));
+        shifts.insert(known, base);
+        open.retain(|place| *place != known);
+        for &next in &open {
+            let Some((offset, error)) = difference(&processes[known], &processes[next]) else {
+                continue;
+            };
+            let distance = distance.saturating_add(error);
+            if best[next].is_none_or(|(least, _)| distance < least) {
+                let shift = Shift {
+                    nanos: base.nanos - offset,
+                    error: base.error.map(|_| distance),
+                };
+                best[next] = Some((distance, shift));
+            }
+        }
+    }
+    shifts.into_values().collect()
+}
+
+/// Returns the difference `next - known` of two clocks and its largest error, if messages went in both directions.
+fn difference(known: &Process<'_>, next: &Process<'_>) -> Option<(i128, u64)> {
+    let high = fastest(known, next)?;
+    let low = -fastest(next, known)?;
+    let error = u64::try_from((high - low).abs() / 2).unwrap_or(u64::MAX);
+    Some(((high + low) / 2, error))
+}
+
+/// Returns the least difference between arrival and departure of the messages from one process to another.
+fn fastest(from: &Process<'_>, to: &Process<'_>) -> Option<i128> {
+    let sent = once(&from.sent, to.node);
+    let received = once(&to.received, from.node);
     let both = received.iter().filter_map(|(key, arrived)| {
         let left = (*sent.get(key)?)?;
         Some(i128::from((*arrived)?.0) - i128::from(left.0))
@@ -51,49 +137,73 @@ fn fastest(from: &Replayed, to: &Replayed) -> Option<i128> {
     both.min()
 }
 
-/// Returns the shift of each node. The first node's clock is the reference.
-pub(super) fn align(nodes: &[Replayed], recordings: &[Recording]) -> Vec<Shift> {
-    let calendar = |recording: &Recording| {
-        let unix = recording.occasion().unix_nanos;
-        let known = i128::from(unix) - i128::from(recording.occasion().at.0);
-        if unix == 0 { 0 } else { known }
-    };
-    let mut shifts: Vec<Option<Shift>> = vec![None; nodes.len()];
-    for start in 0..nodes.len() {
-        if shifts[start].is_some() {
-            continue;
-        }
-        // Nodes that exchanged no messages with earlier ones are placed by their calendar clocks.
-        shifts[start] = Some(Shift {
-            nanos: calendar(&recordings[start]),
-            error: (start == 0).then_some(0),
-        });
-        let mut reached = vec![start];
-        while let Some(known) = reached.pop() {
-            for next in 0..nodes.len() {
-                if shifts[next].is_none()
-                    && let Some(base) = shifts[known]
-                    && let Some(shift) = beside(&nodes[known], base, &nodes[next])
-                {
-                    shifts[next] = Some(shift);
-                    reached.push(next);
-                }
-            }
-        }
-    }
-    shifts.into_iter().flatten().collect()
-}
+#[cfg(test)]
+mod tests {
+    use raft_core::{NodeId, Time};
 
-/// Returns the shift of `next`, given that of a node with which it exchanged messages.
-fn beside(known: &Replayed, base: Shift, next: &Replayed) -> Option<Shift> {
-    if next.is_of(known.node, known.boot) {
-        return Some(base);
+    use super::{Message, Replayed, Shift, align};
+
+    fn replays<const COUNT: usize>(nodes: [u64; COUNT]) -> [Replayed; COUNT] {
+        nodes.map(|node| {
+            let mut replay = Replayed::default();
+            replay.node = NodeId(node);
+            replay
+        })
     }
-    // The difference `next - known` of the clocks lies between these bounds.
-    let (high, low) = (fastest(known, next)?, -fastest(next, known)?);
-    let error = u64::try_from((high - low).abs() / 2).unwrap_or(u64::MAX);
-    Some(Shift {
-        nanos: base.nanos - (high + low) / 2,
-        error: base.error.map(|before| before.saturating_add(error)),
-    })
+
+    /// Adds a message and its reply, with their delays. The clock of node N is 1,000 N ahead of the true time.
+    fn exchange(replays: &mut [Replayed], places: [usize; 2], at: u64, delays: [u64; 2]) {
+        let [one, other] = places;
+        for (from, to, sent, delay) in
+            [(one, other, at, delays[0]), (other, one, at + 1, delays[1])]
+        {
+            let message = |at, own: NodeId, peer| Message {
+                at: Time(at + 1_000 * own.0),
+                key: sent,
+                peer,
+                name: "",
+                text: String::new(),
+            };
+            let sender = replays[from].node;
+            let receiver = replays[to].node;
+            replays[from].sent.push(message(sent, sender, receiver));
+            let arrival = message(sent + delay, receiver, sender);
+            replays[to].received.push(arrival);
+        }
+    }
+
+    fn shift(nanos: i128, error: u64) -> Shift {
+        let error = Some(error);
+        Shift { nanos, error }
+    }
+
+    /// A server saves a recording at an incident, and an operator saves another one. Each was aligned by its own messages, one
+    /// of them 221 ms off. The summary then blamed a healthy link, and missed the cause of three changes of leader.
+    #[test]
+    fn the_recordings_of_one_process_have_one_clock() {
+        let mut replays = replays([1, 2, 2]);
+        exchange(&mut replays, [0, 1], 10, [400, 2]);
+        exchange(&mut replays, [0, 2], 20, [2, 2]);
+        let expected = [shift(0, 0), shift(-1_000, 2), shift(-1_000, 2)];
+        assert_eq!(align(&replays, &[0; 3]), expected);
+    }
+
+    #[test]
+    fn a_slow_link_does_not_align_a_node_that_has_fast_ones() {
+        let mut replays = replays([1, 2, 3]);
+        exchange(&mut replays, [0, 1], 10, [400, 2]);
+        exchange(&mut replays, [0, 2], 20, [2, 2]);
+        exchange(&mut replays, [2, 1], 30, [3, 3]);
+        let expected = [shift(0, 0), shift(-1_000, 5), shift(-2_000, 2)];
+        assert_eq!(align(&replays, &[0; 3]), expected);
+    }
+
+    #[test]
+    fn nodes_without_messages_to_the_first_are_placed_by_a_calendar() {
+        let mut replays = replays([1, 2, 3]);
+        exchange(&mut replays, [1, 2], 10, [2, 2]);
+        let shifts = align(&replays, &[5, 7_000, 9]);
+        let unaligned = |nanos| Shift { nanos, error: None };
+        assert_eq!(shifts, [shift(5, 0), unaligned(7_000), unaligned(6_000)]);
+    }
 }

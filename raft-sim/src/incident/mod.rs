@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::record::{Archive, Calendar, Kind, Recording};
 use raft_core::{ClusterId, NodeId, Term, Time};
 
-use self::clocks::{Shift, align};
+use self::clocks::{Shift, align, calendar_offset};
 use self::links::{BadLink, Passed};
 use self::outages::Notes;
 pub use self::outages::Outage;
@@ -76,7 +76,8 @@ impl Incident {
         let mut nodes: Vec<_> = order.into_iter().zip(nodes).collect();
         nodes.sort_by_key(|(place, _)| *place);
         let nodes: Vec<Replayed> = nodes.into_iter().map(|(_, node)| node).collect();
-        let shifts = align(&nodes, &recordings);
+        let calendars: Vec<i128> = recordings.iter().map(calendar_offset).collect();
+        let shifts = align(&nodes, &calendars);
         let messages = links::messages(&nodes, &shifts);
         let (mut notes, mut sources) = (Notes::new(), Vec::new());
         for (name, history) in archive.histories {
