@@ -77,6 +77,8 @@ impl Collector for Metrics {
         for link in &status.links {
             to.encode_family(&[("peer", link.host.0)])?.encode_gauge(&u64::from(link.is_up))?;
         }
+        let mut to = encoder.encode_descriptor("build_info", "Always 1; the label is the version of the library", None, Gauge)?;
+        to.encode_family(&[("version", status.version)])?.encode_gauge(&1_u64)?;
         encode_expiries(&mut encoder, status.certificates.as_ref())?;
         encode_syncs(&mut encoder, &status.log_sync_times)
     }

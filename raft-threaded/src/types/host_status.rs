@@ -14,6 +14,8 @@ pub struct HostStatus {
     pub id: NodeId,
     /// The cluster of hosts that it belongs to.
     pub cluster: ClusterId,
+    /// The version of this library, which shows whether the host is upgraded.
+    pub version: &'static str,
     /// The number of this start.
     pub boot: u64,
     /// The number of replicas.

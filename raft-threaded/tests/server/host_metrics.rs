@@ -51,6 +51,8 @@ fn the_metrics_are_those_of_the_page_and_do_not_grow_with_the_groups() {
     eventually("leaders", || sample(port, "leaders").filter(|it| *it >= 4));
     assert_eq!(sample(port, "replicas"), Some(5));
     assert_eq!(sample(port, "peer_reachable{peer=\"2\"}"), Some(1));
+    let version = concat!("build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"}");
+    assert_eq!(sample(port, version), Some(1));
     assert!(sample(port, "log_sync_seconds_count") > Some(0));
     let (_, later) = get(port, "/metrics").unwrap();
     assert_eq!(later.lines().count(), text.lines().count());

@@ -36,6 +36,7 @@ impl<S: Hosted> Replicas<S> {
         HostStatus {
             id: self.setup.host.member.node,
             cluster: self.setup.host.cluster,
+            version: env!("CARGO_PKG_VERSION"),
             boot: self.setup.boot.0,
             links: self.groups.links().map(link).collect(),
             tail_bytes: groups.tail_bytes,
