@@ -4,7 +4,7 @@
 //! disks of too many voters are full, so it refuses proposals until one of them has space again.
 //!
 //! A member with a full disk also tells the other members, so that each of them can name it, with and without a leader.
-//! The message is a reply to no heartbeat: a `HeartbeatReply` without a session. Earlier versions ignore it.
+//! The message is a reply to no heartbeat: a `HeartbeatReply` without a session. The release 56d1120 ignores it.
 //!
 //! Invariant: what a node is told by other members than its followers only appears in its status.
 

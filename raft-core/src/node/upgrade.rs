@@ -285,7 +285,7 @@ impl Node {
             return false;
         }
         let versions = Versions { records, ..wanted };
-        // Earlier releases make no agreement on version 0, and it would allow nothing new.
+        // Releases before 951e40cc make no agreement on version 0, and it would allow nothing new.
         if versions == agreed || versions.commands == 0 && records < SESSION_ENDS {
             self.finish_asked(asker, self.agreed_before());
             return true;

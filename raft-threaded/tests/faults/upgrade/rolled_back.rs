@@ -1,6 +1,7 @@
 //! Downgrades of a node that knows that its disk has lost entries.
 //!
-//! The mark of the loss is a commit index above the last entry. Released versions then take the whole log for committed.
+//! The mark of the loss is a commit index above the last entry. Releases before 951e40cc then take the whole log
+//! for committed.
 
 use std::fs;
 use std::path::PathBuf;
