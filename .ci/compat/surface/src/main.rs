@@ -1,5 +1,6 @@
-//! `surface OLD.json NEW.json`: compares the public items of two versions of a crate, as written by `rustdoc
-//! --output-format json`. Prints each change that can break a program, one per line, and exits with 1 if there is any.
+//! `surface OLD.json NEW.json [--ignore-additions]`: compares the public items of two versions of a crate, as written by
+//! `rustdoc --output-format json`. Prints each change that can break a program, one per line, and exits with 1 if there is
+//! any.
 //!
 //! Invariant: the new version contains every declaration of the old one, types included. An addition breaks only
 //! programs that name or implement all parts of an item; see [`is_closed`] for the items that allow this.
@@ -11,32 +12,6 @@ use std::process::ExitCode;
 use public_api::{Builder, PublicItem};
 use rustdoc_types::{Crate, Id, ItemEnum, StructKind};
 
-/// Structs that may gain fields: options, which programs build from a default or `new`, and statuses and reports, which
-/// they only read.
-const GROWING_STRUCTS: [&str; 19] = [
-    "raft_core::Options",
-    "raft_core::Status",
-    "raft_core::wal::Salvaged",
-    "raft_core::wal::WalOptions",
-    "raft_threaded::CertificateStatus",
-    "raft_threaded::ClientPort",
-    "raft_threaded::FormatsStatus",
-    "raft_threaded::Introduction",
-    "raft_threaded::LeaderChangeStatus",
-    "raft_threaded::MemberStatus",
-    "raft_threaded::NetworkOptions",
-    "raft_threaded::ReceivingStatus",
-    "raft_threaded::RemoteOptions",
-    "raft_threaded::ReplicationStatus",
-    "raft_threaded::ServerOptions",
-    "raft_threaded::ServerStatus",
-    "raft_threaded::SpaceStatus",
-    "raft_threaded::kv::ClientLimits",
-    "raft_threaded::kv::KvClientOptions",
-];
-/// Enums that may gain variants although they are neither errors, alerts nor `non_exhaustive`: messages between nodes,
-/// which programs only forward.
-const GROWING_ENUMS: [&str; 2] = ["raft_core::Body", "raft_core::Control"];
 /// Enums that may not gain variants although they are `non_exhaustive`: a program must handle every action of a node.
 const CLOSED_ENUMS: [&str; 2] = ["raft_core::Action", "raft_core::Input"];
 /// Inputs that were added although the enum is closed, because no driver has to give them.
@@ -66,14 +41,21 @@ const IGNORED_IMPLS: [&str; 3] = ["core::Freeze for ", "core::UnsafeUnpin for ",
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    let [old, new] = &arguments[..] else {
-        eprintln!("usage: surface OLD.json NEW.json");
-        return ExitCode::from(2);
+    let (old, new, checks_additions) = match &arguments[..] {
+        [old, new] => (old, new, true),
+        [old, new, flag] if flag == "--ignore-additions" => (old, new, false),
+        _ => {
+            eprintln!("usage: surface OLD.json NEW.json [--ignore-additions]");
+            return ExitCode::from(2);
+        }
     };
     let read = |file: &String| Version::read(file).map_err(|error| format!("{file}: {error}"));
     match (read(old), read(new)) {
         (Ok(old), Ok(new)) => {
-            let breaks = breaks(&old, &new);
+            let mut breaks = removals_and_changes(&old, &new);
+            if checks_additions {
+                breaks.extend(additions_to_closed_items(&old, &new));
+            }
             breaks.iter().for_each(|line| println!("{line}"));
             ExitCode::from(u8::from(!breaks.is_empty()))
         }
@@ -97,7 +79,7 @@ struct Version {
     closed: BTreeSet<String>,
 }
 
-fn breaks(old: &Version, new: &Version) -> Vec<String> {
+fn removals_and_changes(old: &Version, new: &Version) -> Vec<String> {
     let mut lines = Vec::new();
     let removed: Vec<&str> = old.paths().difference(&new.paths()).copied().collect();
     let moved = |text: &str| {
@@ -127,6 +109,11 @@ fn breaks(old: &Version, new: &Version) -> Vec<String> {
             lines.push(format!("{path} no longer {ability}"));
         }
     }
+    lines
+}
+
+fn additions_to_closed_items(old: &Version, new: &Version) -> Vec<String> {
+    let mut lines = Vec::new();
     for (part, whole) in new.parts.difference(&old.parts) {
         if old.closed.contains(whole) && !OPTIONAL_INPUTS.contains(&part.as_str()) {
             lines.push(format!(
@@ -198,7 +185,7 @@ impl Version {
             (_, Some((ItemEnum::Trait(_), _))) if is_required(inner) => self.add_part(&path),
             _ => {}
         }
-        if is_closed(inner, &path, json, &line) {
+        if is_closed(inner, &path, &line) {
             self.closed.insert(path.clone());
         }
         let in_trait = matches!(parent, Some((ItemEnum::Trait(_), _)));
@@ -245,23 +232,13 @@ fn is_required(item: &ItemEnum) -> bool {
 }
 
 /// Returns whether programs may name or implement all parts of an item, so that a new part breaks them.
-fn is_closed(item: &ItemEnum, path: &str, json: &Crate, line: &str) -> bool {
-    let is_error = |id: &Id| match &json.index[id].inner {
-        ItemEnum::Impl(found) => found
-            .trait_
-            .as_ref()
-            .is_some_and(|name| name.path.ends_with("Error")),
-        _ => false,
-    };
+fn is_closed(item: &ItemEnum, path: &str, line: &str) -> bool {
+    let is_exhaustive = !line.contains("#[non_exhaustive]");
     match item {
-        ItemEnum::Struct(found) => is_open(&found.kind) && !GROWING_STRUCTS.contains(&path),
-        ItemEnum::Enum(_) if CLOSED_ENUMS.contains(&path) => true,
-        ItemEnum::Enum(found) => {
-            !GROWING_ENUMS.contains(&path)
-                && !line.starts_with("#[non_exhaustive]")
-                && !found.impls.iter().any(is_error)
-        }
-        ItemEnum::Variant(_) | ItemEnum::Trait(_) => true,
+        ItemEnum::Struct(found) => is_exhaustive && is_open(&found.kind),
+        ItemEnum::Enum(_) => is_exhaustive || CLOSED_ENUMS.contains(&path),
+        ItemEnum::Variant(_) => is_exhaustive,
+        ItemEnum::Trait(_) => true,
         _ => false,
     }
 }
