@@ -339,7 +339,7 @@ fn with_version(file: &[u8], version: &str) -> Vec<u8> {
 #[test]
 fn the_refusal_of_a_released_recording_names_the_commit_that_replays_it() {
     for (format, commit) in [(2, "9b253b3"), (5, "951e40cc")] {
-        let mut file = with_version(&small(), "0.1.0");
+        let mut file = with_version(small(), "0.1.0");
         file[MAGIC_BYTES] = format;
         let error = Recording::read(&file.into()).expect_err("another version wrote it");
         let advice = format!("replay it with 0.1.0 (commit {commit}, format {format})");

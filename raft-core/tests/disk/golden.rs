@@ -11,14 +11,14 @@ use raft_core::{
 };
 use raft_sim::{Cluster, MemoryDisk, Network};
 
-fn member(node: u64) -> Member {
+pub(crate) fn member(node: u64) -> Member {
     Member {
         node: NodeId(node),
         store: StorageId(u128::from(node) + 0xa0),
     }
 }
 
-fn identity() -> Identity {
+pub(crate) fn identity() -> Identity {
     Identity {
         group: GroupId(3),
         cluster: ClusterId(0x0c),
@@ -27,7 +27,7 @@ fn identity() -> Identity {
 }
 
 /// Returns the bytes in hexadecimal, with long runs of zeros abbreviated.
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     let mut out = String::new();
     for run in bytes.chunk_by(|one, other| one == other) {
         if run.len() > 16 && run[0] == 0 {
@@ -40,7 +40,7 @@ fn hex(bytes: &[u8]) -> String {
     out
 }
 
-fn entries() -> Vec<Entry> {
+pub(crate) fn entries() -> Vec<Entry> {
     let id = |index| EntryId {
         term: Term(4),
         index: Index(index),
@@ -62,7 +62,7 @@ fn entries() -> Vec<Entry> {
 }
 
 /// Compares encoded bytes. A change needs a new format version and a way to read the old one.
-fn check(name: &str, expected: &str, found: &str) {
+pub(crate) fn check(name: &str, expected: &str, found: &str) {
     let promise = "the released version also reads and writes these bytes, so that mixed clusters work and each version \
         opens the other's data; a change needs a new format version and a way to read this one";
     expect(name, promise, expected, found);
@@ -245,7 +245,7 @@ fn control_messages_keep_their_bytes() {
     check("outcomes", OUTCOMES, &without_envelopes(outcomes));
 }
 
-/// The released version ignores these messages. They are sent only after a request for an agreement on a version.
+/// The release 56d1120 ignores these messages. They are sent only after a request for an agreement on a version.
 #[test]
 fn version_messages_keep_their_bytes() {
     let versions = Versions {
@@ -272,7 +272,7 @@ fn version_messages_keep_their_bytes() {
     check("versions", VERSIONS, &without_envelopes(nodes));
 }
 
-/// The released version ignores these messages.
+/// The release 56d1120 ignores these messages.
 #[test]
 fn state_comparison_messages_keep_their_bytes() {
     let index = Index(9);
@@ -287,7 +287,7 @@ fn state_comparison_messages_keep_their_bytes() {
     check("states", STATES, &without_envelopes(states));
 }
 
-/// Both released versions ignore these messages.
+/// Releases before 951e40cc ignore these messages.
 #[test]
 fn messages_of_minor_version_2_keep_their_bytes() {
     let fitness = Body::Fitness {
@@ -302,7 +302,7 @@ fn messages_of_minor_version_2_keep_their_bytes() {
     );
 }
 
-/// Both released versions ignore this message.
+/// Releases before 951e40cc ignore this message.
 #[test]
 fn the_message_of_minor_version_4_keeps_its_bytes() {
     let (address, is_reply) = (":72".to_string(), true);
@@ -349,7 +349,7 @@ fn a_segment_keeps_its_bytes() {
     check("segment", SEGMENT, &hex(&bytes[..end]));
 }
 
-fn meta(index: u64) -> SnapshotMeta {
+pub(crate) fn meta(index: u64) -> SnapshotMeta {
     let id = |index| EntryId {
         term: Term(4),
         index: Index(index),

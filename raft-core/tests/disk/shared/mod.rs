@@ -7,6 +7,7 @@
     reason = "a test may panic, and handles only the cases that it checks"
 )]
 
+mod golden;
 mod model;
 
 use raft_core::wal::{
