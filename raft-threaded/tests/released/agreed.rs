@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::kv::{ask, carry_out, start};
 use super::support::free_port;
-use super::{begin, options, verify};
+use super::{begin, bytes, options};
 
 /// The commands before the snapshot.
 const EARLIER: &str = r#"
@@ -42,8 +42,8 @@ pub(super) fn write(folder: &Path) {
 }
 
 pub(super) fn check(folder: &Path) {
+    bytes::check(folder);
     let data = folder.join("node-1");
-    verify(&data);
     let (_server, mut client) = start(options(&data, free_port()));
     carry_out(&mut client, STATE);
 }

@@ -3,17 +3,21 @@
 
 use std::path::Path;
 
-use raft_core::replica::{Command, Image, ReplicaImage, ReplicatedRequest};
+use raft_core::replica::{Command, Image, ReplicaImage, ReplicatedRequest, StateMachine};
 use raft_core::wal::{InspectedFile, SnapshotStore};
 use raft_core::{Bytes, Payload};
-use raft_threaded::kv::{KvCommand, KvImage};
+use raft_threaded::kv::{KvCommand, KvImage, KvStore};
 use raft_threaded::{FileDisk, MemoryDisk, inspect};
 
 use super::verify;
 
-/// A request of the log, read and written again.
-fn again(request: &Bytes) -> Bytes {
-    let again = |command: Bytes| KvCommand::decode(&command).expect("a command").encode();
+/// Returns a request of the log, read and written again. Raises `version` to the one that its command needs.
+fn again(request: &Bytes, version: &mut u32) -> Bytes {
+    let mut again = |command: Bytes| {
+        let command = KvCommand::decode(&command).expect("a command");
+        *version = KvStore::default().version_of(&command).max(*version);
+        command.encode()
+    };
     let request = match ReplicatedRequest::decode(request).unwrap() {
         ReplicatedRequest::Plain(command) => ReplicatedRequest::Plain(again(command)),
         ReplicatedRequest::InSession { serial, command } => ReplicatedRequest::InSession {
@@ -25,17 +29,20 @@ fn again(request: &Bytes) -> Bytes {
     request.encode()
 }
 
-pub(super) fn check(folder: &Path) {
+/// Checks the log and the snapshot of node 1, and returns the highest version that a command in the log needs.
+pub(super) fn check(folder: &Path) -> u32 {
     let data = folder.join("node-1");
     verify(&data);
     let mut commands = 0;
+    let mut version = 0;
     inspect(&data, |file| {
         let InspectedFile::Segment(segment) = file else {
             return;
         };
         for entry in segment.records.iter().flat_map(|record| &record.entries) {
             if let Payload::Command(request) = &entry.payload {
-                assert_eq!(again(request), request, "the bytes of entry {}", entry.id);
+                let written = again(request, &mut version);
+                assert_eq!(written, request, "the bytes of entry {}", entry.id);
                 commands += 1;
             }
         }
@@ -54,4 +61,5 @@ pub(super) fn check(folder: &Path) {
         released.chunk(meta.id, 0, length).unwrap(),
         "the bytes of a snapshot"
     );
+    version
 }

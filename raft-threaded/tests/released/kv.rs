@@ -8,7 +8,7 @@ use raft_threaded::kv::{Access, KvOptions, KvServer};
 use raft_threaded::{ServerOptions, init_joiner};
 
 use super::support::{Client, eventually, free_port, shown};
-use super::{begin, options, verify};
+use super::{begin, bytes, options, verify};
 
 /// What is in the snapshot.
 const EARLIER: &str = r#"
@@ -94,7 +94,11 @@ fn members(server: &KvServer) -> Members {
 }
 
 pub(super) fn start(server: ServerOptions) -> (KvServer, Client) {
-    let port = free_port();
+    start_at(server, free_port())
+}
+
+/// Starts a server with a given port for clients.
+pub(super) fn start_at(server: ServerOptions, port: u16) -> (KvServer, Client) {
     let server = KvServer::start(KvOptions {
         server,
         clients: ([127, 0, 0, 1], port).into(),
@@ -181,6 +185,7 @@ pub(super) fn write(folder: &Path) {
 }
 
 pub(super) fn check(folder: &Path) {
+    bytes::check(folder);
     let answers = std::fs::read_to_string(folder.join(ANSWERS)).unwrap();
     let check = |node: u64, expected: Members| {
         let data = folder.join(format!("node-{node}"));
@@ -210,7 +215,7 @@ pub(super) fn check(folder: &Path) {
 }
 
 /// Time goes on while somebody leads, and the last of it is lost with a leader.
-fn is_about(before: &str, now: &str) -> bool {
+pub(super) fn is_about(before: &str, now: &str) -> bool {
     let seconds = |shown: &str| shown.trim_start_matches("(integer) ").parse::<u64>().ok();
     let both = seconds(before).zip(seconds(now));
     both.is_some_and(|(before, now)| before.abs_diff(now) < 1_000)

@@ -12,7 +12,10 @@
 mod agreed;
 mod backups;
 mod bytes;
+mod histories;
+mod hosts;
 mod kv;
+mod lifetimes;
 mod names;
 mod processors;
 mod program;
@@ -79,52 +82,112 @@ fn verify(data: &Path) -> usize {
     segments
 }
 
-/// Opens all folders of one version, which are copies: opening them changes them.
-fn check(folder: &Path) {
-    bytes::check(&folder.join("kv"));
-    kv::check(&folder.join("kv"));
-    program::check(&folder.join("program"));
-    processors::check(&folder.join("processors"));
-    // The first release had neither agreements nor backups.
-    if !folder.ends_with("56d1120") {
-        bytes::check(&folder.join("agreed"));
-        agreed::check(&folder.join("agreed"));
-        backups::check(&folder.join("backups"));
-    }
+/// A kind of data, which has a folder of its own in the data of each release.
+struct Data {
+    folder: &'static str,
+    /// Its name in a broken promise.
+    title: &'static str,
+    /// The releases that could not write it yet.
+    lacking: &'static [&'static str],
+    write: fn(&Path),
+    /// Opens a copy of the folder, because opening changes it.
+    check: fn(&Path),
 }
+
+const BEFORE_9B253B3: &[&str] = &["56d1120"];
+const BEFORE_951E40C: &[&str] = &["56d1120", "9b253b3"];
+
+const DATA: [Data; 8] = [
+    Data {
+        folder: "kv",
+        title: "the log and the snapshots of raft-kv",
+        lacking: &[],
+        write: kv::write,
+        check: kv::check,
+    },
+    Data {
+        folder: "program",
+        title: "the data of a program with serde types",
+        lacking: &[],
+        write: program::write,
+        check: program::check,
+    },
+    Data {
+        folder: "processors",
+        title: "the data of named processors",
+        lacking: &[],
+        write: processors::write,
+        check: processors::check,
+    },
+    Data {
+        folder: "agreed",
+        title: "version 1 of the commands of raft-kv",
+        lacking: BEFORE_9B253B3,
+        write: agreed::write,
+        check: agreed::check,
+    },
+    Data {
+        folder: "backups",
+        title: "backups",
+        lacking: BEFORE_9B253B3,
+        write: backups::write,
+        check: backups::check,
+    },
+    Data {
+        folder: "lifetimes",
+        title: "version 2 of the commands of raft-kv",
+        lacking: BEFORE_951E40C,
+        write: lifetimes::write,
+        check: lifetimes::check,
+    },
+    Data {
+        folder: "histories",
+        title: "histories",
+        lacking: BEFORE_951E40C,
+        write: histories::write,
+        check: histories::check,
+    },
+    Data {
+        folder: "hosts",
+        title: "the shared log and the snapshots of a host",
+        lacking: BEFORE_951E40C,
+        write: hosts::write,
+        check: hosts::check,
+    },
+];
 
 #[test]
 fn data_written_by_every_released_version_opens_whole() {
-    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/data");
+    let all = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released/data");
     let mut versions = 0;
-    for version in std::fs::read_dir(data).unwrap() {
+    for version in std::fs::read_dir(all).unwrap() {
         let version = version.unwrap();
         let name = version.file_name().into_string().unwrap();
-        let _promise = Promise(format!(
-            "data written by the released version ({name}) opens whole in every later version, and later versions write \
-             what {name} can read. This change needs a migration, or must keep the bytes."
-        ));
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path().join(name);
-        copy(&version.path(), &folder);
-        check(&folder);
+        for data in DATA.iter().filter(|data| !data.lacking.contains(&&*name)) {
+            let _promise = Promise(format!(
+                "data written by the released version ({name}) opens whole in every later version, and later versions \
+                 write what {name} can read: {}. This change needs a migration, or must keep the bytes.",
+                data.title
+            ));
+            let folder = tempfile::tempdir().unwrap();
+            copy(&version.path().join(data.folder), folder.path());
+            (data.check)(folder.path());
+        }
         versions += 1;
     }
     assert!(versions > 0, "no data of any released version");
 }
 
-/// What the next release is to write; it stays in the folder that `RAFT_DATA` names.
+/// Writes the data of the next release. It is kept if `RAFT_DATA` names a folder.
 #[test]
 fn data_written_by_this_version_opens_whole() {
-    let folder = tempfile::tempdir().unwrap();
-    let written = folder.path().join("written");
-    kv::write(&written.join("kv"));
-    program::write(&written.join("program"));
-    processors::write(&written.join("processors"));
-    agreed::write(&written.join("agreed"));
-    backups::write(&written.join("backups"));
-    if let Some(data) = std::env::var_os("RAFT_DATA") {
-        copy(&written, Path::new(&data));
+    for data in DATA {
+        let folder = tempfile::tempdir().unwrap();
+        let written = folder.path().join(data.folder);
+        (data.write)(&written);
+        if let Some(kept) = std::env::var_os("RAFT_DATA") {
+            copy(&written, &Path::new(&kept).join(data.folder));
+        }
+        (data.check)(&written);
     }
-    check(&written);
 }

@@ -5,9 +5,11 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use raft_core::{GroupId, NodeId};
 use raft_threaded::resp::Reply;
 use serde_json::Value as Json;
 
+use super::hosts;
 use super::support::{
     Authority, Client, Cluster, Promise, Value, ask, eventually, free_port, get, metrics_as,
     raft_kv, run, shown,
@@ -153,25 +155,6 @@ impl Observed {
         }
     }
 
-    /// Returns the metrics in a format, each with the names of its labels and its type.
-    fn metrics(&self, format: &str) -> BTreeSet<String> {
-        let (_, text) = metrics_as(self.metrics, format).unwrap();
-        let is_open_metrics = format.contains("openmetrics");
-        assert_eq!(text.ends_with("# EOF\n"), is_open_metrics, "{text}");
-        let (mut kind, mut found) = ("", BTreeSet::new());
-        for line in text.lines() {
-            if let Some(described) = line.strip_prefix("# TYPE ") {
-                kind = described.split_once(' ').unwrap().1;
-            } else if !line.starts_with('#') {
-                // Label values are in quotes; leave them out.
-                let name = line.rsplit_once(' ').unwrap().0;
-                let name: String = name.split('"').step_by(2).collect();
-                found.insert(format!("{} {kind}", name.replace('=', "")));
-            }
-        }
-        found
-    }
-
     /// Returns the fields of `status --json`, `members --json` and `INFO`, each after its command.
     fn fields(&self) -> BTreeSet<String> {
         let leader = &self.cluster.nodes[self.leader..=self.leader];
@@ -193,6 +176,25 @@ impl Observed {
     }
 }
 
+/// Returns the metrics of a port in a format, each with the names of its labels and its type.
+fn metrics(port: u16, format: &str) -> BTreeSet<String> {
+    let (_, text) = metrics_as(port, format).unwrap();
+    let is_open_metrics = format.contains("openmetrics");
+    assert_eq!(text.ends_with("# EOF\n"), is_open_metrics, "{text}");
+    let (mut kind, mut found) = ("", BTreeSet::new());
+    for line in text.lines() {
+        if let Some(described) = line.strip_prefix("# TYPE ") {
+            kind = described.split_once(' ').unwrap().1;
+        } else if !line.starts_with('#') {
+            // Label values are in quotes; leave them out.
+            let name = line.rsplit_once(' ').unwrap().0;
+            let name: String = name.split('"').step_by(2).collect();
+            found.insert(format!("{} {kind}", name.replace('=', "")));
+        }
+    }
+    found
+}
+
 /// Returns the paths of all values below `path`, as `jq` writes them.
 fn paths(path: &str, json: &Json) -> Vec<String> {
     let field = |(name, value)| {
@@ -207,22 +209,56 @@ fn paths(path: &str, json: &Json) -> Vec<String> {
     }
 }
 
-#[test]
-fn metrics_and_fields_of_the_released_versions_are_shown() {
-    let observed = Observed::start();
+/// Checks that a port has all metrics of a list in both formats. `file` is the name of the list.
+fn check_metrics(promise: &str, port: u16, file: &str, list: &str) {
     for format in [
         "application/openmetrics-text;version=1.0.0",
         "text/plain;version=0.0.4",
     ] {
-        let metrics = observed.metrics(format);
-        record("metrics", &metrics);
-        check("metrics", include_str!("metrics"), |metric| {
-            metrics.contains(metric)
-        });
+        let metrics = metrics(port, format);
+        record(file, &metrics);
+        check(promise, list, |metric| metrics.contains(metric));
     }
+}
+
+#[test]
+fn metrics_and_fields_of_the_released_versions_are_shown() {
+    let observed = Observed::start();
+    let list = include_str!("metrics");
+    check_metrics("metrics", observed.metrics, "metrics", list);
     let fields = observed.fields();
     record("fields", &fields);
     check("fields", include_str!("fields"), |field| {
+        fields.contains(field)
+    });
+}
+
+#[test]
+fn metrics_and_fields_of_the_released_hosts_are_shown() {
+    let folder = tempfile::tempdir().unwrap();
+    // Encrypted hosts also show their certificates.
+    let authority = Authority::new(folder.path(), "ca");
+    hosts::init(folder.path());
+    let [host, _other] = hosts::start(folder.path(), |node, options| {
+        options.tls = Some(authority.certify(&options.data, &[&format!("raft-node-{node}")]));
+    });
+    let members = [NodeId(1), NodeId(2)];
+    eventually("a group", || host.create(GroupId(1), &members).ok());
+    // The free space is measured on another thread.
+    let status = eventually("the free space", || {
+        host.status().filter(|status| status.space.is_some())
+    });
+
+    let address = host.serve_metrics(([127, 0, 0, 1], 0).into()).unwrap();
+    let list = include_str!("host-metrics");
+    check_metrics("metrics of hosts", address.port(), "host-metrics", list);
+
+    let status = serde_json::to_value(status).unwrap();
+    let group = serde_json::to_value(host.groups().next().unwrap()).unwrap();
+    let fields = [paths("HostStatus ", &status), paths("GroupStatus ", &group)];
+    let fields = BTreeSet::from_iter(fields.concat());
+    record("host-fields", &fields);
+    check("fields of hosts", include_str!("host-fields"), |field| {
         fields.contains(field)
     });
 }

@@ -4,6 +4,7 @@
 //! all nodes run the current version, and each is restarted once. No request may fail.
 
 mod commands;
+mod embedded;
 mod remote;
 mod rolled_back;
 mod versions;
@@ -30,19 +31,25 @@ fn has_command(program: &Path, command: &str) -> bool {
     help.unwrap().status.success()
 }
 
-/// Returns the initial program of all nodes and its replacements: this version and the released one in turn,
-/// `RAFT_UPGRADES` times.
+/// Returns the initial version of all nodes and its replacements: the current and the old one in turn, `RAFT_UPGRADES` times.
+/// Without a released version there is no way back to test.
+fn sequence<T: Clone>(old: T, current: T) -> Vec<T> {
+    if released().is_none() {
+        return vec![old, current];
+    }
+    let times = std::env::var("RAFT_UPGRADES").map_or(1, |times| times.parse().unwrap());
+    let mut versions = vec![old.clone()];
+    for _ in 0..times {
+        versions.extend([current.clone(), old.clone()]);
+    }
+    versions
+}
+
+/// Returns the [`sequence`] of the programs of `raft-kv`.
 fn programs() -> Vec<PathBuf> {
     let today = PathBuf::from(RAFT_KV);
-    let Some(released) = released().map(|folder| folder.join("raft-kv")) else {
-        return vec![today.clone(), today];
-    };
-    let times = std::env::var("RAFT_UPGRADES").map_or(1, |times| times.parse().unwrap());
-    let mut programs = vec![released.clone()];
-    for _ in 0..times {
-        programs.extend([today.clone(), released.clone()]);
-    }
-    programs
+    let old = released().map_or_else(|| today.clone(), |folder| folder.join("raft-kv"));
+    sequence(old, today)
 }
 
 /// Waits until a condition holds. Fails if a node halts.

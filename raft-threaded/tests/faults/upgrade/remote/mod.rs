@@ -94,7 +94,10 @@ fn remote_clients_work_with_the_servers_of_the_other_version() {
         let mut server = command(&released, "serve", folder, address);
         let mut server = server.stdin(Stdio::piped()).spawn().unwrap();
         program::check(folder, address);
-        later_calls_fail_with_the_reason(folder, address);
+        // These calls were released together with hosts.
+        if released.with_file_name("no-hosts").exists() {
+            later_calls_fail_with_the_reason(folder, address);
+        }
         // This closes its standard input.
         assert!(server.wait().unwrap().success());
     });
