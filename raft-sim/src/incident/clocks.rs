@@ -10,6 +10,10 @@ use raft_core::{Boot, NodeId, Time};
 
 use super::replayed::{Message, Replayed};
 
+/// The longest pause between two recordings of a process that are aligned together, in nanoseconds. Clocks drift apart: at
+/// 100 ppm by 30 ms in these five minutes, which is still too little to make a message look late.
+const PAUSE_MAX: u64 = 300_000_000_000;
+
 /// The place of a node's clock on the common time line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shift {
@@ -39,7 +43,8 @@ fn once(messages: &[&Message], peer: NodeId) -> Once {
     all
 }
 
-/// One run of a node, which has one clock. Each of its recordings may have only some of its messages.
+/// One run of a node, which has one clock, in a period without long pauses between its recordings. Each of them may have only
+/// some of its messages.
 struct Process<'a> {
     node: NodeId,
     boot: Boot,
@@ -47,6 +52,27 @@ struct Process<'a> {
     received: Vec<&'a Message>,
     /// The calendar time of its machine minus its own time, or 0 if that is unknown.
     calendar: i128,
+}
+
+impl Process<'_> {
+    /// Returns whether a replay is of this process and this period.
+    fn includes(&self, replay: &Replayed) -> bool {
+        let own = span(self.sent.iter().chain(&self.received).copied());
+        let other = span(replay.sent.iter().chain(&replay.received));
+        let pause = match (own, other) {
+            (Some((begin, end)), Some((other_begin, other_end))) => {
+                begin.max(other_begin).saturating_sub(end.min(other_end))
+            }
+            _ => 0,
+        };
+        replay.is_of(self.node, self.boot) && pause <= PAUSE_MAX
+    }
+}
+
+/// Returns the times of the first and the last message.
+fn span<'a>(messages: impl Iterator<Item = &'a Message> + Clone) -> Option<(u64, u64)> {
+    let times = messages.map(|message| message.at.0);
+    times.clone().min().zip(times.max())
 }
 
 /// Returns the calendar time of a recording's machine minus the time of its node, or 0 if that is unknown.
@@ -63,7 +89,7 @@ pub(super) fn align(replays: &[Replayed], calendars: &[i128]) -> Vec<Shift> {
     let mut processes: Vec<Process<'_>> = Vec::new();
     let mut places = Vec::new();
     for (replay, calendar) in replays.iter().zip(calendars) {
-        let is_same = |process: &Process<'_>| replay.is_of(process.node, process.boot);
+        let is_same = |process: &Process<'_>| process.includes(replay);
         let place = processes.iter().position(is_same).unwrap_or_else(|| {
             processes.push(Process {
                 node: replay.node,
@@ -186,6 +212,24 @@ mod tests {
         exchange(&mut replays, [0, 2], 20, [2, 2]);
         let expected = [shift(0, 0), shift(-1_000, 2), shift(-1_000, 2)];
         assert_eq!(align(&replays, &[0; 3]), expected);
+    }
+
+    /// With one shift for both periods, a healthy link seemed to delay its messages by 144 ms.
+    #[test]
+    fn recordings_that_are_hours_apart_are_aligned_apart() {
+        let four_hours = 4 * 3_600 * 1_000_000_000;
+        let drift = 288_000_000;
+        let mut replays = replays([1, 2, 1, 2]);
+        exchange(&mut replays, [0, 1], 10, [2, 2]);
+        exchange(&mut replays, [2, 3], four_hours, [2, 2]);
+        replays[3].sent[0].at.0 += drift;
+        replays[3].received[0].at.0 += drift;
+        let shifts = align(&replays, &[0; 4]);
+        for (from, to) in [(0, 1), (1, 0), (2, 3), (3, 2)] {
+            let left = shifts[from].common(replays[from].sent[0].at);
+            let arrived = shifts[to].common(replays[to].received[0].at);
+            assert_eq!(arrived - left, 2);
+        }
     }
 
     #[test]
