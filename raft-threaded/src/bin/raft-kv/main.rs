@@ -136,8 +136,8 @@ Example:
     /// Enable the features that earlier versions do not know, after all nodes have been upgraded.
     #[command(after_help = "\
 Run this command once all nodes have been upgraded, and again after later upgrades. It fails and changes nothing if a
-node lacks a feature of the node at --to, or does not answer. Afterwards, versions without them refuse to run with the
-data of this cluster, so wait until you are sure that you will not go back.
+node lacks a feature of the node at --to, or does not answer. Afterwards, versions without these features refuse to run
+with the data of this cluster, so wait until you are sure that you will not go back.
 
 It enables the features that the node at --to knows. In this version, they are:
   EXPIRETIME and PEXPIRETIME return exactly the time that EXPIREAT or SET EXAT has set.
