@@ -6,13 +6,12 @@
 use std::collections::BTreeMap;
 
 use raft_core::record::Recording;
-use raft_core::{Boot, NodeId, Time};
+use raft_core::{NodeId, Time};
 
 use super::replayed::{Message, Replayed};
 
-/// The longest pause between two recordings of a process that are aligned together, in nanoseconds. Clocks drift apart: at
-/// 100 ppm by 30 ms in these five minutes, which is still too little to make a message look late.
-const PAUSE_MAX: u64 = 300_000_000_000;
+/// Two clocks drift apart by at most one part in this many (100 ppm), which is the usual tolerance of a quartz.
+const DRIFT_DIVISOR: u64 = 10_000;
 
 /// The place of a node's clock on the common time line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +31,7 @@ impl Shift {
 /// Messages by their key: the time, or `None` if there were several.
 type Once = BTreeMap<u64, Option<Time>>;
 
-fn once(messages: &[&Message], peer: NodeId) -> Once {
+fn once(messages: &[Message], peer: NodeId) -> Once {
     let mut all = Once::new();
     for message in messages.iter().filter(|message| message.peer == peer) {
         let at = all.entry(message.key).or_insert(Some(message.at));
@@ -41,38 +40,6 @@ fn once(messages: &[&Message], peer: NodeId) -> Once {
         }
     }
     all
-}
-
-/// One run of a node, which has one clock, in a period without long pauses between its recordings. Each of them may have only
-/// some of its messages.
-struct Process<'a> {
-    node: NodeId,
-    boot: Boot,
-    sent: Vec<&'a Message>,
-    received: Vec<&'a Message>,
-    /// The calendar time of its machine minus its own time, or 0 if that is unknown.
-    calendar: i128,
-}
-
-impl Process<'_> {
-    /// Returns whether a replay is of this process and this period.
-    fn includes(&self, replay: &Replayed) -> bool {
-        let own = span(self.sent.iter().chain(&self.received).copied());
-        let other = span(replay.sent.iter().chain(&replay.received));
-        let pause = match (own, other) {
-            (Some((begin, end)), Some((other_begin, other_end))) => {
-                begin.max(other_begin).saturating_sub(end.min(other_end))
-            }
-            _ => 0,
-        };
-        replay.is_of(self.node, self.boot) && pause <= PAUSE_MAX
-    }
-}
-
-/// Returns the times of the first and the last message.
-fn span<'a>(messages: impl Iterator<Item = &'a Message> + Clone) -> Option<(u64, u64)> {
-    let times = messages.map(|message| message.at.0);
-    times.clone().min().zip(times.max())
 }
 
 /// Returns the calendar time of a recording's machine minus the time of its node, or 0 if that is unknown.
@@ -85,75 +52,60 @@ pub(super) fn calendar_offset(recording: &Recording) -> i128 {
 }
 
 /// Returns the shift of each replay, given their [calendar offsets](calendar_offset). The first one's clock is the reference.
+///
+/// Each step adds the replay that can be aligned most exactly with an aligned one (Prim's algorithm). The direct link to the
+/// reference may be the one that has delayed all messages.
 pub(super) fn align(replays: &[Replayed], calendars: &[i128]) -> Vec<Shift> {
-    let mut processes: Vec<Process<'_>> = Vec::new();
-    let mut places = Vec::new();
-    for (replay, calendar) in replays.iter().zip(calendars) {
-        let is_same = |process: &Process<'_>| process.includes(replay);
-        let place = processes.iter().position(is_same).unwrap_or_else(|| {
-            processes.push(Process {
-                node: replay.node,
-                boot: replay.boot,
-                sent: Vec::new(),
-                received: Vec::new(),
-                calendar: *calendar,
-            });
-            processes.len() - 1
-        });
-        processes[place].sent.extend(&replay.sent);
-        processes[place].received.extend(&replay.received);
-        places.push(place);
-    }
-    let shifts = align_processes(&processes);
-    places.into_iter().map(|place| shifts[place]).collect()
-}
-
-/// Aligns each process over the chain of links with the least error (Dijkstra's algorithm). The direct link to the reference
-/// may be the one that has delayed all messages.
-fn align_processes(processes: &[Process<'_>]) -> Vec<Shift> {
-    // The least error found so far for each process, with the shift that has it.
-    let mut best: Vec<Option<(u64, Shift)>> = vec![None; processes.len()];
+    // The least error of a single step found so far for each replay, with the shift that it gives.
+    let mut best: Vec<Option<(u64, Shift)>> = vec![None; replays.len()];
     let mut shifts = BTreeMap::new();
-    let mut open: Vec<usize> = (0..processes.len()).collect();
+    let mut open: Vec<usize> = (0..replays.len()).collect();
     while let Some(&first) = open.first() {
         let reached = open.iter().filter_map(|&place| Some((place, best[place]?)));
         // A process that exchanged no messages with the aligned ones is placed by its calendar clock.
         let by_calendar = Shift {
-            nanos: processes[first].calendar,
+            nanos: calendars[first],
             error: (first == 0).then_some(0),
         };
-        let (known, (distance, base)) = reached
-            .min_by_key(|(_, (distance, _))| *distance)
+        let (known, (_, base)) = reached
+            .min_by_key(|(_, (error, _))| *error)
             .unwrap_or((first, (0, by_calendar)));
         shifts.insert(known, base);
         open.retain(|place| *place != known);
         for &next in &open {
-            let Some((offset, error)) = difference(&processes[known], &processes[next]) else {
+            let Some((offset, error)) = difference(&replays[known], &replays[next]) else {
                 continue;
             };
-            let distance = distance.saturating_add(error);
-            if best[next].is_none_or(|(least, _)| distance < least) {
+            if best[next].is_none_or(|(least, _)| error < least) {
                 let shift = Shift {
                     nanos: base.nanos - offset,
-                    error: base.error.map(|_| distance),
+                    error: base.error.map(|before| before.saturating_add(error)),
                 };
-                best[next] = Some((distance, shift));
+                best[next] = Some((error, shift));
             }
         }
     }
     shifts.into_values().collect()
 }
 
-/// Returns the difference `next - known` of two clocks and its largest error, if messages went in both directions.
-fn difference(known: &Process<'_>, next: &Process<'_>) -> Option<(i128, u64)> {
+/// Returns the difference `next - known` of two clocks and its largest error, if they are of one process or messages went in
+/// both directions.
+fn difference(known: &Replayed, next: &Replayed) -> Option<(i128, u64)> {
+    if next.is_of(known.node, known.boot) {
+        // It is the same clock, but it drifts against the others in the pause between the recordings.
+        let later_begin = known.first.max(next.first);
+        let earlier_end = known.last.min(next.last);
+        let pause = later_begin.0.saturating_sub(earlier_end.0);
+        return Some((0, pause / DRIFT_DIVISOR));
+    }
     let high = fastest(known, next)?;
     let low = -fastest(next, known)?;
     let error = u64::try_from((high - low).abs() / 2).unwrap_or(u64::MAX);
     Some(((high + low) / 2, error))
 }
 
-/// Returns the least difference between arrival and departure of the messages from one process to another.
-fn fastest(from: &Process<'_>, to: &Process<'_>) -> Option<i128> {
+/// Returns the least difference between arrival and departure of the messages from one replay to another.
+fn fastest(from: &Replayed, to: &Replayed) -> Option<i128> {
     let sent = once(&from.sent, to.node);
     let received = once(&to.received, from.node);
     let both = received.iter().filter_map(|(key, arrived)| {
@@ -168,6 +120,8 @@ mod tests {
     use raft_core::{NodeId, Time};
 
     use super::{Message, Replayed, Shift, align};
+
+    const MINUTE: u64 = 60_000_000_000;
 
     fn replays<const COUNT: usize>(nodes: [u64; COUNT]) -> [Replayed; COUNT] {
         nodes.map(|node| {
@@ -196,6 +150,17 @@ mod tests {
             let arrival = message(sent + delay, receiver, sender);
             replays[to].received.push(arrival);
         }
+        for place in places {
+            let replay = &mut replays[place];
+            replay.first = replay.sent[0].at;
+            replay.last = Time(at + 1_000 * replay.node.0);
+        }
+    }
+
+    /// Returns the time that the first message of a replay seems to have taken to another one.
+    fn delay(replays: &[Replayed], shifts: &[Shift], from: usize, to: usize) -> i128 {
+        shifts[to].common(replays[to].received[0].at)
+            - shifts[from].common(replays[from].sent[0].at)
     }
 
     fn shift(nanos: i128, error: u64) -> Shift {
@@ -214,22 +179,37 @@ mod tests {
         assert_eq!(align(&replays, &[0; 3]), expected);
     }
 
-    /// With one shift for both periods, a healthy link seemed to delay its messages by 144 ms.
+    /// With one shift for all recordings of a process, a healthy link seemed to delay its messages by 144 ms.
     #[test]
-    fn recordings_that_are_hours_apart_are_aligned_apart() {
-        let four_hours = 4 * 3_600 * 1_000_000_000;
-        let drift = 288_000_000;
-        let mut replays = replays([1, 2, 1, 2]);
-        exchange(&mut replays, [0, 1], 10, [2, 2]);
-        exchange(&mut replays, [2, 3], four_hours, [2, 2]);
-        replays[3].sent[0].at.0 += drift;
-        replays[3].received[0].at.0 += drift;
-        let shifts = align(&replays, &[0; 4]);
-        for (from, to) in [(0, 1), (1, 0), (2, 3), (3, 2)] {
-            let left = shifts[from].common(replays[from].sent[0].at);
-            let arrived = shifts[to].common(replays[to].received[0].at);
-            assert_eq!(arrived - left, 2);
+    fn clocks_that_drift_between_recordings_make_no_message_late() {
+        for pause in [4 * MINUTE, 240 * MINUTE] {
+            let mut replays = replays([1, 2, 1, 2, 1, 2]);
+            for round in 0..3 {
+                let at = 10 + round as u64 * pause;
+                let drifting = 2 * round + 1;
+                exchange(&mut replays, [2 * round, drifting], at, [2, 2]);
+                replays[drifting].sent[0].at.0 += at / 50_000;
+                replays[drifting].received[0].at.0 += at / 50_000;
+            }
+            let shifts = align(&replays, &[0; 6]);
+            for from in [0, 2, 4] {
+                assert_eq!(delay(&replays, &shifts, from, from + 1), 2);
+            }
         }
+    }
+
+    #[test]
+    fn an_earlier_recording_aligns_a_node_whose_link_has_become_slow_or_dead() {
+        let mut replays = replays([1, 2, 1, 2]);
+        let calendars = [0, 300_000_000, -1_000_000_000, 300_000_000];
+        exchange(&mut replays, [0, 1], 10, [2, 2]);
+        exchange(&mut replays, [2, 3], 6 * MINUTE, [2, 400_000_000]);
+        assert_eq!(delay(&replays, &align(&replays, &calendars), 2, 3), 2);
+
+        replays[2].received.clear();
+        let shifts = align(&replays, &calendars);
+        assert_eq!(delay(&replays, &shifts, 2, 3), 2);
+        assert_eq!(shifts[2].nanos, shifts[0].nanos);
     }
 
     #[test]
