@@ -2,6 +2,11 @@
 //!
 //! Usage: client-programs SECONDS PORT…, where the first port is that of the load balancer.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a client program reads the clock itself"
+)]
+
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::future::Future;
