@@ -14,7 +14,9 @@ use raft_core::{Index, Span};
 
 use super::commands::MILLISECOND;
 use crate::kv::resp::Reply;
-use crate::kv::store::excerpt::{Base, KeyState};
+use crate::kv::store::excerpt::Base;
+#[cfg(feature = "scripts")]
+use crate::kv::store::excerpt::KeyState;
 use crate::kv::store::expiry::{SPAN_MAX, from_deadline};
 use crate::kv::store::{
     Expiry, KvCommand, KvQuery, KvStore, MOVED_BYTES_MAX, Step, VALUE_BYTES_MAX, Watched,

@@ -77,7 +77,6 @@ pub(crate) struct Call {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TimeLimits {
     /// The processor time after which a script ends itself.
-    #[cfg_attr(not(feature = "scripts"), expect(dead_code, reason = "only scripts"))]
     pub(crate) processor: Span,
     /// The time after which the program ends in any case, if necessary with its worker.
     pub(crate) elapsed: Span,

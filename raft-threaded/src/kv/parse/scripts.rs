@@ -50,6 +50,7 @@ pub(super) fn manage(arguments: &[Bytes]) -> Result<Parsed, String> {
 
 /// Reads the line that may name the language and the options of a script (`#!lua flags=no-writes`); returns whether the
 /// script may write.
+#[cfg(feature = "scripts")]
 pub(crate) fn may_write(text: &[u8]) -> Result<bool, String> {
     let Some(text) = text.strip_prefix(b"#!") else {
         return Ok(true);

@@ -1,5 +1,10 @@
 //! Replaces the worker without the feature `scripts`. The table then has no command that uses a script.
 
+#![expect(
+    clippy::needless_pass_by_ref_mut,
+    reason = "the methods have the signatures of the real ones"
+)]
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
