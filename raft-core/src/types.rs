@@ -230,7 +230,8 @@ pub struct Identity {
 pub struct HardState {
     /// The latest term known to this store.
     pub term: Term,
-    /// The member that this store voted for in that term.
+    /// The member that this store voted for in that term. While the store recovers from a loss of entries, only its `node`
+    /// names the candidate, and its `store` describes the loss. So restore both as they were written.
     pub voted_for: Option<Member>,
     /// The longest lease promise ever given, in the driver's unit. After a restart, the voter refuses to vote for that
     /// long (dissertation §6.4.1).

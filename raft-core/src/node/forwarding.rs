@@ -41,9 +41,12 @@ impl ForwardWindows {
         self.seen.remove(origin);
     }
 
-    /// Records a message, and returns whether it is new.
+    /// Records a message, and returns whether it is certainly new. The numbers of an earlier boot are not known any more.
     pub(super) fn accept(&mut self, origin: Member, boot: Boot, number: u64) -> bool {
         let (known, window) = self.seen.get_or_insert(origin, Default::default());
+        if boot < *known {
+            return false;
+        }
         if core::mem::replace(known, boot) != boot {
             *window = ForwardWindow::default();
         }

@@ -4,6 +4,7 @@
 //! paper or a chapter of the dissertation.
 
 mod apply;
+mod boots;
 mod checkpoint;
 mod claims;
 mod control;
@@ -58,7 +59,7 @@ use crate::node::parts::pending_writes::Persistence;
 use crate::node::parts::progress::Progress;
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::options::Options;
-use crate::types::{Boot, EntryId, HardState, Identity, Index, Member, Span, Time};
+use crate::types::{Boot, HardState, Identity, Index, Member, Span, Time};
 
 use self::apply::ApplyLane;
 pub(crate) use self::claims::Partner;
@@ -231,11 +232,7 @@ impl Node {
             // The state machine starts empty and is restored from the snapshot.
             node.rare.get_or_insert_default().restore = Some(snapshot);
         }
-        let (term, index) = (restored.hard_state.term, restored.hard_state.commit);
-        if index > last.index {
-            // The term in which the loss was reported is not stored, and may be an earlier one.
-            node.note_loss(EntryId { term, index });
-        }
+        node.restore_loss();
         let deadline = node.draw_election_deadline();
         node.role = Role::Follower(Follower::new(deadline));
         Ok(node)

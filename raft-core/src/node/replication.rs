@@ -37,6 +37,8 @@ pub(super) struct Leader {
     pub(super) stays_voter: bool,
     /// Latest round of heartbeats.
     pub(super) round: Round,
+    /// The latest round at the time when the boot of a member last changed.
+    pub(super) round_of_new_boot: Round,
     /// Never, while claims replace the heartbeats.
     pub(super) heartbeat_due: Time,
     pub(super) reads: ReadQueue<Ticket>,

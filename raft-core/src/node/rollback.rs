@@ -8,18 +8,51 @@
 //! A commit index above the last entry marks the loss on the disk. Every version then takes the whole log for committed,
 //! so the mark is written only once that is true. Until then, a restart forgets the loss.
 //!
+//! The term of the loss has to outlast a restart, too: a later term may have had no leader, so no log would reach it. The
+//! fields of `HardState` are fixed for all drivers. So the vote of each later term names the right node, but has the term of
+//! the loss instead of that node's store. Every version takes this for a vote, and gives no second one in that term.
+//!
 //! Invariant: a node that knows of a loss does not campaign, and votes only for candidates that have the lost entries,
 //! because it may have been the only other node with a copy.
 
 use crate::action::{Action, Alert};
-use crate::types::{EntryId, Index, Member, Term};
+use crate::types::{EntryId, Index, Member, StorageId, Term};
 
 use super::{Node, Role};
 
 /// A bound on the forwarded messages whose entries were not committed when the disk went back.
 const MESSAGES_UNDER_WAY: u64 = 1 << 16;
 
+/// The upper half of the store in a vote whose lower half is the term of a loss. The ids of real stores are random.
+const LOSS_IN_VOTE: u64 = u64::from_be_bytes(*b"lossterm");
+
+/// Returns the term of the loss in a vote, if it has one.
+fn term_of_loss(vote: Member) -> Option<Term> {
+    let term = vote.store.0 ^ (u128::from(LOSS_IN_VOTE) << 64);
+    u64::try_from(term).ok().map(Term)
+}
+
 impl Node {
+    /// Records the loss that is marked on the disk at a start, if there is one.
+    pub(super) fn restore_loss(&mut self) {
+        let (last, index) = (self.log.last(), self.hard_state.commit);
+        if index > last.index {
+            let stored = self.hard_state.voted_for.and_then(term_of_loss);
+            // The vote may be left from an earlier loss. A marked log is committed, so its reporter had the last entry.
+            let term = stored.map_or(self.hard_state.term, |term| term.max(last.term));
+            self.note_loss(EntryId { term, index });
+        }
+    }
+
+    /// Returns the value of `voted_for` that stands for a vote in the current term.
+    pub(super) fn vote_for(&self, candidate: Member) -> Member {
+        let Some(loss) = self.loss() else {
+            return candidate;
+        };
+        let store = StorageId(u128::from(LOSS_IN_VOTE) << 64 | u128::from(loss.term.0));
+        Member { store, ..candidate }
+    }
+
     /// Returns the loss that is not repaired yet: the last lost index, and the term of the leader that reported it. That
     /// leader and all later ones have the entries, so every log has them whose last entry is at least this one.
     pub(super) fn loss(&self) -> Option<EntryId> {
@@ -66,7 +99,7 @@ impl Node {
     }
 
     /// Records a loss that a leader has reported, or that is marked on the disk.
-    pub(super) fn note_loss(&mut self, loss: EntryId) {
+    fn note_loss(&mut self, loss: EntryId) {
         if self.loss().is_none() {
             // The boot may have run before, and its leader ignores repeated numbers. Each accepted message appended an entry.
             self.skip_numbers(loss.index.0.saturating_add(MESSAGES_UNDER_WAY));
@@ -84,6 +117,11 @@ impl Node {
             }
             return;
         };
+        if self.hard_state.term > loss.term && self.hard_state.voted_for.is_none() {
+            // The term must not be stored without a vote. Nobody counts this one, because the node does not campaign.
+            self.hard_state.voted_for = Some(self.vote_for(self.me()));
+            self.persistence.hard_state_changed();
+        }
         if self.commit_index == self.log.last().index && self.hard_state.commit < loss.index {
             self.hard_state.commit = loss.index;
             self.persistence.hard_state_changed();

@@ -12,7 +12,7 @@ use crate::action::{Action, Alert, HaltReason, Outcome, Refusal, Rejection};
 use crate::event::{Event, Input};
 use crate::message::{Body, Control, Envelope, Session};
 use crate::node::parts::spare_envelopes;
-use crate::types::{Boot, Identity, Member, Term};
+use crate::types::{Identity, Member, Term};
 
 use super::replication::Leader;
 use super::{Node, Role};
@@ -20,7 +20,7 @@ use super::{Node, Role};
 /// Largest accepted jump of the term. No correct node misses so many terms, and larger jumps could exhaust them.
 const TERMS_MISSED_MAX: u64 = 1 << 32;
 /// Limit of all numbers in messages: boots, terms, rounds, and messages of one boot. No correct node counts so far.
-const NUMBER_MAX: u64 = 1 << 62;
+pub(super) const NUMBER_MAX: u64 = 1 << 62;
 
 impl Node {
     /// Handles one event and returns the resulting actions: `handle`, then `drain`.
@@ -258,44 +258,7 @@ impl Node {
         if known == Some(envelope.boot) {
             return Ok(());
         }
-        if envelope.boot.0 > NUMBER_MAX {
-            return Err(Refusal::Malformed);
-        }
-        let earlier = known.is_some_and(|known| envelope.boot < known);
-        if earlier && envelope.body.is_of_any_life() {
-            return Ok(());
-        }
-        if earlier && !self.is_alive_after_all(envelope) {
-            return Err(Refusal::EarlierBoot);
-        }
-        if earlier && let Some(counted) = &mut self.counted {
-            counted.forget(from.member);
-        }
-        // Record the boots of members only: any node may ask for a vote (S21), but memory is bounded.
-        if self.configuration().contains(from.member) {
-            *self.boots.get_or_insert(from.member, Boot(0)) = envelope.boot;
-        }
-        Ok(())
-    }
-
-    /// Returns whether a message with an earlier boot number is newer than the latest boot seen. This happens when the
-    /// sender's disk was rolled back, and its boot numbers with it. The proof is a term that is new here, or a reply to
-    /// a round that began after the last message of the other boot: only a running process can send either. A
-    /// term has only one leader in one boot, so a node without a leader also follows the leader of its term.
-    fn is_alive_after_all(&self, envelope: &Envelope) -> bool {
-        let leads = envelope.body.is_from_leader() && envelope.term == self.hard_state.term;
-        if envelope.term > self.hard_state.term || (leads && self.leader().is_none()) {
-            return true;
-        }
-        let (Body::HeartbeatReply { round, .. }, Role::Leader(leader)) =
-            (&envelope.body, &self.role)
-        else {
-            return false;
-        };
-        let peer = leader.peers.get(envelope.from.member);
-        let peer = peer.filter(|peer| peer.session == envelope.session);
-        let begun = leader.rounds.begun_at(*round);
-        peer.is_some_and(|peer| begun.is_some_and(|begun| begun > peer.last_contact))
+        self.check_boot(envelope, known)
     }
 
     /// Checks that the numbers in a message leave enough of their range to count on from them, and that a reply is not for

@@ -2,6 +2,7 @@
 
 mod counters;
 mod handles;
+mod late_boots;
 mod net;
 mod quorums;
 mod recovery;

@@ -1,8 +1,9 @@
 //! Recovery from a disk that went back in time.
 
-use raft_core::{Body, EntryId, Outcome};
+use raft_core::{Body, EntryId, Input, Outcome};
 
-use super::net::{Net, add_learner, add_voter, ms, remove};
+use super::net::{Net, add_learner, add_voter, id, ms, remove};
+use crate::subject::request_vote;
 
 /// Three voters. Node 3 acknowledged a write, was down for five seconds, and runs on an earlier image of its disk. It was
 /// told of its loss, and is fetching a snapshot, which takes time. If `lags`, node 2 does not have the write yet. Returns
@@ -256,4 +257,82 @@ fn a_change_after_a_recovery_does_not_get_the_outcome_of_an_earlier_one() {
         "the removal of node 2 ends as {outcome:?}, and the voters are {:?}",
         net.voters(1)
     );
+}
+
+/// Lets node 2 campaign until the recovering node 3 has stored a later term. No vote arrives, so that term has no leader.
+fn waste_a_term(net: &mut Net) {
+    let term = net.status(3).term;
+    net.lose(|_, _, body| matches!(body, Body::VoteReply { .. }));
+    net.pass(ms(2_000));
+    assert!(net.disks[&3].hard_state.term > term);
+    net.heal();
+}
+
+/// Regression: the restarted node took its present term for that of the loss, which no log could reach. A bare majority never
+/// had a leader again.
+#[test]
+fn a_node_that_restarts_after_terms_without_a_leader_votes_for_all_entries() {
+    for restarts in 1..=3 {
+        let (mut net, written) = recovering(false);
+        net.stop(1);
+        for _ in 0..restarts {
+            waste_a_term(&mut net);
+            net.start(3);
+        }
+        assert_eq!(net.status(3).recovering, Some(written.index));
+        net.pass(ms(5_000));
+        assert_eq!(net.leader(), Some(2), "after {restarts} restarts");
+    }
+}
+
+/// The node learns of the later term from a candidate that it refuses.
+#[test]
+fn the_term_of_a_loss_outlasts_a_restart_without_a_vote() {
+    let (mut net, written) = recovering(false);
+    let mut request = net.beats[&3].clone();
+    net.stop(1);
+    net.stop(2);
+    net.pass(ms(1_000));
+    request.term = request.term.next();
+    request.session.term = request.term;
+    request.body = request_vote(id(1, written.index.0 - 1));
+    net.input(3, Input::Receive(request.clone()));
+    assert_eq!(net.disks[&3].hard_state.term, request.term);
+    net.start(3);
+    net.start(2);
+    net.pass(ms(5_000));
+    assert_eq!(net.leader(), Some(2));
+}
+
+#[test]
+fn a_restarted_node_refuses_a_long_log_from_before_the_term_of_its_loss() {
+    let mut net = Net::compacting(3);
+    net.write(1);
+    // Node 1 keeps a long tail of term 1, which the others replace.
+    net.isolate(1);
+    (0..30).for_each(|_| _ = net.propose(1));
+    net.stop(1);
+    net.input(2, Input::Campaign);
+    net.pass(ms(2_000));
+    let leader = net.leader().unwrap();
+    let other = 5 - leader;
+    net.write(leader);
+    let image = net.disks[&other].clone();
+    let written = (0..5).map(|_| net.write(leader)).last().unwrap();
+    net.snapshot(leader);
+    net.slow_fetch.insert(other);
+    net.start_from(other, &image);
+    net.pass(ms(200));
+    assert_eq!(net.status(other).recovering, Some(written.index));
+    net.start(leader);
+    let term = net.status(other).term;
+    net.lose(|_, _, body| matches!(body, Body::VoteReply { .. }));
+    net.pass(ms(2_000));
+    assert!(net.status(other).term > term);
+    net.stop(leader);
+    net.heal();
+    net.start(other);
+    net.start(1);
+    net.pass(ms(10_000));
+    assert_eq!(net.leader(), None);
 }
