@@ -105,7 +105,8 @@ pub enum Body {
         /// The requested duration of the lease promise, in which the receiver does not help to elect another leader
         /// (dissertation §6.4.1). Zero if leases are disabled.
         promise: Span,
-        /// The priority of the sender. A follower of higher priority may ask for leadership.
+        /// The priority of the sender, or the lower one that the receiver has reported. A follower of higher priority may ask
+        /// for leadership.
         priority: u32,
     },
     /// The reply to a heartbeat of the same term. With a zero session, the message only tells other members than the

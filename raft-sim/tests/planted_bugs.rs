@@ -35,7 +35,10 @@ fn with<T>(bug: Bug, work: impl FnOnce() -> T) -> T {
 
 /// Returns the profile that can show a bug: some matter only if disks fail or return to an older image.
 fn profile(bug: Bug) -> Profile {
-    if matches!(bug, Bug::L24 | Bug::L25 | Bug::L26 | Bug::E26 | Bug::E27) {
+    if matches!(
+        bug,
+        Bug::L24 | Bug::L25 | Bug::L26 | Bug::E26 | Bug::E27 | Bug::E30
+    ) {
         return Profile::Outside;
     }
     if matches!(bug, Bug::E04 | Bug::D02 | Bug::D03 | Bug::D06) {
@@ -267,7 +270,7 @@ switched on:
 ```
 
 - *Profile*: the class of faults in the run (`--profile`). *Scenario*: a text scenario shows the bug, because random
-  runs do not find it within minutes. The bugs H01 to H18 need hosts with many groups (`--groups --time 20s`), whose
+  runs do not find it within minutes. The bugs H01 to H21 need hosts with many groups (`--groups --time 20s`), whose
   scenarios are in `tests/cluster/links.rs`. H15 to H18 also need `--shared-log`.
 - *Caught by*: the broken invariant. I20 is a panic, because nodes also check their own state. V1 for a scenario: no
   leader was elected. *Missed*: not caught in 4,000 runs.

@@ -1,11 +1,12 @@
-//! Requests that need stores on other hosts: the creation of a group, and the first step of an attachment.
+//! Requests that need other hosts: the creation of a group, the check of a group id, and the first step of an attachment.
 //!
-//! A creation prepares a store on every host, and then sends each the initial configuration. The id of the cluster follows
-//! from the group and these stores, so repetitions agree, from whichever host they come.
+//! A creation surveys all linked hosts, prepares a store on each of its own hosts, and then sends these the initial
+//! configuration. The id of the cluster follows from the group and these stores, so repetitions agree, from whichever host
+//! they come.
 //!
 //! Invariant: no configuration is sent while a host is known to have a store of another cluster.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use rand_core::Rng;
@@ -14,7 +15,9 @@ use crate::membership::change::MEMBERS_MAX;
 use crate::replica::StateMachine;
 use crate::types::{ClusterId, GroupId, Member, NodeId, RequestId, Time};
 
+use super::link::Peer;
 use super::packet::{Content, NoStore, Store};
+use super::survey::Survey;
 use super::{Groups, GroupsError, ReplicaId, draw_id, generator};
 
 #[derive(Debug, Default)]
@@ -28,11 +31,20 @@ pub(super) struct Calls {
 struct Call {
     request: RequestId,
     group: GroupId,
-    /// The replica that attaches the host, unless the group is to be created.
-    attaching: Option<ReplicaId>,
+    purpose: Purpose,
+    /// An attachment has none, because its group exists.
+    survey: Option<Survey>,
     until: Time,
     /// The hosts, with their stores once they have replied.
     hosts: BTreeMap<NodeId, Option<Store>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Create,
+    /// The host is attached by this replica.
+    Attach(ReplicaId),
+    CheckUnused,
 }
 
 /// Returns the id of the cluster that begins with these voters.
@@ -76,8 +88,17 @@ impl Call {
         questions.collect()
     }
 
-    /// Returns the result of a creation, once it is known.
+    /// Checks that the survey has found the group in no other cluster than this one.
+    fn check_survey(&self, cluster: ClusterId) -> Result<(), GroupsError> {
+        let survey = self.survey.as_ref();
+        survey.map_or(Ok(()), |survey| survey.check(cluster))
+    }
+
+    /// Returns the result of a call whose survey is over, once it is known.
     fn result(&self) -> Option<Result<(), GroupsError>> {
+        if self.purpose == Purpose::CheckUnused {
+            return Some(self.check_survey(ClusterId::NONE));
+        }
         let cluster = cluster_of(self.group, &self.voters()?);
         let mut result = Some(Ok(()));
         for (&host, store) in &self.hosts {
@@ -89,18 +110,31 @@ impl Call {
                 _ => {}
             }
         }
-        result
+        self.check_survey(cluster).err().map(Err).or(result)
+    }
+
+    fn open_survey(&mut self) -> Option<&mut Survey> {
+        self.survey.as_mut().filter(|survey| survey.ended.is_none())
     }
 }
 
 impl<S: StateMachine> Groups<S> {
     pub(super) fn on_create(&mut self, request: RequestId, group: GroupId, hosts: &[NodeId]) {
-        self.begin_call(request, group, None, hosts);
+        let found = hosts.len();
+        let different = BTreeSet::from_iter(hosts).len();
+        if found != different || !(1..=MEMBERS_MAX).contains(&found) {
+            return self.finish(request, Err(GroupsError::Hosts { found, different }));
+        }
+        self.begin_call(request, group, Purpose::Create, hosts);
+    }
+
+    pub(super) fn on_check_unused(&mut self, request: RequestId, group: GroupId) {
+        self.begin_call(request, group, Purpose::CheckUnused, &[]);
     }
 
     pub(super) fn on_attach(&mut self, request: RequestId, id: ReplicaId, host: NodeId) {
         match self.slots.of(id) {
-            Some(_) => self.begin_call(request, id.group, Some(id), &[host]),
+            Some(_) => self.begin_call(request, id.group, Purpose::Attach(id), &[host]),
             None => self.finish(request, Err(GroupsError::NoReplica(id.group))),
         }
     }
@@ -109,30 +143,38 @@ impl<S: StateMachine> Groups<S> {
         &mut self,
         request: RequestId,
         group: GroupId,
-        attaching: Option<ReplicaId>,
+        purpose: Purpose,
         hosts: &[NodeId],
     ) {
+        let is_known = |host: &NodeId| *host == self.node || self.links.contains_key(host);
+        if let Some(host) = hosts.iter().find(|host| !is_known(host)) {
+            return self.finish(request, Err(GroupsError::UnknownHost(*host)));
+        }
+        if self.calls.open.len() >= self.options.replicas_max as usize {
+            return self.finish(request, Err(GroupsError::Busy));
+        }
+        let survey = match purpose {
+            Purpose::Create | Purpose::CheckUnused => Some(self.new_survey(group)),
+            Purpose::Attach(_) => None,
+        };
         let call = Call {
             request,
             group,
-            attaching,
+            purpose,
+            survey,
             until: self.now + self.options.call_timeout,
             hosts: hosts.iter().map(|host| (*host, None)).collect(),
         };
-        let (found, different) = (hosts.len(), call.hosts.len());
-        let is_known = |host: &NodeId| *host == self.node || self.links.contains_key(host);
-        let error = if found != different || !(1..=MEMBERS_MAX).contains(&found) {
-            GroupsError::Hosts { found, different }
-        } else if let Some(host) = hosts.iter().find(|host| !is_known(host)) {
-            GroupsError::UnknownHost(*host)
-        } else if self.calls.open.len() >= self.options.replicas_max as usize {
-            GroupsError::Busy
-        } else {
-            let number = self.random.next_u64();
-            self.calls.open.insert(number, call);
-            return self.repeat_call(number);
-        };
-        self.finish(request, Err(error));
+        let number = self.random.next_u64();
+        self.calls.open.insert(number, call);
+        self.repeat_call(number);
+    }
+
+    /// Begins a survey with the answer of this host.
+    fn new_survey(&self, group: GroupId) -> Survey {
+        let mut survey = Survey::new(self.now);
+        survey.add(self.node, self.cluster_here(group));
+        survey
     }
 
     /// Repeats the calls that are due, but at most so many.
@@ -148,18 +190,106 @@ impl<S: StateMachine> Groups<S> {
     }
 
     fn repeat_call(&mut self, number: u64) {
+        let questions = self.advance_call(number);
         let Some(call) = self.calls.open.get(&number) else {
             return;
         };
-        let questions = call.questions(number);
-        if let Some((host, _)) = questions.first().filter(|_| self.now >= call.until) {
-            return self.end_call(number, Err(GroupsError::NoAnswer(*host)));
+        if self.now >= call.until {
+            let error = match questions.first() {
+                Some((host, Content::AskClusters { .. })) if self.options.requires_all_answers => {
+                    GroupsError::NotSurveyed(*host)
+                }
+                Some((host, _)) => GroupsError::NoAnswer(*host),
+                None => unreachable!("a call without a result waits for a host"),
+            };
+            return self.end_call(number, Err(error));
         }
-        for (host, question) in questions {
-            self.send(host, question);
-        }
+        self.ask(questions);
         let next = self.now + self.options.link_timeout;
         self.calls.repetitions.push_back((next, number));
+    }
+
+    /// Asks a host the questions of all calls at once, because its version has become known.
+    pub(super) fn repeat_calls_with(&mut self, host: NodeId) {
+        for number in Vec::from_iter(self.calls.open.keys().copied()) {
+            let mut questions = self.advance_call(number);
+            questions.retain(|(asked, _)| *asked == host);
+            self.ask(questions);
+        }
+    }
+
+    /// Ends the survey of a call, and the call itself, if they wait for nobody. Returns the questions that are open otherwise.
+    fn advance_call(&mut self, number: u64) -> Vec<(NodeId, Content)> {
+        let Some(call) = self.calls.open.get_mut(&number) else {
+            return Vec::new();
+        };
+        let group = call.group;
+        if let Some(survey) = call.open_survey() {
+            let awaited = survey.awaited(self.now, &self.links, &self.options);
+            if !awaited.is_empty() {
+                let question = Content::AskClusters {
+                    call: number,
+                    groups: Vec::from([(group, ClusterId::NONE)]),
+                };
+                return awaited
+                    .into_iter()
+                    .map(|host| (host, question.clone()))
+                    .collect();
+            }
+            survey.ended = Some(self.now);
+        }
+        let Some(result) = call.result() else {
+            return call.questions(number);
+        };
+        self.end_call(number, result);
+        Vec::new()
+    }
+
+    fn ask(&mut self, questions: Vec<(NodeId, Content)>) {
+        for (host, question) in questions {
+            let peer = self.links.get(&host).map(|link| link.peer);
+            if peer == Some(Peer::Current) || !matches!(question, Content::AskClusters { .. }) {
+                self.send(host, question);
+            }
+        }
+    }
+
+    /// Handles an answer if it belongs to the survey of a call.
+    pub(super) fn note_survey(
+        &mut self,
+        host: NodeId,
+        number: u64,
+        found: &[(GroupId, ClusterId)],
+    ) {
+        let Some(survey) = self.calls.open.get_mut(&number).and_then(Call::open_survey) else {
+            return;
+        };
+        survey.add(host, found.first().map(|(_, cluster)| *cluster));
+        if survey
+            .awaited(self.now, &self.links, &self.options)
+            .is_empty()
+        {
+            let questions = self.advance_call(number);
+            self.ask(questions);
+        }
+    }
+
+    /// Tells a host that has no store to create one, if a call still waits for that.
+    pub(super) fn on_confirm(&mut self, host: NodeId, number: u64, ticket: u64) {
+        let call = self.calls.open.get(&number);
+        let Some(call) = call.filter(|call| call.hosts.get(&host) == Some(&None)) else {
+            return;
+        };
+        // With a new store, the cluster would be another one than any that the survey has found before.
+        if let Err(error) = call.check_survey(ClusterId::NONE) {
+            return self.end_call(number, Err(error));
+        }
+        let confirmed = Content::Confirmed {
+            call: number,
+            group: call.group,
+            ticket,
+        };
+        self.send(host, confirmed);
     }
 
     pub(super) fn on_prepared(&mut self, host: NodeId, number: u64, store: Result<Store, NoStore>) {
@@ -172,7 +302,7 @@ impl<S: StateMachine> Groups<S> {
             Err(NoStore::Refused) => return self.end_call(number, Err(GroupsError::Refused(host))),
             Err(NoStore::Full) => return self.end_call(number, Err(GroupsError::Full(host))),
         };
-        if let Some(id) = call.attaching {
+        if let Purpose::Attach(id) = call.purpose {
             let request = call.request;
             self.calls.open.remove(&number);
             return self.attach(request, id, host, store);
@@ -183,12 +313,28 @@ impl<S: StateMachine> Groups<S> {
         if known.id == store.id && known.cluster == ClusterId::NONE {
             *known = store;
         }
-        if let Some(result) = call.result() {
-            self.end_call(number, result);
-        } else if !was_prepared && call.voters().is_some() {
-            for (host, question) in call.questions(number) {
-                self.send(host, question);
-            }
+        let is_last_store = !was_prepared && call.voters().is_some();
+        if is_last_store {
+            self.renew_survey(number);
+        }
+        let questions = self.advance_call(number);
+        if is_last_store {
+            self.ask(questions);
+        }
+    }
+
+    /// Repeats a survey before the configuration is sent, if the stores have taken long.
+    fn renew_survey(&mut self, number: u64) {
+        let Some(call) = self.calls.open.get(&number) else {
+            return;
+        };
+        let is_outdated = |survey: &Survey| survey.is_outdated(self.now, &self.options);
+        if call.survey.as_ref().is_some_and(is_outdated) {
+            let survey = Some(self.new_survey(call.group));
+            self.calls
+                .open
+                .entry(number)
+                .and_modify(|call| call.survey = survey);
         }
     }
 

@@ -12,7 +12,7 @@ use crate::node::Partner;
 use crate::replica::StateMachine;
 use crate::types::{Identity, NodeId, Time};
 
-use super::link::{Claim, Link, Pulse};
+use super::link::{Claim, Link, Peer, Pulse};
 use super::packet::{Content, HostMessage};
 use super::slot::Place;
 use super::{Groups, GroupsOutput};
@@ -35,7 +35,7 @@ impl<S: StateMachine> Groups<S> {
             if !self.links.contains_key(&host) {
                 self.link_changed(host);
             }
-            let link = Link::new(self.random.next_u64(), Time::NEVER);
+            let link = Link::new(self.now, self.random.next_u64(), Time::NEVER);
             self.links.entry(host).or_insert(link).ends = Time::NEVER;
         }
     }
@@ -60,6 +60,8 @@ impl<S: StateMachine> Groups<S> {
                 let (from, to, content) = (self.node, *host, Content::Pulse(link.next_pulse()));
                 outputs.push(GroupsOutput::Send(HostMessage { from, to, content }.into()));
             }
+            self.tickets.retain(|_, ticket| now < ticket.until);
+            self.look_for_twins();
         }
         let deadlines = self.links.values().map(|link| link.deadline(timeout));
         self.links_due = deadlines.fold(self.pulse_due, Time::min);
@@ -69,7 +71,7 @@ impl<S: StateMachine> Groups<S> {
         let ends = self.now + self.options.link_timeout;
         let is_new = !self.links.contains_key(&host) && host != self.node;
         if is_new && pulse.is_listed && self.links.len() < LINKS_MAX {
-            let link = Link::new(self.random.next_u64(), ends);
+            let link = Link::new(self.now, self.random.next_u64(), ends);
             self.links.insert(host, link);
         }
         let Some(link) = self.links.get_mut(&host) else {
@@ -78,7 +80,7 @@ impl<S: StateMachine> Groups<S> {
         if pulse.is_listed {
             link.ends = link.ends.max(ends);
         }
-        let was_up = link.is_up();
+        let (was_up, peer_before) = (link.is_up(), link.peer);
         let changed = |group| {
             if let Some(place) = self.slots.of_group(group) {
                 self.slots[place].has_news = true;
@@ -86,8 +88,15 @@ impl<S: StateMachine> Groups<S> {
             }
         };
         link.receive(self.now, pulse, || self.random.next_u64(), changed);
-        if link.is_up() != was_up {
+        let (is_up, peer) = (link.is_up(), link.peer);
+        if is_up != was_up {
             self.link_changed(host);
+        }
+        if is_up && !was_up && peer == Peer::Current {
+            self.compare_all_clusters(host);
+        }
+        if peer != peer_before {
+            self.repeat_calls_with(host);
         }
     }
 

@@ -32,18 +32,19 @@ pub enum GroupsInput<S: StateMachine> {
     /// The process of a host has ended, as for [`Input::PeerDown`]. No driver has to report this, but it speeds up elections.
     HostDown(NodeId),
     /// Create a group with a voter on each of these hosts, which need not include this one. It succeeds once the
-    /// configuration is durable on all of them. A repetition with the same hosts continues the same group.
+    /// configuration is durable on all of them. A repetition with the same hosts continues the same group. It fails with
+    /// [`GroupsError::OtherCluster`] if a linked host has another group with this id.
     Create {
         /// The caller's id for the request.
         request: RequestId,
-        /// The new group. The program keeps the ids of groups unique.
+        /// The new group.
         group: GroupId,
         /// The hosts.
         hosts: Vec<NodeId>,
     },
     /// Add a voter on another host, which gets a new store and a snapshot. The request continues after a change of leader.
     Attach {
-        /// The caller's id for the request. It must differ from those of the replica's pending requests.
+        /// The caller's id for the request.
         request: RequestId,
         /// The replica of this host.
         id: ReplicaId,
@@ -52,7 +53,7 @@ pub enum GroupsInput<S: StateMachine> {
     },
     /// Remove the member on a host, which may be this one. Its replica stays until that host gets `Delete`.
     Detach {
-        /// The caller's id for the request, as for `Attach`.
+        /// The caller's id for the request.
         request: RequestId,
         /// The replica of this host.
         id: ReplicaId,
@@ -72,6 +73,14 @@ pub enum GroupsInput<S: StateMachine> {
     StoreRefused(Identity),
     /// The store of [`GroupsOutput::DeleteStore`] is durably gone.
     StoreDeleted(ReplicaId),
+    /// Check that no linked host has a group with this id, as `Create` does. Use it before you make the store of a new cluster
+    /// yourself, for example from a backup.
+    CheckUnused {
+        /// The caller's id for the request.
+        request: RequestId,
+        /// The id of the group.
+        group: GroupId,
+    },
 }
 
 /// Work for the driver of a host.
@@ -140,7 +149,7 @@ pub enum GroupsError {
     /// A host has a replica of another group with the same id, such as one that was created on other hosts, or whose
     /// members have changed since.
     #[error(
-        "host {host} has a replica with this group id in cluster {found}: the group exists with other stores; attach hosts to it, or use another id"
+        "host {host} has a replica with this group id in cluster {found}: the group exists with other stores; attach hosts to it, use another id, or delete all of its replicas first"
     )]
     OtherCluster {
         /// The host.
@@ -179,6 +188,11 @@ pub enum GroupsError {
     /// The group of a replica to insert has another one here that has not halted, or its store is being created or deleted.
     #[error("this host already has a replica of group {0}, or is creating or deleting one")]
     Occupied(GroupId),
+    /// With `requires_all_answers`, a linked host did not say in time whether it has a group with this id. No group was created.
+    #[error(
+        "host {0} did not say whether it has this group id, as `requires_all_answers` demands; start or upgrade it, or remove it from the list of hosts"
+    )]
+    NotSurveyed(NodeId),
 }
 
 /// The counters of a host. Those of its budgets are exact after a drain.

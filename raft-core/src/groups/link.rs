@@ -20,6 +20,12 @@ const CHANGES_MAX: usize = 900;
 /// More claims than a correct host makes: a leader has two peers on a host while one replaces the other.
 const CLAIMS_MAX: u64 = 2 * REPLICAS_MAX;
 
+/// The version of the messages between hosts.
+const VERSION: u64 = 1;
+/// The last change of each pulse withdraws a claim on this store, with the version in place of a group. Pulses have no field
+/// for it, and hosts of version 0 find no such claim.
+const VERSION_STORE: StorageId = StorageId(u128::MAX);
+
 /// The receiver of a claim: its group and its store.
 pub(super) type Receiver = (GroupId, StorageId);
 
@@ -48,8 +54,29 @@ pub(super) struct Pulse {
     changes: Vec<(Receiver, Option<Claim>)>,
 }
 
+impl Pulse {
+    fn version(&self) -> u64 {
+        match self.changes.last() {
+            Some(((GroupId(version), VERSION_STORE), None)) => *version,
+            Some(_) | None => 0,
+        }
+    }
+}
+
+/// The kinds of messages that the other end of a link knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Peer {
+    /// No pulse has arrived yet.
+    Unheard,
+    /// It has version 0, so it neither confirms calls nor names its clusters.
+    Older,
+    Current,
+}
+
 #[derive(Debug)]
 pub(super) struct Link {
+    pub(super) created: Time,
+    pub(super) peer: Peer,
     /// The stamp of the last pulse sent.
     sent: Stamp,
     /// The stamp to echo. While the link is up, its session does not change.
@@ -77,8 +104,10 @@ struct Up {
 
 impl Link {
     /// Creates a link that is down.
-    pub(super) const fn new(session: u64, ends: Time) -> Self {
+    pub(super) const fn new(created: Time, session: u64, ends: Time) -> Self {
         Self {
+            created,
+            peer: Peer::Unheard,
             sent: Stamp { session, number: 0 },
             echo: None,
             heard: Time(0),
@@ -117,11 +146,13 @@ impl Link {
     pub(super) fn next_pulse(&mut self) -> Pulse {
         self.sent.number += 1;
         let number = self.sent.number;
+        let mut changes = self.up.as_mut().map_or(Vec::new(), |up| up.batch(number));
+        changes.push(((GroupId(VERSION), VERSION_STORE), None));
         Pulse {
             stamp: self.sent,
             echo: self.echo,
             is_listed: self.ends == Time::NEVER,
-            changes: self.up.as_mut().map_or(Vec::new(), |up| up.batch(number)),
+            changes,
         }
     }
 
@@ -148,6 +179,10 @@ impl Link {
             }
         }
         self.echo = Some(pulse.stamp);
+        self.peer = match pulse.version() {
+            0 => Peer::Older,
+            _ => Peer::Current,
+        };
         let Some(echoed) = echoed else {
             return;
         };

@@ -1,10 +1,13 @@
 //! Adding and removing the hosts of a group, with an [`Admin`] for each replica that has such a request.
 //!
-//! Invariant: each of these requests ends in one `Done`, and its outcome is not also returned as an output of the replica.
+//! Invariant: each of these requests ends in one `Done`, and its outcome is not also returned as an output of the replica. The
+//! replica knows it by a random id, because the program may use the request's own id for another request to the replica.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
+
+use rand_core::Rng;
 
 use crate::action::{Action, Observation};
 use crate::event::Input;
@@ -19,8 +22,15 @@ use super::{Groups, GroupsError, ReplicaId};
 /// The pending changes of membership that were requested at one replica.
 pub(super) struct Changes {
     admin: Admin,
-    /// The requests, each with the change that its replica gets in the next turn.
-    open: BTreeMap<RequestId, Option<MembershipChange>>,
+    /// The changes, by the ids under which the replica and `admin` know them.
+    open: BTreeMap<RequestId, Change>,
+}
+
+struct Change {
+    /// The request to the host.
+    request: RequestId,
+    /// The input that the replica gets in its next turn.
+    next: Option<MembershipChange>,
 }
 
 impl Changes {
@@ -62,27 +72,39 @@ impl<S: StateMachine> Groups<S> {
         let changes = slot
             .changes
             .get_or_insert(Box::new(Changes { admin, open }));
-        if changes.open.contains_key(&request) {
+        if changes.open.values().any(|open| open.request == request) {
             return self.finish(request, Err(GroupsError::RequestInUse));
         }
         let (status, change) = (slot.replica.status(), MembershipChange::new([change]));
-        let step = changes.admin.attach(self.now, &status, request, change);
-        self.take_step(place, request, step);
+        let inner = RequestId(self.random.next_u64());
+        changes.open.insert(
+            inner,
+            Change {
+                request,
+                next: None,
+            },
+        );
+        let step = changes.admin.attach(self.now, &status, inner, change);
+        self.take_step(place, inner, step);
     }
 
-    fn take_step(&mut self, place: Place, request: RequestId, step: AdminStep) {
+    fn take_step(&mut self, place: Place, inner: RequestId, step: AdminStep) {
         let slot = &mut self.slots[place];
         let Some(changes) = &mut slot.changes else {
+            return;
+        };
+        let Some(open) = changes.open.get_mut(&inner) else {
             return;
         };
         match step {
             // Members have no addresses to verify.
             AdminStep::Change(change) | AdminStep::Verify { change, .. } => {
-                changes.open.insert(request, Some(change));
+                open.next = Some(change);
                 self.schedule.mark_ready(place);
             }
             AdminStep::Answer(result) => {
-                changes.open.remove(&request);
+                let request = open.request;
+                changes.open.remove(&inner);
                 slot.changes.take_if(|changes| changes.open.is_empty());
                 self.finish(request, result.map(drop).map_err(GroupsError::Change));
             }
@@ -96,7 +118,8 @@ impl<S: StateMachine> Groups<S> {
             && let Some(changes) = &mut slot.changes
         {
             let mut open = changes.open.iter_mut();
-            if let Some((request, change)) = open.find_map(|(id, it)| Some((*id, it.take()?))) {
+            let due = open.find_map(|(inner, change)| Some((*inner, change.next.take()?)));
+            if let Some((request, change)) = due {
                 slot.give(self.now, Input::ChangeMembership { request, change });
             } else if let Some((request, step)) =
                 changes.admin.poll(self.now, &slot.replica.status())
@@ -143,8 +166,8 @@ impl<S: StateMachine> Groups<S> {
     /// Ends the changes of a replica that is removed.
     pub(super) fn abandon_changes(&mut self, place: Place) {
         let changes = self.slots[place].changes.take();
-        for request in changes.into_iter().flat_map(|it| it.open.into_keys()) {
-            self.finish(request, Err(RequestError::Unknown.into()));
+        for change in changes.into_iter().flat_map(|it| it.open.into_values()) {
+            self.finish(change.request, Err(RequestError::Unknown.into()));
         }
     }
 }

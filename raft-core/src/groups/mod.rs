@@ -16,6 +16,8 @@ mod schedule;
 mod serve;
 mod slot;
 mod stores;
+mod survey;
+mod twins;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -41,7 +43,8 @@ use self::packet::Content;
 pub use self::packet::{HostMessage, Packet};
 use self::schedule::Schedule;
 use self::slot::{Place, Slots};
-use self::stores::Pending;
+use self::stores::{Pending, Ticket};
+use self::twins::Twins;
 pub use crate::types::ReplicaId;
 
 /// The replicas of one host, at most one of each group.
@@ -68,7 +71,10 @@ pub struct Groups<S: StateMachine> {
     receiving: Permits,
     /// Stores that the driver is creating or deleting.
     stores: BTreeMap<GroupId, Pending>,
+    /// The tickets for new stores. Only groups without a store here have one.
+    tickets: BTreeMap<GroupId, Ticket>,
     calls: Calls,
+    twins: Twins,
     /// Messages of this host to itself.
     loopback: Vec<HostMessage>,
     outbox: Vec<GroupsOutput<S>>,
@@ -108,7 +114,9 @@ impl<S: StateMachine> Groups<S> {
             taking: Permits::new(options.snapshots_taken_max),
             receiving: Permits::new(options.snapshots_received_max),
             stores: BTreeMap::new(),
+            tickets: BTreeMap::new(),
             calls: Calls::default(),
+            twins: Twins::default(),
             loopback: Vec::new(),
             outbox: Vec::new(),
             scratch: Default::default(),
@@ -193,6 +201,7 @@ impl<S: StateMachine> Groups<S> {
                 group,
                 hosts,
             } => self.on_create(request, group, &hosts),
+            GroupsInput::CheckUnused { request, group } => self.on_check_unused(request, group),
             GroupsInput::Attach { request, id, host } => self.on_attach(request, id, host),
             GroupsInput::Detach { request, id, host } => self.on_detach(request, id, host),
             GroupsInput::Delete { request, id, force } => self.on_delete(request, id, force),
@@ -285,6 +294,17 @@ impl<S: StateMachine> Groups<S> {
                 voters,
             } => self.on_bootstrap((from, call), group, voters),
             Content::Prepared { call, store } => self.on_prepared(from, call, store),
+            Content::Confirm { call, ticket } => self.on_confirm(from, call, ticket),
+            Content::Confirmed {
+                call,
+                group,
+                ticket,
+            } => self.on_confirmed((from, call), group, ticket),
+            Content::AskClusters { call, groups } => self.on_ask_clusters(from, call, &groups),
+            Content::OtherClusters { call, groups } => {
+                self.note_survey(from, call, &groups);
+                self.note_twins(from, call, &groups);
+            }
         }
     }
 

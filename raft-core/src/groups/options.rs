@@ -6,7 +6,7 @@ use crate::types::Span;
 
 /// Options of a host with many groups. Each replica also has its own [`Options`].
 ///
-/// Spans are in the unit of the driver's clock, and the defaults assume nanoseconds. Every value is at least 1.
+/// Spans are in the unit of the driver's clock, and the defaults assume nanoseconds. Every number is at least 1.
 ///
 /// ```
 /// let mut options = raft_core::groups::GroupsOptions::default();
@@ -63,6 +63,11 @@ pub struct GroupsOptions {
     ///
     /// Default 65,536.
     pub requests_max: u32,
+    /// Whether `Create` and `CheckUnused` need the answer of every linked host that the group id is free. Otherwise they go on
+    /// without hosts that are silent or run release 951e40cc, and a group that is only on such hosts gets a twin.
+    ///
+    /// Default false.
+    pub requires_all_answers: bool,
 }
 
 /// The highest legal value of `replicas_max`.
@@ -82,6 +87,7 @@ impl Default for GroupsOptions {
             tail_bytes_max: 256 << 20,
             undurable_bytes_max: 64 << 20,
             requests_max: 65_536,
+            requires_all_answers: false,
         }
     }
 }

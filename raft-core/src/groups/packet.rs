@@ -26,7 +26,7 @@ pub enum Packet {
     Host(Box<HostMessage>),
 }
 
-/// A pulse, or a step in the creation of a store or a group.
+/// A pulse, a step in the creation of a store or a group, or a comparison of the clusters of groups.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostMessage {
     pub(super) from: NodeId,
@@ -35,10 +35,12 @@ pub struct HostMessage {
 }
 
 /// The content of a [`HostMessage`]. A `call` is a random number that the reply repeats.
+///
+/// The kinds from `Confirm` on exist since version 1, and are sent only to hosts whose pulses have that version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Content {
     Pulse(Pulse),
-    /// Asks for the host's store of a group. The host creates a blank one if it has none.
+    /// Asks for the host's store of a group. The host creates a blank one if it has none, after `Confirmed`.
     Prepare {
         call: u64,
         group: GroupId,
@@ -53,6 +55,27 @@ pub(super) enum Content {
     Prepared {
         call: u64,
         store: Result<Store, NoStore>,
+    },
+    /// Asks whether a call still needs a new store. Its `Prepare` may have been late or repeated.
+    Confirm {
+        call: u64,
+        ticket: u64,
+    },
+    /// The reply if it does.
+    Confirmed {
+        call: u64,
+        group: GroupId,
+        ticket: u64,
+    },
+    /// Asks for the clusters of the host's replicas of these groups. The sender names its own, if it has any.
+    AskClusters {
+        call: u64,
+        groups: Vec<(GroupId, ClusterId)>,
+    },
+    /// The reply, with those of the groups whose replicas belong to another cluster than the question named.
+    OtherClusters {
+        call: u64,
+        groups: Vec<(GroupId, ClusterId)>,
     },
 }
 

@@ -4,7 +4,7 @@
 
 use alloc::boxed::Box;
 
-use crate::action::Action;
+use crate::action::{Action, Observation};
 use crate::event::Input;
 use crate::replica::{Output, SnapshotJob, StateMachine};
 use crate::types::{Span, Time};
@@ -109,6 +109,9 @@ impl<S: StateMachine> Groups<S> {
                 self.put(|| GroupsOutput::Send(Packet::Group(envelope)));
             }
         } else if output.ends_request() || matches!(output, Output::Action(_)) {
+            if let Output::Action(Action::Observed(Observation::Configuration { .. })) = output {
+                self.compare_cluster(id.group);
+            }
             self.put(|| GroupsOutput::Replica(id, output));
         } else if let Some(job) = output.into_snapshot_job() {
             self.put(|| GroupsOutput::Snapshot(id, job));

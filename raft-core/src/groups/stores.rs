@@ -1,11 +1,14 @@
 //! The stores of a host: their creation for other hosts, their replicas, and their deletion.
 //!
 //! Every store gets a new random id, and only a request of the program creates one. The successor of a deleted replica is
-//! therefore another member, and no record of the deleted one is needed.
+//! therefore another member, and no record of the deleted one is needed. A packet that asks for a store may be late or
+//! repeated, so the host first sends the caller a ticket, which that returns only while its request is pending.
 //!
 //! Invariant: a host has at most one store of a group, including those that are being created or deleted.
 
 use alloc::vec::Vec;
+
+use rand_core::Rng;
 
 use crate::event::Input;
 use crate::replica::{Admin, Replica, StateMachine};
@@ -15,12 +18,24 @@ use crate::types::{
 
 use super::budget::Usage;
 use super::calls::cluster_of;
+use super::link::Peer;
+use super::options::REPLICAS_MAX;
 use super::packet::{Content, NoStore, Store};
 use super::slot::{Place, Slot};
 use super::{Groups, GroupsError, GroupsOutput, ReplicaId, draw_id};
 
 /// A host that waits for a reply, and the number of its call.
 pub(super) type Caller = (NodeId, u64);
+
+/// Link timeouts for which a ticket counts. A later confirmation may be of a request that has been given up.
+const TICKET_TIMEOUTS: u64 = 4;
+
+/// A random number with which a caller can have one store of a group created.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ticket {
+    number: u64,
+    pub(super) until: Time,
+}
 
 /// The work of the driver on a store.
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +81,10 @@ impl<S: StateMachine> Groups<S> {
         self.slots[place].caller = caller;
         self.schedule.clear(place);
         self.admit(place);
+        self.tickets.remove(&group);
+        if !is_blank {
+            self.compare_cluster(group);
+        }
         Ok(id)
     }
 
@@ -77,7 +96,53 @@ impl<S: StateMachine> Groups<S> {
         if let Some(place) = self.slots.of_group(group) {
             self.slots[place].caller = Some(caller);
             self.schedule.mark_ready(place);
-        } else if self.stores.contains_key(&group) {
+            return;
+        }
+        let (host, call) = caller;
+        let linked = self
+            .links
+            .get(&host)
+            .map_or(Peer::Unheard, |link| link.peer);
+        match if host == self.node {
+            Peer::Current
+        } else {
+            linked
+        } {
+            // The caller asks again.
+            Peer::Unheard => {}
+            Peer::Older => self.create_store(caller, group),
+            Peer::Current => {
+                if let Some(ticket) = self.ticket_for(group) {
+                    self.send(host, Content::Confirm { call, ticket });
+                }
+            }
+        }
+    }
+
+    /// Returns the ticket for a new store, unless the driver works on one or there are too many. The caller then asks again.
+    fn ticket_for(&mut self, group: GroupId) -> Option<u64> {
+        let has_room = (self.tickets.len() as u64) < REPLICAS_MAX;
+        if self.stores.contains_key(&group) || !has_room {
+            return None;
+        }
+        let ticket = self.tickets.entry(group).or_insert_with(|| Ticket {
+            number: self.random.next_u64(),
+            until: self.now + self.options.link_timeout.times(TICKET_TIMEOUTS),
+        });
+        Some(ticket.number)
+    }
+
+    pub(super) fn on_confirmed(&mut self, caller: Caller, group: GroupId, number: u64) {
+        let ticket = self.tickets.get(&group);
+        if ticket.is_some_and(|ticket| ticket.number == number && self.now < ticket.until) {
+            self.create_store(caller, group);
+        }
+    }
+
+    /// Creates a store of a group that has no replica here.
+    fn create_store(&mut self, caller: Caller, group: GroupId) {
+        self.tickets.remove(&group);
+        if self.stores.contains_key(&group) {
             // The caller asks again.
         } else if self.is_full() {
             self.reply(caller, Err(NoStore::Full));
@@ -177,6 +242,7 @@ impl<S: StateMachine> Groups<S> {
             }
         }
         self.abandon_changes(place);
+        self.forget_twins(id.group);
         self.set_claims(place, &partners, false);
         self.set_permits(place, (false, false));
         self.last_given.take_if(|last| *last == place);

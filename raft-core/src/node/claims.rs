@@ -75,7 +75,7 @@ impl Node {
         self.is_claimed
             && !may_hang
             && !wants_to_lead
-            && reported.is_none_or(|(fitness, _)| fitness.is_healthy)
+            && reported.is_none_or(|report| !report.needs_heartbeats())
             && !self.rare().vacancy.holds_requests()
             && self.is_fit()
     }

@@ -32,7 +32,7 @@ use crate::message::{Body, DiskHealth, Envelope};
 use crate::node::parts::backoff::Backoff;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::quorum::Tally;
-use crate::types::{Index, Member, Span, Time};
+use crate::types::{Boot, Index, Member, Span, Time};
 
 use super::leader_change::TransferCause;
 use super::{Node, Role};
@@ -42,15 +42,18 @@ use super::{Node, Role};
 const PACE: u64 = 4;
 /// Election timeouts without trouble before a node asks for leadership again.
 const WELL_TIMEOUTS: u64 = 40;
-/// Election timeouts for which a report of a follower's fitness counts. The follower repeats it in each of them.
+/// Election timeouts for which a report of an unhealthy follower counts. The follower repeats it in each of them.
 const REPORT_TIMEOUTS: u64 = 3;
+/// Reports of its priority after which a follower goes idle without a confirmation. Leaders of release 951e40cc send none, and
+/// thousands of groups must not keep their heartbeats throughout an upgrade.
+const REPORTS_MAX: u8 = 20;
 
 /// The part of a follower's suitability as a leader that only the follower knows.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Fitness {
+struct Fitness {
     priority: u32,
     /// Whether its state machine keeps up with the log, and is not known to be wrong.
-    pub(super) is_healthy: bool,
+    is_healthy: bool,
 }
 
 impl Fitness {
@@ -63,11 +66,36 @@ impl Fitness {
     }
 }
 
+/// A follower's last report, while the leader's heartbeats say something else.
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+pub(super) struct SentReport {
+    fitness: Fitness,
+    at: Time,
+    /// How often it was sent in a row.
+    times: u8,
+}
+
+impl SentReport {
+    /// Returns whether the follower needs further heartbeats, because it repeats its report only in reply to them.
+    pub(super) const fn needs_heartbeats(&self) -> bool {
+        !self.fitness.is_healthy || self.times < REPORTS_MAX
+    }
+}
+
+/// The last report that a leader has received from a member.
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+struct ReceivedReport {
+    fitness: Fitness,
+    /// The boot of the member. Its priority is fixed until the next one.
+    boot: Boot,
+    /// Until when its health counts.
+    until: Time,
+}
+
 /// A leader's knowledge of a member as its successor.
 #[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
 pub(super) struct Successor {
-    /// The member's last report, and until when it counts.
-    reported: Option<(Fitness, Time)>,
+    reported: Option<ReceivedReport>,
     /// The pause after transfers to it that have failed.
     backoff: Backoff,
 }
@@ -115,12 +143,7 @@ impl Node {
         let leader = self.role.as_leader()?;
         let peer = self.peer(member).filter(|peer| self.is_live(peer))?;
         let successor = leader.successors.get(member).unwrap_or(&Successor::UNKNOWN);
-        let fitness = match successor.reported {
-            Some((fitness, until)) if self.now < until => fitness,
-            // An idle follower repeats no report, and makes its claim only while it is healthy.
-            Some((fitness, _)) if peer.is_settled() => Fitness::assumed(fitness.priority),
-            Some(_) | None => Fitness::assumed(self.options.priority),
-        };
+        let fitness = self.fitness_of(member, peer);
         let has_log =
             peer.state != ProgressState::Snapshot && peer.match_index == peer.acknowledged_ever();
         Some(Rank {
@@ -133,20 +156,41 @@ impl Node {
         })
     }
 
+    /// Returns what this leader knows or assumes of a peer's fitness.
+    fn fitness_of(&self, member: Member, peer: &Progress) -> Fitness {
+        let leader = self.role.as_leader();
+        let report = leader.and_then(|leader| leader.successors.get(member)?.reported);
+        match report.filter(|report| peer.boot == Some(report.boot)) {
+            Some(report) if self.now < report.until => report.fitness,
+            Some(report) => Fitness::assumed(report.fitness.priority),
+            None => Fitness::assumed(self.options.priority),
+        }
+    }
+
+    /// Returns the priority for a heartbeat to a peer. A lower one than this leader's confirms the peer's report.
+    pub(super) fn priority_for(&self, member: Member, peer: &Progress) -> u32 {
+        let reported = self.fitness_of(member, peer).priority;
+        reported.min(self.options.priority)
+    }
+
     fn successor(&mut self, member: Member) -> Option<&mut Successor> {
         let is_member = self.configuration().contains(member);
         let leader = self.role.as_leader_mut()?;
         is_member.then(|| leader.successors.get_or_insert(member, Successor::UNKNOWN))
     }
 
-    pub(super) fn on_fitness(&mut self, member: Member, priority: u32, is_healthy: bool) {
+    pub(super) fn on_fitness(&mut self, envelope: &Envelope, priority: u32, is_healthy: bool) {
         let until = self.now + self.options.election_timeout.times(REPORT_TIMEOUTS);
         let fitness = Fitness {
             priority,
             is_healthy,
         };
-        if let Some(successor) = self.successor(member) {
-            successor.reported = Some((fitness, until));
+        if let Some(successor) = self.successor(envelope.from.member) {
+            successor.reported = Some(ReceivedReport {
+                fitness,
+                boot: envelope.boot,
+                until,
+            });
         }
     }
 
@@ -159,7 +203,7 @@ impl Node {
         }
     }
 
-    /// Tells the leader, which has this priority, the fitness of this follower unless it knows or assumes it.
+    /// Tells the leader the fitness of this follower, unless it is healthy and has the priority that the leader assumes.
     pub(super) fn report_fitness(&mut self, from_leader: &Envelope, priority: u32) {
         let (now, timeout) = (self.now, self.options.election_timeout);
         let is_healthy = self.keeps_up() && !self.rare().is_wrong;
@@ -173,13 +217,25 @@ impl Node {
             priority,
             is_healthy,
         };
-        let is_known = match follower.aside.as_ref().and_then(|aside| aside.reported) {
-            Some((reported, at)) => reported == own && now < at + timeout,
-            None => own == assumed,
+        let before = follower
+            .aside
+            .as_mut()
+            .and_then(|aside| aside.reported.take());
+        let repeated = before.filter(|before| before.fitness == own);
+        let is_due = if own == assumed {
+            // The leader may still rely on another report.
+            before.is_some() && repeated.is_none()
+        } else {
+            let recent = repeated.filter(|before| now < before.at + timeout);
+            let next = SentReport {
+                fitness: own,
+                at: now,
+                times: repeated.map_or(1, |before| before.times.saturating_add(1)),
+            };
+            follower.aside.get_or_insert_default().reported = Some(recent.unwrap_or(next));
+            recent.is_none()
         };
-        if !is_known {
-            follower.aside.get_or_insert_default().reported =
-                (own != assumed).then_some((own, now));
+        if is_due {
             let body = Body::Fitness {
                 priority,
                 is_healthy,

@@ -16,7 +16,7 @@ use crate::message::{AppendOutcome, Body, Envelope, Session};
 use crate::node::parts::spare_envelopes::SpareEnvelopes;
 use crate::types::{EntryId, Index, Member, Round, Span, Term, Time};
 
-use super::fitness::Fitness;
+use super::fitness::SentReport;
 use super::leader_change::LeaderChangeReason;
 use super::{Node, Role};
 
@@ -49,8 +49,7 @@ pub(super) struct Aside {
     offer: Option<Offer>,
     /// The first entry that is known to differ from the leader's, until it is replaced.
     pub(super) conflict: Option<Index>,
-    /// The last report to the leader and its time, unless it said what the leader assumes anyway.
-    pub(super) reported: Option<(Fitness, Time)>,
+    pub(super) reported: Option<SentReport>,
 }
 
 impl Aside {

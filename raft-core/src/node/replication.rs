@@ -187,7 +187,7 @@ impl Node {
     /// Starts a round of heartbeats and returns it. It confirms every read requested so far once a majority has replied.
     pub(super) fn broadcast_heartbeat(&mut self) -> Round {
         let commit = self.commit_index;
-        let (promise, priority) = (self.wanted_promise(), self.options.priority);
+        let promise = self.wanted_promise();
         let Role::Leader(leader) = &mut self.role else {
             unreachable!("only a leader sends heartbeats");
         };
@@ -207,7 +207,7 @@ impl Node {
                 read_index,
                 round,
                 promise,
-                priority,
+                priority: self.priority_for(member, peer),
             };
             self.send(member, peer.session, heartbeat);
         }

@@ -340,7 +340,7 @@ impl Node {
             Body::Fitness {
                 priority,
                 is_healthy,
-            } => self.on_fitness(envelope.from.member, *priority, *is_healthy),
+            } => self.on_fitness(envelope, *priority, *is_healthy),
             // The term in the envelope was its only content.
             Body::StaleTerm => {}
             Body::ForwardProposals { commands } => self.on_forward_proposals(envelope, commands),

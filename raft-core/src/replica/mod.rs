@@ -317,6 +317,7 @@ impl<S: StateMachine> Replica<S> {
         }
         if let Some(comparison) = &self.comparison {
             sooner(comparison.next_deadline(self.node.leads().is_some()));
+            sooner(comparison.next_reminder(self.node.identity().member));
         }
         sooner(self.deadlines.front().map(|(deadline, _)| *deadline));
         sooner(self.snapshots.retry);
@@ -517,6 +518,7 @@ impl<S: StateMachine> Replica<S> {
         if self.is_wrong {
             Self::withhold_replies(&mut outputs[first..]);
         }
+        self.avoid_wrong_sources(&mut outputs[first..]);
         self.reads.end_drain();
         self.withhold_if_failed(outputs, first);
     }

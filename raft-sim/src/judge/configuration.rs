@@ -127,6 +127,29 @@ impl<S: Machine> Judge<S> {
         }
     }
 
+    /// Returns the index of a node's latest configuration at or below an index, or 0 if it is not known.
+    pub(crate) fn configured_at(&self, node: NodeId, index: Index) -> Index {
+        let known = self.ghost(node).configured_at(index);
+        known.map_or(Index(0), |known| known.index)
+    }
+
+    /// Whether a committed configuration from this index on has a voter on a host.
+    pub(crate) fn has_made_a_voter(&self, host: NodeId, since: Index) -> bool {
+        let mut known = self.ghosts.iter().flat_map(|ghost| &ghost.configurations);
+        known.any(|known| {
+            let votes = known
+                .configuration
+                .voters
+                .iter()
+                .any(|voter| voter.node == host);
+            votes && (since..=self.commit_index()).contains(&known.index)
+        })
+    }
+
+    pub(crate) fn has_durable_entries(&self, node: NodeId) -> bool {
+        self.ghost(node).durable.last_index() > Index(0)
+    }
+
     /// Checks that a campaigning node is a voter in a configuration that may be in effect.
     pub(super) fn check_campaign(&mut self, node: NodeId) {
         if let Some(since) = self.ghost(node).removed_at {

@@ -119,7 +119,7 @@ rules! {
     D2 DamageIsReported;
     /// On a host with many groups, nothing that is meant for one replica reaches another.
     G1 ReplicasStayApart
-    /// A deleted store never returns.
+    /// A deleted store never returns, and only a request creates one.
     G2 DeletedStaysDeleted
     /// A host keeps its budgets, and an idle replica has no entries in memory.
     G3 BudgetsHold

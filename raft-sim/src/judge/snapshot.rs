@@ -138,7 +138,8 @@ impl<S: Machine> Judge<S> {
     /// Checks a node's state machine after it was restored from a snapshot. `read` is the hash of the image that was
     /// read.
     pub(crate) fn restored(&mut self, node: NodeId, id: EntryId, read: u64, now: &ImageOf<S>) {
-        if self.is_stranger(node) {
+        // A node that was damaged on purpose may restart from its own snapshot.
+        if self.is_stranger(node) || self.damaged == Some(node) {
             return;
         }
         self.checks += 1;

@@ -1,10 +1,10 @@
 //! Single faults in a healed cluster, each in a fixed pattern whose outcome is known: a disk that goes back in time, a
-//! slow disk of the preferred node, a failover after a repeated read, and a wrong state.
+//! slow disk of the preferred node, a failover after a repeated read, a reply that outlasts its sender, and a wrong state.
 //!
 //! Invariant: the checker excuses what a disk breaks by going back, so these checks state what must hold all the same.
 
 use raft_core::replica::Replica;
-use raft_core::{NodeId, Span};
+use raft_core::{Body, Envelope, NodeId, Span};
 
 use super::plan::PATTERNS;
 use super::profile::Profile;
@@ -110,6 +110,9 @@ impl<S: Machine + 'static> Run<S> {
         });
         if knows && !spared.is_empty() {
             self.cluster.kill(leader);
+            if draw.percent(50) {
+                self.waste_a_term(node);
+            }
             self.restart(node, None);
             self.reconnect(spared);
             self.wait(30, |run| run.cluster.leader().is_some());
@@ -128,6 +131,22 @@ impl<S: Machine + 'static> Run<S> {
         }
         self.reconnect(&[node]);
         self.reconnect(spared);
+    }
+
+    /// Loses all votes until a node has stored a later term, which then has no leader.
+    fn waste_a_term(&mut self, node: NodeId) {
+        self.cluster
+            .hold(|envelope| matches!(envelope.body, Body::VoteReply { .. }));
+        let has_voted = |run: &mut Self| {
+            let vote = run
+                .cluster
+                .find_held(|envelope| envelope.from.member.node == node);
+            vote.is_some()
+        };
+        if self.wait(8, has_voted) {
+            self.hit("leaderless-term");
+        }
+        self.cluster.end_holding();
     }
 
     /// Checks that a transfer without a target avoids priority 0 (V1), and that changes of leader die down while the
@@ -175,13 +194,47 @@ impl<S: Machine + 'static> Run<S> {
         };
         let mut draw = Draw::new(self.plan.seed, PATTERNS);
         match draw.below(5) {
-            0 if self.plan.has_orders() => self.damage_state(leader, follower),
+            0 if self.plan.has_orders() => self.damage_state(leader, follower, draw.percent(50)),
             1 if self.plan.profile != Profile::Quiet => {
                 self.fail_after_a_repeated_read(leader, follower);
             }
             2 | 3 if self.plan.has_orders() => self.attach_despite_failovers(follower, &mut draw),
+            4 if self.plan.profile != Profile::Quiet => {
+                self.delay_across_a_restart(leader, follower)
+            }
             _ => {}
         }
+    }
+
+    /// Delivers a reply of a follower's earlier boot between two copies of a command that it has forwarded since (I16).
+    fn delay_across_a_restart(&mut self, leader: NodeId, follower: NodeId) {
+        self.cluster.hold(move |envelope| {
+            (envelope.from.member.node, envelope.to.node) == (follower, leader)
+        });
+        let reply = self.wait_for_held(|body| matches!(body, Body::HeartbeatReply { .. }));
+        self.restart(follower, None);
+        self.wait(1, |run| {
+            let status = run.cluster.world.status(follower);
+            status.is_some_and(|status| status.leader.is_some())
+        });
+        let op = self.next_command();
+        self.ask(follower, op);
+        let command = self.wait_for_held(|body| matches!(body, Body::ForwardProposals { .. }));
+        if let Some((reply, command)) = reply.zip(command) {
+            self.hit("late-reply");
+            for message in [command, reply, command] {
+                self.cluster.deliver_held(message);
+            }
+        }
+        self.cluster.end_holding();
+        self.wait(4, |_| false);
+    }
+
+    /// Waits until such a message is kept back, and returns its number.
+    fn wait_for_held(&mut self, is_meant: impl Fn(&Body) -> bool) -> Option<usize> {
+        let find = |run: &Self| run.cluster.find_held(|envelope| is_meant(&envelope.body));
+        self.wait(1, |run| find(run).is_some());
+        find(self)
     }
 
     /// Loses the first reply to a read of a follower, and kills the leader right after the second one. The follower is
@@ -213,8 +266,8 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Damages the state of the leader and replaces another voter. Once the damage is known, the leader must hand over
-    /// (I19), and its state must reach no other node (I14).
-    fn damage_state(&mut self, wrong: NodeId, node: NodeId) {
+    /// (I19), and its state must reach no other node (I14), even if it `forgets` the damage in a restart.
+    fn damage_state(&mut self, wrong: NodeId, node: NodeId, forgets: bool) {
         if self.cluster.world.is_calling(wrong)
             || self.source.workload.machine().canonical_image().is_none()
         {
@@ -222,10 +275,19 @@ impl<S: Machine + 'static> Run<S> {
         }
         self.note("the state of the leader is damaged");
         self.cluster.world.judge.damaged = Some(wrong);
-        self.cluster.compare_states(self.longest_timeout());
         if let Some(replica) = self.cluster.world.replica(wrong) {
             replica.machine().is_damaged.set(true);
         }
+        if forgets {
+            // The damage outlasts the restart in a snapshot that is as recent as any other.
+            for node in self.cluster.nodes() {
+                if self.cluster.is_running(node) {
+                    self.cluster.snapshot(node);
+                }
+            }
+            self.wait(1, |_| false);
+        }
+        self.cluster.compare_states(self.longest_timeout());
         let is_known = |run: &mut Self| {
             let replica = run.cluster.world.replica(wrong);
             replica.is_some_and(Replica::is_wrong)
@@ -244,7 +306,35 @@ impl<S: Machine + 'static> Run<S> {
             self.carry_out(Order::Remove { node });
             self.reset(node);
             self.wait(2, |_| false);
+            if forgets {
+                self.offer_snapshots_of(wrong, node);
+            }
             self.carry_out(Order::Add { node });
         }
     }
+
+    /// Restarts a wrong node, and begins to add another one. Reminders, and offers of other snapshots than its own, are lost.
+    fn offer_snapshots_of(&mut self, wrong: NodeId, node: NodeId) {
+        let Some(leader) = self.cluster.leader().filter(|leader| *leader != wrong) else {
+            return;
+        };
+        self.hit("forgotten-verdict");
+        self.cluster.hold(move |envelope| {
+            let is_verdict = matches!(
+                envelope.body,
+                Body::StateWrong { .. } | Body::StateHash { .. }
+            );
+            (is_verdict && envelope.to.node == wrong) || offers_another_source(envelope, wrong)
+        });
+        self.restart(wrong, None);
+        self.upgrade_joiner(node);
+        self.cluster.order(leader, Order::Add { node });
+        // Without the wrong node's answers, a leader of two voters steps down.
+        self.wait(2, |run| run.cluster.leader() != Some(leader));
+        self.cluster.end_holding();
+    }
+}
+
+fn offers_another_source(envelope: &Envelope, node: NodeId) -> bool {
+    matches!(envelope.body, Body::InstallSnapshot { source, .. } if source.node != node)
 }

@@ -4,14 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{GroupId, Index, NodeId, RoleKind, Span};
+use raft_core::{Body, GroupId, Index, NodeId, RoleKind, Span};
 
 use super::fault::{Fault, FaultKind};
 use super::heal::Electorate;
 use super::plan::{OUTAGE, Target};
 use super::run::Run;
 use crate::judge::Invariant;
-use crate::machine::Machine;
+use crate::machine::{Machine, place};
 use crate::order::Order;
 use crate::workload::Draw;
 
@@ -38,8 +38,13 @@ impl<S: Machine + 'static> Run<S> {
         let end = self.cluster.now() + Span(2 * self.plan.options.lease_promise.0);
         self.run_until(end, |_| false);
         self.in_each_group(|run| {
-            if draw.percent(20) && run.plan.priorities.is_empty() {
+            if !draw.percent(20) {
+                return;
+            }
+            if run.plan.priorities.is_empty() {
                 run.transfer_while_idle();
+            } else {
+                run.transfer_after_lost_reports();
             }
         });
         self.in_group(GroupId(0), Self::get_stuck);
@@ -228,6 +233,36 @@ impl<S: Machine + 'static> Run<S> {
             self.require(is_done, Invariant::IdleGroupsWake, text);
             self.patiently(|run| run.is_led_without(None));
         }
+    }
+
+    /// Loses the reports of priorities to a new leader of the selected group, and checks that it still avoids priority 0 as
+    /// its successor when the group has become idle (V1).
+    fn transfer_after_lost_reports(&mut self) {
+        self.cluster
+            .hold(|envelope| matches!(envelope.body, Body::Fitness { .. }));
+        self.transfer_while_idle();
+        self.wait(1, |_| false);
+        self.cluster.end_holding();
+        self.wait(1, |_| false);
+        let Some(Electorate { leader, others, .. }) = self.electorate() else {
+            return;
+        };
+        let priorities = self.plan.priorities.clone();
+        let priority = |node: NodeId| priorities[place(node)];
+        let best = others.into_iter().map(priority).max();
+        // Otherwise a follower asks for leadership, and the group is not idle.
+        if best > Some(0) && best <= Some(priority(leader)) && self.has_converged() {
+            self.hit("lost-report");
+            self.cluster.order(leader, Order::Transfer { to: None });
+            self.wait(1, |run| {
+                run.cluster.leader().is_some_and(|next| next != leader)
+            });
+            let avoids = self.cluster.leader().is_none_or(|next| priority(next) > 0);
+            let text = "an idle leader prefers priority 0 as its successor";
+            self.require(avoids, Invariant::ElectsLeader, text);
+        }
+        self.let_the_willing_lead();
+        self.patiently(|run| run.is_led_without(None));
     }
 
     /// Lets the leader of the selected group hang. One write must make it hand over. However many requests and snapshots

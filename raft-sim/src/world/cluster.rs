@@ -5,13 +5,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::fmt;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use raft_core::groups::Packet;
 use raft_core::replica::{Replica, RequestError, SessionId, SnapshotRefusal};
 use raft_core::wal::RecoveryError;
 use raft_core::{
-    Alert, Boot, EntryId, GroupId, HaltReason, Index, NodeId, Options, Outcome, RequestId, Span,
-    Status, Time,
+    Alert, Boot, EntryId, Envelope, GroupId, HaltReason, Index, NodeId, Options, Outcome,
+    RequestId, Span, Status, Time,
 };
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
@@ -53,6 +54,9 @@ pub struct Cluster<S: Machine> {
     pub(super) shared_disks: Vec<MemoryDisk>,
     /// Messages that may arrive again much later.
     pub(super) old: Vec<Flight>,
+    /// Selects the messages that do not travel, but wait in `held`.
+    pub(super) is_held: Option<Selection>,
+    pub(super) held: Vec<Flight>,
     pub(crate) last_op: OpId,
     pub(super) replies: BTreeMap<RequestId, Result<S::Reply, RequestError>>,
     pub(super) ordered: BTreeMap<RequestId, Result<Outcome, RequestError>>,
@@ -84,6 +88,10 @@ pub(crate) struct OddCounts {
     /// Calls of state machines that may take long.
     pub(crate) slow_calls: u64,
 }
+
+/// A choice of messages.
+pub(super) type Selection =
+    Box<dyn Fn(&Envelope) -> bool + Send + Sync + RefUnwindSafe + UnwindSafe>;
 
 /// A message in transit.
 #[derive(Clone)]
@@ -166,6 +174,8 @@ impl<S: Machine> Cluster<S> {
             healthy_delay: Span(500_000),
             seats: vec![Seat::new(); nodes],
             old: Vec::new(),
+            is_held: None,
+            held: Vec::new(),
             last_op: 0,
             replies: BTreeMap::new(),
             ordered: BTreeMap::new(),

@@ -30,6 +30,9 @@ impl<S: Machine> Cluster<S> {
         }
         for group in self.groups() {
             self.in_group(group, perform);
+            if ends {
+                self.in_group(group, |cluster| cluster.world.abandon_requests(step.node()));
+            }
         }
         self.world.hosts[place(step.node())].take_if(|_| ends);
     }

@@ -190,6 +190,7 @@ impl<S: Machine> Cluster<S> {
         host.groups.handle(at, GroupsInput::Tick);
         host.groups.drain(&mut outputs);
         let chores = take(&mut host.chores);
+        self.check_new_stores(node, &outputs);
         let (selected, mut turn, mut death) = (self.world.group, Turn::<S>::default(), None);
         let mut task = None;
         for output in outputs.into_iter().chain(chores) {
@@ -233,6 +234,17 @@ impl<S: Machine> Cluster<S> {
         match death {
             Some(death) => self.die(node, death),
             None => self.schedule_tick(node),
+        }
+    }
+
+    fn check_new_stores(&mut self, node: NodeId, outputs: &[GroupsOutput<Watched<S>>]) {
+        let awake = self.paused_until(node);
+        for output in outputs {
+            if let GroupsOutput::CreateStore(identity) = output {
+                self.in_group(identity.group, |cluster| {
+                    cluster.world.check_wanted(node, awake)
+                });
+            }
         }
     }
 

@@ -7,10 +7,11 @@ use std::mem::{replace, swap, take};
 use raft_core::groups::{GroupsError, GroupsInput};
 use raft_core::replica::SnapshotDone;
 use raft_core::wal::Wal;
-use raft_core::{Configuration, GroupId, Identity, Input, NodeId, RequestId, Time};
+use raft_core::{Configuration, GroupId, Identity, Input, Member, NodeId, RequestId, Time};
 
 use super::cluster::Cluster;
 use super::disk::MemoryDisk;
+use super::host_requests::{HostRequest, order_of};
 use super::mechanism::{ORDERS, World};
 use super::shared_log::Presence;
 use crate::judge::Invariant;
@@ -78,8 +79,19 @@ impl<S: Machine> World<S> {
         order: Order,
     ) -> bool {
         let input = match (order, self.id(node)) {
-            (Order::Attach { node: host }, Some(id)) => GroupsInput::Attach { request, id, host },
-            (Order::Remove { node: host }, Some(id)) => GroupsInput::Detach { request, id, host },
+            (Order::Attach { node: host }, Some(id)) => {
+                let committed = self.status(node).map(|status| status.commit_index);
+                let since = self
+                    .judge
+                    .configured_at(node, committed.unwrap_or_default());
+                let request =
+                    self.begin_request(node, request, HostRequest::Attach { host, since });
+                GroupsInput::Attach { request, id, host }
+            }
+            (Order::Remove { node: host }, Some(id)) => {
+                let request = self.begin_request(node, request, HostRequest::Detach);
+                GroupsInput::Detach { request, id, host }
+            }
             _ => return false,
         };
         self.orders.insert(request, (node, order, self.now));
@@ -89,6 +101,8 @@ impl<S: Machine> World<S> {
 
     /// Records the outcome of a request to a host.
     pub(super) fn end_order(&mut self, request: RequestId, result: Result<(), GroupsError>) {
+        let request = order_of(request);
+        self.check_result(request, result);
         if let Some((node, order, _)) = self.orders.remove(&request) {
             self.carried_out = result.map_or(self.carried_out, |()| Some(request));
             self.note(|| Happening::remark(node, format!("{order}: {result:?}")));
@@ -104,6 +118,11 @@ impl<S: Machine> World<S> {
         };
         let status = self.status(node).filter(|it| !force && it.last.index.0 > 0);
         let released = status.map(|it| it.identity.member);
+        let store = Member {
+            node,
+            store: id.store,
+        };
+        let request = self.begin_request(node, request, HostRequest::Delete { store, force });
         self.tell_host(at, node, GroupsInput::Delete { request, id, force });
         if find(self).is_some() {
             return false;
@@ -127,6 +146,7 @@ impl<S: Machine> Cluster<S> {
     pub(crate) fn create_group(&mut self, node: NodeId, hosts: Vec<NodeId>) {
         self.give(node, |world, at| {
             let (group, request) = (world.group, world.next_order());
+            let request = world.begin_request(node, request, HostRequest::Create(hosts.clone()));
             world.tell_host(
                 at,
                 node,
@@ -150,6 +170,7 @@ impl<S: Machine> Cluster<S> {
         new.take_over(&mut self.world);
         let mut old = replace(&mut *self.world, new);
         (self.world.deleted, self.world.last_order) = (take(&mut old.deleted), old.last_order);
+        self.world.host_requests = take(&mut old.host_requests);
         if old.trace.is_some() {
             self.world.start_trace();
         }

@@ -21,6 +21,7 @@ use raft_core::{
 
 use super::alone::{AloneCounts, Leaving};
 use super::disk::{DiskTraits, MemoryDisk};
+use super::host_requests::HostRequests;
 use super::hosts::Host;
 use super::lifecycle::ORDERS_OF_GROUP;
 use super::machine_store::MachineStore;
@@ -102,6 +103,7 @@ pub(crate) struct World<S: Machine> {
     pub(crate) deleted: BTreeSet<Member>,
     /// The stores with entries that a host agreed to delete without force. The group has to do without them.
     pub(crate) released: BTreeSet<Member>,
+    pub(super) host_requests: HostRequests,
     /// The cluster that is checked.
     pub(super) cluster: ClusterId,
     /// The cluster that was created last, even if it has no members.
@@ -234,6 +236,7 @@ impl<S: Machine> World<S> {
             hosts: members.iter().map(|_| None).collect(),
             deleted: BTreeSet::new(),
             released: BTreeSet::new(),
+            host_requests: HostRequests::default(),
             cluster,
             last_cluster: CLUSTER,
             leaving: BTreeMap::new(),

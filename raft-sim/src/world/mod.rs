@@ -7,6 +7,7 @@ mod cluster;
 mod disk;
 mod events;
 mod faults;
+mod host_requests;
 mod hosts;
 mod lifecycle;
 mod machine_store;

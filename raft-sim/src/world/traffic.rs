@@ -1,7 +1,9 @@
 //! Message transport between nodes, with its faults.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
 use raft_core::groups::Packet;
-use raft_core::{ClusterId, NodeId, Span, Term, Time};
+use raft_core::{ClusterId, Envelope, NodeId, Span, Term, Time};
 use rand_core::Rng;
 
 use super::cluster::{Cluster, Flight};
@@ -40,6 +42,11 @@ impl<S: Machine> Cluster<S> {
             }
             return;
         }
+        if let (Some(is_held), Packet::Group(envelope)) = (&self.is_held, &flight.packet)
+            && is_held(envelope)
+        {
+            return self.held.push(flight);
+        }
         if self.links.is_healthy(from, to) {
             self.arrive(flight, self.now() + self.healthy_delay);
             return;
@@ -64,6 +71,35 @@ impl<S: Machine> Cluster<S> {
             return;
         }
         self.fly(flight, network.delay_min + (chance / 64_000_000) % spread);
+    }
+
+    /// Keeps these messages of the selected group back from now on.
+    pub(crate) fn hold(
+        &mut self,
+        is_held: impl Fn(&Envelope) -> bool + Send + Sync + RefUnwindSafe + UnwindSafe + 'static,
+    ) {
+        let group = self.world.group;
+        self.is_held = Some(Box::new(move |envelope| {
+            envelope.from.group == group && is_held(envelope)
+        }));
+    }
+
+    /// Returns the number of the latest such message that is kept back.
+    pub(crate) fn find_held(&self, is_meant: impl Fn(&Envelope) -> bool) -> Option<usize> {
+        let is_meant = |flight: &Flight| matches!(&flight.packet, Packet::Group(envelope) if is_meant(envelope));
+        self.held.iter().rposition(is_meant)
+    }
+
+    /// Delivers a copy of a message that is kept back.
+    pub(crate) fn deliver_held(&mut self, number: usize) {
+        self.arrive(self.held[number].clone(), self.now());
+    }
+
+    /// Lets all messages travel again. Those that were kept back are lost.
+    pub(crate) fn end_holding(&mut self) {
+        self.is_held = None;
+        self.odd.lost += self.held.len() as u64;
+        self.held.clear();
     }
 
     /// Notifies the sender after a while that a connection is cut.

@@ -89,8 +89,9 @@ where
     /// # Errors
     ///
     /// If a host is unknown, refuses, or does not answer within `call_timeout`. A repetition with the same hosts, at any host,
-    /// continues the same group. Once a member has been moved or replaced, it fails with `OtherCluster`, and may leave blank
-    /// replicas: create each group once, not at every start.
+    /// continues the same group. Once a member has been moved or replaced, it fails with `OtherCluster`, as it does if any
+    /// linked host has another group with this id. Hosts that do not answer are left out, unless
+    /// [`requires_all_answers`](raft_core::groups::GroupsOptions::requires_all_answers) is set.
     pub fn create(&self, group: GroupId, hosts: &[NodeId]) -> Result<(), HostError> {
         self.create_all([(group, hosts.to_vec())])
     }
@@ -172,9 +173,12 @@ where
     ///
     /// # Errors
     ///
-    /// If this host has a replica of the group, the backup is damaged, the disk is full, or the program refuses. If other
+    /// If this or a linked host has a replica of the group, as for [`Host::create`]; if the backup is damaged, the disk is full, or the program refuses. If other
     /// stores have reached `replicas_max` meanwhile, a halted replica is left: delete it.
     pub fn restore(&self, group: GroupId, backup: &Path) -> Result<(), HostError> {
+        self.handle
+            .request(move |replicas, io, done| replicas.check_unused(io, group, done))
+            .wait()??;
         let draw = || random().map_err(|_| ClientError::NoRandomness);
         let (node, store, cluster) = (self.id, StorageId(draw()?), ClusterId(draw()?));
         let (member, backup) = (Member { node, store }, backup.to_path_buf());

@@ -130,4 +130,8 @@ pub enum Trouble {
     /// get again, or cannot store them.
     #[error("the member on host {0} does not keep up")]
     Lagging(NodeId),
+    /// This host has another group with the same id, so clients may reach either. Delete one of the two. Only `Halted` and
+    /// `WrongState` are more serious.
+    #[error("host {0} has another group with the same id")]
+    Twin(NodeId),
 }

@@ -57,6 +57,8 @@ pub(super) struct Verdict {
     pub(super) boot: Boot,
     /// When to remind the member again; if it is this replica, when to ask for a comparison again.
     pub(super) again: Time,
+    /// The number of pre-votes of that boot that were ignored.
+    pub(super) ignored_pre_votes: u8,
 }
 
 fn nodes_of(members: &[Member]) -> Option<Laggards> {
@@ -131,6 +133,12 @@ impl Comparison {
         let begins = leads && self.hashing.is_none();
         let begins = begins.then_some(self.due);
         begins.into_iter().chain(self.open.map(|open| open.1)).min()
+    }
+
+    /// Returns when to remind another member of its verdict. An idle group has no other timer that would repeat a lost reminder.
+    pub(super) fn next_reminder(&self, own: Member) -> Option<Time> {
+        let others = self.verdicts.iter().filter(|(member, _)| **member != own);
+        others.map(|(_, verdict)| verdict.again).min()
     }
 
     /// Begins the next comparison as early as the cost of hashing allows.
@@ -253,6 +261,7 @@ impl Comparison {
                 divergence: divergence.clone(),
                 boot: known.map_or(Boot(0), |known| known.boot),
                 again: known.map_or(Time(0), |known| known.again),
+                ignored_pre_votes: known.map_or(0, |known| known.ignored_pre_votes),
             };
             self.verdicts.insert(*member, verdict);
         }

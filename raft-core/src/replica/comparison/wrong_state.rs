@@ -2,16 +2,22 @@
 //!
 //! The node still stores entries and votes, because its log is right. It takes no snapshots, so that a restart can
 //! rebuild the state from an earlier one. A restart also forgets the verdict, so the other members remind the node of it,
-//! and the node asks for comparisons until one finds its state equal.
+//! and the node asks for comparisons until one finds its state equal. A reminder may be late or lost, so they also withhold
+//! what the node needs to pass its state on: read indexes, entries for its commands, leadership, and offers of its snapshot.
 //!
 //! Invariant: a state that is known to be wrong reaches nobody, neither by a reply nor by a snapshot.
 
+use crate::action::Action;
 use crate::event::Input;
 use crate::message::{Body, Envelope, Session};
 use crate::types::{Index, Member};
 
 use crate::replica::apply::failure::withhold;
 use crate::replica::{Output, Replica, RequestError, StateMachine};
+
+/// The pre-votes of a wrong member that are ignored in each of its boots. Later ones count, because it may be the only
+/// node that can win. It has had as many reminders by then.
+const IGNORED_PRE_VOTES_MAX: u8 = 3;
 
 impl<S: StateMachine> Replica<S> {
     /// Returns whether the state of this replica is known to be wrong: a [comparison](Replica::compare_states) found that
@@ -57,14 +63,54 @@ impl<S: StateMachine> Replica<S> {
         comparison.is_some_and(|comparison| comparison.verdicts.contains_key(&member))
     }
 
-    /// Notes the boot of the sender of a message: a wrong member that has restarted is reminded at once.
+    /// Returns whether to ignore a message, because its sender is wrong and may not know that.
     #[inline]
-    pub(crate) fn note_boot(&mut self, envelope: &Envelope) {
-        if let Some(comparison) = &mut self.comparison
-            && let Some(verdict) = comparison.verdicts.get_mut(&envelope.from.member)
-            && verdict.boot != envelope.boot
+    pub(crate) fn ignores_wrong_member(&mut self, envelope: &Envelope) -> bool {
+        let Some(comparison) = &mut self.comparison else {
+            return false;
+        };
+        let Some(verdict) = comparison.verdicts.get_mut(&envelope.from.member) else {
+            return false;
+        };
+        if verdict.boot != envelope.boot {
+            verdict.boot = envelope.boot;
+            verdict.again = self.now;
+            verdict.ignored_pre_votes = 0;
+        }
+        let is_early_pre_vote = matches!(envelope.body, Body::RequestPreVote { .. })
+            && verdict.ignored_pre_votes < IGNORED_PRE_VOTES_MAX;
+        verdict.ignored_pre_votes += u8::from(is_early_pre_vote);
+        // Proposals get no refusal, because a copy of the message may have been accepted before.
+        let is_request = matches!(
+            envelope.body,
+            Body::ForwardRead { .. }
+                | Body::ForwardProposals { .. }
+                | Body::RequestLeadership { .. }
+        );
+        if is_request || is_early_pre_vote {
+            verdict.again = self.now;
+            // The member may be right again, and this replica may have missed the comparison that showed it.
+            comparison.hasten();
+        }
+        is_request || is_early_pre_vote
+    }
+
+    /// Names this replica as the source in offers of snapshots that name a wrong member. The receiver knows no verdicts.
+    pub(crate) fn avoid_wrong_sources(&self, outputs: &mut [Output<S>]) {
+        if self
+            .comparison
+            .as_ref()
+            .is_none_or(|comparison| comparison.verdicts.is_empty())
         {
-            (verdict.boot, verdict.again) = (envelope.boot, self.now);
+            return;
+        }
+        for output in outputs {
+            if let Output::Action(Action::Send(envelope)) = output
+                && let Body::InstallSnapshot { source, .. } = &mut envelope.body
+                && self.has_verdict(*source)
+            {
+                *source = self.node.identity().member;
+            }
         }
     }
 

@@ -89,7 +89,9 @@ impl<S: StateMachine> Replica<S> {
 
     /// Handles a message between replicas, and returns any other message, which is for the node.
     pub(crate) fn receive(&mut self, envelope: Box<Envelope>) -> Option<Box<Envelope>> {
-        self.note_boot(&envelope);
+        if self.ignores_wrong_member(&envelope) {
+            return None;
+        }
         let (from, exchange) = (envelope.from.member, envelope.session);
         // For proposals sent in another term, the node knows the outcome.
         let leads = self.node.leads() == Some(exchange.term);

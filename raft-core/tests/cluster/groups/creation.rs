@@ -41,6 +41,7 @@ fn each_error_names_its_cause() {
     let (host, group, found) = (NodeId(7), GroupId(9), ClusterId(0xabc));
     check(GroupsError::UnknownHost(host), "host 7 is not known here");
     check(GroupsError::NoAnswer(host), "host 7 did not confirm");
+    check(GroupsError::NotSurveyed(host), "host 7 did not say whether");
     check(GroupsError::Refused(host), "program on host 7 refused");
     check(GroupsError::Full(host), "host 7 has reached `replicas_max`");
     check(GroupsError::Busy, "`replicas_max` requests to create");
@@ -121,12 +122,11 @@ fn a_wrong_list_of_hosts_is_refused_before_any_store_is_created() {
 #[test]
 fn a_creation_on_other_hosts_fails_and_leaves_the_group_alone() {
     let mut world = World::new(3).with_groups(1, &[1, 2]);
-    let (host, found) = (NodeId(2), world.status(2, 1).identity.cluster);
+    let (host, found) = (NodeId(1), world.status(1, 1).identity.cluster);
     let other = GroupsError::OtherCluster { host, found };
     assert_eq!(world.create(3, 1, &[2, 3]), Err(other));
     check_group(&mut world, &[1, 2]);
-    assert_eq!(world.status(3, 1).identity.cluster, ClusterId::NONE);
-    assert_eq!(world.delete(3, 1, false), Ok(()));
+    assert!(world.hosts[&3].stores.is_empty());
 }
 
 #[test]
@@ -165,6 +165,7 @@ fn stores_in_creation_count_towards_the_limit_of_replicas() {
     });
     world.hold(|work| matches!(work.output, GroupsOutput::CreateStore(_)));
     let first = world.begin_create(1, 1, &[2]);
+    assert!(world.run_until(1_000, |it| !it.held.is_empty()));
     assert_eq!(world.create(1, 2, &[2]), Err(GroupsError::Full(NodeId(2))));
     world.release();
     assert_eq!(world.result(first), Ok(()));
@@ -194,9 +195,10 @@ fn a_creation_waits_for_a_silent_host_until_its_timeout() {
 fn a_creation_survives_a_crash_of_any_host_at_any_step() {
     for (host, millis) in [1, 2]
         .into_iter()
-        .flat_map(|it| (0..7).map(move |at| (it, at)))
+        .flat_map(|it| (0..12).map(move |at| (it, at)))
     {
         let mut world = World::new(3);
+        world.settle();
         let mut request = world.begin_create(1, 1, ALL);
         world.run(millis);
         world.crash(host);

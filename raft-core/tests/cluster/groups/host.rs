@@ -8,7 +8,7 @@ use raft_core::replica::{
     Applied, Outbox, Output, Replica, Serde, SnapshotTable, StateMachine, TableSnapshots,
 };
 use raft_core::{
-    Action, Bytes, Configuration, Entry, EntryId, GroupId, Identity, Input, NodeId, Options,
+    Action, Bytes, Configuration, Entry, EntryId, GroupId, Identity, Input, NodeId, Options, Span,
     StoreState, Time,
 };
 
@@ -17,6 +17,7 @@ use raft_core::{
 pub(super) struct Journal {
     pub(super) values: Vec<u64>,
     version: u32,
+    is_faulty: bool,
     outbox: Outbox,
 }
 
@@ -29,6 +30,9 @@ impl StateMachine for Journal {
     fn apply(&mut self, entry: Applied<Serde<u64>>) -> usize {
         self.outbox.emit("value", &entry.command);
         self.values.push(entry.command.0);
+        if self.is_faulty {
+            self.values.push(0);
+        }
         self.values.len()
     }
 
@@ -48,6 +52,10 @@ impl StateMachine for Journal {
         Serde(self.values.clone())
     }
 
+    fn canonical_image(&self) -> Option<u32> {
+        Some(1)
+    }
+
     fn restore(&mut self, image: Serde<Vec<u64>>) {
         self.values = image.0;
     }
@@ -63,6 +71,9 @@ pub(super) struct Program {
     pub(super) refuses_stores: bool,
     pub(super) defers_calls: bool,
     pub(super) records: bool,
+    pub(super) compare_interval: Span,
+    /// Whether its state machines add a value of their own after each command.
+    pub(super) is_faulty: bool,
 }
 
 #[derive(Default)]
@@ -113,12 +124,14 @@ impl Store {
         self.snapshots = TableSnapshots::default();
         let machine = Journal {
             version: program.version,
+            is_faulty: program.is_faulty,
             ..Journal::default()
         };
         let mut replica = Replica::new(at, program.replica, restored, machine).unwrap();
         if program.defers_calls {
             replica.defer_calls();
         }
+        replica.compare_states(program.compare_interval);
         if program.records {
             replica.record(1 << 20);
         }

@@ -2,7 +2,7 @@
 
 use raft_core::groups::{GroupsError, GroupsInput, GroupsOutput};
 use raft_core::replica::RequestError;
-use raft_core::{ChangeRefusal, GroupId, NodeId, Rejection};
+use raft_core::{ChangeRefusal, GroupId, Input, NodeId, Rejection};
 
 use super::world::World;
 
@@ -68,7 +68,9 @@ fn only_a_host_that_knows_the_agreed_version_is_attached() {
 fn an_attachment_fails_at_a_host_that_cannot_take_the_group() {
     let mut world = World::with(3, |host, it| it.refuses_stores = host == 3);
     world = world.with_groups(1, &[1]);
+    world.lose(|work| work.touches(1));
     assert_eq!(world.create(2, 1, &[2]), Ok(()));
+    world.heal();
     let (host, found) = (NodeId(2), world.status(2, 1).identity.cluster);
     let errors = [
         GroupsError::OtherCluster { host, found },
@@ -190,7 +192,7 @@ fn a_replica_is_not_deleted_before_its_removal_is_committed() {
 #[test]
 fn the_refusal_to_delete_a_halted_replica_names_the_way_out() {
     let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
-    world.tell(3, 1, raft_core::Input::StorageFailed);
+    world.tell(3, 1, Input::StorageFailed);
     assert_eq!(world.detach(1, 1, 3), Ok(()));
     world.settle();
     let error = world.delete(3, 1, false).unwrap_err();
@@ -228,4 +230,33 @@ fn a_replica_that_has_missed_only_the_commit_of_its_removal_learns_of_it() {
     world.heal();
     world.run(2_000);
     assert_eq!(world.delete(3, 1, false), Ok(()));
+}
+
+/// Regression: the outcome of the transfer ended the attachment with success, and the transfer had none.
+#[test]
+fn a_change_and_a_request_to_its_replica_with_the_same_id_each_get_their_own_outcome() {
+    let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
+    world.hold(|work| work.host == 4 && matches!(work.output, GroupsOutput::Snapshot(..)));
+    let request = world.begin_attach(2, 1, 4);
+    world.run(200);
+    let to = Some(NodeId(3));
+    world.tell(2, 1, Input::TransferLeadership { request, to });
+    world.run(1_000);
+    assert!(world.replies.contains_key(&request) && !world.done.contains_key(&request));
+    world.release();
+    assert_eq!(world.result(request), Ok(()));
+    world.settle();
+    assert_eq!(world.voters(2, 1), [1, 2, 3, 4]);
+
+    // A command has the id first.
+    world.hold(|work| work.packet().is_some());
+    let request = world.propose(2, 1, 7);
+    let (id, host) = (world.id(2, 1), NodeId(4));
+    world.handle(2, GroupsInput::Detach { request, id, host });
+    world.run(5);
+    world.release();
+    assert_eq!(
+        (world.reply(request), world.result(request)),
+        (Ok(1), Ok(()))
+    );
 }

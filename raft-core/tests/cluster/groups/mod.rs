@@ -16,4 +16,7 @@ mod nodes;
 mod packets;
 mod random;
 mod stores;
+mod successors;
+mod twins;
 mod world;
+mod wrong_states;

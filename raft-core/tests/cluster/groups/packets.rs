@@ -19,6 +19,24 @@ pub(super) fn check_round_trip(packet: &Packet) {
     assert_eq!(decode(&encoded(packet)).as_ref(), Ok(packet));
 }
 
+/// The end of each pulse: the withdrawal of a claim of group 1 on the highest store.
+fn version_1() -> Vec<u8> {
+    [&[1, 254][..], &[255; 16], &[0]].concat()
+}
+
+/// Returns a packet from or to a host of version 0: a pulse loses its version, and later kinds must not occur.
+pub(super) fn as_of_version_0(packet: &Packet) -> Packet {
+    let mut bytes = encoded(packet);
+    if packet.is_pulse() {
+        assert!(bytes.ends_with(&version_1()));
+        let version = bytes.len() - version_1().len();
+        bytes[version] = 0;
+    } else if let Packet::Host(_) = packet {
+        assert!(bytes[3] <= 3, "version 0 does not know {packet:?}");
+    }
+    decode(&bytes).unwrap()
+}
+
 /// Hosts of different releases exchange these bytes.
 #[test]
 fn the_encoding_of_each_message_between_hosts_is_fixed() {
@@ -54,6 +72,19 @@ fn the_encoding_of_each_message_between_hosts_is_fixed() {
     );
     check(&[3, 4, 1, 0], "Prepared { call: 4, store: Err(Refused) }");
     check(&[3, 4, 1, 1], "Prepared { call: 4, store: Err(Full) }");
+    check(&[4, 5, 6], "Confirm { call: 5, ticket: 6 }");
+    check(
+        &[5, 6, 7, 8],
+        "Confirmed { call: 6, group: GroupId(7), ticket: 8 }",
+    );
+    check(
+        &[6, 4, 1, 5, 7],
+        "AskClusters { call: 4, groups: [(GroupId(5), ClusterId(7))] }",
+    );
+    check(
+        &[7, 4, 1, 5, 7],
+        "OtherClusters { call: 4, groups: [(GroupId(5), ClusterId(7))] }",
+    );
 }
 
 #[test]
@@ -67,7 +98,7 @@ fn bytes_that_are_not_exactly_one_packet_are_refused() {
     let unknown = decode(&[2, 0]).unwrap_err();
     assert!(unknown.contains("kind 2, expected 0 (group) or 1 (host)"));
     // An unknown content, a number that is longer than necessary, and more voters than fit into memory.
-    assert!(decode(&[1, 2, 3, 4, 0, 0]).is_err());
+    assert!(decode(&[1, 2, 3, 8, 0, 0]).is_err());
     assert!(decode(&[1, 2, 3, 1, 251, 4, 0, 5]).is_err());
     assert!(decode(&[&[1, 2, 3, 2, 4, 5, 253][..], &[255; 8]].concat()).is_err());
 }

@@ -167,17 +167,67 @@ fn late_packets_neither_revive_a_replica_nor_reach_its_successor() {
         world.handle(3, GroupsInput::Receive(packet.clone()));
     }
     assert!(world.is_silent() && world.hosts[&3].stores.is_empty());
-    // The first repetition of the creation leaves a blank store, and the second one meets it.
-    for _ in 0..2 {
-        for packet in &late {
-            world.handle(3, GroupsInput::Receive(packet.clone()));
-        }
-        world.settle();
+    // An attachment that is given up leaves a blank successor.
+    world.hold(|work| matches!(work.output, GroupsOutput::CreateStore(_)));
+    world.begin_attach(1, 1, 3);
+    assert!(world.run_until(1_000, |it| !it.held.is_empty()));
+    world.restart(1);
+    world.release();
+    world.settle();
+    for packet in late {
+        world.handle(3, GroupsInput::Receive(packet));
     }
+    world.settle();
     let status = world.status(3, 1);
     assert_ne!(status.identity.member.store, old.store);
     assert_eq!((status.term, status.last.index), (Term(0), Index(0)));
     assert_eq!(status.refused.unexpected(), 0);
+}
+
+/// Regression: a copy of a packet of the finished creation made a blank store, which stayed for ever.
+#[test]
+fn repeated_packets_create_no_store_of_a_deleted_group() {
+    for (pause, restarts) in [(0, false), (0, true), (60_000, false)] {
+        let mut world = World::new(3);
+        world.create(1, 1, &[1, 2]).unwrap();
+        assert!(world.run_until(2_000, |it| !it.leaders(1).is_empty()));
+        world.attach(1, 1, 3).unwrap();
+        let late = world.sent.clone();
+        for &host in ALL {
+            world.delete(host, 1, true).unwrap();
+            if restarts {
+                world.restart(host);
+            }
+        }
+        for _ in 0..2 {
+            world.run(pause);
+            for packet in &late {
+                world.handle(packet.to().0, GroupsInput::Receive(packet.clone()));
+            }
+            world.settle();
+        }
+        assert!(world.hosts.values().all(|host| host.stores.is_empty()));
+    }
+}
+
+#[test]
+fn a_packet_that_arrives_after_its_request_has_failed_creates_no_store() {
+    // The request for the store is late, or the confirmation.
+    for kind in ["Prepare {", "Confirmed {"] {
+        let mut world = World::new(2);
+        world.hold(move |work| {
+            work.packet()
+                .is_some_and(|it| format!("{it:?}").contains(kind))
+        });
+        assert_eq!(
+            world.create(1, 1, &[2]),
+            Err(GroupsError::NoAnswer(NodeId(2)))
+        );
+        world.run(1_000);
+        world.release();
+        world.settle();
+        assert!(world.hosts[&2].stores.is_empty(), "{kind}");
+    }
 }
 
 #[test]

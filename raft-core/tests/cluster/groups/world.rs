@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use raft_core::groups::{Groups, GroupsError, GroupsInput, GroupsOutput, Packet, ReplicaId};
 use raft_core::replica::{Output, Replica, RequestError, Serde};
-use raft_core::{Action, Event, GroupId, Input, NodeId, RequestId, RoleKind, Span, Status, Time};
+use raft_core::{
+    Action, Body, Event, GroupId, Input, NodeId, RequestId, RoleKind, Span, Status, Time,
+};
 
 use super::host::{Host, Journal, Program};
+use super::packets::as_of_version_0;
 
 /// An output of a host that is still to be carried out.
 pub(super) struct Work {
@@ -19,6 +22,14 @@ impl Work {
         match &self.output {
             GroupsOutput::Send(packet) => Some(packet),
             _ => None,
+        }
+    }
+
+    /// Returns its content, if it is a message between replicas.
+    pub(super) fn body(&self) -> Option<&Body> {
+        match self.packet()? {
+            Packet::Group(envelope) => Some(&envelope.body),
+            Packet::Host(_) => None,
         }
     }
 
@@ -47,6 +58,8 @@ pub(super) enum Fate {
 pub(super) struct World {
     pub(super) now: Time,
     pub(super) hosts: BTreeMap<u64, Host>,
+    /// A host that exchanges only the messages of release 951e40cc.
+    pub(super) older: Option<u64>,
     rule: Box<dyn FnMut(&Work) -> Fate>,
     queue: BTreeMap<(Time, u64), Work>,
     pub(super) held: Vec<Work>,
@@ -90,6 +103,7 @@ impl World {
         let mut world = Self {
             now: Time(0),
             hosts: (1..=count).map(|number| (number, host(number))).collect(),
+            older: None,
             rule: Box::new(|_| Fate::After(vec![1])),
             queue: BTreeMap::new(),
             held: Vec::new(),
@@ -227,7 +241,12 @@ impl World {
         }
     }
 
-    fn enqueue(&mut self, work: Work) {
+    fn enqueue(&mut self, mut work: Work) {
+        if self.older.is_some_and(|host| work.touches(host))
+            && let GroupsOutput::Send(packet) = &mut work.output
+        {
+            *packet = as_of_version_0(packet);
+        }
         let (host, packet) = (work.host, work.packet().cloned());
         let is_message = packet.as_ref().is_some_and(|it| !it.is_pulse());
         self.noise += u64::from(is_message || work.writes().is_some());

@@ -19,7 +19,10 @@ fn hold_node_2(net: &mut Net) {
 #[track_caller]
 fn held(net: &Net, is_meant: impl Fn(&Body) -> bool) -> Envelope {
     let mut to_leader = net.waiting.iter().filter(|held| held.to.node.0 == 1);
-    *to_leader.rfind(|held| is_meant(&held.body)).unwrap().clone()
+    *to_leader
+        .rfind(|held| is_meant(&held.body))
+        .unwrap()
+        .clone()
 }
 
 fn forward(net: &mut Net) -> Envelope {
@@ -66,7 +69,9 @@ fn with_a_late_campaign() -> (Net, Envelope, Envelope) {
     });
     // The leader is paused meanwhile.
     let leader = net.nodes.remove(&1).unwrap();
-    let asks = |held: &Envelope| matches!(held.body, Body::RequestVote { .. }) && held.from.member.node.0 == 2;
+    let asks = |held: &Envelope| {
+        matches!(held.body, Body::RequestVote { .. }) && held.from.member.node.0 == 2
+    };
     for _ in 0..1_000 {
         if net.waiting.iter().any(|held| asks(held)) {
             break;

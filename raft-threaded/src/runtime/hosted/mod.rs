@@ -45,8 +45,6 @@ use crate::types::host_error::HostError;
 const WAITING: usize = 16_384;
 /// The limit of each pool. So many state machines can hang before others have to wait.
 const THREADS_MAX: usize = 64;
-/// The first id of requests to the host. Those of the replicas' clients stay below it.
-const FIRST_REQUEST: u64 = 1 << 63;
 const FULL: &str = "the disk is full, or the log has reached `log_bytes_max`";
 
 /// Work for the driving thread: a request to the host, or the result of a job in a pool.
@@ -140,7 +138,7 @@ impl<S: Hosted> Replicas<S> {
             snapshots: pool("raft-snapshots"),
             removals: pool("raft-removals"),
             steps,
-            requests: (BTreeMap::new(), RequestId(FIRST_REQUEST)),
+            requests: (BTreeMap::new(), RequestId(0)),
             log_tasks: Vec::new(),
             space: SharedSpace::default(),
             summary: Summary::default(),

@@ -119,29 +119,32 @@ impl<S: Hosted> Replicas<S> {
         down: &[NodeId],
     ) -> Option<Trouble> {
         let (status, silence_max) = (replica.status(), self.setup.options.election_timeout);
-        Some(
-            match (status.disk, Standing::of(&status, now, ABANDONED_AFTER)) {
-                _ if replica.is_wrong() => Trouble::WrongState,
-                _ if hangs => Trouble::MachineHangs,
-                (DiskHealth::Full, _) => Trouble::DiskFull,
-                (DiskHealth::Stalled, _) => Trouble::DiskStalled,
-                (_, Standing::Waiting | Standing::Joining) => Trouble::Joining,
-                (_, Standing::Outside | Standing::RemovedBy(_)) => Trouble::Removed,
-                _ if status.leader.is_none() => Trouble::NoLeader,
-                (DiskHealth::Healthy, Standing::Member) => {
-                    let mut peers = status.contacts().zip(status.replication());
-                    let ((lagging, ..), _) =
-                        peers.find(|((peer, contact, disk), (_, state))| {
-                            let is_silent =
-                                down.contains(&peer.node) || *contact + silence_max <= status.at();
-                            is_silent
-                                || *disk != DiskHealth::Healthy
-                                || *state != ProgressState::Replicate
-                        })?;
-                    Trouble::Lagging(lagging.node)
-                }
-            },
-        )
+        if replica.is_wrong() {
+            return Some(Trouble::WrongState);
+        }
+        // A removed replica has no part in any group, and its own trouble says what to do.
+        let standing = Standing::of(&status, now, ABANDONED_AFTER);
+        let twin = self.groups.twin(status.identity.group);
+        if let Some(host) = twin.filter(|_| standing == Standing::Member) {
+            return Some(Trouble::Twin(host));
+        }
+        Some(match (status.disk, standing) {
+            _ if hangs => Trouble::MachineHangs,
+            (DiskHealth::Full, _) => Trouble::DiskFull,
+            (DiskHealth::Stalled, _) => Trouble::DiskStalled,
+            (_, Standing::Waiting | Standing::Joining) => Trouble::Joining,
+            (_, Standing::Outside | Standing::RemovedBy(_)) => Trouble::Removed,
+            _ if status.leader.is_none() => Trouble::NoLeader,
+            (DiskHealth::Healthy, Standing::Member) => {
+                let mut peers = status.contacts().zip(status.replication());
+                let ((lagging, ..), _) = peers.find(|((peer, contact, disk), (_, state))| {
+                    let is_silent =
+                        down.contains(&peer.node) || *contact + silence_max <= status.at();
+                    is_silent || *disk != DiskHealth::Healthy || *state != ProgressState::Replicate
+                })?;
+                Trouble::Lagging(lagging.node)
+            }
+        })
     }
 }
 

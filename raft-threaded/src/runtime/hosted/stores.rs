@@ -134,6 +134,17 @@ impl<S: Hosted> Replicas<S> {
         });
     }
 
+    /// Checks that neither this host nor a linked one has a group with this id.
+    pub(crate) fn check_unused(&mut self, io: &Io, group: GroupId, done: Done) {
+        if self.has_store(group) {
+            return done(Err(GroupsError::Occupied(group).into()));
+        }
+        self.ask(io, done, |request| GroupsInput::CheckUnused {
+            request,
+            group,
+        });
+    }
+
     /// Creates a store with the contents that `fill` returns, and whose snapshot it has written to the folder.
     pub(crate) fn restore(
         &mut self,

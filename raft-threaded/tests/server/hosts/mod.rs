@@ -1,6 +1,7 @@
 //! `Host`: many groups in one process.
 
 mod limits;
+mod twins;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -1,0 +1,181 @@
+//! One id, two groups: a creation asks the other hosts first, and twins that arise all the same are found.
+
+use raft_core::groups::{GroupsError, GroupsInput};
+use raft_core::{GroupId, NodeId, Span};
+
+use super::world::World;
+
+/// Returns four hosts. Group 1 was created on hosts 1 and 2, has a value, and has moved to hosts 3 and 4.
+fn with_a_moved_group() -> World {
+    let mut world = World::new(4).with_groups(1, &[1, 2]);
+    world.write(1, 1, 7).unwrap();
+    for (old, new) in [(1, 3), (2, 4)] {
+        world.attach(old, 1, new).unwrap();
+        world.settle();
+        world.detach(new, 1, old).unwrap();
+        world.settle();
+        world.delete(old, 1, false).unwrap();
+    }
+    world
+}
+
+fn exists_on(world: &World, host: u64) -> Result<(), GroupsError> {
+    let found = world.status(host, 1).identity.cluster;
+    let host = NodeId(host);
+    Err(GroupsError::OtherCluster { host, found })
+}
+
+fn check_unused(world: &mut World, host: u64, group: u64) -> Result<(), GroupsError> {
+    let group = GroupId(group);
+    let request = world.ask(host, |request| GroupsInput::CheckUnused { request, group });
+    world.result(request)
+}
+
+fn twins(world: &World, group: u64) -> Vec<Option<u64>> {
+    let twin = |host: &u64| Some(world.groups(*host).twin(GroupId(group))?.0);
+    world.hosts.keys().map(twin).collect()
+}
+
+/// Regression: it made a second, empty group, from which clients read.
+#[test]
+fn a_creation_that_is_repeated_after_all_replicas_have_moved_fails_and_leaves_nothing() {
+    for restarts in [false, true] {
+        let mut world = with_a_moved_group();
+        if restarts {
+            world.restart(1);
+        }
+        assert_eq!(world.create(1, 1, &[1, 2]), exists_on(&world, 3));
+        world.settle();
+        assert!(
+            [1, 2]
+                .iter()
+                .all(|host| world.hosts[host].stores.is_empty())
+        );
+    }
+}
+
+#[test]
+fn a_host_that_creates_a_group_elsewhere_looks_at_its_own_replicas() {
+    let mut world = World::new(2).with_groups(1, &[1]);
+    assert_eq!(world.create(1, 1, &[2]), exists_on(&world, 1));
+}
+
+#[test]
+fn a_creation_can_be_repeated_while_the_group_has_only_gained_hosts() {
+    let mut world = World::new(3).with_groups(1, &[1, 2]);
+    world.attach(1, 1, 3).unwrap();
+    assert_eq!(world.create(3, 1, &[1, 2]), Ok(()));
+}
+
+#[test]
+fn lost_questions_are_repeated() {
+    let mut world = with_a_moved_group();
+    world.lose(|work| work.host > 2 && work.packet().is_some_and(|it| !it.is_pulse()));
+    let request = world.begin_create(1, 1, &[1, 2]);
+    world.run(1_000);
+    world.heal();
+    assert_eq!(world.result(request), exists_on(&world, 3));
+}
+
+#[test]
+fn hosts_that_return_while_a_creation_waits_are_asked() {
+    let mut world = with_a_moved_group();
+    [2, 3, 4].into_iter().for_each(|host| world.crash(host));
+    world.run(1_000);
+    let request = world.begin_create(1, 1, &[1, 2]);
+    world.run(5_000);
+    world.restart(3);
+    world.run(1_000);
+    world.restart(2);
+    assert_eq!(world.result(request), exists_on(&world, 3));
+}
+
+#[test]
+fn the_id_of_a_group_is_unused_once_no_host_has_it() {
+    let mut world = with_a_moved_group();
+    assert_eq!(check_unused(&mut world, 1, 2), Ok(()));
+    for host in [3, 4] {
+        assert_eq!(check_unused(&mut world, 1, 1), exists_on(&world, host));
+        world.delete(host, 1, true).unwrap();
+    }
+    assert_eq!(check_unused(&mut world, 1, 1), Ok(()));
+}
+
+#[test]
+fn a_host_that_gives_no_answer_blocks_a_creation_only_if_all_answers_are_required() {
+    let dies: fn(&mut World) = |world| world.crash(3);
+    let sends_only_pulses: fn(&mut World) =
+        |world| world.lose(|work| work.host == 3 && work.packet().is_some_and(|it| !it.is_pulse()));
+    let is_older: fn(&mut World) = |world| world.older = Some(3);
+    for (fault, millis_max) in [(dies, 20), (is_older, 20), (sends_only_pulses, 2_300)] {
+        let mut world = World::with(3, |host, it| it.host.requires_all_answers = host == 2);
+        fault(&mut world);
+        world.run(5_000);
+        let end = world.now + Span::from_millis(millis_max);
+        assert_eq!(world.create(1, 1, &[1, 2]), Ok(()));
+        assert!(world.now < end);
+        let unanswered = Err(GroupsError::NotSurveyed(NodeId(3)));
+        assert_eq!(world.create(2, 2, &[1, 2]), unanswered);
+        assert_eq!(check_unused(&mut world, 2, 2), unanswered);
+        assert_eq!(world.groups(1).status().replicas, 1);
+    }
+}
+
+#[test]
+fn hosts_of_both_versions_create_and_attach_each_other() {
+    for at in [1, 2] {
+        let mut world = World::new(3);
+        world.older = Some(2);
+        world.create(at, 1, &[1, 2]).unwrap();
+        world.create(at, 2, &[at]).unwrap();
+        world.settle();
+        assert_eq!(world.attach(at, 2, 3 - at), Ok(()));
+        world.settle();
+    }
+}
+
+#[test]
+fn twins_are_known_from_when_their_hosts_are_linked_until_one_is_deleted() {
+    // The twins are beyond the first question.
+    const GROUPS: u64 = 1_001;
+    let mut world = World::with(2, |_, it| it.replica.check_invariants = false);
+    world.lose(|work| work.touches(2));
+    world.run(3_000);
+    for group in 1..GROUPS {
+        world.begin_create(1, group, &[1]);
+    }
+    for host in [1, 2] {
+        world.create(host, GROUPS, &[host]).unwrap();
+    }
+    world.settle();
+    assert_eq!(twins(&world, GROUPS), [None, None]);
+    world.heal();
+    world.run(500);
+    assert_eq!(twins(&world, GROUPS), [Some(2), Some(1)]);
+    assert_eq!(twins(&world, 1), [None, None]);
+
+    world.crash(2);
+    world.run(5_000);
+    assert_eq!(world.groups(1).twin(GroupId(GROUPS)), Some(NodeId(2)));
+    world.restart(2);
+    world.run(500);
+    assert_eq!(twins(&world, GROUPS), [Some(2), Some(1)]);
+
+    world.delete(2, GROUPS, true).unwrap();
+    world.settle();
+    assert_eq!(twins(&world, GROUPS), [None, None]);
+}
+
+#[test]
+fn twins_of_simultaneous_creations_are_found_on_both_hosts() {
+    let mut world = World::new(2);
+    world.settle();
+    world.hold(|work| work.host == 2 && work.packet().is_none());
+    let requests = [1, 2].map(|host| world.begin_create(host, 1, &[host]));
+    // Host 1 has its group, and has asked about it, before host 2 has a store.
+    world.run(200);
+    world.release();
+    assert_eq!(requests.map(|request| world.result(request)), [Ok(()); 2]);
+    world.run(200);
+    assert_eq!(twins(&world, 1), [Some(2), Some(1)]);
+}

@@ -1,0 +1,107 @@
+//! A member whose state is wrong forgets that in a restart. Its state still reaches nobody, even if no reminder arrives.
+
+use raft_core::replica::Replica;
+use raft_core::{Body, Input, Span};
+
+use super::world::{Work, World};
+
+const ALL: &[u64] = &[1, 2, 3];
+
+fn is_verdict(work: &Work) -> bool {
+    matches!(
+        work.body(),
+        Some(Body::StateWrong { .. } | Body::StateHash { .. })
+    )
+}
+
+/// Host 3 has restarted from a wrong snapshot, with a corrected program. It does not learn of its verdict.
+fn with_a_restarted_wrong_member() -> World {
+    let mut world = World::with(4, |host, it| {
+        it.compare_interval = Span::from_millis(10_000);
+        it.is_faulty = host == 3;
+    });
+    world = world.with_groups(1, ALL);
+    assert_eq!(world.write(1, 1, 7), Ok(1));
+    world.run(200);
+    for &host in ALL {
+        world.request(host, 1, Replica::snapshot);
+    }
+    assert!(world.run_until(30_000, |it| it.replica(3, 1).is_wrong()));
+    world.run(100);
+    world.host(3).program.is_faulty = false;
+    world.lose(|work| is_verdict(work) && work.touches(3));
+    world.restart(3);
+    world
+}
+
+/// Regression: the leader named the wrong member as the source, and the new voter answered from its snapshot.
+#[test]
+fn it_fills_no_new_member() {
+    let mut world = with_a_restarted_wrong_member();
+    world.run(1_000);
+    // Every offer that names the leader is lost for a while.
+    world.lose(|work| match work.body() {
+        Some(Body::InstallSnapshot { source, .. }) => source.node.0 != 3,
+        _ => is_verdict(work),
+    });
+    let request = world.begin_attach(1, 1, 4);
+    world.run(1_000);
+    world.lose(is_verdict);
+    assert_eq!(world.result(request), Ok(()));
+    assert_eq!(world.read(4, 1), Ok(1));
+}
+
+#[test]
+fn it_answers_neither_queries_nor_commands() {
+    let mut world = with_a_restarted_wrong_member();
+    world.run(1_000);
+    assert!(!world.replica(3, 1).is_wrong());
+    assert!(world.read(3, 1).is_err());
+    assert!(world.write(3, 1, 8).is_err());
+    assert_eq!(world.read(2, 1), Ok(1));
+}
+
+#[test]
+fn it_leaves_an_election_to_the_others() {
+    let mut world = with_a_restarted_wrong_member();
+    world.run(1_000);
+    world.crash(1);
+    world.hold(|work| {
+        is_verdict(work)
+            || work.host == 2 && matches!(work.body(), Some(Body::RequestPreVote { .. }))
+    });
+    world.run(500);
+    world.tell(3, 1, Input::Campaign);
+    world.run(50);
+    assert!(world.leaders(1).is_empty());
+    // It may be the only one that can win.
+    assert!(world.run_until(5_000, |it| it.leaders(1) == [3]));
+}
+
+#[test]
+fn an_idle_group_repeats_a_lost_reminder() {
+    let mut world = with_a_restarted_wrong_member();
+    world.run(3_000);
+    world.heal();
+    assert!(world.run_until(300, |it| it.replica(3, 1).is_wrong()));
+}
+
+/// The leader has missed the comparison that found it right again.
+#[test]
+fn its_requests_end_an_outdated_verdict() {
+    let mut world = World::with(3, |host, it| {
+        it.compare_interval = Span::from_millis(600_000);
+        it.is_faulty = host == 3;
+    });
+    world = world.with_groups(1, ALL);
+    world.write(1, 1, 7).unwrap();
+    assert!(world.run_until(700_000, |it| it.replica(3, 1).is_wrong()));
+    world.run(100);
+    world.host(3).program.is_faulty = false;
+    world.lose(|work| work.host == 3 && matches!(work.body(), Some(Body::StateHash { .. })));
+    world.restart(3);
+    world.run(10_000);
+    assert!(!world.replica(3, 1).is_wrong() && world.replica(1, 1).divergence().is_some());
+    world.heal();
+    assert_eq!(world.read(3, 1), Ok(1));
+}
