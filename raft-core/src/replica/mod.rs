@@ -367,43 +367,69 @@ impl<S: StateMachine> Replica<S> {
         self.submit(at, request, command, Bound::Term(term));
     }
 
-    /// Proposes a command. The program's code runs before the node gets it, so a panic leaves no effect.
-    #[inline]
-    fn submit(&mut self, at: Time, request: RequestId, command: &S::Command, bound: Bound) {
-        let contains = self.failures.contains;
-        if let Err(failure) = contain(contains, || {
-            self.encode_and_submit(at, request, command, bound)
-        }) {
-            let error = self.failures.of(request, failure);
-            self.refuse(at, request, error);
-        }
-    }
-
-    /// Proposes a command, unless it has to wait or is refused.
-    #[inline]
-    fn encode_and_submit(
+    /// Replicates a command that a client has encoded, as [`Replica::propose_in`]. The log gets exactly these bytes.
+    ///
+    /// Use it for commands from other processes. If this program decoded such a command and encoded it again, it could add
+    /// or rename fields, and members with an earlier program would halt at it. Bytes that this program cannot decode are
+    /// refused with [`RequestError::Unreadable`].
+    pub fn propose_bytes_in(
         &mut self,
         at: Time,
         request: RequestId,
-        command: &S::Command,
-        bound: Bound,
+        serial: Serial,
+        command: &Bytes,
     ) {
-        let encoded = self.arena.bytes(|out| {
-            named("Command::encode", None, || match bound {
-                Bound::Session(serial) => put_in_session(serial, command, out),
-                Bound::Nowhere | Bound::Term(_) => put_plain(command, out),
-            });
+        match serial.refusal() {
+            Some(error) => self.refuse(at, request, error),
+            None => {
+                let bound = Bound::Session(serial);
+                self.submit_unless(at, request, command, bound, Self::held_refusal);
+            }
+        }
+    }
+
+    /// Proposes a command of this program.
+    #[inline]
+    fn submit(&mut self, at: Time, request: RequestId, command: &S::Command, bound: Bound) {
+        self.submit_unless(at, request, command, bound, |this, encoded| {
+            this.refusal(command, &encoded.slice(bound.header_bytes()..))
         });
-        if self.is_wrong {
-            self.refuse(at, request, Rejection::WrongState.into());
-        } else if !self.is_within_budget() {
-            self.refuse(at, request, Rejection::Busy(Quota::Requests).into());
-        } else if self.holds() {
-            self.hold(at, request, encoded, bound);
-        } else if let Some(error) = self.refusal(command, &encoded.slice(bound.header_bytes()..)) {
+    }
+
+    /// Proposes a command, unless it has to wait or is refused. `refusal` gets the encoded request.
+    ///
+    /// The program's code runs before the node gets the command, so a panic leaves no effect.
+    #[inline]
+    fn submit_unless(
+        &mut self,
+        at: Time,
+        request: RequestId,
+        command: &impl Command,
+        bound: Bound,
+        refusal: impl FnOnce(&Self, &Bytes) -> Option<RequestError>,
+    ) {
+        let submitted = contain(self.failures.contains, || {
+            let encoded = self.arena.bytes(|out| {
+                named("Command::encode", None, || match bound {
+                    Bound::Session(serial) => put_in_session(serial, command, out),
+                    Bound::Nowhere | Bound::Term(_) => put_plain(command, out),
+                });
+            });
+            if self.is_wrong {
+                self.refuse(at, request, Rejection::WrongState.into());
+            } else if !self.is_within_budget() {
+                self.refuse(at, request, Rejection::Busy(Quota::Requests).into());
+            } else if self.holds() {
+                self.hold(at, request, encoded, bound);
+            } else if let Some(error) = refusal(self, &encoded) {
+                self.refuse(at, request, error);
+            } else {
+                self.propose_encoded(at, request, encoded, bound);
+            }
+        });
+        if let Err(failure) = submitted {
+            let error = self.failures.of(request, failure);
             self.refuse(at, request, error);
-        } else {
-            self.propose_encoded(at, request, encoded, bound);
         }
     }
 

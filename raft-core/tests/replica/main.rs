@@ -13,6 +13,7 @@ mod containment;
 mod deadlines;
 mod directory;
 mod durable_machine;
+mod encoded;
 mod encodings;
 mod events;
 mod fetching;

@@ -107,7 +107,7 @@ impl<S: StateMachine> Replica<S> {
         self.executor().refusal(command).or(unreadable)
     }
 
-    /// Returns why a command that waited for the state machine must not be replicated, if so.
+    /// Returns why an encoded request must not be replicated, if so: one that was held, or the bytes of a client.
     pub(crate) fn held_refusal(&self, request: &Bytes) -> Option<RequestError> {
         if self.is_wrong {
             return Some(Rejection::WrongState.into());
@@ -117,7 +117,11 @@ impl<S: StateMachine> Replica<S> {
         };
         let command = request.command()?;
         match named("Command::decode", None, || S::Command::decode(command)) {
-            Ok(command) => self.executor().refusal(&command),
+            Ok(command) => {
+                let refusal = self.executor().refusal(&command);
+                named("drop", None, || drop(command));
+                refusal
+            }
             Err(_) => Some(RequestError::Unreadable),
         }
     }

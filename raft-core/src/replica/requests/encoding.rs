@@ -14,6 +14,7 @@ use bytes::{Buf, BufMut, Bytes};
 use crate::entry::{Entry, Payload};
 use crate::types::{EntryId, Index, Span, Term};
 
+use crate::replica::RequestError;
 use crate::replica::machine::command::{Command, CommandError};
 use crate::replica::sessions::client::{SESSION_WINDOW, Sequence, Serial, SessionId};
 
@@ -180,6 +181,18 @@ impl ReplicatedRequest {
         match self {
             Self::Plain(command) | Self::InSession { command, .. } => Some(command),
             Self::Register { .. } | Self::Elapsed { .. } => None,
+        }
+    }
+}
+
+impl Serial {
+    /// Returns why no command can have this serial, if so. Such a serial has no encoding.
+    pub(crate) const fn refusal(self) -> Option<RequestError> {
+        let lowest = self.lowest;
+        match self.sequence.0.checked_sub(lowest.0) {
+            None => Some(RequestError::SequencePassed { lowest }),
+            Some(SESSION_WINDOW..) => Some(RequestError::WindowFull { lowest }),
+            Some(_) => None,
         }
     }
 }

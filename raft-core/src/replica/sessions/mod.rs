@@ -10,7 +10,7 @@ use crate::event::{Event, Input};
 use crate::types::{EntryId, Index, RequestId, Span, Term, Time};
 use crate::versions::SESSION_ENDS;
 
-use self::client::{SESSION_WINDOW, Serial, SessionId};
+use self::client::{Serial, SessionId};
 use self::table::{Answer, Sessions, Turn};
 use super::apply::executor::Executor;
 use super::apply::failure::{contain, named};
@@ -123,11 +123,9 @@ impl<S: StateMachine> Replica<S> {
         serial: Serial,
         command: &S::Command,
     ) {
-        let lowest = serial.lowest;
-        match serial.sequence.0.checked_sub(lowest.0) {
-            None => self.refuse(at, request, RequestError::SequencePassed { lowest }),
-            Some(SESSION_WINDOW..) => self.refuse(at, request, RequestError::WindowFull { lowest }),
-            Some(_) => self.submit(at, request, command, Bound::Session(serial)),
+        match serial.refusal() {
+            Some(error) => self.refuse(at, request, error),
+            None => self.submit(at, request, command, Bound::Session(serial)),
         }
     }
 

@@ -1,0 +1,173 @@
+//! Commands that a client has encoded: the log gets their bytes, after the checks of all commands.
+
+use raft_core::replica::{
+    Applied, Command, CommandError, Output, RequestError, SESSION_WINDOW, Sequence, Serde, Serial,
+    SessionId, StateMachine, Task, command_of,
+};
+use raft_core::{Action, Body, Bytes, Options, Payload, RequestId};
+
+use super::subject::{Subject, id, replies, sent};
+
+/// A command of one byte. It ignores what follows, so its encoding can differ from the bytes that it came from.
+struct First(u8);
+
+const ORDINARY: u8 = 1;
+const UNKNOWN: u8 = 2;
+const OF_VERSION_1: u8 = 3;
+const PANICS_IN_DECODE: u8 = 4;
+const PANICS_IN_DROP: u8 = 5;
+
+impl Command for First {
+    fn encode(&self) -> Bytes {
+        vec![self.0].into()
+    }
+
+    fn decode(bytes: &Bytes) -> Result<Self, CommandError> {
+        let first = *bytes.first().ok_or_else(|| CommandError("empty".into()))?;
+        assert_ne!(first, PANICS_IN_DECODE, "planned panic");
+        Ok(Self(first))
+    }
+}
+
+impl Drop for First {
+    fn drop(&mut self) {
+        assert_ne!(self.0, PANICS_IN_DROP, "planned panic");
+    }
+}
+
+struct Machine;
+
+impl StateMachine for Machine {
+    type Command = First;
+    type Query = ();
+    type Reply = usize;
+    type Image = Serde<()>;
+
+    fn apply(&mut self, entry: Applied<First>) -> usize {
+        entry.command.0.into()
+    }
+    fn query(&self, (): &()) -> usize {
+        0
+    }
+    fn image(&self) -> Serde<()> {
+        Serde(())
+    }
+    fn restore(&mut self, _: Serde<()>) {}
+    fn knows(&self, command: &First) -> bool {
+        command.0 != UNKNOWN
+    }
+    fn version_of(&self, command: &First) -> u32 {
+        (command.0 == OF_VERSION_1).into()
+    }
+}
+
+/// Returns a serial in the session that the first request to a leader begins.
+const fn serial(sequence: u64, lowest: u64) -> Serial {
+    Serial {
+        session: SessionId(id(1, 2)),
+        sequence: Sequence(sequence),
+        lowest: Sequence(lowest),
+    }
+}
+
+/// Proposes bytes to a leader, and returns its outputs. If `is_held`, they arrive during a call of the state machine.
+fn propose(serial: Serial, bytes: &Bytes, is_held: bool) -> Vec<Output<Machine>> {
+    let mut subject = Subject::leader(Options::default(), Machine);
+    subject.replica.contain_panics();
+    if is_held {
+        subject.replica.defer_calls();
+    }
+    subject.act(|replica, at| replica.register(at, RequestId(1)));
+    let mut task = due(&mut subject);
+    assert_eq!(task.is_some(), is_held);
+    let mut outputs =
+        subject.act(|replica, at| replica.propose_bytes_in(at, RequestId(2), serial, bytes));
+    while let Some(running) = task {
+        outputs.extend(subject.act(|replica, at| replica.put_back(at, running.run())));
+        task = due(&mut subject);
+    }
+    outputs
+}
+
+/// Begins the calls of the state machine that are due, if any.
+fn due(subject: &mut Subject<Machine>) -> Option<Task<Machine>> {
+    let replica = &mut subject.replica;
+    replica.has_calls().then(|| replica.take_task().unwrap())
+}
+
+/// Returns the commands that are written to the log.
+fn logged(outputs: &[Output<Machine>]) -> Vec<Bytes> {
+    let mut commands = Vec::new();
+    for output in outputs {
+        let Output::Action(Action::Persist(persist)) = output else {
+            continue;
+        };
+        for entry in persist.entries.iter() {
+            if let Payload::Command(request) = &entry.payload {
+                commands.extend(command_of(request));
+            }
+        }
+    }
+    commands
+}
+
+/// Checks the reply to a command, and that the log has its bytes unless it is refused.
+#[track_caller]
+fn check(serial: Serial, bytes: &'static [u8], expected: Result<usize, RequestError>) {
+    let bytes = Bytes::from_static(bytes);
+    for is_held in [false, true] {
+        let outputs = propose(serial, &bytes, is_held);
+        assert_eq!(replies(&outputs), [(2, expected)], "held: {is_held}");
+        let in_log = Vec::from_iter(expected.ok().map(|_| bytes.clone()));
+        assert_eq!(logged(&outputs), in_log, "held: {is_held}");
+    }
+}
+
+#[test]
+fn a_leader_logs_the_bytes_of_a_client() {
+    check(serial(1, 1), &[ORDINARY, 8, 9], Ok(1));
+}
+
+#[test]
+fn a_follower_forwards_the_bytes_of_a_client() {
+    let mut subject = Subject::follower(Options::default(), Machine);
+    let (serial, bytes) = (serial(1, 1), Bytes::from_static(&[ORDINARY, 8, 9]));
+    let outputs =
+        subject.act(|replica, at| replica.propose_bytes_in(at, RequestId(2), serial, &bytes));
+    let forwarded = sent(&outputs).into_iter().find_map(|sent| match sent.2 {
+        Body::ForwardProposals { commands } => command_of(&commands[0]),
+        _ => None,
+    });
+    assert_eq!(forwarded, Some(bytes));
+}
+
+#[test]
+fn bytes_that_a_member_could_not_apply_are_refused() {
+    check(serial(1, 1), &[], Err(RequestError::Unreadable));
+    check(serial(1, 1), &[UNKNOWN], Err(RequestError::Unreadable));
+    let (needed, agreed) = (1, 0);
+    let too_early = RequestError::VersionNotAgreed { needed, agreed };
+    check(serial(1, 1), &[OF_VERSION_1], Err(too_early));
+}
+
+#[test]
+fn bytes_with_a_serial_outside_of_the_window_are_refused() {
+    let lowest = Sequence(2);
+    let (passed, full) = (serial(1, 2), serial(2 + SESSION_WINDOW, 2));
+    check(
+        passed,
+        &[ORDINARY],
+        Err(RequestError::SequencePassed { lowest }),
+    );
+    check(full, &[ORDINARY], Err(RequestError::WindowFull { lowest }));
+}
+
+#[test]
+fn a_panic_in_the_check_of_bytes_fails_only_their_request() {
+    check(
+        serial(1, 1),
+        &[PANICS_IN_DECODE],
+        Err(RequestError::Panicked),
+    );
+    check(serial(1, 1), &[PANICS_IN_DROP], Err(RequestError::Panicked));
+}
