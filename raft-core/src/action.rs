@@ -554,9 +554,10 @@ pub enum HaltReason {
     },
     /// A committed command does not decode. If this replica skipped it, its state would differ from the others'.
     #[error(
-        "entry {index} is a command that this program does not know; start the version that the other nodes run: the \
-         log is whole; if this happens during an upgrade, `version_of` of the new program probably does not declare \
-         the command, or a new field of it lacks `#[serde(default)]`"
+        "entry {index} is a command that this program does not know; start the version that wrote it, or one whose \
+         types can read it: the log is whole. If a later program wrote it, its `version_of` does not declare the command, \
+         or a new field lacks `skip_serializing_if`. A field that the writer omits needs `#[serde(default)]` here. \
+         Otherwise a field or variant was renamed or removed"
     )]
     CommandUnknown {
         /// The index of the entry.
