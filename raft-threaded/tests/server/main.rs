@@ -23,4 +23,5 @@ mod submitted;
 mod support;
 mod transports;
 mod types;
+mod upgrades;
 mod watching;

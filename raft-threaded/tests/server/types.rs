@@ -199,7 +199,10 @@ impl SimpleMachine for After {
     }
 }
 
-trait Hosted: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static {}
+pub(crate) trait Hosted:
+    StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static
+{
+}
 impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> Hosted for S {}
 
 fn seat(data: &Path) -> Seat {
@@ -224,7 +227,7 @@ fn start<S: Hosted>(seat: &Seat, machine: S) -> Server<S> {
     Server::start(options, machine).unwrap()
 }
 
-fn join<S: Hosted>(network: &Network, disk: &MemoryDisk, machine: S) -> Server<S> {
+pub(crate) fn join<S: Hosted>(network: &Network, disk: &MemoryDisk, machine: S) -> Server<S> {
     let server = network.start(NetworkOptions::default(), disk.clone(), machine);
     server.unwrap()
 }

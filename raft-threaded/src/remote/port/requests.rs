@@ -21,7 +21,7 @@ use crate::remote::protocol::{Answer, Request, VERSION};
 use crate::runtime::group::calls::Call;
 use crate::runtime::group::replies::{Completion, Waiter};
 use crate::runtime::request::Request::{
-    Admin, EndSession, Position, ProposeIn, Query, QueryStale, Register,
+    Admin, EndSession, Position, ProposeBytesIn, Query, QueryStale, Register,
 };
 use crate::types::error::ClientError;
 use crate::types::retry::Failure;
@@ -87,11 +87,12 @@ where
                 return Err(refused(NO_ENCODING));
             }
             Request::Command(serial, bytes) => {
-                let decode = || S::Command::decode(&bytes);
-                let command = MachineFailure::catch("Command::decode", decode).map_err(refused)?;
-                let command = command.map_err(|error| unreadable("command", error))?;
+                // The replica checks the bytes too, but its error cannot name the cause.
+                let decode = || S::Command::decode(&bytes).map(drop);
+                let decoded = MachineFailure::catch("Command::decode", decode).map_err(refused)?;
+                decoded.map_err(|error| unreadable("command", error))?;
                 let done = self.completion(asked, Outcome::Executed);
-                (ProposeIn(serial, command), Waiter::Reply(done))
+                (ProposeBytesIn(serial, bytes), Waiter::Reply(done))
             }
             Request::Query(consistency, bytes) => {
                 let answered = |reply| Outcome::Answered(Bytes::new(), reply);

@@ -44,6 +44,9 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
                 self.replica.propose_in(now, id, serial, &command);
                 discard(command);
             }
+            Request::ProposeBytesIn(serial, bytes) => {
+                self.replica.propose_bytes_in(now, id, serial, &bytes);
+            }
             Request::Query(consistency, query) => {
                 self.replica.query_with(now, id, consistency, query);
             }
@@ -72,7 +75,8 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
             | Request::ProposeInTerm(..)
             | Request::Register
             | Request::EndSession(_)
-            | Request::ProposeIn(..) => {
+            | Request::ProposeIn(..)
+            | Request::ProposeBytesIn(..) => {
                 let refusal = outside.or_else(|| Some(self.out_of_reach(io)?.into()));
                 self.state.takes_writes = refusal.is_none();
                 refusal
