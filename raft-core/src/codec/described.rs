@@ -10,7 +10,8 @@ use alloc::vec::Vec;
 use rmp_serde::{Deserializer, Serializer};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::typed::{CHANGED, MARKER, fingerprint};
+use super::fingerprint::check_unchanged;
+use super::typed::MARKER;
 
 /// The deepest nesting of lists, structs, maps and variants.
 const DEPTH_MAX: usize = 128;
@@ -31,12 +32,11 @@ pub(crate) fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), S
 /// Encodes a value. If that fails or changes the value, returns bytes that every decoder refuses with the cause.
 pub(crate) fn encode_or_refusal<T: Serialize + DeserializeOwned>(value: &T) -> Vec<u8> {
     let mut out = Vec::new();
-    let cause = match encode(value, &mut out).and_then(|()| decode_leniently::<T>(&out)) {
-        Ok(read) if fingerprint(&read) == fingerprint(value) => return out,
-        Ok(_) => CHANGED.to_string(),
-        Err(cause) => cause,
-    };
-    [MARKER, &[REFUSED], cause.as_bytes()].concat()
+    let read = encode(value, &mut out).and_then(|()| decode_leniently::<T>(&out));
+    match read.and_then(|read| check_unchanged(value, &read)) {
+        Ok(()) => out,
+        Err(cause) => [MARKER, &[REFUSED], cause.as_bytes()].concat(),
+    }
 }
 
 /// Decodes a value and ignores unknown fields.
@@ -94,7 +94,7 @@ where
         counted.and(kept).ok()?;
         let is_ignored = |(start, end): &(usize, usize)| {
             let probe = parse::<T>(&[&bytes[..*start], POISON, &bytes[*end..]].concat());
-            probe.is_ok_and(|probe| fingerprint(&probe) == fingerprint(value))
+            probe.is_ok_and(|probe| check_unchanged(value, &probe).is_ok())
         };
         let mut lost = lost.iter().filter(|(_, it)| it.0 > 0).take(PROBES_MAX);
         let (name, _) = lost.find(|(_, (_, places))| places.iter().any(is_ignored))?;

@@ -10,6 +10,7 @@ mod bulk;
 #[cfg(feature = "described")]
 pub(crate) mod described;
 mod envelope;
+pub(crate) mod fingerprint;
 pub(crate) mod outline;
 pub(crate) mod typed;
 

@@ -1,9 +1,9 @@
-//! Shared parts of the encodings of users' types: the marker that tells them apart, and the comparison of values.
+//! Shared parts of the encodings of users' types: the marker that tells them apart, and the causes of errors.
 
 use alloc::string::{String, ToString};
 
+use serde::Deserializer;
 use serde::de::{Error as _, Visitor, value};
-use serde::{Deserializer, Serialize};
 
 use super::DecodeError;
 
@@ -47,28 +47,5 @@ pub(crate) fn cause(error: DecodeError) -> String {
         alloc::format!("{found} bytes decode as a value whose encoding has {expected}")
     } else {
         error.to_string()
-    }
-}
-
-/// The cause if a decoded value has another fingerprint than the original.
-pub(crate) const CHANGED: &str = "it decodes as another value, as with `Some(None)`, an untagged enum whose variants are \
-                                  alike, or a skipped field whose default differs";
-
-/// Returns a hash of the numbers, strings and variants in a value, whatever their order and that of their bytes: hash
-/// maps have none, even as text. Values with `flatten` have no hash.
-pub(crate) fn fingerprint<T: Serialize>(value: &T) -> Option<u64> {
-    let mut sum = Sum(0);
-    bincode::serde::encode_into_writer(value, &mut sum, super::config()).ok()?;
-    Some(sum.0)
-}
-
-struct Sum(u64);
-
-impl bincode::enc::write::Writer for Sum {
-    fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
-        let sum: u64 = bytes.iter().map(|byte| u64::from(*byte).pow(2)).sum();
-        let hash = (sum ^ (bytes.len() as u64) << 40).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        self.0 = self.0.wrapping_add(hash.wrapping_mul(hash >> 29));
-        Ok(())
     }
 }

@@ -12,7 +12,7 @@ use raft_core::replica::{
     encode_reply, read_exact,
 };
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Value, json};
 
 trait Data: Serialize + DeserializeOwned + Clone + Debug + PartialEq + Send + 'static {}
@@ -316,4 +316,107 @@ fn a_command_that_decodes_as_another_one_has_no_encoding() {
     assert!(sent(true).unwrap().0.on);
     let error = sent(false).unwrap_err().to_string();
     assert!(error.contains("decodes as another value"), "{error}");
+}
+
+/// Checks that a value is refused as a command, a query, a reply and an image, also within `Migrating`.
+#[track_caller]
+fn never_arrives<T: Data>(value: T, cause: &str) {
+    assert_eq!(
+        Described::<T>::decode_reply(&Described::encode_reply(&value).unwrap()),
+        None
+    );
+    let value = Described(value);
+    assert_eq!(decode_reply::<Described<T>>(&encode_reply(&value)), None);
+    let migrating = Serde(Migrating::<(), _>::New(value.clone()));
+    let errors = [
+        Described::<T>::decode(&value.encode()).unwrap_err().0,
+        written(&value).unwrap_err().to_string(),
+        written(&migrating).unwrap_err().to_string(),
+    ];
+    for error in errors {
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
+const CHANGED: &str = "decodes as another value";
+
+/// Regression: one sequence or map of unknown length turned the check off, and `Some(None)` silently became `None`.
+#[test]
+fn a_sequence_or_map_of_unknown_length_does_not_turn_the_check_off() {
+    data! {
+        struct Tags(#[serde(serialize_with = "without_zeros")] Vec<u8>);
+        struct Pairs(#[serde(serialize_with = "without_zero_keys")] BTreeMap<u8, u8>);
+        struct Cached { cached: Option<Option<u8>> }
+    }
+    fn without_zeros<S: Serializer>(tags: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        to.collect_seq(tags.iter().filter(|tag| **tag != 0))
+    }
+    fn without_zero_keys<S: Serializer>(map: &BTreeMap<u8, u8>, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_map(map.iter().filter(|(key, _)| **key != 0))
+    }
+    fn check(other: impl Data) {
+        survives((other.clone(), Some(Some(1_u8)), None::<Option<u8>>));
+        never_arrives((other.clone(), Some(None::<u8>)), CHANGED);
+        never_arrives((Some(None::<u8>), other), CHANGED);
+    }
+    check(Tags(vec![1, 2]));
+    check(Pairs([(1, 2)].into()));
+    check(flat(Port { port: 80 }));
+    never_arrives(flat(Cached { cached: Some(None) }), CHANGED);
+    let bytes = [MARKER, b"\x92\x01\x02"].concat();
+    assert_eq!(Described(Tags(vec![1, 0, 2])).encode(), bytes);
+}
+
+/// Serde fills a flattened `Option` whenever it can, and leaves it empty after any error.
+#[test]
+fn a_flattened_option_that_would_be_filled_or_emptied_is_refused() {
+    data! {
+        struct Optional { note: Option<String> }
+        struct Wide { number: u128 }
+    }
+    survives(flat(None::<Port>));
+    survives(flat(Some(Optional { note: None })));
+    never_arrives(flat(None::<Optional>), CHANGED);
+    assert!(written(&Described(flat(Some(Wide { number: u128::MAX })))).is_err());
+}
+
+/// Regression: such a type turned the check off, because it used only the binary form.
+#[test]
+fn a_type_with_only_a_text_form_is_checked_in_that_form() {
+    data! {
+        struct Text(#[serde(serialize_with = "only_text")] String);
+    }
+    fn only_text<S: Serializer>(text: &str, to: S) -> Result<S::Ok, S::Error> {
+        match to.is_human_readable() {
+            true => to.serialize_str(text),
+            false => Err(serde::ser::Error::custom("only text")),
+        }
+    }
+    survives((Text("a".into()), Some(Some(1_u8))));
+    never_arrives((Text("a".into()), Some(None::<u8>)), CHANGED);
+}
+
+#[test]
+fn a_value_that_cannot_be_compared_is_refused() {
+    data! {
+        /// Can be encoded, but not after it was decoded.
+        struct Once(#[serde(serialize_with = "unless_decoded", deserialize_with = "decoded")] bool);
+    }
+    #[expect(
+        clippy::trivially_copy_pass_by_ref,
+        reason = "serde passes a reference"
+    )]
+    fn unless_decoded<S: Serializer>(is_decoded: &bool, to: S) -> Result<S::Ok, S::Error> {
+        match is_decoded {
+            true => Err(serde::ser::Error::custom("it was decoded")),
+            false => to.serialize_bool(false),
+        }
+    }
+    fn decoded<'de, D: Deserializer<'de>>(from: D) -> Result<bool, D::Error> {
+        bool::deserialize(from).map(|_| true)
+    }
+    let value = (flat(Port { port: 80 }), Once(false));
+    never_arrives(value, "it was decoded");
+    let error = written(&Serde(Once(false))).unwrap_err().to_string();
+    assert!(error.contains("it was decoded"), "{error}");
 }

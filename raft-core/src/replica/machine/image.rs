@@ -8,7 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::codec;
-use crate::codec::typed::{cause, fingerprint};
+use crate::codec::fingerprint::check_unchanged;
+use crate::codec::typed::cause;
 use crate::replica::Serde;
 
 /// The complete contents of a state machine at one moment.
@@ -180,9 +181,7 @@ pub(super) fn write_checked<T: Serialize>(
     encode(value, &mut bytes).map_err(failed)?;
     if sink.is_stored() {
         let read = decode(&bytes).map_err(failed)?;
-        if fingerprint(&read) != fingerprint(value) {
-            return Err(failed(codec::typed::CHANGED.into()));
-        }
+        check_unchanged(value, &read).map_err(failed)?;
     }
     write_part(sink, &bytes)
 }
