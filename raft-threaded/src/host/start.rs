@@ -87,6 +87,7 @@ where
         let listener = listen(options.listen, "hosts")?;
         let mut ports = Ports::new(security.clone());
         ports.peers = listener.local_addr().ok();
+        disk.log_sync_method();
         let recovered = SharedWal::recover(disk.clone(), options.log);
         let (wal, stores) = recovered.map_err(|error| unusable(data, error))?;
         info!(node = node.0, %cluster, boot = wal.boot().0, replicas = stores.len(), "recovered");

@@ -206,8 +206,10 @@ where
         options.node.validate().map_err(RestoreError::from)?;
         let disk = open(&options.data)?;
         let snapshots = disk.in_steps();
-        let (mut wal, restored) = Wal::recover(disk.direct(), options.log)
-            .map_err(|error| recovery(&options.data, error))?;
+        let direct = disk.direct();
+        direct.log_sync_method();
+        let (mut wal, restored) =
+            Wal::recover(direct, options.log).map_err(|error| recovery(&options.data, error))?;
         wal.keep_files(FILES_KEPT);
         let identity = restored.identity;
 

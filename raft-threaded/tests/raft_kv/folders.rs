@@ -196,3 +196,9 @@ fn a_disk_that_lost_entries_is_reported_until_the_next_start() {
         cluster.nodes[2].stop();
     }
 }
+
+#[test]
+fn the_start_says_how_the_log_is_synced() {
+    let log = stopped().nodes[0].log();
+    assert!(log.contains("the log is synced with "), "{log}");
+}

@@ -1,18 +1,24 @@
 //! Direct I/O for the log of a server: whole blocks bypass the page cache, and a small write is synced by the same call.
 //!
-//! Invariant: a write counts as synced only if the system has confirmed all of it with `RWF_DSYNC`. Any other write leaves
-//! the file dirty, and the next sync calls `fdatasync`.
+//! Invariant: a write counts as synced only if a file system that is known to honor `RWF_DSYNC` has confirmed all of it with
+//! that flag. Any other write leaves the file dirty, and the next sync calls `fdatasync`.
 
 use std::fmt;
 use std::fs::File;
 use std::io::{self, IoSlice};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::fs::{FsWord, OFlags, fcntl_setfl, fstatfs};
 use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 
 /// The most bytes in one call. Writes of this size or more, such as the zeros of a new segment, share a later sync.
 const PIECE_BYTES: usize = 1 << 20;
+
+/// The types of ext4 and XFS, from `linux/magic.h`. Each of their ways to write ends in `generic_write_sync`, or writes
+/// through the cache of the device (`fs/ext4/file.c`, `fs/xfs/xfs_file.c`, `fs/iomap/direct-io.c`).
+///
+/// The kernel leaves that to each file system, and reports no error if one ignores the flag. FUSE does so for files in direct mode.
+const HONOR_DSYNC: [FsWord; 2] = [0xef53, 0x5846_5342];
 
 /// A writer of whole blocks.
 #[derive(Clone)]
@@ -22,6 +28,8 @@ pub(super) struct DirectWriter {
     buffer: Vec<u8>,
     /// Whether the file system or the kernel has refused direct I/O.
     is_refused: bool,
+    /// Whether the file system is known to make a write with `RWF_DSYNC` durable.
+    honors_dsync: bool,
 }
 
 /// Whether an open file is set to direct I/O, which other reads and writes cannot use.
@@ -46,13 +54,20 @@ impl Mode {
 }
 
 impl DirectWriter {
-    pub(super) fn new(block_bytes: u64) -> Self {
+    /// Returns a writer for the files in a directory.
+    pub(super) fn new(directory: &File, block_bytes: u64) -> Self {
         let block_bytes = usize::try_from(block_bytes).unwrap_or(usize::MAX);
         Self {
             block_bytes,
             buffer: Vec::new(),
             is_refused: block_bytes > PIECE_BYTES,
+            honors_dsync: fstatfs(directory).is_ok_and(|found| HONOR_DSYNC.contains(&found.f_type)),
         }
+    }
+
+    /// Returns whether small writes are synced by their own call.
+    pub(super) const fn syncs_writes(&self) -> bool {
+        self.honors_dsync && !self.is_refused
     }
 
     /// Writes whole blocks, and returns whether they are synced. After `None`, the caller has to write all of the bytes.
@@ -68,7 +83,7 @@ impl DirectWriter {
         if self.is_refused || !is_aligned {
             return Ok(None);
         }
-        let is_synced = may_sync && bytes.len() < PIECE_BYTES;
+        let is_synced = may_sync && self.syncs_writes() && bytes.len() < PIECE_BYTES;
         let flags = if is_synced {
             ReadWriteFlags::DSYNC
         } else {
@@ -110,6 +125,7 @@ impl fmt::Debug for DirectWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("DirectWriter")
             .field("is_refused", &self.is_refused)
+            .field("honors_dsync", &self.honors_dsync)
             .finish_non_exhaustive()
     }
 }

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_core::wal::{Disk, DiskError};
 use raft_core::{Span, Time};
+use tracing::info;
 
 use crate::base::clock;
 #[cfg(target_os = "linux")]
@@ -220,10 +221,35 @@ impl FileDisk {
     pub(crate) fn direct(&self) -> Self {
         Self {
             #[cfg(target_os = "linux")]
-            direct: Some(DirectWriter::new(self.block_bytes)),
+            direct: Some(DirectWriter::new(&self.handle, self.block_bytes)),
             check_interval: CHECK_INTERVAL,
             ..self.clone()
         }
+    }
+
+    /// Returns the flag or the system call that makes small writes durable.
+    #[cfg_attr(
+        not(target_os = "linux"),
+        expect(
+            clippy::unused_self,
+            clippy::missing_const_for_fn,
+            reason = "it has no direct I/O"
+        )
+    )]
+    fn sync_method(&self) -> &'static str {
+        #[cfg(target_os = "linux")]
+        if self.direct.as_ref().is_some_and(DirectWriter::syncs_writes) {
+            return "RWF_DSYNC";
+        }
+        match cfg!(target_vendor = "apple") {
+            true => "F_FULLFSYNC",
+            false => "fdatasync",
+        }
+    }
+
+    /// Logs how a log on this disk is synced.
+    pub(crate) fn log_sync_method(&self) {
+        info!("the log is synced with {}", self.sync_method());
     }
 
     /// Returns a folder within this one, which need not exist. It keeps the lock.

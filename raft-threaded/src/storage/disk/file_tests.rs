@@ -109,10 +109,10 @@ fn direct_and_buffered_writes_agree_and_only_whole_blocks_leave_a_file_clean() {
         expected[offset..][..length].fill(value);
         disk.write_at(&file, offset as u64, &expected[offset..][..length])
             .unwrap();
-        let is_direct = format!("{disk:?}").contains("is_refused: false");
+        let syncs_writes = disk.sync_method() == "RWF_DSYNC";
         assert_eq!(
             file.is_dirty.load(Ordering::Relaxed),
-            is_dirty || !is_direct,
+            is_dirty || !syncs_writes,
             "{value}"
         );
         let mut found = vec![0; expected.len() - 3];
@@ -127,6 +127,22 @@ fn direct_and_buffered_writes_agree_and_only_whole_blocks_leave_a_file_clean() {
         file.is_dirty.load(Ordering::Relaxed),
         "a synced block would make no other one durable"
     );
+}
+
+/// Regression: FUSE ignored `RWF_DSYNC`, no `fdatasync` followed, and a power failure took nearly all acknowledged writes.
+/// The file system in memory stands for those that are not known to honor the flag; `.ci/scripts/power` has real ones.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_write_to_an_unknown_file_system_needs_a_sync() {
+    let folder = tempfile::tempdir_in("/dev/shm").unwrap();
+    let mut disk = FileDisk::open(folder.path()).unwrap().direct();
+    let (file, blocks) = (disk.create("log").unwrap(), vec![1; 64 << 10]);
+    for _ in 0..3 {
+        disk.write_at(&file, 0, &blocks).unwrap();
+        assert!(file.is_dirty.load(Ordering::Relaxed));
+        disk.sync(&file).unwrap();
+    }
+    assert_eq!(disk.sync_method(), "fdatasync");
 }
 
 #[test]
