@@ -38,7 +38,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use raft_core::replica::{Sequence, Serial, SessionId};
-use raft_core::{Consistency, EntryId, GroupId, Index, NodeId, Term};
+use raft_core::{ClusterId, Consistency, EntryId, GroupId, Index, NodeId, Term};
 
 use crate::net::client_memory::Excess;
 use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, take_frame};
@@ -301,6 +301,14 @@ impl Hello {
             password: body.split_to(length),
             group: calls::take(&mut body).flatten(),
         })
+    }
+}
+
+impl Terms {
+    /// Returns the cluster that the welcome names, or [`ClusterId::NONE`].
+    pub(super) fn cluster(&self) -> ClusterId {
+        let member = self.member.as_ref();
+        member.map_or(ClusterId::NONE, |(_, roster, _)| roster.cluster)
     }
 }
 

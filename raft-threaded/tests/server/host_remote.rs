@@ -14,8 +14,8 @@ use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
 use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine};
 use raft_core::{ClusterId, GroupId, NodeId};
 use raft_threaded::{
-    ClientPort, Force, Host, HostOptions, Network, NetworkOptions, Password, RemoteAdmin,
-    RemoteClient, RemoteError, RemoteOptions, init_host,
+    ClientError, ClientPort, Force, Host, HostOptions, Network, NetworkOptions, Password,
+    RemoteAdmin, RemoteClient, RemoteError, RemoteOptions, WatchError, init_host,
 };
 use tempfile::TempDir;
 
@@ -211,6 +211,38 @@ fn an_administrator_acts_on_one_group() {
     admin.backup(NodeId(3), &file).unwrap();
     hosts.hosts[0].restore(GroupId(3), &file).unwrap();
     assert_eq!(push(&hosts.client(3), 30), [20, 30]);
+}
+
+/// The welcome of a host names no cluster. The old client's write got the reply to another client, and was never applied.
+#[test]
+fn no_handle_reaches_a_group_that_was_restored_again() {
+    let hosts = Hosts::start(1, false);
+    let (host, group) = (&hosts.hosts[0], GroupId(1));
+    let file = hosts.folder.path().join("backup");
+    hosts.create(1, &[1]);
+    push(&hosts.client(1), 0);
+    host.client(group).unwrap().backup(&file).unwrap();
+    let restore = || {
+        host.delete(group, Force::Yes).unwrap();
+        host.restore(group, &file).unwrap();
+        hosts.client(1)
+    };
+    let old = restore();
+    let start = old.position().unwrap();
+    assert_eq!(push(&old, 1), [0, 1]);
+    let mut local = host.client(group).unwrap().session(PATIENCE);
+    local.propose(&Described(2)).unwrap();
+
+    let new = restore();
+    assert_eq!(push(&new, 10), [0, 10]);
+    assert_eq!(push(&new, 20), [0, 10, 20]);
+    // A command on the closed connection would have an unknown outcome.
+    eventually("the new group", || old.query(&Described(())).ok());
+    assert_eq!(push(&old, 3), [0, 10, 20, 3]);
+    assert_eq!(local.propose(&Described(4)), Err(ClientError::Stopped));
+    let mut numbers: Numbers = old.watch(start, Filter::ALL);
+    let gap = numbers.wait();
+    assert!(matches!(gap, Err(WatchError::Gap(_))), "{gap:?}");
 }
 
 #[test]

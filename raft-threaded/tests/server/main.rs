@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test may panic")]
 
+mod backups;
 mod embedded;
 mod failures;
 mod following;
@@ -15,6 +16,7 @@ mod network;
 mod remote;
 mod remote_admin;
 mod remote_limits;
+mod replaced;
 mod restores;
 mod sessions;
 mod slow_machine;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raft_core::replica::Position;
 use raft_core::wal::Chunk;
-use raft_core::{Bytes, EntryId, MemberChange, MembershipChange, NodeId, Term};
+use raft_core::{Bytes, EntryId, Index, MemberChange, MembershipChange, NodeId, Term, Time};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -127,32 +127,22 @@ impl RemoteAdmin {
     }
 
     /// Writes a backup of a node's state to a new file on this machine, and returns the last entry in it. It has all writes
-    /// that were acknowledged before the call, so it needs a leader.
+    /// that were acknowledged before the call, so it needs a leader. If the node restarts, the call waits until it has caught
+    /// up again. It fails if another cluster answers in its place.
     pub fn backup(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
-        let (timeout, until) = (self.0.timeout, after(self.0.timeout));
-        let Position { index, .. } = self.0.position()?;
-        while let applied = self.status(node)?.applied_index
-            && applied < index.0
-        {
-            if clock::now() >= until {
-                let last = format!(
-                    "node {node} has applied entry {applied}, expected {index}: name another node"
-                );
-                return Err(RemoteError::NotDone { timeout, last }.into());
-            }
-            clock::sleep(PAUSE);
-        }
-        self.backup_stale(node, to)
+        let until = after(self.0.timeout);
+        let Position { cluster, index, .. } = self.0.position()?;
+        // The index means nothing in another cluster.
+        let mut bound = self.clone();
+        bound.0.cluster = cluster;
+        let id = bound.snapshot_with(node, index, until)?;
+        bound.download(node, id, to)
     }
 
     /// Writes a backup of what a node has applied, even without a leader. Acknowledged writes may be missing.
     pub fn backup_stale(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
         let (id, _) = self.order(Some(node), Order::Snapshot)?;
-        save_backup(to, |offset| {
-            let (total, bytes) = self.order(Some(node), Order::ReadSnapshot(id, offset))?;
-            Ok::<_, BackupError>(Chunk { total, bytes })
-        })?;
-        Ok(id)
+        self.download(node, id, to)
     }
 
     /// Saves the recording of a node to a new file on this machine, as [`Server::record`](crate::Server::record).
@@ -167,6 +157,43 @@ impl RemoteAdmin {
             }
         }
         save_recording(to, &pieces)
+    }
+
+    /// Returns a snapshot of a node that contains the entry at `index`.
+    fn snapshot_with(
+        &self,
+        node: NodeId,
+        index: Index,
+        until: Time,
+    ) -> Result<EntryId, RemoteError> {
+        loop {
+            // The status only avoids useless snapshots: the node may restart before it takes one, and be behind again.
+            let mut applied = Index(self.status(node)?.applied_index);
+            if applied >= index {
+                let (id, _): (EntryId, _) = self.order(Some(node), Order::Snapshot)?;
+                if id.index >= index {
+                    return Ok(id);
+                }
+                applied = id.index;
+            }
+            if clock::now() >= until {
+                let last = format!(
+                    "node {node} has applied entry {applied}, expected {index}: name another node"
+                );
+                let timeout = self.0.timeout;
+                return Err(RemoteError::NotDone { timeout, last });
+            }
+            clock::sleep(PAUSE);
+        }
+    }
+
+    /// Copies a snapshot of a node to a new file, and returns its id.
+    fn download(&self, node: NodeId, id: EntryId, to: &Path) -> Result<EntryId, BackupError> {
+        save_backup(to, |offset| {
+            let (total, bytes) = self.order(Some(node), Order::ReadSnapshot(id, offset))?;
+            Ok::<_, BackupError>(Chunk { total, bytes })
+        })?;
+        Ok(id)
     }
 
     fn read_status(&self, node: Option<NodeId>, order: Order) -> Result<RemoteStatus, RemoteError> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use mio::{Registry, Token};
-use raft_core::{NodeId, Time};
+use raft_core::{ClusterId, NodeId, Time};
 
 use crate::base::clock::{self, span};
 use crate::net::dial::dial;
@@ -91,10 +91,14 @@ pub(crate) struct Open {
     pub(crate) stream: Framed,
     input: BytesMut,
     pub(super) terms: Box<Terms>,
+    /// The cluster of the server, once it has named one. The server ends the connection if that changes.
+    pub(super) cluster: ClusterId,
     /// The requests without an answer, by the number of their attempt.
     pub(crate) sent: BTreeMap<u64, u64>,
     /// The polls among these attempts, which do not count for the server's limit.
     pub(super) polls: BTreeSet<u64>,
+    /// The attempts that ask for the cluster, in place of their request.
+    pub(super) cluster_questions: BTreeSet<u64>,
     /// When anything was last received.
     pub(super) heard: Time,
     /// When anything was last received or sent.
@@ -128,12 +132,18 @@ pub(super) enum Cause {
         "cannot reach node {0}, which has to be a member with a client port, or be named in the options"
     )]
     OtherNode(NodeId),
+    /// The request is bound to a cluster, and the server belongs to another one.
+    #[error("the request is for cluster {expected}, and the server belongs to cluster {found}")]
+    OtherCluster {
+        expected: ClusterId,
+        found: ClusterId,
+    },
 }
 
 impl Failed {
     /// Returns how much the error helps the user: wrong settings most, then other answers of servers.
     pub(super) fn weight(&self) -> (bool, bool) {
-        let is_refusal = matches!(self.1, Cause::Refusal(_));
+        let is_refusal = matches!(self.1, Cause::Refusal(_) | Cause::OtherCluster { .. });
         (self.0 == Failure::NotHere, is_refusal)
     }
 }
@@ -234,9 +244,11 @@ impl Open {
         Ok(Self {
             stream: Framed::new(stream, registry, token)?,
             input: BytesMut::new(),
+            cluster: terms.cluster(),
             terms: terms.into(),
             sent: BTreeMap::new(),
             polls: BTreeSet::new(),
+            cluster_questions: BTreeSet::new(),
             heard: clock::now(),
             moved: clock::now(),
         })
@@ -246,6 +258,12 @@ impl Open {
     pub(crate) fn has_room(&self) -> bool {
         self.sent.len() - self.polls.len() < self.terms.requests_max as usize
             && self.stream.output.len() < OUTPUT_BYTES_MAX
+    }
+
+    /// Returns whether the server has not named its cluster, but can be asked for it: a host, or a server that has just
+    /// started. One before format 1.2 cannot.
+    pub(super) fn owes_cluster(&self) -> bool {
+        self.cluster == ClusterId::NONE && self.terms.member.is_some()
     }
 
     pub(crate) fn flush(&mut self, now: Time) -> io::Result<()> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use mio::Poll;
 use raft_core::replica::{Command, SessionId, encode_reply};
-use raft_core::{Bytes, Consistency};
+use raft_core::{Bytes, ClusterId, Consistency};
 use serde::Serialize;
 
 use super::event_loop::{Driver, WAKER};
@@ -18,7 +18,7 @@ use crate::base::inbox::Wakeup;
 use crate::base::serving::Service;
 use crate::base::slot::Outcome;
 use crate::base::threads::spawn;
-use crate::remote::calls::Call;
+use crate::remote::calls::{Call, Order};
 use crate::remote::options::RemoteOptions;
 use crate::types::remote_error::RemoteError;
 use crate::types::retry::Attempts;
@@ -88,6 +88,20 @@ impl Task {
         matches!(self, Self::Call(Call::Roster { .. }, _))
     }
 
+    /// Returns whether the request changes the members or their agreement, which no other cluster must do in its place.
+    pub(super) const fn is_change(&self) -> bool {
+        matches!(
+            self,
+            Self::Call(
+                Call::Order(
+                    _,
+                    Order::Attach(_) | Order::Change(_) | Order::AgreeVersion(_)
+                ),
+                _
+            )
+        )
+    }
+
     /// Returns the attempts at this request, which end after a timeout.
     pub(super) fn attempts(&self, timeout: Duration) -> Attempts {
         let until = after(timeout);
@@ -104,8 +118,14 @@ impl Task {
     }
 }
 
-/// A request for the driver, with its timeout.
-pub(super) type Submission = (Task, Duration, Done);
+/// A request for the driver.
+pub(super) struct Submission {
+    pub(super) task: Task,
+    /// The only cluster that may get it; [`ClusterId::NONE`] for any.
+    pub(super) cluster: ClusterId,
+    pub(super) timeout: Duration,
+    pub(super) done: Done,
+}
 
 /// The clients' side of a driver. The driver ends after the last client was dropped and all its requests are complete.
 #[derive(Debug)]
@@ -167,8 +187,8 @@ impl Handle {
     }
 
     /// Starts a request. `done` is called once, on the thread of the driver.
-    pub(super) fn ask(&self, task: Task, timeout: Duration, done: Done) -> Result<(), RemoteError> {
-        let counted = usize::from(!task.is_poll());
+    pub(super) fn ask(&self, order: Submission) -> Result<(), RemoteError> {
+        let counted = usize::from(!order.task.is_poll());
         let waiting = self.counts.waiting.fetch_add(counted, Ordering::Relaxed);
         let refused = |last: String| {
             self.counts.waiting.fetch_sub(counted, Ordering::Relaxed);
@@ -178,7 +198,6 @@ impl Handle {
         if counted > 0 && waiting >= self.requests_max {
             return refused(format!("{waiting} requests of this client wait already"));
         }
-        let order = (task, timeout, done);
         let orders = self.orders.as_ref();
         if orders.is_none_or(|orders| orders.send(order).is_err()) {
             return refused("the thread of this client has ended".to_string());

@@ -16,11 +16,11 @@ use std::time::Duration;
 use raft_core::replica::{
     Command, Filter, MachineFailure, Position, Stale, StateMachine, encode_reply,
 };
-use raft_core::{Bytes, Consistency};
+use raft_core::{Bytes, ClusterId, Consistency};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::handle::{Answered, Handle, Task};
+use self::handle::{Answered, Done, Handle, Submission, Task};
 use self::watch::Remote;
 use super::calls::{Call, WAIT_MAX, take};
 use super::options::RemoteOptions;
@@ -39,7 +39,8 @@ const INVALID: &str = "the server sent an invalid reply";
 /// [`Server::serve_clients`](crate::Server::serve_clients).
 ///
 /// It sends each request to one server after another until it has the reply or the timeout has passed. A command takes
-/// effect at most once, however often it is sent: the client opens sessions for its commands.
+/// effect at most once, however often it is sent: the client opens sessions for its commands. If another cluster replaces
+/// its own, commands that may have reached the old one end as [`RemoteError::Unknown`], and others go on in a new session.
 ///
 /// `S` is the state machine, or an [`Interface`](raft_core::replica::Interface) with only its types.
 ///
@@ -67,6 +68,8 @@ const INVALID: &str = "the server sent an invalid reply";
 pub struct RemoteClient<S> {
     driver: Arc<Handle>,
     timeout: Duration,
+    /// The only cluster that gets the requests; [`ClusterId::NONE`] for any.
+    cluster: ClusterId,
     machine: PhantomData<fn() -> S>,
 }
 
@@ -105,6 +108,7 @@ impl<S> RemoteClient<S> {
         Ok(Self {
             driver: Arc::new(driver),
             timeout,
+            cluster: ClusterId::NONE,
             machine: PhantomData,
         })
     }
@@ -156,8 +160,19 @@ impl<S> RemoteClient<S> {
         RemoteClient {
             driver: Arc::clone(&self.driver),
             timeout,
+            cluster: self.cluster,
             machine: PhantomData,
         }
+    }
+
+    /// Passes a request to the thread that serves all clones.
+    fn ask(&self, task: Task, done: Done) -> Result<(), RemoteError> {
+        self.driver.ask(Submission {
+            task,
+            cluster: self.cluster,
+            timeout: self.timeout,
+            done,
+        })
     }
 
     /// Waits for the encoded reply to a request.
@@ -176,7 +191,7 @@ impl<S> RemoteClient<S> {
             timeout: self.timeout,
         };
         let done = move |reply: Result<Bytes, RemoteError>| answered.with(reply.and_then(read));
-        if let Err(error) = self.driver.ask(task, self.timeout, Box::new(done)) {
+        if let Err(error) = self.ask(task, Box::new(done)) {
             outcome.change(|slot| *slot = Some(Err(error)));
         }
         let refuse = || RemoteError::Unknown {
@@ -292,7 +307,7 @@ impl<S: StateMachine> RemoteClient<S> {
         F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
     {
         let done = move |reply: Result<Bytes, RemoteError>| done(reply.and_then(read));
-        self.driver.ask(task, self.timeout, Box::new(done))
+        self.ask(task, Box::new(done))
     }
 }
 

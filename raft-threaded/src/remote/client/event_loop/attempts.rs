@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft_core::replica::MachineFailure;
-use raft_core::{Bytes, Time};
+use raft_core::{Bytes, ClusterId, Time};
 use tracing::error;
 
 use super::{Ask, Driver, Stage};
@@ -18,13 +18,25 @@ use crate::types::remote_error::RemoteError;
 use crate::types::retry::Failure;
 
 impl Driver {
-    pub(super) fn begin(&mut self, task: Task, timeout: Duration, done: Option<Done>) {
-        let id = self.insert(task, timeout, done);
+    pub(super) fn begin(
+        &mut self,
+        task: Task,
+        cluster: ClusterId,
+        timeout: Duration,
+        done: Option<Done>,
+    ) {
+        let id = self.insert(task, cluster, timeout, done);
         self.advance(id);
     }
 
     /// Adds a request that is paused, and returns its id.
-    pub(super) fn insert(&mut self, task: Task, timeout: Duration, done: Option<Done>) -> u64 {
+    pub(super) fn insert(
+        &mut self,
+        task: Task,
+        cluster: ClusterId,
+        timeout: Duration,
+        done: Option<Done>,
+    ) -> u64 {
         let attempts = task.attempts(timeout);
         let until = attempts.until();
         self.next_id += 1;
@@ -33,6 +45,8 @@ impl Driver {
             timeout,
             done,
             serial: None,
+            cluster,
+            has_asked_cluster: false,
             attempts,
             unanswered: 0,
             lost: None,
@@ -50,7 +64,7 @@ impl Driver {
     }
 
     /// Prepares the next attempt at a request. [`Driver::send`] sends it.
-    fn advance(&mut self, id: u64) {
+    pub(super) fn advance(&mut self, id: u64) {
         let Some(ask) = self.asks.get_mut(&id) else {
             return;
         };
@@ -72,15 +86,15 @@ impl Driver {
         while let Some(id) = self.without_session.front().copied() {
             // It may have reached its deadline.
             if let Some(ask) = self.asks.get_mut(&id) {
-                ask.serial = self.sessions.begin();
-                if ask.serial.is_none() {
+                let Some((cluster, serial)) = self.sessions.begin() else {
                     let timeout = ask.timeout;
                     if self.sessions.may_open() {
                         self.sessions.is_opening = true;
-                        self.begin(Task::Register, timeout, None);
+                        self.begin(Task::Register, ClusterId::NONE, timeout, None);
                     }
                     return;
-                }
+                };
+                (ask.cluster, ask.serial) = (cluster, Some(serial));
                 self.advance(id);
             }
             self.without_session.pop_front();
@@ -95,7 +109,15 @@ impl Driver {
         }
     }
 
-    pub(super) fn answered(&mut self, server: usize, id: u64, attempt: u64, answer: Answer) {
+    /// Handles the answer of a server, which belongs to `cluster`.
+    pub(super) fn answered(
+        &mut self,
+        server: usize,
+        cluster: ClusterId,
+        id: u64,
+        attempt: u64,
+        answer: Answer,
+    ) {
         let task = self.asks.get(&id).map(|ask| &ask.task);
         if !matches!(answer, Answer::Failed(..)) && !task.is_some_and(Task::is_roster) {
             self.nodes[server].failed = None;
@@ -104,7 +126,7 @@ impl Driver {
             // This is the result even if the request was sent to another server since.
             Answer::Reply(reply) => self.end(id, Ok(reply)),
             Answer::Registered(session) => {
-                self.sessions.opened(session);
+                self.sessions.opened(cluster, session);
                 self.end(id, Ok(Bytes::new()));
             }
             Answer::Failed(failure, why) => {
@@ -189,6 +211,10 @@ impl Driver {
             return;
         };
         let (mut failure, server) = (failed.0, ask.server);
+        if ask.has_asked_cluster && failure == Failure::Unknown {
+            // The request itself was not sent.
+            failure = Failure::NotDone;
+        }
         let mut why = format!("{}: {}", self.nodes[server].address, failed.1);
         match failure {
             Failure::ReplyLost => {
@@ -198,7 +224,12 @@ impl Driver {
             }
             Failure::SessionEnded => {
                 if let Some(serial) = ask.serial.take() {
-                    self.sessions.ended(serial.session);
+                    self.sessions.ended(ask.cluster, serial.session);
+                }
+                if let Cause::OtherCluster { expected, .. } = failed.1 {
+                    self.sessions.leave(expected);
+                    // The next session has to begin in the cluster that gets the command.
+                    self.server = server;
                 }
             }
             Failure::Refused => {}
@@ -258,7 +289,7 @@ impl Driver {
         };
         self.timers.remove(&(ask.due, id));
         if let Some(serial) = ask.serial {
-            self.sessions.answered(serial);
+            self.sessions.answered(ask.cluster, serial);
         }
         match ask.done {
             Some(done) => {

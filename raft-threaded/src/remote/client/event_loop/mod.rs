@@ -3,7 +3,8 @@
 //! Read first: [`attempts`] for the course of a request. [`traffic`] uses the connections, and [`polls`] has what is special
 //! about the requests for events and members.
 //!
-//! Invariant: each request ends once, at the latest at its deadline. A command keeps its serial number until then.
+//! Invariant: each request ends once, at the latest at its deadline. A command keeps its serial number until then. A request
+//! that is bound to a cluster is sent to no server that names another one.
 
 mod attempts;
 mod polls;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
 use mio::{Events, Poll, Registry, Token};
 use raft_core::replica::Serial;
-use raft_core::{Bytes, NodeId, Span, Time};
+use raft_core::{Bytes, ClusterId, NodeId, Span, Time};
 use tracing::error;
 
 use super::connection::{Accepted, Failed, Link};
@@ -44,6 +45,10 @@ struct Ask {
     /// `None` for requests of the driver itself.
     done: Option<Done>,
     serial: Option<Serial>,
+    /// The cluster to which it is bound: by its session, its caller, or its first attempt. Otherwise [`ClusterId::NONE`].
+    cluster: ClusterId,
+    /// Whether the latest attempt only asked the server for its cluster.
+    has_asked_cluster: bool,
     attempts: Attempts,
     /// The number of attempts whose answer may still arrive.
     unanswered: u32,
@@ -62,6 +67,14 @@ struct Ask {
     gap: (BTreeSet<NodeId>, Option<Bytes>),
     /// When something has to happen even without an answer.
     due: Time,
+}
+
+impl Ask {
+    /// Returns whether the client has to know the cluster of a server before it sends this request there.
+    fn needs_cluster(&self) -> bool {
+        let binds = matches!(self.task, Task::Register) || self.task.is_change();
+        binds || self.cluster != ClusterId::NONE
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,8 +191,8 @@ impl Driver {
                 if sessions.is_empty() {
                     return;
                 }
-                for session in sessions {
-                    self.begin(Task::End(session), END_TIMEOUT, None);
+                for (cluster, session) in sessions {
+                    self.begin(Task::End(session), cluster, END_TIMEOUT, None);
                 }
                 continue;
             }
@@ -206,7 +219,7 @@ impl Driver {
     fn take_orders(&mut self) {
         loop {
             match self.orders.try_recv() {
-                Ok((task, timeout, done)) => self.begin(task, timeout, Some(done)),
+                Ok(order) => self.begin(order.task, order.cluster, order.timeout, Some(order.done)),
                 Err(TryRecvError::Empty) => return,
                 Err(TryRecvError::Disconnected) => {
                     if !core::mem::replace(&mut self.is_closing, true) {

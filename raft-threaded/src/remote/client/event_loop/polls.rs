@@ -21,7 +21,7 @@ impl Driver {
         if !self.is_closing {
             let wait = span(self.options.patience * 5).min(WAIT_MAX);
             let task = Task::Call(Call::Roster { known, wait }, Bytes::new());
-            let id = self.insert(task, Duration::MAX, None);
+            let id = self.insert(task, ClusterId::NONE, Duration::MAX, None);
             self.set_due(id, self.now + pause);
         }
     }

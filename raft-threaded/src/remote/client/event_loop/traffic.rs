@@ -3,15 +3,17 @@
 use std::sync::Arc;
 
 use mio::Token;
-use raft_core::{ClusterId, Span};
+use raft_core::replica::Position;
+use raft_core::{Bytes, ClusterId, Span};
 
-use super::{Driver, FIRST_NODE, Stage};
+use super::{Ask, Driver, FIRST_NODE, Stage};
 use crate::base::clock::span;
 use crate::base::threads::spawn;
-use crate::remote::calls::{Call, encode};
+use crate::remote::calls::{Call, encode, take};
+use crate::remote::client::INVALID;
 use crate::remote::client::connection::{Accepted, Cause, Failed, Link, Open, connect};
 use crate::remote::client::handle::Task;
-use crate::remote::protocol::{Request, Terms, put_frame};
+use crate::remote::protocol::{Answer, Request, Terms, put_frame};
 use crate::types::retry::Failure;
 
 /// The length of the serial number of a command, which a call may use besides the limit for requests.
@@ -35,13 +37,15 @@ impl Driver {
             let Some(ask) = self.asks.get_mut(&id) else {
                 continue;
             };
+            if let Some(failed) = obstacle(ask, open) {
+                refused.push((id, failed));
+                continue;
+            }
+            ask.has_asked_cluster = ask.needs_cluster() && open.owes_cluster();
             let mut wait = span(self.options.patience);
             let (request, bytes) = match &ask.task {
+                _ if ask.has_asked_cluster => (Request::Call(encode(&Call::Position, &[])), 0),
                 Task::Call(call, rest) => {
-                    if let Some(cause) = unfit(call, &open.terms) {
-                        refused.push((id, Failed(Failure::NotHere, cause)));
-                        continue;
-                    }
                     wait = Span(wait.0.saturating_add(call.wait().0));
                     let call = encode(call, rest);
                     let bytes = call.len().saturating_sub(SERIAL_BYTES);
@@ -56,7 +60,7 @@ impl Driver {
                     let Some(serial) = ask.serial else {
                         unreachable!("a command has a serial number before it is queued");
                     };
-                    let serial = self.sessions.again(serial);
+                    let serial = self.sessions.again(ask.cluster, serial);
                     (Request::Command(serial, command.clone()), command.len())
                 }
             };
@@ -72,6 +76,11 @@ impl Driver {
             put_frame(&mut open.stream.output, |out| request.put(attempt, out));
             open.sent.insert(attempt, id);
             open.polls.extend(ask.task.is_poll().then_some(attempt));
+            if ask.has_asked_cluster {
+                open.cluster_questions.insert(attempt);
+            } else if ask.task.is_change() {
+                ask.cluster = open.cluster;
+            }
             ask.unanswered += 1;
             ask.stage = Stage::Sent(attempt, self.now);
             sent.push((id, (self.now + wait).min(ask.attempts.until())));
@@ -107,8 +116,7 @@ impl Driver {
     pub(super) fn connected(&mut self, server: usize, result: Result<Accepted, Failed>) {
         let token = Token(FIRST_NODE + server);
         let open = result.and_then(|accepted| {
-            let member = accepted.terms.member.as_ref();
-            let cluster = member.map_or(ClusterId::NONE, |(_, roster, _)| roster.cluster);
+            let cluster = accepted.terms.cluster();
             let checked = self.nodes.check(server, cluster);
             checked.inspect_err(|_| self.note_other_cluster(server, cluster))?;
             Open::new(accepted, &self.registry, token, self.options.patience).map_err(Failed::from)
@@ -165,9 +173,16 @@ impl Driver {
             match open.receive(&mut self.scratch, self.now) {
                 Ok(Some((attempt, answer))) => {
                     open.polls.remove(&attempt);
+                    let is_about_cluster = open.cluster_questions.remove(&attempt);
                     // The request may have reached its deadline, or been sent to another server.
-                    if let Some(id) = open.sent.remove(&attempt) {
-                        self.answered(server, id, attempt, answer);
+                    match (open.sent.remove(&attempt), answer) {
+                        (Some(id), Answer::Reply(reply)) if is_about_cluster => {
+                            self.cluster_named(open, id, attempt, reply);
+                        }
+                        (Some(id), answer) => {
+                            self.answered(server, open.cluster, id, attempt, answer)
+                        }
+                        (None, _) => {}
                     }
                 }
                 Ok(None) if open.stream.has_ended => return Err("the connection was closed".into()),
@@ -175,6 +190,25 @@ impl Driver {
                 Err(error) => return Err(error.to_string()),
             }
         }
+    }
+
+    /// Takes the cluster of a server from its position, and queues the request that has waited for it.
+    fn cluster_named(&mut self, open: &mut Open, id: u64, attempt: u64, mut reply: Bytes) {
+        let position = take::<Position>(&mut reply);
+        if let Some(position) = position.filter(|_| open.owes_cluster()) {
+            open.cluster = position.cluster;
+        }
+        if self.is_latest(id, attempt) {
+            if open.owes_cluster() {
+                self.failed(
+                    id,
+                    Failed(Failure::NotHere, Cause::Refusal(INVALID.to_string())),
+                );
+            } else {
+                self.advance(id);
+            }
+        }
+        self.attempt_over(id);
     }
 
     /// Closes a connection, unless it may still deliver a reply: the server may only be slow, and sends a large reply once.
@@ -209,6 +243,26 @@ impl Driver {
             self.disconnect(server, &Cause::Broken(error.to_string()));
         }
     }
+}
+
+/// Returns why a request must not be sent on a connection, if so.
+fn obstacle(ask: &Ask, open: &Open) -> Option<Failed> {
+    if let Task::Call(call, _) = &ask.task
+        && let Some(cause) = unfit(call, &open.terms)
+    {
+        return Some(Failed(Failure::NotHere, cause));
+    }
+    // Servers before format 1.2 name no cluster, and may be members of the same one as later servers.
+    let (expected, found) = (ask.cluster, open.cluster);
+    if expected == found || expected == ClusterId::NONE || found == ClusterId::NONE {
+        return None;
+    }
+    let failure = match ask.task {
+        // It goes on in a new session, unless an earlier attempt may have taken effect.
+        Task::Command(_) => Failure::SessionEnded,
+        Task::Register | Task::End(_) | Task::Query(..) | Task::Call(..) => Failure::NotHere,
+    };
+    Some(Failed(failure, Cause::OtherCluster { expected, found }))
 }
 
 /// Returns why a server cannot take a call, if so.

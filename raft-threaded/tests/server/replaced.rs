@@ -1,0 +1,113 @@
+//! Clients that outlive their cluster: another one answers at its address, and has sessions at the same entries.
+
+use std::time::Duration;
+
+use raft_core::NodeId;
+use raft_core::replica::Serde;
+use raft_threaded::{
+    ClientPort, Network, NetworkOptions, RemoteClient, RemoteError, RemoteOptions, Seat, Server,
+    ServerOptions, init, restore_backup,
+};
+
+use crate::support::{Counter, free_port, sum};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Starts a cluster of one node, and waits until it leads.
+fn new_cluster() -> Server<Counter> {
+    let disk = Network::init(&[NodeId(1)]).unwrap().remove(0);
+    let network = Network::new().unwrap();
+    let server = network.start(NetworkOptions::default(), disk, Counter::default());
+    let server = server.unwrap();
+    sum(&server.client());
+    server
+}
+
+fn new_port() -> ClientPort {
+    ClientPort::new(([127, 0, 0, 1], free_port()).into())
+}
+
+fn client_of(port: &ClientPort) -> RemoteClient<Counter> {
+    let mut options = RemoteOptions::new([port.listen.to_string()]);
+    options.timeout = PATIENCE;
+    RemoteClient::new(options).unwrap()
+}
+
+/// The old client's write was acknowledged with the reply to another client, and never applied.
+#[test]
+fn a_client_opens_another_session_in_a_cluster_that_was_created_again() {
+    let (server, port) = (new_cluster(), new_port());
+    server.serve_clients(port.clone()).unwrap();
+    let old = client_of(&port);
+    assert_eq!(old.propose(&Serde(1)), Ok((1, 1)));
+    drop(server);
+
+    let server = new_cluster();
+    server.serve_clients(port.clone()).unwrap();
+    let new = client_of(&port);
+    assert_eq!(new.propose(&Serde(10)), Ok((10, 1)));
+    assert_eq!(new.propose(&Serde(10)), Ok((20, 2)));
+    // A command on the closed connection would have an unknown outcome.
+    assert_eq!(old.query(&()), Ok((20, 2)));
+    assert_eq!(old.propose(&Serde(2)), Ok((22, 3)));
+}
+
+/// The old client used the session of a new one, whose commands were then refused or dropped.
+#[test]
+fn a_client_does_not_disturb_others_after_a_second_restore() {
+    let (folder, port) = (tempfile::tempdir().unwrap(), new_port());
+    let seat = Seat {
+        node: NodeId(1),
+        data: folder.path().join("node"),
+        address: format!("127.0.0.1:{}", free_port()),
+    };
+    let start = || {
+        let options = ServerOptions::new(&seat.data, seat.address.parse().unwrap());
+        let server = Server::start(options, Counter::default()).unwrap();
+        server.serve_clients(port.clone()).unwrap();
+        sum(&server.client());
+        server
+    };
+    init(std::slice::from_ref(&seat)).unwrap();
+    let (server, backup) = (start(), folder.path().join("backup"));
+    server.client().backup(&backup).unwrap();
+    let restore = |server: Server<Counter>| {
+        drop(server);
+        std::fs::remove_dir_all(&seat.data).unwrap();
+        restore_backup(&backup, (seat.node, &seat.address), &seat.data).unwrap();
+        start()
+    };
+    let (server, old) = (restore(server), client_of(&port));
+    for times in 1..=3 {
+        assert_eq!(old.propose(&Serde(1)), Ok((times, times)));
+    }
+
+    let (_server, new) = (restore(server), client_of(&port));
+    assert_eq!(new.propose(&Serde(0)), Ok((0, 1)));
+    assert_eq!(old.query(&()), Ok((0, 1)));
+    assert_eq!(old.propose(&Serde(0)), Ok((0, 2)));
+    for times in 3..=5 {
+        assert_eq!(new.propose(&Serde(0)), Ok((0, times)));
+    }
+}
+
+/// The other cluster cannot tell whether the command took effect. It answered with the reply to another client.
+#[test]
+fn a_command_in_doubt_ends_as_unknown_at_another_cluster() {
+    let (server, port) = (new_cluster(), new_port());
+    server.serve_clients(port.clone()).unwrap();
+    // The state machine panics, so the server stops without a reply.
+    let pending = client_of(&port).to_async().propose(&Serde(1_000));
+    server.wait().unwrap_err();
+
+    let server = new_cluster();
+    let mut session = server.client().session(PATIENCE);
+    session.propose(&Serde(10)).unwrap();
+    server.serve_clients(port).unwrap();
+    let result = pending.wait();
+    assert!(
+        matches!(result, Err(RemoteError::Unknown { .. })),
+        "{result:?}"
+    );
+    assert_eq!(sum(&server.client()), (10, 1));
+}
