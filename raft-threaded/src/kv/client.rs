@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::Time;
+use raft_core::{ClusterId, Time};
 
 /// The reason why a command has no reply.
 pub use crate::RemoteError as KvClientError;
@@ -69,7 +69,8 @@ impl KvClientOptions {
 /// command takes effect once.
 ///
 /// Writes use a session (`RAFT.SESSION`, `RAFT.ONCE`), so a retry after a lost reply does not execute them again. If a
-/// node is restarted, killed or disconnected, its clients see only a delay.
+/// node is restarted, killed or disconnected, its clients see only a delay. If another cluster replaces its own, the client
+/// opens a new session, and a write that may have reached the old cluster ends as [`KvClientError::Unknown`].
 ///
 /// The client sends one command at a time. For concurrent commands, transactions, scripts and pipelining, use any Redis
 /// client, and also for the writes that `RAFT.ONCE` refuses, such as `INCRBYFLOAT` and `RENAME`.
@@ -89,7 +90,9 @@ pub struct KvClient {
     /// The index of the current node.
     current: usize,
     connection: Option<Link>,
-    session: Option<String>,
+    /// The cluster of the node at that connection, once the client has asked for it.
+    cluster: Option<String>,
+    session: Option<Session>,
     /// The sequence of the last write.
     sequence: u64,
     retries: u64,
@@ -105,6 +108,20 @@ impl fmt::Debug for KvClient {
     }
 }
 
+/// An open session. In another cluster, its id may belong to another client.
+struct Session {
+    id: String,
+    cluster: Option<String>,
+}
+
+/// The nodes that may get a command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    AnyCluster,
+    /// Those in the cluster of the session. The command that opens one chooses that cluster.
+    Session,
+}
+
 /// A failed attempt, and the text of its error.
 struct Failed(Failure, String);
 
@@ -116,6 +133,7 @@ impl KvClient {
             options,
             current: 0,
             connection: None,
+            cluster: None,
             session: None,
             sequence: 0,
             retries: 0,
@@ -159,8 +177,10 @@ impl KvClient {
                 | Local::Time
                 | Local::RaftStatus
                 | Local::RaftMembers,
-            ) => self.ask(words, until),
-            Parsed::Program(program) if program.only_reads() => self.ask(words, until),
+            ) => self.ask(words, Scope::AnyCluster, until),
+            Parsed::Program(program) if program.only_reads() => {
+                self.ask(words, Scope::AnyCluster, until)
+            }
             Parsed::Program(_) => refuse(
                 "ERR the result of this command may change when it is repeated, and this client repeats commands: use \
                  another client",
@@ -193,10 +213,15 @@ impl KvClient {
     }
 
     /// Sends a command without effects, which can be repeated freely.
-    fn ask<W: AsRef<[u8]>>(&mut self, words: &[W], until: Time) -> Result<Reply, KvClientError> {
+    fn ask<W: AsRef<[u8]>>(
+        &mut self,
+        words: &[W],
+        scope: Scope,
+        until: Time,
+    ) -> Result<Reply, KvClientError> {
         let mut attempts = Attempts::at_query(self.options.nodes.len(), until);
         loop {
-            if let Some(reply) = self.try_once(words, &mut attempts)? {
+            if let Some(reply) = self.try_once(words, scope, &mut attempts)? {
                 return Ok(reply);
             }
         }
@@ -210,7 +235,7 @@ impl KvClient {
             let sequence = self.sequence.to_string();
             let mut once = vec![&b"RAFT.ONCE"[..], session.as_bytes(), sequence.as_bytes()];
             once.extend(words.iter().map(AsRef::as_ref));
-            if let Some(reply) = self.try_once(&once, &mut attempts)? {
+            if let Some(reply) = self.try_once(&once, Scope::Session, &mut attempts)? {
                 return Ok(reply);
             }
         }
@@ -219,16 +244,19 @@ impl KvClient {
     /// Returns the session for writes; creates it if there is none.
     fn session(&mut self, until: Time) -> Result<String, KvClientError> {
         if let Some(session) = &self.session {
-            return Ok(session.clone());
+            return Ok(session.id.clone());
         }
         // A session whose registration was not answered expires on its own.
-        let Reply::Bulk(session) = self.ask(&["RAFT.SESSION"], until)? else {
+        let Reply::Bulk(session) = self.ask(&["RAFT.SESSION"], Scope::Session, until)? else {
             let strange = "ERR unexpected reply to RAFT.SESSION: is this a raft-kv node?";
             return Err(KvClientError::Refused(strange.to_string()));
         };
-        let session = String::from_utf8_lossy(&session).into_owned();
-        self.session = Some(session.clone());
-        Ok(session)
+        let id = String::from_utf8_lossy(&session).into_owned();
+        self.session = Some(Session {
+            id: id.clone(),
+            cluster: self.cluster.clone(),
+        });
+        Ok(id)
     }
 
     /// Makes one attempt. Without a reply, prepares the next one, at the next node if this one may be at fault. Returns an
@@ -236,9 +264,10 @@ impl KvClient {
     fn try_once(
         &mut self,
         words: &[impl AsRef<[u8]>],
+        scope: Scope,
         attempts: &mut Attempts,
     ) -> Result<Option<Reply>, KvClientError> {
-        let Failed(failure, last) = match self.attempt(words, attempts.until()) {
+        let Failed(failure, last) = match self.attempt(words, scope, attempts.until()) {
             Ok(Reply::Error(error)) => return Err(KvClientError::Refused(error)),
             Ok(reply) => return Ok(Some(reply)),
             Err(failed) => failed,
@@ -256,7 +285,12 @@ impl KvClient {
         Ok(None)
     }
 
-    fn attempt(&mut self, words: &[impl AsRef<[u8]>], until: Time) -> Result<Reply, Failed> {
+    fn attempt(
+        &mut self,
+        words: &[impl AsRef<[u8]>],
+        scope: Scope,
+        until: Time,
+    ) -> Result<Reply, Failed> {
         let Some(address) = self.options.nodes.get(self.current).cloned() else {
             let nobody = "ERR there is no node to ask".to_string();
             return Err(Failed(Failure::Refused, nobody));
@@ -267,7 +301,50 @@ impl KvClient {
         // A connection that was idle for long may be dead, and would lose the request.
         if self.connection.is_none() || clock::now() >= self.fresh_until {
             self.connection = Some(self.connect(&address, patience)?);
+            self.cluster = None;
         }
+        if scope == Scope::Session {
+            self.check_cluster(&address, patience)?;
+        }
+        self.exchange(&address, words, patience)
+    }
+
+    /// Asks the node for its cluster, once for each connection. The session ends if it belongs to another one.
+    fn check_cluster(&mut self, address: &str, patience: Duration) -> Result<(), Failed> {
+        if self.cluster.is_none() {
+            let status = self.exchange(address, &["RAFT.STATUS"], patience);
+            self.cluster = match status {
+                // The command itself was not sent.
+                Err(Failed(Failure::Unknown, why)) => return Err(Failed(Failure::NotDone, why)),
+                status => cluster_in(&status?),
+            };
+        }
+        let expected = self
+            .session
+            .as_ref()
+            .and_then(|session| session.cluster.as_ref());
+        match (expected, &self.cluster) {
+            (_, Some(found)) if *found == ClusterId::NONE.to_string() => {
+                let why = format!("{address}: NOTMEMBER the node is in no cluster yet");
+                Err(Failed(Failure::NotDone, why))
+            }
+            (Some(expected), Some(found)) if expected != found => {
+                let why = format!(
+                    "{address}: the session belongs to cluster {expected}, and the node to cluster {found}"
+                );
+                Err(Failed(Failure::SessionEnded, why))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Sends a command on the open connection, and waits for its reply.
+    fn exchange(
+        &mut self,
+        address: &str,
+        words: &[impl AsRef<[u8]>],
+        patience: Duration,
+    ) -> Result<Reply, Failed> {
         let Some(connection) = &mut self.connection else {
             unreachable!("it is connected");
         };
@@ -302,6 +379,15 @@ impl KvClient {
             Err(error) => Err(failed(error.to_string())),
         }
     }
+}
+
+/// Returns the id of the cluster in a reply to `RAFT.STATUS`.
+fn cluster_in(status: &Reply) -> Option<String> {
+    let Reply::Bulk(json) = status else {
+        return None;
+    };
+    let status: serde_json::Value = serde_json::from_slice(json).ok()?;
+    status["cluster_id"].as_str().map(str::to_string)
 }
 
 /// Returns the meaning of an error for the attempt, by its kind. `None` is the result of the command itself, which a

@@ -9,7 +9,7 @@ use raft_threaded::{
     ServerOptions, init, restore_backup,
 };
 
-use crate::support::{Counter, free_port, sum};
+use crate::support::{Counter, eventually, free_port, sum};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -110,4 +110,42 @@ fn a_command_in_doubt_ends_as_unknown_at_another_cluster() {
         "{result:?}"
     );
     assert_eq!(sum(&server.client()), (10, 1));
+}
+
+/// The old client's write was refused, because another command had its sequence. With an equal command it was dropped.
+#[cfg(feature = "raft-kv")]
+#[test]
+fn a_kv_client_opens_another_session_in_a_cluster_that_was_created_again() {
+    use raft_threaded::kv::{Access, KvClient, KvClientOptions, KvOptions, KvServer};
+    use raft_threaded::resp::Reply;
+
+    let (folder, clients) = (tempfile::tempdir().unwrap(), new_port().listen);
+    let create = |name: &str| {
+        let seat = Seat {
+            node: NodeId(1),
+            data: folder.path().join(name),
+            address: format!("127.0.0.1:{}", free_port()),
+        };
+        init(std::slice::from_ref(&seat)).unwrap();
+        let options = KvOptions {
+            server: ServerOptions::new(&seat.data, seat.address.parse().unwrap()),
+            clients,
+            clients_max: 16,
+            access: Access::default(),
+        };
+        let server = KvServer::start(options).unwrap();
+        eventually("a leader", || server.reader()().ok());
+        server
+    };
+    let client = || KvClient::new(KvClientOptions::new([clients.to_string()]));
+    let (server, mut old) = (create("old"), client());
+    assert_eq!(old.call(&["INCR", "n"]), Ok(Reply::Integer(1)));
+    server.stopper()();
+    server.wait().unwrap();
+
+    let (_server, mut new) = (create("new"), client());
+    assert_eq!(new.call(&["INCR", "n"]), Ok(Reply::Integer(1)));
+    assert_eq!(new.call(&["INCR", "n"]), Ok(Reply::Integer(2)));
+    assert_eq!(old.call(&["GET", "n"]), Ok(Reply::text("2")));
+    assert_eq!(old.call(&["INCR", "n"]), Ok(Reply::Integer(3)));
 }
