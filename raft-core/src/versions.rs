@@ -15,12 +15,16 @@ use serde::{Deserialize, Serialize};
 /// | 0 | commands, sessions, time |
 /// | 1 | agreements |
 /// | 2 | ends of sessions |
+/// | 3 | beginnings of sessions with the mark of their cluster |
 ///
 /// A new kind takes the next version. Replicas write it only once the agreed [`Versions::records`] has reached that.
-const RECORDS: u32 = 2;
+const RECORDS: u32 = 3;
 
 /// The version of records from which clients can end their sessions.
 pub(crate) const SESSION_ENDS: u32 = 2;
+
+/// The version of records from which the ids of new sessions, and the stores of state machines, name their cluster.
+pub(crate) const CLUSTER_NAMES: u32 = 3;
 
 /// The first byte of an agreement in the log. The module `replica::request` has the other kinds.
 const AGREEMENT: u8 = 4;

@@ -45,7 +45,11 @@ pub(super) struct GhostSessions {
 impl GhostSessions {
     /// Applies the next committed command, and returns its effect.
     pub(super) fn committed(&mut self, id: EntryId, command: &Bytes) -> Deed {
-        let Ok(request) = ReplicatedRequest::decode(command) else {
+        let (id, request) = match SessionId::of_beginning(id, command) {
+            Some((session, register)) => (session.0, Ok(register)),
+            None => (id, ReplicatedRequest::decode(command)),
+        };
+        let Ok(request) = request else {
             let ended = SessionId::of_ending(command);
             self.sessions.retain(|session| Some(session.id) != ended);
             return Deed::Nothing;

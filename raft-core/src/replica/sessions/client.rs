@@ -14,7 +14,11 @@ use crate::types::EntryId;
 /// A replica stores the results of this many commands for each session, which limits its memory.
 pub const SESSION_WINDOW: u64 = 16;
 
-/// The id of a client's session: the entry that began it. It is unique within its group only.
+/// The id of a client's session. Treat it as opaque.
+///
+/// Until the members have [agreed](crate::replica::Replica::agree_version) on version 3 of the records, it is the entry that
+/// began the session, and another cluster may have a session with the same id: keep it together with the id of its cluster.
+/// Later sessions have a mark of their cluster in the term, so other clusters and groups find them expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub EntryId);
 

@@ -2,15 +2,17 @@
 
 pub(crate) mod client;
 mod image;
+mod mark;
 pub(crate) mod table;
 
 use bytes::Bytes;
 
 use crate::event::{Event, Input};
 use crate::types::{EntryId, Index, RequestId, Span, Term, Time};
-use crate::versions::SESSION_ENDS;
+use crate::versions::{CLUSTER_NAMES, SESSION_ENDS};
 
 use self::client::{Serial, SessionId};
+use self::mark::Mark;
 use self::table::{Answer, Sessions, Turn};
 use super::apply::executor::Executor;
 use super::apply::failure::{contain, named};
@@ -22,7 +24,7 @@ use super::{Applied, Command, Output, Replica, RequestError, StateMachine};
 /// node knows that it belongs to the request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SessionRequest {
-    Register,
+    Register(Option<Mark>),
     End(SessionId),
     Command(Serial),
 }
@@ -81,13 +83,19 @@ impl<S: StateMachine> Replica<S> {
     /// The request contains this node's `Options::sessions_max` and `Options::session_reply_bytes_max`, so that nodes
     /// with other options apply the same limits.
     pub fn register(&mut self, at: Time, request: RequestId) {
+        let is_agreed = self.agreed.versions.records >= CLUSTER_NAMES;
+        let mark = is_agreed.then(|| Mark::of(self.identity()));
         self.session_requests
-            .insert(request, SessionRequest::Register);
+            .insert(request, SessionRequest::Register(mark));
         let register = ReplicatedRequest::Register {
             sessions_max: self.options.sessions_max,
             reply_bytes_max: self.options.session_reply_bytes_max,
         };
-        self.propose_encoded(at, request, register.encode(), Bound::Nowhere);
+        let command = match mark {
+            Some(mark) => mark.to_command(&register),
+            None => register.encode(),
+        };
+        self.propose_encoded(at, request, command, Bound::Nowhere);
     }
 
     /// Ends a session that its client no longer needs, and frees its replies. A later [`Replica::drain`] returns
@@ -227,6 +235,7 @@ impl<S: StateMachine> Executor<S> {
             let knows = || command.is_none_or(|command| self.decode(None, command).is_some());
             contain(self.failures.contains, knows).unwrap_or(false)
         }) || SessionId::of_ending(request).is_some()
+            || SessionId::of_beginning(EntryId::ZERO, request).is_some()
     }
 
     /// Decodes a command, unless this program does not know it.
@@ -249,12 +258,16 @@ impl<S: StateMachine> Executor<S> {
             let reply = self.execute_command(id, &command.slice(PLAIN_BYTES..))?;
             return Some(Ok(Effect::Reply(reply)));
         }
-        let Ok(request) = ReplicatedRequest::decode(command) else {
-            let Some(session) = SessionId::of_ending(command) else {
-                return self.execute_agreement(id, command);
-            };
+        // The id of the session that the entry begins, if it does.
+        let (begun, request) = if let Ok(request) = ReplicatedRequest::decode(command) {
+            (SessionId::begun_by(id, None), request)
+        } else if let Some(beginning) = SessionId::of_beginning(id, command) {
+            beginning
+        } else if let Some(session) = SessionId::of_ending(command) {
             self.sessions.end(session);
             return Some(Ok(Effect::Registered(session)));
+        } else {
+            return self.execute_agreement(id, command);
         };
         Some(match request {
             ReplicatedRequest::Plain(command) => {
@@ -277,8 +290,9 @@ impl<S: StateMachine> Executor<S> {
                 sessions_max,
                 reply_bytes_max,
             } => {
-                self.sessions.register(id, sessions_max, reply_bytes_max);
-                Ok(Effect::Registered(SessionId(id)))
+                self.sessions
+                    .register(begun.0, sessions_max, reply_bytes_max);
+                Ok(Effect::Registered(begun))
             }
             ReplicatedRequest::Elapsed {
                 span,
@@ -322,7 +336,9 @@ impl<S: StateMachine> Executor<S> {
         request: Option<SessionRequest>,
     ) -> Executed<S::Reply> {
         match request {
-            Some(SessionRequest::Register) => Ok(Effect::Registered(SessionId(id))),
+            Some(SessionRequest::Register(mark)) => {
+                Ok(Effect::Registered(SessionId::begun_by(id, mark)))
+            }
             Some(SessionRequest::End(session)) => Ok(Effect::Registered(session)),
             Some(SessionRequest::Command(serial)) => match self.sessions.answer(serial) {
                 Some(answer) => self.repeat(answer).map(Effect::Reply),

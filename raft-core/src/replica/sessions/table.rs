@@ -110,7 +110,7 @@ impl Sessions {
         self.clock
     }
 
-    /// Begins a session. If there are too many, the longest inactive ones end.
+    /// Begins a session, whose id has the index of its entry. If there are too many, the longest inactive ones end.
     pub(crate) fn register(&mut self, id: EntryId, sessions_max: u32, reply_bytes_max: u32) {
         let last = self.by_last.keys().next_back();
         assert!(last < Some(&id.index), "entries are applied in order");
