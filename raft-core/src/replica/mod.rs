@@ -126,6 +126,8 @@ pub struct Replica<S: StateMachine> {
     /// Outputs of tasks, until the next drain.
     results: Vec<Output<S>>,
     durable: Store,
+    /// Changes of the origin of that store, while a task has the state machine.
+    origin_changes: Vec<machine::origin::Change>,
     snapshots: Snapshots,
     transfer: Transfer,
     /// The encoding of images, if equal states always have equal ones.
@@ -153,7 +155,7 @@ impl<S: StateMachine> Replica<S> {
     ///
     /// # Errors
     ///
-    /// As [`Node::new`], or if the machine's own store contains entries that the log does not.
+    /// As [`Node::new`], or if the machine's own store contains entries that the log does not, or names another cluster.
     pub fn new(
         at: Time,
         options: impl Into<Arc<Options>>,
@@ -162,12 +164,12 @@ impl<S: StateMachine> Replica<S> {
     ) -> Result<Self, RestoreError> {
         let options = options.into();
         let own = named("StateMachine::durable", None, || machine.durable());
-        let durable = durable::check(&mut restored, own.as_ref())?;
+        let opened = durable::open(&mut restored, own.as_ref())?;
+        let durable = opened.store;
         let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
-        let (sessions, versions) = durable::sessions(own.as_ref())?;
         let mut node = Node::new(at, options.clone(), restored)?;
         let stored = own.map_or(EntryId::ZERO, |own| own.applied);
-        let agreed = Agreed::restored(versions, stored, &mut machine, &mut node)?;
+        let agreed = Agreed::restored(opened.agreed, stored, &mut machine, &mut node)?;
         let canonical = named("StateMachine::canonical_image", None, || {
             machine.canonical_image()
         });
@@ -175,7 +177,7 @@ impl<S: StateMachine> Replica<S> {
             &mut machine,
             Position::after(node.identity(), durable.holds()),
         );
-        let mut executor = Executor::new(at, machine, sessions, versions, durable);
+        let mut executor = Executor::new(at, machine, opened);
         executor.is_sound_after("StateMachine::durable");
         Ok(Self {
             node: RecordedNode::new(node),
@@ -199,6 +201,7 @@ impl<S: StateMachine> Replica<S> {
             begun: Vec::new(),
             results: Vec::new(),
             durable,
+            origin_changes: Vec::new(),
             snapshots: Snapshots::new(snapshot),
             transfer: Transfer::default(),
             canonical,
@@ -510,7 +513,10 @@ impl<S: StateMachine> Replica<S> {
                     | Action::Observed(_)
                     | Action::Alert(_) => outputs.push(Output::Action(action)),
                     Action::TakeSnapshot => self.snapshots.wanted = true,
-                    Action::RestoreSnapshot { snapshot } => self.begin_restore(snapshot, outputs),
+                    Action::RestoreSnapshot { snapshot } => {
+                        self.note_origin_of_snapshot(&snapshot);
+                        self.begin_restore(snapshot, outputs);
+                    }
                     Action::ReceiveSnapshot {
                         ticket,
                         at_least,
@@ -550,6 +556,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     fn apply(&mut self, entries: Arc<[Entry]>, outputs: &mut Vec<Output<S>>) {
+        self.note_origin_of_entries(&entries);
         match &mut self.executor {
             Some(executor) if !self.defers => {
                 let progress = executor.apply(&entries, &mut self.waiting, outputs);

@@ -6,8 +6,8 @@
 )]
 
 use raft_core::replica::{
-    Applied, Command, Durable, Image, Output, Replica, ReplicatedRequest, Sequence, Serde, Serial,
-    SessionId, Sessions, StateMachine,
+    Applied, ClientSession, Command, Durable, Image, Output, Replica, ReplicatedRequest, Sequence,
+    Serde, Serial, SessionId, Sessions, StateMachine,
 };
 use raft_core::{
     Action, ClusterId, Configuration, Entry, EntryId, Event, GroupId, HardState, Identity, Index,
@@ -262,6 +262,103 @@ fn a_machine_with_changed_sessions_is_refused() {
     machine.durable.sessions.push(0);
     let bytes = machine.durable.sessions.len() as u64;
     assert_eq!(start(machine).err(), Some(RestoreError::Sessions { bytes }));
+}
+
+/// Returns the log and the machine of a cluster whose members agree after a command, before a session with another one.
+fn agreed_cluster() -> (Vec<Entry>, Sum) {
+    let mut log = Vec::new();
+    let store = restored_with(EntryId::ZERO, Vec::new());
+    let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default()).unwrap();
+    run_with(&mut replica, vec![Input::Campaign], &mut log);
+    replica.propose(Time(0), RequestId(1), &Serde(1));
+    run_with(&mut replica, vec![Input::Tick], &mut log);
+    let stored = &replica.machine().durable.sessions;
+    assert_eq!(*stored, kept(), "earlier releases can read the store");
+
+    replica.agree_version(Time(0), RequestId(2), 0);
+    run_with(&mut replica, vec![Input::Tick], &mut log);
+    replica.register(Time(0), RequestId(3));
+    run_with(&mut replica, vec![Input::Tick], &mut log);
+    let Some(Entry {
+        id,
+        payload: Payload::Command(command),
+    }) = log.last()
+    else {
+        panic!("no session has begun");
+    };
+    let (session, _) = SessionId::of_beginning(*id, command).unwrap();
+    let serial = ClientSession::new(session).begin().unwrap();
+    replica.propose_in(Time(0), RequestId(4), serial, &Serde(2));
+    assert_eq!(run_with(&mut replica, vec![Input::Tick], &mut log), [3]);
+    let Sum { sum, durable } = replica.machine();
+    let (sum, durable) = (*sum, durable.clone());
+    (log, Sum { sum, durable })
+}
+
+/// The log had an entry with the same term and index, so the node served a mixture of both histories.
+#[test]
+fn after_an_agreement_a_machine_of_another_cluster_or_group_is_refused() {
+    for (cluster, group, fits) in [(1, 0, true), (2, 0, false), (1, 1, false)] {
+        let (log, machine) = agreed_cluster();
+        let mut store = restored_with(EntryId::ZERO, log);
+        store.identity.cluster = ClusterId(cluster);
+        store.identity.group = GroupId(group);
+        let error = Replica::new(Time(0), Options::default(), store, machine).err();
+        let is_refused = matches!(error, Some(RestoreError::StateMachine { .. }));
+        assert_eq!((error.is_none(), is_refused), (fits, !fits), "{error:?}");
+    }
+}
+
+/// After `Input::Solo`, a node applies the entries of its former cluster under another id.
+#[test]
+fn the_sessions_in_a_log_do_not_depend_on_the_present_cluster() {
+    let mut store = restored_with(EntryId::ZERO, agreed_cluster().0);
+    store.identity.cluster = ClusterId(2);
+    let mut replica = Replica::new(Time(0), Options::default(), store, Sum::default()).unwrap();
+    run(&mut replica, vec![Input::Campaign]);
+    assert_eq!(replica.machine().sum, 3);
+}
+
+/// Returns a machine at the second entry, with an agreement on this version of the records and these bytes after it.
+fn agreed_machine(records: u8, rest: &[u8]) -> Sum {
+    let mut machine = machine(1 + 2, id(1, 2));
+    let stored = &mut machine.durable.sessions;
+    stored.extend([0, 0, 0, 0, records, 0, 0, 0]);
+    stored.extend(rest);
+    machine
+}
+
+#[test]
+fn a_store_with_an_earlier_agreement_names_its_cluster_from_the_next_one_on() {
+    let mut replica = start(agreed_machine(2, &[])).unwrap();
+    run(&mut replica, vec![Input::Campaign]);
+    let stored = |replica: &Replica<Sum>| replica.machine().durable.sessions.clone();
+    assert_eq!(stored(&replica), agreed_machine(2, &[]).durable.sessions);
+
+    replica.agree_version(Time(0), RequestId(1), 0);
+    run(&mut replica, vec![Input::Tick]);
+    // The group, the cluster, and the sum of the members' stores.
+    let origin = [&[0; 8][..], &1_u128.to_le_bytes(), &7_u128.to_le_bytes()].concat();
+    assert_eq!(
+        stored(&replica),
+        agreed_machine(3, &origin).durable.sessions
+    );
+}
+
+#[test]
+fn the_bytes_after_an_agreement_have_to_match_its_version() {
+    for (records, length) in [(2, 40), (3, 0), (3, 39), (3, 41)] {
+        let error = start(agreed_machine(records, &vec![0; length])).err();
+        assert!(
+            matches!(error, Some(RestoreError::Sessions { .. })),
+            "{error:?}"
+        );
+    }
+    let error = start(agreed_machine(200, &[0; 99])).err();
+    assert!(
+        matches!(error, Some(RestoreError::ProgramOutdated { .. })),
+        "{error:?}"
+    );
 }
 
 /// Returns the ticket of the next log read, and collects the snapshots that the replica takes.

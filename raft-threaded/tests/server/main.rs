@@ -20,6 +20,7 @@ mod replaced;
 mod restores;
 mod sessions;
 mod slow_machine;
+mod stores;
 mod submitted;
 #[path = "../support/mod.rs"]
 mod support;

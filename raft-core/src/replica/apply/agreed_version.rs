@@ -71,8 +71,9 @@ impl<S: StateMachine> Replica<S> {
     /// [`ChangeRefusal::MembersOutdated`](crate::ChangeRefusal::MembersOutdated).
     ///
     /// Repeat the call after an upgrade of this crate on all nodes: it also makes new kinds of log records available,
-    /// such as those of [`Replica::end_session`], and makes the [ids of new sessions](crate::replica::SessionId) name their
-    /// cluster. For a state machine without versions, agree on version 0.
+    /// such as those of [`Replica::end_session`], and makes the [ids of new sessions](crate::replica::SessionId) and
+    /// [durable stores](crate::replica::Durable) name their cluster.
+    /// For a state machine without versions, agree on version 0.
     pub fn agree_version(&mut self, at: Time, request: RequestId, version: u32) {
         self.now = self.now.max(at);
         self.agreed.requests.insert(request, None);

@@ -5,6 +5,7 @@
 //!
 //! Invariant: entries are applied once and in order.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -19,7 +20,8 @@ use super::replicated_clock::Elapsed;
 use super::stopwatch::{Method, Stopwatch};
 use crate::replica::comparison::frozen::Freezer;
 use crate::replica::events::take_events;
-use crate::replica::machine::durable::Store;
+use crate::replica::machine::durable::{Opened, Store};
+use crate::replica::machine::origin::Origins;
 use crate::replica::requests::encoding::commands_of;
 use crate::replica::requests::waiting::Waiting;
 use crate::replica::sessions::Executed;
@@ -47,6 +49,8 @@ pub(crate) struct Executor<S: StateMachine> {
     pub(super) outdated: Option<Versions>,
     pub(crate) elapsed: Elapsed,
     pub(crate) durable: Store,
+    /// The cluster that the machine's own store has to name, if it has one.
+    pub(crate) origins: Option<Box<Origins>>,
     pub(crate) stopwatch: Stopwatch,
     /// The result of [`StateMachine::next_deadline`] in the present state.
     pub(crate) deadline: Option<Span>,
@@ -70,13 +74,7 @@ pub(crate) struct Progress {
 }
 
 impl<S: StateMachine> Executor<S> {
-    pub(crate) fn new(
-        now: Time,
-        machine: S,
-        sessions: Sessions,
-        agreed: Versions,
-        durable: Store,
-    ) -> Self {
+    pub(crate) fn new(now: Time, machine: S, opened: Opened) -> Self {
         let deadline = named("StateMachine::next_deadline", None, || {
             machine.next_deadline()
         });
@@ -84,11 +82,12 @@ impl<S: StateMachine> Executor<S> {
             machine,
             now,
             applied: Index(0),
-            sessions,
-            agreed,
+            sessions: opened.sessions,
+            agreed: opened.agreed,
             outdated: None,
             elapsed: Elapsed::new(now),
-            durable,
+            durable: opened.store,
+            origins: opened.origins,
             stopwatch: Stopwatch::default(),
             deadline,
             freezer: Freezer {

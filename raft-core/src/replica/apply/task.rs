@@ -239,6 +239,7 @@ impl<S: StateMachine> Replica<S> {
         self.waiting.take_back(&mut calls.waiting);
         let applied = executor.applied;
         self.executor = Some(executor);
+        self.pass_origin_changes();
         if self.calls.is_empty() {
             // Its buffers are empty, and can be used again.
             *self.calls = calls;

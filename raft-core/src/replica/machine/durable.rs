@@ -7,14 +7,16 @@
 //!
 //! Invariant: entries in the machine's store are in the durable log, or in the snapshot before it (S12).
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use crate::error::RestoreError;
 use crate::node::Restored;
 use crate::types::{EntryId, Index};
-use crate::versions::Versions;
+use crate::versions::{CLUSTER_NAMES, Versions};
 
 use super::image::Image;
+use super::origin::{Kinship, Origin, Origins};
 use crate::replica::StateMachine;
 use crate::replica::apply::executor::Executor;
 use crate::replica::apply::failure::named;
@@ -27,7 +29,7 @@ use crate::replica::sessions::table::Sessions;
 pub struct Durable {
     /// The last entry whose effect is in the store; [`EntryId::ZERO`] in a new store.
     pub applied: EntryId,
-    /// The replica's client sessions and agreed versions as of that entry; opaque to the machine.
+    /// The replica's client sessions, agreed versions and cluster as of that entry; opaque to the machine.
     pub sessions: Vec<u8>,
 }
 
@@ -37,6 +39,12 @@ pub struct Durable {
 pub(crate) struct Store(Option<Index>);
 
 impl Store {
+    /// Returns whether the machine has a store of its own.
+    #[inline]
+    pub(crate) const fn exists(self) -> bool {
+        self.0.is_some()
+    }
+
     /// Returns the index up to which entries are not applied again.
     #[inline]
     pub(crate) fn holds(self) -> Index {
@@ -44,66 +52,120 @@ impl Store {
     }
 }
 
-/// Checks that the machine's store matches the log. Everything in the store is known to be committed, so this may
-/// raise the commit index.
-pub(crate) fn check(
-    restored: &mut Restored,
-    durable: Option<&Durable>,
-) -> Result<Store, RestoreError> {
-    let Some(durable) = durable else {
-        return Ok(Store(None));
-    };
-    let found = durable.applied;
-    let (base, last) = (restored.terms.base(), restored.terms.last());
-    let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id.index);
-    if found.index < snapshot.unwrap_or_default() {
-        // The machine is older than the snapshot, which will replace its contents.
-        return Ok(Store(Some(Index(0))));
-    }
-    if restored.terms.term(found.index) != Some(found.term) {
-        return Err(RestoreError::StateMachine { found, base, last });
-    }
-    let commit = &mut restored.hard_state.commit;
-    *commit = found.index.max(*commit);
-    Ok(Store(Some(found.index)))
+/// The state with which a replica begins, according to the machine's own store.
+pub(crate) struct Opened {
+    pub(crate) store: Store,
+    pub(crate) sessions: Sessions,
+    pub(crate) agreed: Versions,
+    /// `None` if the machine is in memory only.
+    pub(crate) origins: Option<Box<Origins>>,
 }
 
-/// Decodes the sessions in the machine's own store, and the agreement after them if there is one.
-pub(crate) fn sessions(durable: Option<&Durable>) -> Result<(Sessions, Versions), RestoreError> {
-    let kept = durable.filter(|durable| !durable.sessions.is_empty());
-    let Some(kept) = kept else {
-        return Ok((Sessions::default(), Versions::default()));
+/// The contents of [`Durable::sessions`]: the sessions, the agreement if there is one, and the origin if the agreement
+/// allows it.
+#[derive(Default)]
+struct Kept {
+    sessions: Sessions,
+    agreed: Versions,
+    origin: Option<Origin>,
+}
+
+impl Kept {
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        let mut kept = Self::default();
+        if !bytes.is_empty() {
+            kept.sessions = Sessions::read(&mut bytes).ok()?;
+        }
+        if bytes.is_empty() {
+            return Some(kept);
+        }
+        let (agreed, rest) = bytes.split_first_chunk()?;
+        kept.agreed = Versions::from_bytes(*agreed);
+        if kept.agreed.records > Versions::of_program(0).records {
+            // A later release may store more. The replica refuses its agreement, which names the cause.
+            return Some(kept);
+        }
+        if kept.agreed.records >= CLUSTER_NAMES {
+            kept.origin = Some(Origin::decode(rest)?);
+        } else if !rest.is_empty() {
+            return None;
+        }
+        Some(kept)
+    }
+}
+
+/// Reads the machine's store, and checks that it matches the log. Everything in the store is known to be committed, so
+/// this may raise the commit index.
+pub(crate) fn open(
+    restored: &mut Restored,
+    durable: Option<&Durable>,
+) -> Result<Opened, RestoreError> {
+    let (store, kept) = match durable {
+        Some(durable) => check(restored, durable)?,
+        None => (Store(None), Kept::default()),
     };
-    let mut source = kept.sessions.as_slice();
-    let sessions = Sessions::read(&mut source).ok();
-    let agreed = match source.try_into() {
-        Ok(agreed) => Some(Versions::from_bytes(agreed)),
-        Err(_) => source.is_empty().then(Versions::default),
-    };
-    sessions.zip(agreed).ok_or(RestoreError::Sessions {
-        bytes: kept.sessions.len() as u64,
+    Ok(Opened {
+        store,
+        sessions: kept.sessions,
+        agreed: kept.agreed,
+        origins: durable.map(|_| Box::new(Origins::new(restored))),
     })
 }
 
+fn check(restored: &mut Restored, durable: &Durable) -> Result<(Store, Kept), RestoreError> {
+    let found = durable.applied;
+    let (base, last) = (restored.terms.base(), restored.terms.last());
+    let mismatch = RestoreError::StateMachine { found, base, last };
+    let bytes = durable.sessions.len() as u64;
+    let kept = Kept::decode(&durable.sessions).ok_or(RestoreError::Sessions { bytes })?;
+    match kept
+        .origin
+        .map(|origin| origin.kinship(found.index, restored))
+    {
+        Some(Kinship::Own) | None => {}
+        // Its sessions and its agreement are not those of this cluster.
+        Some(Kinship::Former) => return Ok((Store(Some(Index(0))), Kept::default())),
+        Some(Kinship::Foreign) => return Err(mismatch),
+    }
+    let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id.index);
+    if found.index < snapshot.unwrap_or_default() {
+        // The machine is older than the snapshot, which will replace its contents.
+        return Ok((Store(Some(Index(0))), kept));
+    }
+    if restored.terms.term(found.index) != Some(found.term) {
+        return Err(mismatch);
+    }
+    let commit = &mut restored.hard_state.commit;
+    *commit = found.index.max(*commit);
+    Ok((Store(Some(found.index)), kept))
+}
+
 impl<S: StateMachine> Executor<S> {
-    /// Encodes the sessions for the machine's own store, with the agreement on versions after them if there is one.
-    fn sessions_bytes(&self) -> Vec<u8> {
+    /// Encodes the parts of [`Kept`] for the machine's own store.
+    fn sessions_bytes(&self, origin: Origin) -> Vec<u8> {
         let mut bytes = Vec::new();
         let written = self.sessions.write(&mut bytes);
         written.unwrap_or_else(|error| unreachable!("writing into memory failed: {error}"));
         if self.agreed != Versions::default() {
             bytes.extend_from_slice(&self.agreed.to_bytes());
         }
+        // Earlier releases cannot read it.
+        if self.agreed.records >= CLUSTER_NAMES {
+            origin.put(&mut bytes);
+        }
         bytes
     }
 
     /// Notifies a machine with its own store that everything up to `id` is applied and may be made durable.
     pub(crate) fn settle(&mut self, id: EntryId) {
-        if self.durable.0.is_some_and(|holds| id.index > holds) {
+        if let Some(origins) = &mut self.origins
+            && id.index > self.durable.holds()
+        {
+            let origin = origins.advance_to(id.index);
             self.stopwatch.count(Method::Settle);
             let durable = Durable {
                 applied: id,
-                sessions: self.sessions_bytes(),
+                sessions: self.sessions_bytes(origin),
             };
             named("StateMachine::settle", Some(id.index), || {
                 self.machine.settle(&durable)

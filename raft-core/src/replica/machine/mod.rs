@@ -7,6 +7,7 @@ pub(crate) mod described;
 pub(crate) mod durable;
 pub(crate) mod image;
 pub(crate) mod interface;
+pub(crate) mod origin;
 #[cfg(feature = "processors")]
 pub(crate) mod processors;
 #[cfg(feature = "described")]
