@@ -130,6 +130,8 @@ pub(super) enum Refusal {
     NoReplica(String),
     #[error("the group's replica on this host was deleted, or has halted")]
     Stopped,
+    #[error("the node has left the cluster to which it belonged when the client connected")]
+    LeftCluster,
     #[error("the server is full: its limit for clients is {0}")]
     Full(usize),
     #[error("{0}")]
@@ -150,7 +152,11 @@ impl Refusal {
             Self::Foreign(HTTP) => return refuse_http(&sentence).as_bytes().into(),
             Self::Foreign(PEER) => return frame(|out| out.put_slice(sentence.as_bytes())),
             Self::Foreign(_) => return format!("-ERR {sentence}\r\n").as_bytes().into(),
-            Self::Full(_) | Self::Frame(_) | Self::Malformed | Self::Excess(_) => Failure::NotDone,
+            Self::Full(_)
+            | Self::LeftCluster
+            | Self::Frame(_)
+            | Self::Malformed
+            | Self::Excess(_) => Failure::NotDone,
             Self::Encrypted
             | Self::Tls(_)
             | Self::Version(_)

@@ -5,8 +5,8 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_core::replica::{ClientSession, RequestError, Serde};
 use raft_threaded::{
-    ClientError, ClientPort, Network, NetworkOptions, RemoteClient, RemoteError, RemoteOptions,
-    Seat, Server, ServerOptions, init, restore_backup,
+    ClientError, ClientPort, Force, Network, NetworkOptions, RemoteClient, RemoteError,
+    RemoteOptions, Seat, Server, ServerOptions, init, restore_backup,
 };
 
 use crate::support::{Counter, add, eventually, free_port, sum};
@@ -110,6 +110,23 @@ fn a_command_in_doubt_ends_as_unknown_at_another_cluster() {
         "{result:?}"
     );
     assert_eq!(sum(&server.client()), (10, 1));
+}
+
+/// `solo` replaces the cluster behind an open connection, whose client would take new sessions for those of the old one.
+#[test]
+fn a_connection_ends_when_its_node_begins_another_cluster() {
+    let (server, port) = (new_cluster(), new_port());
+    server.serve_clients(port.clone()).unwrap();
+    let (client, local) = (client_of(&port), server.client());
+    let mut session = local.session(PATIENCE);
+    assert_eq!(client.propose(&Serde(1)), Ok((1, 1)));
+    assert_eq!(session.propose(&Serde(1)), Ok((2, 2)));
+    local.solo(server.identity().cluster, Force::No).unwrap();
+    // The node has applied the beginning of a local session, so the new cluster has it, too.
+    assert_eq!(session.propose(&Serde(1)), Ok((3, 3)));
+    // The command was refused before it could take effect, so it goes on in a session of the new cluster.
+    assert_eq!(client.propose(&Serde(1)), Ok((4, 4)));
+    assert!(server.status().unwrap().refused_clients >= Some(1));
 }
 
 /// Clients of earlier releases, and programs that keep a `SessionId`, do not know the cluster of their session.

@@ -46,7 +46,7 @@ pub(super) enum Link {
     Idle,
     /// Another thread connects.
     Connecting,
-    Open(Open),
+    Open(Box<Open>),
 }
 
 impl Node {

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use bytes::BytesMut;
 use mio::Token;
 use raft_core::replica::{MachineFailure, StateMachine};
-use raft_core::{Bytes, Time};
+use raft_core::{Bytes, ClusterId, Time};
 
 use super::event_loop::SERVER;
 use super::orders;
@@ -34,6 +34,8 @@ pub(super) struct Connection {
     pub(crate) stage: Stage,
     /// The key of the replica that gets the requests. It never changes for a client.
     pub(super) target: Token,
+    /// The cluster that the client was told, in the welcome or in its first position. No other cluster gets its requests.
+    pub(super) cluster: ClusterId,
     /// When anything was last received or sent.
     active: Time,
     /// The requests without an answer, and their size.
@@ -91,6 +93,7 @@ impl Connection {
             from,
             stage: Stage::Stranger { since: now },
             target: SERVER,
+            cluster: ClusterId::NONE,
             active: now,
             waiting: 0,
             waiting_bytes: 0,
@@ -189,6 +192,17 @@ impl Connection {
             active: if self.waiting > 0 { now } else { self.active },
             ended: None,
         }
+    }
+
+    /// Notes the cluster in the result of a request. Returns whether the node has left the one that the client was told.
+    pub(super) fn follow_cluster<R>(&mut self, result: &Result<Outcome<R>, ClientError>) -> bool {
+        if self.cluster != ClusterId::NONE {
+            return matches!(result, Err(ClientError::NoCluster { .. }));
+        }
+        if let Ok(Outcome::Ordered(AdminOutcome::Position(position))) = result {
+            self.cluster = position.cluster;
+        }
+        false
     }
 
     /// Notes a request that was passed on.

@@ -31,10 +31,11 @@ use crate::net::socket_options::prepare_client;
 use crate::net::stream::Security;
 use crate::remote::framed::Framed;
 use crate::remote::options::ClientPort;
-use crate::remote::protocol::{Hello, Received, Refusal, Terms, Welcome, put_frame};
+use crate::remote::protocol::{Answer, Hello, Received, Refusal, Terms, Welcome, put_frame};
 use crate::server::client::futures::AsyncClient;
 use crate::server::ports::{Counts, Open, Ports};
 use crate::types::error::{ClientError, StartError};
+use crate::types::retry::Failure;
 use crate::types::roster::Roster;
 
 const WAKER: Token = Token(0);
@@ -396,6 +397,7 @@ where
         self.counts.connected();
         let mut roster = Roster::clone(&self.targets[&connection.target].polls.roster);
         roster.members.truncate(WELCOME_MEMBERS_MAX);
+        connection.cluster = roster.cluster;
         let terms = Terms {
             member: Some((self.node, roster, hello.group)),
             request_bytes_max: self.options.request_bytes_max,
@@ -451,17 +453,28 @@ where
     }
 
     fn take_results(&mut self) {
+        let mut left = BTreeSet::new();
         while let Ok((token, id, bytes, result)) = self.results.try_recv() {
             // The client may have disconnected.
             if let Some(connection) = self.connections.get_mut(&token) {
                 connection.answered(bytes);
-                if connection.stage == Stage::Client {
+                if connection.follow_cluster(&result) {
+                    left.insert(token);
+                    let why = Refusal::LeftCluster.to_string();
+                    if connection.stage == Stage::Client {
+                        connection.answer(id, &Answer::Failed(Failure::NotDone, why));
+                    }
+                } else if connection.stage == Stage::Client {
                     let roster = &self.targets[&connection.target].polls.roster;
                     let answer = answer::<S>(result, &mut self.encodes, roster);
                     connection.answer(id, &answer);
                 }
                 self.ready.insert(token);
             }
+        }
+        // These clients connect again, and learn the node's new cluster.
+        for token in left {
+            self.dismiss(token, &Refusal::LeftCluster);
         }
     }
 

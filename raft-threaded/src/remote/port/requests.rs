@@ -7,7 +7,7 @@ use mio::Token;
 use raft_core::replica::{
     Command, Filter, MachineFailure, Stale, StateMachine, WatchRefusal, decode_reply,
 };
-use raft_core::{Consistency, Span};
+use raft_core::{ClusterId, Consistency, Span};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::info;
@@ -53,6 +53,7 @@ where
             return;
         };
         self.counts.asked();
+        let call = call.map(|call| bound_to(connection.cluster, call));
         // A call that was not accepted has no effect.
         let not_done = |error: ClientError| Answer::Failed(Failure::NotDone, error.to_string());
         let client = &self.targets[&connection.target].client;
@@ -232,6 +233,16 @@ where
             wakeup.notify();
         })
     }
+}
+
+/// Returns a call that only this cluster carries out, if the client was told one.
+fn bound_to<S: StateMachine>(cluster: ClusterId, call: Call<S>) -> Call<S> {
+    if cluster != ClusterId::NONE
+        && let Call::Request(request, waiter) = call
+    {
+        return Call::InCluster(cluster, request, waiter);
+    }
+    call
 }
 
 fn query<S: StateMachine<Query: Serialize + DeserializeOwned>>(

@@ -17,12 +17,16 @@ use crate::runtime::front::Front;
 use crate::runtime::leadership::Subscriber;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::{AdminOutcome, Request};
+use crate::types::error::ClientError;
 use crate::types::status::ServerStatus;
 
 /// A call from another thread.
 pub(crate) enum Call<S: StateMachine> {
     /// A request of a client in this process.
     Request(Request<S>, Waiter<S::Reply>),
+    /// A request of a remote client that takes the node for a member of this cluster. If it is not, the request ends as
+    /// [`ClientError::NoCluster`]. Only the thread of the node can check that without a race against `solo` and `reset`.
+    InCluster(ClusterId, Request<S>, Waiter<S::Reply>),
     /// Call a function with the state machine.
     Inspect(Inspect<S>),
     /// Continue with an administrative request after this node, then in this cluster, has asked others for their identity.
@@ -81,7 +85,11 @@ impl<S: StateMachine> CallOutlet<S> {
 impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
     pub(crate) fn on_call(&mut self, io: &mut Io, call: Call<S>) {
         match call {
-            Call::Request(request, waiter) => {
+            Call::InCluster(cluster, _, waiter) if cluster != self.replica.identity().cluster => {
+                let node = self.replica.identity().member.node;
+                waiter.end(Err(ClientError::NoCluster { node }));
+            }
+            Call::Request(request, waiter) | Call::InCluster(_, request, waiter) => {
                 let id = self.wait_for(waiter);
                 self.on_request(io, id, request);
             }

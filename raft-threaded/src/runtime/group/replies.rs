@@ -102,7 +102,7 @@ impl<R> Waiter<R> {
         }
     }
 
-    fn end(self, result: Result<Answer<R>, ClientError>) {
+    pub(super) fn end(self, result: Result<Answer<R>, ClientError>) {
         match (self, result) {
             (Self::Reply(client), Ok(Answer::Reply(reply))) => client.end(Ok(reply)),
             (Self::Stale(client), Ok(Answer::Stale(stale))) => client.end(Ok(stale)),

@@ -72,7 +72,9 @@ impl<S: Hosted> Replicas<S> {
 
     pub(super) fn on_call(&mut self, io: &mut Io, id: ReplicaId, mut call: Call<S>) {
         let (node, mut _span) = (self.setup.host.member.node, None);
-        if let Call::Request(Request::Admin(op), _) = &mut call {
+        if let Call::Request(Request::Admin(op), _) | Call::InCluster(_, Request::Admin(op), _) =
+            &mut call
+        {
             _span = Some(info_span!("group", id = id.group.0).entered());
             if let Some(refusal) = refusal(op) {
                 return fail(call, refusal);
@@ -254,7 +256,9 @@ fn refusal(op: &mut AdminOp) -> Option<ClientError> {
 }
 
 fn fail<S: StateMachine>(call: Call<S>, error: ClientError) {
-    if let Call::Request(_, Waiter::Admin(client)) = call {
+    if let Call::Request(_, Waiter::Admin(client)) | Call::InCluster(.., Waiter::Admin(client)) =
+        call
+    {
         client.end(Err(error));
     }
 }

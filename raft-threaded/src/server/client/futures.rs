@@ -396,7 +396,7 @@ impl<S: StateMachine> AsyncClient<S> {
             }
             Err(TrySendError::Disconnected((_, call))) => (call, ClientError::Stopped),
         };
-        if let Call::Request(_, waiter) = call {
+        if let Call::Request(_, waiter) | Call::InCluster(.., waiter) = call {
             waiter.forget();
         } else if let Call::Status(answer) = call {
             answer.forget();

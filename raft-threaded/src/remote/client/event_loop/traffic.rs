@@ -126,7 +126,7 @@ impl Driver {
             Ok(open) => {
                 let member = open.terms.member.clone();
                 self.nodes[server].id = member.as_ref().map(|(node, ..)| *node);
-                self.nodes[server].link = Link::Open(open);
+                self.nodes[server].link = Link::Open(open.into());
                 if let Some((_, mut roster, _)) = member.filter(|_| self.options.follows_members) {
                     // It may be incomplete, or older than the reply to the last poll.
                     roster.is_current = false;
@@ -233,7 +233,7 @@ impl Driver {
             }
         }
         self.fail_queued(server, &Failed(Failure::NotDone, cause.clone()));
-        self.retire(server, open, cause);
+        self.retire(server, *open, cause);
     }
 
     pub(super) fn flush(&mut self, server: usize) {
