@@ -79,7 +79,8 @@ where
         let data = &options.data;
         let hosts = parse_hosts(&options.hosts, options.repeated)?;
         let mut disk = open_host(data)?;
-        let (node, cluster) = SharedWal::peek(&mut disk).map_err(|error| unusable(data, error))?;
+        let unusable = |error| unusable(data, error);
+        let (node, cluster) = SharedWal::peek(&mut disk).map_err(unusable)?;
         let groups = Groups::new(clock::now(), node, options.groups, random()?)
             .map_err(RestoreError::from)?;
         let security = security(&options, node)?;
@@ -88,8 +89,7 @@ where
         let mut ports = Ports::new(security.clone());
         ports.peers = listener.local_addr().ok();
         disk.log_sync_method();
-        let recovered = SharedWal::recover(disk.clone(), options.log);
-        let (wal, stores) = recovered.map_err(|error| unusable(data, error))?;
+        let (wal, stores) = SharedWal::recover(disk.clone(), options.log).map_err(unusable)?;
         info!(node = node.0, %cluster, boot = wal.boot().0, replicas = stores.len(), "recovered");
         remove_leftovers(&disk, &stores);
 
@@ -112,9 +112,7 @@ where
         // The folder stays locked while a state machine, which can have files there, may be called.
         let (alive, pools) = crossbeam_channel::bounded(0);
         let mut replicas = Replicas::new(groups, setup, &wakeup, &Arc::new((disk.clone(), alive)));
-        stores
-            .into_iter()
-            .for_each(|restored| replicas.start(restored));
+        stores.into_iter().for_each(|store| replicas.start(store));
 
         let tcp = Tcp::new(
             own,

@@ -7,6 +7,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+#[cfg(target_os = "linux")]
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_core::wal::{Disk, DiskError};
@@ -81,6 +83,9 @@ pub struct NamedFile {
     is_dirty: AtomicBool,
     #[cfg(target_os = "linux")]
     mode: Mode,
+    /// A length that the file is known to have. Files do not shrink.
+    #[cfg(target_os = "linux")]
+    length: AtomicU64,
 }
 
 impl NamedFile {
@@ -91,7 +96,19 @@ impl NamedFile {
             is_dirty: AtomicBool::new(true),
             #[cfg(target_os = "linux")]
             mode: Mode::default(),
+            #[cfg(target_os = "linux")]
+            length: AtomicU64::new(0),
         }
+    }
+
+    /// Returns whether a write that ends here leaves the length of the file as it is.
+    #[cfg(target_os = "linux")]
+    fn reaches(&self, end: u64) -> io::Result<bool> {
+        if self.length.load(Ordering::Relaxed) < end {
+            let length = self.file.metadata()?.len();
+            self.length.store(length, Ordering::Relaxed);
+        }
+        Ok(self.length.load(Ordering::Relaxed) >= end)
     }
 
     /// Returns the file for reads and writes through the page cache.
@@ -286,11 +303,13 @@ impl FileDisk {
         is_clean: bool,
     ) -> io::Result<bool> {
         #[cfg(target_os = "linux")]
-        if let Some(direct) = &mut self.direct
-            && let Some(is_synced) =
-                direct.write((&file.file, &file.mode), offset, bytes, is_clean)?
-        {
-            return Ok(is_synced);
+        if let Some(direct) = &mut self.direct {
+            // On ext4, kernels without commit 91562895f8 do not sync a new length for `RWF_DSYNC`.
+            let may_sync = is_clean && file.reaches(offset + bytes.len() as u64)?;
+            let written = direct.write((&file.file, &file.mode), offset, bytes, may_sync)?;
+            if let Some(is_synced) = written {
+                return Ok(is_synced);
+            }
         }
         file.buffered()?.write_all_at(bytes, offset).map(|()| false)
     }

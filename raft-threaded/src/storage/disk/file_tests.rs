@@ -129,6 +129,18 @@ fn direct_and_buffered_writes_agree_and_only_whole_blocks_leave_a_file_clean() {
     );
 }
 
+#[test]
+fn a_write_that_extends_a_file_needs_a_sync() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = FileDisk::open(folder.path()).unwrap().direct();
+    let (file, blocks) = (disk.create("log").unwrap(), vec![1; 64 << 10]);
+    for offset in [0, 64 << 10, 96 << 10] {
+        disk.sync(&file).unwrap();
+        disk.write_at(&file, offset, &blocks).unwrap();
+        assert!(file.is_dirty.load(Ordering::Relaxed), "at {offset}");
+    }
+}
+
 /// Regression: FUSE ignored `RWF_DSYNC`, no `fdatasync` followed, and a power failure took nearly all acknowledged writes.
 /// The file system in memory stands for those that are not known to honor the flag; `.ci/scripts/power` has real ones.
 #[cfg(target_os = "linux")]
