@@ -31,6 +31,8 @@ use super::{Output, Replica, StateMachine};
 const ROUNDS_MAX: usize = 4;
 /// A leader waits this many times as long as it took to hash its state, so hashing takes at most 1 % of a processor.
 const PAUSE: u64 = 100;
+/// The early comparisons for a member whose state is not known. They are limited, because the member may never take part.
+const EARLY_COMPARISONS_MAX: u8 = 3;
 
 /// Members whose states differ, although they applied the same entries.
 ///
@@ -112,6 +114,8 @@ pub(super) struct Comparison {
     open: Option<(Index, Time)>,
     /// The last entry after which each member's state was equal to that of others.
     equal: BTreeMap<Member, Index>,
+    /// For members without such an entry: the number of early comparisons, and the earliest time of another.
+    early: BTreeMap<Member, (u8, Time)>,
     divergence: Option<Divergence>,
     pub(super) verdicts: BTreeMap<Member, Verdict>,
     /// The end of the last snapshot that replaced this replica's state. Comparisons before it concern the old state.
@@ -146,6 +150,19 @@ impl Comparison {
         self.due = self.due.min(self.rested);
     }
 
+    /// Hastens a comparison if nothing is known of the state of a member that has answered this leader. A restart of all members
+    /// may have erased a verdict about it.
+    pub(super) fn hasten_for(&mut self, member: Member, now: Time, pause: Span) {
+        if self.equal.contains_key(&member) || self.verdicts.contains_key(&member) {
+            return;
+        }
+        let (count, again) = self.early.entry(member).or_default();
+        if *count < EARLY_COMPARISONS_MAX && *again <= now {
+            (*count, *again) = (*count + 1, now + pause);
+            self.hasten();
+        }
+    }
+
     /// Forgets what is known of this replica's state, which a snapshot up to `index` replaces.
     pub(super) fn replace(&mut self, own: Member, index: Index) {
         self.replaced = index;
@@ -175,6 +192,7 @@ impl Comparison {
     ) -> Option<Alert> {
         let members = configuration.members();
         self.equal.retain(|member, _| members.contains(member));
+        self.early.retain(|member, _| members.contains(member));
         let hashes = self.rounds.get(&index).into_iter().flatten();
         let mut groups: BTreeMap<u64, Vec<Member>> = BTreeMap::new();
         for (member, hash) in hashes.filter(|(member, _)| members.contains(member)) {
@@ -280,7 +298,8 @@ impl<S: StateMachine> Replica<S> {
     /// whose state [is wrong](Replica::is_wrong) keeps it to itself.
     ///
     /// A leader begins a comparison after each `interval`, or later if hashing takes long; 0 disables comparisons on this
-    /// replica. After each [`Replica::drain`], the driver has to call [`Replica::take_frozen`]:
+    /// replica. It also begins one soon after a member answers whose state it has not seen since its own start.
+    /// After each [`Replica::drain`], the driver has to call [`Replica::take_frozen`]:
     ///
     /// ```
     /// # use raft_core::replica::{Output, Replica, StateMachine};

@@ -4,6 +4,8 @@
 //! rebuild the state from an earlier one. A restart also forgets the verdict, so the other members remind the node of it,
 //! and the node asks for comparisons until one finds its state equal. A reminder may be late or lost, so they also withhold
 //! what the node needs to pass its state on: read indexes, entries for its commands, leadership, and offers of its snapshot.
+//! If all members have restarted, the leader's first comparison finds the difference again. No verdict is stored, so that the
+//! last copy of a state can always be used again.
 //!
 //! Invariant: a state that is known to be wrong reaches nobody, neither by a reply nor by a snapshot.
 
@@ -69,7 +71,13 @@ impl<S: StateMachine> Replica<S> {
         let Some(comparison) = &mut self.comparison else {
             return false;
         };
-        let Some(verdict) = comparison.verdicts.get_mut(&envelope.from.member) else {
+        let from = envelope.from.member;
+        if matches!(envelope.body, Body::HeartbeatReply { .. })
+            && self.node.status().configuration.contains(from)
+        {
+            comparison.hasten_for(from, self.now, self.options.request_timeout);
+        }
+        let Some(verdict) = comparison.verdicts.get_mut(&from) else {
             return false;
         };
         if verdict.boot != envelope.boot {

@@ -105,3 +105,22 @@ fn its_requests_end_an_outdated_verdict() {
     world.heal();
     assert_eq!(world.read(3, 1), Ok(1));
 }
+
+/// Nobody remembers the verdict, and the next regular comparison is far away.
+#[test]
+fn it_is_found_again_at_once_after_a_restart_of_all_members() {
+    for delay in [0, 3_000] {
+        let mut world = with_a_restarted_wrong_member();
+        world.heal();
+        for &host in ALL {
+            world.crash(host);
+            world.host(host).program.compare_interval = Span::from_millis(600_000);
+        }
+        world.restart(1);
+        world.restart(2);
+        world.run(delay);
+        world.restart(3);
+        assert!(world.run_until(2_000, |it| it.replica(3, 1).is_wrong()));
+        assert_eq!(world.read(1, 1), Ok(1));
+    }
+}
