@@ -410,11 +410,11 @@ impl Node {
             self.lose_leader(self.outvoted_by(candidate, cause));
             self.become_follower(envelope.term, None);
         }
-        let vote = self.vote_for(candidate);
         let open = match self.hard_state.voted_for {
             None => self.role_may_vote() && !self.is_bound(cause),
-            // The request was repeated, or the reply was lost (S9).
-            Some(voted_for) => voted_for == vote,
+            // The request was repeated, or the reply was lost (S9). A vote that holds the term of a loss is never repeated,
+            // because it does not tell two stores of one node apart.
+            Some(voted_for) => voted_for == candidate,
         };
         // The candidate may be in a configuration that has not arrived here, so membership is not checked (dissertation
         // §4.1).
@@ -427,7 +427,7 @@ impl Node {
             return;
         }
         if self.hard_state.voted_for.is_none() {
-            self.hard_state.voted_for = Some(vote);
+            self.hard_state.voted_for = Some(self.vote_for(candidate));
             self.persistence.hard_state_changed();
         }
         if let Role::Follower(follower) = &mut self.role {

@@ -24,7 +24,7 @@ use super::{Node, Role};
 const MESSAGES_UNDER_WAY: u64 = 1 << 16;
 
 /// The upper half of the store in a vote whose lower half is the term of a loss. The ids of real stores are random.
-const LOSS_IN_VOTE: u64 = u64::from_be_bytes(*b"lossterm");
+const LOSS_IN_VOTE: u64 = u64::from_le_bytes(*b"lossterm");
 
 /// Returns the term of the loss in a vote, if it has one.
 fn term_of_loss(vote: Member) -> Option<Term> {

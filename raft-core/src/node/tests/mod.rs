@@ -8,7 +8,7 @@ use crate::event::{Event, Input};
 use crate::log::TermRuns;
 use crate::message::{Body, Envelope, Session};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{ClusterId, GroupId, RequestId, Round, StorageId, Term};
+use crate::types::{ClusterId, EntryId, GroupId, RequestId, Round, StorageId, Term};
 
 const NOW: Time = Time(1_000);
 
