@@ -469,7 +469,9 @@ impl<S: Machine> Judge<S> {
             events,
             ..after
         };
-        let is_known = self.knows_events() && after.index >= self.known_base;
+        // The events of the entry at the base are forgotten, too.
+        let is_kept = (after.index, after.events) >= (self.known_base, u32::MAX);
+        let is_known = self.knows_events() && is_kept;
         is_known.then_some(later.map(move |(place, (key, value))| (at(*place), key, value)))
     }
 
