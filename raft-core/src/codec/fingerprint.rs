@@ -248,7 +248,6 @@ mod tests {
     use alloc::vec::Vec;
     use core::net::IpAddr;
 
-    use bytes::Bytes;
     use quickcheck::quickcheck;
 
     use super::*;
@@ -275,6 +274,14 @@ mod tests {
         number: u32,
     }
 
+    struct Raw(Vec<u8>);
+
+    impl Serialize for Raw {
+        fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            serializer.serialize_bytes(&self.0)
+        }
+    }
+
     quickcheck! {
         fn a_fingerprint_is_the_sum_of_the_compact_encoding(
             signed: (i8, i16, i32, i64, i128),
@@ -290,7 +297,7 @@ mod tests {
                 Variant::Tuple(Pair(number, ()), Unit),
                 Variant::Struct { named: Named { number } },
             ];
-            let value = (signed, unsigned, others, map, Bytes::from(bytes), variants);
+            let value = (signed, unsigned, others, map, Raw(bytes), variants);
             let mut sum = Sum(0);
             let encoded = bincode::serde::encode_into_writer(&value, &mut sum, crate::codec::config());
             encoded.is_ok() && fingerprint(&value, Form::Binary).ok() == Some(sum.0)

@@ -3,9 +3,11 @@
 
 use std::path::Path;
 
-use raft_core::replica::{Command, Image, ReplicaImage, ReplicatedRequest, StateMachine};
+use raft_core::replica::{
+    Command, Image, ReplicaImage, ReplicatedRequest, SessionId, StateMachine,
+};
 use raft_core::wal::{InspectedFile, SnapshotStore};
-use raft_core::{Bytes, Payload};
+use raft_core::{Bytes, EntryId, Payload};
 use raft_threaded::kv::{KvCommand, KvImage, KvStore};
 use raft_threaded::{FileDisk, MemoryDisk, inspect};
 
@@ -13,6 +15,10 @@ use super::verify;
 
 /// Returns a request of the log, read and written again. Raises `version` to the one that its command needs.
 fn again(request: &Bytes, version: &mut u32) -> Bytes {
+    if SessionId::of_beginning(EntryId::ZERO, request).is_some() {
+        // It contains nothing of `raft-kv`, and may have a mark that `ReplicatedRequest` lacks.
+        return request.clone();
+    }
     let mut again = |command: Bytes| {
         let command = KvCommand::decode(&command).expect("a command");
         *version = KvStore::default().version_of(&command).max(*version);
