@@ -29,6 +29,8 @@ impl<S: Machine + 'static> Run<S> {
         let end = self.cluster.now() + self.call_timeout();
         self.run_until(end, |_| false);
         self.in_each_group(Self::tidy_group);
+        // No request is pending, so these copies must bring no deleted store back (G2).
+        self.cluster.repeat_calls();
         self.fall_silent(None);
         let mut draw = Draw::new(self.plan.seed, OUTAGE);
         let host = NodeId(draw.between(1, self.plan.nodes));

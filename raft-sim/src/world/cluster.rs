@@ -54,6 +54,8 @@ pub struct Cluster<S: Machine> {
     pub(super) shared_disks: Vec<MemoryDisk>,
     /// Messages that may arrive again much later.
     pub(super) old: Vec<Flight>,
+    /// Copies of the packets between hosts, apart from pulses.
+    pub(super) calls: Vec<Flight>,
     /// Selects the messages that do not travel, but wait in `held`.
     pub(super) is_held: Option<Selection>,
     pub(super) held: Vec<Flight>,
@@ -174,6 +176,7 @@ impl<S: Machine> Cluster<S> {
             healthy_delay: Span(500_000),
             seats: vec![Seat::new(); nodes],
             old: Vec::new(),
+            calls: Vec::new(),
             is_held: None,
             held: Vec::new(),
             last_op: 0,

@@ -14,6 +14,8 @@ use crate::trace::Fate;
 
 /// The number of messages kept for late delivery.
 const OLD_KEPT: usize = 64;
+/// The number of packets of requests to hosts that are kept for a repetition.
+const CALLS_KEPT: usize = 4_096;
 /// One of this many messages is encoded and decoded. More would show nothing new.
 const ENCODED_ONE_IN: u64 = 64;
 /// One of this many cut links is reported as a stopped process, because another machine refuses the connection.
@@ -34,6 +36,10 @@ impl<S: Machine> Cluster<S> {
             sent: self.now(),
             name,
         };
+        let is_call = matches!(flight.packet, Packet::Host(_)) && !flight.packet.is_pulse();
+        if is_call && self.calls.len() < CALLS_KEPT {
+            self.calls.push(flight.clone());
+        }
         if self.links.is_cut(from, to) {
             self.odd.cut += 1;
             self.trace_message(&flight, Some(Fate::Cut));
@@ -71,6 +77,14 @@ impl<S: Machine> Cluster<S> {
             return;
         }
         self.fly(flight, network.delay_min + (chance / 64_000_000) % spread);
+    }
+
+    /// Delivers the packets of earlier requests to hosts once more, in their order.
+    pub(crate) fn repeat_calls(&mut self) {
+        for flight in std::mem::take(&mut self.calls) {
+            self.odd.old += 1;
+            self.arrive(flight, self.now() + self.healthy_delay);
+        }
     }
 
     /// Keeps these messages of the selected group back from now on.
