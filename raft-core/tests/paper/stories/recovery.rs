@@ -336,3 +336,39 @@ fn a_restarted_node_refuses_a_long_log_from_before_the_term_of_its_loss() {
     net.pass(ms(10_000));
     assert_eq!(net.leader(), None);
 }
+
+/// The vote held the term of an earlier loss. After a restart, the node took that for the term of the present one, and elected
+/// a candidate without an acknowledged write.
+#[test]
+fn a_vote_from_an_earlier_loss_does_not_lower_the_term_of_the_next_one() {
+    for restarts in [false, true] {
+        let (mut net, _) = recovering(false);
+        net.snapshot(2);
+        net.start(1);
+        net.lose(|from, _, body| from == 1 && matches!(body, Body::RequestPreVote { .. }));
+        net.pass(ms(2_000));
+        assert_eq!(net.leader(), Some(2));
+        // Node 3 has voted in this term, while it was recovering.
+        let image = net.disks[&3].clone();
+        net.heal();
+        net.end_fetches();
+        net.pass(ms(2_000));
+        assert_eq!(net.status(3).recovering, None);
+
+        net.stop(1);
+        let written = (0..5).map(|_| net.write(2)).last().unwrap();
+        net.snapshot(2);
+        net.slow_fetch.insert(3);
+        net.start_from(3, &image);
+        net.pass(ms(200));
+        assert_eq!(net.disks[&3].hard_state.commit, written.index);
+        net.stop(2);
+        if restarts {
+            net.start(3);
+        }
+        net.start(1);
+        net.pass(ms(10_000));
+        assert!(!net.has(1, written));
+        assert_eq!(net.leader(), None, "restarts: {restarts}");
+    }
+}
