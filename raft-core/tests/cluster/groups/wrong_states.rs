@@ -124,3 +124,22 @@ fn it_is_found_again_at_once_after_a_restart_of_all_members() {
         assert_eq!(world.read(1, 1), Ok(1));
     }
 }
+
+/// The leader knew the verdict, and chose the wrong member as its successor. That answered 2 instead of 1.
+#[test]
+fn it_is_not_chosen_as_a_successor() {
+    let mut world = with_a_restarted_wrong_member();
+    world.run(1_000);
+    // Host 2 would win a tie.
+    world.host(2).program.replica.priority = 0;
+    world.restart(2);
+    world.run(1_000);
+    assert!(world.leaders(1) == [1] && world.replica(1, 1).divergence().is_some());
+    world.order(1, 1, |request| Input::TransferLeadership {
+        request,
+        to: None,
+    });
+    world.run(20);
+    let read = world.read(3, 1);
+    assert!(read.is_err(), "{read:?} from leader {:?}", world.leaders(1));
+}
