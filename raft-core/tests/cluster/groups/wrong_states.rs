@@ -143,3 +143,16 @@ fn it_is_not_chosen_as_a_successor() {
     let read = world.read(3, 1);
     assert!(read.is_err(), "{read:?} from leader {:?}", world.leaders(1));
 }
+
+/// Every member knew the verdict before the restart. The wrong one answered 2 instead of 1.
+#[test]
+fn it_answers_no_query_after_a_restart_of_all_members() {
+    let mut world = with_a_restarted_wrong_member();
+    // No verdict is lost, but hashes take a while, as those of a large state do.
+    world.hold(|work| matches!(work.body(), Some(Body::StateHash { .. })));
+    ALL.iter().for_each(|host| world.crash(*host));
+    ALL.iter().for_each(|host| world.restart(*host));
+    assert!(world.run_until(5_000, |it| !it.leaders(1).is_empty()));
+    world.run(100);
+    assert_ne!(world.read(3, 1), Ok(2));
+}
