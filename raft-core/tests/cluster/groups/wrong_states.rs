@@ -156,3 +156,22 @@ fn it_answers_no_query_after_a_restart_of_all_members() {
     world.run(100);
     assert_ne!(world.read(3, 1), Ok(2));
 }
+
+/// No comparison can end the leader's verdict, so it ignored the requests for good. The member reported no cause.
+#[test]
+fn a_member_that_compares_no_more_either_serves_or_knows_its_verdict() {
+    let mut world = World::with(3, |host, it| {
+        it.compare_interval = Span::from_millis(10_000);
+        it.is_faulty = host == 3;
+    });
+    world = world.with_groups(1, ALL);
+    world.write(1, 1, 7).unwrap();
+    assert!(world.run_until(30_000, |it| it.replica(3, 1).is_wrong()));
+    world.host(3).program.is_faulty = false;
+    world.host(3).program.compare_interval = Span(0);
+    world.restart(3);
+    world.run(60_000);
+    assert_eq!(world.values(3, 1), [7]);
+    let read = world.read(3, 1);
+    assert!(read == Ok(1) || world.replica(3, 1).is_wrong(), "{read:?}");
+}
