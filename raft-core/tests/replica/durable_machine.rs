@@ -399,3 +399,17 @@ fn no_snapshot_is_taken_before_replay_reaches_the_machines_state() {
     drain(&mut replica, &mut taken);
     assert_eq!(taken, [id(1, 4)]);
 }
+
+/// The store is past the agreement in the log, and has none, so it is not that of this cluster. The node served its contents.
+#[test]
+fn after_an_agreement_a_store_that_names_no_cluster_is_refused() {
+    let (log, _) = agreed_cluster();
+    let foreign = machine(1_000, log.last().unwrap().id);
+    let store = restored_with(EntryId::ZERO, log);
+    let Ok(mut replica) = Replica::new(Time(0), Options::default(), store, foreign) else {
+        return;
+    };
+    run(&mut replica, vec![Input::Campaign]);
+    replica.query(Time(0), RequestId(1), ());
+    assert_eq!(run(&mut replica, vec![Input::Tick]), [0; 0]);
+}
