@@ -72,3 +72,21 @@ fn a_twin_that_was_created_while_a_host_was_down_is_trouble_until_it_is_deleted(
     });
     assert_eq!(hosts.sum(2, 0), 5);
 }
+
+/// The host has the store and lists the group, but answered that the id is free. Clients of the twin read 0 instead of 5.
+#[test]
+fn a_store_whose_replica_did_not_start_keeps_its_id() {
+    let mut hosts = with_a_moved_group();
+    assert_eq!(hosts.sum(2, 0), 5);
+    let options = hosts.options.get_mut(&1).unwrap();
+    options.groups.requires_all_answers = true;
+    let refuses = &hosts.probes[&2].refuses;
+    refuses.store(true, std::sync::atomic::Ordering::SeqCst);
+    for host in [1, 2] {
+        hosts.stop(host);
+        hosts.start(host);
+    }
+    assert!(hosts.group(2, 0).trouble.is_some());
+    let result = hosts.host(1).create(GROUP, &[NodeId(1)]);
+    assert!(result.is_err(), "a twin has the sum {}", hosts.sum(1, 0));
+}
