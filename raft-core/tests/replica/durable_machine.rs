@@ -399,3 +399,37 @@ fn no_snapshot_is_taken_before_replay_reaches_the_machines_state() {
     drain(&mut replica, &mut taken);
     assert_eq!(taken, [id(1, 4)]);
 }
+
+/// The store is past the agreement in the log, and has none, so it is not that of this cluster. The node served its contents.
+#[test]
+fn after_an_agreement_a_store_that_names_no_cluster_is_refused() {
+    let (log, _) = agreed_cluster();
+    let foreign = machine(1_000, log.last().unwrap().id);
+    let store = restored_with(EntryId::ZERO, log);
+    let Ok(mut replica) = Replica::new(Time(0), Options::default(), store, foreign) else {
+        return;
+    };
+    run(&mut replica, vec![Input::Campaign]);
+    replica.query(Time(0), RequestId(1), ());
+    assert_eq!(run(&mut replica, vec![Input::Tick]), [0; 0]);
+}
+
+/// An ordinary change of members passed for a restore. The node served stale reads from the foreign store, and overwrote it.
+#[test]
+fn a_store_of_another_cluster_is_refused_after_a_change_of_members() {
+    let (_, foreign) = agreed_cluster();
+    let mut store = restored_with(id(1, 100), Vec::new());
+    store.identity.cluster = ClusterId(2);
+    store.configured = id(1, 50);
+    store.snapshot = Some(SnapshotMeta {
+        id: id(1, 100),
+        term: Term(1),
+        configured: store.configured,
+        configuration: store.configuration.clone(),
+    });
+    let error = Replica::new(Time(0), Options::default(), store, foreign).err();
+    assert!(
+        matches!(error, Some(RestoreError::StateMachine { .. })),
+        "{error:?}"
+    );
+}

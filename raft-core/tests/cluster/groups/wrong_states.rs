@@ -124,3 +124,54 @@ fn it_is_found_again_at_once_after_a_restart_of_all_members() {
         assert_eq!(world.read(1, 1), Ok(1));
     }
 }
+
+/// The leader knew the verdict, and chose the wrong member as its successor. That answered 2 instead of 1.
+#[test]
+fn it_is_not_chosen_as_a_successor() {
+    let mut world = with_a_restarted_wrong_member();
+    world.run(1_000);
+    // Host 2 would win a tie.
+    world.host(2).program.replica.priority = 0;
+    world.restart(2);
+    world.run(1_000);
+    assert!(world.leaders(1) == [1] && world.replica(1, 1).divergence().is_some());
+    world.order(1, 1, |request| Input::TransferLeadership {
+        request,
+        to: None,
+    });
+    world.run(20);
+    let read = world.read(3, 1);
+    assert!(read.is_err(), "{read:?} from leader {:?}", world.leaders(1));
+}
+
+/// Every member knew the verdict before the restart. The wrong one answered 2 instead of 1.
+#[test]
+fn it_answers_no_query_after_a_restart_of_all_members() {
+    let mut world = with_a_restarted_wrong_member();
+    // No verdict is lost, but hashes take a while, as those of a large state do.
+    world.hold(|work| matches!(work.body(), Some(Body::StateHash { .. })));
+    ALL.iter().for_each(|host| world.crash(*host));
+    ALL.iter().for_each(|host| world.restart(*host));
+    assert!(world.run_until(5_000, |it| !it.leaders(1).is_empty()));
+    world.run(100);
+    assert_ne!(world.read(3, 1), Ok(2));
+}
+
+/// No comparison can end the leader's verdict, so it ignored the requests for good. The member reported no cause.
+#[test]
+fn a_member_that_compares_no_more_either_serves_or_knows_its_verdict() {
+    let mut world = World::with(3, |host, it| {
+        it.compare_interval = Span::from_millis(10_000);
+        it.is_faulty = host == 3;
+    });
+    world = world.with_groups(1, ALL);
+    world.write(1, 1, 7).unwrap();
+    assert!(world.run_until(30_000, |it| it.replica(3, 1).is_wrong()));
+    world.host(3).program.is_faulty = false;
+    world.host(3).program.compare_interval = Span(0);
+    world.restart(3);
+    world.run(60_000);
+    assert_eq!(world.values(3, 1), [7]);
+    let read = world.read(3, 1);
+    assert!(read == Ok(1) || world.replica(3, 1).is_wrong(), "{read:?}");
+}
