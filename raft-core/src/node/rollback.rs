@@ -9,7 +9,7 @@
 //! so the mark is written only once that is true. Until then, a restart forgets the loss.
 //!
 //! The term of the loss has to outlast a restart, too: a later term may have had no leader, so no log would reach it. The
-//! fields of `HardState` are fixed for all drivers. So the vote of each later term names the right node, but has the term of
+//! fields of `HardState` are fixed for all drivers. So the vote of each later term names the right node, but has
 //! the loss instead of that node's store. Every version takes this for a vote, and gives no second one in that term.
 //!
 //! Invariant: a node that knows of a loss does not campaign, and votes only for candidates that have the lost entries,
@@ -23,13 +23,19 @@ use super::{Node, Role};
 /// A bound on the forwarded messages whose entries were not committed when the disk went back.
 const MESSAGES_UNDER_WAY: u64 = 1 << 16;
 
-/// The upper half of the store in a vote whose lower half is the term of a loss. The ids of real stores are random.
+/// Marks the store in a vote that stands for a loss. The ids of real stores are random.
 const LOSS_IN_VOTE: u64 = u64::from_le_bytes(*b"lossterm");
 
-/// Returns the term of the loss in a vote, if it has one.
-fn term_of_loss(vote: Member) -> Option<Term> {
-    let term = vote.store.0 ^ (u128::from(LOSS_IN_VOTE) << 64);
-    u64::try_from(term).ok().map(Term)
+/// Returns the store in a vote that stands for a loss. The upper half has its index, and the lower half its term.
+fn store_of_loss(loss: EntryId) -> StorageId {
+    StorageId(u128::from(LOSS_IN_VOTE ^ loss.index.0) << 64 | u128::from(loss.term.0))
+}
+
+/// Returns the term in a vote that stands for the loss up to `index`. The vote may also be left from an earlier loss.
+fn term_of_loss(vote: Member, index: Index) -> Option<Term> {
+    let term = Term(0);
+    let rest = vote.store.0 ^ store_of_loss(EntryId { term, index }).0;
+    u64::try_from(rest).ok().map(Term)
 }
 
 impl Node {
@@ -37,9 +43,9 @@ impl Node {
     pub(super) fn restore_loss(&mut self) {
         let (last, index) = (self.log.last(), self.hard_state.commit);
         if index > last.index {
-            let stored = self.hard_state.voted_for.and_then(term_of_loss);
-            // The vote may be left from an earlier loss. A marked log is committed, so its reporter had the last entry.
-            let term = stored.map_or(self.hard_state.term, |term| term.max(last.term));
+            let vote = self.hard_state.voted_for;
+            let stored = vote.and_then(|vote| term_of_loss(vote, index));
+            let term = stored.unwrap_or(self.hard_state.term);
             self.note_loss(EntryId { term, index });
         }
     }
@@ -49,7 +55,7 @@ impl Node {
         let Some(loss) = self.loss() else {
             return candidate;
         };
-        let store = StorageId(u128::from(LOSS_IN_VOTE) << 64 | u128::from(loss.term.0));
+        let store = store_of_loss(loss);
         Member { store, ..candidate }
     }
 
