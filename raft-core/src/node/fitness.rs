@@ -22,6 +22,7 @@
 //! A node whose disk stalls does not campaign. A node whose disk is full leaves a few elections to the others and then
 //! does, because votes and reads need almost no space, and a cluster needs a leader even if every disk is full.
 
+use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
@@ -135,6 +136,7 @@ impl Node {
 
     fn ranks(&self) -> impl Iterator<Item = Rank> {
         let voters = self.configuration().voters.iter();
+        let voters = voters.filter(|member| !self.wrong_peers().contains(member));
         voters.filter_map(|member| self.rank(*member))
     }
 
@@ -258,6 +260,15 @@ impl Node {
     pub(super) fn on_state_judged(&mut self, is_wrong: bool) {
         self.rare_mut().is_wrong = is_wrong;
         self.check_fitness();
+    }
+
+    /// Returns the peers that get no leadership from this node, and whose snapshots it does not offer.
+    pub(crate) fn wrong_peers(&self) -> &[Member] {
+        &self.rare().wrong_peers
+    }
+
+    pub(crate) fn note_wrong_peers(&mut self, peers: Vec<Member>) {
+        self.rare_mut().wrong_peers = peers;
     }
 
     fn hand_over_pause(&self) -> Span {

@@ -55,6 +55,8 @@ pub(super) struct Rare {
     pub(super) unapplied: Option<(Index, Time)>,
     /// Whether the state machine is known to have a wrong state.
     pub(super) is_wrong: bool,
+    /// The other members whose states are known to be wrong. They may have forgotten it.
+    pub(super) wrong_peers: Vec<Member>,
     /// When to tell the other members again that the disk is full; `None` while it is not.
     pub(super) tell_full_at: Option<Time>,
     /// Versions of commands, if the state machine has them.
@@ -89,6 +91,7 @@ impl Rare {
             handed_over: (TransferCause::Unknown, Backoff::NONE),
             unapplied: None,
             is_wrong: false,
+            wrong_peers: Vec::new(),
             upgrade: None,
             halted: None,
         }
@@ -121,6 +124,7 @@ impl Rare {
             && self.handed_over.1.is_over(now)
             && self.unapplied.is_none()
             && !self.is_wrong
+            && self.wrong_peers.is_empty()
             && self.upgrade.is_none()
             && self.halted.is_none()
     }

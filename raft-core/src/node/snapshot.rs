@@ -409,6 +409,7 @@ impl Node {
         let source = (times % 2 == 0 && others > 0)
             .then(|| holders.into_iter().nth(place(times / 2, others)))
             .flatten()
+            .filter(|source| !self.wrong_peers().contains(source))
             .unwrap_or(me);
         self.send(member, session, Body::InstallSnapshot { id, source });
     }

@@ -166,6 +166,8 @@ impl Node {
     pub(super) fn tell_to_lead(&mut self) {
         let last = self.log.last();
         let told = self.transfer().filter(|transfer| transfer.told);
+        // A wrong target ignores the message, unless it has forgotten its verdict.
+        let told = told.filter(|transfer| !self.wrong_peers().contains(&transfer.to));
         let peer = told.and_then(|told| Some((told.to, self.peer(told.to)?)));
         if let Some((to, peer)) = peer {
             let session = peer.session;

@@ -80,6 +80,8 @@ pub enum Call {
     },
     /// The program could not decode the image in an intact snapshot.
     SnapshotUnknown(EntryId),
+    /// The other members whose states are known to be wrong have changed to these.
+    WrongPeers(Vec<Member>),
 }
 
 /// The form of all calls that are not written in a special way.
@@ -95,6 +97,7 @@ pub(super) enum Other {
     Introduce(Member, Versions),
     Agree(RequestId, u32),
     SnapshotUnknown(EntryId),
+    WrongPeers(Vec<Member>),
 }
 
 const DRAIN: u8 = 0;
@@ -358,6 +361,7 @@ impl Context {
             Other::Agreed(versions) => Call::Agreed(versions),
             Other::Outdated(versions) => Call::Outdated(versions),
             Other::SnapshotUnknown(id) => Call::SnapshotUnknown(id),
+            Other::WrongPeers(peers) => Call::WrongPeers(peers),
             Other::Introduce(member, versions) => Call::Introduce(member, versions),
             Other::Agree(request, commands) => Call::Agree {
                 at,

@@ -196,6 +196,11 @@ impl RecordedNode {
         self.node.note_fetching(member);
     }
 
+    pub(crate) fn note_wrong_peers(&mut self, peers: Vec<Member>) {
+        self.put(|_, out| Other::WrongPeers(peers.clone()).put(out));
+        self.node.note_wrong_peers(peers);
+    }
+
     pub(crate) fn note_snapshot_bytes(&mut self, bytes: u64) {
         self.put(|_, out| Other::SnapshotBytes(bytes).put(out));
         self.node.note_snapshot_bytes(bytes);

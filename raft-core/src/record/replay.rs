@@ -86,6 +86,7 @@ impl<'a> Replay<'a> {
             Call::Agreed(versions) => self.node.note_agreement(versions),
             Call::Outdated(versions) => self.node.halt_as_outdated(versions),
             Call::SnapshotUnknown(id) => self.node.halt_at_snapshot(id),
+            Call::WrongPeers(peers) => self.node.note_wrong_peers(peers),
             Call::Introduce(member, versions) => self.node.introduce(member, versions),
             Call::Agree {
                 at,

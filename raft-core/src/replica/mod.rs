@@ -550,7 +550,6 @@ impl<S: StateMachine> Replica<S> {
         if self.is_wrong {
             Self::withhold_replies(&mut outputs[first..]);
         }
-        self.avoid_wrong_sources(&mut outputs[first..]);
         self.reads.end_drain();
         self.withhold_if_failed(outputs, first);
     }

@@ -298,7 +298,7 @@ impl<S: StateMachine> Replica<S> {
     /// whose state [is wrong](Replica::is_wrong) keeps it to itself.
     ///
     /// A leader begins a comparison after each `interval`, or later if hashing takes long; 0 disables comparisons on this
-    /// replica. It also begins one soon after a member answers whose state it has not seen since its own start.
+    /// replica, until another one reports that its state is wrong. A leader also begins one soon after a member answers whose state it has not seen since its own start.
     /// After each [`Replica::drain`], the driver has to call [`Replica::take_frozen`]:
     ///
     /// ```
@@ -321,6 +321,16 @@ impl<S: StateMachine> Replica<S> {
             comparison.due = self.now + interval;
         }
         self.follow_verdict();
+    }
+
+    /// Takes part in the comparisons of others without beginning any, if they are off. The others ignore the requests of a
+    /// member that they know to be wrong, so it has to learn the cause, and to be able to prove them wrong.
+    pub(super) fn compare_on_request(&mut self) {
+        if self.comparison.is_none() {
+            let encoding = self.canonical.unwrap_or_default();
+            let comparison = Comparison::new(Span(u64::MAX), encoding, Time::NEVER);
+            self.comparison = Some(comparison.into());
+        }
     }
 
     /// Returns a state to hash, if there is one. Pass the result to [`Replica::hashed`].
@@ -481,6 +491,7 @@ impl<S: StateMachine> Replica<S> {
         if let Some(executor) = &mut self.executor
             && let Some(index) = comparison.wanted.take()
             && !is_hashing
+            && self.canonical.is_some()
         {
             executor.freeze_after(index);
         }

@@ -9,7 +9,8 @@
 //!
 //! Invariant: a state that is known to be wrong reaches nobody, neither by a reply nor by a snapshot.
 
-use crate::action::Action;
+use alloc::vec::Vec;
+
 use crate::event::Input;
 use crate::message::{Body, Envelope, Session};
 use crate::types::{Index, Member};
@@ -33,9 +34,15 @@ impl<S: StateMachine> Replica<S> {
         self.is_wrong
     }
 
-    /// Acts on a change of the verdict about this replica.
+    /// Acts on a change of the verdicts.
     pub(super) fn follow_verdict(&mut self) {
-        let is_wrong = self.has_verdict(self.node.identity().member);
+        let own = self.node.identity().member;
+        let judged = self.comparison.iter().flat_map(|it| it.verdicts.keys());
+        let peers: Vec<Member> = judged.copied().filter(|member| *member != own).collect();
+        if peers != self.node.wrong_peers() {
+            self.node.note_wrong_peers(peers);
+        }
+        let is_wrong = self.has_verdict(own);
         if core::mem::replace(&mut self.is_wrong, is_wrong) == is_wrong {
             return;
         }
@@ -101,25 +108,6 @@ impl<S: StateMachine> Replica<S> {
             comparison.hasten();
         }
         is_request || is_early_pre_vote
-    }
-
-    /// Names this replica as the source in offers of snapshots that name a wrong member. The receiver knows no verdicts.
-    pub(crate) fn avoid_wrong_sources(&self, outputs: &mut [Output<S>]) {
-        if self
-            .comparison
-            .as_ref()
-            .is_none_or(|comparison| comparison.verdicts.is_empty())
-        {
-            return;
-        }
-        for output in outputs {
-            if let Output::Action(Action::Send(envelope)) = output
-                && let Body::InstallSnapshot { source, .. } = &mut envelope.body
-                && self.has_verdict(*source)
-            {
-                *source = self.node.identity().member;
-            }
-        }
     }
 
     /// Reminds wrong members of their verdict, once in an election timeout. If this replica is wrong, asks the leader for an

@@ -107,6 +107,9 @@ impl<S: StateMachine> Replica<S> {
             envelope.body,
             Body::CompareStates { .. } | Body::StateHash { .. } | Body::StateWrong { .. }
         );
+        if matches!(envelope.body, Body::StateWrong { .. }) {
+            self.compare_on_request();
+        }
         if (compares && !self.compares()) || !self.node.admits(&envelope) {
             return None;
         }

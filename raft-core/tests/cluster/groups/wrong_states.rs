@@ -1,7 +1,7 @@
 //! A member whose state is wrong forgets that in a restart. Its state still reaches nobody, even if no reminder arrives.
 
 use raft_core::replica::Replica;
-use raft_core::{Body, Input, Span};
+use raft_core::{Body, Input, NodeId, Span};
 
 use super::world::{Work, World};
 
@@ -128,20 +128,19 @@ fn it_is_found_again_at_once_after_a_restart_of_all_members() {
 /// The leader knew the verdict, and chose the wrong member as its successor. That answered 2 instead of 1.
 #[test]
 fn it_is_not_chosen_as_a_successor() {
-    let mut world = with_a_restarted_wrong_member();
-    world.run(1_000);
-    // Host 2 would win a tie.
-    world.host(2).program.replica.priority = 0;
-    world.restart(2);
-    world.run(1_000);
-    assert!(world.leaders(1) == [1] && world.replica(1, 1).divergence().is_some());
-    world.order(1, 1, |request| Input::TransferLeadership {
-        request,
-        to: None,
-    });
-    world.run(20);
-    let read = world.read(3, 1);
-    assert!(read.is_err(), "{read:?} from leader {:?}", world.leaders(1));
+    for to in [None, Some(NodeId(3))] {
+        let mut world = with_a_restarted_wrong_member();
+        world.run(1_000);
+        // Host 2 would win a tie.
+        world.host(2).program.replica.priority = 0;
+        world.restart(2);
+        world.run(1_000);
+        assert!(world.leaders(1) == [1] && world.replica(1, 1).divergence().is_some());
+        world.order(1, 1, |request| Input::TransferLeadership { request, to });
+        world.run(20);
+        let read = world.read(3, 1);
+        assert!(read.is_err(), "{read:?} from leader {:?}", world.leaders(1));
+    }
 }
 
 /// Every member knew the verdict before the restart. The wrong one answered 2 instead of 1.
