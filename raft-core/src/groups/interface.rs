@@ -81,6 +81,9 @@ pub enum GroupsInput<S: StateMachine> {
         /// The id of the group.
         group: GroupId,
     },
+    /// The host has this store, but could not make or insert its replica. Its group id then counts as used, until the replica
+    /// is inserted or [`GroupsInput::StoreDeleted`] names the store.
+    StoreWithoutReplica(Identity),
 }
 
 /// Work for the driver of a host.

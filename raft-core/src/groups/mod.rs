@@ -206,6 +206,7 @@ impl<S: StateMachine> Groups<S> {
             GroupsInput::Detach { request, id, host } => self.on_detach(request, id, host),
             GroupsInput::Delete { request, id, force } => self.on_delete(request, id, force),
             GroupsInput::StoreRefused(identity) => self.on_store_refused(identity),
+            GroupsInput::StoreWithoutReplica(identity) => self.on_store_without_replica(identity),
             GroupsInput::StoreDeleted(id) => self.on_store_deleted(id),
         }
     }

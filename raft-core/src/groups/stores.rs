@@ -82,6 +82,7 @@ impl<S: StateMachine> Groups<S> {
         self.schedule.clear(place);
         self.admit(place);
         self.tickets.remove(&group);
+        self.twins.unopened.remove(&group);
         if !is_blank {
             self.compare_cluster(group);
         }
@@ -221,6 +222,11 @@ impl<S: StateMachine> Groups<S> {
     }
 
     pub(super) fn on_store_deleted(&mut self, id: ReplicaId) {
+        let unopened = self.twins.unopened.get(&id.group);
+        if unopened.is_some_and(|identity| identity.member.store == id.store) {
+            self.twins.unopened.remove(&id.group);
+            self.forget_twins(id.group);
+        }
         if let Some(&Pending::Deleting(deleted, request)) = self.stores.get(&id.group)
             && deleted == id
         {

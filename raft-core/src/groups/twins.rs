@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use rand_core::Rng;
 
 use crate::replica::StateMachine;
-use crate::types::{ClusterId, GroupId, NodeId, Time};
+use crate::types::{ClusterId, GroupId, Identity, NodeId, Time};
 
 use super::Groups;
 use super::link::Peer;
@@ -27,6 +27,8 @@ pub(super) struct Twins {
     /// The groups that have a twin, each with a host that has one.
     known: BTreeSet<(GroupId, NodeId)>,
     recheck_due: Time,
+    /// The stores of this host that have no replica.
+    pub(super) unopened: BTreeMap<GroupId, Identity>,
     /// The hosts that have to answer.
     queues: BTreeMap<NodeId, Queue>,
 }
@@ -58,15 +60,24 @@ impl<S: StateMachine> Groups<S> {
         first.map(|(_, host)| *host)
     }
 
-    /// Returns the cluster of this host's replica of a group, unless there is none or it is blank.
+    /// Returns the cluster of this host's store of a group, unless there is none or it is blank.
     pub(super) fn cluster_here(&self, group: GroupId) -> Option<ClusterId> {
-        let replica = &self.slots[self.slots.of_group(group)?].replica;
-        Some(replica.identity().cluster).filter(|cluster| *cluster != ClusterId::NONE)
+        let identity = match self.slots.of_group(group) {
+            Some(place) => self.slots[place].replica.identity(),
+            None => *self.twins.unopened.get(&group)?,
+        };
+        Some(identity.cluster).filter(|cluster| *cluster != ClusterId::NONE)
+    }
+
+    pub(super) fn on_store_without_replica(&mut self, identity: Identity) {
+        self.twins.unopened.insert(identity.group, identity);
+        self.compare_cluster(identity.group);
     }
 
     /// Asks a host about all groups, because its link has come up.
     pub(super) fn compare_all_clusters(&mut self, host: NodeId) {
-        let waiting = self.ids().map(|id| id.group).collect();
+        let unopened = self.twins.unopened.keys().copied();
+        let waiting = self.ids().map(|id| id.group).chain(unopened).collect();
         let asked = None;
         self.twins.queues.insert(host, Queue { waiting, asked });
     }

@@ -348,6 +348,8 @@ impl<S: StateMachine> Replica<S> {
                 self.snapshots.wanted = true;
             } else if let Input::PeerDown { peer } = input {
                 self.lose_source(peer);
+            } else if let Input::Solo { expect, .. } = input {
+                self.set_recalled_verdict_aside(expect);
             }
             self.node.handle(Event { at, input });
         }

@@ -34,6 +34,7 @@ mod snapshot_store;
 mod spare;
 mod state;
 mod task;
+mod verdict_file;
 mod walk;
 mod wipe;
 

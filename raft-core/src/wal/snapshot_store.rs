@@ -51,7 +51,7 @@ pub struct Chunk {
 /// ```
 #[derive(Clone, Debug)]
 pub struct SnapshotStore<D: Disk> {
-    disk: D,
+    pub(super) disk: D,
     receiving: Option<Receiving>,
 }
 

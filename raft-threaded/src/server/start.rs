@@ -69,18 +69,28 @@ type Started<S> = (Box<dyn AnyGroup>, ServerHandle<S>, SnapshotThreads);
 pub(crate) fn start_group<S: Hosted, F: Front<S> + 'static, D: Disk + Clone + Send + 'static>(
     (mut options, restored): (Options, Restored),
     served: (S, F),
-    store: AbortableStore<D>,
+    mut store: AbortableStore<D>,
     wakeup: &Arc<Wakeup>,
     shared: Option<Arc<SharedThread>>,
 ) -> Result<Started<S>, StartError> {
     // Mix in randomness, so that nodes with the same seed do not time out in step.
     options.seed ^= u64::try_from(random()? >> 64).unwrap_or(0);
     report(&restored);
+    let verdict = store.stored_verdict(restored.identity.member.store);
+    let verdict = verdict.map_err(RecoveryError::from)?;
     let (snapshots, threads) = SnapshotWorkers::start(store, wakeup)
         .map_err(StartError::system("cannot start the snapshot threads"))?;
     // Servers that share a thread could not go on during a call.
     let has_threads = shared.is_none();
-    let group = || Single::new((options, restored), served, snapshots, wakeup, has_threads);
+    let group = || {
+        Single::new(
+            (options, restored, verdict),
+            served,
+            snapshots,
+            wakeup,
+            has_threads,
+        )
+    };
     let group = MachineFailure::catch("StateMachine", group).map_err(StartError::from);
     let (group, calls) = match group.and_then(|group| Ok(group?)) {
         Ok(group) => group,

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, Sender};
-use raft_core::replica::{Image, MachineFailure, SnapshotDone, SnapshotJob};
+use raft_core::replica::{Image, MachineFailure, Replica, SnapshotDone, SnapshotJob, StateMachine};
 use raft_core::wal::{Chunk, Disk, DiskError, SnapshotError, SnapshotStore};
-use raft_core::{EntryId, RequestId, Span, Time};
+use raft_core::{EntryId, Index, RequestId, Span, StorageId, Time};
 use tracing::{debug, error, info, warn};
 
 use crate::base::clock;
@@ -36,6 +36,19 @@ pub(crate) enum Work<I> {
     Job(SnapshotJob<I>),
     /// Read the part at an offset for a backup, and keep the snapshot until the next request.
     Copy(RequestId, EntryId, u64),
+    /// Store that the state of this store was found to be wrong, or that it no longer is.
+    Verdict(StorageId, Option<Index>),
+}
+
+impl<I> Work<I> {
+    /// Returns the work that stores the verdict about a replica, if that has begun or ended. `is_stored` follows it.
+    pub(crate) fn for_verdict<S: StateMachine>(
+        replica: &Replica<S>,
+        is_stored: &mut bool,
+    ) -> Option<Self> {
+        let has_changed = core::mem::replace(is_stored, replica.is_wrong()) != replica.is_wrong();
+        has_changed.then(|| Self::Verdict(replica.identity().member.store, replica.verdict()))
+    }
 }
 
 /// The result of [`Work`].
@@ -44,6 +57,8 @@ pub(crate) enum SnapshotEvent<I> {
     Done(SnapshotDone<I>),
     Copied(RequestId, EntryId, Result<Chunk, SnapshotError>),
     Panicked(ImageUse, Box<MachineFailure>),
+    /// The work has no result for the replica.
+    Nothing,
 }
 
 /// A job's use of an image, which runs the program's code.
@@ -68,6 +83,11 @@ impl<D: Disk> AbortableStore<D> {
         let ending = Arc::default();
         let store = SnapshotStore::open(AbortableDisk::new(disk, Arc::clone(&ending)))?;
         Ok(Self { store, ending })
+    }
+
+    /// As [`SnapshotStore::stored_verdict`].
+    pub(crate) fn stored_verdict(&mut self, id: StorageId) -> Result<Option<Index>, DiskError> {
+        self.store.stored_verdict(id)
     }
 }
 
@@ -205,7 +225,7 @@ pub(crate) fn perform<I: Image, D: Disk>(
         Work::Job(SnapshotJob::Take(meta, _)) => (ImageUse::Take(meta.id), "Image::write"),
         Work::Job(SnapshotJob::Restore(id)) => (ImageUse::Restore(*id), "Image::read"),
         Work::Job(SnapshotJob::Hash(_)) => (ImageUse::Hash, "Image::drop"),
-        Work::Job(_) | Work::Copy(..) => (ImageUse::None, ""),
+        Work::Job(_) | Work::Copy(..) | Work::Verdict(..) => (ImageUse::None, ""),
     };
     let event = MachineFailure::catch(method, || carry_out(store, job, ending));
     if let (Err(_), ImageUse::Take(id)) = (&event, &used) {
@@ -224,6 +244,12 @@ fn carry_out<I: Image, D: Disk>(
         Work::Copy(request, id, offset) => {
             let part = store.chunk(id, offset, PART_BYTES);
             return Some(SnapshotEvent::Copied(request, id, part));
+        }
+        Work::Verdict(id, verdict) => {
+            if let Err(error) = store.store_verdict(id, verdict) {
+                warn!(%error, "cannot store whether the state is wrong; after a restart, only the other members know it");
+            }
+            return Some(SnapshotEvent::Nothing);
         }
         Work::Job(SnapshotJob::Hash(state)) => SnapshotDone::Hashed(state.hash_unless(&has_ended)),
         Work::Job(job) => job.run(store),

@@ -131,3 +131,46 @@ fn a_flipped_bit_is_reported_until_its_node_is_replaced() {
         (text == "ok\n").then_some(())
     });
 }
+
+/// The node forgot its verdict in a restart, and served its wrong data while no other node could remind it.
+#[test]
+fn a_wrong_node_knows_it_after_a_restart_and_can_still_go_on_alone() {
+    let mut cluster = Cluster::new(3);
+    cluster.start_all();
+    set(&cluster, 0, "valuable");
+    check(&cluster, 1, "valuable");
+    done(&["snapshot", "--to", &cluster.nodes[1].to()]);
+    cluster.nodes.iter_mut().for_each(|node| node.stop());
+    let data = cluster.nodes[1].data.clone();
+    flip(&data, "valuable");
+    let has_verdict = || {
+        let mut names = std::fs::read_dir(&data)
+            .unwrap()
+            .map(|it| it.unwrap().file_name());
+        names.any(|name| name.to_string_lossy().starts_with("wrong-state-"))
+    };
+    // The first regular comparison is ten minutes away.
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    eventually("the verdict", || has_verdict().then_some(()));
+
+    cluster.nodes.iter_mut().for_each(|node| node.stop());
+    cluster.nodes[1].start();
+    let reply = ask(&cluster, 1, &["RAFT.STALE", "GET", "valuable"], Some);
+    let is_refusal = matches!(&reply, Value::Error(error) if error.contains("differs from that of the majority"));
+    assert!(is_refusal, "{reply:?}");
+
+    let (to, id) = (
+        cluster.nodes[1].to(),
+        cluster.nodes[1].status("cluster_id").unwrap(),
+    );
+    done(&[
+        "solo",
+        "--to",
+        &to,
+        "--cluster",
+        id.trim_matches('"'),
+        "--force",
+    ]);
+    set(&cluster, 1, "later");
+    eventually("the end of the verdict", || (!has_verdict()).then_some(()));
+}

@@ -10,6 +10,7 @@
 //! cause an alert.
 
 pub(crate) mod frozen;
+mod stored_verdict;
 mod wrong_state;
 
 use alloc::collections::BTreeMap;
@@ -118,6 +119,8 @@ pub(super) struct Comparison {
     early: BTreeMap<Member, (u8, Time)>,
     divergence: Option<Divergence>,
     pub(super) verdicts: BTreeMap<Member, Verdict>,
+    /// Whether the verdict about this replica is from before its start, and no comparison has confirmed it since.
+    is_recalled: bool,
     /// The end of the last snapshot that replaced this replica's state. Comparisons before it concern the old state.
     replaced: Index,
 }
@@ -284,6 +287,7 @@ impl Comparison {
             self.verdicts.insert(*member, verdict);
         }
         self.divergence = Some(divergence);
+        self.is_recalled &= !is_decided;
         is_new.then_some(Alert::StatesDiffer {
             nodes,
             index,

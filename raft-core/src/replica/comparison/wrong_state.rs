@@ -1,11 +1,10 @@
 //! Containment of a state that differs from that of a majority of the voters.
 //!
 //! The node still stores entries and votes, because its log is right. It takes no snapshots, so that a restart can
-//! rebuild the state from an earlier one. A restart also forgets the verdict, so the other members remind the node of it,
+//! rebuild the state from an earlier one. A restart may forget the verdict, so the other members remind the node of it,
 //! and the node asks for comparisons until one finds its state equal. A reminder may be late or lost, so they also withhold
 //! what the node needs to pass its state on: read indexes, entries for its commands, leadership, and offers of its snapshot.
-//! If all members have restarted, the leader's first comparison finds the difference again. No verdict is stored, so that the
-//! last copy of a state can always be used again.
+//! If all members have forgotten it, the leader's first comparison finds the difference again.
 //!
 //! Invariant: a state that is known to be wrong reaches nobody, neither by a reply nor by a snapshot.
 

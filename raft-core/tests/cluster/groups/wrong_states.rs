@@ -1,7 +1,7 @@
 //! A member whose state is wrong forgets that in a restart. Its state still reaches nobody, even if no reminder arrives.
 
 use raft_core::replica::Replica;
-use raft_core::{Body, Input, NodeId, Span};
+use raft_core::{Body, Index, Input, NodeId, Span};
 
 use super::world::{Work, World};
 
@@ -145,12 +145,13 @@ fn it_is_not_chosen_as_a_successor() {
 
 /// Every member knew the verdict before the restart. The wrong one answered 2 instead of 1.
 #[test]
-fn it_answers_no_query_after_a_restart_of_all_members() {
+fn with_its_stored_verdict_it_answers_no_query_after_a_restart_of_all_members() {
     let mut world = with_a_restarted_wrong_member();
     // No verdict is lost, but hashes take a while, as those of a large state do.
     world.hold(|work| matches!(work.body(), Some(Body::StateHash { .. })));
     ALL.iter().for_each(|host| world.crash(*host));
     ALL.iter().for_each(|host| world.restart(*host));
+    world.request(3, 1, |replica, _, _| replica.recall_verdict(Index(1)));
     assert!(world.run_until(5_000, |it| !it.leaders(1).is_empty()));
     world.run(100);
     assert_ne!(world.read(3, 1), Ok(2));
@@ -173,4 +174,17 @@ fn a_member_that_compares_no_more_either_serves_or_knows_its_verdict() {
     assert_eq!(world.values(3, 1), [7]);
     let read = world.read(3, 1);
     assert!(read == Ok(1) || world.replica(3, 1).is_wrong(), "{read:?}");
+}
+
+#[test]
+fn a_stored_verdict_ends_when_the_state_is_right_again() {
+    let mut world = World::with(3, |_, it| it.compare_interval = Span::from_millis(600_000));
+    world = world.with_groups(1, ALL);
+    world.write(1, 1, 7).unwrap();
+    world.run(10_000);
+    world.restart(3);
+    world.request(3, 1, |replica, _, _| replica.recall_verdict(Index(1)));
+    assert_eq!(world.replica(3, 1).verdict(), Some(Index(1)));
+    assert!(world.run_until(2_000, |it| it.replica(3, 1).verdict().is_none()));
+    assert_eq!(world.read(3, 1), Ok(1));
 }

@@ -150,6 +150,7 @@ impl<S: Hosted> Replicas<S> {
 
     /// Reports to the clients of a replica after its drain or at its timer, and sets the timer again.
     pub(super) fn settle(&mut self, io: &mut Io, id: ReplicaId) {
+        self.store_verdict(io, id);
         let Some(active) = self
             .entries
             .get_mut(&id.group)

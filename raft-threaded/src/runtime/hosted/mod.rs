@@ -73,6 +73,8 @@ struct Entry<S: StateMachine> {
     failure: Option<Box<str>>,
     /// Whether the pool has the state machine of a replica that has halted, and will drop it.
     is_dropping: bool,
+    /// Whether its folder says that the state is wrong, or soon will.
+    has_stored_verdict: bool,
 }
 
 /// Each input and output of a replica needs its entry. The [`Directory`] has their order.

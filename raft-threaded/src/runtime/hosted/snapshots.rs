@@ -116,6 +116,7 @@ impl<S: Hosted> Replicas<S> {
             return discard(event);
         };
         match event {
+            SnapshotEvent::Nothing => {}
             SnapshotEvent::Copied(request, snapshot, part) => {
                 group.copied(io, request, snapshot, part)
             }

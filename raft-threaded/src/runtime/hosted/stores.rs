@@ -9,8 +9,10 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use raft_core::groups::{GroupsError, GroupsInput, ReplicaId};
 use raft_core::replica::{MachineFailure, Replica, StateMachine};
-use raft_core::wal::SharedTask;
-use raft_core::{Boot, Configuration, GroupId, Identity, Options, RequestId, Restored, Span};
+use raft_core::wal::{SharedTask, SnapshotStore};
+use raft_core::{
+    Boot, Configuration, GroupId, Identity, Index, Options, RequestId, Restored, Span,
+};
 use tracing::warn;
 
 use super::{Done, Entry, Listed, Replicas, Step};
@@ -21,6 +23,7 @@ use crate::runtime::group::{Hosted, id_of};
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::RequestIds;
 use crate::storage::disk::file::FileDisk;
+use crate::storage::snapshots::Work;
 use crate::types::host_error::HostError;
 use crate::types::membership::Force;
 
@@ -81,6 +84,16 @@ impl<S: Hosted> Setup<S> {
         Ok(replica)
     }
 
+    /// Returns the verdict in the folder of a replica. Without comparisons, nothing could end it.
+    fn stored_verdict(&self, id: ReplicaId) -> Result<Option<Index>, String> {
+        if self.compare_interval == Span(0) {
+            return Ok(None);
+        }
+        let store = SnapshotStore::open(self.folder(id.group));
+        let verdict = store.and_then(|mut store| store.stored_verdict(id.store));
+        verdict.map_err(|error| error.to_string())
+    }
+
     fn remove_folder(&self, group: GroupId) {
         if let Err(error) = self.folder(group).remove_folder() {
             warn!(group = group.0, %error, "cannot remove the snapshots of a deleted replica; the next start does");
@@ -91,9 +104,34 @@ impl<S: Hosted> Setup<S> {
 impl<S: Hosted> Replicas<S> {
     /// Adds a store that the log has recovered.
     pub(crate) fn start(&mut self, restored: Restored) {
-        let id = id_of(&restored);
+        let (id, identity) = (id_of(&restored), restored.identity);
+        let verdict = self.setup.stored_verdict(id);
+        let replica = self.setup.replica(restored).and_then(|mut replica| {
+            if let Some(index) = verdict.clone()? {
+                replica.recall_verdict(index);
+            }
+            Ok(replica)
+        });
         // A failure shows in the status of the replica.
-        let _ = self.insert(id, self.setup.replica(restored));
+        let _ = self.insert(id, replica);
+        if let Some(entry) = self.entries.get_mut(&id.group) {
+            entry.has_stored_verdict = matches!(verdict, Ok(Some(_)));
+        }
+        if self.groups.replica(id).is_none() {
+            let input = GroupsInput::StoreWithoutReplica(identity);
+            self.groups.handle(clock::now(), input);
+        }
+    }
+
+    /// Stores the verdict about a replica's state, if that has begun or ended.
+    pub(super) fn store_verdict(&mut self, io: &Io, id: ReplicaId) {
+        if self.setup.compare_interval > Span(0)
+            && let Some(entry) = self.entries.get_mut(&id.group)
+            && let Some(replica) = self.groups.replica(id)
+            && let Some(work) = Work::for_verdict(replica, &mut entry.has_stored_verdict)
+        {
+            self.queue_snapshot_work(io, id, work);
+        }
     }
 
     /// Adds a store. One without a replica counts as halted, so that it can be deleted and stops no other group.
@@ -108,6 +146,7 @@ impl<S: Hosted> Replicas<S> {
             active: None,
             failure: None,
             is_dropping: false,
+            has_stored_verdict: false,
         };
         self.entries.insert(id.group, entry);
         lock(&self.directory).insert(id.group, Listed { id, shared: None });

@@ -14,8 +14,8 @@ use raft_core::replica::{
 };
 use raft_core::wal::{DiskError, LogTask};
 use raft_core::{
-    Action, Body, Envelope, Input, Member, Observation, Options, Refusal, RequestId, RestoreError,
-    Restored, Span, Time,
+    Action, Body, Envelope, Index, Input, Member, Observation, Options, Refusal, RequestId,
+    RestoreError, Restored, Span, Time,
 };
 use tracing::{error, info};
 
@@ -46,6 +46,8 @@ pub(crate) struct Single<S: StateMachine, F> {
     backoff: SnapshotBackoff,
     /// Whether the latest attempt to take a snapshot failed for lack of space.
     snapshot_lacks_space: bool,
+    /// Whether the folder says that the state is wrong, or soon will.
+    has_stored_verdict: bool,
     calls: Inbox<Addressed<S>>,
     /// Forwarded proposals that wait for the front. Each peer limits how many it has in flight.
     held: Vec<Input>,
@@ -57,7 +59,7 @@ impl<S: Hosted, F: Front<S>> Single<S, F> {
     /// Creates the replica, and the outlet for its clients. If the server has threads of its own, it goes on during calls of
     /// the state machine.
     pub(crate) fn new(
-        (options, restored): (Options, Restored),
+        (options, restored, verdict): (Options, Restored, Option<Index>),
         (machine, front): (S, F),
         snapshots: SnapshotWorkers<S::Image>,
         wakeup: &Arc<Wakeup>,
@@ -72,6 +74,9 @@ impl<S: Hosted, F: Front<S>> Single<S, F> {
         }
         replica.record(MEMORY_BYTES);
         replica.compare_states(COMPARE_INTERVAL);
+        if let Some(index) = verdict {
+            replica.recall_verdict(index);
+        }
         let (outlet, calls) = inbox(CALLS_WAITING, wakeup);
         let outlet = CallOutlet { outlet, to };
         let reporter = Reporter::new(&replica.status(), options.election_timeout);
@@ -81,6 +86,7 @@ impl<S: Hosted, F: Front<S>> Single<S, F> {
             snapshots,
             backoff: SnapshotBackoff::new(&options),
             snapshot_lacks_space: false,
+            has_stored_verdict: verdict.is_some(),
             calls,
             held: Vec::new(),
             outputs: Vec::new(),
@@ -301,6 +307,9 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Single<S, F> {
         }
         self.follow_identity(io);
         self.state.leadership.report(io.now, &self.replica);
+        if let Some(work) = Work::for_verdict(&self.replica, &mut self.has_stored_verdict) {
+            self.queue_snapshot_work(io, work);
+        }
         if let Some(state) = self.replica.take_frozen() {
             self.queue_snapshot_work(io, Work::Job(SnapshotJob::Hash(state)));
         }

@@ -61,6 +61,7 @@ impl<S: Hosted, F: Front<S>> Single<S, F> {
                 SnapshotEvent::Copied(request, id, part) => {
                     self.group().copied(io, request, id, part)
                 }
+                SnapshotEvent::Nothing => {}
             }
         }
         if self.backoff.next_deadline().is_some() {

@@ -89,4 +89,6 @@ fn a_store_whose_replica_did_not_start_keeps_its_id() {
     assert!(hosts.group(2, 0).trouble.is_some());
     let result = hosts.host(1).create(GROUP, &[NodeId(1)]);
     assert!(result.is_err(), "a twin has the sum {}", hosts.sum(1, 0));
+    hosts.host(2).delete(GROUP, Force::Yes).unwrap();
+    assert_eq!(hosts.host(1).create(GROUP, &[NodeId(1)]), Ok(()));
 }
