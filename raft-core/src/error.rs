@@ -62,7 +62,8 @@ pub enum RestoreError {
     /// The state machine's own store is at an entry that the log does not contain, or names another cluster.
     #[error(
         "the state machine's own store is at {found:?}, the log goes from {base:?} to {last:?}, and they do not belong \
-         together: the store is that of another cluster, or the log was replaced; start the node with its own store and log"
+         together: the store is that of another cluster, or the log was replaced; start the node with its own store and log, or \
+         erase the store if the node was reset or restored"
     )]
     StateMachine {
         /// The last entry in the state machine's store.

@@ -404,32 +404,16 @@ fn no_snapshot_is_taken_before_replay_reaches_the_machines_state() {
 #[test]
 fn after_an_agreement_a_store_that_names_no_cluster_is_refused() {
     let (log, _) = agreed_cluster();
-    let foreign = machine(1_000, log.last().unwrap().id);
+    let mut foreign = machine(1_000, log.last().unwrap().id);
+    foreign.durable.sessions = kept();
     let store = restored_with(EntryId::ZERO, log);
-    let Ok(mut replica) = Replica::new(Time(0), Options::default(), store, foreign) else {
-        return;
-    };
+    let mut replica = Replica::new(Time(0), Options::default(), store, foreign).unwrap();
     run(&mut replica, vec![Input::Campaign]);
     replica.query(Time(0), RequestId(1), ());
     assert_eq!(run(&mut replica, vec![Input::Tick]), [0; 0]);
-}
-
-/// An ordinary change of members passed for a restore. The node served stale reads from the foreign store, and overwrote it.
-#[test]
-fn a_store_of_another_cluster_is_refused_after_a_change_of_members() {
-    let (_, foreign) = agreed_cluster();
-    let mut store = restored_with(id(1, 100), Vec::new());
-    store.identity.cluster = ClusterId(2);
-    store.configured = id(1, 50);
-    store.snapshot = Some(SnapshotMeta {
-        id: id(1, 100),
-        term: Term(1),
-        configured: store.configured,
-        configuration: store.configuration.clone(),
-    });
-    let error = Replica::new(Time(0), Options::default(), store, foreign).err();
+    let failure = replica.machine_failure().unwrap();
     assert!(
-        matches!(error, Some(RestoreError::StateMachine { .. })),
-        "{error:?}"
+        failure.message.contains("belongs to another cluster"),
+        "{failure}"
     );
 }

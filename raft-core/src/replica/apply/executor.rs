@@ -154,7 +154,9 @@ impl<S: StateMachine> Executor<S> {
                     "entries are applied once and in order"
                 );
                 let Some(result) = self.execute_entry(entry) else {
-                    progress.unknown = Some(entry.id.index);
+                    // The failure of the machine halts the node with its own cause.
+                    let is_unknown = self.failures.fatal.is_none();
+                    progress.unknown = is_unknown.then_some(entry.id.index);
                     progress.outdated = self.outdated.take();
                     return;
                 };
@@ -173,6 +175,7 @@ impl<S: StateMachine> Executor<S> {
             Payload::Command(command) if entry.id.index > self.durable.holds() => {
                 self.execute(entry.id, command)
             }
+            Payload::Command(command) if !self.check_skipped(entry.id, command) => None,
             Payload::Command(_) | Payload::Noop | Payload::Configuration(_) => {
                 Some(Err(RequestError::ReplyLost(entry.id)))
             }

@@ -19,7 +19,7 @@ use super::image::Image;
 use super::origin::{Kinship, Origin, Origins};
 use crate::replica::StateMachine;
 use crate::replica::apply::executor::Executor;
-use crate::replica::apply::failure::named;
+use crate::replica::apply::failure::{MachineFailure, named};
 use crate::replica::apply::stopwatch::Method;
 use crate::replica::events::take_events;
 use crate::replica::sessions::table::Sessions;
@@ -108,7 +108,7 @@ pub(crate) fn open(
         store,
         sessions: kept.sessions,
         agreed: kept.agreed,
-        origins: durable.map(|_| Box::new(Origins::new(restored))),
+        origins: durable.map(|it| Box::new(Origins::new(restored, !it.sessions.is_empty()))),
     })
 }
 
@@ -154,6 +154,27 @@ impl<S: StateMachine> Executor<S> {
             origin.put(&mut bytes);
         }
         bytes
+    }
+
+    /// Checks a command that the machine's own store claims to contain. A store that names no cluster is that of another one
+    /// if it lacks an agreement of this log. Returns whether the machine may go on.
+    #[cold]
+    pub(crate) fn check_skipped(&mut self, id: EntryId, command: &[u8]) -> bool {
+        let names_cluster = |versions: Versions| versions.records >= CLUSTER_NAMES;
+        let is_foreign = Versions::of_command(command).is_some_and(names_cluster)
+            && !names_cluster(self.agreed)
+            && self.origins.as_ref().is_some_and(|it| it.has_stored_bytes);
+        if is_foreign {
+            let message = "its store is past this entry, but lacks the agreement in it, so it belongs to another cluster; start \
+                           the node with its own store, or erase this one";
+            self.failures.fatal = Some(Box::new(MachineFailure {
+                method: "StateMachine::durable",
+                entry: Some(id.index),
+                message: message.into(),
+                panicked: false,
+            }));
+        }
+        !is_foreign
     }
 
     /// Notifies a machine with its own store that everything up to `id` is applied and may be made durable.

@@ -108,18 +108,24 @@ pub(crate) struct Change {
 pub(crate) struct Origins {
     present: Origin,
     changes: VecDeque<Change>,
+    /// Whether the machine returned bytes of the replica at the start. One that drops them never has an agreement.
+    pub(super) has_stored_bytes: bool,
 }
 
 impl Origins {
     /// Begins at the start of a log.
-    pub(super) fn new(log: &Restored) -> Self {
+    pub(super) fn new(log: &Restored, has_stored_bytes: bool) -> Self {
         let present = Origin {
             group: log.identity.group,
             cluster: log.identity.cluster,
             members: sum_of_stores(&log.configuration),
         };
         let changes = VecDeque::new();
-        Self { present, changes }
+        Self {
+            present,
+            changes,
+            has_stored_bytes,
+        }
     }
 
     /// Returns the origin as of an entry that was just applied.
