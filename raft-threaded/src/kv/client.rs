@@ -246,6 +246,8 @@ impl KvClient {
         if let Some(session) = &self.session {
             return Ok(session.id.clone());
         }
+        // `solo` may have given the node another cluster since it was asked.
+        self.cluster = None;
         // A session whose registration was not answered expires on its own.
         let Reply::Bulk(session) = self.ask(&["RAFT.SESSION"], Scope::Session, until)? else {
             let strange = "ERR unexpected reply to RAFT.SESSION: is this a raft-kv node?";

@@ -85,6 +85,12 @@ impl<S: StateMachine> Replica<S> {
         self.agreed.versions.commands
     }
 
+    /// Returns the versions on which the members have agreed, as of the last applied entry. That of the records stays below
+    /// the [known one](Replica::known_versions) if a member had an earlier release of this crate at the agreement.
+    pub const fn agreed_versions(&self) -> Versions {
+        self.agreed.versions
+    }
+
     /// Returns the latest versions that this program knows.
     pub const fn known_versions(&self) -> Versions {
         self.agreed.known

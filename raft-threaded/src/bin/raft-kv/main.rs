@@ -135,7 +135,7 @@ Example:
     Campaign(Target),
     /// Enable the features that earlier versions do not know, after all nodes have been upgraded.
     #[command(after_help = "\
-Run this command once all nodes have been upgraded, and again after later upgrades. It fails and changes nothing if a
+Run this command once all nodes have been upgraded, and again after later upgrades. It fails if a
 node lacks a feature of the node at --to, or does not answer. Afterwards, versions without these features refuse to run
 with the data of this cluster, so wait until you are sure that you will not go back.
 

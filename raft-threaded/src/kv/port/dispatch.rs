@@ -37,6 +37,8 @@ pub(super) enum About {
     Expecting(EntryId),
     /// A request to create a cluster.
     Init,
+    /// A request to enable all features.
+    Agreement,
     /// The query of a `WATCH`.
     Watched,
     /// A stale read, with the maximum age of the state.
@@ -89,6 +91,17 @@ impl About {
         };
         explained.map_or_else(|| refuse(error), Reply::Error)
     }
+}
+
+/// Returns the reply to `RAFT.AGREE` after its success. The members agree on what all of them know, which may be less than
+/// this node knows.
+pub(super) fn agreement_reply(replica: &Replica<KvStore>, success: Reply) -> Reply {
+    if replica.agreed_versions().cover(replica.known_versions()) {
+        return success;
+    }
+    let text = "ERR not all features are enabled, because a member runs an earlier release: `raft-kv status` shows the version \
+                of a node; upgrade all of them, then try again";
+    Reply::Error(text.to_string())
 }
 
 /// Returns the next command to execute, or its immediate reply; none if no complete command has arrived.
@@ -208,7 +221,8 @@ fn request(
                 AdminOp::Members(order) => {
                     order.expected().map_or(About::Nothing, About::Expecting)
                 }
-                AdminOp::Leader(_) | AdminOp::AgreeVersion(_) | AdminOp::Local(_) => About::Nothing,
+                AdminOp::AgreeVersion(_) => About::Agreement,
+                AdminOp::Leader(_) | AdminOp::Local(_) => About::Nothing,
             };
             (about, Request::Admin(order))
         }

@@ -145,6 +145,8 @@ pub(super) struct RespFront {
     removed_all: Index,
     /// The end of the log at the start. Entries up to it are replayed.
     replayed: Option<Index>,
+    /// Requests for an agreement that have succeeded, until the replica is at hand to tell what was agreed.
+    agreements: Vec<(RequestId, Reply)>,
     slow: SlowLog,
     facts: Facts,
     /// The read buffer, shared by all connections.
@@ -186,6 +188,7 @@ impl RespFront {
             commands: 0,
             removed_all: Index(0),
             replayed: None,
+            agreements: Vec::new(),
         }
     }
 
@@ -532,6 +535,12 @@ impl Front<KvStore> for RespFront {
             return;
         };
         self.quota.answered(request);
+        let about = || self.asked.get(request).map(|asked| asked.about);
+        if matches!(result, Ok(Answer::Admin(_))) && matches!(about(), Some(About::Agreement)) {
+            return self
+                .agreements
+                .push((request, About::Agreement.reply(result)));
+        }
         let effect = result.as_ref().map_or_else(Effect::of, |_| Effect::Done);
         self.deliver(request, effect, |asked| asked.about.reply(result));
     }
@@ -553,6 +562,10 @@ impl Front<KvStore> for RespFront {
                 earlier.unwrap_or_else(|| Reply::Error(failed.insert(error).to_string()))
             });
             self.quota.failed.extend(failed);
+        }
+        for (request, success) in core::mem::take(&mut self.agreements) {
+            let reply = dispatch::agreement_reply(replica, success);
+            self.deliver(request, Effect::Done, |_| reply);
         }
         let replayed = *self.replayed.get_or_insert(status.last.index);
         self.facts.look_at(replica.machine());
