@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::action::HaltReason;
 use crate::node::parts::backoff::Backoff;
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, Index, ReadTicket, Time};
+use crate::types::{EntryId, Index, Member, ReadTicket, Time};
 
 use super::identity::{Emptying, Joining, Solo};
 use super::outgoing::Outgoing;

@@ -14,7 +14,8 @@ use super::snapshot_store::SnapshotStore;
 const PREFIX: &str = "wrong-state-";
 
 fn prefix_of(store: StorageId) -> String {
-    format!("{PREFIX}{:032x}-", store.0)
+    let id = store.0;
+    format!("{PREFIX}{id:032x}-")
 }
 
 impl<D: Disk> SnapshotStore<D> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mio::{Poll, Registry};
 use raft_core::replica::{MachineFailure, StateMachine};
-use raft_core::wal::Disk;
+use raft_core::wal::{Disk, RecoveryError};
 use raft_core::{Options, Restored, Versions};
 use tracing::info;
 

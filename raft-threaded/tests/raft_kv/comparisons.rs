@@ -159,18 +159,7 @@ fn a_wrong_node_knows_it_after_a_restart_and_can_still_go_on_alone() {
     let is_refusal = matches!(&reply, Value::Error(error) if error.contains("differs from that of the majority"));
     assert!(is_refusal, "{reply:?}");
 
-    let (to, id) = (
-        cluster.nodes[1].to(),
-        cluster.nodes[1].status("cluster_id").unwrap(),
-    );
-    done(&[
-        "solo",
-        "--to",
-        &to,
-        "--cluster",
-        id.trim_matches('"'),
-        "--force",
-    ]);
+    done(&["solo", "--to", &cluster.nodes[1].to(), "--force"]);
     set(&cluster, 1, "later");
     eventually("the end of the verdict", || (!has_verdict()).then_some(()));
 }
