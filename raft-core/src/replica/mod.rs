@@ -179,6 +179,7 @@ impl<S: StateMachine> Replica<S> {
         );
         let mut executor = Executor::new(at, machine, opened);
         executor.is_sound_after("StateMachine::durable");
+        let transfer = Transfer::new(&node);
         Ok(Self {
             node: RecordedNode::new(node),
             executor: Some(Box::new(executor)),
@@ -203,7 +204,7 @@ impl<S: StateMachine> Replica<S> {
             durable,
             origin_changes: Vec::new(),
             snapshots: Snapshots::new(snapshot),
-            transfer: Transfer::default(),
+            transfer,
             canonical,
             comparison: None,
             is_wrong: false,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::event::Input;
 use crate::message::{Body, Envelope, ForwardOutcome, Session};
+use crate::node::Node;
 use crate::options::Options;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{ClusterId, EntryId, Index, Member, SnapshotTicket, StorageId, Term, Time};
@@ -44,6 +45,13 @@ pub(crate) struct Transfer {
 }
 
 impl Transfer {
+    pub(crate) fn new(node: &Node) -> Self {
+        Self {
+            begun_as: node.speaks_as(),
+            ..Self::default()
+        }
+    }
+
     /// Returns the snapshots that are being transferred.
     pub(super) fn in_use(&self, now: Time) -> impl Iterator<Item = EntryId> + '_ {
         let fetched = self.fetch.as_deref().and_then(Fetch::id);

@@ -1,7 +1,7 @@
 //! A member whose state is wrong forgets that in a restart. Its state still reaches nobody, even if no reminder arrives.
 
 use raft_core::replica::Replica;
-use raft_core::{Body, Index, Input, NodeId, Span};
+use raft_core::{Body, Event, Index, Input, NodeId, Span};
 
 use super::world::{Work, World};
 
@@ -136,10 +136,12 @@ fn it_is_not_chosen_as_a_successor() {
         world.restart(2);
         world.run(1_000);
         assert!(world.leaders(1) == [1] && world.replica(1, 1).divergence().is_some());
-        world.order(1, 1, |request| Input::TransferLeadership { request, to });
-        world.run(20);
-        let read = world.read(3, 1);
-        assert!(read.is_err(), "{read:?} from leader {:?}", world.leaders(1));
+        world.request(1, 1, |replica, at, request| {
+            let input = Input::TransferLeadership { request, to };
+            replica.handle(Event { at, input });
+        });
+        let leads = world.run_until(1_000, |it| it.leaders(1).contains(&3));
+        assert!(!leads, "to {to:?}");
     }
 }
 

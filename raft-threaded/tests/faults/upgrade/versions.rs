@@ -64,7 +64,8 @@ fn released_nodes_ignore_a_version_agreement_and_continue() {
     assert!(server.status().is_some_and(|status| status.is_leader()));
 }
 
-/// Returns the number of lines in the list of features that `agree` enables, which grows with each version of the commands.
+/// Returns the number of lines in the list of features that `agree` enables, which grows with each version of the commands
+/// or of the records.
 fn features(program: &Path) -> usize {
     let help = Command::new(program).args(["agree", "--help"]).output();
     let help = String::from_utf8(help.unwrap().stdout).unwrap();
@@ -74,7 +75,7 @@ fn features(program: &Path) -> usize {
     list.skip(1).take_while(|line| !line.is_empty()).count()
 }
 
-/// The operator's command changes nothing as long as one node does not know the new features.
+/// The operator's command fails as long as one node does not know the new features.
 #[test]
 fn released_nodes_take_part_until_the_operator_enables_new_features() {
     const TIME: &str = "4102444800123";
@@ -97,7 +98,10 @@ fn released_nodes_take_part_until_the_operator_enables_new_features() {
         let refused = eventually("a refusal", || {
             let ran = run(&agree);
             assert!(!ran.success, "{}", ran.out);
-            ran.err.contains("nodes 2 and 3").then_some(ran.err)
+            // A release that knows all commands lacks only records, of which the members do not name the laggards.
+            let causes = ["nodes 2 and 3", "a member runs an earlier release"];
+            let is_refusal = causes.iter().any(|cause| ran.err.contains(cause));
+            is_refusal.then_some(ran.err)
         });
         println!("{refused}");
     }

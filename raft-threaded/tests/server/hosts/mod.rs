@@ -2,6 +2,7 @@
 
 mod limits;
 mod twins;
+mod verdicts;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
