@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::{Body, GroupId, Index, NodeId, RoleKind, Span};
+use raft_core::{Body, GroupId, Index, Member, NodeId, RoleKind, Span};
 
 use super::fault::{Fault, FaultKind};
 use super::heal::Electorate;
@@ -98,8 +98,7 @@ impl<S: Machine + 'static> Run<S> {
         let members = |run: &Self| run.leader_status().map(|it| it.configuration.members());
         for member in members(self).unwrap_or_default() {
             if !self.takes_part(member) && !self.is_over() {
-                self.carry_out(Order::Remove { node: member.node });
-                self.patiently(|run| run.cluster.world.orders.is_empty() && run.has_converged());
+                self.remove_for_good(member);
             }
         }
         let Some(members) = members(self) else {
@@ -113,6 +112,19 @@ impl<S: Machine + 'static> Run<S> {
             }
         }
         self.let_the_willing_lead();
+    }
+
+    /// Removes a member. The leader refuses that while an attachment from before the healing is still in progress.
+    fn remove_for_good(&mut self, member: Member) {
+        for _ in 0..WINDOWS {
+            self.carry_out(Order::Remove { node: member.node });
+            self.patiently(|run| run.cluster.world.orders.is_empty() && run.has_converged());
+            let status = self.leader_status();
+            if self.is_over() || status.is_none_or(|it| !it.configuration.contains(member)) {
+                return;
+            }
+            self.wait(8, |_| false);
+        }
     }
 
     /// Whether the selected group has exactly one leader, and all of its members have caught up, apart from one host.
@@ -242,7 +254,11 @@ impl<S: Machine + 'static> Run<S> {
     fn transfer_after_lost_reports(&mut self) {
         self.cluster
             .hold(|envelope| matches!(envelope.body, Body::Fitness { .. }));
-        self.transfer_while_idle();
+        // It may be refused: a preferred node may have become leader at this very moment, and have heard nobody yet.
+        if let Some(leader) = self.cluster.leader() {
+            self.cluster.order(leader, Order::Transfer { to: None });
+        }
+        self.patiently(|run| run.cluster.world.orders.is_empty() && run.is_led_without(None));
         self.wait(1, |_| false);
         self.cluster.end_holding();
         self.wait(1, |_| false);

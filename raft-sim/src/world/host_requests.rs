@@ -133,6 +133,10 @@ impl<S: Machine> World<S> {
 
     /// Whether a host has durable entries of the group, or had a store that is gone since its reply.
     fn has_had_entries(&self, host: NodeId) -> bool {
+        if self.judge.is_stranger(host) {
+            // The checker follows only the disks of the first cluster with this group id.
+            return self.status(host).is_none_or(|it| it.durable > Index(0));
+        }
         self.judge.has_durable_entries(host) || self.deleted.iter().any(|store| store.node == host)
     }
 }
