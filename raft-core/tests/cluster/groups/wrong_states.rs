@@ -1,7 +1,7 @@
 //! A member whose state is wrong forgets that in a restart. Its state still reaches nobody, even if no reminder arrives.
 
 use raft_core::replica::Replica;
-use raft_core::{Body, Event, Index, Input, NodeId, Span};
+use raft_core::{Body, ClusterId, Event, Index, Input, NodeId, Span, StorageId};
 
 use super::world::{Work, World};
 
@@ -189,4 +189,43 @@ fn a_stored_verdict_ends_when_the_state_is_right_again() {
     assert_eq!(world.replica(3, 1).verdict(), Some(Index(1)));
     assert!(world.run_until(2_000, |it| it.replica(3, 1).verdict().is_none()));
     assert_eq!(world.read(3, 1), Ok(1));
+}
+
+/// `Solo` is refused while the snapshot is read, as it is after each start.
+#[test]
+fn a_refused_solo_keeps_a_stored_verdict() {
+    let mut world = with_a_restarted_wrong_member();
+    ALL.iter().for_each(|host| world.crash(*host));
+    world.restart(3);
+    let request = world.request(3, 1, |replica, at, request| {
+        replica.recall_verdict(Index(1));
+        let input = Input::Solo {
+            request,
+            expect: replica.identity().cluster,
+            cluster: ClusterId(77),
+            store: StorageId(78),
+        };
+        replica.handle(Event { at, input });
+    });
+    let reply = world.reply(request);
+    world.run(1_000);
+    assert_eq!(world.voters(3, 1), ALL, "{reply:?}");
+    let (verdict, values) = (world.replica(3, 1).verdict(), world.values(3, 1));
+    assert_eq!(verdict, Some(Index(1)), "{reply:?}, {values:?}");
+}
+
+/// The guide's way to set a verdict aside, one member at a time.
+#[test]
+fn a_restart_of_all_members_without_comparisons_ends_a_verdict() {
+    for order in [[1, 2, 3], [3, 2, 1]] {
+        let mut world = with_a_restarted_wrong_member();
+        world.heal();
+        for host in order {
+            world.host(host).program.compare_interval = Span(0);
+            world.restart(host);
+            world.run(3_000);
+        }
+        world.run(600_000);
+        assert!(!world.replica(3, 1).is_wrong(), "in the order {order:?}");
+    }
 }
