@@ -344,13 +344,13 @@ impl<S: StateMachine> Replica<S> {
             }
         } else if let Input::SnapshotTaken { snapshot } = input {
             self.snapshot_taken(snapshot);
+        } else if matches!(input, Input::Solo { .. }) {
+            self.handle_solo(Event { at, input });
         } else {
             if matches!(input, Input::StorageFull) {
                 self.snapshots.wanted = true;
             } else if let Input::PeerDown { peer } = input {
                 self.lose_source(peer);
-            } else if let Input::Solo { expect, .. } = input {
-                self.set_recalled_verdict_aside(expect);
             }
             self.node.handle(Event { at, input });
         }

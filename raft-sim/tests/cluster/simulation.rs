@@ -37,9 +37,9 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet ec28f64526b62aad",
-    "tolerated b38dfe12f92ba4fc",
-    "detected 1cd922975fff2b60",
-    "outside 8642f3f02e12184b",
+    "tolerated 6abab43b4e642e07",
+    "detected 5bee9194c6632a50",
+    "outside 33a79bab6473517d",
     "reference c1cff380ad3be6fd",
 ];
 

@@ -4,8 +4,9 @@
 
 use alloc::vec::Vec;
 
+use crate::event::{Event, Input};
 use crate::replica::{Replica, StateMachine};
-use crate::types::{ClusterId, Index};
+use crate::types::Index;
 
 impl<S: StateMachine> Replica<S> {
     /// Returns the entry after which the state was found to [be wrong](Replica::is_wrong), while it is.
@@ -37,16 +38,19 @@ impl<S: StateMachine> Replica<S> {
         }
     }
 
-    /// Ends a verdict from before the start, because an operator has asked this member of `cluster` to go on alone.
+    /// Passes `Input::Solo` to the node, which judges it as if there were no verdict from before the start. If it is accepted,
+    /// the next drain forgets all comparisons of the former cluster.
     #[cold]
-    pub(crate) fn set_recalled_verdict_aside(&mut self, cluster: ClusterId) {
-        let identity = self.node.identity();
-        if let Some(comparison) = &mut self.comparison
-            && comparison.is_recalled
-            && cluster == identity.cluster
-        {
-            comparison.verdicts.remove(&identity.member);
-            self.follow_verdict();
+    pub(crate) fn handle_solo(&mut self, solo: Event) {
+        let before = self.node.identity();
+        let is_recalled =
+            self.is_wrong && self.comparison.as_ref().is_some_and(|it| it.is_recalled);
+        if is_recalled {
+            self.tell(Input::StateJudged { is_wrong: false });
+        }
+        self.node.handle(solo);
+        if is_recalled && self.node.identity() == before {
+            self.tell(Input::StateJudged { is_wrong: true });
         }
     }
 }

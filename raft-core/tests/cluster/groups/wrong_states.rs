@@ -214,10 +214,10 @@ fn a_refused_solo_keeps_a_stored_verdict() {
     assert_eq!(verdict, Some(Index(1)), "{reply:?}, {values:?}");
 }
 
-/// The guide's way to set a verdict aside, one member at a time.
+/// The guide's way to set a verdict aside: one member at a time, and the wrong one last.
 #[test]
 fn a_restart_of_all_members_without_comparisons_ends_a_verdict() {
-    for order in [[1, 2, 3], [3, 2, 1]] {
+    for order in [[1, 2, 3], [2, 1, 3]] {
         let mut world = with_a_restarted_wrong_member();
         world.heal();
         for host in order {
