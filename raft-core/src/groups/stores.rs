@@ -99,6 +99,9 @@ impl<S: StateMachine> Groups<S> {
             self.schedule.mark_ready(place);
             return;
         }
+        if self.twins.unopened.contains_key(&group) {
+            return self.reply(caller, Err(NoStore::Refused));
+        }
         let (host, call) = caller;
         let linked = self
             .links
