@@ -10,13 +10,14 @@ use std::io;
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_core::replica::{Applied, Described, StateMachine};
-use raft_threaded::{AsyncClient, Seat, Server, ServerOptions, init};
+use raft_core::replica::{Applied, Described, RequestError, StateMachine};
+use raft_threaded::{AsyncClient, ClientError, Seat, Server, ServerOptions, init};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const PATIENCE: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// The replicated state.
 #[derive(Default)]
@@ -59,7 +60,7 @@ async fn answer(mut connection: TcpStream, counter: AsyncClient<Counter>) -> io:
     let mut lines = BufReader::new(reader).lines();
     while let Some(line) = lines.next_line().await? {
         let answer = match line.trim().parse() {
-            Ok(number) => match timeout(PATIENCE, counter.propose(Described(number))).await {
+            Ok(number) => match timeout(PATIENCE, propose(&counter, number)).await {
                 Ok(Ok(sum)) => sum.to_string(),
                 Ok(Err(error)) => error.to_string(),
                 // The future is dropped, but not the request.
@@ -70,6 +71,29 @@ async fn answer(mut connection: TcpStream, counter: AsyncClient<Counter>) -> io:
         writer.write_all(format!("{answer}\n").as_bytes()).await?;
     }
     Ok(())
+}
+
+/// Proposes a number, and repeats that while it had no effect. A node rejects commands until it has connected to a leader.
+async fn propose(counter: &AsyncClient<Counter>, number: u64) -> Result<u64, ClientError> {
+    loop {
+        match counter.propose(Described(number)).await {
+            Err(ClientError::Request(RequestError::Rejected(_) | RequestError::Superseded(_))) => {
+                sleep(PAUSE).await;
+            }
+            // After other errors, the number may have been added. Only a session can repeat it safely: `AsyncClient::propose_in`.
+            result => return result,
+        }
+    }
+}
+
+/// Returns the sum. A query has no effect, so it can be repeated after any error.
+async fn sum(counter: &AsyncClient<Counter>) -> u64 {
+    loop {
+        match counter.query(()).await {
+            Ok(sum) => return sum,
+            Err(_) => sleep(PAUSE).await,
+        }
+    }
 }
 
 /// Adds 1 ten times through the service of one node.
@@ -106,10 +130,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
         tokio::spawn(serve(listener, server.client().to_async()));
         servers.push(server);
     }
-    let counter = servers[0].client().to_async();
-    while counter.query(()).await.is_err() {
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
     if std::env::args().nth(1).is_some() {
         println!("serving on 127.0.0.1, ports 7441 to 7443");
         std::future::pending::<()>().await;
@@ -118,7 +138,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     for client in clients.collect::<Vec<_>>() {
         client.await??;
     }
-    let sum = counter.query(()).await?;
+    let sum = timeout(PATIENCE, sum(&servers[0].client().to_async())).await?;
     println!("100 clients added 1 ten times each: {sum}");
     assert_eq!(sum, 1_000);
     Ok(())

@@ -6,8 +6,8 @@
 
 use std::error::Error;
 
-use raft_core::NodeId;
 use raft_core::replica::{Processors, RequestError};
+use raft_core::{IdentityRefusal, NodeId, Rejection};
 use raft_threaded::{
     CallError, Client, ClientError, Force, Joiner, MemoryDisk, Network, NetworkOptions, Part,
     Server,
@@ -71,10 +71,15 @@ fn solo(server: &Node) -> Result<u64, Box<dyn Error>> {
         }
         std::thread::yield_now();
     };
-    let alone = server
-        .client()
-        .solo(status.cluster_id.parse()?, Force::Yes)?;
-    Ok(alone.last)
+    let cluster = status.cluster_id.parse()?;
+    // A node that was just attached may still be restoring the snapshot of its leader.
+    let restoring = ClientError::from(Rejection::Identity(IdentityRefusal::Restoring));
+    loop {
+        match server.client().solo(cluster, Force::Yes) {
+            Err(error) if error == restoring => std::thread::yield_now(),
+            alone => return Ok(alone?.last),
+        }
+    }
 }
 
 fn enqueue(
