@@ -80,7 +80,8 @@ impl<S: StateMachine> Groups<S> {
         if pulse.is_listed {
             link.ends = link.ends.max(ends);
         }
-        let (was_up, peer_before) = (link.is_up(), link.peer);
+        let was_up = link.is_up();
+        let peer_before = link.peer;
         let changed = |group| {
             if let Some(place) = self.slots.of_group(group) {
                 self.slots[place].has_news = true;
@@ -88,7 +89,8 @@ impl<S: StateMachine> Groups<S> {
             }
         };
         link.receive(self.now, pulse, || self.random.next_u64(), changed);
-        let (is_up, peer) = (link.is_up(), link.peer);
+        let is_up = link.is_up();
+        let peer = link.peer;
         if is_up != was_up {
             self.link_changed(host);
         }

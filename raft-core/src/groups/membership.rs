@@ -75,7 +75,8 @@ impl<S: StateMachine> Groups<S> {
         if changes.open.values().any(|open| open.request == request) {
             return self.finish(request, Err(GroupsError::RequestInUse));
         }
-        let (status, change) = (slot.replica.status(), MembershipChange::new([change]));
+        let status = slot.replica.status();
+        let change = MembershipChange::new([change]);
         let inner = RequestId(self.random.next_u64());
         changes.open.insert(
             inner,

@@ -103,15 +103,12 @@ impl<S: StateMachine> Groups<S> {
             return self.reply(caller, Err(NoStore::Refused));
         }
         let (host, call) = caller;
-        let linked = self
-            .links
-            .get(&host)
-            .map_or(Peer::Unheard, |link| link.peer);
-        match if host == self.node {
-            Peer::Current
-        } else {
-            linked
-        } {
+        let peer = match self.links.get(&host) {
+            _ if host == self.node => Peer::Current,
+            Some(link) => link.peer,
+            None => Peer::Unheard,
+        };
+        match peer {
             // The caller asks again.
             Peer::Unheard => {}
             Peer::Older => self.create_store(caller, group),

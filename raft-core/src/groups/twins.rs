@@ -97,7 +97,8 @@ impl<S: StateMachine> Groups<S> {
 
     /// Sends each host its next question. It is called with each pulse.
     pub(super) fn look_for_twins(&mut self) {
-        let (twins, links) = (&mut self.twins, &self.links);
+        let twins = &mut self.twins;
+        let links = &self.links;
         if self.now >= twins.recheck_due {
             twins.recheck_due = self.now + self.options.link_timeout.times(RECHECK_TIMEOUTS);
             // A twin on a host that is down still exists, so it is kept until the link ends.
@@ -132,7 +133,8 @@ impl<S: StateMachine> Groups<S> {
             return;
         }
         question.again = self.now + self.options.link_timeout;
-        let (call, groups) = (question.call, question.groups.clone());
+        let call = question.call;
+        let groups = question.groups.clone();
         let with_cluster = |group| Some((group, self.cluster_here(group)?));
         let groups = groups.into_iter().filter_map(with_cluster).collect();
         self.send(host, Content::AskClusters { call, groups });

@@ -71,19 +71,25 @@ impl<S: StateMachine> Replica<S> {
         comparison.is_some_and(|comparison| comparison.verdicts.contains_key(&member))
     }
 
+    /// Begins a comparison soon if a member answers this leader, and nothing is known of its state.
+    #[inline]
+    pub(crate) fn compare_unseen_member(&mut self, envelope: &Envelope) {
+        let from = envelope.from.member;
+        if let Some(comparison) = &mut self.comparison
+            && matches!(envelope.body, Body::HeartbeatReply { .. })
+            && self.node.status().configuration.contains(from)
+        {
+            comparison.hasten_for(from, self.now, self.options.request_timeout);
+        }
+    }
+
     /// Returns whether to ignore a message, because its sender is wrong and may not know that.
     #[inline]
     pub(crate) fn ignores_wrong_member(&mut self, envelope: &Envelope) -> bool {
         let Some(comparison) = &mut self.comparison else {
             return false;
         };
-        let from = envelope.from.member;
-        if matches!(envelope.body, Body::HeartbeatReply { .. })
-            && self.node.status().configuration.contains(from)
-        {
-            comparison.hasten_for(from, self.now, self.options.request_timeout);
-        }
-        let Some(verdict) = comparison.verdicts.get_mut(&from) else {
+        let Some(verdict) = comparison.verdicts.get_mut(&envelope.from.member) else {
             return false;
         };
         if verdict.boot != envelope.boot {

@@ -97,6 +97,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Handles a message between replicas, and returns any other message, which is for the node.
     pub(crate) fn receive(&mut self, envelope: Box<Envelope>) -> Option<Box<Envelope>> {
+        self.compare_unseen_member(&envelope);
         if self.ignores_wrong_member(&envelope) {
             return None;
         }
@@ -115,11 +116,12 @@ impl<S: StateMachine> Replica<S> {
             envelope.body,
             Body::CompareStates { .. } | Body::StateHash { .. } | Body::StateWrong { .. }
         );
-        if matches!(envelope.body, Body::StateWrong { .. }) {
-            self.compare_on_request();
-        }
-        if (compares && !self.compares()) || !self.node.admits(&envelope) {
+        let is_verdict = matches!(envelope.body, Body::StateWrong { .. });
+        if (compares && !is_verdict && !self.compares()) || !self.node.admits(&envelope) {
             return None;
+        }
+        if is_verdict {
+            self.compare_on_request();
         }
         if compares {
             self.receive_comparison(from, &envelope.body);
