@@ -19,6 +19,16 @@ use crate::world::MemoryDisk;
 const SLOW_TIMEOUTS: u64 = 80;
 const SLOW_TERMS: u64 = 16;
 
+/// The restart that follows when a wrong state is known.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Restart {
+    None,
+    /// The wrong node restarts under a driver that does not store verdicts.
+    Forgetting,
+    /// All nodes restart, so that only the disk of the wrong node has the verdict.
+    OfAll,
+}
+
 impl<S: Machine + 'static> Run<S> {
     /// Reports a violation that no fault excuses.
     pub(super) fn insist(&mut self, invariant: Invariant, text: &str) {
@@ -194,7 +204,14 @@ impl<S: Machine + 'static> Run<S> {
         };
         let mut draw = Draw::new(self.plan.seed, PATTERNS);
         match draw.below(5) {
-            0 if self.plan.has_orders() => self.damage_state(leader, follower, draw.percent(50)),
+            0 if self.plan.has_orders() => {
+                let restart = match (draw.percent(50), draw.percent(50)) {
+                    (true, _) => Restart::Forgetting,
+                    (false, true) => Restart::OfAll,
+                    (false, false) => Restart::None,
+                };
+                self.damage_state(leader, follower, restart);
+            }
             1 if self.plan.profile != Profile::Quiet => {
                 self.fail_after_a_repeated_read(leader, follower);
             }
@@ -266,8 +283,8 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Damages the state of the leader and replaces another voter. Once the damage is known, the leader must hand over
-    /// (I19), and its state must reach no other node (I14), even if it `forgets` the damage in a restart.
-    fn damage_state(&mut self, wrong: NodeId, node: NodeId, forgets: bool) {
+    /// (I19), and its state must reach no other node (I14), also after a restart.
+    fn damage_state(&mut self, wrong: NodeId, node: NodeId, restart: Restart) {
         if self.cluster.world.is_calling(wrong)
             || self.source.workload.machine().canonical_image().is_none()
         {
@@ -278,7 +295,8 @@ impl<S: Machine + 'static> Run<S> {
         if let Some(replica) = self.cluster.world.replica(wrong) {
             replica.machine().is_damaged.set(true);
         }
-        if forgets {
+        self.cluster.world.stores_verdicts = restart != Restart::Forgetting;
+        if restart != Restart::None {
             // The damage outlasts the restart in a snapshot that is as recent as any other.
             for node in self.cluster.nodes() {
                 if self.cluster.is_running(node) {
@@ -301,16 +319,38 @@ impl<S: Machine + 'static> Run<S> {
         }) {
             let text = "a node whose state is known to be wrong goes on leading";
             self.report(Invariant::EqualLogsEqualStates, text);
+        } else if restart == Restart::OfAll {
+            self.restart_all_beside(wrong);
         } else if self.cluster.leader() != Some(node) {
             // The checker compares the state that the new member restores with the committed log.
             self.carry_out(Order::Remove { node });
             self.reset(node);
             self.wait(2, |_| false);
-            if forgets {
+            if restart == Restart::Forgetting {
                 self.offer_snapshots_of(wrong, node);
             }
             self.carry_out(Order::Add { node });
         }
+    }
+
+    /// Restarts all nodes, and checks that a wrong one knows its verdict before it hears from any other.
+    fn restart_all_beside(&mut self, wrong: NodeId) {
+        let is_wrong = |run: &Self| run.cluster.world.replica(wrong).map(Replica::is_wrong);
+        // The snapshot of another node may have replaced its state.
+        if is_wrong(self) != Some(true) {
+            return;
+        }
+        self.hit("recalled-verdict");
+        for node in self.cluster.nodes() {
+            if self.cluster.is_running(node) {
+                self.restart(node, None);
+            }
+        }
+        if is_wrong(self) == Some(false) {
+            let text = "a node whose state is known to be wrong serves after a restart";
+            self.report(Invariant::EqualLogsEqualStates, text);
+        }
+        self.wait(4, |_| false);
     }
 
     /// Restarts a wrong node, and begins to add another one. Reminders, and offers of other snapshots than its own, are lost.

@@ -118,6 +118,8 @@ pub(crate) struct World<S: Machine> {
     pub(crate) setup: Setup<S>,
     /// Whether some commands need a version that the state machine does not declare.
     has_versions: bool,
+    /// Whether the nodes store that their state is wrong, as servers do. A custom driver need not.
+    pub(crate) stores_verdicts: bool,
     pub(super) agreements: Agreements,
     pub(crate) effects: Effects<S::Reply>,
     pub(crate) answers: Answers<S>,
@@ -249,6 +251,7 @@ impl<S: Machine> World<S> {
             given_up: None,
             removed: BTreeSet::new(),
             has_versions: setup.program.is_some() && own == 0,
+            stores_verdicts: true,
             subscribers: Default::default(),
             event_bytes_max: BUDGETS[(setup.options.seed % 3) as usize],
             drains: 0,
@@ -355,7 +358,12 @@ impl<S: Machine> World<S> {
         wal: Option<Wal<MemoryDisk>>,
     ) -> Result<(), RecoveryError> {
         let disk = self.server(node).disk.clone();
-        let snapshots = SnapshotLane::new(disk.clone(), &self.setup.options)?;
+        let mut snapshots = SnapshotLane::new(disk.clone(), &self.setup.options)?;
+        let verdict = if self.setup.compare_interval > Span(0) {
+            snapshots.stored_verdict(restored.identity.member.store)?
+        } else {
+            None
+        };
         self.recovered(node, &restored);
         if wal.is_none() {
             // A shared log returns no entries. These were read only for the checker.
@@ -388,6 +396,9 @@ impl<S: Machine> World<S> {
                 replica.keep_events(self.event_bytes_max);
                 replica.record(self.recordings.bytes_max);
                 replica.compare_states(self.setup.compare_interval);
+                if let Some(index) = verdict {
+                    replica.recall_verdict(index);
+                }
                 let admin =
                     Admin::new(&options, Span(LEADER_TIMEOUTS * options.election_timeout.0));
                 let stored = replica.machine().durable();

@@ -6,7 +6,7 @@ use raft_core::replica::{Output, RequestError, SnapshotJob};
 use raft_core::wal::{LogTask, SharedTask};
 use raft_core::{
     Action, Alert, ChangeRefusal, ClusterId, HaltReason, NodeId, Observation, Persist, Rejection,
-    RoleKind,
+    RoleKind, Span,
 };
 
 use super::mechanism::{ORDERS, World, replica_of};
@@ -55,6 +55,9 @@ impl<S: Machine> World<S> {
             } else if !self.carry_out(node, output) {
                 break;
             }
+        }
+        if self.setup.compare_interval > Span(0) {
+            self.store_verdict(node);
         }
         self.serve_due();
         outputs

@@ -9,11 +9,11 @@ use std::collections::VecDeque;
 use raft_core::groups::GroupsInput;
 use raft_core::replica::{SnapshotBackoff, SnapshotDone, SnapshotJob};
 use raft_core::wal::{DiskError, SnapshotStore};
-use raft_core::{NodeId, Options, Time};
+use raft_core::{Index, NodeId, Options, StorageId, Time};
 
 use super::disk::MemoryDisk;
 use super::mechanism::World;
-use super::server::Owner;
+use super::server::{Owner, Process};
 use crate::judge::ImageOf;
 use crate::machine::Machine;
 use crate::trace::Happening;
@@ -23,6 +23,8 @@ pub(crate) struct SnapshotLane<S: Machine> {
     store: SnapshotStore<MemoryDisk>,
     pub(super) jobs: VecDeque<SnapshotJob<ImageOf<S>>>,
     pub(super) backoff: SnapshotBackoff,
+    /// Whether the disk says that the state is wrong.
+    has_verdict: bool,
 }
 
 impl<S: Machine> SnapshotLane<S> {
@@ -31,7 +33,15 @@ impl<S: Machine> SnapshotLane<S> {
             store: SnapshotStore::open(disk)?,
             jobs: VecDeque::new(),
             backoff: SnapshotBackoff::new(options),
+            has_verdict: false,
         })
+    }
+
+    /// Returns the verdict about the state of a store from before this start.
+    pub(super) fn stored_verdict(&mut self, store: StorageId) -> Result<Option<Index>, DiskError> {
+        let verdict = self.store.stored_verdict(store)?;
+        self.has_verdict = verdict.is_some();
+        Ok(verdict)
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -56,6 +66,21 @@ impl<S: Machine> World<S> {
                 process.since = process.since.max(id.index);
             }
             process.snapshots.jobs.push_back(job);
+        }
+    }
+
+    /// Stores the verdict about the state of a replica, if that has begun or ended.
+    pub(super) fn store_verdict(&mut self, node: NodeId) {
+        let Some(replica) = self.replica(node).filter(|_| self.stores_verdicts) else {
+            return;
+        };
+        let store = replica.identity().member.store;
+        let verdict = replica.verdict();
+        if let Some(Process { snapshots, .. }) = self.process_mut(node)
+            && snapshots.has_verdict != verdict.is_some()
+            && snapshots.store.store_verdict(store, verdict).is_ok()
+        {
+            snapshots.has_verdict = verdict.is_some();
         }
     }
 
