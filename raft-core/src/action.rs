@@ -29,7 +29,8 @@ pub enum Action {
     /// Log lane: write this durably, in order, then report `Input::Persisted`.
     Persist(Persist),
     /// State lane: apply these committed and locally durable entries in order, then report `Input::Applied`. The
-    /// report is about the state machine's memory; nothing has to be durable.
+    /// report is about the state machine's memory; nothing has to be durable. Only `Input::ApplyFromMemory` allows
+    /// entries that are not on this node's disk.
     Apply {
         /// Contiguous entries that follow those of the previous `Apply`.
         entries: Arc<[Entry]>,
@@ -102,6 +103,16 @@ impl Persist {
     #[must_use]
     pub const fn persisted(&self) -> Input {
         Input::Persisted {
+            store: self.store,
+            boot: self.boot,
+            id: self.id,
+        }
+    }
+
+    /// Returns the input that reports the hard state and the mark of this write as durable, while entries wait for space.
+    #[must_use]
+    pub const fn persisted_ahead(&self) -> Input {
+        Input::PersistedAhead {
             store: self.store,
             boot: self.boot,
             id: self.id,

@@ -245,6 +245,23 @@ pub enum Input {
     },
     /// Free unused buffers, and the entries in memory that are committed and durable.
     ReleaseMemory,
+    /// The hard state and the snapshot marks of the writes up to this one are durable, although entries of these writes still
+    /// wait for space. No driver has to report this: the logs of [`wal`](crate::wal) do, so that votes never wait behind commands.
+    ///
+    /// The commit index on the disk may not cover an entry that waits. A mark whose snapshot contains such entries has to
+    /// replace the log, as an installed one does.
+    PersistedAhead {
+        /// The store of the write.
+        store: StorageId,
+        /// The boot of the write.
+        boot: Boot,
+        /// The write.
+        id: PersistId,
+    },
+    /// Until `StorageAvailable`, keep entries that have no space in memory, and apply the committed ones from there. That needs
+    /// a state machine without a store of its own, and a log that reports `PersistedAhead`. A replica reports this itself: see
+    /// [`Replica::apply_from_memory`](crate::replica::Replica::apply_from_memory).
+    ApplyFromMemory,
 }
 
 /// The state of the link to the host of a peer.

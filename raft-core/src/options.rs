@@ -87,7 +87,8 @@ pub struct Options {
     /// Default 64 MiB; legal 1 B to 1 GiB.
     pub undurable_bytes_max: u64,
     /// The maximum number of writes that are issued to the log lane and not yet reported durable. Further changes wait
-    /// and are combined into one larger write. On a full disk, one more write may carry the mark of a snapshot.
+    /// and are combined into one larger write. On a full disk, one more write may carry a vote or the mark of a snapshot.
+    /// Only a driver that gives `Input::PersistedAhead` or `Input::ApplyFromMemory` gets more.
     ///
     /// Default 64; legal 1 to 65,536.
     pub inflight_persists_max: u32,

@@ -235,6 +235,9 @@ impl Happening {
     pub(crate) fn disk(node: NodeId, input: &Input) -> Self {
         let text = match input {
             Input::StorageFull => "the disk is full",
+            Input::PersistedAhead { .. } => {
+                "a vote or a mark is durable, while entries wait for space"
+            }
             Input::StorageAvailable => "the disk has space again",
             _ => "the disk failed",
         };

@@ -51,7 +51,7 @@ fn simulation(bug: Bug) -> Simulation<RegisterWorkload> {
     let simulation = Simulation::new(RegisterWorkload).profile(profile(bug));
     if is_of_hosts(bug) {
         let simulation = simulation.groups(2..=30).time(Span::from_millis(20_000));
-        let is_shared = matches!(bug, Bug::H15 | Bug::H16 | Bug::H17 | Bug::H18);
+        let is_shared = matches!(bug, Bug::H15 | Bug::H16 | Bug::H17 | Bug::H18 | Bug::H22);
         return if is_shared {
             simulation.shared_log()
         } else {
@@ -270,8 +270,8 @@ switched on:
 ```
 
 - *Profile*: the class of faults in the run (`--profile`). *Scenario*: a text scenario shows the bug, because random
-  runs do not find it within minutes. The bugs H01 to H21 need hosts with many groups (`--groups --time 20s`), whose
-  scenarios are in `tests/cluster/links.rs`. H15 to H18 also need `--shared-log`.
+  runs do not find it within minutes. The bugs H01 to H22 need hosts with many groups (`--groups --time 20s`), whose
+  scenarios are in `tests/cluster/links.rs`. H15 to H18 and H22 also need `--shared-log`.
 - *Caught by*: the broken invariant. I20 is a panic, because nodes also check their own state. V1 for a scenario: no
   leader was elected. *Missed*: not caught in 4,000 runs.
 - *Seed* and *events*: the first run that caught the bug when it was searched for, and the number of events until

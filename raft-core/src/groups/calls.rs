@@ -15,7 +15,7 @@ use crate::membership::change::MEMBERS_MAX;
 use crate::replica::StateMachine;
 use crate::types::{ClusterId, GroupId, Member, NodeId, RequestId, Time};
 
-use super::link::Peer;
+use super::link::{Link, Peer};
 use super::packet::{Content, NoStore, Store};
 use super::survey::Survey;
 use super::{Groups, GroupsError, ReplicaId, draw_id, generator};
@@ -45,6 +45,8 @@ enum Purpose {
     /// The host is attached by this replica.
     Attach(ReplicaId),
     CheckUnused,
+    /// A change has failed with this error, because the member on the host did not catch up. Its disk may be the cause.
+    Explain(GroupsError),
 }
 
 /// Returns the id of the cluster that begins with these voters.
@@ -139,6 +141,29 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
+    /// Ends a request with its error, or with [`GroupsError::NoSpace`] if the host that did not catch up has a full disk.
+    pub(super) fn explain(
+        &mut self,
+        request: RequestId,
+        group: GroupId,
+        host: NodeId,
+        error: GroupsError,
+    ) {
+        // A host of version 0 cannot tell, and would take the question for a request to create a store.
+        let can_tell = |link: &Link| link.is_up() && link.peer == Peer::Current;
+        if !self.links.get(&host).is_some_and(can_tell) {
+            return self.finish(request, Err(error));
+        }
+        self.open_call(Call {
+            request,
+            group,
+            purpose: Purpose::Explain(error),
+            survey: None,
+            until: self.now + self.options.link_timeout,
+            hosts: BTreeMap::from([(host, None)]),
+        });
+    }
+
     fn begin_call(
         &mut self,
         request: RequestId,
@@ -155,16 +180,19 @@ impl<S: StateMachine> Groups<S> {
         }
         let survey = match purpose {
             Purpose::Create | Purpose::CheckUnused => Some(self.new_survey(group)),
-            Purpose::Attach(_) => None,
+            Purpose::Attach(_) | Purpose::Explain(_) => None,
         };
-        let call = Call {
+        self.open_call(Call {
             request,
             group,
             purpose,
             survey,
             until: self.now + self.options.call_timeout,
             hosts: hosts.iter().map(|host| (*host, None)).collect(),
-        };
+        });
+    }
+
+    fn open_call(&mut self, call: Call) {
         let number = self.random.next_u64();
         self.calls.open.insert(number, call);
         self.repeat_call(number);
@@ -195,6 +223,9 @@ impl<S: StateMachine> Groups<S> {
             return;
         };
         if self.now >= call.until {
+            if let Purpose::Explain(error) = call.purpose {
+                return self.end_call(number, Err(error));
+            }
             let error = match questions.first() {
                 Some((host, Content::AskClusters { .. })) if self.options.requires_all_answers => {
                     GroupsError::NotSurveyed(*host)
@@ -280,6 +311,9 @@ impl<S: StateMachine> Groups<S> {
         let Some(call) = call.filter(|call| call.hosts.get(&host) == Some(&None)) else {
             return;
         };
+        if let Purpose::Explain(error) = call.purpose {
+            return self.end_call(number, Err(error));
+        }
         // With a new store, the cluster would be another one than any that the survey has found before.
         if let Err(error) = call.check_survey(ClusterId::NONE) {
             return self.end_call(number, Err(error));
@@ -297,10 +331,16 @@ impl<S: StateMachine> Groups<S> {
         let Some(call) = call.filter(|call| call.hosts.contains_key(&host)) else {
             return;
         };
+        if let Purpose::Explain(error) = call.purpose
+            && store != Err(NoStore::NoSpace)
+        {
+            return self.end_call(number, Err(error));
+        }
         let store = match store {
             Ok(store) => store,
             Err(NoStore::Refused) => return self.end_call(number, Err(GroupsError::Refused(host))),
             Err(NoStore::Full) => return self.end_call(number, Err(GroupsError::Full(host))),
+            Err(NoStore::NoSpace) => return self.end_call(number, Err(GroupsError::NoSpace(host))),
         };
         if let Purpose::Attach(id) = call.purpose {
             let request = call.request;

@@ -84,6 +84,8 @@ pub enum GroupsInput<S: StateMachine> {
     /// The host has this store, but could not make or insert its replica. Its group id then counts as used, until the replica
     /// is inserted or [`GroupsInput::StoreDeleted`] names the store.
     StoreWithoutReplica(Identity),
+    /// As [`GroupsInput::StoreRefused`], if the cause is a full disk. The request then fails with [`GroupsError::NoSpace`].
+    NoSpaceForStore(Identity),
 }
 
 /// Work for the driver of a host.
@@ -103,7 +105,7 @@ pub enum GroupsOutput<S: StateMachine> {
     /// The end of the outputs of a replica in this drain. Its status and its events may have changed. No work is needed.
     Drained(ReplicaId),
     /// Durably create a store with this identity and an empty configuration, open it, and pass its replica to
-    /// [`Groups::insert`]. Otherwise report [`GroupsInput::StoreRefused`].
+    /// [`Groups::insert`]. Otherwise report [`GroupsInput::StoreRefused`] or [`GroupsInput::NoSpaceForStore`].
     CreateStore(Identity),
     /// Drop the pending work of a replica, delete its store, and report [`GroupsInput::StoreDeleted`]. No crash may leave a
     /// part of the log that can be opened: call [`Wal::wipe`](crate::wal::Wal::wipe) first, or durably rename the folder.
@@ -136,10 +138,15 @@ pub enum GroupsError {
         different: usize,
     },
     /// A host did not confirm its store in time. The request may have had an effect, and can be repeated.
-    #[error("host {0} did not confirm its store in time; check that host, and repeat the request")]
+    #[error(
+        "host {0} did not confirm its store in time; check that host and its disk, and repeat the request"
+    )]
     NoAnswer(NodeId),
-    /// The program on a host refused a new store, or its replica of the group has halted.
-    #[error("the program on host {0} refused a store for the group, or its replica has halted")]
+    /// The program on a host refused a new store, or its replica of the group has halted. Hosts of release 951e40cc also
+    /// answer so if their disk is full.
+    #[error(
+        "the program on host {0} refused a store for the group, or its replica has halted; a host of release 951e40cc also refuses if its disk is full"
+    )]
     Refused(NodeId),
     /// A host has reached `replicas_max`.
     #[error("host {0} has reached `replicas_max`; delete replicas there, or raise it")]
@@ -196,6 +203,11 @@ pub enum GroupsError {
         "host {0} did not say whether it has this group id, as `requires_all_answers` demands; start or upgrade it, or remove it from the list of hosts"
     )]
     NotSurveyed(NodeId),
+    /// A host has no space for a new store, or for the contents with which it would catch up. The request can be repeated.
+    #[error(
+        "the disk of host {0} is full, or its log has reached `log_bytes_max`; free space or delete replicas there, and repeat the request"
+    )]
+    NoSpace(NodeId),
 }
 
 /// The counters of a host. Those of its budgets are exact after a drain.

@@ -9,9 +9,9 @@ use alloc::string::String;
 
 use rand_core::Rng;
 
-use crate::action::{Action, Observation};
+use crate::action::{Action, Observation, Rejection};
 use crate::event::Input;
-use crate::membership::change::{MemberChange, MembershipChange};
+use crate::membership::change::{ChangeRefusal, MemberChange, MembershipChange};
 use crate::replica::{Admin, AdminStep, Output, RequestError, StateMachine};
 use crate::types::{ClusterId, Member, NodeId, RequestId, Time};
 
@@ -107,7 +107,17 @@ impl<S: StateMachine> Groups<S> {
                 let request = open.request;
                 changes.open.remove(&inner);
                 slot.changes.take_if(|changes| changes.open.is_empty());
-                self.finish(request, result.map(drop).map_err(GroupsError::Change));
+                let group = slot.id.group;
+                match result {
+                    Err(
+                        error @ RequestError::Rejected(Rejection::Change(
+                            ChangeRefusal::NotCaughtUp(host),
+                        )),
+                    ) => {
+                        self.explain(request, group, host, error.into());
+                    }
+                    result => self.finish(request, result.map(drop).map_err(GroupsError::Change)),
+                }
             }
         }
     }

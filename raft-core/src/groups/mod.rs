@@ -39,7 +39,7 @@ use self::calls::Calls;
 pub use self::interface::{GroupsError, GroupsInput, GroupsOutput, GroupsStatus};
 use self::link::Link;
 pub use self::options::GroupsOptions;
-use self::packet::Content;
+use self::packet::{Content, NoStore};
 pub use self::packet::{HostMessage, Packet};
 use self::schedule::Schedule;
 use self::slot::{Place, Slots};
@@ -205,7 +205,8 @@ impl<S: StateMachine> Groups<S> {
             GroupsInput::Attach { request, id, host } => self.on_attach(request, id, host),
             GroupsInput::Detach { request, id, host } => self.on_detach(request, id, host),
             GroupsInput::Delete { request, id, force } => self.on_delete(request, id, force),
-            GroupsInput::StoreRefused(identity) => self.on_store_refused(identity),
+            GroupsInput::StoreRefused(identity) => self.on_no_store(identity, NoStore::Refused),
+            GroupsInput::NoSpaceForStore(identity) => self.on_no_store(identity, NoStore::NoSpace),
             GroupsInput::StoreWithoutReplica(identity) => self.on_store_without_replica(identity),
             GroupsInput::StoreDeleted(id) => self.on_store_deleted(id),
         }

@@ -92,7 +92,10 @@ pub(super) struct Store {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum NoStore {
     Refused,
+    /// It has reached `replicas_max`.
     Full,
+    /// Its disk is full. This reason exists since version 1.
+    NoSpace,
 }
 
 impl From<HostMessage> for Packet {

@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use rand_core::Rng;
 
 use crate::event::Input;
+use crate::message::DiskHealth;
 use crate::replica::{Admin, Replica, StateMachine};
 use crate::types::{
     ClusterId, GroupId, Identity, Index, Member, NodeId, RequestId, StorageId, Time,
@@ -103,12 +104,7 @@ impl<S: StateMachine> Groups<S> {
             return self.reply(caller, Err(NoStore::Refused));
         }
         let (host, call) = caller;
-        let peer = match self.links.get(&host) {
-            _ if host == self.node => Peer::Current,
-            Some(link) => link.peer,
-            None => Peer::Unheard,
-        };
-        match peer {
+        match self.peer(host) {
             // The caller asks again.
             Peer::Unheard => {}
             Peer::Older => self.create_store(caller, group),
@@ -117,6 +113,15 @@ impl<S: StateMachine> Groups<S> {
                     self.send(host, Content::Confirm { call, ticket });
                 }
             }
+        }
+    }
+
+    /// Returns which messages a host knows, which may be this one.
+    fn peer(&self, host: NodeId) -> Peer {
+        match self.links.get(&host) {
+            _ if host == self.node => Peer::Current,
+            Some(link) => link.peer,
+            None => Peer::Unheard,
         }
     }
 
@@ -158,12 +163,12 @@ impl<S: StateMachine> Groups<S> {
         }
     }
 
-    pub(super) fn on_store_refused(&mut self, identity: Identity) {
+    pub(super) fn on_no_store(&mut self, identity: Identity, reason: NoStore) {
         if let Some(&Pending::Creating(store, caller)) = self.stores.get(&identity.group)
             && store == identity.member.store
         {
             self.stores.remove(&identity.group);
-            self.reply(caller, Err(NoStore::Refused));
+            self.reply(caller, Err(reason));
         }
     }
 
@@ -195,7 +200,16 @@ impl<S: StateMachine> Groups<S> {
         };
         // A store joins its cluster in the write with its first entry or snapshot.
         let is_durable = status.durable > Index(0) || status.last.index == Index(0);
-        let store = status.halted.map_or(Ok(store), |_| Err(NoStore::Refused));
+        let has_joined =
+            status.durable > Index(0) && status.configuration.is_voter(status.identity.member);
+        let store = if status.halted.is_some() {
+            Err(NoStore::Refused)
+        } else if status.disk == DiskHealth::Full && !has_joined {
+            // The entries or the snapshot that make it a voter do not fit. The caller would wait in vain, and not learn why.
+            Err(NoStore::NoSpace)
+        } else {
+            Ok(store)
+        };
         if is_durable || store.is_err() {
             slot.caller = None;
             self.reply(caller, store);
@@ -203,6 +217,13 @@ impl<S: StateMachine> Groups<S> {
     }
 
     fn reply(&mut self, (host, call): Caller, store: Result<Store, NoStore>) {
+        let store = match (store, self.peer(host)) {
+            // It could not decode this reason.
+            (Err(NoStore::NoSpace), Peer::Older) => Err(NoStore::Refused),
+            // The caller asks again.
+            (Err(NoStore::NoSpace), Peer::Unheard) => return,
+            (store, _) => store,
+        };
         self.send(host, Content::Prepared { call, store });
     }
 

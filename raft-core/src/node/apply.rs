@@ -1,8 +1,8 @@
 //! The state lane: delivery of committed entries to the state machine (§5.3).
 //!
-//! Invariant: delivered entries are committed, and durable on this node. One `Apply` is pending at a time, so that a
-//! slow state machine does not build up a queue. A snapshot to restore replaces the entries in it, and nothing else is
-//! delivered until it is restored.
+//! Invariant: delivered entries are committed, and durable on this node unless the driver gave `Input::ApplyFromMemory`. One
+//! `Apply` is pending at a time, so that a slow state machine does not build up a queue. A snapshot to restore replaces the
+//! entries in it, and nothing else is delivered until it is restored.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -32,8 +32,11 @@ impl Node {
         sizes.between(self.apply.applied, self.commit_index)
     }
 
-    /// Returns the last entry that may be applied: it is committed, and durable on this node.
+    /// Returns the last entry that may be applied: it is committed, and durable on this node if there is space for it.
     pub(super) fn applicable(&self) -> Index {
+        if self.storage_full && self.rare().applies_from_memory {
+            return self.commit_index;
+        }
         self.commit_index.min(self.log.durable())
     }
 

@@ -162,7 +162,7 @@ impl Node {
             .as_leader()
             .into_iter()
             .flat_map(|it| it.peers.values());
-        let applied = self.apply.applied.min(self.applicable());
+        let applied = self.apply.applied.min(self.log.durable());
         let unneeded = peers.map(|peer| peer.match_index).fold(applied, Index::min);
         self.log.leave_memory(unneeded.next());
     }

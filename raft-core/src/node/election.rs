@@ -170,6 +170,9 @@ impl Node {
     /// Returns whether this node leaves the election to the other voters. A node of priority 0, or one with a full disk
     /// or a wrong state, does so a few times. Then it campaigns, because it may be the only one with every committed entry.
     fn yields(&mut self) -> bool {
+        if self.abstains() {
+            return true;
+        }
         let is_last_choice =
             self.options.priority == 0 || self.storage_full || self.rare().is_wrong;
         let yields = is_last_choice && self.yielded < YIELDED_MAX;
@@ -222,6 +225,7 @@ impl Node {
             return;
         }
         self.lose_leader(self.silence());
+        self.drop_unstored_entries();
         // While the disk stalls, a new term would only be one more write to wait for.
         let fit = is_allowed && self.persistence.hard_state_is_durable() && !self.disk_stalls();
         if fit && !self.is_bound(Cause::Timeout) && self.may_campaign() && !self.yields() {

@@ -225,7 +225,10 @@ impl Node {
             self.refuse(leader, Refusal::Malformed);
             return;
         }
-        let full = self.storage_full || self.has_too_much_to_write();
+        let full = match self.storage_full {
+            true => !self.accepts_without_space(previous, entries),
+            false => self.has_too_much_to_write(),
+        };
         // Treat the entries as lost, so that the next heartbeat reply tells the leader. The check of the preceding
         // entry still runs.
         let refused = full && !entries.is_empty();

@@ -6,17 +6,27 @@
 //! A member with a full disk also tells the other members, so that each of them can name it, with and without a leader.
 //! The message is a reply to no heartbeat: a `HeartbeatReply` without a session. The release 56d1120 ignores it.
 //!
+//! Queries need a leader that has committed an entry of its term, so a majority must be able to store that leader's whole log.
+//! Commands without space must not prevent that. A node without a leader drops those that it has not stored, and a leader
+//! whose log is too long for the others makes way for a shorter one.
+//!
 //! Invariant: what a node is told by other members than its followers only appears in its status.
 
-use crate::action::Action;
+use crate::action::{Action, HandOverReason};
+use crate::entry::Entry;
 use crate::message::{Body, DiskHealth, Envelope, Session};
 use crate::quorum::Tally;
-use crate::types::{Index, Round, Span, Term};
+use crate::types::{EntryId, Index, Round, Span, Term};
 
+use super::leader_change::{LeaderChangeReason, TransferCause};
 use super::{Node, Role};
 
 /// Election timeouts for which a full disk is known after its node has told of it. The node does so in each of them.
 const KNOWN_TIMEOUTS: u64 = 4;
+
+/// Election timeouts for which a leader does not campaign after it has made way. Nodes with full disks need up to eight for an election,
+/// and the next leader may fail in the same way.
+const ABSTAINED_TIMEOUTS: u64 = 24;
 
 impl Node {
     pub(super) fn on_storage_full(&mut self) {
@@ -28,10 +38,99 @@ impl Node {
 
     pub(super) fn on_storage_available(&mut self) {
         self.storage_full = false;
-        let told = self.rare.as_mut().map(|rare| rare.tell_full_at.take());
-        if told.flatten().is_some() {
+        let Some(rare) = &mut self.rare else {
+            return;
+        };
+        rare.applies_from_memory = false;
+        if rare.tell_full_at.take().is_some() {
             self.tell_disk(DiskHealth::Healthy);
         }
+    }
+
+    /// Returns whether a follower with a full disk accepts these entries.
+    #[cold]
+    pub(super) fn accepts_without_space(&self, previous: EntryId, entries: &[Entry]) -> bool {
+        let term = self.hard_state.term;
+        let last_term = entries.last().map(|entry| entry.id.term);
+        let has_first_entry = previous.term < term && last_term == Some(term);
+        // A leader's first entry has space in the reserve, however much of other replicas waits.
+        if has_first_entry && entries.len() == 1 {
+            return true;
+        }
+        (has_first_entry || self.rare().applies_from_memory) && !self.has_too_much_to_write()
+    }
+
+    /// Drops the entries that wait for space and are not known to be committed, as a restart would. This node has
+    /// acknowledged none of them. With them, it would elect only a leader whose log no majority can store.
+    pub(super) fn drop_unstored_entries(&mut self) {
+        if self.storage_full && self.last_kept() < self.log.last().index {
+            self.truncate(self.last_kept().next());
+            self.persistence.dropped();
+        }
+    }
+
+    /// Returns the last entry that may not be dropped.
+    fn last_kept(&self) -> Index {
+        // The configuration of a new cluster exists nowhere else.
+        let configured = self.configurations.latest_index();
+        self.log.durable().max(self.commit_index).max(configured)
+    }
+
+    /// Steps down if too few voters have space for the entries before this leader's first one, and the others can elect a
+    /// leader without them. Returns whether it did.
+    pub(super) fn make_way_for_shorter_log(&mut self) -> bool {
+        let is_stuck = self.is_first_entry_stuck();
+        let Role::Leader(leader) = &mut self.role else {
+            return false;
+        };
+        if !is_stuck {
+            leader.stuck_since = None;
+            return false;
+        }
+        let since = *leader.stuck_since.get_or_insert(self.now);
+        let noop = leader.noop;
+        // The logs may still find space.
+        if self.now < since + self.options.election_timeout {
+            return false;
+        }
+        let answers = |member| {
+            Some(
+                self.peer(member)
+                    .is_some_and(|peer| self.has_answered(peer)),
+            )
+        };
+        let can_be_replaced = self.configuration().tally(answers) == Tally::Won;
+        // Its next term may succeed without the entries that it has not stored itself.
+        let can_drop = self.storage_full && self.last_kept().next() < noop;
+        if !can_be_replaced && !can_drop {
+            return false;
+        }
+        if can_be_replaced {
+            let pause = self.options.election_timeout.times(ABSTAINED_TIMEOUTS);
+            self.rare_mut().abstains = (self.now + pause, self.hard_state.term);
+        }
+        let cause = TransferCause::HandOver(HandOverReason::DiskFull);
+        self.drop_leader(LeaderChangeReason::Transferred(cause));
+        true
+    }
+
+    /// Returns whether this node has made way, and its log is still the one that was too long.
+    pub(super) fn abstains(&self) -> bool {
+        let (until, term) = self.rare().abstains;
+        self.now < until && self.log.last().term <= term
+    }
+
+    /// Returns whether full disks keep this leader from committing its first entry.
+    fn is_first_entry_stuck(&self) -> bool {
+        let leader = self.role.as_leader();
+        let Some(leader) = leader.filter(|leader| self.commit_index < leader.noop) else {
+            return false;
+        };
+        let can_store = |member| match self.peer(member) {
+            Some(peer) => peer.disk != DiskHealth::Full || peer.match_index >= leader.noop,
+            None => !self.storage_full || self.log.durable() >= leader.noop,
+        };
+        self.configuration().tally(|member| Some(can_store(member))) != Tally::Won
     }
 
     /// Tells the other members that the disk of this node is full, once in each election timeout.

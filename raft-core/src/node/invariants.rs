@@ -10,6 +10,7 @@ pub(super) struct Checkpoint {
     hard_state: HardState,
     commit_index: Index,
     base: Index,
+    handed: Index,
     led_to: Option<Index>,
     has_leader: bool,
 }
@@ -38,6 +39,7 @@ impl Node {
             hard_state: self.hard_state,
             commit_index: self.commit_index,
             base: self.log.base().index,
+            handed: self.apply.handed,
             led_to: self.leads().map(|_| self.log.last().index),
             has_leader: self.leader().is_some(),
         }
@@ -77,7 +79,7 @@ impl Node {
             "no entry has a term above the current one"
         );
         assert!(
-            self.apply.handed <= self.commit_index.min(self.log.durable()),
+            self.apply.handed <= self.applicable().max(before.handed),
             "applied entries are committed and durable on this node"
         );
         assert!(

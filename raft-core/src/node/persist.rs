@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 
 use crate::action::{Action, Persist};
-use crate::entry::Entry;
+use crate::entry::{Entry, Payload};
 use crate::message::{Body, DiskHealth, Session};
 use crate::types::{Boot, Index, Member, PersistId, StorageId, Time};
 
@@ -24,6 +24,28 @@ impl Node {
         if let Some(durable) = self.persistence.completed(id) {
             self.log.set_durable(durable);
         }
+        self.follow_completion();
+    }
+
+    #[cold]
+    pub(super) fn on_persisted_ahead(&mut self, store: StorageId, boot: Boot, id: PersistId) {
+        if !self.persistence.is_pending(store, id) || boot != self.boot {
+            self.refused().stale_completions += 1;
+            return;
+        }
+        // The commit index marks a loss on the disk, and is not written ahead.
+        if self.rare().loss.is_some() {
+            return;
+        }
+        if let Some(in_snapshot) = self.persistence.completed_ahead(id) {
+            self.log.set_durable(in_snapshot.max(self.log.durable()));
+        }
+        self.follow_completion();
+    }
+
+    /// Acts on the marks and the hard state that have become durable.
+    #[inline(always)]
+    fn follow_completion(&mut self) {
         while let Some(snapshot) = self.persistence.marked() {
             self.snapshots.get_or_insert_default().durable = Some(snapshot);
         }
@@ -50,10 +72,23 @@ impl Node {
 
     #[inline(never)]
     fn persist_news(&mut self) {
-        let (last, limit) = (self.log.last().index, self.options.inflight_persists_max);
-        while let Some(from) = self.persistence.next_write(limit, self.storage_full)
-            && self.begin_persist_from(from, last) < last
+        let last = self.log.last().index;
+        let limit = self.options.inflight_persists_max;
+        while (self.persistence.has_room(limit) || (self.storage_full && self.has_room_when_full()))
+            && self.begin_persist_from(self.persistence.next(), last) < last
         {}
+    }
+
+    #[cold]
+    fn has_room_when_full(&self) -> bool {
+        let issued = self.persistence.last_issued();
+        let has_first_entry = self.log.term(issued) != Some(self.log.last().term);
+        let (limit, writes_ahead) = (
+            self.options.inflight_persists_max,
+            self.rare().applies_from_memory,
+        );
+        self.persistence
+            .has_room_when_full(limit, writes_ahead, has_first_entry)
     }
 
     /// Starts a write of as many entries as it may contain, and returns the index of the last one.
@@ -108,7 +143,17 @@ impl Node {
         } else {
             self.options.append_bytes_max
         };
-        self.log.slice(from, to, bytes_max).0
+        let entries = self.log.slice(from, to, bytes_max).0;
+        if self.persistence.is_whole() {
+            return entries;
+        }
+        let end = entries.last().map_or(to, |entry| entry.id.index);
+        match self.persistence.next_mark() {
+            // Entries that were applied from memory: a mark may not precede those in its snapshot.
+            Some(mark) if mark > end => self.log.slice(from, mark, u64::MAX).0,
+            None if self.storage_full => before_commands(entries),
+            Some(_) | None => entries,
+        }
     }
 
     /// Sends a message once the current term and vote are durable.
@@ -125,16 +170,19 @@ impl Node {
         self.is_throttled || self.log.undurable_bytes() >= self.options.undurable_bytes_max
     }
 
-    /// Returns whether a write has been pending for at least `Options::disk_stall_timeout`.
+    /// Returns whether a write has been pending for at least `Options::disk_stall_timeout`, and not for lack of space.
     pub(super) fn disk_stalls(&self) -> bool {
-        let since = self.persistence.waits_since();
+        let since = self
+            .persistence
+            .waits_since()
+            .filter(|_| !self.storage_full);
         since.is_some_and(|since| since + self.options.disk_stall_timeout <= self.now)
     }
 
     /// Returns when the pending write will count as stalled; `None` once that was reported.
     pub(super) fn stall_deadline(&self) -> Option<Time> {
         let since = self.persistence.waits_since()?;
-        (!self.stall_said).then(|| since + self.options.disk_stall_timeout)
+        (!self.stall_said && !self.storage_full).then(|| since + self.options.disk_stall_timeout)
     }
 
     pub(super) fn disk_health(&self) -> DiskHealth {
@@ -145,5 +193,14 @@ impl Node {
         } else {
             DiskHealth::Healthy
         }
+    }
+}
+
+/// Returns the entries before the first command, or all if there are none. A full disk still has space for those.
+fn before_commands(entries: Arc<[Entry]>) -> Arc<[Entry]> {
+    let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
+    match entries.iter().position(is_command) {
+        Some(0) | None => entries,
+        Some(count) => entries[..count].into(),
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::action::HaltReason;
 use crate::node::parts::backoff::Backoff;
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, Index, Member, ReadTicket, Time};
+use crate::types::{EntryId, Index, Member, ReadTicket, Term, Time};
 
 use super::identity::{Emptying, Joining, Solo};
 use super::outgoing::Outgoing;
@@ -59,6 +59,10 @@ pub(super) struct Rare {
     pub(super) wrong_peers: Vec<Member>,
     /// When to tell the other members again that the disk is full; `None` while it is not.
     pub(super) tell_full_at: Option<Time>,
+    /// Whether entries that have no space on the disk are accepted and applied.
+    pub(super) applies_from_memory: bool,
+    /// Until when this node does not campaign, because the other voters had no space for its log in this term.
+    pub(super) abstains: (Time, Term),
     /// Versions of commands, if the state machine has them.
     pub(super) upgrade: Option<Box<Upgrade>>,
     pub(super) halted: Option<HaltReason>,
@@ -87,6 +91,8 @@ impl Rare {
             told_outside: None,
             loss: None,
             tell_full_at: None,
+            applies_from_memory: false,
+            abstains: (Time(0), Term(0)),
             unwell: Backoff::NONE,
             handed_over: (TransferCause::Unknown, Backoff::NONE),
             unapplied: None,
@@ -120,6 +126,8 @@ impl Rare {
             && self.told_outside.is_none()
             && self.loss.is_none()
             && self.tell_full_at.is_none()
+            && !self.applies_from_memory
+            && self.abstains.0 <= now
             && self.unwell.is_over(now)
             && self.handed_over.1.is_over(now)
             && self.unapplied.is_none()

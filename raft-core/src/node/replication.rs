@@ -62,6 +62,8 @@ pub(super) struct Leader {
     pub(super) transfer: Option<Box<Transfer>>,
     /// Whether the disks of too many voters are full, apart from this leader's own.
     pub(super) lacks_space: bool,
+    /// Since when too few voters have had space for its first entry and those before it.
+    pub(super) stuck_since: Option<Time>,
     /// Set once this leader is not a voter any more, until it steps down.
     pub(super) leaving: Option<Leaving>,
     #[serde(skip)]
@@ -154,6 +156,9 @@ impl Node {
         self.note_delay();
         if self.has_lost_majority() {
             self.drop_leader(self.no_majority());
+            return;
+        }
+        if self.make_way_for_shorter_log() {
             return;
         }
         let due = self.now + self.options.heartbeat_interval;
@@ -376,6 +381,10 @@ impl Node {
                 peer.acknowledged(matched);
             }
             peer.heard(round, received);
+            if disk == DiskHealth::Full {
+                // The peer acknowledges nothing, but may apply from memory. It limits that memory itself.
+                peer.inflight.acknowledged(received);
+            }
             if core::mem::replace(&mut peer.disk, disk) != disk {
                 self.count_full_disks();
             }

@@ -118,7 +118,9 @@ impl Node {
     pub(super) fn remember_loss(&mut self) {
         let Some(loss) = self.loss() else {
             self.rare_mut().loss = None;
-            if self.hard_state.commit > self.commit_index {
+            // A report of a write that went ahead was ignored during the loss.
+            let waits = self.storage_full && !self.persistence.hard_state_is_durable();
+            if waits || self.hard_state.commit > self.commit_index {
                 self.persistence.hard_state_changed();
             }
             return;
@@ -128,7 +130,10 @@ impl Node {
             self.hard_state.voted_for = Some(self.vote_for(self.me()));
             self.persistence.hard_state_changed();
         }
-        if self.commit_index == self.log.last().index && self.hard_state.commit < loss.index {
+        // The mark calls every entry on the disk committed.
+        let is_committed =
+            self.commit_index == self.log.last().index && !self.persistence.has_dropped();
+        if is_committed && self.hard_state.commit < loss.index {
             self.hard_state.commit = loss.index;
             self.persistence.hard_state_changed();
         }

@@ -131,6 +131,8 @@ impl Node {
             Input::PostponeCampaign => self.on_postpone_campaign(),
             Input::Throttle { is_throttled } => self.is_throttled = is_throttled,
             Input::ReleaseMemory => self.release_memory(),
+            Input::PersistedAhead { store, boot, id } => self.on_persisted_ahead(store, boot, id),
+            Input::ApplyFromMemory => self.rare_mut().applies_from_memory = self.storage_full,
         }
     }
 

@@ -247,6 +247,12 @@ enum InputForm {
         is_throttled: bool,
     },
     ReleaseMemory,
+    PersistedAhead {
+        store: StorageId,
+        boot: Boot,
+        id: PersistId,
+    },
+    ApplyFromMemory,
 }
 
 /// The form of [`LogReadOutcome`].

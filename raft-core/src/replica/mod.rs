@@ -69,6 +69,7 @@ use self::sessions::{Bound, SessionRequest};
 pub use self::snapshots::SnapshotRefusal;
 use self::snapshots::Snapshots;
 pub use self::snapshots::backoff::SnapshotBackoff;
+pub use self::snapshots::export::Export;
 pub use self::snapshots::fetch::Receiving;
 pub use self::snapshots::image::ReplicaImage;
 pub(crate) use self::snapshots::image::copy_without_sessions;
@@ -136,6 +137,8 @@ pub struct Replica<S: StateMachine> {
     comparison: Option<Box<Comparison>>,
     /// Whether the comparison has a verdict about this replica.
     is_wrong: bool,
+    /// Whether entries without space on the disk are applied all the same.
+    applies_from_memory: bool,
     /// The calls of the state machine before the present task.
     machine_calls: Option<Box<MachineCalls>>,
     failures: Failures,
@@ -208,6 +211,7 @@ impl<S: StateMachine> Replica<S> {
             canonical,
             comparison: None,
             is_wrong: false,
+            applies_from_memory: false,
             machine_calls: None,
             failures: Failures::default(),
             events,
@@ -346,10 +350,10 @@ impl<S: StateMachine> Replica<S> {
             self.snapshot_taken(snapshot);
         } else if matches!(input, Input::Solo { .. }) {
             self.handle_solo(Event { at, input });
+        } else if matches!(input, Input::StorageFull) {
+            self.on_storage_full(Event { at, input });
         } else {
-            if matches!(input, Input::StorageFull) {
-                self.snapshots.wanted = true;
-            } else if let Input::PeerDown { peer } = input {
+            if let Input::PeerDown { peer } = input {
                 self.lose_source(peer);
             }
             self.node.handle(Event { at, input });

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use super::disk::{Disk, DiskError};
 use super::record::Seed;
 use super::segment::{HEADER_BYTES, Header, HeaderBytes, segment_name, segment_number};
-use super::{RecoveryError, damaged};
+use super::{RecoveryError, damaged, witness};
 use crate::types::StorageId;
 
 /// A segment and its header.
@@ -66,6 +66,8 @@ pub(super) fn open_chain<D: Disk>(
         wanted = (previous != 0).then_some(previous);
         chain.headers.push(segment);
     }
+    // After the headers, so that the log of another kind or version is reported as that.
+    witness::check(names)?;
     chain.missing = wanted;
     chain.headers.reverse();
     chain.stale.reverse();

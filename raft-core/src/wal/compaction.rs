@@ -9,8 +9,9 @@ use crate::action::CompactLog;
 
 use super::Wal;
 use super::disk::{Disk, DiskError};
+use super::room::Room;
 use super::segment::segment_name;
-use super::spare::{Room, SPARE_NAME, Spare, kept_name};
+use super::spare::{SPARE_NAME, Spare, kept_name};
 use super::state::Change;
 
 impl<D: Disk> Wal<D> {
@@ -44,7 +45,7 @@ impl<D: Disk> Wal<D> {
         let above = self.point_of(log.base.index.next());
         let oldest = above.map_or(self.current.seed.number, |place| self.points[place].segment);
         let change = Change::compacted(log, oldest);
-        self.record(None, Some(&change), &[], Room::Scarce)?;
+        self.record(None, Some(&change), &[], Room::Urgent)?;
         match above {
             Some(place) => drop(self.points.drain(..place)),
             None => self.points.clear(),

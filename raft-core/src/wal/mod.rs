@@ -6,6 +6,7 @@
 //! that may be in the page cache only is synced again before it is used. Damage to synced data is reported, never
 //! dropped.
 
+mod backlog;
 mod backup;
 mod chain;
 mod compaction;
@@ -15,12 +16,15 @@ mod disk;
 mod error;
 mod growth;
 mod inspection;
+mod lane;
 mod options;
 mod range_crc;
 mod reading;
 mod rebuilt;
 mod record;
 mod recovery;
+mod reserve;
+mod room;
 mod rotation;
 mod salvage;
 mod segment;
@@ -37,6 +41,7 @@ mod task;
 mod verdict_file;
 mod walk;
 mod wipe;
+mod witness;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -57,9 +62,12 @@ use self::growth::Growth;
 pub use self::inspection::{
     InspectedFile, InspectedRecord, InspectedSegment, InspectedSnapshot, inspect,
 };
+pub use self::lane::{LaneEvent, LogLane};
 pub use self::options::{WalOptions, WalStats};
 use self::reading::Point;
 use self::record::{Control, Kind, append_record, encode_content, padded};
+use self::reserve::{Reserve, is_reserve};
+use self::room::Room;
 pub use self::salvage::{Contradiction, SalvageError, Salvaged, salvage};
 use self::segment::{Beginning, Header, Link, segment_name, segment_number};
 pub use self::shared::{
@@ -67,9 +75,10 @@ pub use self::shared::{
 };
 pub use self::snapshot_error::SnapshotError;
 pub use self::snapshot_image::SnapshotReader;
+pub(crate) use self::snapshot_image::write_snapshot;
 use self::snapshot_name::{is_snapshot, is_whole_snapshot};
 pub use self::snapshot_store::{Chunk, SnapshotStore};
-use self::spare::{Room, SPARE_NAME, Spare, is_kept};
+use self::spare::{SPARE_NAME, Spare, is_kept};
 use self::state::{Change, State};
 pub use self::task::LogTask;
 
@@ -106,6 +115,12 @@ pub struct Wal<D: Disk> {
     /// Positions at which reads ended, the latest last.
     ended: Vec<Point>,
     spare: Option<Spare<D::File>>,
+    reserve: Reserve,
+    /// Whether the reserve is refilled. That takes a [`LogLane`], in which votes do not wait behind commands.
+    keeps_reserve: bool,
+    /// By how much the last command that was refused is larger than a segment, until a command is appended.
+    excess_bytes: u64,
+    origin: Origin,
     /// Files of removed segments, kept as later spares.
     kept: Vec<String>,
     kept_max: usize,
@@ -113,6 +128,16 @@ pub struct Wal<D: Disk> {
     since_snapshot: Growth,
     failed: Option<DiskError>,
     stats: WalStats,
+}
+
+/// The space from which the current segment was made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// Space for any record.
+    Ordinary,
+    /// The space of the next snapshot. New commands would otherwise take that piece by piece.
+    LastSpace,
+    Reserve,
 }
 
 /// Temporary name of the first segment of a new store.
@@ -170,7 +195,12 @@ impl<D: Disk> Wal<D> {
     ///
     /// If the entries would leave a gap in the log or begin below its base.
     pub fn append(&mut self, persist: &Persist) -> Result<(), DiskError> {
-        self.append_with(persist, Room::of(persist))
+        // A snapshot mark allows a compaction.
+        let least = persist
+            .snapshot
+            .as_ref()
+            .map_or(Room::Whole, |_| Room::Scarce);
+        self.append_with(persist, Room::of(persist).max(least))
     }
 
     fn append_with(&mut self, persist: &Persist, room: Room) -> Result<(), DiskError> {
@@ -204,10 +234,36 @@ impl<D: Disk> Wal<D> {
         let used = self.current.end > self.current.begun;
         // The padding of the last block and a `Close` record have to fit, too.
         let needed = padded(self.current.end + size, self.block) + REST_BYTES;
-        if used && needed > self.options.segment_bytes.min(self.current.allocated) {
+        let (whole, allocated) = (self.options.segment_bytes, self.current.allocated);
+        // A record that is larger than a segment extends one. Without space for that, no later record could pass it.
+        let alone = padded(self.current.begun + size, self.block) + REST_BYTES;
+        let excess = alone.saturating_sub(whole);
+        if excess > 0
+            && needed > allocated
+            && self.disk.free_bytes().is_some_and(|free| free < excess)
+        {
             self.current.buffer.truncate(before);
-            self.rotate(room, size)?;
+            self.excess_bytes = excess;
+            return Err(spare::full());
+        }
+        let limit = match self.origin {
+            Origin::Ordinary => whole.min(allocated),
+            // A file of the reserve may be larger than a tiny segment.
+            Origin::LastSpace | Origin::Reserve => allocated,
+        };
+        let is_full = (used || self.is_cramped()) && needed > limit;
+        let is_admitted = match self.origin {
+            Origin::Ordinary => true,
+            Origin::LastSpace => room > Room::Whole,
+            Origin::Reserve => self.reserve.admits(room),
+        };
+        if is_full || !is_admitted {
+            self.current.buffer.truncate(before);
+            self.rotate(room, padded(size, self.block) + REST_BYTES)?;
             return self.record(hard_state, change, entries, room);
+        }
+        if room < Room::Urgent {
+            self.excess_bytes = 0;
         }
         let offset = self.current.end;
         self.current.end += size;
@@ -321,6 +377,7 @@ impl<D: Disk> Wal<D> {
     /// Returns whether the current segment is smaller than usual, because the disk was full when it began.
     pub const fn is_cramped(&self) -> bool {
         self.current.allocated < self.options.segment_bytes
+            || !matches!(self.origin, Origin::Ordinary)
     }
 
     /// Returns whether the log refuses all operations because the contents of the disk are unknown. A restart recovers
@@ -386,8 +443,10 @@ fn create_log<D: Disk>(
         return Err(RecoveryError::Exists { file: file.clone() });
     }
     // Remove the leftovers of an earlier store.
+    witness::remove(disk, &names)?;
     let is_spare = |name: &str| name == SPARE_NAME || name == FRESH_NAME || is_kept(name);
-    for name in names.iter().filter(|it| is_spare(it) || is_snapshot(it)) {
+    let is_left = |name: &&String| is_spare(name) || is_reserve(name) || is_snapshot(name);
+    for name in names.iter().filter(is_left) {
         disk.remove(name)?;
     }
     let beginning = Beginning::new(header, (0, block_of(disk)), &[start]);
@@ -402,6 +461,14 @@ fn create_log<D: Disk>(
 /// Returns the block size of the disk, limited to sizes that records can fill.
 fn block_of<D: Disk>(disk: &D) -> u64 {
     disk.block_bytes().next_power_of_two().clamp(512, 64 << 10)
+}
+
+/// Turns the error for a full disk into `None`.
+fn unless_full<T>(result: Result<T, DiskError>) -> Result<Option<T>, DiskError> {
+    match result {
+        Err(DiskError::Full { .. }) => Ok(None),
+        other => other.map(Some),
+    }
 }
 
 /// Makes a full disk a final error, for steps that cannot be repeated: a rename may or may not have taken effect.

@@ -18,16 +18,20 @@ use super::disk::{Disk, DiskError};
 use super::growth::Growth;
 use super::rebuilt::{Records, Recovered};
 use super::record::{Footer, Record};
+use super::reserve::Reserve;
 use super::segment::{Beginning, Header, Link, Summary, segment_name, segment_number};
 use super::snapshot_file::SnapshotFile;
 use super::snapshot_name::snapshot_name;
-use super::spare::{Spare, begin_small, begin_whole, is_kept, name_segment, recycle, seal};
+use super::spare::{
+    HEADROOM_BYTES, SPARE_NAME, Spare, begin_small, begin_whole, full, is_kept, name_segment,
+    recycle, seal,
+};
 use super::state::State;
 use super::walk::{Walk, load_tail, read_all, summarize, walk};
 use super::wipe::remove_snapshots;
 use super::{
-    Current, FRESH_NAME, LOG_VERSION, RecoveryError, Wal, WalOptions, WalStats, block_of,
-    missing_segment,
+    Current, FRESH_NAME, LOG_VERSION, Origin, RecoveryError, Wal, WalOptions, WalStats, block_of,
+    missing_segment, unless_full,
 };
 
 /// The newest segment without its torn tail, and the state of the store at its end.
@@ -51,38 +55,65 @@ struct Plan {
     footer: Option<Footer>,
     records: Records,
     summary: Summary,
+    /// Whether it copies synced records, only to save a segment.
+    copies_more: bool,
+}
+
+/// The fresh segment, before its rename.
+struct Begun<F> {
+    file: F,
+    beginning: Beginning,
+    origin: Origin,
 }
 
 impl Plan {
-    /// Writes the fresh segment into the spare file, before its rename. On a full disk it is as small as possible, so
-    /// that the node can still vote.
+    /// Writes the fresh segment into the spare file, before its rename. On a full disk it is small, but has space for votes.
     fn begin<D: Disk>(
         &self,
         disk: &mut D,
         names: &[String],
         options: WalOptions,
-    ) -> Result<(D::File, Beginning), DiskError> {
+        reserve: &mut Reserve,
+    ) -> Result<Begun<D::File>, DiskError> {
         let whole = begin_whole(disk, names, options.segment_bytes);
-        match whole.and_then(|spare| self.write(disk, spare)) {
-            Err(DiskError::Full { .. }) => {
-                let needed = Beginning::size(&self.records, block_of(disk));
-                let spare = begin_small(disk, needed)?;
-                self.write(disk, spare)
-            }
-            written => written,
+        let whole = whole.and_then(|spare| self.write(disk, spare, Origin::Ordinary));
+        if let Some(begun) = unless_full(whole)? {
+            return Ok(begun);
         }
+        let needed = Beginning::size(&self.records, block_of(disk));
+        let is_tight = disk
+            .free_bytes()
+            .is_none_or(|free| free < needed + HEADROOM_BYTES);
+        // A copy that only saves a segment is worth one file of the reserve, because it frees one.
+        let is_worth = !self.copies_more || 2 * needed <= reserve.longest();
+        if is_tight && reserve.bytes() > 0 {
+            if !is_worth {
+                return Err(full());
+            }
+            let chosen = reserve.choose(disk, needed, 0);
+            if let Some(spare) = unless_full(chosen.and_then(|file| reserve.take(disk, file)))? {
+                return self.write(disk, spare, Origin::Reserve);
+            }
+        }
+        let spare = begin_small(disk, needed)?;
+        self.write(disk, spare, Origin::Ordinary)
     }
 
     fn write<D: Disk>(
         &self,
         disk: &mut D,
         spare: Spare<D::File>,
-    ) -> Result<(D::File, Beginning), DiskError> {
+        origin: Origin,
+    ) -> Result<Begun<D::File>, DiskError> {
         let Spare { file, filled } = spare;
         let beginning = Beginning::new(self.header, (filled, block_of(disk)), &self.records);
         disk.write_at(&file, 0, &beginning.bytes)?;
         disk.sync(&file)?;
-        Ok((file, beginning))
+        Ok(Begun {
+            file,
+            beginning,
+            origin,
+        })
     }
 }
 
@@ -136,24 +167,37 @@ impl<D: Disk> Wal<D> {
         recovered.take_in_chain(&mut disk, &chain)?;
         check_snapshot(&mut disk, &mut recovered.state)?;
         let unplanned = recovered.clone();
-        let mut plan = newest.plan(&mut recovered, options.segment_bytes / 4)?;
+        let mut reserve = Reserve::find(&mut disk, &names)?;
+        // A start that takes a file of the reserve replaces the newest segment if it can, and so frees another one.
+        let is_from_reserve = reserve.bytes() > 0
+            && !names.iter().any(|name| name == SPARE_NAME)
+            && disk
+                .free_bytes()
+                .is_some_and(|free| free < reserve.longest());
+        let short_max = match is_from_reserve {
+            true => u64::MAX,
+            false => options.segment_bytes / 4,
+        };
+        let mut plan = newest.plan(&mut recovered, short_max)?;
         let (valid, tail) = (&newest.walk.records[newest.valid..], options.tail_bytes_max);
         let tail = load_tail(valid, base, tail)?;
 
         // Everything above only reads; from here on the disk changes. Names that may be in a cache only are made
         // durable before anything depends on them, and the fresh segment before anything that it replaces is changed.
         disk.sync_directory()?;
-        remove_stale(&mut disk, &names, &chain)?;
-        let begun = match plan.begin(&mut disk, &names, options) {
-            // Copying only to save a segment must not prevent the start.
-            Err(DiskError::Full { .. }) if plan.footer.is_none() => {
-                recovered = unplanned;
-                plan = newest.plan(&mut recovered, 0)?;
-                plan.begin(&mut disk, &names, options)
-            }
-            begun => begun,
-        };
-        let (file, beginning) = begun?;
+        remove_stale(&mut disk, &names, &chain, newest.identity.cluster)?;
+        let mut begun = plan.begin(&mut disk, &names, options, &mut reserve);
+        // Copying only to save a segment must not prevent the start.
+        if matches!(begun, Err(DiskError::Full { .. })) && plan.footer.is_none() {
+            recovered = unplanned;
+            plan = newest.plan(&mut recovered, 0)?;
+            begun = plan.begin(&mut disk, &names, options, &mut reserve);
+        }
+        let Begun {
+            file,
+            beginning,
+            origin,
+        } = begun?;
         name_segment(&mut disk, number + 1)?;
 
         let segments = chain.headers.iter().map(|s| (s.header.number, *s));
@@ -184,6 +228,10 @@ impl<D: Disk> Wal<D> {
             since_snapshot,
             points: recovered.points().to_vec(),
             spare: spare_left,
+            reserve,
+            keeps_reserve: false,
+            excess_bytes: 0,
+            origin,
             kept: Vec::new(),
             kept_max: 0,
             failed: None,
@@ -262,6 +310,7 @@ impl<F> Newest<F> {
                 footer: None,
                 records,
                 summary,
+                copies_more: self.valid < split,
             });
         }
         let (kept, copied) = records.split_at(split);
@@ -287,6 +336,7 @@ impl<F> Newest<F> {
             footer,
             records,
             summary,
+            copies_more: false,
         })
     }
 }
@@ -303,13 +353,19 @@ fn replaces_from(records: &[Record], index: Index) -> Result<bool, RecoveryError
 }
 
 /// Removes the files that a crash left behind.
-fn remove_stale<D: Disk>(disk: &mut D, names: &[String], chain: &Chain) -> Result<(), DiskError> {
+fn remove_stale<D: Disk>(
+    disk: &mut D,
+    names: &[String],
+    chain: &Chain,
+    cluster: ClusterId,
+) -> Result<(), DiskError> {
     let newest = chain.headers.last().map(|segment| segment.header.identity);
     let wiped = newest.is_some_and(|newest| {
         let former = |segment: &Segment| segment.store() != newest.member.store;
         newest.cluster == ClusterId::NONE && chain.stale.iter().any(former)
     });
-    if wiped {
+    // A store that has joined a cluster since may have snapshots of its own.
+    if wiped && cluster == ClusterId::NONE {
         // A wipe was interrupted. Remove the snapshots first: only the former store's segments show that they belong
         // to that store.
         remove_snapshots(disk)?;

@@ -7,12 +7,13 @@ use alloc::vec::Vec;
 
 use crate::types::Identity;
 
-use super::Wal;
 use super::current::Current;
 use super::disk::{Disk, DiskError};
 use super::record::Kind;
+use super::room::Room;
 use super::segment::{Beginning, Header, Link, Summary, segment_name, segment_number};
-use super::spare::{Room, name_segment, seal};
+use super::spare::{name_segment, seal};
+use super::{Origin, Wal};
 
 impl<D: Disk> Wal<D> {
     /// Seals the current segment and begins the next one, for a record of `size` bytes.
@@ -21,14 +22,14 @@ impl<D: Disk> Wal<D> {
         self.remember_failure(found)?;
         // First do the steps that may fail for lack of space, while nothing has changed.
         let beginning = [self.state.record()];
-        self.make_room(room, Beginning::size(&beginning, self.block) + size)?;
+        let origin = self.make_room(room, Beginning::size(&beginning, self.block) + size)?;
         self.current.pad(self.block);
         self.flush()?;
         let link = self.current.link();
         let footer = self.current.summary.footer();
         let sealed = seal(&mut self.disk, &self.file, self.current.seed, link, &footer);
         self.settle(sealed)?;
-        self.begin_segment(self.identity, link, beginning)?;
+        self.begin_segment(self.identity, link, beginning, origin)?;
         // Everything in the previous segment is synced.
         self.oldest_synced = self.state.oldest;
         Ok(())
@@ -40,6 +41,7 @@ impl<D: Disk> Wal<D> {
         identity: Identity,
         link: Link,
         records: [(Kind, Vec<u8>); 1],
+        origin: Origin,
     ) -> Result<(), DiskError> {
         let Some(spare) = self.spare.take() else {
             unreachable!("a spare was just filled");
@@ -55,6 +57,7 @@ impl<D: Disk> Wal<D> {
         let named = name_segment(&mut self.disk, number + 1);
         self.remember_failure(named)?;
         self.file = spare.file;
+        self.origin = origin;
         self.segments.insert(number + 1, beginning.segment);
         self.current = Current::new(&beginning, Summary::default());
         self.stats.segments += 1;

@@ -14,29 +14,39 @@ use super::snapshot_file::{
     BLOCK_BYTES, BLOCK_HEADER_BYTES, Head, Scan, SnapshotFile, encode_header,
 };
 
+/// The receiver of the bytes of a snapshot file, with their offsets. They come in order.
+type Out<'a> = &'a mut dyn FnMut(u64, &[u8]) -> Result<(), DiskError>;
+
+/// Encodes a snapshot file, calling `write` once for its image. Returns its length.
+pub(crate) fn write_snapshot(
+    meta: &SnapshotMeta,
+    write: &mut dyn FnMut(&mut dyn Sink) -> Result<(), ImageError>,
+    out: Out<'_>,
+) -> Result<u64, SnapshotError> {
+    let mut writer = Writer::begin(out, meta)?;
+    if let Err(error) = write(&mut writer) {
+        return Err(writer.failure.map_or_else(|| error.into(), Into::into));
+    }
+    Ok(writer.finish()?)
+}
+
 /// Writes an image, block by block.
-pub(super) struct Writer<'a, D: Disk> {
-    disk: &'a mut D,
-    file: &'a D::File,
+struct Writer<'a> {
+    out: Out<'a>,
     scan: Scan,
     /// The current block: space for its header, then the bytes that are not written yet.
     block: Vec<u8>,
     /// Error of the disk, in case the image's `write` hides it.
-    pub(super) failure: Option<DiskError>,
+    failure: Option<DiskError>,
 }
 
-impl<'a, D: Disk> Writer<'a, D> {
+impl<'a> Writer<'a> {
     /// Writes the header.
-    pub(super) fn begin(
-        disk: &'a mut D,
-        file: &'a D::File,
-        meta: &SnapshotMeta,
-    ) -> Result<Self, DiskError> {
+    fn begin(out: Out<'a>, meta: &SnapshotMeta) -> Result<Self, DiskError> {
         let (header, crc) = encode_header(meta);
-        disk.write_at(file, 0, &header)?;
+        out(0, &header)?;
         Ok(Self {
-            disk,
-            file,
+            out,
             scan: Scan::new(&header, crc),
             block: vec![0; BLOCK_HEADER_BYTES],
             failure: None,
@@ -48,26 +58,25 @@ impl<'a, D: Disk> Writer<'a, D> {
             return Ok(());
         }
         self.scan.complete(&mut self.block);
-        self.disk
-            .write_at(self.file, self.scan.offset, &self.block)?;
+        (self.out)(self.scan.offset, &self.block)?;
         self.scan.pass(&self.block);
         self.block.truncate(BLOCK_HEADER_BYTES);
         Ok(())
     }
 
     /// Writes the trailer; returns the length of the file.
-    pub(super) fn finish(mut self) -> Result<u64, DiskError> {
+    fn finish(mut self) -> Result<u64, DiskError> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
         self.flush()?;
         let trailer = self.scan.trailer();
-        self.disk.write_at(self.file, self.scan.offset, &trailer)?;
+        (self.out)(self.scan.offset, &trailer)?;
         Ok(self.scan.offset + trailer.len() as u64)
     }
 }
 
-impl<D: Disk> Sink for Writer<'_, D> {
+impl Sink for Writer<'_> {
     fn write(&mut self, mut bytes: &[u8]) -> Result<(), ImageError> {
         while !bytes.is_empty() && self.failure.is_none() {
             let room = BLOCK_HEADER_BYTES + BLOCK_BYTES - self.block.len();

@@ -16,7 +16,7 @@ use super::no_retry;
 use super::snapshot_arrival::Arrival;
 use super::snapshot_error::SnapshotError;
 use super::snapshot_file::SnapshotFile;
-use super::snapshot_image::{SnapshotReader, Writer};
+use super::snapshot_image::{SnapshotReader, write_snapshot};
 use super::snapshot_name::{Stage, file_name, parse_name, snapshot_name};
 
 /// A part of a snapshot file, as sent to another node.
@@ -53,6 +53,8 @@ pub struct Chunk {
 pub struct SnapshotStore<D: Disk> {
     pub(super) disk: D,
     receiving: Option<Receiving>,
+    /// The space that a new snapshot has to leave free.
+    left_bytes: u64,
 }
 
 /// A snapshot that is being received from another node.
@@ -82,6 +84,7 @@ impl<D: Disk> SnapshotStore<D> {
         let mut store = Self {
             disk,
             receiving: None,
+            left_bytes: 0,
         };
         store.remove_where(|id, stage| match stage {
             Stage::Whole => false,
@@ -89,6 +92,18 @@ impl<D: Disk> SnapshotStore<D> {
             Stage::Receiving => Some(id) != newest,
         })?;
         Ok(store)
+    }
+
+    /// Refuses new snapshots that leave less than this free, so that a [`SharedWal`](super::SharedWal) on the same disk can
+    /// refill its reserve.
+    pub const fn leave_free(&mut self, bytes: u64) {
+        self.left_bytes = bytes;
+    }
+
+    /// Returns whether this much more can be written.
+    fn has_space_for(&mut self, bytes: u64) -> bool {
+        let needed = bytes.saturating_add(self.left_bytes);
+        self.disk.free_bytes().is_none_or(|free| free >= needed)
     }
 
     /// Writes a snapshot, calling `write` once. Returns the length of the file, which is then durable under its name.
@@ -120,11 +135,8 @@ impl<D: Disk> SnapshotStore<D> {
         write: &mut dyn FnMut(&mut dyn Sink) -> Result<(), ImageError>,
     ) -> Result<u64, SnapshotError> {
         let file = self.disk.create(name)?;
-        let mut writer = Writer::begin(&mut self.disk, &file, meta)?;
-        if let Err(error) = write(&mut writer) {
-            return Err(writer.failure.map_or_else(|| error.into(), Into::into));
-        }
-        let total = writer.finish()?;
+        let mut out = |offset, bytes: &[u8]| self.disk.write_at(&file, offset, bytes);
+        let total = write_snapshot(meta, write, &mut out)?;
         self.name(&file, name, meta.id)?;
         Ok(total)
     }
@@ -132,6 +144,9 @@ impl<D: Disk> SnapshotStore<D> {
     /// Syncs a complete file, then renames it.
     fn name(&mut self, file: &D::File, from: &str, id: EntryId) -> Result<(), DiskError> {
         self.disk.sync(file)?;
+        if self.left_bytes > 0 && !self.has_space_for(0) {
+            return Err(DiskError::Full { name: from.into() });
+        }
         let named = self.disk.rename(from, &snapshot_name(id));
         named.map_err(no_retry)?;
         self.disk.sync_directory().map_err(no_retry)
@@ -220,8 +235,7 @@ impl<D: Disk> SnapshotStore<D> {
             self.disk.create(&name)?;
         }
         let here = arrival.as_ref().map_or(0, Arrival::end);
-        let free = self.disk.free_bytes();
-        if free.is_some_and(|free| free < total - here) {
+        if !self.has_space_for(total - here) {
             self.give_up(&name);
             return Err(SnapshotError::Full { name });
         }

@@ -10,9 +10,10 @@ use alloc::vec::Vec;
 
 use super::disk::{Disk, DiskError};
 use super::record::{Footer, Kind, Seed, append_record};
+use super::room::Room;
 use super::segment::{Link, parse_number, segment_name};
 use super::snapshot_name::is_whole_snapshot;
-use super::{Wal, block_of, no_retry};
+use super::{Origin, Wal, block_of, no_retry, unless_full};
 
 /// A file for the next segment: one that is being zero-filled, or a recycled segment.
 #[derive(Debug)]
@@ -31,6 +32,9 @@ impl<D: Disk> Wal<D> {
     /// Zeros are written, not only reserved, because turning reserved blocks into written ones costs a journal commit
     /// at every sync.
     pub(super) fn fill_spare(&mut self) -> Result<bool, DiskError> {
+        if self.refill_reserve()? {
+            return Ok(true);
+        }
         let size = self.options.segment_bytes;
         if self.spare.is_none() {
             match self.begin_spare() {
@@ -94,15 +98,17 @@ impl<D: Disk> Wal<D> {
         check_room(disk, size, least).is_ok() && growth.count_next(disk, &self.segments)
     }
 
-    /// Returns how much free space is enough for a log that has reported [`DiskError::Full`]: the size of the next segment, and
-    /// the largest possible size of the next snapshot.
+    /// Returns how much free space is enough for a log that has reported [`DiskError::Full`]: the size of the next segment, what
+    /// the reserve lacks, and the largest possible size of the next snapshot.
     ///
     /// # Errors
     ///
     /// The error of the disk.
     pub fn needed_bytes(&mut self) -> Result<u64, DiskError> {
         let (_, since_snapshot) = self.since_snapshot.limits();
-        room_needed(&mut self.disk, self.options.segment_bytes, since_snapshot)
+        let files =
+            self.options.segment_bytes + self.reserve.missing_bytes(self.reserve_file_bytes());
+        room_needed(&mut self.disk, files + self.excess_bytes, since_snapshot)
     }
 
     /// Removes the spare. A file that could not be removed is overwritten by the next spare.
@@ -111,21 +117,67 @@ impl<D: Disk> Wal<D> {
         let _ = self.disk.remove(SPARE_NAME);
     }
 
-    /// Makes a spare for a segment whose first records take `needed` bytes.
-    pub(super) fn make_room(&mut self, room: Room, needed: u64) -> Result<(), DiskError> {
+    /// Makes a spare for a segment whose first records take `needed` bytes. Returns where it is from.
+    pub(super) fn make_room(&mut self, room: Room, needed: u64) -> Result<Origin, DiskError> {
         let full = loop {
             match self.maintain() {
                 Ok(true) => {}
-                Ok(false) => return Ok(()),
+                Ok(false) => return Ok(Origin::Ordinary),
                 Err(error) => break error,
             }
         };
         if room == Room::Whole || !matches!(full, DiskError::Full { .. }) {
             return Err(full);
         }
-        self.spare = Some(begin_small(&mut self.disk, needed)?);
-        Ok(())
+        if let Some(kept) = room.files_kept().filter(|_| self.reserve.bytes() > 0)
+            && let Some(chosen) = unless_full(self.reserve.choose(&mut self.disk, needed, kept))?
+        {
+            let taken = self.reserve.take(&mut self.disk, chosen);
+            self.spare = unless_full(self.remember_failure(taken))?;
+            if self.spare.is_some() {
+                return Ok(Origin::Reserve);
+            }
+        }
+        let small = begin_small(&mut self.disk, needed);
+        self.spare = Some(small.inspect_err(|_| self.drop_spare())?);
+        Ok(match self.keeps_reserve {
+            true => Origin::LastSpace,
+            false => Origin::Ordinary,
+        })
     }
+
+    /// Returns the size of each file of the reserve.
+    fn reserve_file_bytes(&self) -> u64 {
+        match self.keeps_reserve {
+            true => self
+                .options
+                .segment_bytes
+                .min(HEADROOM_BYTES)
+                .max(16 * self.block),
+            false => 0,
+        }
+    }
+
+    /// Does one step of completing the reserve, at the cost of the files for later segments. Returns false if it is complete.
+    fn refill_reserve(&mut self) -> Result<bool, DiskError> {
+        let file_bytes = self.reserve_file_bytes();
+        let refilled = self.reserve.refill(&mut self.disk, file_bytes);
+        if matches!(refilled, Err(DiskError::Full { .. })) {
+            if let Some(kept) = self.kept.pop() {
+                return self.disk.remove(&kept).map(|()| true);
+            } else if self.spare.is_some() {
+                self.drop_spare();
+                return Ok(true);
+            }
+        }
+        refilled
+    }
+}
+
+/// Returns the error for a record without space.
+pub(super) fn full() -> DiskError {
+    let name = SPARE_NAME.to_string();
+    DiskError::Full { name }
 }
 
 /// Checks that a file of this size leaves space for the next snapshot.
@@ -134,8 +186,7 @@ fn check_room<D: Disk>(disk: &mut D, size: u64, since_snapshot: u64) -> Result<(
         return Ok(());
     };
     if free < room_needed(disk, size, since_snapshot)? {
-        let name = SPARE_NAME.to_string();
-        return Err(DiskError::Full { name });
+        return Err(full());
     }
     Ok(())
 }
@@ -153,8 +204,18 @@ fn room_needed<D: Disk>(disk: &mut D, size: u64, since_snapshot: u64) -> Result<
 /// Creates a spare that is only as large as needed, for writes that free space or cannot wait for it.
 pub(super) fn begin_small<D: Disk>(disk: &mut D, needed: u64) -> Result<Spare<D::File>, DiskError> {
     let file = disk.create(SPARE_NAME)?;
-    // Try to add space for later votes and the next start.
-    match fill(disk, &file, needed + HEADROOM_BYTES) {
+    // The attempt would take the space from a snapshot that is being written.
+    let free = disk.free_bytes().unwrap_or(u64::MAX);
+    if free < needed {
+        return Err(full());
+    }
+    // Try to add space for later votes and the next start. Some file systems refuse too much only at the sync.
+    let headroom = if free - needed < HEADROOM_BYTES {
+        0
+    } else {
+        HEADROOM_BYTES
+    };
+    match fill(disk, &file, needed + headroom) {
         Err(DiskError::Full { .. }) => fill(disk, &file, needed)?,
         filled => filled?,
     }
@@ -172,15 +233,6 @@ pub(super) fn is_kept(name: &str) -> bool {
     let number = name.strip_prefix(SPARE_NAME);
     let number = number.and_then(|rest| rest.strip_prefix('-'));
     number.is_some_and(|number| parse_number(number).is_some())
-}
-
-/// The size that the next segment must have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
-    /// Full size, with space for the next snapshot: for writes that can wait.
-    Whole,
-    /// Any size: for writes that free space or cannot wait.
-    Scarce,
 }
 
 /// Ends a segment with its footer, which saves time at a start.
@@ -235,7 +287,9 @@ pub(super) fn fill_step<D: Disk>(
 pub(super) fn name_segment<D: Disk>(disk: &mut D, number: u64) -> Result<(), DiskError> {
     disk.rename(SPARE_NAME, &segment_name(number))
         .map_err(no_retry)?;
-    disk.sync_directory().map_err(no_retry)
+    disk.sync_directory().map_err(no_retry)?;
+    super::witness::raise(disk, number);
+    Ok(())
 }
 
 /// Turns the file of a removed segment into the spare if it is large enough, and deletes it otherwise.
@@ -258,7 +312,7 @@ pub(super) fn recycle<D: Disk>(
 }
 
 /// Extra space for votes in a segment made on a full disk.
-const HEADROOM_BYTES: u64 = 256 << 10;
+pub(super) const HEADROOM_BYTES: u64 = 256 << 10;
 
 /// Opens or creates the spare and fills it with zeros to full size.
 pub(super) fn begin_whole<D: Disk>(

@@ -9,7 +9,7 @@ use crate::types::StorageId;
 
 use super::Wal;
 use super::disk::{Disk, DiskError};
-use super::spare::Room;
+use super::room::Room;
 
 /// A task of the log lane, made from the action of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,22 +23,11 @@ pub enum LogTask {
 }
 
 impl LogTask {
-    fn room(&self) -> Room {
+    /// Returns whether the task frees space, or other nodes wait for it.
+    fn is_urgent(&self) -> bool {
         match self {
-            Self::Persist(persist) => Room::of(persist),
-            Self::Compact(_) | Self::Wipe(_) => Room::Scarce,
-        }
-    }
-}
-
-impl Room {
-    /// Returns the required size. A snapshot mark allows a compaction, and other nodes wait for a vote, so both may
-    /// use any space.
-    pub(super) fn of(persist: &Persist) -> Self {
-        if persist.entries.is_empty() || persist.snapshot.is_some() {
-            Self::Scarce
-        } else {
-            Self::Whole
+            Self::Persist(persist) => persist.snapshot.is_some() || Room::of(persist) > Room::Whole,
+            Self::Compact(_) | Self::Wipe(_) => true,
         }
     }
 }
@@ -46,7 +35,8 @@ impl Room {
 impl<D: Disk> Wal<D> {
     /// Performs the first of the waiting tasks; the caller then removes it from the queue.
     ///
-    /// A write is durable after the next [`Wal::sync`]; a compaction and a wipe sync themselves.
+    /// A write is durable after the next [`Wal::sync`]; a compaction and a wipe sync themselves. A
+    /// [`LogLane`](super::LogLane) keeps the queue for you, and also works on a disk without any free space.
     ///
     /// # Errors
     ///
@@ -60,9 +50,7 @@ impl<D: Disk> Wal<D> {
     pub fn perform(&mut self, waiting: &VecDeque<LogTask>) -> Result<(), DiskError> {
         match waiting.front() {
             Some(LogTask::Persist(persist)) => match self.append(persist) {
-                Err(DiskError::Full { .. })
-                    if waiting.iter().any(|task| task.room() == Room::Scarce) =>
-                {
+                Err(DiskError::Full { .. }) if waiting.iter().any(LogTask::is_urgent) => {
                     self.append_with(persist, Room::Scarce)
                 }
                 appended => appended,

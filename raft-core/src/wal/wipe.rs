@@ -9,9 +9,9 @@ use crate::types::{ClusterId, Identity, Index, Member, StorageId};
 
 use super::disk::{Disk, DiskError};
 use super::growth::Growth;
+use super::room::Room;
 use super::segment::{Beginning, Link};
 use super::snapshot_name::is_snapshot;
-use super::spare::Room;
 use super::state::State;
 use super::{Wal, no_retry};
 
@@ -49,8 +49,8 @@ impl<D: Disk> Wal<D> {
         let number = self.current.seed.number + 1;
         let state = State::new(&Configuration::default(), number);
         let beginning = [state.record()];
-        self.make_room(Room::Scarce, Beginning::size(&beginning, self.block))?;
-        self.begin_segment(identity, Link::default(), beginning)?;
+        let origin = self.make_room(Room::Last, Beginning::size(&beginning, self.block))?;
+        self.begin_segment(identity, Link::default(), beginning, origin)?;
         // Records that are not written yet are dropped.
         self.identity = identity;
         self.last = Index(0);

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use raft_core::replica::{Applied, RequestError, Serde, StateMachine};
-use raft_core::{DiskHealth, NodeId, Rejection, RequestId, RoleKind, Span};
+use raft_core::{DiskHealth, NodeId, Options, Rejection, RequestId, RoleKind, Span};
 use raft_sim::{Cluster, Network};
 
 /// Records every command in order, which reveals lost, repeated and reordered ones.
@@ -158,13 +158,42 @@ fn answer(cluster: &mut Cluster<Journal>, request: RequestId) -> Result<Vec<u64>
     cluster.reply(request).cloned().expect("it has arrived")
 }
 
+/// Returns a cluster whose nodes keep hardly any entries in memory that are not on their disks.
+fn with_little_memory(seed: u64) -> Cluster<Journal> {
+    let options = Options {
+        seed,
+        undurable_bytes_max: 2_000,
+        ..Options::default()
+    };
+    Cluster::with_options(3, Network::default(), options)
+}
+
 #[test]
-fn a_follower_rejects_requests_while_its_disk_is_full() {
+fn a_follower_answers_queries_from_memory_while_its_disk_is_full() {
     let mut cluster = Cluster::<Journal>::new(3, 8, Network::default());
     let leader = cluster.elect();
     let follower = others(&cluster, leader)[0];
     fill(&mut cluster, leader, follower);
-    write(&mut cluster, leader, 1);
+    // The follower acknowledges none of them, and they are more than the leader's window of appends.
+    for _ in 0..2 * Options::default().inflight_appends_max {
+        write(&mut cluster, leader, 1);
+    }
+    let read_there = cluster.query(follower, ());
+    let all = answer(&mut cluster, read_there).expect("the entries are in memory");
+    assert_eq!(all.last(), Some(&1));
+    let status = cluster.status(follower);
+    assert!(status.durable < status.last_applied && status.disk == DiskHealth::Full);
+}
+
+#[test]
+fn a_follower_rejects_requests_while_its_disk_and_its_memory_are_full() {
+    let mut cluster = with_little_memory(8);
+    let leader = cluster.elect();
+    let follower = others(&cluster, leader)[0];
+    fill(&mut cluster, leader, follower);
+    for _ in 0..100 {
+        write(&mut cluster, leader, 1);
+    }
     let before = cluster.now();
     let full = RequestError::Rejected(Rejection::OwnStorageFull);
     let write_there = cluster.propose(follower, Serde(2));
@@ -195,16 +224,16 @@ fn requests_made_while_a_followers_disk_fills_up_get_outcomes() {
     for request in &requests {
         cluster.run_until(|cluster| cluster.reply(*request).is_some());
     }
-    let lost = requests.iter().filter(|request| {
-        matches!(
-            cluster.reply(**request),
-            Some(Err(RequestError::ReplyLost(_)))
-        )
-    });
+    let status = cluster.status(follower);
     assert!(
-        lost.count() > 0,
+        status.durable < status.commit_index,
         "some were committed but did not fit on this disk"
     );
+    for request in requests {
+        let reply = cluster.reply(request);
+        let is_known = matches!(reply, Some(Ok(_) | Err(RequestError::Rejected(_))));
+        assert!(is_known, "{reply:?}");
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod folder;
 mod golden;
+mod reserve;
 mod shared;
 mod wal;
 mod wal_changes;

@@ -16,6 +16,7 @@ mod down;
 mod election;
 mod exchanges;
 mod forwards;
+mod full_disks;
 mod group;
 mod identity;
 mod init;

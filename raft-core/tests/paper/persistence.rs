@@ -188,9 +188,12 @@ fn a_node_halts_and_stays_silent_after_a_failed_write() {
 fn a_follower_refuses_entries_while_its_disk_is_full() {
     let mut subject = Subject::new(3);
     subject.step(Input::StorageFull);
-    let got = subject.receive(2, 1, session(1), append(id(0, 0), 0, log(&[(1, 1)])));
+    // The reserve has space for the first entry of a leader.
+    let first = subject.receive(2, 1, session(1), append(id(0, 0), 0, log(&[(1, 1)])));
+    assert_eq!(matched(&subject.persisted(&first)), Some(1));
+    let got = subject.receive(2, 1, session(1), append(id(1, 1), 0, vec![command(1, 2)]));
     assert_eq!(matched(&got), None);
-    assert_eq!(subject.last(), id(0, 0));
+    assert_eq!(subject.last(), id(1, 1));
     assert_eq!(subject.node.status().leader, Some(member(2)));
     assert_eq!(subject.node.status().disk, DiskHealth::Full);
     subject.step(Input::StorageAvailable);
@@ -199,9 +202,9 @@ fn a_follower_refuses_entries_while_its_disk_is_full() {
         2,
         1,
         session(1),
-        append(id(0, 0), 0, vec![command(1, 1)]),
+        append(id(1, 1), 0, vec![command(1, 2)]),
     )));
-    assert_eq!(matched(&got), Some(1));
+    assert_eq!(matched(&got), Some(2));
 }
 
 /// The memory of a follower with a slow disk is bounded (P5).

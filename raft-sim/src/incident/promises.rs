@@ -17,6 +17,8 @@ pub(super) struct Promises {
     /// The last durable term, and the vote in it.
     vote: Option<(Term, Option<Member>)>,
     index: Index,
+    /// The last entry in a snapshot whose mark is durable. On a full disk, the log may end before it.
+    in_snapshot: Index,
     pending: VecDeque<Write>,
 }
 
@@ -25,6 +27,8 @@ struct Write {
     id: PersistId,
     vote: Option<(Term, Option<Member>)>,
     last: Option<Index>,
+    /// The last entry in the snapshot that the write marks as taken, or zero.
+    taken: Index,
 }
 
 impl Promises {
@@ -34,11 +38,18 @@ impl Promises {
             begun: status.term,
             vote: None,
             index: status.last.index,
+            in_snapshot: Index(0),
             pending: VecDeque::new(),
         }
     }
 
     pub(super) fn hear(&mut self, input: &Input) {
+        if let Input::PersistedAhead { id, .. } = input {
+            for write in self.pending.iter().filter(|write| write.id <= *id) {
+                self.vote = write.vote.or(self.vote);
+                self.in_snapshot = self.in_snapshot.max(write.taken);
+            }
+        }
         let Input::Persisted { id, .. } = input else {
             return;
         };
@@ -47,14 +58,16 @@ impl Promises {
         {
             self.vote = write.vote.or(self.vote);
             self.index = write.last.unwrap_or(self.index);
+            self.in_snapshot = self.in_snapshot.max(write.taken);
         }
     }
 
     fn written(&mut self, persist: &Persist) {
-        let installed = persist.snapshot.as_deref().and_then(|mark| match mark {
-            SnapshotMark::Installed(snapshot) => Some(snapshot.id.index),
-            SnapshotMark::Taken(_) => None,
-        });
+        let (installed, taken) = match persist.snapshot.as_deref() {
+            Some(SnapshotMark::Installed(snapshot)) => (Some(snapshot.id.index), Index(0)),
+            Some(SnapshotMark::Taken(snapshot)) => (None, snapshot.id.index),
+            None => (None, Index(0)),
+        };
         if let Some(first) = persist.entries.first() {
             // The entries from there on are replaced.
             self.index = self.index.min(first.id.index.previous());
@@ -65,6 +78,7 @@ impl Promises {
             id: persist.id,
             vote: hard_state.map(|state| (state.term, state.voted_for)),
             last: last.or(installed),
+            taken,
         });
     }
 
@@ -100,10 +114,10 @@ impl Promises {
         } else {
             return None;
         };
-        (acknowledged > self.index).then(|| {
+        let durable = self.index.max(self.in_snapshot);
+        (acknowledged > durable).then(|| {
             format!(
-                "it acknowledged entry {acknowledged} to node {to}, and only entry {} was durable",
-                self.index
+                "it acknowledged entry {acknowledged} to node {to}, and only entry {durable} was durable"
             )
         })
     }

@@ -169,7 +169,9 @@ fn step_of(node: NodeId, input: &Input, number: &mut impl FnMut(&Input) -> u64) 
             let op = number(input);
             Step::Request { node, op }
         }
-        Input::Persisted { .. } | Input::LogRead { .. } => Step::Disk { node },
+        Input::Persisted { .. } | Input::PersistedAhead { .. } | Input::LogRead { .. } => {
+            Step::Disk { node }
+        }
         Input::PeerUnreachable { peer } => trouble(peer, Trouble::Unreachable),
         Input::PeerDown { peer } => trouble(peer, Trouble::Down),
         Input::TransferLeadership { to, .. } => order(Order::Transfer { to: *to }),

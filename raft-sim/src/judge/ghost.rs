@@ -92,6 +92,15 @@ impl Configured {
 }
 
 impl Pending {
+    /// Keeps only the entries after an index that a log has. The others are in a snapshot, or were replaced.
+    fn keep_after(&mut self, last: Index, log: &Chain) {
+        let indexed = (self.first.0..).map(Index).zip(&self.links);
+        let kept = indexed.filter(|(index, link)| *index > last && log.get(*index) == Some(**link));
+        self.links = kept.map(|(_, link)| *link).collect();
+        self.first = self.first.max(last.next());
+        self.installed = None;
+    }
+
     /// Returns the last entry of a log after this write.
     fn end(&self, before: EntryId) -> EntryId {
         let before = self.installed.as_ref().map_or(before, Chain::last_id);
@@ -126,6 +135,71 @@ impl Ghost {
         }
     }
 
+    /// Marks the hard state and the mark of the writes up to this one as durable, with the entries in that snapshot.
+    pub(super) fn synced_ahead(&mut self, id: PersistId) {
+        let count = self.lane.partition_point(|pending| pending.id <= id);
+        let mut whole = self.clone();
+        whole.synced(id);
+        self.hard_state = whole.hard_state;
+        let is_marked = core::mem::replace(&mut self.mark, whole.mark) != whole.mark;
+        let replaced = |pending: &Pending| match pending.installed {
+            Some(_) => Some(Index(0)),
+            None => (!pending.links.is_empty()).then_some(pending.first),
+        };
+        let first_waiting = self.lane.iter().filter_map(replaced).min();
+        let in_snapshot = whole.mark.map(|mark| mark.index);
+        let in_snapshot = in_snapshot
+            .filter(|last| is_marked && first_waiting.is_some_and(|first| first <= *last));
+        for pending in self.lane.iter_mut().take(count) {
+            pending.hard_state = None;
+            pending.mark = None;
+            if let Some(last) = in_snapshot {
+                pending.keep_after(last, &whole.durable);
+            }
+        }
+        if let Some(last) = in_snapshot {
+            whole.durable.truncate(last.next());
+            self.durable = whole.durable;
+            self.replaced = whole.replaced;
+        }
+    }
+
+    /// Returns the state after a crash between a write of a hard state ahead of entries and its report, if that was found.
+    fn find_unreported_ahead(&self, restored: &Restored) -> Option<Self> {
+        let ids = || self.lane.iter().map(|pending| pending.id);
+        let mut before = [PersistId(0)].into_iter().chain(ids());
+        before.find_map(|synced| {
+            ids().filter(|ahead| *ahead > synced).find_map(|ahead| {
+                let mut ghost = self.clone();
+                ghost.synced(synced);
+                ghost.synced_ahead(ahead);
+                ghost.survivors(restored).map(|_| ghost)
+            })
+        })
+    }
+
+    /// Returns how many of the unsynced writes a start has found; `None` if no number explains its result.
+    fn survivors(&self, restored: &Restored) -> Option<usize> {
+        let found = restored.terms.last();
+        let (term, vote) = (restored.hard_state.term, restored.hard_state.voted_for);
+        let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
+        let matches = |end: EntryId, state: HardState, mark: Option<EntryId>| {
+            (end, state.term, state.voted_for, mark) == (found, term, vote, snapshot)
+        };
+        let (mut end, mut hard_state, mut mark) =
+            (self.durable.last_id(), self.hard_state, self.mark);
+        let mut survived = matches(end, hard_state, mark).then_some(0);
+        for (place, pending) in self.lane.iter().enumerate() {
+            end = pending.end(end);
+            hard_state = pending.hard_state.unwrap_or(hard_state);
+            mark = pending.mark.or(mark);
+            if matches(end, hard_state, mark) {
+                survived = Some(place + 1);
+            }
+        }
+        survived
+    }
+
     fn write(&mut self, pending: Pending) {
         self.mark = pending.mark.or(self.mark);
         if let Some(chain) = pending.installed {
@@ -146,24 +220,14 @@ impl Ghost {
     /// Starts a new boot from the recovered state. It must be the durable state plus a prefix of the later writes.
     /// Returns an error that describes any difference.
     pub(super) fn recovered(&mut self, restored: &Restored) -> Result<(), String> {
+        if self.survivors(restored).is_none()
+            && let Some(ahead) = self.find_unreported_ahead(restored)
+        {
+            *self = ahead;
+        }
         let found = restored.terms.last();
         let (term, vote) = (restored.hard_state.term, restored.hard_state.voted_for);
-        let snapshot = restored.snapshot.as_ref().map(|snapshot| snapshot.id);
-        let matches = |end: EntryId, state: HardState, mark: Option<EntryId>| {
-            (end, state.term, state.voted_for, mark) == (found, term, vote, snapshot)
-        };
-        let (mut end, mut hard_state, mut mark) =
-            (self.durable.last_id(), self.hard_state, self.mark);
-        let mut survived = matches(end, hard_state, mark).then_some(0);
-        for (place, pending) in self.lane.iter().enumerate() {
-            end = pending.end(end);
-            hard_state = pending.hard_state.unwrap_or(hard_state);
-            mark = pending.mark.or(mark);
-            if matches(end, hard_state, mark) {
-                survived = Some(place + 1);
-            }
-        }
-        let Some(survived) = survived else {
+        let Some(survived) = self.survivors(restored) else {
             return Err(format!(
                 "recovery found a log that ends with entry {} of term {} and term {term} with a vote \
                  for {}; what was synced ends with entry {} of term {} and term {}, followed by {} \

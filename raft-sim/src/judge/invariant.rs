@@ -129,6 +129,8 @@ rules! {
     G5 SettledGroupsAreSilent
     /// One stuck replica stops no other.
     G6 StuckReplicaIsAlone
+    /// On full disks, nodes start, elect a leader and answer queries, and hosts delete replicas. Commands go on once there is space.
+    D3 FullDisksHaveAWayOut
 }
 
 impl Invariant {
@@ -159,6 +161,7 @@ impl Invariant {
                 | Self::IdleGroupsWake
                 | Self::SettledGroupsAreSilent
                 | Self::StuckReplicaIsAlone
+                | Self::FullDisksHaveAWayOut
         )
     }
 }

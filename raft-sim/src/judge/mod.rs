@@ -22,8 +22,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use raft_core::replica::Position;
 use raft_core::{
-    Bytes, Consistency, Index, Member, NodeId, Options, Payload, Persist, PersistId, Restored,
-    RoleKind, Span, Status, Term, Time,
+    Bytes, Consistency, DiskHealth, Index, Member, NodeId, Options, Payload, Persist, PersistId,
+    Restored, RoleKind, Span, Status, Term, Time,
 };
 
 pub(crate) use self::chain::mix;
@@ -310,6 +310,13 @@ impl<S: Machine> Judge<S> {
         }
     }
 
+    /// Records that the hard state and the mark of a write are durable, although entries wait for space.
+    pub(crate) fn synced_ahead(&mut self, node: NodeId, id: PersistId) {
+        if !self.is_stranger(node) {
+            self.ghost_mut(node).synced_ahead(id);
+        }
+    }
+
     /// Whether a node's whole log was handed to the disk. The number of writes in progress is limited, so this can
     /// lag.
     fn has_handed_all(&self, node: NodeId, status: &Status<'_>) -> bool {
@@ -339,6 +346,11 @@ impl<S: Machine> Judge<S> {
         let ghost = self.ghost_mut(node);
         let (term, commit) = (ghost.term, ghost.commit);
         ghost.term = status.term;
+        let is_shorter = status.last.index < ghost.handed.last_index();
+        if is_shorter && status.disk == DiskHealth::Full && status.role != RoleKind::Leader {
+            // It has dropped entries without space. They stay in the lane, and may still reach the disk.
+            ghost.handed.truncate(status.last.index.next());
+        }
         ghost.commit = status.commit_index;
         // The node may have committed entries and stepped down in the same step.
         let led = ghost.leading == Some(status.term);

@@ -104,6 +104,8 @@ pub(crate) struct Requests<S: Machine> {
     pub(crate) acknowledged: u64,
     /// The number of acknowledged requests that changed the state.
     pub(crate) written: u64,
+    /// The number of linearizable reads that were answered.
+    pub(crate) read: u64,
 }
 
 /// The most refused or unknown requests that are watched. The oldest ones are dropped.
@@ -126,6 +128,7 @@ impl<S: Machine> Requests<S> {
             watched: VecDeque::new(),
             acknowledged: 0,
             written: 0,
+            read: 0,
         }
     }
 
@@ -333,6 +336,7 @@ impl<S: Machine> Requests<S> {
     }
 
     fn read_answered(&mut self, op: OpId, witnessed: &Witnessed<S::Reply>) -> Checked {
+        self.read += 1;
         let &Request { floor, lease, .. } = self.end(op, Ending::Done);
         let at = witnessed.at;
         // This comes before the check of acknowledged requests: a lease read must also see entries that were

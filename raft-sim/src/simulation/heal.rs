@@ -166,7 +166,7 @@ impl<S: Machine + 'static> Run<S> {
         matches!(request, Request::Command(command) if command.encode().len() as u64 <= limit)
     }
 
-    fn find_request(&self, fits: impl Fn(&Self, &RequestOf<S>) -> bool) -> Option<u64> {
+    pub(super) fn find_request(&self, fits: impl Fn(&Self, &RequestOf<S>) -> bool) -> Option<u64> {
         let mut ops = self.last_op + 1..=self.last_op + REQUESTS_SEARCHED;
         ops.find(|op| fits(self, &self.request(*op)))
     }
@@ -303,6 +303,7 @@ impl<S: Machine + 'static> Run<S> {
         self.prefer_in_vain();
         self.catch_up_under_load();
         self.hand_over_in_time();
+        self.outlast_full_disks();
         if self.plan.has_long_transfers() {
             self.leave_while_receiving();
         } else {

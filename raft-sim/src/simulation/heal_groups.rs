@@ -49,7 +49,10 @@ impl<S: Machine + 'static> Run<S> {
                 run.transfer_after_lost_reports();
             }
         });
-        self.in_group(GroupId(0), Self::get_stuck);
+        // Neither leaves the groups whole.
+        if !self.outlast_full_disks() {
+            self.in_group(GroupId(0), Self::get_stuck);
+        }
     }
 
     /// Checks that the selected group converges. One that has lost too many stores is created again first.

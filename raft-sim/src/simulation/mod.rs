@@ -4,6 +4,7 @@ mod agenda;
 mod aim;
 mod extension;
 mod fault;
+mod full_disks;
 mod fuzz;
 mod groups;
 mod heal;

@@ -102,6 +102,7 @@ pub(super) const MOVES: u64 = u64::MAX - 20;
 pub(super) const HOSTS: u64 = u64::MAX - 21;
 pub(super) const GROUPS: u64 = u64::MAX - 22;
 pub(super) const OUTAGE: u64 = u64::MAX - 23;
+pub(super) const FULL_DISKS: u64 = u64::MAX - 24;
 
 /// The time by which the cluster of a plain plan has a leader, and has agreed on the version of its commands.
 pub(crate) const READY: Time = Time(1_100 * MILLI);
@@ -272,6 +273,7 @@ impl Plan {
             late: draw.percent(50),
             refusing: draw.percent(50).then(|| draw.below(12)),
             guarded: draw.percent(50),
+            syncs_writes: draw.percent(50),
         }
     }
 

@@ -439,7 +439,10 @@ impl<S: Machine + 'static> Run<S> {
                 self.after(OPERATOR_DELAY, Act::Restart(node));
             }
             // A full disk may prevent the start. It is tried again when everything heals.
-            Err(RecoveryError::Disk(_)) => {}
+            Err(RecoveryError::Disk(error)) => {
+                let why = format!("does not start: {error}");
+                self.cluster.world.note(|| Happening::Down { node, why });
+            }
             Err(error) if self.harmed.contains(&node) || self.cluster.world.judge.lenient => {
                 self.lose(node, &error.to_string());
             }
@@ -475,6 +478,7 @@ impl<S: Machine + 'static> Run<S> {
         let (odd, counts) = (cluster.odd, cluster.world.counts);
         let counted = [
             ("full-disk", counts.full),
+            ("written-ahead", counts.ahead),
             ("solo-undone", counts.alone.undone),
             ("solo-untold", counts.alone.untold),
             ("solo-behind", counts.alone.behind),

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use raft_core::wal::{Disk, DiskError};
 use rand_chacha::ChaCha8Rng;
@@ -34,6 +34,8 @@ pub(crate) struct DiskTraits {
     pub(crate) refusing: Option<u64>,
     /// A failed sync makes the disk read-only.
     pub(crate) guarded: bool,
+    /// Writes sync themselves where those of a server do.
+    pub(crate) syncs_writes: bool,
 }
 
 /// An open file of a [`MemoryDisk`].
@@ -51,6 +53,10 @@ struct Contents {
     files: BTreeMap<u64, File>,
     next_file: u64,
     capacity: Option<u64>,
+    /// The other directories whose files count against the capacity.
+    neighbors: Vec<Weak<Mutex<Self>>>,
+    /// Whether a write of whole blocks syncs itself, if the file has that length and no unsynced data.
+    syncs_writes: bool,
     /// The block size, if it is larger than a sector.
     block: Option<u64>,
     failing_sync: bool,
@@ -95,8 +101,23 @@ impl Contents {
 
     /// Whether the disk has space for a file that grows by this many bytes.
     fn has_room(&self, growth: u64) -> bool {
-        let fits = |capacity| self.used().saturating_add(growth) <= capacity;
-        growth == 0 || self.capacity.is_none_or(fits)
+        growth == 0 || self.free().is_none_or(|free| growth <= free)
+    }
+
+    fn free(&self) -> Option<u64> {
+        let capacity = self.capacity?;
+        let neighbors = self.neighbors.iter().filter_map(Weak::upgrade);
+        let others: u64 = neighbors
+            .map(|contents| MemoryDisk { contents }.used())
+            .sum();
+        Some(capacity.saturating_sub(self.used() + others))
+    }
+
+    fn syncs_itself(&self, file: MemoryFile, offset: u64, length: u64) -> bool {
+        let open = &self.files[&file.0];
+        let is_aligned = (offset | length).is_multiple_of(self.block_bytes());
+        let is_inside = offset + length <= open.bytes.len() as u64;
+        self.syncs_writes && open.unsynced.is_empty() && is_aligned && is_inside
     }
 
     /// Forgets unsynced writes to a file that will not be synced again.
@@ -202,6 +223,7 @@ impl MemoryDisk {
         }
         disk.set_late(traits.late);
         disk.contents().guarded = traits.guarded;
+        disk.set_syncing_writes(traits.syncs_writes);
         disk
     }
 
@@ -212,7 +234,12 @@ impl MemoryDisk {
     /// Returns an independent copy of the disk.
     #[must_use]
     pub fn image(&self) -> Self {
-        let contents = Arc::new(Mutex::new(self.contents().clone()));
+        let mut contents = self.contents().clone();
+        if !contents.neighbors.is_empty() {
+            contents.capacity = contents.free().map(|free| contents.used() + free);
+            contents.neighbors.clear();
+        }
+        let contents = Arc::new(Mutex::new(contents));
         Self { contents }
     }
 
@@ -271,6 +298,27 @@ impl MemoryDisk {
     /// Limits the total length of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.contents().capacity = bytes;
+    }
+
+    /// Puts directories on one file system that has this many bytes free, or any number.
+    pub(crate) fn share_space(disks: &[Self], free: Option<u64>) {
+        let used: u64 = disks.iter().map(Self::used).sum();
+        for disk in disks {
+            let others = disks
+                .iter()
+                .filter(|other| !Arc::ptr_eq(&other.contents, &disk.contents));
+            let mut contents = disk.contents();
+            contents.capacity = free.map(|free| used.saturating_add(free));
+            contents.neighbors = others
+                .map(|other| Arc::downgrade(&other.contents))
+                .collect();
+        }
+    }
+
+    /// Sets whether a write of whole blocks is durable when it returns, if it leaves the length of a file without unsynced data
+    /// as it is. The log of a server writes so on ext4 and XFS. Such a write also reports the errors of a sync.
+    pub fn set_syncing_writes(&self, syncs_writes: bool) {
+        self.contents().syncs_writes = syncs_writes;
     }
 
     /// Makes one attempt to open, create or read a file fail, after this many successful ones. The disk itself is not
@@ -464,6 +512,20 @@ impl Disk for MemoryDisk {
     }
 
     fn write_at(&mut self, file: &MemoryFile, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        let syncs = self
+            .contents()
+            .syncs_itself(*file, offset, bytes.len() as u64);
+        self.write_marker(file, offset, bytes)?;
+        // These are two operations, so that the power can fail in the middle of the write.
+        if syncs { self.sync(file) } else { Ok(()) }
+    }
+
+    fn write_marker(
+        &mut self,
+        file: &MemoryFile,
+        offset: u64,
+        bytes: &[u8],
+    ) -> Result<(), DiskError> {
         let mut contents = self.contents();
         contents.operate("writing", On::File(file.0))?;
         let end = index(offset) + bytes.len();
@@ -526,8 +588,7 @@ impl Disk for MemoryDisk {
     }
 
     fn free_bytes(&mut self) -> Option<u64> {
-        let contents = self.contents();
-        Some(contents.capacity?.saturating_sub(contents.used()))
+        self.contents().free()
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {

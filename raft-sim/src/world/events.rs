@@ -331,10 +331,11 @@ impl<S: Machine> Cluster<S> {
         let (slow, lag) = (self.seat(node).slow, self.seat(node).lag.0);
         let sync_max = self.network.sync_max;
         if process.lane_is_busy() {
-            let (full, syncs) = (process.is_full(), process.is_syncing());
+            let syncs = process.is_syncing();
+            let only_waits = !syncs && process.reads.is_empty();
             let longest = if syncs { sync_max } else { READ_MAX.0 };
             self.plan(node, Work::Lane, |it| {
-                if full {
+                if only_waits {
                     FULL_RETRY.0
                 } else {
                     (1 + it.draw(longest)) * slow + lag

@@ -4,6 +4,7 @@ use raft_core::{NodeId, Span, Time};
 use rand_core::Rng;
 
 use super::cluster::Cluster;
+use super::disk::MemoryDisk;
 use super::server::Death;
 use super::steps::affect;
 use crate::machine::{Machine, place};
@@ -14,6 +15,9 @@ impl<S: Machine> Cluster<S> {
     /// Records a step and executes it. The caller collects its effects, if it has any.
     pub(crate) fn perform(&mut self, step: &Step) {
         self.record(|| step.clone());
+        if let Step::Room { node, bytes } = *step {
+            return self.share_space(node, bytes);
+        }
         if let Some(disk) = self.shared_disks.get(place(step.node())) {
             affect(disk, step);
             // The other disks of the host have no log.
@@ -24,8 +28,8 @@ impl<S: Machine> Cluster<S> {
         let at = self.local(step.node());
         let perform = |it: &mut Self| it.world.step(at, step).expect("only a start can fail");
         let ends = matches!(step, Step::Kill { .. } | Step::LosePower { .. });
-        // The stores of a host share its power and its space.
-        if !ends && !matches!(step, Step::TurnOff { .. } | Step::Room { .. }) {
+        // The stores of a host share its power.
+        if !ends && !matches!(step, Step::TurnOff { .. }) {
             return perform(self);
         }
         for group in self.groups() {
@@ -35,6 +39,16 @@ impl<S: Machine> Cluster<S> {
             }
         }
         self.world.hosts[place(step.node())].take_if(|_| ends);
+    }
+
+    /// Leaves this many bytes free for the log and all snapshots of a machine together, or any number.
+    pub(super) fn share_space(&self, node: NodeId, free: Option<u64>) {
+        let of_groups = self.worlds().map(|world| &world.server(node).disk);
+        let disks: Vec<_> = of_groups
+            .chain(self.shared_disks.get(place(node)))
+            .cloned()
+            .collect();
+        MemoryDisk::share_space(&disks, free);
     }
 
     /// Kills the process. Its writes stay in the page cache.

@@ -6,7 +6,7 @@ use std::mem::{replace, swap, take};
 
 use raft_core::groups::{GroupsError, GroupsInput};
 use raft_core::replica::SnapshotDone;
-use raft_core::wal::Wal;
+use raft_core::wal::{Disk, Wal};
 use raft_core::{Configuration, GroupId, Identity, Input, Member, NodeId, RequestId, Time};
 
 use super::cluster::Cluster;
@@ -171,6 +171,9 @@ impl<S: Machine> Cluster<S> {
         let mut old = replace(&mut *self.world, new);
         (self.world.deleted, self.world.last_order) = (take(&mut old.deleted), old.last_order);
         self.world.host_requests = take(&mut old.host_requests);
+        for node in self.nodes() {
+            self.share_space(node, old.server_mut(node).disk.free_bytes());
+        }
         if old.trace.is_some() {
             self.world.start_trace();
         }

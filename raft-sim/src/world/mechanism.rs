@@ -12,7 +12,7 @@ use raft_core::groups::GroupsError;
 use raft_core::replica::{
     Admin, Output, Replica, RequestError, Serial, SessionId, SnapshotRefusal, StateMachine,
 };
-use raft_core::wal::{DiskError, RecoveryError, Wal};
+use raft_core::wal::{DiskError, LaneEvent, RecoveryError, Wal};
 use raft_core::{
     Alert, Boot, ClusterId, Configuration, Consistency, Entry, EntryId, Envelope, Event, GroupId,
     HaltReason, HardState, Identity, Index, Input, Member, NodeId, Options, Outcome, Payload,
@@ -81,6 +81,8 @@ pub(crate) struct Counts {
     pub(crate) dooms: u64,
     /// Disk operations that failed because the disk was full.
     pub(crate) full: u64,
+    /// Votes and marks that were written ahead of entries without space.
+    pub(crate) ahead: u64,
     /// Stores that were restored from a damaged log.
     pub(crate) salvaged: u64,
     /// States that replicas hashed for a comparison.
@@ -393,6 +395,7 @@ impl<S: Machine> World<S> {
                 if self.setup.options.seed % 8 == 5 {
                     replica.skip_numbers(NUMBERS_USED);
                 }
+                replica.apply_from_memory();
                 replica.keep_events(self.event_bytes_max);
                 replica.record(self.recordings.bytes_max);
                 replica.compare_states(self.setup.compare_interval);
@@ -586,40 +589,57 @@ impl<S: Machine> World<S> {
         let Some(process) = &mut server.process else {
             return;
         };
-        let boot = process.boot;
         let done = process.lane_step(&server.disk);
-        if let Some((store, id)) = done.synced {
-            self.synced(node, id, done.is_real);
-            self.handle(at, node, Input::Persisted { store, boot, id });
-        }
-        if let Some(wiped) = done.wiped {
-            self.is_now(node, Member { node, store: wiped });
-            self.handle(at, node, Input::Wiped { store: wiped });
+        for event in done.events {
+            self.on_lane_event(at, node, event, done.is_real);
         }
         for (ticket, outcome) in done.read {
             self.handle(at, node, Input::LogRead { ticket, outcome });
         }
-        if let Some(mut input) = done.changed {
-            if let Some(process) = self.process_mut(node)
-                && !matches!(input, Input::StorageFailed)
-            {
-                let needs = matches!(input, Input::StorageFull).then_some(0);
-                input = process.snapshots.backoff.log_needs(needs);
-            }
-            self.counts.full += u64::from(matches!(input, Input::StorageFull));
-            self.note(|| Happening::disk(node, &input));
-            self.handle(at, node, input);
+        if done.has_failed {
+            self.on_log_input(at, node, Input::StorageFailed, false);
         }
     }
 
-    /// Records that a write was synced. If the disk lied about that, the write does not count as durable.
-    pub(super) fn synced(&mut self, node: NodeId, id: PersistId, is_real: bool) {
-        if is_real {
-            self.settle_synced(node, id);
-            self.judge.synced(node, id);
-            let index = self.judge.durable_index(node);
-            self.note(|| Happening::Durable { node, index });
+    fn on_lane_event(&mut self, at: Time, node: NodeId, event: LaneEvent, is_real: bool) {
+        let needs = match event {
+            LaneEvent::Input(input) => return self.on_log_input(at, node, input, is_real),
+            LaneEvent::RunningOut => {
+                return self.given(node).map_or((), |replica| replica.make_room(at));
+            }
+            LaneEvent::Full(bytes) => Some(bytes),
+            LaneEvent::Available => None,
+            _ => unreachable!("the simulator does not handle this event"),
+        };
+        if let Some(process) = self.process_mut(node) {
+            let input = process.snapshots.backoff.log_needs(needs);
+            self.on_log_input(at, node, input, is_real);
         }
+    }
+
+    /// Checks a report of either log, and passes it on. If the disk lied about a sync, the writes do not count as durable.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a log has few inputs")]
+    pub(super) fn on_log_input(&mut self, at: Time, node: NodeId, input: Input, is_real: bool) {
+        match input {
+            Input::Persisted { id, .. } if is_real => {
+                self.settle_synced(node, id);
+                self.judge.synced(node, id);
+                let index = self.judge.durable_index(node);
+                self.note(|| Happening::Durable { node, index });
+            }
+            Input::PersistedAhead { id, .. } if is_real => {
+                self.counts.ahead += 1;
+                self.judge.synced_ahead(node, id);
+                self.note(|| Happening::disk(node, &input));
+            }
+            Input::Wiped { store } => self.is_now(node, Member { node, store }),
+            Input::StorageFull | Input::StorageAvailable | Input::StorageFailed => {
+                self.counts.full += u64::from(matches!(input, Input::StorageFull));
+                self.note(|| Happening::disk(node, &input));
+            }
+            _ => {}
+        }
+        self.handle(at, node, input);
     }
 
     /// Whether a node's snapshot lane has work to do.

@@ -1,17 +1,17 @@
 //! A simulated server: a disk, and a process while it runs.
 //!
-//! The log lane stands for the thread that owns the log in production.
+//! The log lane stands for the thread that owns the log in production. Both leave all decisions to a [`LogLane`].
 //!
-//! Invariant: the log lane works in order, and syncs its writes before it starts new ones.
+//! Invariant: the log lane syncs its writes before it starts new ones.
 
 use std::collections::VecDeque;
+use std::mem::take;
 
 use raft_core::groups::{GroupsInput, ReplicaId};
 use raft_core::replica::{Admin, Replica, Task};
-use raft_core::wal::{DiskError, LogTask, Wal};
+use raft_core::wal::{DiskError, LaneEvent, LogLane, LogTask, Wal};
 use raft_core::{
-    Boot, EntryId, HaltReason, Index, Input, LogReadOutcome, Member, PersistId, ReadLog,
-    ReadTicket, StorageId, Time,
+    Boot, EntryId, HaltReason, Index, LogReadOutcome, Member, ReadLog, ReadTicket, Time,
 };
 
 use super::disk::MemoryDisk;
@@ -74,18 +74,17 @@ pub(crate) struct Process<S: Machine> {
     pub(super) since: Index,
     pub(crate) boot: Boot,
     /// Its own log. With a shared one, its log lane gets no work.
-    wal: Option<Wal<MemoryDisk>>,
+    lane: Option<LogLane<MemoryDisk>>,
+    /// The results of the log's work at the start, for its first step.
+    early_events: Vec<LaneEvent>,
     /// Inputs since its last actions.
     pub(crate) inputs: usize,
-    /// Tasks for the log lane that are not written yet.
-    waiting: VecDeque<LogTask>,
-    /// The last write, while its sync is in progress.
-    written: Option<(StorageId, PersistId)>,
+    /// Tasks that arrived during a sync, and that the log does not know yet.
+    waiting: Vec<LogTask>,
+    /// Whether the log has taken tasks since its last step.
+    is_writing: bool,
     pub(crate) reads: VecDeque<ReadLog>,
     pub(crate) snapshots: SnapshotLane<S>,
-    full: bool,
-    /// The new store after a reset that was not reported to the node yet.
-    wiped: Option<StorageId>,
     /// The log failed, and does no more work.
     failed: bool,
 }
@@ -93,20 +92,21 @@ pub(crate) struct Process<S: Machine> {
 /// The results of one step of the log lane.
 #[derive(Debug, Default)]
 pub(crate) struct LaneStep {
-    pub(crate) synced: Option<(StorageId, PersistId)>,
-    /// The new store after a reset.
-    pub(crate) wiped: Option<StorageId>,
-    /// Whether the write is really durable. A lying disk may still have it in a cache.
+    pub(crate) events: Vec<LaneEvent>,
+    /// Whether the writes are really durable. A lying disk may still have them in a cache.
     pub(crate) is_real: bool,
     pub(crate) read: Vec<(ReadTicket, LogReadOutcome)>,
-    /// The disk is full, has space again, or failed.
-    pub(crate) changed: Option<Input>,
+    pub(crate) has_failed: bool,
 }
 
-/// Returns the log of a process whose log lane has work.
-const fn own(wal: &mut Option<Wal<MemoryDisk>>) -> &mut Wal<MemoryDisk> {
-    wal.as_mut()
-        .expect("only a process with its own log uses its lane")
+/// Prepares the reserve and the next segment. A server does that step by step while its log is idle; here it takes no time.
+fn prepare(lane: &mut LogLane<MemoryDisk>, events: &mut Vec<LaneEvent>) -> Result<(), DiskError> {
+    let mut is_due = !lane.is_prepared() || lane.is_full();
+    while is_due {
+        lane.maintain(events)?;
+        is_due = !lane.is_prepared() && !lane.is_delayed();
+    }
+    Ok(())
 }
 
 impl<S: Machine> Server<S> {
@@ -136,6 +136,9 @@ impl<S: Machine> Process<S> {
         snapshots: SnapshotLane<S>,
         (boot, since): (Boot, Index),
     ) -> Self {
+        let mut lane = wal.map(LogLane::new);
+        let mut early_events = Vec::new();
+        let prepared = lane.as_mut().map(|lane| prepare(lane, &mut early_events));
         Self {
             owner,
             scheduled: 0,
@@ -146,131 +149,95 @@ impl<S: Machine> Process<S> {
             call: None,
             restoring: None,
             boot,
-            wal,
+            lane,
+            early_events,
             inputs: 0,
-            waiting: VecDeque::new(),
-            written: None,
+            waiting: Vec::new(),
+            // The first step fails for the same reason, and reports it.
+            is_writing: matches!(prepared, Some(Err(_))),
             reads: VecDeque::new(),
             snapshots,
-            full: false,
-            wiped: None,
             failed: false,
         }
     }
 
     /// Whether the log lane has work in progress.
     pub(crate) fn lane_is_busy(&self) -> bool {
-        let told = self.wiped.is_none() && self.reads.is_empty();
-        !self.failed && (self.written.is_some() || !told || self.full)
+        !self.failed && (self.is_writing || !self.reads.is_empty() || self.is_delayed())
     }
 
     /// Whether a sync is in progress.
     pub(crate) const fn is_syncing(&self) -> bool {
-        self.written.is_some()
+        self.is_writing
     }
 
     /// Whether the log accepts new work.
-    pub(crate) const fn lane_is_sound(&self) -> bool {
-        !self.full && !self.failed
+    pub(crate) fn lane_is_sound(&self) -> bool {
+        !self.failed && !self.lane.as_ref().is_some_and(LogLane::is_full)
     }
 
     /// Whether all work of the log lane is durable.
     pub(crate) fn lane_is_done(&self) -> bool {
-        self.lane_is_sound() && self.written.is_none() && self.waiting.is_empty()
+        self.lane_is_sound() && !self.is_writing
     }
 
     /// Whether the log waits for disk space.
-    pub(crate) const fn is_full(&self) -> bool {
-        self.full
+    pub(crate) fn is_delayed(&self) -> bool {
+        let lane = self.lane.as_ref();
+        lane.is_some_and(|lane| lane.is_delayed() || lane.is_full())
     }
 
     /// Adds a task for the log lane.
     pub(crate) fn lane_push(&mut self, task: LogTask) {
-        self.waiting.push_back(task);
+        self.waiting.push(task);
         self.lane_begin();
     }
 
-    /// Writes the waiting tasks unless a sync is in progress. Errors are reported at the end of the step.
+    /// Writes the waiting tasks unless a sync is in progress.
     fn lane_begin(&mut self) {
-        if self.failed || self.full || self.written.is_some() {
+        let Some(lane) = self
+            .lane
+            .as_mut()
+            .filter(|_| !self.failed && !self.is_writing)
+        else {
             return;
+        };
+        for task in self.waiting.drain(..) {
+            if matches!(task, LogTask::Wipe(_)) {
+                // Otherwise a snapshot file that is written later would reappear.
+                self.snapshots.jobs.clear();
+            }
+            lane.push(task);
         }
-        // The next step fails for the same reason, and reports it.
-        self.full = self.perform_waiting().is_err();
-        if self.written.is_some() && own(&mut self.wal).write().is_err() {
-            self.full = true;
+        if lane.has_work() {
+            // The next step fails for the same reason, and reports it.
+            let has_failed = lane.write().is_err();
+            self.is_writing = has_failed || lane.has_work() || lane.is_full();
         }
     }
 
-    /// Completes the sync in progress, answers reads, and writes the waiting tasks.
+    /// Completes the sync in progress, does background work, answers reads, and writes the waiting tasks.
     pub(crate) fn lane_step(&mut self, disk: &MemoryDisk) -> LaneStep {
         let mut step = LaneStep::default();
-        if self.failed {
+        let Some(lane) = self.lane.as_mut().filter(|_| !self.failed) else {
             return step;
-        }
-        let was_full = core::mem::take(&mut self.full);
-        let mut result = match self.written {
-            Some(id) => own(&mut self.wal).sync().map(|()| {
-                self.written = None;
-                step.synced = Some(id);
-                step.is_real = disk.is_durable(".wal");
-            }),
-            None => Ok(()),
         };
-        if result.is_ok() && was_full {
-            result = self.make_room();
-        }
-        match result {
-            Ok(()) if was_full => step.changed = Some(Input::StorageAvailable),
-            Ok(()) => {}
-            Err(DiskError::Full { .. }) => {
-                self.full = true;
-                step.changed = Some(Input::StorageFull);
-            }
-            Err(DiskError::Failed { .. } | DiskError::NotFound { .. }) => {
-                self.failed = true;
-                step.changed = Some(Input::StorageFailed);
-                return step;
+        self.is_writing = false;
+        step.events = take(&mut self.early_events);
+        let mut result = lane.sync(&mut step.events);
+        step.is_real = disk.is_durable(".wal");
+        result = result.and_then(|()| prepare(lane, &mut step.events));
+        if result.is_ok() {
+            let reads = self.reads.drain(..);
+            let outcomes = reads.map(|read| (read.ticket, lane.wal_mut().read(&read)));
+            step.read.extend(outcomes);
+            if self.waiting.is_empty() && !lane.has_work() {
+                result = lane.wal_mut().rest();
             }
         }
-        step.wiped = self.wiped.take();
-        for read in self.reads.drain(..) {
-            step.read
-                .push((read.ticket, own(&mut self.wal).read(&read)));
-        }
+        self.failed = result.is_err();
+        step.has_failed = self.failed;
         self.lane_begin();
-        if self.written.is_none() && own(&mut self.wal).rest().is_err() {
-            self.failed = true;
-            step.changed = Some(Input::StorageFailed);
-        }
         step
-    }
-
-    /// Executes the waiting tasks, up to one that must wait for a sync.
-    fn perform_waiting(&mut self) -> Result<(), DiskError> {
-        while let Some(task) = self.waiting.front() {
-            match task {
-                LogTask::Persist(_) => {}
-                // These tasks sync on their own, so earlier writes must complete first.
-                LogTask::Compact(_) | LogTask::Wipe(_) if self.written.is_some() => break,
-                LogTask::Compact(_) => {}
-                // Otherwise a snapshot file that is written later would reappear.
-                LogTask::Wipe(_) => self.snapshots.jobs.clear(),
-            }
-            own(&mut self.wal).perform(&self.waiting)?;
-            match self.waiting.pop_front() {
-                Some(LogTask::Persist(persist)) => self.written = Some((persist.store, persist.id)),
-                Some(LogTask::Wipe(store)) => self.wiped = Some(store),
-                Some(LogTask::Compact(_)) | None => {}
-            }
-        }
-        Ok(())
-    }
-
-    /// Retries the waiting tasks. A full disk has enough space again only if the next segment fits, too.
-    fn make_room(&mut self) -> Result<(), DiskError> {
-        self.perform_waiting()?;
-        while own(&mut self.wal).maintain()? {}
-        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Hosts whose replicas share one log. It has a disk of its own; snapshots and state machines stay on those of the groups.
+//! Hosts whose replicas share one log. It has a directory of its own, which shares its space with those of the groups.
 //!
 //! Read first: `raft-core/docs/shared-log-format.md`.
 //!
@@ -22,7 +22,6 @@ use super::events::{FULL_RETRY, What};
 use super::mechanism::{World, refusing_once};
 use crate::judge::Invariant;
 use crate::machine::{Machine, place};
-use crate::trace::Happening;
 
 /// The shared log of a running host. It stands for the thread that owns it in production.
 pub(super) struct SharedLane {
@@ -182,7 +181,7 @@ impl<S: Machine> World<S> {
             }
             SharedEvent::Refused(identity) => {
                 self.discard_store(node);
-                self.tell_host(at, node, GroupsInput::StoreRefused(identity));
+                self.tell_host(at, node, GroupsInput::NoSpaceForStore(identity));
             }
             SharedEvent::Deleted(id) => {
                 self.counts.shared.deletions += 1;
@@ -192,15 +191,7 @@ impl<S: Machine> World<S> {
             SharedEvent::Input(id, input) if self.id(node) != Some(id) => {
                 self.tell_in_vain(at, node, GroupsInput::Replica(id, input));
             }
-            SharedEvent::Input(_, input) => {
-                if let Input::Persisted { id, .. } = input {
-                    self.synced(node, id, is_real);
-                } else if matches!(input, Input::StorageFull | Input::StorageAvailable) {
-                    self.counts.full += u64::from(matches!(input, Input::StorageFull));
-                    self.note(|| Happening::disk(node, &input));
-                }
-                self.handle(at, node, input);
-            }
+            SharedEvent::Input(_, input) => self.on_log_input(at, node, input, is_real),
             SharedEvent::MakeRoom(id) if self.id(node) == Some(id) => {
                 self.counts.shared.asked += 1;
                 if let Some(replica) = self.given(node) {
@@ -293,7 +284,7 @@ impl<S: Machine> Cluster<S> {
         let takes = if lane.begin() {
             let (slow, lag) = (self.seat(node).slow, self.seat(node).lag);
             Span((1 + self.draw(self.network.sync_max)) * slow + lag.0)
-        } else if lane.wal.is_full() && lane.timer.is_none() {
+        } else if lane.wal.is_delayed() && lane.timer.is_none() {
             FULL_RETRY
         } else {
             return;
@@ -352,7 +343,15 @@ impl<S: Machine> Cluster<S> {
         let Some(options) = self.world.shared_options() else {
             return;
         };
-        let (used, seat) = (self.log_disk(node).used(), self.seat_mut(node));
+        let reserve = self
+            .world
+            .shared_lane(node)
+            .map(|lane| lane.wal.space().reserve_bytes);
+        let used = self
+            .log_disk(node)
+            .used()
+            .saturating_sub(reserve.unwrap_or(0));
+        let seat = self.seat_mut(node);
         if used <= options.log_bytes_max + options.segment_bytes {
             seat.started_bytes = 0;
         }

@@ -36,10 +36,10 @@ fn a_seed_gives_the_same_run_everywhere() {
 }
 
 const COURSES: [&str; 5] = [
-    "quiet ec28f64526b62aad",
-    "tolerated 6abab43b4e642e07",
-    "detected 5bee9194c6632a50",
-    "outside 33a79bab6473517d",
+    "quiet 1159ccffaa632136",
+    "tolerated 3ae478475a0fa915",
+    "detected 1a4f2a4517aea8dc",
+    "outside e7bfa9ea0f1dc00a",
     "reference c1cff380ad3be6fd",
 ];
 

@@ -63,6 +63,9 @@ impl Collector for Metrics {
             ("undurable_bytes", "Size of the entries that wait for a sync", Some(status.undurable_bytes)),
             ("log_disk_bytes", "Disk space that the log takes", Some(status.log_file_bytes)),
             ("log_retained_bytes", "Size of the records that are still needed", Some(status.log_retained_bytes)),
+            ("log_almost_full", "Whether replicas will soon reject writes because of log_bytes_max", Some(status.log_almost_full.into())),
+            ("snapshot_disk_bytes", "Disk space that snapshots take", status.snapshot_bytes),
+            ("disk_almost_full", "Whether the disk will soon be full", space.map(|space| space.almost_full.into())),
             ("disk_free_bytes", "Free space on the disk of the data folder", space.map(|space| space.free_bytes)),
             ("disk_total_bytes", "Size of the disk of the data folder", space.map(|space| space.total_bytes)),
         ])?;

@@ -88,7 +88,7 @@ where
     ///
     /// # Errors
     ///
-    /// If a host is unknown, refuses, or does not answer within `call_timeout`. A repetition with the same hosts, at any host,
+    /// If a host is unknown, refuses, has a full disk, or does not answer within `call_timeout`. A repetition with the same hosts, at any host,
     /// continues the same group. Once a member has been moved or replaced, it fails with `OtherCluster`, as it does if any
     /// linked host has another group with this id. Hosts that do not answer are left out, unless
     /// [`requires_all_answers`](raft_core::groups::GroupsOptions::requires_all_answers) is set.
@@ -129,7 +129,7 @@ where
     ///
     /// # Errors
     ///
-    /// If the other host is unknown, refuses or does not answer, or if the leader refuses. The call can be repeated. After
+    /// If the other host is unknown, refuses, has a full disk or does not answer, or if the leader refuses. The call can be repeated. After
     /// `AlreadyAMember`, [`Host::groups`] at the other host shows whether it has succeeded, or the member's store is lost.
     pub fn attach(&self, group: GroupId, host: NodeId) -> Result<(), HostError> {
         let id = self.handle.id(group)?;
@@ -187,8 +187,7 @@ where
             cluster,
             member,
         };
-        let fill =
-            move |folder| restore_snapshot(&backup, identity, folder).map_err(|it| it.to_string());
+        let fill = move |folder| Ok(restore_snapshot(&backup, identity, folder)?);
         self.handle
             .request(move |replicas, io, done| replicas.restore(io, (identity, done), fill))
             .wait()?

@@ -1,6 +1,6 @@
 //! The data folder of a host, and its start.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::Arc;
@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use raft_core::groups::Groups;
 use raft_core::replica::StateMachine;
-use raft_core::wal::{Disk, RecoveryError, SharedWal};
-use raft_core::{ClusterId, GroupId, NodeId, RestoreError, Restored, Versions};
-use tracing::{info, warn};
+use raft_core::wal::{RecoveryError, SharedWal};
+use raft_core::{ClusterId, GroupId, NodeId, RestoreError, Versions};
+use tracing::info;
 
 use super::handle::HostHandle;
 use super::options::HostOptions;
 use super::{Host, Running};
 use crate::base::clock;
-use crate::base::inbox::inbox;
+use crate::base::inbox::{Outlet, inbox};
 use crate::base::random::random;
 use crate::base::threads::spawn;
 use crate::net::listener::listen;
 use crate::net::stream::Security;
-use crate::runtime::hosted::{Replicas, SNAPSHOTS, Setup};
+use crate::runtime::hosted::{Replicas, Setup};
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::main_loop::{MainLoop, TCP_TOKENS, threads};
 use crate::runtime::resources::Resources;
@@ -29,8 +29,13 @@ use crate::server::frame_bytes_max;
 use crate::server::ports::Ports;
 use crate::server::start::{LOG_EVENTS_WAITING, poller};
 use crate::storage::disk::file::FileDisk;
+use crate::storage::folder::snapshot_folders::{SNAPSHOTS, remove_leftovers};
 use crate::storage::folder::{check_unused, open, recovery};
+use crate::storage::log::writer::LogEvent;
 use crate::storage::log::{shared, writer};
+use crate::storage::usage::Changes;
+use crate::storage::usage::disk::DiskGauge;
+use crate::storage::usage::log::LogGauge;
 use crate::transport::Introduction;
 use crate::transport::handshake::host_identity;
 use crate::transport::tcp::Tcp;
@@ -91,7 +96,8 @@ where
         disk.log_sync_method();
         let (wal, stores) = SharedWal::recover(disk.clone(), options.log).map_err(unusable)?;
         info!(node = node.0, %cluster, boot = wal.boot().0, replicas = stores.len(), "recovered");
-        remove_leftovers(&disk, &stores);
+        let stored = stores.iter().map(|store| store.identity.group).collect();
+        remove_leftovers(&disk, &stored);
 
         let (poll, registry, wakeup) = poller()?;
         let own = Introduction {
@@ -99,6 +105,7 @@ where
             boot: wal.boot(),
             versions: Versions::default(),
         };
+        let changes = Arc::new(Changes::new(&wal));
         let setup = Setup {
             host: own.identity,
             boot: own.boot,
@@ -108,10 +115,12 @@ where
             event_bytes_max: options.event_bytes_max,
             replicas_max: options.groups.replicas_max as usize,
             disk: disk.clone(),
+            changes: Arc::clone(&changes),
         };
         // The folder stays locked while a state machine, which can have files there, may be called.
         let (alive, pools) = crossbeam_channel::bounded(0);
         let mut replicas = Replicas::new(groups, setup, &wakeup, &Arc::new((disk.clone(), alive)));
+        replicas.space = wal.space();
         stores.into_iter().for_each(|store| replicas.start(store));
 
         let tcp = Tcp::new(
@@ -123,14 +132,8 @@ where
         );
         let tcp = tcp.map_err(StartError::system("cannot poll the port for hosts"))?;
         let (log_outlet, log_events) = inbox(LOG_EVENTS_WAITING, &wakeup);
-        let resources = Resources::watch(
-            data.clone(),
-            // The log begins a segment for entries only if two more fit.
-            3 * options.log.segment_bytes,
-            security,
-            Box::new(|| None),
-            log_outlet.clone(),
-        );
+        let log_gauge = LogGauge::new(Arc::clone(&changes), &options.log);
+        let resources = watch(&options, changes, security, log_outlet.clone());
         let mut io = Io::new(registry, Box::new(tcp), resources);
         replicas.set_hosts(&mut io, hosts);
         let handle = HostHandle::new(&replicas);
@@ -141,7 +144,9 @@ where
             Box::new(replicas),
             &wakeup,
         );
-        let log = spawn("raft-log", move || shared::run(wal, &taken, log_outlet));
+        let log = spawn("raft-log", move || {
+            shared::run(wal, &taken, log_outlet, log_gauge)
+        });
         let log = log.map_err(StartError::system("cannot start the log thread"))?;
         let (ended, threads) = threads::start(main_loop, poll, wakeup, &options.node, disk)
             .map_err(StartError::system("cannot start the replica thread"))?;
@@ -160,6 +165,25 @@ where
             running,
         })
     }
+}
+
+/// Starts to measure the disk, the memory and the certificates.
+fn watch(
+    options: &HostOptions,
+    changes: Arc<Changes>,
+    security: Security,
+    log: Outlet<LogEvent>,
+) -> Resources {
+    let gauge = DiskGauge::new(changes, options.data.join(SNAPSHOTS), options.log);
+    Resources::watch(
+        options.data.clone(),
+        // The log begins a segment for entries only if two more fit.
+        3 * options.log.segment_bytes,
+        Some(gauge),
+        security,
+        Box::new(|| None),
+        log,
+    )
 }
 
 /// Checks the options of the replicas, and sets those that follow from them.
@@ -234,6 +258,16 @@ fn open_host(data: &Path) -> Result<FileDisk, StartError> {
             let why = "it holds no log; check that its disk is mounted, or create the folder of a new host with `init_host`";
             Err(StartError::data(data, io::Error::other(why)))
         }
+        Err(StartError::LogMissing { file, .. }) => {
+            let why = format!(
+                "it contains {file}, but no log; put the files back whose names end in .wal, or keep the folder and replace \
+                 this host from its peers"
+            );
+            Err(StartError::data(
+                data,
+                io::Error::new(ErrorKind::InvalidData, why),
+            ))
+        }
         opened => opened,
     }
 }
@@ -252,17 +286,4 @@ fn security(options: &HostOptions, node: NodeId) -> Result<Security, StartError>
         return Ok(tls.keys(node)?.into());
     }
     Ok(Security::default())
-}
-
-/// Removes the snapshots of stores whose creation or deletion a crash has interrupted.
-fn remove_leftovers(disk: &FileDisk, stores: &[Restored]) {
-    let groups: BTreeSet<u64> = stores.iter().map(|it| it.identity.group.0).collect();
-    let mut folder = disk.subfolder(SNAPSHOTS);
-    for name in folder.list().unwrap_or_default() {
-        if name.parse().is_ok_and(|group| !groups.contains(&group))
-            && let Err(error) = folder.subfolder(&name).remove_folder()
-        {
-            warn!(group = name, %error, "cannot remove the snapshots of a deleted replica");
-        }
-    }
 }

@@ -23,6 +23,8 @@ use crate::net::stream::Security;
 use crate::storage::disk::file::space_of;
 use crate::storage::folder::recordings::saved;
 use crate::storage::log::writer::LogEvent;
+use crate::storage::usage::Usage;
+use crate::storage::usage::disk::DiskGauge;
 use crate::transport::tcp::tls_probe::Reconnection;
 use crate::types::status::{CertificateStatus, SpaceStatus};
 
@@ -37,6 +39,8 @@ pub(crate) const ISOLATED: &str =
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Measured {
     pub(crate) space: Option<SpaceStatus>,
+    /// The space that the groups of a host take.
+    pub(crate) usage: Option<Usage>,
     pub(crate) memory_bytes: Option<u64>,
     pub(crate) memory_limit_bytes: Option<u64>,
     pub(crate) certificates: Option<CertificateStatus>,
@@ -50,6 +54,8 @@ struct Watch {
     data: PathBuf,
     /// The size of the next file of the log.
     segment_bytes: u64,
+    /// On a host, it measures the space and warns of a full disk.
+    host: Option<DiskGauge>,
     security: Security,
     unused_passwords: Box<dyn Fn() -> Option<String> + Send>,
     reconnection: Reconnection,
@@ -66,8 +72,16 @@ impl Watch {
         if let Some(found) = &mut certificates {
             found.isolation = self.reconnection.why_not(found, &self.security);
         }
+        let (space, usage) = match &mut self.host {
+            Some(host) => {
+                let (space, usage) = host.measure(&self.data);
+                (space, Some(usage))
+            }
+            None => (self.measure_server(), None),
+        };
         let measured = Measured {
-            space: space_of(&self.data, self.segment_bytes).ok(),
+            space,
+            usage,
             memory_bytes: memory_bytes(),
             memory_limit_bytes: memory_limit_bytes(),
             certificates,
@@ -90,16 +104,20 @@ impl Watch {
                 }
             }
         }
-        if let Some(space) = measured.space {
-            let was_known = core::mem::replace(&mut self.almost_full, space.almost_full);
-            if space.almost_full && !was_known {
-                let free_bytes = space.free_bytes;
-                warn!(
-                    free_bytes,
-                    "the disk of this node is almost full: free space before the node refuses writes"
-                );
-            }
+    }
+
+    /// Measures the space of a server, and warns when its disk becomes almost full.
+    fn measure_server(&mut self) -> Option<SpaceStatus> {
+        let space = space_of(&self.data, self.segment_bytes)?;
+        let was_known = core::mem::replace(&mut self.almost_full, space.almost_full);
+        if space.almost_full && !was_known {
+            let free_bytes = space.free_bytes;
+            warn!(
+                free_bytes,
+                "the disk of this node is almost full: free space before the node refuses writes"
+            );
         }
+        Some(space)
     }
 }
 
@@ -119,6 +137,7 @@ impl Resources {
     pub(crate) fn watch(
         data: PathBuf,
         segment_bytes: u64,
+        host: Option<DiskGauge>,
         security: Security,
         unused_passwords: Box<dyn Fn() -> Option<String> + Send>,
         log: Outlet<LogEvent>,
@@ -126,6 +145,7 @@ impl Resources {
         let mut watch = Watch {
             data: data.clone(),
             segment_bytes,
+            host,
             security,
             unused_passwords,
             reconnection: Reconnection::default(),
@@ -134,7 +154,11 @@ impl Resources {
             isolation: None,
         };
         let first = watch.measure();
-        let small = first.space.and_then(|it| is_small(&it, segment_bytes));
+        // A server writes its whole state again with each snapshot, and a host only that of a few groups at a time.
+        let copies = if watch.host.is_some() { 1 } else { 2 };
+        let small = first
+            .space
+            .and_then(|it| is_small(&it, segment_bytes, copies));
         if let Some([available_bytes, needed_bytes]) = small {
             warn!(
                 available_bytes,
@@ -171,6 +195,11 @@ impl Resources {
         self.data.as_deref()
     }
 
+    /// Returns the space that the groups of a host took at the latest measurement.
+    pub(crate) fn usage(&self) -> Option<Usage> {
+        lock(&self.latest).usage.clone()
+    }
+
     /// Returns the latest measurement. `needed_bytes` must be free before a full disk accepts writes.
     pub(crate) fn latest(&self, needed_bytes: Option<u64>) -> Measured {
         let mut latest = lock(&self.latest).clone();
@@ -181,11 +210,11 @@ impl Resources {
     }
 }
 
-/// Returns the space that the node can use and the space that it needs, if it needs more: four files of the log and two
-/// snapshots.
-fn is_small(space: &SpaceStatus, segment_bytes: u64) -> Option<[u64; 2]> {
+/// Returns the space that the node can use and the space that it needs, if it needs more: four files of the log, and so many
+/// `copies` of its snapshots.
+fn is_small(space: &SpaceStatus, segment_bytes: u64, copies: u64) -> Option<[u64; 2]> {
     let available = space.free_bytes + space.log_bytes + space.snapshot_bytes;
-    let needed = 4 * segment_bytes + 2 * space.snapshot_bytes;
+    let needed = 4 * segment_bytes + copies * space.snapshot_bytes;
     (available < needed).then_some([available, needed])
 }
 
@@ -245,10 +274,10 @@ mod tests {
             almost_full: false,
             missing_bytes: 0,
         };
-        assert_eq!(is_small(&space, 100), None);
+        assert_eq!(is_small(&space, 100, 2), None);
         space.free_bytes = 299;
-        assert_eq!(is_small(&space, 100), Some([399, 400]));
+        assert_eq!(is_small(&space, 100, 2), Some([399, 400]));
         space.snapshot_bytes = 1;
-        assert_eq!(is_small(&space, 100), Some([400, 402]));
+        assert_eq!(is_small(&space, 100, 2), Some([400, 402]));
     }
 }

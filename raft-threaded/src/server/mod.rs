@@ -234,6 +234,7 @@ where
         let resources = Resources::watch(
             options.data.clone(),
             options.log.segment_bytes,
+            None,
             security.clone(),
             front.unused_passwords(),
             log_outlet.clone(),

@@ -13,7 +13,7 @@ use std::thread::{self, JoinHandle};
 use crossbeam_channel::{Receiver, Sender};
 use raft_core::replica::{Image, MachineFailure, Replica, SnapshotDone, SnapshotJob, StateMachine};
 use raft_core::wal::{Chunk, Disk, DiskError, SnapshotError, SnapshotStore};
-use raft_core::{EntryId, Index, RequestId, Span, StorageId, Time};
+use raft_core::{EntryId, Index, RequestId, StorageId, Time};
 use tracing::{debug, error, info, warn};
 
 use crate::base::clock;
@@ -21,14 +21,11 @@ use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::log_limit::LogLimit;
 use crate::base::serving::Service;
 use crate::storage::disk::abortable::AbortableDisk;
-use crate::storage::folder::backup::PART_BYTES;
+use crate::storage::export::{ExportReader, KEPT, PART_BYTES, is_export};
 use crate::storage::log::writer::{RETRY_PAUSE, RETRY_TIMEOUT};
 
 /// Capacity of the queue of events from the snapshot threads, which wait while it is full.
 const EVENTS_WAITING: usize = 64;
-
-/// How long a snapshot is kept after a request for a part of it.
-const COPIED_KEPT: Span = Span::from_millis(60_000);
 
 /// Work for the snapshot threads.
 #[derive(Debug)]
@@ -36,6 +33,8 @@ pub(crate) enum Work<I> {
     Job(SnapshotJob<I>),
     /// Read the part at an offset for a backup, and keep the snapshot until the next request.
     Copy(RequestId, EntryId, u64),
+    /// Read the part at an offset of the export with this id.
+    Export(RequestId, EntryId, ExportReader, u64),
     /// Store that the state of this store was found to be wrong, or that it no longer is.
     Verdict(StorageId, Option<Index>),
 }
@@ -98,7 +97,7 @@ pub(crate) struct Copied(BTreeMap<EntryId, Time>);
 impl Copied {
     /// Notes a request for a part of a backup, or exempts the snapshots of backups from a removal.
     pub(crate) fn follow<I>(&mut self, now: Time, work: &mut Work<I>) {
-        if let Work::Copy(_, id, _) = work {
+        if let Work::Copy(_, id, _) | Work::Export(_, id, ..) = work {
             self.0.insert(*id, now);
         } else if let Work::Job(SnapshotJob::Retain(keep)) = work {
             keep.extend(self.present(now));
@@ -107,7 +106,7 @@ impl Copied {
 
     /// Returns the snapshots that have to be kept.
     pub(crate) fn present(&mut self, now: Time) -> impl Iterator<Item = EntryId> {
-        self.0.retain(|_, asked| now < *asked + COPIED_KEPT);
+        self.0.retain(|_, asked| now < *asked + clock::span(KEPT));
         self.0.keys().copied()
     }
 }
@@ -169,7 +168,10 @@ impl<I: Image> SnapshotWorkers<I> {
     /// Queues a job. Returns false if the thread has panicked. After [`SnapshotWorkers::end`] the job is dropped.
     pub(crate) fn queue(&mut self, now: Time, mut work: Work<I>) -> bool {
         self.copied.follow(now, &mut work);
-        let is_read = matches!(work, Work::Job(SnapshotJob::Read(_)) | Work::Copy(..));
+        let is_read = matches!(
+            work,
+            Work::Job(SnapshotJob::Read(_)) | Work::Copy(..) | Work::Export(..)
+        );
         let jobs = if is_read { &self.reads } else { &self.jobs };
         jobs.as_ref().is_none_or(|jobs| jobs.send(work).is_ok())
     }
@@ -205,7 +207,9 @@ fn run<I: Image, D: Disk>(
         let event = perform(&mut store, job, ending);
         if let Some(SnapshotEvent::Done(done)) = &event {
             tell(&mut told, done);
-        } else if let Some(SnapshotEvent::Copied(_, _, Err(failure))) = &event {
+        } else if let Some(SnapshotEvent::Copied(_, id, Err(failure))) = &event
+            && !is_export(*id)
+        {
             tell_unreadable(&mut told, failure);
         }
         // The replica thread may be waiting for this thread to end instead of receiving events.
@@ -225,7 +229,9 @@ pub(crate) fn perform<I: Image, D: Disk>(
         Work::Job(SnapshotJob::Take(meta, _)) => (ImageUse::Take(meta.id), "Image::write"),
         Work::Job(SnapshotJob::Restore(id)) => (ImageUse::Restore(*id), "Image::read"),
         Work::Job(SnapshotJob::Hash(_)) => (ImageUse::Hash, "Image::drop"),
-        Work::Job(_) | Work::Copy(..) | Work::Verdict(..) => (ImageUse::None, ""),
+        Work::Job(_) | Work::Copy(..) | Work::Export(..) | Work::Verdict(..) => {
+            (ImageUse::None, "")
+        }
     };
     let event = MachineFailure::catch(method, || carry_out(store, job, ending));
     if let (Err(_), ImageUse::Take(id)) = (&event, &used) {
@@ -244,6 +250,9 @@ fn carry_out<I: Image, D: Disk>(
         Work::Copy(request, id, offset) => {
             let part = store.chunk(id, offset, PART_BYTES);
             return Some(SnapshotEvent::Copied(request, id, part));
+        }
+        Work::Export(request, id, reader, offset) => {
+            return Some(SnapshotEvent::Copied(request, id, reader.read(offset)));
         }
         Work::Verdict(id, verdict) => {
             if let Err(error) = store.store_verdict(id, verdict) {
@@ -350,6 +359,7 @@ fn tell_unreceived(told: &mut LogLimit, failure: &SnapshotError) {
 
 #[cfg(test)]
 mod tests {
+    use raft_core::Span;
     use raft_core::replica::Serde;
 
     use super::*;

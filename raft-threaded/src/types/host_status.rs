@@ -56,7 +56,12 @@ pub struct HostStatus {
     pub log_retained_bytes: u64,
     /// The size of the records that were copied to free old segments.
     pub log_copied_bytes: u64,
-    /// The space on the disk. `snapshot_bytes` is not measured.
+    /// Whether the replicas retain so much that some will soon reject writes because of `log_bytes_max`.
+    pub log_almost_full: bool,
+    /// The size of the snapshots of all replicas; unknown while the folder of one cannot be read.
+    pub snapshot_bytes: Option<u64>,
+    /// The space on the disk, measured within the last seconds; unknown on a file system that reports no size.
+    /// `almost_full` is set earlier than on a server, see [the guide](crate::guide::hosts#disk-space).
     pub space: Option<SpaceStatus>,
     /// The certificates, if connections are encrypted.
     pub certificates: Option<CertificateStatus>,
@@ -94,6 +99,12 @@ pub struct GroupStatus {
     pub commit_index: u64,
     /// The last entry that it has applied.
     pub applied_index: u64,
+    /// The size of the records that it retains in the log, measured within the last seconds; unknown until a new replica is
+    /// first measured.
+    pub log_bytes: Option<u64>,
+    /// The size of its snapshots, including one that is being written or received. It is measured with `log_bytes`, and
+    /// also unknown while its folder cannot be read.
+    pub snapshot_bytes: Option<u64>,
     /// The most serious reason why it needs attention.
     pub trouble: Option<Trouble>,
 }

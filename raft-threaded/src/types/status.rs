@@ -131,7 +131,7 @@ pub struct ServerStatus {
     /// The number of keys in the state; unknown for a state machine other than that of `raft-kv`.
     pub keys: Option<u64>,
     /// Space on the disk of the data folder, measured within the last seconds; unknown for a server without a
-    /// data folder.
+    /// data folder, and on a file system that reports no size.
     pub space: Option<SpaceStatus>,
     /// Memory of the process in RAM, measured within the last seconds; unknown on systems other than Linux.
     pub memory_bytes: Option<u64>,

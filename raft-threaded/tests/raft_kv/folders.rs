@@ -4,7 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::{Client, Cluster, RAFT_KV, Value, check, raft_kv, run, set};
+use crate::support::{
+    Client, Cluster, RAFT_KV, Value, check, done, own_file_system, raft_kv, run, set,
+};
 use raft_core::NodeId;
 use raft_threaded::{Seat, StartError};
 
@@ -101,6 +103,30 @@ fn a_read_only_folder_can_be_verified_and_salvaged() {
         return;
     };
     assert!(ran.status.success(), "{ran:?}");
+}
+
+/// Regression: such a file system counted as full. All writes failed after the first sixty, and no recording was saved.
+#[test]
+fn a_file_system_that_reports_no_size_takes_writes() {
+    let Some(mounted) = own_file_system("-t tmpfs -o size=0") else {
+        return;
+    };
+    let mut cluster = Cluster::within(&mounted, 1);
+    cluster.start_all();
+    let node = &mut cluster.nodes[0];
+    let mut client = Client::connect(node.client).unwrap();
+    let value = "x".repeat(4_000);
+    for key in 0..300 {
+        let reply = client.call(&["set", &key.to_string(), &value]);
+        assert_eq!(reply.unwrap(), Value::ok(), "write {key}");
+    }
+    let status = done(&["status", "--to", &node.to()]);
+    assert!(!status.contains("disk space"), "{status}");
+    done(&["check", &node.to()]);
+    node.stop();
+    assert!(!node.log().contains("the disk"), "{}", node.log());
+    let mut history = fs::read_dir(node.data.join("history")).unwrap().flatten();
+    assert!(history.any(|file| file.file_name().to_string_lossy().ends_with("-stop.rec")));
 }
 
 /// Regression: the folders of an interrupted `init` were not a cluster, but also prevented another `init`.

@@ -11,6 +11,7 @@ mod counter;
 mod ledger;
 #[cfg(feature = "raft-kv")]
 mod log;
+mod mounts;
 #[cfg(feature = "raft-kv")]
 mod raft_kv;
 mod scarce;
@@ -27,6 +28,7 @@ pub use self::counter::{Counter, add, leader, sum};
 pub use self::ledger::*;
 #[cfg(feature = "raft-kv")]
 pub use self::log::log;
+pub use self::mounts::{fill_file_system, mount_small_disk, own_file_system};
 #[cfg(feature = "raft-kv")]
 pub use self::raft_kv::*;
 pub use self::scarce::{Scarce, lose_follower, scarce_cluster};

@@ -45,6 +45,10 @@ struct UnderWay {
     mark: Option<Box<SnapshotMark>>,
     /// Issued marks that are not durable yet, with their writes, oldest first.
     marks: VecDeque<(PersistId, EntryId)>,
+    /// The last write whose hard state and mark are durable, although entries wait for space.
+    ahead: PersistId,
+    /// Whether issued entries were dropped from the log, and no write has replaced them. They may still reach the disk.
+    has_dropped: bool,
 }
 
 impl UnderWay {
@@ -54,6 +58,7 @@ impl UnderWay {
             && self.mark.is_none()
             && self.marks.is_empty()
             && self.withheld.is_empty()
+            && !self.has_dropped
     }
 }
 
@@ -74,6 +79,9 @@ struct Pending {
     store: StorageId,
     /// The last entry that is durable after this write.
     last: Index,
+    /// The last entry in the lane after this write, which a truncation does not change.
+    issued: Index,
+    with_hard_state: bool,
     /// The time at which the write was issued.
     since: Time,
 }
@@ -88,8 +96,14 @@ impl Hash for UnderWay {
             withheld,
             mark,
             marks,
+            ahead,
+            has_dropped,
         } = self;
-        (pending, identity, mark, marks).hash(state);
+        (pending, identity, mark, marks, has_dropped).hash(state);
+        // Only a report for a pending write has an effect.
+        let is_ahead = |write: &&Pending| write.id <= *ahead;
+        pending.iter().filter(is_ahead).count().hash(state);
+        (*ahead > PersistId(0)).hash(state);
         unordered(withheld, state);
     }
 }
@@ -157,7 +171,13 @@ impl Persistence {
 
     /// Returns whether the current hard state is durable.
     pub(crate) fn hard_state_is_durable(&self) -> bool {
-        self.done >= self.hard_state_in
+        self.done >= self.hard_state_in || self.done_or_ahead() >= self.hard_state_in
+    }
+
+    /// Returns the last write whose hard state and mark are durable.
+    fn done_or_ahead(&self) -> PersistId {
+        let ahead = self.under_way.as_ref().map(|under_way| under_way.ahead);
+        self.done.max(ahead.unwrap_or(self.done))
     }
 
     /// Returns whether an issued write is not durable yet.
@@ -179,8 +199,9 @@ impl Persistence {
 
     /// Returns the next message that may be sent.
     pub(crate) fn released(&mut self) -> Option<Box<Envelope>> {
-        let withheld = &mut self.under_way.as_mut()?.withheld;
-        if withheld.front()?.0 > self.done {
+        let under_way = self.under_way.as_mut()?;
+        let withheld = &mut under_way.withheld;
+        if withheld.front()?.0 > self.done.max(under_way.ahead) {
             return None;
         }
         withheld.pop_front().map(|(_, envelope)| envelope)
@@ -193,6 +214,16 @@ impl Persistence {
         for write in under_way.into_iter().flat_map(|some| &mut some.pending) {
             write.last = write.last.min(from.previous());
         }
+    }
+
+    /// Records that entries were removed without others in their place.
+    pub(crate) fn dropped(&mut self) {
+        self.under_way.get_or_insert_default().has_dropped = true;
+    }
+
+    /// Returns whether the log on the disk may end with entries that were dropped.
+    pub(crate) fn has_dropped(&self) -> bool {
+        self.under_way.as_ref().is_some_and(|it| it.has_dropped)
     }
 
     /// Records a new snapshot of this node's own state machine.
@@ -216,8 +247,9 @@ impl Persistence {
 
     /// Returns the next snapshot whose mark has become durable.
     pub(crate) fn marked(&mut self) -> Option<EntryId> {
-        let marks = &mut self.under_way.as_mut()?.marks;
-        if marks.front()?.0 > self.done {
+        let under_way = self.under_way.as_mut()?;
+        let marks = &mut under_way.marks;
+        if marks.front()?.0 > self.done.max(under_way.ahead) {
             return None;
         }
         marks.pop_front().map(|(_, snapshot)| snapshot)
@@ -232,14 +264,46 @@ impl Persistence {
             || self.under_way.as_ref().is_some_and(|it| it.mark.is_some())
     }
 
-    /// Returns the first entry of the next write if the lane has capacity. The index may lie after the last entry of the log.
+    /// Returns the first entry of the next write. The index may lie after the last entry of the log.
+    pub(crate) const fn next(&self) -> Index {
+        self.next
+    }
+
+    /// Returns whether the lane has capacity for another write.
+    pub(crate) fn has_room(&self, inflight_max: u32) -> bool {
+        let under_way = self.under_way.as_ref();
+        under_way.is_none_or(|it| it.pending.len() < inflight_max as usize)
+    }
+
+    /// Returns whether the next write may exceed that capacity, because the pending ones wait for space.
     ///
-    /// On a full disk there is room for one more write with a snapshot mark: the pending ones may wait for the space that it frees.
-    pub(crate) fn next_write(&self, inflight_max: u32, is_full: bool) -> Option<Index> {
-        let has_room = self.under_way.as_ref().is_none_or(|it| {
-            it.pending.len() < inflight_max as usize + usize::from(is_full && it.mark.is_some())
-        });
-        has_room.then_some(self.next)
+    /// Any log gets one more write with a vote or a snapshot mark: the pending ones may wait for the space that it frees. A log
+    /// that writes these ahead gets the next one as soon as it has reported the last. It also gets the entries that replace
+    /// those that wait, and those up to a leader's first entry.
+    pub(crate) fn has_room_when_full(
+        &self,
+        inflight_max: u32,
+        writes_ahead: bool,
+        has_first_entry: bool,
+    ) -> bool {
+        let Some(under_way) = &self.under_way else {
+            return true;
+        };
+        let (pending, ahead) = (&under_way.pending, under_way.ahead);
+        let unreported = || pending.iter().filter(|write| write.id > ahead);
+        let writes_ahead = writes_ahead || ahead > PersistId(0);
+        if self.is_hard_state_changed() || under_way.mark.is_some() {
+            return unreported().count() <= inflight_max as usize
+                || (writes_ahead && !unreported().any(|write| write.with_hard_state));
+        }
+        let last = pending.back();
+        writes_ahead && (has_first_entry || last.is_some_and(|write| self.next <= write.issued))
+    }
+
+    /// Returns the last entry of the snapshot whose mark the next write has.
+    pub(crate) fn next_mark(&self) -> Option<Index> {
+        let mark = self.under_way.as_ref()?.mark.as_ref()?;
+        Some(mark.meta().id.index)
     }
 
     /// Issues a write with the entries up to `to`.
@@ -250,24 +314,33 @@ impl Persistence {
         );
         let changed = self.is_hard_state_changed();
         self.handed = self.handed.next();
-        self.next = to.next();
+        let has_entries = core::mem::replace(&mut self.next, to.next()) <= to;
         let under_way = self.under_way.get_or_insert_default();
+        // Only entries replace those of earlier writes.
+        let earlier = under_way.pending.back().filter(|_| !has_entries);
+        let issued = earlier.map_or(to, |write| write.issued.max(to));
+        // The hard state is written with every mark, because it holds the commit index, and the snapshot's entries
+        // are committed.
+        let with_hard_state = changed || under_way.mark.is_some();
         under_way.pending.push_back(Pending {
             id: self.handed,
             store,
             last: to,
+            issued,
+            with_hard_state,
             since: now,
         });
         let mark = under_way.mark.take();
+        if has_entries || matches!(mark.as_deref(), Some(SnapshotMark::Installed(_))) {
+            under_way.has_dropped = false;
+        }
         let identity = under_way.identity.take();
         if let Some(mark) = &mark {
             under_way.marks.push_back((self.handed, mark.meta().id));
         }
         Write {
             id: self.handed,
-            // The hard state is written with every mark, because it holds the commit index, and the snapshot's entries
-            // are committed.
-            with_hard_state: changed || mark.is_some(),
+            with_hard_state,
             mark,
             identity,
         }
@@ -297,6 +370,21 @@ impl Persistence {
     pub(crate) fn is_pending(&self, store: StorageId, id: PersistId) -> bool {
         let mut pending = self.under_way.iter().flat_map(|some| &some.pending);
         pending.any(|write| write.id == id && write.store == store)
+    }
+
+    /// Records that the hard state and the marks of the writes up to `id` are durable. Returns the last entry that the
+    /// snapshots of these marks contain.
+    pub(crate) fn completed_ahead(&mut self, id: PersistId) -> Option<Index> {
+        if id <= self.done || id > self.handed {
+            return None;
+        }
+        let under_way = self.under_way.as_mut()?;
+        under_way.ahead = under_way.ahead.max(id);
+        let (_, snapshot) = under_way.marks.iter().rfind(|(write, _)| *write <= id)?;
+        for write in &mut under_way.pending {
+            write.last = write.last.max(snapshot.index);
+        }
+        Some(snapshot.index)
     }
 
     /// Records that every write up to `id` is durable, and returns the last durable entry. Returns `None` if `id` was

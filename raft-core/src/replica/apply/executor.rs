@@ -26,6 +26,7 @@ use crate::replica::requests::encoding::commands_of;
 use crate::replica::requests::waiting::Waiting;
 use crate::replica::sessions::Executed;
 use crate::replica::sessions::table::Sessions;
+use crate::replica::snapshots::export;
 use crate::replica::snapshots::image::ReplicaImage;
 use crate::replica::{Output, RequestError, StateMachine};
 
@@ -55,6 +56,8 @@ pub(crate) struct Executor<S: StateMachine> {
     /// The result of [`StateMachine::next_deadline`] in the present state.
     pub(crate) deadline: Option<Span>,
     pub(crate) freezer: Freezer<S>,
+    /// The result of `Replica::export`, until it is taken.
+    pub(crate) exported: Option<Box<export::Frozen<S>>>,
     pub(crate) failures: Failures,
     /// The keys and values of the events that the replica has not taken yet, by entry.
     pub(crate) emitted: Vec<(Index, Vec<(Bytes, Bytes)>)>,
@@ -90,6 +93,7 @@ impl<S: StateMachine> Executor<S> {
             origins: opened.origins,
             stopwatch: Stopwatch::default(),
             deadline,
+            exported: None,
             freezer: Freezer {
                 after: None,
                 frozen: None,

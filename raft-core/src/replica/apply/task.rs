@@ -26,6 +26,8 @@ use crate::replica::{MachineFailure, Output, Replica, StateMachine};
 pub(crate) struct Calls<S: StateMachine> {
     /// A snapshot to take of the present state.
     pub(crate) snapshot: Option<SnapshotMeta>,
+    /// Whether to freeze the state for a backup.
+    pub(crate) exports: bool,
     /// A snapshot to restore, without an image if the state machine has its entries already.
     pub(crate) restore: Option<(EntryId, Option<ReplicaImage<S::Image>>)>,
     pub(crate) entries: Option<Arc<[Entry]>>,
@@ -37,6 +39,7 @@ impl<S: StateMachine> Default for Calls<S> {
     fn default() -> Self {
         Self {
             snapshot: None,
+            exports: false,
             restore: None,
             entries: None,
             waiting: Waiting::default(),
@@ -57,7 +60,7 @@ impl<S: StateMachine> fmt::Debug for Calls<S> {
 
 impl<S: StateMachine> Calls<S> {
     const fn is_empty(&self) -> bool {
-        self.snapshot.is_none() && self.restore.is_none() && self.entries.is_none()
+        self.snapshot.is_none() && !self.exports && self.restore.is_none() && self.entries.is_none()
     }
 
     pub(crate) fn give_back(&mut self) {
@@ -119,6 +122,9 @@ impl<S: StateMachine> Task<S> {
                 Some(image) => calls.outputs.push(Output::TakeSnapshot { snapshot, image }),
                 None => untaken = Some(snapshot.id),
             }
+        }
+        if core::mem::take(&mut calls.exports) {
+            executor.export();
         }
         executor.freeze_now();
         let restored = calls.restore.take().map(|(id, image)| {

@@ -6,6 +6,7 @@
 //! machine is replaced only by an image that was read and verified completely.
 
 pub(crate) mod backoff;
+pub(crate) mod export;
 pub(crate) mod fetch;
 pub(crate) mod image;
 pub(crate) mod jobs;
@@ -180,6 +181,26 @@ impl<S: StateMachine> Replica<S> {
         self.now = self.now.max(at);
         self.snapshots.wanted = true;
         self.node.make_room();
+    }
+
+    /// Lets this replica answer queries on a full disk while the other voters go on: it keeps entries without space in memory,
+    /// up to [`Options::undurable_bytes_max`](crate::Options::undurable_bytes_max), and applies the committed ones.
+    ///
+    /// The log has to write votes ahead of waiting entries, as [`LogLane`](crate::wal::LogLane) and
+    /// [`SharedWal`](crate::wal::SharedWal) do. The call has no effect on a state machine with
+    /// [its own store](StateMachine::durable), which must never be ahead of the log.
+    pub const fn apply_from_memory(&mut self) {
+        self.applies_from_memory = !self.durable.exists();
+    }
+
+    /// Passes `Input::StorageFull` to the node, and takes a snapshot to free space.
+    #[cold]
+    pub(super) fn on_storage_full(&mut self, event: Event) {
+        self.snapshots.wanted = true;
+        self.node.handle(event);
+        if self.applies_from_memory {
+            self.tell(Input::ApplyFromMemory);
+        }
     }
 
     /// Forbids or allows new snapshots.

@@ -21,7 +21,7 @@ use crate::wal::record::{Record, read_record};
 use crate::wal::segment::{HEADER_BYTES, Header, Link, before, segment_name, segment_number};
 use crate::wal::state::State;
 use crate::wal::walk::{Gaps, Walk, read_all, summarize, walk};
-use crate::wal::{RecoveryError, damaged, missing_segment};
+use crate::wal::{RecoveryError, damaged, missing_segment, witness};
 
 /// The readable parts of one log.
 pub(super) struct Source {
@@ -276,6 +276,10 @@ impl Found {
             has_newest: true,
             ..Self::default()
         };
+        if let Err(missing) = witness::check(&names) {
+            found.has_newest = false;
+            found.damage.push(missing);
+        }
         // Number of the next older segment according to its successor; `None` if that is unreadable.
         let mut wanted = None;
         for number in numbers {

@@ -6,17 +6,20 @@
 use alloc::vec::Vec;
 
 use crate::types::{Index, ReplicaId};
-use crate::wal::{Disk, DiskError};
+use crate::wal::room::Room;
+use crate::wal::{Disk, DiskError, unless_full};
 
-use super::files::Need;
 use super::format::{Operation, Slot, Write};
-use super::store::{Places, Usage};
-use super::{SharedEvent, SharedWal, unless_full};
+use super::store::{Places, Store, Usage};
+use super::{SharedEvent, SharedWal};
 
 /// Bytes copied by one step, unless more were written since the last one.
 const STEP_BYTES: u64 = 1 << 20;
 /// Size up to which small records are merged in a copy.
 const MERGED_BYTES: u64 = 32 << 10;
+
+/// Fruitless attempts to continue after which a copy may take the space of snapshots, because its replicas take none.
+const FRUITLESS_MAX: u32 = 10;
 
 /// The state of cleaning.
 #[derive(Debug, Default)]
@@ -41,6 +44,16 @@ pub(super) struct Cleaner {
     pub(super) wants_room: bool,
     /// Whether all replicas together retained more than three quarters of their limit after the last sync.
     is_crowded: bool,
+    /// Whether the queue is small enough for the reserve.
+    is_tiny: bool,
+    /// The segment to which a copy was last appended, until it is complete.
+    copied_to: Option<u64>,
+    /// Attempts to continue on a full disk since the last compaction of a replica in the oldest segment.
+    fruitless: u32,
+    /// The replicas in the oldest segment when it was last examined.
+    keepers: usize,
+    /// The unused space that the last lap through the log has left, and that another one would not free.
+    garbage_left: u64,
 }
 
 /// An incomplete copy of one replica's log.
@@ -61,9 +74,15 @@ impl Cleaner {
         }
     }
 
+    /// Returns whether an incomplete copy has records in a segment.
+    pub(super) fn has_copied_to(&self, segment: u64) -> bool {
+        self.copied_to == Some(segment)
+    }
+
     /// Gives up the copy of a replica, if there is one.
     pub(super) fn abandon(&mut self, id: ReplicaId, usage: &mut Usage) {
         if let Some(mut copy) = self.copy.take_if(|copy| copy.id == id) {
+            self.copied_to = None;
             copy.places.truncate(Index(0), usage);
         }
     }
@@ -74,7 +93,7 @@ impl<D: Disk> SharedWal<D> {
     /// of the log.
     pub(super) fn unretained(&self) -> u64 {
         let segments = self.options.log_bytes_max / self.options.segment_bytes;
-        (segments * self.files.usable_bytes() / 2).saturating_sub(self.retained)
+        (segments * self.files.usable_bytes() / 2).saturating_sub(self.files.retained)
     }
 
     /// Returns whether entries have to wait, because cleaning needs the rest of the space that the log may take.
@@ -93,26 +112,28 @@ impl<D: Disk> SharedWal<D> {
         self.cleaner.news += bytes;
     }
 
-    /// Asks the replicas that retain too much to compact, and on a full disk those that keep the oldest segment.
+    /// Asks the replicas that retain too much to compact, and on a full disk all that keep a sealed segment.
     ///
     /// A request may come at a time when the replica can do nothing. So it is repeated with every new segment, and with
     /// every fruitless attempt to continue.
     pub(super) fn ask_for_room(&mut self, has_news: bool) {
-        let (limit, oldest) = (self.unretained(), self.usage.oldest);
-        let is_crowded = self.retained > 3 * limit;
+        let limit = self.unretained();
+        let is_crowded = self.files.retained > 3 * limit;
         self.cleaner.wants_room |= is_crowded && !self.cleaner.is_crowded;
         self.cleaner.is_crowded = is_crowded;
         let is_stuck = !has_news && self.is_full() && !self.has_work();
+        self.cleaner.fruitless = self.cleaner.fruitless.saturating_add(is_stuck.into());
         if !core::mem::take(&mut self.cleaner.wants_room) && !is_stuck {
             return;
         }
-        let is_short = self.files.is_starved && oldest < self.position().0;
+        let is_starved = self.files.is_starved;
+        let current = self.position().0;
         let count = self.stores.len() as u64;
         for store in self.stores.values_mut() {
-            let is_oldest = store.places.first().is_some_and(|it| it.segment == oldest);
+            let is_in_sealed = store.places.first().is_some_and(|it| it.segment < current);
             // Among many replicas of one size, none is large until almost no space is left for any of them.
-            let crowds = is_crowded && store.places.bytes >= self.retained / count;
-            store.is_asked = store.is_large(limit) || crowds || (is_short && is_oldest);
+            let crowds = is_crowded && store.places.bytes >= self.files.retained / count;
+            store.is_asked = store.is_large(limit) || crowds || (is_starved && is_in_sealed);
             if store.is_asked {
                 self.notices
                     .push(SharedEvent::MakeRoom(store.id(self.head.boot)));
@@ -125,9 +146,10 @@ impl<D: Disk> SharedWal<D> {
         let budget = STEP_BYTES.max(2 * core::mem::take(&mut self.cleaner.news));
         let mut more = self.remove_unneeded()?;
         let was_starved = self.files.is_starved;
-        let filled = self
-            .files
-            .fill_spare(self.options.segment_bytes, Need::Ordinary);
+        if self.unmeasured > self.stores.len() / 4 {
+            self.start_record();
+        }
+        let filled = self.files.prepare(self.options.segment_bytes, Room::Whole);
         more |= unless_full(filled)?.unwrap_or(false);
         self.is_freed |= was_starved && !self.files.is_starved;
         self.cleaner.wants_room |= !was_starved && self.files.is_starved;
@@ -146,11 +168,12 @@ impl<D: Disk> SharedWal<D> {
             self.files.remove_oldest()?;
             self.usage.forget_oldest();
             self.cleaner.price = 0;
-            let is_small = self.files.bytes <= self.options.log_bytes_max;
-            if is_small {
-                (self.cleaner.lap_end, self.cleaner.pending) = (0, 0);
+            if self.usage.oldest == self.cleaner.lap_end {
+                self.cleaner.garbage_left = self.garbage();
             }
+            let is_small = self.files.bytes <= self.options.log_bytes_max;
             if is_small && !self.files.is_starved {
+                (self.cleaner.lap_end, self.cleaner.pending) = (0, 0);
                 break;
             }
         }
@@ -166,23 +189,21 @@ impl<D: Disk> SharedWal<D> {
         if !self.cleaner.queue.is_empty() {
             return;
         }
-        let segment = self.options.segment_bytes.max(2 * self.files.current.begun);
-        // On a full disk, copying is worth its space only if most of the log is garbage.
-        let is_needed = self.files.is_starved && self.files.bytes > 2 * (self.retained + segment);
         let is_due = self.files.bytes > self.options.log_bytes_max
             && self.cleaner.credit >= self.cleaner.price;
         let oldest = self.usage.oldest;
-        if !(is_needed || is_due) || oldest == self.position().0 || self.can_remove() {
+        if !(self.files.is_starved || is_due) || oldest == self.position().0 || self.can_remove() {
             return;
         }
-        let stores = self.stores.values();
-        let keepers =
-            stores.filter(|store| store.places.first().is_some_and(|it| it.segment == oldest));
-        self.cleaner.price = keepers.clone().map(|store| store.places.bytes).sum();
-        // A copy that a full disk interrupts would free nothing, and take the space of votes. Its replicas are asked for
-        // snapshots instead.
+        let keepers = self.stores_from(oldest);
+        let count = keepers.clone().count();
+        self.cleaner.price = keepers.map(|store| store.places.bytes).sum();
+        if core::mem::replace(&mut self.cleaner.keepers, count) != count {
+            self.cleaner.fruitless = 0;
+        }
+        self.cleaner.is_tiny = self.files.is_starved && self.is_copy_tiny();
         let is_affordable = if self.files.is_starved {
-            self.files.has_space_for(self.cleaner.price)
+            self.cleaner.is_tiny || (self.is_copy_useful(is_due) && self.has_space_for_copy())
         } else {
             self.cleaner.credit >= self.cleaner.price
         };
@@ -197,8 +218,43 @@ impl<D: Disk> SharedWal<D> {
                     .is_some_and(|it| it.segment < self.cleaner.lap_end)
             });
             self.cleaner.pending = old.map(|places| places.bytes).sum();
+            let keepers = self.stores_from(oldest);
             self.cleaner.queue = keepers.map(|store| store.id(self.head.boot)).collect();
         }
+    }
+
+    /// Returns the stores whose first entry is in a segment.
+    fn stores_from(&self, segment: u64) -> impl Iterator<Item = &Store> + Clone {
+        let stores = self.stores.values().map(|store| &**store);
+        stores.filter(move |store| store.places.first().is_some_and(|it| it.segment == segment))
+    }
+
+    /// Returns the space in sealed segments that no retained entry needs.
+    fn garbage(&self) -> u64 {
+        let sealed = self.files.bytes - self.files.current.allocated;
+        sealed.saturating_sub(self.files.space_for(self.files.retained))
+    }
+
+    /// Returns whether emptying the oldest segment frees much more than it takes, and takes little of the reserve.
+    fn is_copy_tiny(&self) -> bool {
+        let smaller = self.files.oldest_bytes().min(self.files.reserve_file_bytes);
+        self.cleaner.price <= smaller / 8
+    }
+
+    /// Returns whether emptying the oldest segment leads to free space on a full disk.
+    fn is_copy_useful(&mut self, is_due: bool) -> bool {
+        let garbage = self.garbage();
+        self.cleaner.garbage_left = self.cleaner.garbage_left.min(garbage);
+        let is_in_lap = self.usage.oldest < self.cleaner.lap_end;
+        is_due || is_in_lap || garbage >= self.cleaner.garbage_left + self.options.segment_bytes
+    }
+
+    /// Returns whether a full disk has space for the whole copy. One that is interrupted would free nothing.
+    fn has_space_for_copy(&mut self) -> bool {
+        // A replica may take its snapshot during the copy, and would then need the space twice.
+        let leaves_snapshots = self.files.free_bytes() >= self.cleaner.price + self.files.retained;
+        (leaves_snapshots || self.cleaner.fruitless >= FRUITLESS_MAX)
+            && self.files.has_space_for(self.cleaner.price)
     }
 
     /// Copies about `budget` bytes.
@@ -264,7 +320,12 @@ impl<D: Disk> SharedWal<D> {
             first,
             ..Write::default()
         };
-        let place = self.record(&write, &entries, Need::Cleaning)?;
+        let room = match self.cleaner.is_tiny {
+            true => Room::Urgent,
+            false => Room::Scarce,
+        };
+        let place = self.record(&write, &entries, room)?;
+        self.cleaner.copied_to = Some(place.segment);
         copy.places.push(place, &mut self.usage);
         copy.next = next;
         let size = u64::from(place.size);
@@ -276,12 +337,13 @@ impl<D: Disk> SharedWal<D> {
 
     fn switch(&mut self, copy: &mut Copying) -> Result<(), DiskError> {
         let write = Write::of(copy.slot, Operation::Switch(copy.id.group));
-        self.record(&write, &[], Need::Urgent)?;
+        self.record(&write, &[], Room::Urgent)?;
+        self.cleaner.copied_to = None;
         let Some(store) = self.stores.get_mut(&copy.id.group) else {
             unreachable!("only a store that exists is copied");
         };
         copy.places.trim(&store.terms, &mut self.usage);
-        self.retained = self.retained - store.places.bytes + copy.places.bytes;
+        self.files.retained = self.files.retained - store.places.bytes + copy.places.bytes;
         store.places.truncate(Index(0), &mut self.usage);
         store.places = core::mem::take(&mut copy.places);
         store.slot = copy.slot;

@@ -3,7 +3,6 @@
 //! Invariant: a segment never grows. Its records and its footer fit into the file as it was synced before it was named.
 
 use alloc::collections::VecDeque;
-use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -13,29 +12,24 @@ use crate::types::Index;
 use crate::wal::chain::Segment;
 use crate::wal::current::Current;
 use crate::wal::record::{Kind, Record, append_record, padded, read_record};
+use crate::wal::reserve::Reserve;
+use crate::wal::room::Room;
 use crate::wal::rotation::check_files;
 use crate::wal::segment::{Beginning, Header, Link, Summary, segment_name};
-use crate::wal::spare::{SPARE_NAME, Spare, fill, fill_step, name_segment, recycle, seal_with};
+use crate::wal::spare::{
+    SPARE_NAME, Spare, fill, fill_step, full, name_segment, recycle, seal_with,
+};
 use crate::wal::walk::read_range;
-use crate::wal::{Disk, DiskError, REST_BYTES, WalStats, block_of, no_retry};
+use crate::wal::{Disk, DiskError, REST_BYTES, WalStats, block_of, no_retry, unless_full};
 
 use super::format::{PLACE_BYTES, Place, Write};
 
 /// Upper limit for the end of a segment that only urgent records may use.
 const URGENT_BYTES_MAX: u64 = 1 << 20;
+/// The files of the reserve grow with the start record in steps of at most this size.
+const SIZE_STEP_BYTES: u64 = 64 << 10;
 /// Number of sealed segments that are kept open for reading.
 const OPEN_MAX: usize = 32;
-
-/// How much of the last space a record may take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Need {
-    /// Entries and new stores leave two segments free for cleaning.
-    Ordinary,
-    /// Copies may use those.
-    Cleaning,
-    /// Records that free space or cannot wait may use any space.
-    Urgent,
-}
 
 /// The segments and the spare.
 #[derive(Debug)]
@@ -54,18 +48,30 @@ pub(super) struct Files<D: Disk> {
     spare: Option<Spare<D::File>>,
     /// Sealed segments that were read, the latest last.
     open: VecDeque<(u64, D::File)>,
-    /// Whether there was no space for a whole spare at the last attempt.
+    pub(super) reserve: Reserve,
+    pub(super) reserve_file_bytes: u64,
+    /// Size of the records in the places of all stores.
+    pub(super) retained: u64,
+    /// Whether there was no space for the reserve and a whole spare at the last attempt.
     pub(super) is_starved: bool,
+    /// Whether commands wait until there is, because the last segment for them is used up.
+    pub(super) is_closed: bool,
+    /// Whether the current segment was begun on a full disk, for urgent records only.
+    pub(super) is_small: bool,
     /// Whether there was no space for the buffer at the last attempt. Nothing is appended then.
     pub(super) is_stalled: bool,
     pub(super) failed: Option<DiskError>,
     pub(super) stats: WalStats,
 }
 
-/// Returns the error for a record without space.
-pub(super) fn full() -> DiskError {
-    let name = SPARE_NAME.to_string();
-    DiskError::Full { name }
+/// The segment that a start has begun.
+pub(super) struct Fresh<F> {
+    pub(super) file: F,
+    pub(super) beginning: Beginning,
+    /// The places of its records.
+    pub(super) footer: Vec<u8>,
+    /// Whether it is for urgent records only.
+    pub(super) is_small: bool,
 }
 
 /// Returns the header of the segment that follows this one.
@@ -91,13 +97,20 @@ pub(super) fn begin<D: Disk>(
 }
 
 impl<D: Disk> Files<D> {
-    /// Continues a log in the segment that was just begun, whose places are in `footer`.
+    /// Continues a log in the segment that was just begun.
     pub(super) fn new(
         disk: D,
         segment_bytes: u64,
         sealed: Vec<Segment>,
-        (file, beginning, footer): (D::File, &Beginning, Vec<u8>),
+        reserve: Reserve,
+        fresh: Fresh<D::File>,
     ) -> Self {
+        let Fresh {
+            file,
+            beginning,
+            footer,
+            is_small,
+        } = fresh;
         let mut segments = VecDeque::from(sealed);
         segments.push_back(beginning.segment);
         Self {
@@ -105,12 +118,17 @@ impl<D: Disk> Files<D> {
             segment_bytes,
             bytes: segments.iter().map(|it| it.header.allocated).sum(),
             segments,
-            current: Current::new(beginning, Summary::default()),
+            current: Current::new(&beginning, Summary::default()),
             file,
             footer,
             spare: None,
             open: VecDeque::new(),
-            is_starved: false,
+            reserve,
+            reserve_file_bytes: 0,
+            retained: 0,
+            is_starved: is_small,
+            is_closed: is_small,
+            is_small,
             is_stalled: false,
             failed: None,
             stats: WalStats::default(),
@@ -137,7 +155,8 @@ impl<D: Disk> Files<D> {
         let size = self.segment_bytes;
         let free = self.disk.free_bytes().unwrap_or(2 * size) + self.spare_bytes();
         let segments = self.space_for(bytes).next_multiple_of(size);
-        self.current.end + 2 * bytes < self.current.allocated || segments + size / 2 <= free
+        let fits = !self.is_small && self.current.end + 2 * bytes < self.current.allocated;
+        fits || segments + size / 2 <= free
     }
 
     /// Appends a record and returns its place. If it does not fit, returns the space that it needs in a new segment.
@@ -145,7 +164,7 @@ impl<D: Disk> Files<D> {
         &mut self,
         write: &Write,
         entries: &[Entry],
-        need: Need,
+        room: Room,
     ) -> Result<Place, u64> {
         let Current {
             seed,
@@ -165,13 +184,15 @@ impl<D: Disk> Files<D> {
             block_of(&self.disk),
         );
         let closing = (self.footer.len() + PLACE_BYTES) as u64 + REST_BYTES;
-        let is_free = need == Need::Urgent || end == begun;
-        let reserved = if is_free {
-            0
-        } else {
-            (allocated / 8).min(URGENT_BYTES_MAX)
+        let left = match room {
+            _ if self.is_small && !self.reserve.admits(room) => allocated,
+            _ if end == begun => 0,
+            // Deletions have to work when votes have used up their files of the reserve.
+            Room::Carried | Room::Urgent if self.is_small => (allocated - begun) / 4,
+            Room::Whole | Room::Scarce | Room::Carried => (allocated / 8).min(URGENT_BYTES_MAX),
+            Room::Urgent | Room::Last => 0,
         };
-        if padded(end + size, block) + closing + reserved > allocated {
+        if padded(end + size, block) + closing + left > allocated {
             self.current.buffer.truncate(before);
             return Err(padded(size, block) + PLACE_BYTES as u64 + REST_BYTES);
         }
@@ -214,53 +235,114 @@ impl<D: Disk> Files<D> {
         }
     }
 
-    /// Seals the current segment and begins the next one, with `room` bytes after its start record.
+    /// Seals the current segment and begins the next one, with `needed` bytes after its start record.
     pub(super) fn rotate(
         &mut self,
         start: (Kind, Vec<u8>),
-        room: u64,
-        need: Need,
+        needed: u64,
+        room: Room,
     ) -> Result<(), DiskError> {
         let numbers = self.segments.iter().map(|it| it.header.number);
         let found = check_files(&mut self.disk, numbers);
         self.remember_failure(found)?;
         let records = [start];
-        self.make_spare(Beginning::size(&records, block_of(&self.disk)) + room, need)?;
+        let is_small = self.make_spare(Beginning::size(&records, self.block()) + needed, room)?;
         self.sync()?;
         let (seed, link) = (self.current.seed, self.current.link());
         let footer = |out: &mut Vec<u8>| out.extend_from_slice(&self.footer);
         let sealed = seal_with(&mut self.disk, &self.file, seed, link, footer);
         self.remember_failure(sealed)?;
-        let spare = self
-            .spare
-            .take()
-            .unwrap_or_else(|| unreachable!("a spare was just filled"));
-        let header = header_after(&self.segments[self.segments.len() - 1].header, link);
+        self.begin_segment(header_after(&self.newest_header(), link), &records)?;
+        self.footer.clear();
+        self.is_small = is_small;
+        self.is_closed |= self.is_starved;
+        Ok(())
+    }
+
+    /// Replaces the current segment, which is synced, by a small one with the same number and these records. `footer` has their
+    /// places.
+    pub(super) fn replace_current(
+        &mut self,
+        records: &[(Kind, Vec<u8>)],
+        footer: Vec<u8>,
+        needed: u64,
+        room: Room,
+    ) -> Result<(), DiskError> {
+        self.make_small_spare(Beginning::size(records, self.block()) + needed, room)?;
+        let replaced = self.newest_header();
+        self.begin_segment(replaced, records)?;
+        self.segments.remove(self.segments.len() - 2);
+        self.bytes -= replaced.allocated;
+        self.footer = footer;
+        // Another program may be waiting for the space that this has freed. Errors show at the next attempt.
+        let _ = self.reserve.refill(&mut self.disk, self.reserve_file_bytes);
+        Ok(())
+    }
+
+    /// Turns the spare into the current segment.
+    fn begin_segment(
+        &mut self,
+        header: Header,
+        records: &[(Kind, Vec<u8>)],
+    ) -> Result<(), DiskError> {
+        let Some(spare) = self.spare.take() else {
+            unreachable!("a spare was just filled");
+        };
         let beginning =
-            begin(&mut self.disk, &spare, header, &records).inspect_err(|_| self.drop_spare())?;
+            begin(&mut self.disk, &spare, header, records).inspect_err(|_| self.drop_spare())?;
         let named = name_segment(&mut self.disk, header.number);
         self.remember_failure(named)?;
         self.file = spare.file;
         self.segments.push_back(beginning.segment);
         self.bytes += beginning.segment.header.allocated;
         self.current = Current::new(&beginning, Summary::default());
-        self.footer.clear();
         self.stats.segments += 1;
         Ok(())
     }
 
-    /// Completes a spare for at least `needed` bytes.
-    fn make_spare(&mut self, needed: u64, need: Need) -> Result<(), DiskError> {
+    fn newest_header(&self) -> Header {
+        self.segments[self.segments.len() - 1].header
+    }
+
+    pub(super) fn oldest_bytes(&self) -> u64 {
+        self.segments[0].header.allocated
+    }
+
+    fn block(&self) -> u64 {
+        block_of(&self.disk)
+    }
+
+    /// Completes a spare for at least `needed` bytes. Returns whether it is a small one, for urgent records only.
+    fn make_spare(&mut self, needed: u64, room: Room) -> Result<bool, DiskError> {
+        let size = self.segment_bytes.max(2 * needed);
+        // Commands would fill the rest of a whole segment that was begun for a vote, and so take the space of snapshots.
+        let room_of_whole = match room {
+            Room::Whole | Room::Urgent | Room::Last => Room::Whole,
+            Room::Scarce | Room::Carried => Room::Scarce,
+        };
         loop {
-            match self.fill_spare(self.segment_bytes.max(2 * needed), need) {
+            match self.prepare(size, room_of_whole) {
                 Ok(true) => {}
-                Ok(false) => return Ok(()),
-                Err(DiskError::Full { .. }) if need == Need::Urgent => break,
+                Ok(false) => return Ok(false),
+                Err(DiskError::Full { .. }) if room >= Room::Carried => break,
                 Err(error) => return Err(error),
             }
         }
-        // Even a small segment has room for some more votes, if possible.
-        let small = match self.small_spare(needed + self.segment_bytes.min(URGENT_BYTES_MAX) / 4) {
+        self.make_small_spare(needed, room).map(|()| true)
+    }
+
+    /// Takes a file of the reserve as the spare, or else makes one of that size, or of the least.
+    fn make_small_spare(&mut self, needed: u64, room: Room) -> Result<(), DiskError> {
+        let kept = room.files_kept().ok_or_else(full)?;
+        if let Some(chosen) = unless_full(self.reserve.choose(&mut self.disk, needed, kept))? {
+            let taken = self.reserve.take(&mut self.disk, chosen);
+            self.spare = Some(self.remember_failure(taken)?);
+            return Ok(());
+        }
+        if room < Room::Urgent {
+            return Err(full());
+        }
+        let small = match self.small_spare(needed.max(self.reserve_file_bytes)) {
             Err(DiskError::Full { .. }) => self.small_spare(needed),
             small => small,
         };
@@ -275,43 +357,81 @@ impl<D: Disk> Files<D> {
         Ok(Spare { file, filled })
     }
 
-    /// Does one step of zero-filling a spare of this size. Returns whether there is more to do.
-    pub(super) fn fill_spare(&mut self, size: u64, need: Need) -> Result<bool, DiskError> {
-        if self.spare_bytes() >= size {
-            return Ok(false);
-        }
-        let more = self.grow_spare(size, need);
-        match &more {
-            Ok(more) => self.is_starved &= *more || need != Need::Ordinary,
-            Err(error) => {
-                self.is_starved |= matches!(error, DiskError::Full { .. });
-                self.drop_spare();
-            }
-        }
-        more
+    /// Sizes the files of the reserve for a start record of this length: each has as much again for entries, and space for votes.
+    pub(super) fn size_reserve(&mut self, start_bytes: u64) {
+        let step = (self.segment_bytes / 8)
+            .min(URGENT_BYTES_MAX)
+            .max(16 * self.block());
+        let step = step.next_multiple_of(self.block());
+        self.reserve_file_bytes =
+            step + (2 * start_bytes).next_multiple_of(step.min(SIZE_STEP_BYTES));
     }
 
-    fn grow_spare(&mut self, size: u64, need: Need) -> Result<bool, DiskError> {
-        let reserved = if need == Need::Ordinary {
-            2 * self.segment_bytes
-        } else {
-            0
+    /// Does one step of completing the reserve, and then a spare of this size. Returns whether there is more to do.
+    pub(super) fn prepare(&mut self, size: u64, room: Room) -> Result<bool, DiskError> {
+        if self.refill_reserve()? {
+            return Ok(true);
+        }
+        let ends_starvation = self.is_starved && room == Room::Whole;
+        if self.spare_bytes() >= size && !ends_starvation {
+            return Ok(false);
+        }
+        let is_begun = (1..self.segment_bytes).contains(&self.spare_bytes());
+        if !is_begun && !self.may_grow_spare(size, room) {
+            // One record that is too large for the disk stops no other.
+            self.is_starved |= !self.may_grow_spare(self.segment_bytes, Room::Whole);
+            return Err(full());
+        }
+        let more = self.grow_spare(size).inspect_err(|error| {
+            self.is_starved |= matches!(error, DiskError::Full { .. });
+            self.drop_spare();
+        })?;
+        if ends_starvation && !more {
+            self.is_starved = false;
+            self.is_closed = false;
+        }
+        Ok(more)
+    }
+
+    /// Does one step of completing the reserve, at the cost of the spare. Returns false if it is complete.
+    fn refill_reserve(&mut self) -> Result<bool, DiskError> {
+        let refilled = self.reserve.refill(&mut self.disk, self.reserve_file_bytes);
+        if matches!(refilled, Err(DiskError::Full { .. })) {
+            self.is_starved = true;
+            if self.spare.is_some() {
+                self.drop_spare();
+                return Ok(true);
+            }
+        }
+        refilled
+    }
+
+    /// Returns whether a spare of this size leaves enough. For commands, that is two segments for cleaning, and space for the
+    /// snapshots that will replace the retained entries.
+    fn may_grow_spare(&mut self, size: u64, room: Room) -> bool {
+        let left = match room {
+            Room::Whole => 2 * self.segment_bytes + self.retained,
+            Room::Scarce | Room::Carried | Room::Urgent | Room::Last => 0,
         };
+        self.free_bytes() >= size.saturating_sub(self.spare_bytes()) + left
+    }
+
+    /// Returns the free space, which has no limit if the disk cannot tell.
+    pub(super) fn free_bytes(&mut self) -> u64 {
+        self.disk.free_bytes().unwrap_or(u64::MAX / 2)
+    }
+
+    fn grow_spare(&mut self, size: u64) -> Result<bool, DiskError> {
         let spare = match &mut self.spare {
             Some(spare) => spare,
-            None if self
-                .disk
-                .free_bytes()
-                .is_some_and(|free| free < size + reserved) =>
-            {
-                return Err(full());
-            }
             None => {
                 let file = self.disk.create(SPARE_NAME)?;
                 self.spare.insert(Spare { file, filled: 0 })
             }
         };
-        spare.filled = fill_step(&mut self.disk, &spare.file, spare.filled, size)?;
+        if spare.filled < size {
+            spare.filled = fill_step(&mut self.disk, &spare.file, spare.filled, size)?;
+        }
         if spare.filled >= size {
             self.disk.sync(&spare.file)?;
         }
@@ -394,7 +514,7 @@ impl<D: Disk> Files<D> {
     }
 
     /// Marks the log as failed after any error except a full disk: the contents of the disk are unknown then.
-    fn remember_failure(&mut self, result: Result<(), DiskError>) -> Result<(), DiskError> {
+    fn remember_failure<T>(&mut self, result: Result<T, DiskError>) -> Result<T, DiskError> {
         if let Err(error @ (DiskError::Failed { .. } | DiskError::NotFound { .. })) = &result {
             self.failed.get_or_insert_with(|| error.clone());
         }

@@ -86,7 +86,7 @@ pub enum SharedEvent {
     Opened(Box<Restored>),
     /// A store was not created, because there is no space or the group has one.
     Refused(Identity),
-    /// An input for a replica: `Persisted`, `LogRead`, `StorageFull` or `StorageAvailable`.
+    /// An input for a replica: `Persisted`, `PersistedAhead`, `LogRead`, `StorageFull` or `StorageAvailable`.
     Input(ReplicaId, Input),
     /// The replica retains too much: call [`Replica::make_room`](crate::replica::Replica::make_room).
     MakeRoom(ReplicaId),
@@ -98,8 +98,10 @@ pub enum SharedEvent {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SharedSpace {
-    /// Length of all files, including the spare.
+    /// Length of all segments, and of the spare.
     pub file_bytes: u64,
+    /// Length of the files that are kept for a full disk.
+    pub reserve_bytes: u64,
     /// Size of the records with entries that some replica retains.
     pub retained_bytes: u64,
     /// Size of the records that cleaning has written since the log was opened.

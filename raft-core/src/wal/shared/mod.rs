@@ -5,6 +5,7 @@
 //! Invariant: the newest segment alone says which stores exist, and holds all their state except the contents of
 //! entries. Older segments only supply entries, and only for the slots that this state names.
 
+mod appending;
 mod cleaning;
 mod files;
 mod format;
@@ -12,6 +13,7 @@ mod inspection;
 mod interface;
 mod reading;
 mod recovery;
+mod retention;
 mod store;
 mod tasks;
 
@@ -30,21 +32,21 @@ pub use self::inspection::InspectedHostFile;
 pub use self::interface::{SharedEvent, SharedSpace, SharedTask, SharedWalOptions};
 use self::store::{Store, Usage};
 use self::tasks::Waiting;
-use super::{Disk, DiskError, WalStats};
+use super::{Disk, DiskError, WalStats, unless_full};
 
 /// The log of all replicas of a host.
 ///
 /// [`push`](Self::push) any number of tasks, then call [`sync`](Self::sync) and [`maintain`](Self::maintain), and pass
 /// their events on. Repeat that at once while [`has_work`](Self::has_work) or `maintain` returns true, and from time to
-/// time while [`is_full`](Self::is_full) does.
+/// time while [`is_delayed`](Self::is_delayed) does.
 pub struct SharedWal<D: Disk> {
     files: Files<D>,
     options: SharedWalOptions,
     head: Head,
     stores: BTreeMap<GroupId, Box<Store>>,
     usage: Usage,
-    /// Size of the records in the places of all stores.
-    retained: u64,
+    /// The number of records that have changed the size of the start record since the reserve was sized for it.
+    unmeasured: usize,
     tasks: VecDeque<(ReplicaId, SharedTask)>,
     reads: VecDeque<(ReplicaId, ReadLog)>,
     /// The replicas whose tasks wait for space, or that have not yet been told that there is space again.
@@ -149,6 +151,11 @@ impl<D: Disk> SharedWal<D> {
         self.files.is_stalled || !self.waiting.is_empty()
     }
 
+    /// Returns whether some replica, the reserve or the next segment waits for space.
+    pub fn is_delayed(&self) -> bool {
+        self.is_full() || self.files.is_starved
+    }
+
     /// Records on the disk that everything is synced, if it is. See [`Wal::rest`](super::Wal::rest).
     ///
     /// # Errors
@@ -185,7 +192,8 @@ impl<D: Disk> SharedWal<D> {
     pub fn space(&self) -> SharedSpace {
         SharedSpace {
             file_bytes: self.files.bytes + self.files.spare_bytes(),
-            retained_bytes: self.retained,
+            reserve_bytes: self.files.reserve.bytes(),
+            retained_bytes: self.files.retained,
             copied_bytes: self.cleaner.copied,
         }
     }
@@ -209,13 +217,5 @@ impl<D: Disk> fmt::Debug for SharedWal<D> {
             .field("boot", &self.head.boot)
             .field("stores", &self.stores.len());
         fields.field("space", &self.space()).finish_non_exhaustive()
-    }
-}
-
-/// Turns the error for a full disk into `None`.
-fn unless_full<T>(result: Result<T, DiskError>) -> Result<Option<T>, DiskError> {
-    match result {
-        Err(DiskError::Full { .. }) => Ok(None),
-        other => other.map(Some),
     }
 }

@@ -15,17 +15,20 @@ use crate::node::Restored;
 use crate::types::{Boot, ClusterId, GroupId, Identity, Index, Member, NodeId, StorageId};
 use crate::wal::chain::{Chain, Segment, open_chain, read_header, remove_segments};
 use crate::wal::damage::{check_torn, known_synced};
-use crate::wal::rebuilt::Records;
 use crate::wal::record::{Kind, Record, record_size};
+use crate::wal::reserve::Reserve;
 use crate::wal::segment::{
     Beginning, HEADER_BYTES, Header, Link, SHARED_VERSION, segment_name, segment_number,
 };
 use crate::wal::spare::{SPARE_NAME, Spare, fill, name_segment, seal_with};
 use crate::wal::walk::{read_all, read_one, walk};
-use crate::wal::{Disk, DiskError, RecoveryError, block_of, create_log, damaged, missing_segment};
+use crate::wal::{
+    Disk, DiskError, RecoveryError, block_of, create_log, damaged, missing_segment, unless_full,
+};
 
+use super::appending::{FirstRecords, is_worth_replacing};
 use super::cleaning::Cleaner;
-use super::files::{Files, begin, header_after};
+use super::files::{Files, Fresh, begin, header_after};
 use super::format::{Head, Image, Operation, Place, Slot, Write, decode_start, encode_start};
 use super::store::{Store, Usage};
 use super::{SharedWal, SharedWalOptions};
@@ -48,10 +51,17 @@ pub(super) struct Loaded<F> {
     last: Segment,
     file: F,
     footer: Vec<u8>,
-    /// The header of the fresh segment, its records and their places.
+    /// The header of the fresh segment, and its records.
     header: Header,
-    records: Records,
-    fresh_footer: Vec<u8>,
+    first: FirstRecords,
+}
+
+/// The part of the newest segment that a start keeps. It copies the other entries into the fresh one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Keeping {
+    Synced,
+    /// The fresh segment replaces it, so that starts on a full disk do not use up the reserve.
+    Nothing,
 }
 
 /// The newest segment without its torn tail.
@@ -120,6 +130,27 @@ impl<D: Disk> SharedWal<D> {
         options.validate()?;
         let names = disk.list()?;
         let chain = open_chain(&mut disk, &names, SHARED_VERSION)?;
+        let mut loaded = Loaded::read(&mut disk, &chain)?;
+        let mut reserve = Reserve::find(&mut disk, &names)?;
+
+        // Everything above only reads. Names that may be in a cache only are made durable before anything depends on
+        // them, and the fresh segment before the footer overwrites what it replaces.
+        disk.sync_directory()?;
+        remove_segments(&mut disk, &chain.stale)?;
+        let room = options.segment_bytes.min(FRESH_BYTES);
+        let mut begun = unless_full(loaded.begin_in_new_file(&mut disk, room))?;
+        let is_small = begun.is_none();
+        if is_small {
+            let replacing = Loaded::read_keeping(&mut disk, &chain, Keeping::Nothing)?;
+            if is_worth_replacing(replacing.first.bytes(), reserve.longest()) {
+                loaded = replacing;
+            }
+            begun = unless_full(loaded.begin_in_reserve(&mut disk, &mut reserve))?;
+        }
+        let (fresh, beginning) = match begun {
+            Some(begun) => begun,
+            None => loaded.begin_in_new_file(&mut disk, 0)?,
+        };
         let Loaded {
             stores,
             usage,
@@ -127,22 +158,24 @@ impl<D: Disk> SharedWal<D> {
             file,
             footer,
             header,
-            records,
-            fresh_footer,
-        } = Loaded::read(&mut disk, &chain)?;
-        let link = header.link;
-
-        // Everything above only reads. Names that may be in a cache only are made durable before anything depends on
-        // them, and the fresh segment before the footer overwrites what it replaces.
-        disk.sync_directory()?;
-        remove_segments(&mut disk, &chain.stale)?;
-        let (fresh, beginning) = begin_fresh(&mut disk, options.segment_bytes, header, &records)?;
+            first,
+        } = loaded;
         name_segment(&mut disk, header.number)?;
-        if link.end + record_size(footer.len()) <= last.header.allocated {
+        let link = header.link;
+        let mut sealed = chain.headers;
+        if header.number == last.header.number {
+            sealed.pop();
+        } else if link.end + record_size(footer.len()) <= last.header.allocated {
             seal_with(&mut disk, &file, last.seed, link, |out| {
                 out.extend_from_slice(&footer)
             })?;
         }
+        let fresh = Fresh {
+            file: fresh,
+            beginning,
+            footer: first.footer,
+            is_small,
+        };
 
         let Stores { head, by_slot, .. } = stores;
         let stores: BTreeMap<_, _> = by_slot
@@ -154,15 +187,10 @@ impl<D: Disk> SharedWal<D> {
             .map(|store| store.restored(head.boot))
             .collect();
         let mut wal = Self {
-            files: Files::new(
-                disk,
-                options.segment_bytes,
-                chain.headers,
-                (fresh, &beginning, fresh_footer),
-            ),
+            files: Files::new(disk, options.segment_bytes, sealed, reserve, fresh),
             options,
             head,
-            retained: stores.values().map(|store| store.places.bytes).sum(),
+            unmeasured: 0,
             stores,
             usage,
             tasks: VecDeque::new(),
@@ -174,7 +202,9 @@ impl<D: Disk> SharedWal<D> {
             notices: Vec::new(),
             cleaner: Cleaner::default(),
         };
-        wal.cleaner.credit = wal.retained;
+        wal.files.retained = wal.stores.values().map(|store| store.places.bytes).sum();
+        wal.files.size_reserve(first.records[0].1.len() as u64);
+        wal.cleaner.credit = wal.files.retained;
         Ok((wal, restored))
     }
 }
@@ -183,6 +213,14 @@ impl<F> Loaded<F> {
     pub(super) fn read<D: Disk<File = F>>(
         disk: &mut D,
         chain: &Chain,
+    ) -> Result<Self, RecoveryError> {
+        Self::read_keeping(disk, chain, Keeping::Synced)
+    }
+
+    fn read_keeping<D: Disk<File = F>>(
+        disk: &mut D,
+        chain: &Chain,
+        keeping: Keeping,
     ) -> Result<Self, RecoveryError> {
         if let Some(pair) = chain
             .headers
@@ -198,16 +236,19 @@ impl<F> Loaded<F> {
             link,
             footer,
             unsynced,
-        } = Newest::read(&last, &read_all(disk, &file)?)?;
-        let header = header_after(&last.header, link);
-        let (records, fresh_footer) = stores.rewrite(header.number, &unsynced);
+        } = Newest::read(&last, &read_all(disk, &file)?, keeping)?;
+        let header = match keeping {
+            Keeping::Synced => header_after(&last.header, link),
+            Keeping::Nothing => last.header,
+        };
+        let first = stores.rewrite(header.number, &unsynced);
         let mut usage = Usage::new(chain.headers[0].header.number);
         for pair in chain.headers.windows(2) {
             let footer = read_places(disk, &pair[0], pair[1].header.link)?;
             stores.take_in(pair[0].header.number, &footer, &mut usage);
         }
         stores.take_in(link.previous, &footer, &mut usage);
-        stores.take_in(header.number, &fresh_footer, &mut usage);
+        stores.take_in(header.number, &first.footer, &mut usage);
         stores.check_places(chain, &mut usage)?;
 
         Ok(Self {
@@ -217,17 +258,52 @@ impl<F> Loaded<F> {
             file,
             footer,
             header,
-            records,
-            fresh_footer,
+            first,
         })
+    }
+
+    /// Writes the fresh segment into a new spare, with room for further records. The segment is small, so that a start fills
+    /// little with zeros and restarts take little space.
+    fn begin_in_new_file<D: Disk<File = F>>(
+        &self,
+        disk: &mut D,
+        room: u64,
+    ) -> Result<(F, Beginning), DiskError> {
+        let filled = Beginning::size(&self.first.records, block_of(disk)) + room;
+        let file = disk.create(SPARE_NAME)?;
+        fill(disk, &file, filled)?;
+        self.begin_in(disk, Spare { file, filled })
+    }
+
+    fn begin_in_reserve<D: Disk<File = F>>(
+        &self,
+        disk: &mut D,
+        reserve: &mut Reserve,
+    ) -> Result<(F, Beginning), DiskError> {
+        let needed = Beginning::size(&self.first.records, block_of(disk));
+        let chosen = reserve.choose(disk, needed, 0)?;
+        let spare = reserve.take(disk, chosen)?;
+        self.begin_in(disk, spare)
+    }
+
+    fn begin_in<D: Disk<File = F>>(
+        &self,
+        disk: &mut D,
+        spare: Spare<F>,
+    ) -> Result<(F, Beginning), DiskError> {
+        let beginning = begin(disk, &spare, self.header, &self.first.records)?;
+        Ok((spare.file, beginning))
     }
 }
 
 impl Newest {
-    fn read(segment: &Segment, bytes: &Bytes) -> Result<Self, RecoveryError> {
+    fn read(segment: &Segment, bytes: &Bytes, keeping: Keeping) -> Result<Self, RecoveryError> {
         let walk = walk(segment.seed, bytes, u64::MAX);
         check_torn(segment, bytes, &walk)?;
-        let synced = known_synced(&segment.header, bytes, &walk);
+        let synced = match keeping {
+            Keeping::Synced => known_synced(&segment.header, bytes, &walk),
+            Keeping::Nothing => 0,
+        };
         let number = segment.header.number;
         let start = walk.records.first().filter(|it| it.kind == Kind::Start);
         let start =
@@ -314,31 +390,20 @@ impl Stores {
         }
     }
 
-    /// Begins the next boot. Returns the first records of its segment, and their places.
-    fn rewrite(&mut self, segment: u64, unsynced: &[(Write, Vec<Entry>)]) -> (Records, Vec<u8>) {
+    /// Begins the next boot, and returns the first records of its segment.
+    fn rewrite(&mut self, segment: u64, unsynced: &[(Write, Vec<Entry>)]) -> FirstRecords {
         self.head.boot = self.head.boot.next();
         for store in self.by_slot.values_mut() {
             store.opened = store.identity.member.store;
         }
         let start = encode_start(self.head, self.by_slot.values().map(|store| store.image()));
-        let mut offset = HEADER_BYTES as u64 + record_size(start.1.len());
-        let (mut records, mut footer) = (alloc::vec![start], Vec::new());
-        for (Write { slot, first, .. }, entries) in unsynced {
-            if self.by_slot.contains_key(slot) {
-                let mut payload = Vec::new();
-                Write {
-                    slot: *slot,
-                    first: *first,
-                    ..Write::default()
-                }
-                .encode(0, entries, &mut payload);
-                let size = record_size(payload.len());
-                Place::new(*first, segment, offset, size).encode(*slot, &mut footer);
-                offset += size;
-                records.push((Kind::Persist, payload));
+        let mut first = FirstRecords::new(segment, start);
+        for (write, entries) in unsynced {
+            if self.by_slot.contains_key(&write.slot) {
+                first.push(write, entries);
             }
         }
-        (records, footer)
+        first
     }
 
     /// Adds the places of a segment. Those of slots without a store are ignored.
@@ -409,25 +474,4 @@ fn read_places<D: Disk>(
         }
     }
     Ok(footer.into())
-}
-
-/// Writes the fresh segment into the spare, before its rename. The segment is small, so that a start fills little with
-/// zeros and restarts take little space. On a full disk it has no room for further records.
-fn begin_fresh<D: Disk>(
-    disk: &mut D,
-    segment_bytes: u64,
-    header: Header,
-    records: &Records,
-) -> Result<(D::File, Beginning), DiskError> {
-    let needed = Beginning::size(records, block_of(disk));
-    let mut attempt = |filled| {
-        let file = disk.create(SPARE_NAME)?;
-        fill(disk, &file, filled)?;
-        let spare = Spare { file, filled };
-        begin(disk, &spare, header, records).map(|beginning| (spare.file, beginning))
-    };
-    match attempt(needed + segment_bytes.min(FRESH_BYTES)) {
-        Err(DiskError::Full { .. }) => attempt(needed),
-        begun => begun,
-    }
 }

@@ -207,6 +207,12 @@ impl Places {
         self.list.front()
     }
 
+    /// Returns the places in the newest segment, which has this number.
+    pub(super) fn last_in(&self, segment: u64) -> impl Iterator<Item = Place> {
+        let older = self.list.partition_point(|place| place.segment < segment);
+        self.list.range(older..).copied()
+    }
+
     /// Returns the place of an entry, and the index at which the next place begins.
     pub(super) fn find(&self, index: Index) -> Option<(Place, Option<Index>)> {
         let next = self.list.partition_point(|place| place.first <= index);

@@ -3,42 +3,45 @@
 //! Invariant: the writes of one replica stay in order, and a replica that waits for space holds back no other.
 
 use alloc::boxed::Box;
-use alloc::collections::{BTreeSet, VecDeque};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::action::{CompactLog, Persist};
-use crate::entry::{Entry, Payload};
+use crate::entry::Entry;
 use crate::event::Input;
 use crate::node::Restored;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{Boot, Index, ReplicaId};
-use crate::wal::spare::Room;
+use crate::wal::backlog::{Backlog, Step};
+use crate::wal::room::Room;
+use crate::wal::spare::full;
 use crate::wal::state::{Change, State};
-use crate::wal::{Disk, DiskError};
+use crate::wal::{Disk, DiskError, unless_full};
 
-use super::files::{Need, full};
-use super::format::{Image, Operation, Place, Write, encode_start};
+use super::format::{Image, Operation, Place, Write};
 use super::store::Store;
-use super::{SharedEvent, SharedTask, SharedWal, unless_full};
+use super::{SharedEvent, SharedTask, SharedWal};
 
 /// The tasks of a replica that has received `StorageFull`.
-pub(super) type Waiting = VecDeque<SharedTask>;
+#[derive(Debug)]
+pub(super) enum Waiting {
+    Backlog(Backlog),
+    Deletion,
+}
 
-impl SharedTask {
-    /// Returns whether the task writes commands. The first entry of a leader is none, and must not wait for a compaction:
-    /// after a restart, nothing can be applied or compacted before that entry is committed.
-    fn has_commands(&self) -> bool {
-        let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
-        matches!(self, Self::Persist(persist) if persist.entries.iter().any(is_command))
+impl Waiting {
+    fn push(&mut self, task: &SharedTask) {
+        match (&mut *self, task) {
+            (Self::Backlog(backlog), SharedTask::Persist(persist)) => backlog.push(persist.clone()),
+            (Self::Backlog(backlog), SharedTask::Compact(log)) => backlog.compact(log.clone()),
+            (Self::Backlog(_), SharedTask::Delete) => *self = Self::Deletion,
+            (Self::Backlog(_), SharedTask::Open(_) | SharedTask::Read(_)) | (Self::Deletion, _) => {
+            }
+        }
     }
 
-    /// Returns whether the task frees space or cannot wait for it.
-    fn is_urgent(&self) -> bool {
-        match self {
-            Self::Persist(persist) => Room::of(persist) == Room::Scarce,
-            Self::Compact(_) | Self::Delete => true,
-            Self::Open(_) | Self::Read(_) => false,
-        }
+    fn is_empty(&self) -> bool {
+        matches!(self, Self::Backlog(backlog) if backlog.is_empty())
     }
 }
 
@@ -76,34 +79,28 @@ impl<D: Disk> SharedWal<D> {
         if let SharedTask::Read(request) = task {
             self.reads.push_back((id, *request));
         } else if let Some(waiting) = self.waiting.get_mut(&id) {
-            if matches!(task, SharedTask::Delete) {
-                waiting.clear();
-            }
-            if !matches!(waiting.front(), Some(SharedTask::Delete)) {
-                waiting.push_back(task.clone());
-            }
-        } else if unless_full(self.perform(id, task, task.is_urgent()))?.is_none() {
-            self.report_full(id).push_back(task.clone());
+            waiting.push(task);
+        } else if unless_full(self.perform(id, task))?.is_none() {
+            self.report_full(id).push(task);
         }
         Ok(())
     }
 
-    /// Performs the waiting tasks of a replica. Entries may take the last space if an urgent task waits behind them.
+    /// Performs the waiting tasks of a replica that have space.
     fn retry(&mut self, id: ReplicaId) -> Result<(), DiskError> {
-        let mut waiting = self.waiting.remove(&id).unwrap_or_default();
-        let mut urgent = waiting
-            .iter()
-            .rposition(SharedTask::is_urgent)
-            .map_or(0, |last| last + 1);
-        let mut result = Ok(());
-        while let Some(task) = waiting.front() {
-            result = self.perform(id, task, urgent > 0);
-            if result.is_err() {
-                break;
-            }
-            waiting.pop_front();
-            urgent = urgent.saturating_sub(1);
-        }
+        let waiting = self.waiting.remove(&id);
+        let stored = self.store(id).map(|store| store.state.hard_state);
+        let (Some(mut waiting), Some(stored)) = (waiting, stored) else {
+            return Ok(());
+        };
+        let result = match &mut waiting {
+            Waiting::Deletion => self.delete(id),
+            Waiting::Backlog(backlog) => backlog.perform(stored, |step| match step {
+                Step::Compact(log) => self.compact(id, log),
+                Step::Write(persist, room) => self.persist(id, persist, room, persist.persisted()),
+                Step::Ahead(head) => self.persist(id, head, Room::Urgent, head.persisted_ahead()),
+            }),
+        };
         if self.store(id).is_some() {
             self.waiting.insert(id, waiting);
         }
@@ -115,7 +112,7 @@ impl<D: Disk> SharedWal<D> {
             self.notices
                 .push(SharedEvent::Input(id, Input::StorageFull));
             self.cleaner.wants_room = true;
-            Waiting::new()
+            Waiting::Backlog(Backlog::default())
         })
     }
 
@@ -132,10 +129,13 @@ impl<D: Disk> SharedWal<D> {
 
     /// Releases the replicas whose waiting tasks are all durable, and whose next entries would not wait again.
     pub(super) fn report_available(&mut self) {
+        if self.files.is_closed {
+            return;
+        }
         let idle = self.waiting.iter().filter(|(_, tasks)| tasks.is_empty());
         let has_room = |id: &ReplicaId| {
             self.store(*id)
-                .is_none_or(|store| store.places.bytes <= self.unretained())
+                .is_none_or(|store| self.is_within_limit(store, Room::Whole))
         };
         let released: Vec<ReplicaId> = idle.map(|(id, _)| *id).filter(has_room).collect();
         for id in released {
@@ -145,30 +145,25 @@ impl<D: Disk> SharedWal<D> {
         }
     }
 
-    fn perform(
-        &mut self,
-        id: ReplicaId,
-        task: &SharedTask,
-        is_urgent: bool,
-    ) -> Result<(), DiskError> {
-        let Some(store) = self.store(id) else {
-            return Ok(());
-        };
-        // The limit of a replica is what all together leave unused, so those that cannot compact never take it all.
-        if !is_urgent && task.has_commands() && store.places.bytes > self.unretained() {
-            return Err(full());
-        }
-        let (slot, base) = (store.slot, store.terms.base().index);
-        let need = if is_urgent {
-            Need::Urgent
-        } else {
-            Need::Ordinary
-        };
+    fn perform(&mut self, id: ReplicaId, task: &SharedTask) -> Result<(), DiskError> {
         match task {
-            SharedTask::Persist(persist) => self.persist(id, slot, persist, need),
-            SharedTask::Compact(log) if log.base.index > base => self.compact(id, slot, log),
-            SharedTask::Delete => self.delete(id, slot),
-            SharedTask::Compact(_) | SharedTask::Open(_) | SharedTask::Read(_) => Ok(()),
+            SharedTask::Persist(persist) => {
+                self.persist(id, persist, Room::of(persist), persist.persisted())
+            }
+            SharedTask::Compact(log) => self.compact(id, log),
+            SharedTask::Delete => self.delete(id),
+            SharedTask::Open(_) | SharedTask::Read(_) => Ok(()),
+        }
+    }
+
+    /// Returns whether a store may retain more. Its limit is what all together leave unused, so those that cannot compact
+    /// never take it all.
+    fn is_within_limit(&self, store: &Store, room: Room) -> bool {
+        match room {
+            Room::Whole => store.places.bytes <= self.unretained(),
+            // After a restart, nothing can be applied or compacted before a leader's first entry is committed.
+            Room::Scarce | Room::Carried => store.places.bytes <= 2 * self.unretained(),
+            Room::Urgent | Room::Last => true,
         }
     }
 
@@ -202,8 +197,9 @@ impl<D: Disk> SharedWal<D> {
         let write = Write::of(slot, Operation::Open(Box::new(image.clone())));
         let store = Store::new(image).filter(|_| !self.stores.contains_key(&identity.group));
         match store {
-            Some(store) if unless_full(self.record(&write, &[], Need::Ordinary))?.is_some() => {
+            Some(store) if unless_full(self.record(&write, &[], Room::Whole))?.is_some() => {
                 self.head.next_slot += 1;
+                self.unmeasured += 1;
                 let restored = Box::new(store.restored(self.head.boot));
                 self.unsynced.push(SharedEvent::Opened(restored));
                 self.stores.insert(identity.group, Box::new(store));
@@ -213,15 +209,22 @@ impl<D: Disk> SharedWal<D> {
         Ok(())
     }
 
+    /// Appends a write, of which `report` tells after the next sync.
     fn persist(
         &mut self,
         id: ReplicaId,
-        slot: u64,
         persist: &Persist,
-        need: Need,
+        room: Room,
+        report: Input,
     ) -> Result<(), DiskError> {
+        let Some(store) = self.store(id) else {
+            return Ok(());
+        };
+        if !self.is_within_limit(store, room) {
+            return Err(full());
+        }
         let write = Write {
-            slot,
+            slot: store.slot,
             hard_state: persist.hard_state.as_deref().copied(),
             operation: Change::of(persist).map(|change| Operation::Change(Box::new(change))),
             first: persist
@@ -229,28 +232,31 @@ impl<D: Disk> SharedWal<D> {
                 .first()
                 .map_or(Index(0), |entry| entry.id.index),
         };
-        let place = self.record(&write, &persist.entries, need)?;
+        let place = self.record(&write, &persist.entries, room)?;
         self.files.stats.persists += 1;
-        let persisted = Input::Persisted {
-            store: persist.store,
-            boot: persist.boot,
-            id: persist.id,
-        };
-        self.take_in(id, &write, &persist.entries, place, Some(persisted));
+        self.take_in(id, &write, &persist.entries, place, Some(report));
         Ok(())
     }
 
-    fn compact(&mut self, id: ReplicaId, slot: u64, log: &CompactLog) -> Result<(), DiskError> {
-        let write = Write::of(slot, Operation::Change(Box::new(Change::compacted(log, 0))));
-        let place = self.record(&write, &[], Need::Urgent)?;
+    fn compact(&mut self, id: ReplicaId, log: &CompactLog) -> Result<(), DiskError> {
+        let store = self.store(id);
+        let Some(store) = store.filter(|store| log.base.index > store.terms.base().index) else {
+            return Ok(());
+        };
+        let change = Box::new(Change::compacted(log, 0));
+        let write = Write::of(store.slot, Operation::Change(change));
+        let place = self.record(&write, &[], Room::Urgent)?;
         self.take_in(id, &write, &[], place, None);
         Ok(())
     }
 
-    fn delete(&mut self, id: ReplicaId, slot: u64) -> Result<(), DiskError> {
-        self.record(&Write::of(slot, Operation::Delete), &[], Need::Urgent)?;
+    fn delete(&mut self, id: ReplicaId) -> Result<(), DiskError> {
+        let Some(store) = self.store(id) else {
+            return Ok(());
+        };
+        self.record(&Write::of(store.slot, Operation::Delete), &[], Room::Last)?;
         if let Some(mut store) = self.stores.remove(&id.group) {
-            self.retained -= store.places.bytes;
+            self.files.retained -= store.places.bytes;
             store.places.truncate(Index(0), &mut self.usage);
         }
         self.cleaner.abandon(id, &mut self.usage);
@@ -282,9 +288,10 @@ impl<D: Disk> SharedWal<D> {
             self.cleaner.rewind(id, place.first);
         }
         if write.operation.is_some() {
+            self.unmeasured += 1;
             store.places.trim(&store.terms, &mut self.usage);
         }
-        self.retained = self.retained - before + store.places.bytes;
+        self.files.retained = self.files.retained - before + store.places.bytes;
         if store.places.bytes < before {
             (self.is_freed, store.is_asked) = (true, false);
         } else if store.is_large(unretained) && !store.is_asked {
@@ -294,39 +301,16 @@ impl<D: Disk> SharedWal<D> {
         let Some(persisted) = persisted else {
             return;
         };
+        if matches!(persisted, Input::PersistedAhead { .. }) {
+            return self.unsynced.push(SharedEvent::Input(id, persisted));
+        }
         match self.unsynced.get_mut(store.persisted) {
-            Some(SharedEvent::Input(other, earlier)) if *other == id => *earlier = persisted,
+            Some(SharedEvent::Input(other, earlier @ Input::Persisted { .. })) if *other == id => {
+                *earlier = persisted;
+            }
             Some(_) | None => {
                 store.persisted = self.unsynced.len();
                 self.unsynced.push(SharedEvent::Input(id, persisted));
-            }
-        }
-    }
-
-    /// Appends one record, in a new segment if it does not fit into the current one.
-    pub(super) fn record(
-        &mut self,
-        write: &Write,
-        entries: &[Entry],
-        need: Need,
-    ) -> Result<Place, DiskError> {
-        if self.files.is_stalled {
-            return Err(full());
-        }
-        loop {
-            let room = match self.files.append(write, entries, need) {
-                Ok(place) => return Ok(place),
-                // Only `maintain` looks for space again, so that waiting entries cost little.
-                Err(_) if self.files.is_starved && need == Need::Ordinary => return Err(full()),
-                Err(room) => room,
-            };
-            let start = encode_start(self.head, self.stores.values().map(|store| store.image()));
-            self.files.rotate(start, room, need)?;
-            self.cleaner.wants_room = true;
-            // One batch of tasks may fill many segments, so the bound on the space cannot wait for `maintain`.
-            if self.files.bytes > self.options.log_bytes_max {
-                self.remove_unneeded()?;
-                self.plan();
             }
         }
     }

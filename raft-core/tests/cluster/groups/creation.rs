@@ -44,6 +44,7 @@ fn each_error_names_its_cause() {
     check(GroupsError::NotSurveyed(host), "host 7 did not say whether");
     check(GroupsError::Refused(host), "program on host 7 refused");
     check(GroupsError::Full(host), "host 7 has reached `replicas_max`");
+    check(GroupsError::NoSpace(host), "the disk of host 7 is full");
     check(GroupsError::Busy, "`replicas_max` requests to create");
     let other = GroupsError::OtherCluster { host, found };
     check(other, "host 7 has a replica with this group id");
@@ -148,6 +149,45 @@ fn a_creation_that_a_program_refused_can_be_repeated() {
     world.host(2).program.refuses_stores = false;
     assert_eq!(world.create(1, 1, ALL), Ok(()));
     check_group(&mut world, ALL);
+}
+
+/// Regression: the error blamed the program on that host.
+#[test]
+fn a_host_without_space_for_a_store_is_named_at_every_host() {
+    let mut world = World::with(3, |host, it| it.lacks_space = host == 2);
+    let no_space = Err(GroupsError::NoSpace(NodeId(2)));
+    assert_eq!(world.create(1, 1, ALL), no_space);
+    assert_eq!(world.create(2, 1, ALL), no_space);
+    assert_eq!(world.create(1, 2, &[1]), Ok(()));
+    world.settle();
+    assert_eq!(world.attach(1, 2, 2), no_space);
+    world.host(2).program.lacks_space = false;
+    assert_eq!(world.create(1, 1, ALL), Ok(()));
+    check_group(&mut world, ALL);
+}
+
+/// Regression: the request waited for its timeout, and then reported a host that does not answer.
+#[test]
+fn a_host_without_space_for_the_first_entry_is_named() {
+    let mut world = World::new(3);
+    world.hold(|work| work.host == 2 && work.writes().is_some());
+    let created = world.begin_create(1, 1, ALL);
+    world.run(600);
+    world.tell(2, 1, Input::StorageFull);
+    assert_eq!(world.result(created), Err(GroupsError::NoSpace(NodeId(2))));
+    world.release();
+    world.tell(2, 1, Input::StorageAvailable);
+    assert_eq!(world.create(1, 1, ALL), Ok(()));
+    world.tell(2, 1, Input::StorageFull);
+    assert_eq!(world.create(1, 1, ALL), Ok(()), "the group exists");
+}
+
+#[test]
+fn a_host_of_version_0_gets_a_reason_that_it_can_decode() {
+    let mut world = World::with(2, |host, it| it.lacks_space = host == 2);
+    world.older = Some(1);
+    let refused = Err(GroupsError::Refused(NodeId(2)));
+    assert_eq!(world.create(1, 1, &[1, 2]), refused);
 }
 
 #[test]

@@ -69,6 +69,7 @@ pub(super) struct Program {
     pub(super) listed: Vec<NodeId>,
     pub(super) version: u32,
     pub(super) refuses_stores: bool,
+    pub(super) lacks_space: bool,
     pub(super) defers_calls: bool,
     pub(super) records: bool,
     pub(super) compare_interval: Span,
@@ -206,6 +207,9 @@ impl Host {
             GroupsOutput::Task(id, task) => Some(GroupsInput::TaskDone(id, Box::new(task.run()))),
             GroupsOutput::CreateStore(identity) if self.program.refuses_stores => {
                 Some(GroupsInput::StoreRefused(identity))
+            }
+            GroupsOutput::CreateStore(identity) if self.program.lacks_space => {
+                Some(GroupsInput::NoSpaceForStore(identity))
             }
             GroupsOutput::CreateStore(identity) => {
                 let mut store = Store::blank(identity);

@@ -81,6 +81,29 @@ fn an_attachment_fails_at_a_host_that_cannot_take_the_group() {
     assert_eq!(world.voters(1, 1), [1]);
 }
 
+/// Regression: the error did not say why the new member had not caught up.
+#[test]
+fn an_attachment_that_does_not_catch_up_names_a_full_disk() {
+    let not_caught_up = refused(ChangeRefusal::NotCaughtUp(NodeId(2)));
+    let no_space = Err(GroupsError::NoSpace(NodeId(2)));
+    for (is_full, older, expected) in [
+        (true, None, no_space),
+        (false, None, not_caught_up),
+        (true, Some(2), not_caught_up),
+    ] {
+        let mut world = World::new(2);
+        world.older = older;
+        world = world.with_groups(1, &[1]);
+        world.lose(|work| work.host == 1 && work.body().is_some());
+        let attached = world.begin_attach(1, 1, 2);
+        world.run(600);
+        if is_full {
+            world.tell(2, 1, Input::StorageFull);
+        }
+        assert_eq!(world.result(attached), expected);
+    }
+}
+
 #[test]
 fn a_group_moves_to_other_hosts() {
     let mut world = World::new(4).with_groups(1, &[1, 2]);

@@ -72,6 +72,7 @@ fn the_encoding_of_each_message_between_hosts_is_fixed() {
     );
     check(&[3, 4, 1, 0], "Prepared { call: 4, store: Err(Refused) }");
     check(&[3, 4, 1, 1], "Prepared { call: 4, store: Err(Full) }");
+    check(&[3, 4, 1, 2], "Prepared { call: 4, store: Err(NoSpace) }");
     check(&[4, 5, 6], "Confirm { call: 5, ticket: 6 }");
     check(
         &[5, 6, 7, 8],

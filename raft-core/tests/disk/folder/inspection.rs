@@ -340,6 +340,8 @@ fn a_log_may_end_with_a_sealed_segment() {
     let segments_before = segments(&before);
     let (newest, sealed) = segments_before.split_last().unwrap();
     disk.clone().remove(&newest.file).unwrap();
+    let witness = format!("newest-{}", newest.file.strip_suffix(".wal").unwrap());
+    disk.clone().remove(&witness).unwrap();
     assert_eq!(segments(&inspected(&disk).unwrap()), sealed);
 }
 

@@ -87,6 +87,11 @@ fn log(node: u64) -> MemoryDisk {
     disk
 }
 
+fn segment_names(disk: &MemoryDisk) -> Vec<String> {
+    let names = disk.names().into_iter();
+    names.filter(|name| name.ends_with(".wal")).collect()
+}
+
 /// Flips a bit of a file.
 fn flip_bit(disk: &MemoryDisk, name: &str, byte: usize) {
     let mut disk = disk.clone();
@@ -142,7 +147,7 @@ fn contents(disk: &MemoryDisk) -> Vec<(String, Option<Vec<u8>>)> {
 #[test]
 fn a_damaged_log_is_salvaged_up_to_the_damage() {
     let log = log(1);
-    let names = log.names();
+    let names = segment_names(&log);
     assert!(names.len() > 2, "{names:?}");
     flip_bit(&log, &names[1], 1_200);
     let (made, found) = made(&[&log]);
@@ -163,7 +168,7 @@ fn a_damaged_log_is_salvaged_up_to_the_damage() {
 #[test]
 fn a_flipped_bit_in_a_header_loses_no_entries() {
     let log = log(1);
-    for name in log.names() {
+    for name in segment_names(&log) {
         for byte in (0..128).step_by(9) {
             let log = log.image();
             flip_bit(&log, &name, byte);
@@ -181,7 +186,7 @@ fn a_flipped_bit_in_a_header_loses_no_entries() {
 #[test]
 fn two_damaged_logs_can_complement_each_other() {
     let logs = [log(1), log(2)];
-    let names = logs[0].names();
+    let names = segment_names(&logs[0]);
     flip_bit(&logs[0], &names[0], 1_000);
     flip_bit(&logs[1], &names[1], 1_000);
     let (made, found) = made(&[&logs[0], &logs[1]]);
@@ -194,7 +199,7 @@ fn two_damaged_logs_can_complement_each_other() {
 fn entries_possibly_lost_by_a_majority_are_reported() {
     let logs = [log(1), log(2), log(3)];
     for log in &logs[1..] {
-        let name = log.names().pop().unwrap();
+        let name = segment_names(log).pop().unwrap();
         let bytes = log.file(&name).unwrap();
         // The last batch is in the sectors before the record that marks everything as synced.
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
@@ -353,7 +358,7 @@ fn salvage_skips_unreadable_sectors() {
 #[test]
 fn missing_and_shortened_files_make_a_salvage_incomplete() {
     let whole = log(1);
-    let names = whole.names();
+    let names = segment_names(&whole);
     let others = [log(2), log(3)];
     let is_complete = |log: &MemoryDisk, with: &[&MemoryDisk]| {
         let logs: Vec<&MemoryDisk> = [log].into_iter().chain(with.iter().copied()).collect();
@@ -614,7 +619,7 @@ fn a_reopened_log_without_new_entries_is_complete() {
     };
     let (one, two) = (reopened(1), reopened(2));
     assert!(made(&[&one, &two]).0.is_complete);
-    let names = one.names();
+    let names = segment_names(&one);
     one.clone().remove(&names[names.len() - 2]).unwrap();
     let (made, _) = made(&[&one, &two]);
     assert_eq!(

@@ -7,6 +7,7 @@
     reason = "a test may panic, and handles only the cases that it checks"
 )]
 
+mod crashes;
 mod golden;
 mod model;
 
@@ -40,56 +41,6 @@ fn host_of(disk: &MemoryDisk, segments: u64, groups: u64) -> Host {
 fn contents(disk: &MemoryDisk) -> Vec<(Option<Vec<u8>>, String)> {
     let names = disk.names().into_iter();
     names.map(|name| (disk.file(&name), name)).collect()
-}
-
-/// Each life ends after a random number of operations of the disk, some of them during recovery.
-#[test]
-fn acknowledged_tasks_of_all_replicas_survive_every_crash() {
-    let wanted = std::env::var("RAFT_CRASH_IMAGES").map_or(2_000, |it| it.parse().unwrap());
-    let (mut images, mut copied) = (0_u64, 0);
-    for seed in 0.. {
-        let (disk, mut dice) = (new_disk(), Dice(seed));
-        if seed % 2 == 0 {
-            disk.set_block_bytes(512 << (1 + dice.below(3)));
-        }
-        disk.set_late(seed % 3 == 0);
-        let mut host = Host::start(&disk, 8).unwrap();
-        for _ in 0..20 {
-            disk.turn_off_after(disk.operations() + dice.below(120));
-            let capacity = (dice.below(4) == 0).then(|| disk.used() + dice.below(3 * SEGMENT));
-            disk.set_capacity(capacity);
-            for _ in 0..60 {
-                (0..dice.below(8)).for_each(|_| host.act(&mut dice));
-                if host.round().is_err() || (dice.below(4) == 0 && host.wal.rest().is_err()) {
-                    break;
-                }
-            }
-            copied += host.wal.space().copied_bytes;
-            disk.set_capacity(None);
-            for pattern in [0, u64::MAX, dice.0, !dice.0] {
-                let image = disk.image();
-                image.lose_power(pattern);
-                image.turn_off_after(image.operations() + dice.below(12));
-                drop(SharedWal::recover(image.clone(), options(8)));
-                image.lose_power(dice.0);
-                host.check(&Host::start(&image, 8).unwrap());
-            }
-            // If only the process ends, what the next one finds must survive a power failure.
-            if dice.below(2) == 0 {
-                disk.lose_power(dice.0);
-            }
-            disk.turn_off_after(u64::MAX);
-            let next = Host::start(&disk, 8).unwrap();
-            host.check(&next);
-            host = next;
-            images += 5;
-        }
-        if images >= wanted {
-            break;
-        }
-    }
-    println!("{images} images, {copied} bytes copied");
-    assert!(copied > 0);
 }
 
 #[test]
@@ -158,16 +109,13 @@ fn space_and_copies_are_bounded_however_groups_lag() {
             host.round().unwrap();
             let asked = std::mem::take(&mut host.asked);
             asked.range(1..).for_each(|group| host.compact(*group, 0));
-            assert!(
-                disk.used() <= limit * 3 / 2 + 3 * SEGMENT,
-                "{}",
-                disk.used()
-            );
+            let used = disk.used() - host.wal.space().reserve_bytes;
+            assert!(used <= limit * 3 / 2 + 3 * SEGMENT, "{used}");
             assert!(host.wal.space().retained_bytes <= limit / 2 + SEGMENT);
         }
         host.settle();
         let (space, stats) = (host.wal.space(), host.wal.stats());
-        assert_eq!(space.file_bytes, disk.used());
+        assert_eq!(space.file_bytes + space.reserve_bytes, disk.used());
         assert!(written > 3_500 && host.full.contains(&0), "{written}");
         assert!(
             (1..=stats.bytes / 2).contains(&space.copied_bytes),
@@ -205,8 +153,8 @@ fn a_full_disk_allows_votes_and_deletions_and_is_cleaned() {
     for late in [false, true] {
         let disk = new_disk();
         disk.set_late(late);
-        disk.set_capacity(Some(12 * SEGMENT));
         let mut host = host_of(&disk, 1_000, 3);
+        disk.set_capacity(Some(12 * SEGMENT + host.wal.space().reserve_bytes));
         host.append(2, 0, 1, 100);
         let fills = |_| {
             host.append(0, 0, 1, 3_000);
@@ -285,10 +233,14 @@ fn a_missing_segment_refuses_the_start() {
         .into_iter()
         .filter(|it| it.ends_with(".wal"))
         .collect();
-    for name in &names[..names.len() - 1] {
+    for name in &names {
         let mut image = disk.image();
         raft_core::wal::Disk::remove(&mut image, name).unwrap();
-        let error = SharedWal::recover(image, options(64)).unwrap_err();
+        let error = SharedWal::recover(image.clone(), options(64)).unwrap_err();
+        assert_eq!(
+            SharedWal::inspect(&mut image, |_| None, drop),
+            Err(error.clone())
+        );
         assert!(matches!(error, RecoveryError::Damaged { file, .. } if file == *name));
     }
 }

@@ -10,7 +10,7 @@ use raft_core::wal::{
 use raft_core::{
     Bytes, ClusterId, CompactLog, Configuration, Entry, EntryId, GroupId, HardState, Identity,
     Index, Input, LogReadOutcome, Member, NodeId, Payload, Persist, PersistId, ReadLog, ReadTicket,
-    Restored, SnapshotMark, SnapshotMeta, StorageId, Term,
+    Restored, SnapshotMark, SnapshotMeta, StorageId, Term, TermRuns,
 };
 use raft_sim::MemoryDisk;
 
@@ -29,19 +29,109 @@ impl Dice {
     }
 }
 
+/// The number of groups that get random tasks.
+pub(super) const GROUPS: u64 = 5;
+
 /// The contents of one store.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Model {
-    pub(super) store: u128,
-    pub(super) term: u64,
-    pub(super) base: EntryId,
-    pub(super) snapshot: EntryId,
+    identity: Identity,
+    hard_state: HardState,
+    /// The position before the log, with the configuration in force there.
+    base: SnapshotMeta,
+    snapshot: Option<SnapshotMeta>,
     pub(super) log: Vec<Entry>,
 }
 
 impl Model {
+    /// Returns a store without its entries.
+    fn of(restored: &Restored) -> Self {
+        let id = restored.terms.base();
+        Self {
+            identity: restored.identity,
+            hard_state: restored.hard_state,
+            base: SnapshotMeta {
+                id,
+                term: id.term,
+                configured: restored.configured,
+                configuration: restored.configuration.clone(),
+            },
+            snapshot: restored.snapshot.clone(),
+            log: Vec::new(),
+        }
+    }
+
     fn last(&self) -> EntryId {
-        self.log.last().map_or(self.base, |entry| entry.id)
+        self.log.last().map_or(self.base.id, |entry| entry.id)
+    }
+
+    /// Returns the last index that the snapshot covers.
+    fn covered(&self) -> Index {
+        self.snapshot
+            .as_ref()
+            .map_or(Index(0), |meta| meta.id.index)
+    }
+
+    /// Describes a snapshot that ends with the entry at this position in the log.
+    fn meta_at(&self, position: usize) -> SnapshotMeta {
+        let mut meta = self.base.clone();
+        for entry in &self.log[..=position] {
+            meta.id = entry.id;
+            meta.term = entry.id.term;
+            if let Payload::Configuration(configuration) = &entry.payload {
+                meta.configured = entry.id;
+                meta.configuration = configuration.clone();
+            }
+        }
+        meta
+    }
+
+    fn configurations(&self) -> Vec<(Index, Arc<Configuration>)> {
+        let configuration_of = |entry: &Entry| match &entry.payload {
+            Payload::Configuration(configuration) => Some((entry.id.index, configuration.clone())),
+            Payload::Noop | Payload::Command(_) => None,
+        };
+        self.log.iter().filter_map(configuration_of).collect()
+    }
+
+    /// Returns the entries that the snapshot does not contain.
+    fn after_snapshot(&self) -> &[Entry] {
+        let covered = self.covered();
+        &self.log[self.log.partition_point(|entry| entry.id.index <= covered)..]
+    }
+
+    /// Returns whether a full log may have left this store: with the entries of one task, and the vote and the snapshot of the
+    /// same or a later one. That snapshot may have replaced entries that had no space.
+    fn is_mixture(&self, entries: &Self, head: &Self) -> bool {
+        let vote = |model: &Self| (model.hard_state.term, model.hard_state.voted_for);
+        let is_after = |entry: &&Entry| entry.id.index > head.covered();
+        let follows_snapshot = |model: &Self| {
+            let mut ids = model
+                .log
+                .iter()
+                .map(|entry| entry.id)
+                .chain([model.base.id]);
+            head.snapshot
+                .as_ref()
+                .is_none_or(|meta| ids.any(|id| id == meta.id))
+        };
+        let has_entries = follows_snapshot(entries)
+            && self
+                .after_snapshot()
+                .iter()
+                .eq(entries.log.iter().filter(is_after));
+        let is_replaced = self.log.is_empty() && head.snapshot != entries.snapshot;
+        self.identity == entries.identity
+            && vote(self) == vote(head)
+            && self.snapshot == head.snapshot
+            && self.hard_state.commit <= head.hard_state.commit.max(head.covered())
+            && self.hard_state.commit <= self.last().index
+            && (has_entries || is_replaced)
+    }
+
+    fn begin_term(&mut self) {
+        self.hard_state.term.0 += 1;
+        self.hard_state.voted_for = None;
     }
 }
 
@@ -57,13 +147,16 @@ pub(super) fn options(segments: u64) -> SharedWalOptions {
     options
 }
 
-fn meta(id: EntryId) -> SnapshotMeta {
-    SnapshotMeta {
-        id,
-        term: id.term,
-        configured: EntryId::ZERO,
-        configuration: Arc::default(),
+/// Returns a member that no other task has.
+fn member_of(task: u64) -> Member {
+    Member {
+        node: NodeId(1),
+        store: StorageId(task.into()),
     }
+}
+
+fn configuration_of(task: u64) -> Arc<Configuration> {
+    Arc::new(Configuration::of_voters([member_of(task)]))
 }
 
 pub(super) struct Host {
@@ -75,15 +168,26 @@ pub(super) struct Host {
     /// Groups that wait for `Opened`, `Refused` or `Deleted`, with the number of that task.
     changing: BTreeMap<u64, u64>,
     pub(super) full: BTreeSet<u64>,
+    /// The groups that have been full, with the last task whose vote and snapshot were reported ahead of its entries.
+    ahead: BTreeMap<u64, u64>,
     pub(super) asked: BTreeSet<u64>,
     /// The first entry of each group that could not be read at the start.
     pub(super) damaged: BTreeMap<u64, Index>,
+    /// The number of `Persisted`, `Opened` and `Deleted` events so far.
+    pub(super) reports: u64,
     tasks: u64,
 }
 
 impl Host {
     pub(super) fn start(disk: &MemoryDisk, segments: u64) -> Result<Self, RecoveryError> {
-        let (wal, all) = SharedWal::recover(disk.clone(), options(segments))?;
+        Self::start_with(disk, options(segments))
+    }
+
+    pub(super) fn start_with(
+        disk: &MemoryDisk,
+        options: SharedWalOptions,
+    ) -> Result<Self, RecoveryError> {
+        let (wal, all) = SharedWal::recover(disk.clone(), options)?;
         let tasks = wal.boot().0 << 32;
         let mut host = Self {
             wal,
@@ -91,34 +195,33 @@ impl Host {
             history: BTreeMap::new(),
             changing: BTreeMap::new(),
             full: BTreeSet::new(),
+            ahead: BTreeMap::new(),
             asked: BTreeSet::new(),
             damaged: BTreeMap::new(),
+            reports: 0,
             tasks,
         };
         for restored in all {
             let group = restored.identity.group.0;
-            let model = Model {
-                store: restored.identity.member.store.0,
-                term: restored.hard_state.term.0,
-                base: restored.terms.base(),
-                snapshot: restored.snapshot.map_or(EntryId::ZERO, |meta| meta.id),
-                log: Vec::new(),
-            };
-            host.stores.insert(group, model);
+            host.stores.insert(group, Model::of(&restored));
             let log = host.read(group, restored.terms.last().index)?;
             assert!(
                 log.iter()
                     .all(|it| restored.terms.term(it.id.index) == Some(it.id.term))
             );
-            host.stores.get_mut(&group).unwrap().log = log;
-            host.history
-                .insert(group, vec![(0, host.stores.get(&group).cloned())]);
+            let model = host.stores.get_mut(&group).unwrap();
+            model.log = log;
+            if !host.damaged.contains_key(&group) {
+                let expected = model.configurations();
+                assert_eq!(restored.configurations, expected, "group {group}");
+            }
+            host.history.insert(group, vec![(0, Some(model.clone()))]);
         }
         Ok(host)
     }
 
     pub(super) fn id(&self, group: u64) -> ReplicaId {
-        let store = StorageId(self.stores[&group].store);
+        let store = self.stores[&group].identity.member.store;
         ReplicaId {
             group: GroupId(group),
             store,
@@ -128,7 +231,8 @@ impl Host {
 
     /// Reads a log up to `to` or its first damaged entry.
     pub(super) fn read(&mut self, group: u64, to: Index) -> Result<Vec<Entry>, DiskError> {
-        let (mut log, mut from) = (Vec::new(), self.stores[&group].base.index.next());
+        let mut log = Vec::new();
+        let mut from = self.first_kept(group);
         while from <= to {
             let request = ReadLog {
                 ticket: ReadTicket(1),
@@ -147,6 +251,15 @@ impl Host {
         Ok(log)
     }
 
+    /// Returns the first entry that the log must have. A full one may drop those in a snapshot.
+    fn first_kept(&self, group: u64) -> Index {
+        let model = &self.stores[&group];
+        match self.ahead.contains_key(&group) {
+            true => model.covered().next(),
+            false => model.base.id.index.next(),
+        }
+    }
+
     fn push(&mut self, id: ReplicaId, task: SharedTask) {
         let history = self
             .history
@@ -158,26 +271,46 @@ impl Host {
     }
 
     pub(super) fn open(&mut self, group: u64) {
-        let store = u128::from(self.tasks);
-        self.stores.insert(
-            group,
-            Model {
-                store,
-                ..Model::default()
-            },
-        );
-        let member = Member {
-            node: NodeId(1),
-            store: StorageId(store),
-        };
+        self.open_store(self.blank_store(group));
+    }
+
+    /// Opens a store that begins after a snapshot, as one from a backup does.
+    fn restore(&mut self, group: u64) {
+        let mut restored = self.blank_store(group);
+        let meta = self.foreign_snapshot(Term(3), Index(20));
+        restored.hard_state.term = meta.term;
+        restored.terms = TermRuns::new(meta.id);
+        restored.configured = meta.configured;
+        restored.configuration = meta.configuration.clone();
+        restored.snapshot = Some(meta);
+        self.open_store(restored);
+    }
+
+    fn blank_store(&self, group: u64) -> Restored {
         let identity = Identity {
             group: GroupId(group),
             cluster: ClusterId(9),
-            member,
+            member: member_of(self.tasks),
         };
+        Restored::new(identity, Configuration::default())
+    }
+
+    fn open_store(&mut self, restored: Restored) {
+        let group = restored.identity.group.0;
+        self.stores.insert(group, Model::of(&restored));
         self.changing.insert(group, self.tasks);
-        let restored = Restored::new(identity, Configuration::default());
         self.push(self.id(group), SharedTask::Open(Box::new(restored)));
+    }
+
+    /// Describes a snapshot that was not taken from the log.
+    fn foreign_snapshot(&self, term: Term, index: Index) -> SnapshotMeta {
+        let id = EntryId { term, index };
+        SnapshotMeta {
+            id,
+            term,
+            configured: id,
+            configuration: configuration_of(self.tasks),
+        }
     }
 
     pub(super) fn delete(&mut self, group: u64) {
@@ -187,83 +320,117 @@ impl Host {
         self.push(id, SharedTask::Delete);
     }
 
+    /// Pushes a write. As that of a node, it has the hard state and the identity only if they have changed.
     fn persist(&mut self, group: u64, mark: Option<SnapshotMark>, entries: Vec<Entry>) {
-        let (id, term) = (self.id(group), Term(self.stores[&group].term));
+        let id = self.id(group);
+        let model = &self.stores[&group];
+        let (_, before) = self.history[&group].last().unwrap();
+        let before = before.as_ref().unwrap();
         let persist = Persist {
             id: PersistId(self.tasks),
             store: id.store,
             boot: id.boot,
-            hard_state: Some(Box::new(HardState {
-                term,
-                ..HardState::default()
-            })),
+            hard_state: (model.hard_state != before.hard_state).then(|| model.hard_state.into()),
             snapshot: mark.map(Box::new),
-            identity: None,
+            identity: (model.identity != before.identity).then(|| model.identity.into()),
             entries: entries.into(),
         };
         self.push(id, SharedTask::Persist(persist));
     }
 
     pub(super) fn vote(&mut self, group: u64) {
-        self.stores.get_mut(&group).unwrap().term += 1;
+        let model = self.stores.get_mut(&group).unwrap();
+        model.begin_term();
+        model.hard_state.voted_for = Some(member_of(self.tasks));
         self.persist(group, None, Vec::new());
     }
 
-    /// Appends entries, which replace up to `replaced` of those after the snapshot.
+    fn change_cluster(&mut self, group: u64) {
+        self.stores.get_mut(&group).unwrap().identity.cluster.0 += 1;
+        self.persist(group, None, Vec::new());
+    }
+
+    /// Appends commands, which replace up to `replaced` of the entries after the snapshot.
     pub(super) fn append(&mut self, group: u64, replaced: u64, count: u64, bytes: u64) {
-        let model = self.stores.get_mut(&group).unwrap();
-        let replaced = replaced.min(model.last().index.0 - model.snapshot.index.0);
-        model.log.truncate(model.log.len() - replaced as usize);
-        model.term += u64::from(replaced > 0 || model.term == 0);
-        let entry = |index| {
-            let mut command = self.tasks.to_le_bytes().to_vec();
-            command.resize(8 + bytes as usize, group as u8);
-            let id = EntryId {
-                term: Term(model.term),
-                index: Index(index),
-            };
-            Entry {
-                id,
-                payload: Payload::Command(Bytes::from(command)),
-            }
-        };
-        let first = model.last().index.0 + 1;
-        let entries: Vec<Entry> = (first..first + count).map(entry).collect();
-        model.log.extend(entries.clone());
+        let mut command = self.tasks.to_le_bytes().to_vec();
+        command.resize(8 + bytes as usize, group as u8);
+        let command = Payload::Command(Bytes::from(command));
+        let entries = self.extend(group, replaced, vec![command; count as usize]);
         self.persist(group, None, entries);
+    }
+
+    /// Appends a no-op and a configuration, which replace entries as in [`Host::append`].
+    pub(super) fn configure(&mut self, group: u64, replaced: u64) {
+        let configuration = Payload::Configuration(configuration_of(self.tasks));
+        let entries = self.extend(group, replaced, vec![Payload::Noop, configuration]);
+        self.persist(group, None, entries);
+    }
+
+    /// Adds entries to the model, and returns them.
+    fn extend(&mut self, group: u64, replaced: u64, payloads: Vec<Payload>) -> Vec<Entry> {
+        let model = self.stores.get_mut(&group).unwrap();
+        let replaced = replaced.min(model.last().index.0 - model.covered().0);
+        model.log.truncate(model.log.len() - replaced as usize);
+        if replaced > 0 || model.hard_state.term == Term(0) {
+            model.begin_term();
+        }
+        let kept = model.log.len();
+        for payload in payloads {
+            let id = EntryId {
+                term: model.hard_state.term,
+                index: model.last().index.next(),
+            };
+            model.log.push(Entry { id, payload });
+        }
+        model.log[kept..].to_vec()
+    }
+
+    /// Takes a snapshot of all but `kept` entries, unless a later one exists. Returns its description.
+    fn take_snapshot(&mut self, group: u64, kept: usize) -> Option<SnapshotMeta> {
+        let model = self.stores.get_mut(&group).unwrap();
+        let meta = model.meta_at(model.log.len().checked_sub(kept + 1)?);
+        if meta.id.index > model.covered() {
+            model.snapshot = Some(meta.clone());
+            model.hard_state.commit = meta.id.index;
+            self.persist(group, Some(SnapshotMark::Taken(meta.clone())), Vec::new());
+        }
+        Some(meta)
     }
 
     /// Takes a snapshot, and compacts all but `kept` entries.
     pub(super) fn compact(&mut self, group: u64, kept: usize) {
-        let model = self.stores.get_mut(&group).unwrap();
-        let Some(position) = model.log.len().checked_sub(kept + 1) else {
+        let Some(base) = self.take_snapshot(group, kept) else {
             return;
         };
-        let base = model.log[position].id;
-        if base.index > model.snapshot.index {
-            model.snapshot = base;
-            self.persist(group, Some(SnapshotMark::Taken(meta(base))), Vec::new());
-        }
-        let model = self.stores.get_mut(&group).unwrap();
-        model.base = base;
-        model.log.drain(..=position);
         let log = CompactLog {
-            base,
-            configured: EntryId::ZERO,
-            configuration: Arc::default(),
+            base: base.id,
+            configured: base.configured,
+            configuration: base.configuration.clone(),
         };
+        let model = self.stores.get_mut(&group).unwrap();
+        model.log.drain(..model.log.len() - kept);
+        model.base = base;
         self.push(self.id(group), SharedTask::Compact(log));
     }
 
-    fn install(&mut self, group: u64, ahead: u64) {
+    /// Installs a snapshot that is `ahead` of the present one. So many entries follow in the same write.
+    pub(super) fn install(&mut self, group: u64, ahead: u64, following: u64) {
+        self.stores.get_mut(&group).unwrap().begin_term();
+        let model = &self.stores[&group];
+        let meta = self.foreign_snapshot(model.hard_state.term, Index(model.covered().0 + ahead));
         let model = self.stores.get_mut(&group).unwrap();
-        model.term += 1;
-        let id = EntryId {
-            term: Term(model.term),
-            index: Index(model.snapshot.index.0 + ahead),
-        };
-        (model.base, model.snapshot, model.log) = (id, id, Vec::new());
-        self.persist(group, Some(SnapshotMark::Installed(meta(id))), Vec::new());
+        model.base = meta.clone();
+        model.snapshot = Some(meta.clone());
+        model.log.clear();
+        let entries = self.extend(group, 0, vec![Payload::Noop; following as usize]);
+        self.persist(group, Some(SnapshotMark::Installed(meta)), entries);
+    }
+
+    /// Returns whether a replica could write entries now.
+    pub(super) fn takes_entries(&self, group: u64) -> bool {
+        self.stores.contains_key(&group)
+            && !self.changing.contains_key(&group)
+            && !self.full.contains(&group)
     }
 
     /// Pushes a random task. Groups 0 and 1 are rarely used, so that their entries have to be copied.
@@ -271,41 +438,59 @@ impl Host {
         let group = if dice.below(12) == 0 {
             dice.below(2)
         } else {
-            2 + dice.below(3)
+            2 + dice.below(GROUPS - 2)
         };
         if self.changing.contains_key(&group) {
             return;
         }
         if !self.stores.contains_key(&group) {
-            return self.open(group);
+            return match dice.below(3) {
+                0 => self.restore(group),
+                _ => self.open(group),
+            };
         }
-        match dice.below(40) {
+        match dice.below(48) {
             0 => self.delete(group),
-            1 => self.install(group, 1 + dice.below(6)),
-            2..5 => self.vote(group),
-            5..12 => self.compact(group, dice.below(3) as usize),
+            1 => self.install(group, 1 + dice.below(6), dice.below(3)),
+            2 => self.change_cluster(group),
+            3 => drop(self.take_snapshot(group, dice.below(3) as usize)),
+            4..7 => self.vote(group),
+            7..14 => self.compact(group, dice.below(4) as usize),
             _ if self.full.contains(&group) => {}
-            12 => self.append(group, 0, 1, SEGMENT),
-            13..18 => self.append(group, 1 + dice.below(4), 1, dice.below(300)),
+            14 => self.append(group, 0, 1, SEGMENT),
+            15..20 => self.append(group, 1 + dice.below(4), 1, dice.below(300)),
+            20..26 => self.configure(group, dice.below(2) * dice.below(4)),
             _ => self.append(group, 0, 1 + dice.below(3), dice.below(300)),
         }
     }
 
     /// Syncs, and returns the result of a read.
-    fn sync(&mut self) -> Result<Option<LogReadOutcome>, DiskError> {
+    pub(super) fn sync(&mut self) -> Result<Option<LogReadOutcome>, DiskError> {
         let mut events = Vec::new();
         let result = self.wal.sync(&mut events);
         let read = self.take(events);
-        result.map(|()| read)
+        result?;
+        // No event reports a compaction, but it is durable with the next sync.
+        if !self.wal.has_work() && !self.wal.is_full() {
+            for history in self.history.values_mut() {
+                history.drain(..history.len() - 1);
+            }
+        }
+        Ok(read)
+    }
+
+    /// Does one step of background work. Returns whether there is more of it.
+    pub(super) fn maintain(&mut self) -> Result<bool, DiskError> {
+        let mut events = Vec::new();
+        let more = self.wal.maintain(&mut events);
+        self.take(events);
+        more
     }
 
     /// Does one round of the driver. Returns whether there is more to do.
     pub(super) fn round(&mut self) -> Result<bool, DiskError> {
         self.sync()?;
-        let mut events = Vec::new();
-        let more = self.wal.maintain(&mut events)?;
-        self.take(events);
-        Ok(more || self.wal.has_work())
+        Ok(self.maintain()? || self.wal.has_work())
     }
 
     pub(super) fn settle(&mut self) {
@@ -329,7 +514,14 @@ impl Host {
                 SharedEvent::MakeRoom(id) => drop(self.asked.insert(id.group.0)),
                 SharedEvent::Input(replica, input) => match input {
                     Input::Persisted { id, .. } => self.acknowledge(replica.group.0, id.0),
-                    Input::StorageFull => drop(self.full.insert(replica.group.0)),
+                    Input::PersistedAhead { id, .. } => {
+                        self.reports += 1;
+                        self.ahead.insert(replica.group.0, id.0);
+                    }
+                    Input::StorageFull => {
+                        self.full.insert(replica.group.0);
+                        self.ahead.entry(replica.group.0).or_default();
+                    }
                     Input::StorageAvailable => assert!(self.full.remove(&replica.group.0)),
                     Input::LogRead { outcome, .. } => read = Some(outcome),
                     other => panic!("{other:?}"),
@@ -344,9 +536,11 @@ impl Host {
         let task = self.changing.remove(&group).unwrap();
         self.acknowledge(group, task);
         self.full.remove(&group);
+        self.ahead.remove(&group);
     }
 
     fn acknowledge(&mut self, group: u64, task: u64) {
+        self.reports += 1;
         self.history
             .get_mut(&group)
             .unwrap()
@@ -356,6 +550,17 @@ impl Host {
     /// Returns whether the latest task of a group is acknowledged.
     pub(super) fn is_durable(&self, group: u64) -> bool {
         self.history[&group].len() == 1
+    }
+
+    /// Checks that the running log returns the entries of a group, unless one of its tasks is still under way.
+    pub(super) fn check_entries(&mut self, group: u64) -> Result<(), DiskError> {
+        if self.stores.contains_key(&group) && self.is_durable(group) {
+            let found = self.read(group, self.stores[&group].last().index)?;
+            let is_kept = |entry: &&Entry| entry.id.index >= self.first_kept(group);
+            let expected = self.stores[&group].log.iter().filter(is_kept);
+            assert!(found.iter().eq(expected), "entries of group {group}");
+        }
+        Ok(())
     }
 
     /// Checks that each store of the next start is as it was acknowledged, or as a later task left it.
@@ -368,8 +573,23 @@ impl Host {
         );
         for (group, history) in &self.history {
             let found = next.stores.get(group);
+            let ahead = self.ahead.get(group).copied();
+            let is_reported = |task: u64| task >= ahead.unwrap_or(0);
+            let is_whole =
+                |(task, it): &(u64, Option<Model>)| is_reported(*task) && it.as_ref() == found;
+            let is_mixture = |found: &Model| {
+                let stores = history
+                    .iter()
+                    .filter_map(|(task, it)| Some((*task, it.as_ref()?)));
+                let mut heads = stores.clone().filter(|(task, _)| is_reported(*task));
+                heads.any(|(later, head)| {
+                    let mut earlier = stores.clone().filter(|(task, _)| *task <= later);
+                    earlier.any(|(_, entries)| found.is_mixture(entries, head))
+                })
+            };
+            let was_full = ahead.is_some() || self.wal.is_full();
             assert!(
-                history.iter().any(|(_, it)| it.as_ref() == found),
+                history.iter().any(is_whole) || (was_full && found.is_some_and(is_mixture)),
                 "group {group}"
             );
         }

@@ -51,7 +51,13 @@ fn recovery_keeps_all_synced_writes_for_any_surviving_sectors() {
         }
     }
     println!("{images} images of {cut} moments");
-    assert!(images > 1_000, "{images} images");
+    // The long variant promises a million.
+    let least = if images_max >= 100_000 {
+        1_000_000
+    } else {
+        1_000
+    };
+    assert!(images > least, "{images} images");
 }
 
 fn check(disk: &MemoryDisk, allowed: &[Model]) {

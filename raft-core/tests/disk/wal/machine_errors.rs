@@ -157,8 +157,13 @@ fn a_write_is_repeated_after_a_sync_on_a_full_disk() {
     while wal.maintain().unwrap() {}
     disk.set_late(true);
     disk.set_capacity(Some(disk.used()));
-    wal.append(&persist(1, entries(1, 13..=13, 30_000)))
-        .unwrap();
+    let large = persist(1, entries(1, 13..=13, 30_000));
+    let refused = wal.append(&large).unwrap_err();
+    assert!(matches!(refused, DiskError::Full { .. }), "{refused}");
+    // The space is taken between the append and the sync.
+    disk.set_capacity(None);
+    wal.append(&large).unwrap();
+    disk.set_capacity(Some(disk.used()));
     for _ in 0..3 {
         let full = wal.sync().unwrap_err();
         assert!(matches!(full, DiskError::Full { .. }), "{full}");

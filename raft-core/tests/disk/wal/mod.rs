@@ -11,6 +11,7 @@ mod costs;
 mod crash_images;
 mod damage;
 mod machine_errors;
+mod missing_newest;
 mod model;
 mod room;
 mod watched_disk;
@@ -254,7 +255,8 @@ fn damage_to_the_last_write_is_detected_after_a_rest() {
         let whole = disk.image();
         assert_eq!(open(&whole).1.terms.last().index, Index(index));
         for (disk, seen) in [(before, false), (disk.image(), true)] {
-            let name = disk.names().pop().unwrap();
+            let mut names = disk.names().into_iter();
+            let name = names.rfind(|name| name.ends_with(".wal")).unwrap();
             let mut bytes = disk.file(&name).unwrap();
             let mark = index.to_le_bytes();
             let last = bytes

@@ -12,6 +12,8 @@ pub(crate) struct WatchedDisk {
     pub(crate) disk: MemoryDisk,
     /// Whether listing the directory fails.
     pub(crate) refuses_lists: Arc<AtomicBool>,
+    /// Whether there is no space for the name of the file that names the newest segment.
+    pub(crate) refuses_witnesses: Arc<AtomicBool>,
     seen: Arc<Mutex<Seen>>,
 }
 
@@ -31,6 +33,7 @@ impl WatchedDisk {
         Self {
             disk,
             refuses_lists: Arc::default(),
+            refuses_witnesses: Arc::default(),
             seen: Arc::default(),
         }
     }
@@ -38,6 +41,14 @@ impl WatchedDisk {
     /// Returns the records since the last call.
     pub(crate) fn take_seen(&self) -> Seen {
         std::mem::take(&mut *self.seen.lock().unwrap())
+    }
+
+    fn check_space_for(&self, name: &str) -> Result<(), DiskError> {
+        if name.starts_with("newest-") && self.refuses_witnesses.load(Ordering::Relaxed) {
+            let name = name.to_string();
+            return Err(DiskError::Full { name });
+        }
+        Ok(())
     }
 
     fn forget_name(
@@ -72,6 +83,7 @@ impl Disk for WatchedDisk {
     }
 
     fn create(&mut self, name: &str) -> Result<Self::File, DiskError> {
+        self.check_space_for(name)?;
         self.disk.create(name)
     }
 
@@ -99,6 +111,7 @@ impl Disk for WatchedDisk {
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
+        self.check_space_for(to)?;
         self.forget_name(from, |disk| disk.rename(from, to))
     }
 

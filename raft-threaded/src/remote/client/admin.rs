@@ -1,5 +1,6 @@
 //! Administration of a cluster from another process.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::{RemoteClient, split};
 use crate::base::clock::{self, after};
 use crate::remote::calls::{Call, Order};
 use crate::remote::options::RemoteOptions;
-use crate::storage::folder::backup::{BackupError, save_backup};
+use crate::storage::folder::backup::{BackupError, save_backup, save_export};
 use crate::storage::folder::recordings::{RecordError, save_recording};
 use crate::types::membership::Joiner;
 use crate::types::remote_error::RemoteError;
@@ -135,14 +136,14 @@ impl RemoteAdmin {
         // The index means nothing in another cluster.
         let mut bound = self.clone();
         bound.0.cluster = cluster;
-        let id = bound.snapshot_with(node, index, until)?;
-        bound.download(node, id, to)
+        let snapshot = bound.snapshot_with(node, index, until);
+        bound.download(node, snapshot, index, to)
     }
 
     /// Writes a backup of what a node has applied, even without a leader. Acknowledged writes may be missing.
     pub fn backup_stale(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
-        let (id, _) = self.order(Some(node), Order::Snapshot)?;
-        self.download(node, id, to)
+        let snapshot = self.order(Some(node), Order::Snapshot).map(|(id, _)| id);
+        self.download(node, snapshot, Index(0), to)
     }
 
     /// Saves the recording of a node to a new file on this machine, as [`Server::record`](crate::Server::record).
@@ -187,13 +188,31 @@ impl RemoteAdmin {
         }
     }
 
-    /// Copies a snapshot of a node to a new file, and returns its id.
-    fn download(&self, node: NodeId, id: EntryId, to: &Path) -> Result<EntryId, BackupError> {
-        save_backup(to, |offset| {
+    /// Copies a snapshot of a node to a new file, or else an export with the entry at `least`. Returns the last entry in it.
+    fn download(
+        &self,
+        node: NodeId,
+        snapshot: Result<EntryId, RemoteError>,
+        least: Index,
+        to: &Path,
+    ) -> Result<EntryId, BackupError> {
+        let has_begun = Cell::new(false);
+        let read = |id, offset| {
             let (total, bytes) = self.order(Some(node), Order::ReadSnapshot(id, offset))?;
+            has_begun.set(true);
             Ok::<_, BackupError>(Chunk { total, bytes })
-        })?;
-        Ok(id)
+        };
+        match snapshot {
+            Ok(id) => save_backup(to, |offset| read(id, offset)).map(|()| id),
+            // The refusal has only a text. It says more than that of a release without exports.
+            Err(refusal @ RemoteError::Refused(_)) => match save_export(to, least, read) {
+                Err(BackupError::Remote(RemoteError::Refused(_))) if !has_begun.get() => {
+                    Err(refusal.into())
+                }
+                saved => saved,
+            },
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn read_status(&self, node: Option<NodeId>, order: Order) -> Result<RemoteStatus, RemoteError> {

@@ -10,6 +10,7 @@ use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::incidents::{Incident, occasion};
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, Setting};
+use crate::storage::export::is_export;
 use crate::storage::snapshots::Work;
 use crate::types::error::ClientError;
 use crate::types::membership::Move;
@@ -120,6 +121,9 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
             // The snapshot may have been taken before the verdict.
             LocalOp::ReadSnapshot(..) if self.replica.is_wrong() => {
                 return Err(SnapshotRefusal::WrongState.into());
+            }
+            LocalOp::ReadSnapshot(id, offset) if is_export(id) => {
+                self.read_export(io, request, id, offset)
             }
             LocalOp::ReadSnapshot(id, offset) => {
                 self.state.copies.push(Work::Copy(request, id, offset))

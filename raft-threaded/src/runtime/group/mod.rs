@@ -4,6 +4,7 @@
 
 mod admin;
 pub(crate) mod calls;
+mod exports;
 mod history;
 pub(crate) mod machine_calls;
 mod membership;
@@ -76,6 +77,7 @@ pub(crate) struct GroupState<S: StateMachine, F> {
     pub(crate) has_input: bool,
     /// Reads of backups, which the owner passes on.
     pub(crate) copies: Vec<Work<S::Image>>,
+    pub(crate) exports: exports::Exports,
     /// The space that must be free before a full disk accepts writes.
     pub(crate) needed_bytes: Option<u64>,
 }
@@ -104,6 +106,7 @@ impl<S: StateMachine, F> GroupState<S, F> {
             takes_writes: false,
             has_input: false,
             copies: Vec::new(),
+            exports: exports::Exports::default(),
             needed_bytes: None,
         }
     }

@@ -177,6 +177,8 @@ impl<S: Hosted> Replicas<S> {
                 .warn("replicas cannot take snapshots", id.group, &panic);
             group.state.reporter.note_snapshot_panic(panic);
         }
+        group.begin_export(io);
+        let first_part = group.state.copies.pop();
         let reads = group.state.has_reads().then(|| group.replica.take_task());
         let due = group
             .state
@@ -190,6 +192,9 @@ impl<S: Hosted> Replicas<S> {
             self.timers.remove(&(active.timer, id.group));
             self.timers.insert((due, id.group));
             active.timer = due;
+        }
+        if let Some(copy) = first_part {
+            self.queue_snapshot_work(io, id, copy);
         }
         if let Some(task) = reads.flatten() {
             self.call_machine(io, id, task);

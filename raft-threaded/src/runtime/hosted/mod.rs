@@ -24,8 +24,8 @@ use raft_core::{
 use tracing::{Level, error};
 
 use self::clients::Active;
-use self::stores::{Deletion, Opening};
-pub(crate) use self::stores::{SNAPSHOTS, Setup};
+pub(crate) use self::stores::Setup;
+use self::stores::{Deletion, NotCreated, Opening};
 use crate::base::inbox::{Inbox, Outlet, Wakeup, inbox};
 use crate::base::pool::Pool;
 use crate::runtime::group::calls::Addressed;
@@ -100,7 +100,7 @@ pub(crate) struct Replicas<S: StateMachine> {
     /// The pending requests to the host, and the last id of one.
     requests: (BTreeMap<RequestId, Done>, RequestId),
     log_tasks: Vec<(ReplicaId, SharedTask)>,
-    space: SharedSpace,
+    pub(crate) space: SharedSpace,
     summary: Summary,
     /// The number of messages that replicas have sent, and that of invalid ones.
     sent: u64,
@@ -297,8 +297,9 @@ impl<S: Hosted> Replicas<S> {
                     replica.make_room(io.now);
                 }
             }
-            SharedEvent::Opened(restored) => self.on_opened(&restored),
-            SharedEvent::Refused(identity) => self.refuse_store(io, identity, FULL.to_string()),
+            SharedEvent::Opened(restored) => self.on_opened(io, &restored),
+            // The log is never asked for a second store of a group, so it lacks space.
+            SharedEvent::Refused(identity) => self.refuse_store(io, identity, NotCreated::DiskFull),
             SharedEvent::Deleted(id) => self.on_deleted(io, id),
             other => unreachable!("unknown event: {other:?}"),
         }

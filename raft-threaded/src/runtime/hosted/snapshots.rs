@@ -23,6 +23,9 @@ use crate::storage::snapshots::{Copied, ImageUse, SnapshotEvent, Work, perform};
 
 type Store = SnapshotStore<AbortableDisk<FileDisk>>;
 
+/// The space that snapshots leave. On a full disk, the log frees a file of its reserve and fills another one again and again.
+const LEFT_BYTES: u64 = 1 << 20;
+
 /// The jobs of one replica. When it is dropped, the job that runs can no longer write.
 pub(super) struct Lane<I> {
     waiting: VecDeque<Work<I>>,
@@ -62,7 +65,11 @@ fn open(disk: &AbortableDisk<FileDisk>, ending: &AtomicBool) -> Result<Store, Di
             Err(error) if !ending.load(Ordering::SeqCst) && may_retry(&mut failing, &error) => {
                 clock::sleep(RETRY_PAUSE)
             }
-            opened => return opened,
+            opened => {
+                let mut store = opened?;
+                store.leave_free(LEFT_BYTES);
+                return Ok(store);
+            }
         }
     }
 }
@@ -93,6 +100,7 @@ impl<S: Hosted> Replicas<S> {
         };
         let (ending, setup) = (Arc::clone(&lane.ending), Arc::clone(&self.setup));
         self.snapshots.push(io.now, move || -> Step<S> {
+            let _job = setup.changes.begin_job(id.group);
             let disk = || AbortableDisk::new(setup.folder(id.group), Arc::clone(&ending));
             match store.map_or_else(|| open(&disk(), &ending), Ok) {
                 Ok(mut store) => {

@@ -12,6 +12,7 @@ use crate::base::mutex::lock;
 use crate::runtime::group::Hosted;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::report::incidents::occasion;
+use crate::storage::usage::Usage;
 use crate::transport::Contact;
 use crate::transport::handshake::host_member;
 use crate::types::host_status::{GroupStatus, HostStatus, LinkStatus, Trouble};
@@ -28,6 +29,7 @@ impl<S: Hosted> Replicas<S> {
             io.log_stats,
             io.resources.latest(None),
         );
+        let usage = measured.usage.as_ref();
         let link = |(host, is_up): (NodeId, bool)| LinkStatus {
             host,
             is_up,
@@ -51,6 +53,8 @@ impl<S: Hosted> Replicas<S> {
             log_file_bytes: self.space.file_bytes,
             log_retained_bytes: self.space.retained_bytes,
             log_copied_bytes: self.space.copied_bytes,
+            log_almost_full: usage.is_some_and(Usage::is_log_almost_full),
+            snapshot_bytes: usage.and_then(|usage| usage.snapshot_bytes),
             space: measured.space,
             certificates: measured.certificates,
             ..HostStatus::default()
@@ -65,9 +69,10 @@ impl<S: Hosted> Replicas<S> {
         let listed = directory.range((from, Bound::Unbounded)).take(PAGE);
         let groups: Vec<GroupId> = listed.map(|(group, _)| *group).collect();
         drop(directory);
+        let usage = io.resources.usage();
         groups
             .iter()
-            .map(|group| self.group_status(io.now, &self.entries[group], &down))
+            .map(|group| self.group_status(io.now, &self.entries[group], &down, usage.as_ref()))
             .collect()
     }
 
@@ -85,7 +90,13 @@ impl<S: Hosted> Replicas<S> {
             .recording(&occasion("the program asked for it"))
     }
 
-    fn group_status(&self, now: Time, entry: &Entry<S>, down: &[NodeId]) -> GroupStatus {
+    fn group_status(
+        &self,
+        now: Time,
+        entry: &Entry<S>,
+        down: &[NodeId],
+        usage: Option<&Usage>,
+    ) -> GroupStatus {
         let replica = self.groups.replica(entry.id);
         let status = replica.map(Replica::status);
         let hosts = |members: &Members| members.iter().map(|member| member.node).collect();
@@ -106,6 +117,8 @@ impl<S: Hosted> Replicas<S> {
             learners: status.map_or_else(Vec::new, |it| hosts(&it.configuration.learners)),
             commit_index: status.map_or(0, |it| it.commit_index.0),
             applied_index: status.map_or(0, |it| it.last_applied.0),
+            log_bytes: usage.and_then(|usage| usage.log_bytes_of(entry.id)),
+            snapshot_bytes: usage.and_then(|usage| usage.snapshot_bytes_of(entry.id)),
             trouble: halted.or_else(|| self.trouble(replica?, now, hangs, down)),
         }
     }

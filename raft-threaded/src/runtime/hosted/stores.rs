@@ -1,6 +1,6 @@
 //! The creation and the deletion of a host's stores, with their state machines and their folders.
 //!
-//! Invariant: a group is in at most one of `opening`, `entries` and `deleting`, and only then may it have a folder.
+//! Invariant: a group is in at most one of `opening`, `entries` and `deleting`, and only then does the host write to its folder.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use raft_core::wal::{SharedTask, SnapshotStore};
 use raft_core::{
     Boot, Configuration, GroupId, Identity, Index, Options, RequestId, Restored, Span,
 };
-use tracing::warn;
 
 use super::{Done, Entry, Listed, Replicas, Step};
 use crate::base::clock;
@@ -23,12 +22,12 @@ use crate::runtime::group::{Hosted, id_of};
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::request::RequestIds;
 use crate::storage::disk::file::FileDisk;
+use crate::storage::folder::backup::BackupError;
+use crate::storage::folder::snapshot_folders::SnapshotFolder;
 use crate::storage::snapshots::Work;
+use crate::storage::usage::Changes;
 use crate::types::host_error::HostError;
 use crate::types::membership::Force;
-
-/// The subfolder of the data folder that has a folder of snapshots for each group.
-pub(crate) const SNAPSHOTS: &str = "snapshots";
 
 /// The settings and resources for new replicas of a host.
 pub(crate) struct Setup<S> {
@@ -41,6 +40,8 @@ pub(crate) struct Setup<S> {
     pub(crate) event_bytes_max: usize,
     pub(crate) replicas_max: usize,
     pub(crate) disk: FileDisk,
+    /// Each job that may change the folder of a group is noted here.
+    pub(crate) changes: Arc<Changes>,
 }
 
 /// A store that is being created.
@@ -49,6 +50,23 @@ pub(super) struct Opening<S: StateMachine> {
     replica: Option<Box<Replica<S>>>,
     /// The request of the program, unless another host has asked for the store.
     done: Option<Done>,
+}
+
+/// The reason why a store was not created.
+pub(crate) enum NotCreated {
+    DiskFull,
+    /// The error of the program, of a backup, or another one of the disk.
+    Failed(String),
+}
+
+impl From<BackupError> for NotCreated {
+    fn from(error: BackupError) -> Self {
+        if error.is_disk_full() {
+            Self::DiskFull
+        } else {
+            Self::Failed(error.to_string())
+        }
+    }
 }
 
 /// A store that is being deleted.
@@ -62,9 +80,11 @@ pub(super) struct Deletion {
 impl<S: Hosted> Setup<S> {
     /// Returns the folder for the snapshots of a group.
     pub(crate) fn folder(&self, group: GroupId) -> FileDisk {
-        self.disk
-            .in_steps()
-            .subfolder(&format!("{SNAPSHOTS}/{}", group.0))
+        self.snapshot_folder(group).disk().in_steps()
+    }
+
+    fn snapshot_folder(&self, group: GroupId) -> SnapshotFolder {
+        SnapshotFolder::new(&self.disk, group)
     }
 
     /// Creates the replica of a store, or returns why there is none. It calls the program's code.
@@ -79,6 +99,7 @@ impl<S: Hosted> Setup<S> {
         let mut replica = created.map_err(|panic| panic.to_string())??;
         replica.contain_panics();
         replica.defer_calls();
+        replica.apply_from_memory();
         replica.compare_states(self.compare_interval);
         replica.keep_events(self.event_bytes_max);
         Ok(replica)
@@ -92,12 +113,6 @@ impl<S: Hosted> Setup<S> {
         let store = SnapshotStore::open(self.folder(id.group));
         let verdict = store.and_then(|mut store| store.stored_verdict(id.store));
         verdict.map_err(|error| error.to_string())
-    }
-
-    fn remove_folder(&self, group: GroupId) {
-        if let Err(error) = self.folder(group).remove_folder() {
-            warn!(group = group.0, %error, "cannot remove the snapshots of a deleted replica; the next start does");
-        }
     }
 }
 
@@ -189,7 +204,7 @@ impl<S: Hosted> Replicas<S> {
         &mut self,
         io: &Io,
         (identity, done): (Identity, Done),
-        fill: impl FnOnce(FileDisk) -> Result<Restored, String> + Send + 'static,
+        fill: impl FnOnce(FileDisk) -> Result<Restored, NotCreated> + Send + 'static,
     ) {
         if self.has_store(identity.group) {
             done(Err(GroupsError::Occupied(identity.group).into()));
@@ -198,7 +213,12 @@ impl<S: Hosted> Replicas<S> {
         {
             done(Err(GroupsError::Full(identity.member.node).into()));
         } else {
-            self.open(io, identity, Some(done), fill);
+            self.open(io, identity, Some(done), move |folder| {
+                folder
+                    .mark()
+                    .map_err(|error| BackupError::Snapshot(error.into()))?;
+                fill(folder.disk().in_steps())
+            });
         }
     }
 
@@ -214,7 +234,7 @@ impl<S: Hosted> Replicas<S> {
         io: &Io,
         identity: Identity,
         done: Option<Done>,
-        fill: impl FnOnce(FileDisk) -> Result<Restored, String> + Send + 'static,
+        fill: impl FnOnce(&mut SnapshotFolder) -> Result<Restored, NotCreated> + Send + 'static,
     ) {
         let (group, setup) = (identity.group, Arc::clone(&self.setup));
         self.opening.insert(
@@ -225,12 +245,21 @@ impl<S: Hosted> Replicas<S> {
             },
         );
         self.machines.push(io.now, move || -> Step<S> {
-            let made = fill(setup.folder(group)).and_then(|mut restored| {
-                restored.boot = setup.boot;
-                Ok((
-                    Box::new(setup.replica(restored.clone())?),
-                    Box::new(restored),
+            let job = setup.changes.begin_job(group);
+            let mut folder = setup.snapshot_folder(group);
+            let cleared = folder.make_way().map_err(|error| {
+                NotCreated::Failed(format!(
+                    "cannot move unknown snapshots of the group aside: {error}"
                 ))
+            });
+            let filled = cleared.and_then(|()| fill(&mut folder));
+            drop(job);
+            let made = filled.and_then(|mut restored| {
+                restored.boot = setup.boot;
+                let replica = setup
+                    .replica(restored.clone())
+                    .map_err(NotCreated::Failed)?;
+                Ok((Box::new(replica), Box::new(restored)))
             });
             Box::new(move |replicas, io| match made {
                 Ok((replica, restored)) => {
@@ -242,13 +271,26 @@ impl<S: Hosted> Replicas<S> {
                         .log_tasks
                         .push((id_of(&restored), SharedTask::Open(restored)));
                 }
-                Err(cause) => replicas.refuse_store(io, identity, cause),
+                Err(reason) => replicas.refuse_store(io, identity, reason),
             })
         });
     }
 
-    pub(super) fn on_opened(&mut self, restored: &Restored) {
+    /// Starts the replica of a store that is durable, once its folder is no longer marked as a leftover.
+    pub(super) fn on_opened(&mut self, io: &Io, restored: &Restored) {
         let id = id_of(restored);
+        if restored.snapshot.is_none() {
+            // A blank store has no folder yet.
+            return self.finish_opening(id);
+        }
+        let mut folder = self.setup.snapshot_folder(id.group);
+        self.removals.push(io.now, move || -> Step<S> {
+            folder.unmark();
+            Box::new(move |replicas, _| replicas.finish_opening(id))
+        });
+    }
+
+    fn finish_opening(&mut self, id: ReplicaId) {
         let Some(Opening {
             replica: Some(replica),
             done,
@@ -264,8 +306,16 @@ impl<S: Hosted> Replicas<S> {
     }
 
     /// Ends the creation of a store that has failed, once its state machine and its folder are gone.
-    pub(super) fn refuse_store(&mut self, io: &Io, identity: Identity, cause: String) {
+    pub(super) fn refuse_store(&mut self, io: &Io, identity: Identity, reason: NotCreated) {
         let (group, setup) = (identity.group, Arc::clone(&self.setup));
+        let (input, cause): (fn(Identity) -> GroupsInput<S>, _) = match reason {
+            NotCreated::DiskFull => {
+                let data = setup.disk.path().display();
+                let cause = format!("the disk of the data folder {data} is full");
+                (GroupsInput::NoSpaceForStore, cause)
+            }
+            NotCreated::Failed(cause) => (GroupsInput::StoreRefused, cause),
+        };
         self.summary.warn("stores were refused", group, &cause);
         let replica = self
             .opening
@@ -273,11 +323,11 @@ impl<S: Hosted> Replicas<S> {
             .and_then(|it| it.replica.take());
         self.removals.push(io.now, move || -> Step<S> {
             discard(replica);
-            setup.remove_folder(group);
+            let job = setup.changes.begin_job(group);
+            setup.snapshot_folder(group).remove_if_marked();
+            drop(job);
             Box::new(move |replicas, io| {
-                replicas
-                    .groups
-                    .handle(io.now, GroupsInput::StoreRefused(identity));
+                replicas.groups.handle(io.now, input(identity));
                 if let Some(done) = replicas.opening.remove(&group).and_then(|it| it.done) {
                     done(Err(HostError::Store { group, cause }));
                 }
@@ -318,11 +368,20 @@ impl<S: Hosted> Replicas<S> {
                     dropped,
                 },
             );
-            self.log_tasks.push((id, SharedTask::Delete));
+            self.delete_store(io, id);
         }
         if let Some(task) = task {
             self.call_machine(io, id, task);
         }
+    }
+
+    /// Marks the folder first, so that a start can remove it if a crash follows the deletion in the log.
+    fn delete_store(&mut self, io: &Io, id: ReplicaId) {
+        let mut folder = self.setup.snapshot_folder(id.group);
+        self.removals.push(io.now, move || -> Step<S> {
+            folder.mark_for_deletion();
+            Box::new(move |replicas, _| replicas.log_tasks.push((id, SharedTask::Delete)))
+        });
     }
 
     /// Drops the state machine of a replica that has halted or is gone, on another thread.
@@ -358,7 +417,9 @@ impl<S: Hosted> Replicas<S> {
         );
         self.summary.note("replicas were deleted", id.group);
         self.removals.push(io.now, move || -> Step<S> {
-            setup.remove_folder(id.group);
+            let job = setup.changes.begin_job(id.group);
+            setup.snapshot_folder(id.group).remove();
+            drop(job);
             // The program may remove the machine's files next. One that hangs must not prevent the deletion.
             let _ = dropped.recv_timeout(Duration::from_nanos(setup.options.request_timeout.0));
             Box::new(move |replicas, io| {

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use mio::{Events, Poll, Token};
 use raft_core::replica::MachineFailure;
+use raft_core::wal::LaneEvent;
 use raft_core::{Input, Member, Time};
 use tracing::{error, warn};
 
@@ -229,8 +230,9 @@ impl MainLoop {
                 // Read the clock after receiving the event, never before.
                 self.io.now = clock::now();
             }
-            if matches!(event, LogEvent::Full(_) | LogEvent::Available) {
-                self.is_log_full = matches!(event, LogEvent::Full(_));
+            if let LogEvent::Lane(change @ (LaneEvent::Full(_) | LaneEvent::Available), _) = &event
+            {
+                self.is_log_full = matches!(change, LaneEvent::Full(_));
             }
             self.group.on_log_event(&mut self.io, event);
         }

@@ -12,7 +12,7 @@ use mio::Registry;
 use raft_core::replica::{
     MachineFailure, Output, Replica, SnapshotBackoff, SnapshotJob, StateMachine,
 };
-use raft_core::wal::{DiskError, LogTask};
+use raft_core::wal::{DiskError, LaneEvent, LogTask};
 use raft_core::{
     Action, Body, Envelope, Index, Input, Member, Observation, Options, Refusal, RequestId,
     RestoreError, Restored, Span, Time,
@@ -29,7 +29,7 @@ use crate::runtime::report::Reporter;
 use crate::runtime::report::alerts::report_halt;
 use crate::runtime::report::incidents::{self, MEMORY_BYTES};
 use crate::runtime::request::Request;
-use crate::storage::log::writer::{LogEvent, LogJob, WriteId};
+use crate::storage::log::writer::{LogEvent, LogJob};
 use crate::storage::snapshots::{SnapshotWorkers, Work};
 use crate::types::error::StopError;
 
@@ -68,6 +68,7 @@ impl<S: Hosted, F: Front<S>> Single<S, F> {
         let to = id_of(&restored);
         let mut replica = Replica::new(clock::now(), options, restored, machine)?;
         replica.contain_panics();
+        replica.apply_from_memory();
         replica.time_calls(clock::now);
         if has_threads {
             replica.defer_calls();
@@ -223,18 +224,20 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Single<S, F> {
 
     fn on_log_event(&mut self, io: &mut Io, event: LogEvent) {
         let input = match event {
-            LogEvent::Persisted(WriteId { store, boot, id }, stats) => {
+            LogEvent::Lane(event, stats) => {
                 io.log_stats = stats;
-                Input::Persisted { store, boot, id }
+                match event {
+                    LaneEvent::Input(input) => input,
+                    LaneEvent::Full(needed) => self.backoff.log_needs(Some(needed)),
+                    LaneEvent::Available => {
+                        self.retry_snapshot(io);
+                        self.backoff.log_needs(None)
+                    }
+                    LaneEvent::RunningOut => return self.replica.make_room(io.now),
+                    other => unreachable!("unknown event: {other:?}"),
+                }
             }
             LogEvent::Read(ticket, outcome) => Input::LogRead { ticket, outcome },
-            LogEvent::Wiped(store) => Input::Wiped { store },
-            LogEvent::Full(needed) => self.backoff.log_needs(Some(needed)),
-            LogEvent::Available => {
-                self.retry_snapshot(io);
-                self.backoff.log_needs(None)
-            }
-            LogEvent::RunningOut => return self.replica.make_room(io.now),
             LogEvent::Failed(error) => return self.lose_disk(io, error),
             LogEvent::Shared(_) => unreachable!("a server has a log of its own"),
         };
@@ -313,6 +316,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Single<S, F> {
         if let Some(state) = self.replica.take_frozen() {
             self.queue_snapshot_work(io, Work::Job(SnapshotJob::Hash(state)));
         }
+        self.group().begin_export(io);
         while let Some(copy) = self.state.copies.pop() {
             self.queue_snapshot_work(io, copy);
         }

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use raft_core::replica::StateMachine;
-use raft_core::{ClusterId, EntryId, MembershipChange, NodeId, Term};
+use raft_core::replica::{SnapshotRefusal, StateMachine};
+use raft_core::{ClusterId, EntryId, Index, MembershipChange, NodeId, Term};
 
 use crate::server::client::Client;
-use crate::storage::folder::backup::{BackupError, save_backup};
+use crate::storage::folder::backup::{BackupError, save_backup, save_export};
 use crate::types::error::ClientError;
 use crate::types::membership::{Alone, Force, Joiner};
 use crate::types::status::MemberStatus;
@@ -179,7 +179,8 @@ impl<S: StateMachine> Client<S> {
         self.status().map(|status| status.members)
     }
 
-    /// Writes a backup of this node's state to a new file while the node goes on. Returns the last entry in it.
+    /// Writes a backup of this node's state to a new file while the node goes on, even if its own disk is full. Returns the last
+    /// entry in it.
     ///
     /// The backup has only what this node has applied: on a node that is detached, cut off or behind, the call succeeds,
     /// and acknowledged writes are missing. If a [`Client::query`] on this node succeeds first, the backup has all writes
@@ -187,13 +188,16 @@ impl<S: StateMachine> Client<S> {
     ///
     /// # Errors
     ///
-    /// If the node cannot take a snapshot, or the file cannot be written. An existing file is not replaced.
+    /// If the state cannot be encoded, or the file cannot be written. An existing file is not replaced.
     pub fn backup(&self, to: &Path) -> Result<EntryId, BackupError> {
-        let id = self.snapshot()?;
-        save_backup(to, |offset| {
+        let read = |id, offset| {
             let part = self.requests.read_snapshot(id, offset).wait()?;
             Ok::<_, BackupError>(part?)
-        })?;
-        Ok(id)
+        };
+        match self.snapshot() {
+            Ok(id) => save_backup(to, |offset| read(id, offset)).map(|()| id),
+            Err(ClientError::Snapshot(SnapshotRefusal::Failed)) => save_export(to, Index(0), read),
+            Err(error) => Err(error.into()),
+        }
     }
 }

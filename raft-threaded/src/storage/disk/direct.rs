@@ -11,14 +11,16 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use rustix::fs::{FsWord, OFlags, fcntl_setfl, fstatfs};
 use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 
+use crate::storage::disk::file_system::{EXT4, XFS};
+
 /// The most bytes in one call. Writes of this size or more, such as the zeros of a new segment, share a later sync.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The types of ext4 and XFS, from `linux/magic.h`. Each of their ways to write ends in `generic_write_sync`, or writes
+/// The file systems that sync a write with `RWF_DSYNC`. Each of their ways to write ends in `generic_write_sync`, or writes
 /// through the cache of the device (`fs/ext4/file.c`, `fs/xfs/xfs_file.c`, `fs/iomap/direct-io.c`).
 ///
 /// The kernel leaves that to each file system, and reports no error if one ignores the flag. FUSE does so for files in direct mode.
-const HONOR_DSYNC: [FsWord; 2] = [0xef53, 0x5846_5342];
+const HONOR_DSYNC: [FsWord; 2] = [EXT4, XFS];
 
 /// A writer of whole blocks.
 #[derive(Clone)]

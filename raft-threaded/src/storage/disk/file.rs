@@ -18,6 +18,7 @@ use tracing::info;
 use crate::base::clock;
 #[cfg(target_os = "linux")]
 use crate::storage::disk::direct::{DirectWriter, Mode};
+use crate::storage::disk::file_system::{Capacity, overwritten_block};
 use crate::storage::disk::new_file::folder_of;
 use crate::storage::disk::private;
 use crate::types::error::StartError;
@@ -40,7 +41,7 @@ pub struct FileDisk {
     directory: PathBuf,
     /// A handle of the directory itself, for syncing it.
     handle: Arc<File>,
-    /// The unit in which the device or the page cache writes.
+    /// The unit in which the device, the file system or the page cache writes.
     block_bytes: u64,
     /// Whether files are opened read-only.
     only_reads: bool,
@@ -171,7 +172,7 @@ impl FileDisk {
         let handle = File::open(directory).map_err(data)?;
         Ok(Self {
             directory: directory.to_path_buf(),
-            block_bytes: block_bytes(handle.metadata().map_err(data)?.dev()),
+            block_bytes: block_bytes(&handle).map_err(data)?,
             handle: Arc::new(handle),
             only_reads: true,
             lock: None,
@@ -269,6 +270,11 @@ impl FileDisk {
         info!("the log is synced with {}", self.sync_method());
     }
 
+    /// Returns the directory.
+    pub(crate) fn path(&self) -> &Path {
+        &self.directory
+    }
+
     /// Returns a folder within this one, which need not exist. It keeps the lock.
     pub(crate) fn subfolder(&self, name: &str) -> Self {
         Self {
@@ -342,19 +348,21 @@ impl FileDisk {
 
 /// Measures the space on the file system of a data folder, and the space that the folder takes. The next file of its log
 /// needs `segment_bytes`. Does not need the lock of the folder.
-pub(crate) fn space_of(directory: &Path, segment_bytes: u64) -> io::Result<SpaceStatus> {
-    let system = rustix::fs::statvfs(directory)?;
+///
+/// Returns `None` if the file system reports no size, or the folder cannot be read.
+pub(crate) fn space_of(directory: &Path, segment_bytes: u64) -> Option<SpaceStatus> {
+    let capacity = Capacity::of(&rustix::fs::statvfs(directory).ok()?)?;
     let mut space = SpaceStatus {
-        free_bytes: system.f_bavail.saturating_mul(system.f_frsize),
-        total_bytes: system.f_blocks.saturating_mul(system.f_frsize),
+        free_bytes: capacity.free_bytes,
+        total_bytes: capacity.total_bytes,
         log_bytes: 0,
         snapshot_bytes: 0,
         almost_full: false,
         missing_bytes: 0,
     };
     let mut largest_snapshot = 0;
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
+    for entry in fs::read_dir(directory).ok()? {
+        let entry = entry.ok()?;
         // A file can be removed at any time.
         let Ok(metadata) = entry.metadata() else {
             continue;
@@ -371,7 +379,7 @@ pub(crate) fn space_of(directory: &Path, segment_bytes: u64) -> io::Result<Space
     // All snapshots but one are deleted soon.
     let available = space.free_bytes + space.snapshot_bytes - largest_snapshot;
     space.almost_full = available < segment_bytes + largest_snapshot;
-    Ok(space)
+    Some(space)
 }
 
 /// Returns whether an error means that the directory is not writable, as opposed to missing.
@@ -385,10 +393,12 @@ fn takes_no_writes(error: &io::Error) -> bool {
     kinds.contains(&error.kind())
 }
 
-/// Returns the larger of the page size and the physical block size of the device.
-fn block_bytes(device: u64) -> u64 {
+/// Returns the largest of the page size, the physical block size of the device, and the block size of the file system.
+fn block_bytes(directory: &File) -> io::Result<u64> {
     let page = rustix::param::page_size() as u64;
-    page.max(physical_block(device).unwrap_or(0))
+    let device = directory.metadata()?.dev();
+    let blocks = [physical_block(device), overwritten_block(directory)];
+    Ok(blocks.into_iter().flatten().fold(page, u64::max))
 }
 
 /// Returns the physical block size that the system reports for a device or for the disk that contains the partition;
@@ -555,8 +565,8 @@ impl Disk for FileDisk {
     }
 
     fn free_bytes(&mut self) -> Option<u64> {
-        let room = rustix::fs::fstatvfs(&*self.handle).ok()?;
-        Some(room.f_bavail.saturating_mul(room.f_frsize))
+        let report = rustix::fs::fstatvfs(&*self.handle).ok()?;
+        Capacity::of(&report).map(|capacity| capacity.free_bytes)
     }
 
     fn sync_directory(&mut self) -> Result<(), DiskError> {

@@ -1,7 +1,10 @@
 //! Tests of the disk on real files.
 
-use raft_core::wal::{Wal, WalOptions};
-use raft_core::{ClusterId, Configuration, GroupId, Identity, Member, NodeId, Persist, StorageId};
+use raft_core::groups::ReplicaId;
+use raft_core::wal::{SharedTask, SharedWal, SharedWalOptions, Wal, WalOptions};
+use raft_core::{
+    ClusterId, Configuration, GroupId, Identity, Member, NodeId, Persist, Restored, StorageId,
+};
 
 use super::*;
 use crate::base::fixtures::{empty_write, noop};
@@ -214,4 +217,32 @@ fn a_deleted_spare_is_replaced() {
         wal.sync().unwrap();
     }
     assert!(wal.stats().segments > 0);
+}
+
+/// A folder moves to a file system with larger blocks, or was written there by a release that did not know them.
+#[test]
+fn a_shared_log_that_was_written_with_smaller_blocks_opens() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut disk = FileDisk::open(folder.path()).unwrap();
+    let (node, store) = (NodeId(1), StorageId(1));
+    disk.block_bytes = 4 << 10;
+    SharedWal::create(&mut disk, node, ClusterId(1)).unwrap();
+    for (group, kibibytes) in (0..).zip([4, 16, 64, 4, 16]) {
+        disk.block_bytes = kibibytes << 10;
+        let recovered = SharedWal::recover(disk.clone(), SharedWalOptions::default());
+        let (mut wal, stores) = recovered.unwrap();
+        assert_eq!(stores.len() as u64, group);
+        let (group, boot) = (GroupId(group), wal.boot());
+        let identity = Identity {
+            group,
+            cluster: ClusterId::NONE,
+            member: Member { node, store },
+        };
+        let blank = Restored::new(identity, Configuration::default());
+        wal.push(
+            ReplicaId { group, store, boot },
+            SharedTask::Open(blank.into()),
+        );
+        wal.sync(&mut Vec::new()).unwrap();
+    }
 }

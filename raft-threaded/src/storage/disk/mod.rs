@@ -4,6 +4,7 @@ pub(crate) mod abortable;
 #[cfg(target_os = "linux")]
 mod direct;
 pub(crate) mod file;
+mod file_system;
 pub(crate) mod memory;
 pub(crate) mod new_file;
 pub(crate) mod private;

@@ -10,21 +10,19 @@ use std::path::{Path, PathBuf};
 
 use raft_core::replica::{Image, ReplicaImage};
 use raft_core::wal::{self, Chunk, Disk, SnapshotError, SnapshotStore, Wal, WalOptions};
-use raft_core::{ClusterId, EntryId, Identity, NodeId, Restored};
+use raft_core::{ClusterId, EntryId, Identity, Index, NodeId, Restored};
 
 use crate::base::random::random;
 use crate::storage::disk::file::FileDisk;
 use crate::storage::disk::memory::MemoryDisk;
 use crate::storage::disk::new_file::{NewFile, folder_of};
+use crate::storage::export::export_id;
 use crate::storage::folder::recovery;
 use crate::storage::folder::salvage::Target;
 use crate::storage::identity::{identity_in, new_member};
 use crate::types::address::parse_address;
 use crate::types::error::{ClientError, StartError};
 use crate::types::remote_error::RemoteError;
-
-/// The bytes of a snapshot that are read at a time.
-pub(crate) const PART_BYTES: u64 = 1 << 20;
 
 /// Reasons why a backup was not written or not restored. Nothing is left of it.
 #[derive(Debug, thiserror::Error)]
@@ -50,6 +48,24 @@ pub enum BackupError {
     /// The folder of the backup, or the new data folder, cannot be used.
     #[error(transparent)]
     Folder(#[from] StartError),
+    /// The node restarted during the call, and has not caught up again.
+    #[error("the backup ends with entry {found}, expected entry {expected}: try again")]
+    Behind {
+        /// The last entry that was committed before the call.
+        expected: Index,
+        /// The last entry that the node had applied.
+        found: Index,
+    },
+}
+
+impl BackupError {
+    /// Returns whether a restore has failed because the disk of the new store is full.
+    pub(crate) const fn is_disk_full(&self) -> bool {
+        matches!(
+            self,
+            Self::Snapshot(SnapshotError::Full { .. }) | Self::Folder(StartError::NoRoom { .. })
+        )
+    }
 }
 
 /// Writes a backup from the parts of a snapshot, which `read` returns by their offset.
@@ -59,8 +75,32 @@ pub enum BackupError {
 /// The error of `read`, [`BackupError::File`] if the file exists or cannot be written, or the damage that was found.
 pub fn save_backup<E: From<BackupError>>(
     to: &Path,
-    mut read: impl FnMut(u64) -> Result<Chunk, E>,
+    read: impl FnMut(u64) -> Result<Chunk, E>,
 ) -> Result<(), E> {
+    save(to, Index(0), read).map(drop)
+}
+
+/// Writes a backup of a node that has no space for a snapshot, and returns the last entry in it. `read` returns the part of a
+/// snapshot with an id at an offset, as for [`save_backup`]: for this id, the node encodes its present state instead.
+///
+/// # Errors
+///
+/// As [`save_backup`]. [`BackupError::Behind`] if the backup lacks the entry at `least`.
+pub fn save_export<E: From<BackupError>>(
+    to: &Path,
+    least: Index,
+    mut read: impl FnMut(EntryId, u64) -> Result<Chunk, E>,
+) -> Result<EntryId, E> {
+    let number = random().map_err(|error| BackupError::from(StartError::from(error)))?;
+    let id = export_id(u64::try_from(number >> 64).unwrap_or(0));
+    save(to, least, |offset| read(id, offset))
+}
+
+fn save<E: From<BackupError>>(
+    to: &Path,
+    least: Index,
+    mut read: impl FnMut(u64) -> Result<Chunk, E>,
+) -> Result<EntryId, E> {
     let failed = |error| BackupError::File {
         file: to.to_path_buf(),
         error,
@@ -76,15 +116,18 @@ pub fn save_backup<E: From<BackupError>>(
             break;
         }
     }
-    verify(file.path())?;
+    let last = verify(file.path())?;
+    if last.index < least {
+        let (expected, found) = (least, last.index);
+        return Err(BackupError::Behind { expected, found }.into());
+    }
     file.publish().map_err(failed)?;
-    Ok(())
+    Ok(last)
 }
 
-fn verify(backup: &Path) -> Result<(), BackupError> {
+fn verify(backup: &Path) -> Result<EntryId, BackupError> {
     let (mut disk, name) = opened(backup)?;
-    wal::verify_backup(&mut disk, &name)?;
-    Ok(())
+    Ok(wal::verify_backup(&mut disk, &name)?.id)
 }
 
 /// Returns the folder of a backup, and its name there.
@@ -136,8 +179,9 @@ pub(crate) fn restore_snapshot(
         ..WalOptions::default()
     };
     let restored = wal::restore_backup((&mut disk, &name), folder.clone(), identity, "", options);
-    restored.map_err(|error| not_restored(backup, error))?;
-    let (_, restored) = Wal::recover(folder.clone(), options).map_err(StartError::from)?;
+    restored.map_err(|error| not_restored(folder.path(), error))?;
+    let recovered = Wal::recover(folder.clone(), options);
+    let (_, restored) = recovered.map_err(|error| recovery(folder.path(), error))?;
     for name in folder.list().map_err(SnapshotError::from)? {
         if !name.ends_with(".snap") {
             folder.remove(&name).map_err(SnapshotError::from)?;

@@ -110,9 +110,11 @@ pub(crate) fn save(
         INCIDENTS_MAX
     };
     let mut bytes = pieces.iter().map(Bytes::len).sum::<usize>() as u64;
-    let space = space_of(data, bytes)?;
-    let bytes_max = bytes_max.min(space.total_bytes / 20);
-    if bytes > bytes_max || space.almost_full || space.free_bytes < 10 * bytes {
+    // If the disk reports no size, only the fixed limits apply.
+    let space = space_of(data, bytes);
+    let bytes_max = space.map_or(bytes_max, |space| bytes_max.min(space.total_bytes / 20));
+    let is_scarce = space.is_some_and(|space| space.almost_full || space.free_bytes < 10 * bytes);
+    if bytes > bytes_max || is_scarce {
         return Err(io::Error::other("the disk has too little space"));
     }
     let (mut older, file) = (files(data, end), next_file(data, end)?);

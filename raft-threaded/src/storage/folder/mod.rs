@@ -6,6 +6,7 @@ pub(crate) mod host_files;
 pub(crate) mod offline;
 pub(crate) mod recordings;
 pub(crate) mod salvage;
+pub(crate) mod snapshot_folders;
 
 use std::path::{Path, PathBuf};
 
@@ -232,7 +233,8 @@ fn check_log(directory: &Path) -> Result<(), StartError> {
 
 /// Returns an error if a folder without a log belongs to a node: someone deleted or moved the log.
 fn without_log(directory: &Path, names: &[String]) -> Option<StartError> {
-    let file = names.iter().find(|name| name.ends_with(".snap"))?;
+    let snapshot = names.iter().find(|name| name.ends_with(".snap"));
+    let file = snapshot.or_else(|| names.iter().find(|name| is_witness(name)))?;
     Some(StartError::LogMissing {
         directory: directory.to_path_buf(),
         file: file.clone(),
@@ -241,6 +243,11 @@ fn without_log(directory: &Path, names: &[String]) -> Option<StartError> {
 
 fn is_log(name: &str) -> bool {
     name.ends_with(".wal")
+}
+
+/// Returns whether a file is the one that names the newest segment of a log.
+fn is_witness(name: &str) -> bool {
+    name.starts_with("newest-")
 }
 
 /// Names that a new node's folder may already contain: remains of an interrupted first attempt, and a directory that

@@ -3,6 +3,7 @@
 //! Invariant: the new log is written to a temporary folder inside the target folder until it is complete. So the
 //! target may be any folder, including the root of a file system. After a failure, the temporary folder is removed.
 
+use std::cmp::Reverse;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -10,7 +11,7 @@ use raft_core::wal::{self, Disk, RecoveryError, Salvaged, WalOptions};
 use raft_core::{EntryId, NodeId};
 
 use crate::storage::disk::file::FileDisk;
-use crate::storage::folder::{check_unused, open_to_read, recovery};
+use crate::storage::folder::{check_unused, is_log, is_witness, open_to_read, recovery};
 use crate::storage::identity::new_member;
 use crate::types::error::{SalvageError, StartError};
 
@@ -114,11 +115,11 @@ impl<'a> Target<'a> {
 
     /// Moves the complete new log into the target folder. The newest segment is moved before the older ones: if this
     /// is interrupted, recovery rejects the newest segment without its predecessors, whereas older segments alone
-    /// would pass for a complete, shorter log.
+    /// would pass for a complete, shorter log. The file that names the newest segment is moved last: without
+    /// any segment, it would look like the remains of a node, and refuse the next attempt.
     pub(crate) fn fill(mut self, mut new: FileDisk) -> io::Result<()> {
         let mut names = new.list().map_err(io::Error::other)?;
-        names
-            .sort_unstable_by_key(|name| (name.ends_with(".wal"), std::cmp::Reverse(name.clone())));
+        names.sort_unstable_by_key(|name| (is_witness(name), is_log(name), Reverse(name.clone())));
         for name in names {
             fs::rename(self.begun.join(&name), self.folder.join(&name))?;
             fs::File::open(self.folder)?.sync_all()?;

@@ -9,10 +9,16 @@ use tracing::warn;
 use super::writer::{LogEvent, LogJob, QUIET, RETRY_PAUSE, SharedResults, may_retry};
 use crate::base::clock;
 use crate::base::inbox::Outlet;
+use crate::storage::usage::log::LogGauge;
 use crate::types::log_stats::{LogStats, SyncTimes};
 
 /// Runs until the log is closed, all senders are gone, or the disk fails.
-pub(crate) fn run<D: Disk>(wal: SharedWal<D>, jobs: &Receiver<LogJob>, events: Outlet<LogEvent>) {
+pub(crate) fn run<D: Disk>(
+    wal: SharedWal<D>,
+    jobs: &Receiver<LogJob>,
+    events: Outlet<LogEvent>,
+    mut gauge: LogGauge,
+) {
     let sync_times = SyncTimes::default();
     let mut log = SharedLog {
         wal,
@@ -36,6 +42,7 @@ pub(crate) fn run<D: Disk>(wal: SharedWal<D>, jobs: &Receiver<LogJob>, events: O
                 return;
             }
         };
+        pause = pause.min(gauge.follow(&log.wal));
         if is_closing {
             break;
         }
@@ -97,7 +104,7 @@ impl<D: Disk> SharedLog<D> {
             return Ok(QUIET);
         }
         self.wal.rest()?;
-        Ok(if self.wal.is_full() {
+        Ok(if self.wal.is_delayed() {
             RETRY_PAUSE
         } else {
             Duration::MAX

@@ -1,6 +1,8 @@
 //! The thread that owns the log. It processes all queued jobs together, then syncs once.
 //!
-//! Invariant: writes are done in the order in which they were queued, and none after a failure.
+//! Read first: [`LogLane`], which decides what to do on a full disk.
+//!
+//! Invariant: nothing is written after a failure.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -8,8 +10,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use raft_core::groups::ReplicaId;
-use raft_core::wal::{Disk, DiskError, LogTask, SharedEvent, SharedSpace, SharedTask, Wal};
-use raft_core::{Boot, LogReadOutcome, PersistId, ReadLog, ReadTicket, Span, StorageId, Time};
+use raft_core::wal::{
+    Disk, DiskError, LaneEvent, LogLane, LogTask, SharedEvent, SharedSpace, SharedTask, Wal,
+};
+use raft_core::{Input, LogReadOutcome, ReadLog, ReadTicket, Span, Time};
 use tracing::{error, info, warn};
 
 use crate::base::clock;
@@ -30,33 +34,13 @@ pub(crate) enum LogJob {
     Close,
 }
 
-/// The ids of a write, which are returned when it is durable.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct WriteId {
-    /// The store that requested the write.
-    pub(crate) store: StorageId,
-    /// The boot of the node that requested the write.
-    pub(crate) boot: Boot,
-    /// The sequence number of the write.
-    pub(crate) id: PersistId,
-}
-
 /// Events from the log thread.
 #[derive(Debug)]
 pub(crate) enum LogEvent {
-    /// All writes up to this one are durable.
-    Persisted(WriteId, LogStats),
+    /// A result of the log of a server, and its counters afterwards.
+    Lane(LaneEvent, LogStats),
     /// The result of a read.
     Read(ReadTicket, LogReadOutcome),
-    /// The store was emptied and has this new id.
-    Wiped(StorageId),
-    /// There is no space for another segment and the next snapshot. Writes continue until the current segment is
-    /// full.
-    RunningOut,
-    /// The disk is full. Queued writes are kept until this many bytes are free.
-    Full(u64),
-    /// The disk has space again, after [`LogEvent::RunningOut`] or [`LogEvent::Full`].
-    Available,
     /// Results of the shared log of a host.
     Shared(Box<SharedResults>),
     /// The log failed permanently.
@@ -106,7 +90,7 @@ pub(crate) fn run<D: Disk>(mut thread: LogWork<D>, jobs: &Receiver<LogJob>) {
             thread.rest();
         } else {
             // Read ahead for a sequential reader.
-            thread.ahead.look(&mut thread.wal);
+            thread.ahead.look(thread.lane.wal_mut());
         }
         if closing {
             thread.close();
@@ -127,30 +111,31 @@ pub(crate) fn may_retry(failing: &mut Option<Time>, failure: &DiskError) -> bool
 
 /// The log and its queued jobs.
 pub(crate) struct LogWork<D: Disk> {
-    wal: Wal<D>,
+    lane: LogLane<D>,
     events: Outlet<LogEvent>,
+    /// The results of the lane that are not sent yet.
+    results: Vec<LaneEvent>,
     /// Disconnected when all snapshot threads have ended.
     snapshots: crossbeam_channel::Receiver<Infallible>,
-    waiting: VecDeque<LogTask>,
     reads: VecDeque<ReadLog>,
     ahead: ReadAhead,
-    unsynced: Option<WriteId>,
     sync_times: SyncTimes,
-    /// If the disk is full: how much space must be free.
-    needs: Option<u64>,
     /// The time since when reads or writes have failed, although the log is intact.
     failing: Option<Time>,
-    /// Whether the next segment could not be prepared.
-    delayed: bool,
-    /// The number of segments when [`LogEvent::RunningOut`] was sent, until the next one is ready.
-    told: Option<u64>,
     /// Whether the log ends with an idle marker.
     rests: bool,
-    /// Whether the next segment is ready.
-    prepared: bool,
+    /// The bytes of all records at the last step of preparing the next segment.
     prepared_at: u64,
-    /// The number of segments at the last check.
-    segments: u64,
+    /// The latest line about space, so that none is repeated.
+    logged: Space,
+}
+
+/// The space for commands, as far as operators were told.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Space {
+    Enough,
+    RunningOut,
+    None,
 }
 
 impl<D: Disk> LogWork<D> {
@@ -160,31 +145,25 @@ impl<D: Disk> LogWork<D> {
         snapshots: crossbeam_channel::Receiver<Infallible>,
     ) -> Self {
         Self {
-            wal,
+            lane: LogLane::new(wal),
             events,
+            results: Vec::new(),
             snapshots,
-            waiting: VecDeque::new(),
             reads: VecDeque::new(),
             ahead: ReadAhead::default(),
-            unsynced: None,
             sync_times: SyncTimes::default(),
-            needs: None,
             failing: None,
-            delayed: false,
-            told: None,
             rests: false,
-            prepared: false,
             prepared_at: 0,
-            segments: 0,
+            logged: Space::Enough,
         }
     }
 
     /// Waits for a job, then takes all others that are queued. Returns true if one of them closes the log.
     fn collect(&mut self, jobs: &Receiver<LogJob>) -> Result<bool, RecvTimeoutError> {
-        let is_stuck = self.needs.is_some() && !self.waiting.is_empty();
-        let first = if is_stuck || self.delayed || self.failing.is_some() {
+        let first = if self.lane.is_delayed() || self.failing.is_some() {
             jobs.recv_timeout(RETRY_PAUSE)?
-        } else if !self.prepared {
+        } else if !self.lane.is_prepared() {
             // The next segment has to be prepared while the log is idle, so do not wait.
             jobs.recv_timeout(Duration::ZERO)?
         } else if !self.rests {
@@ -202,7 +181,14 @@ impl<D: Disk> LogWork<D> {
     /// Queues a job. Returns true if it closes the log.
     pub(crate) fn take(&mut self, job: LogJob) -> bool {
         match job {
-            LogJob::Write(work) => self.waiting.push_back(work),
+            LogJob::Write(task) => {
+                self.ahead.follow(&task);
+                if matches!(task, LogTask::Wipe(_)) {
+                    // Wait for the snapshot threads: a file that they create after the wipe would remain.
+                    while self.snapshots.recv().is_ok() {}
+                }
+                self.lane.push(task);
+            }
             LogJob::Read(read) => self.reads.push_back(read),
             LogJob::Shared(_) => unreachable!("a host has a shared log"),
             LogJob::Close => return true,
@@ -212,7 +198,7 @@ impl<D: Disk> LogWork<D> {
 
     /// Returns whether any jobs are pending.
     pub(super) fn is_asked(&self) -> bool {
-        !self.waiting.is_empty() || !self.reads.is_empty() || self.unsynced.is_some()
+        !self.lane.is_idle() || !self.reads.is_empty()
     }
 
     /// Processes all queued jobs. Returns false if the log failed.
@@ -221,7 +207,7 @@ impl<D: Disk> LogWork<D> {
             self.failing = None;
             return true;
         };
-        if !self.wal.has_failed() && may_retry(&mut self.failing, &failure) {
+        if !self.lane.wal().has_failed() && may_retry(&mut self.failing, &failure) {
             return true;
         }
         self.events.send(LogEvent::Failed(failure));
@@ -230,143 +216,71 @@ impl<D: Disk> LogWork<D> {
 
     /// Closes the log cleanly.
     pub(crate) fn close(self) {
-        if let Err(failure) = self.wal.close() {
+        if let Err(failure) = self.lane.into_wal().close() {
             warn!(%failure, "the log was not closed cleanly; the next start recovers what is on the disk");
         }
     }
 
-    /// Writes and syncs all queued tasks. If the disk is full, they stay queued.
+    /// Writes and syncs the tasks that have space. Prepares the next segment step by step, while the log is idle or when that
+    /// becomes urgent.
     fn write(&mut self) -> Result<(), DiskError> {
-        let idle = self.waiting.is_empty() && self.unsynced.is_none();
-        match self.try_write() {
-            Ok(()) => {
-                self.prepare(idle)?;
-                self.note_room();
-                Ok(())
+        let is_quiet = !self.lane.has_work();
+        if !self.lane.is_idle() {
+            // Entries that were read in advance while a task waited may be replaced by it.
+            if self.lane.is_full() {
+                self.ahead.forget();
             }
-            Err(DiskError::Full { .. }) => {
-                self.tell_needs();
-                Ok(())
-            }
-            Err(failure) => Err(failure),
-        }
-    }
-
-    /// Ends the full state once there is space for a whole segment. In a smaller one, which the log begins for votes and to free
-    /// space, the node would be full again a moment after it accepted writes, or even led.
-    fn note_room(&mut self) {
-        if self.needs.is_none() {
-            return;
-        }
-        if self.prepared || !self.wal.is_cramped() {
-            self.needs = None;
-            info!("the disk has space again; accepting writes");
-            self.events.send(LogEvent::Available);
-        } else if self.delayed {
-            self.tell_needs();
-            // An earlier request for a snapshot may have come too soon to free anything.
-            self.events.send(LogEvent::RunningOut);
-        }
-    }
-
-    /// Reports that the disk is full, and how much space must be free, when that changes.
-    fn tell_needs(&mut self) {
-        let needed_bytes = self.wal.needed_bytes().unwrap_or(0);
-        if self.needs.is_none() {
-            warn!(
-                needed_bytes,
-                "the disk of this node is full; rejecting writes until there is space"
-            );
-        }
-        if self.needs.replace(needed_bytes) != Some(needed_bytes) {
-            self.events.send(LogEvent::Full(needed_bytes));
-        }
-    }
-
-    fn try_write(&mut self) -> Result<(), DiskError> {
-        let mut result = Ok(());
-        while let Some(task) = self.waiting.front() {
-            // Each task overwrites the idle marker.
-            self.rests = false;
-            self.ahead.follow(task);
-            if matches!(task, LogTask::Wipe(_)) {
-                // Wait for the snapshot threads: a file that they create after the wipe would remain.
-                while self.snapshots.recv().is_ok() {}
-            }
-            result = self.wal.perform(&self.waiting);
-            if result.is_err() {
-                break;
-            }
-            match self.waiting.pop_front() {
-                Some(LogTask::Persist(persist)) => {
-                    self.unsynced = Some(WriteId {
-                        store: persist.store,
-                        boot: persist.boot,
-                        id: persist.id,
-                    });
-                }
-                Some(LogTask::Wipe(store)) => {
-                    info!(%store, "the store was emptied and has a new id");
-                    self.events.send(LogEvent::Wiped(store));
-                }
-                Some(LogTask::Compact(_)) | None => {}
+            self.sync()?;
+            while self.lane.has_work() {
+                self.sync()?;
             }
         }
-        // Make everything durable that was written before the disk was full.
-        if let Some(write) = self.unsynced {
-            let begun = clock::now();
-            self.wal.sync()?;
-            self.sync_times.add(begun, clock::now());
-            self.unsynced = None;
-            let stats = LogStats {
-                wal: self.wal.stats(),
-                sync_times: self.sync_times,
-            };
-            self.events.send(LogEvent::Persisted(write, stats));
-        }
-        result
-    }
-
-    /// Prepares the next segment step by step, while the log is idle or when it becomes urgent.
-    fn prepare(&mut self, idle: bool) -> Result<(), DiskError> {
-        let written = self.wal.stats();
-        let urgent = written.bytes - self.prepared_at > PREPARE_AFTER_BYTES;
-        if written.segments != self.segments {
-            self.segments = written.segments;
-            self.prepared = false;
-        }
-        if !idle && !urgent {
-            return Ok(());
-        }
-        self.prepared_at = written.bytes;
-        let prepared = self.wal.maintain();
-        self.delayed = prepared.is_err();
-        match prepared {
-            Ok(more) => self.prepared = !more,
-            Err(failure) if self.wal.has_failed() => return Err(failure),
-            Err(DiskError::Full { .. }) if self.told != Some(written.segments) => {
-                // Report this once for each segment: a snapshot may have become worthwhile since.
-                self.told = Some(written.segments);
-                info!("no disk space for another segment of the log and the next snapshot");
-                self.events.send(LogEvent::RunningOut);
-            }
-            Err(_) => {}
-        }
-        if self.prepared && self.told.take().is_some() && self.needs.is_none() {
-            self.events.send(LogEvent::Available);
+        let written = self.lane.wal().stats().bytes;
+        if is_quiet || written - self.prepared_at > PREPARE_AFTER_BYTES {
+            self.prepared_at = written;
+            let maintained = self.lane.maintain(&mut self.results);
+            self.report();
+            maintained?;
         }
         Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), DiskError> {
+        let before = self.lane.wal().stats();
+        let begun = clock::now();
+        let synced = self.lane.sync(&mut self.results);
+        let after = self.lane.wal().stats();
+        if after.syncs != before.syncs {
+            self.sync_times.add(begun, clock::now());
+        }
+        // Each record overwrites the idle marker.
+        self.rests &= after == before;
+        self.report();
+        synced
+    }
+
+    /// Passes on the results of the lane.
+    fn report(&mut self) {
+        let stats = LogStats {
+            wal: self.lane.wal().stats(),
+            sync_times: self.sync_times,
+        };
+        for event in self.results.drain(..) {
+            log_event(&mut self.logged, &event);
+            self.events.send(LogEvent::Lane(event, stats));
+        }
     }
 
     /// Writes the idle marker after a quiet period. With it, recovery detects damage to the last records instead of
     /// taking them for a torn tail. If this fails, the next write will fail as well and report the error.
     fn rest(&mut self) {
         self.ahead.forget();
-        if self.rests || !(self.prepared || self.delayed) || self.unsynced.is_some() {
+        let is_preparing = !self.lane.is_prepared() && !self.lane.is_delayed();
+        if self.rests || is_preparing || self.lane.is_syncing() {
             return;
         }
         self.rests = true;
-        if let Err(failure) = self.wal.rest() {
+        if let Err(failure) = self.lane.wal_mut().rest() {
             warn!(%failure, "cannot write the idle marker of the log");
         }
     }
@@ -374,15 +288,15 @@ impl<D: Disk> LogWork<D> {
     /// Answers reads in order. A read that failed stays queued and is retried.
     fn answer_reads(&mut self) -> Result<(), DiskError> {
         while let Some(read) = self.reads.front() {
-            let outcome = self.ahead.read(read, &mut self.wal)?;
+            let outcome = self.ahead.read(read, self.lane.wal_mut())?;
             match &outcome {
                 LogReadOutcome::Entries(_) => {}
                 LogReadOutcome::Damaged => {
-                    let file = self.wal.file_of(read.from).unwrap_or_default();
+                    let file = self.lane.wal().file_of(read.from).unwrap_or_default();
                     error!(file, index = read.from.0, "the log is damaged");
                 }
                 LogReadOutcome::Compacted => {
-                    if let Some(file) = self.wal.file_of(read.from) {
+                    if let Some(file) = self.lane.wal().file_of(read.from) {
                         let index = read.from.0;
                         warn!(
                             file,
@@ -395,6 +309,33 @@ impl<D: Disk> LogWork<D> {
             self.reads.pop_front();
         }
         Ok(())
+    }
+}
+
+/// Tells operators of a result of the lane.
+fn log_event(logged: &mut Space, event: &LaneEvent) {
+    match (event, *logged) {
+        (LaneEvent::Input(Input::Wiped { store }), _) => {
+            info!(%store, "the store was emptied and has a new id");
+        }
+        (LaneEvent::RunningOut, Space::Enough) => {
+            *logged = Space::RunningOut;
+            info!("no disk space for another segment of the log and the next snapshot");
+        }
+        (LaneEvent::Full(needed_bytes), Space::Enough | Space::RunningOut) => {
+            *logged = Space::None;
+            warn!(
+                needed_bytes,
+                "the disk of this node is full; rejecting writes until there is space"
+            );
+        }
+        (LaneEvent::Available, before) => {
+            *logged = Space::Enough;
+            if before == Space::None {
+                info!("the disk has space again; accepting writes");
+            }
+        }
+        _ => {}
     }
 }
 

@@ -28,7 +28,7 @@ fn current(disk: &mut MemoryDisk) -> (String, Vec<u8>) {
 
 /// Runs the log until it has no more work, then lets it write the idle marker.
 fn become_idle(log: &mut LogWork<MemoryDisk>) {
-    while !log.prepared {
+    while !log.lane.is_prepared() {
         assert!(log.work(), "a disk in memory does not fail");
     }
     log.rest();

@@ -130,6 +130,40 @@ fn three_voters_that_have_filled_their_shares_of_the_logs_write_again_after_a_re
     a_full_group_writes_again_after_a_restart(3);
 }
 
+#[cfg(feature = "raft-kv")]
+#[test]
+fn a_host_names_a_group_that_cannot_compact_well_before_its_writes_are_refused() {
+    const GROUP: u64 = 70_707;
+    let warnings = || {
+        let log = crate::support::log();
+        let lines = log
+            .lines()
+            .filter(|line| line.contains("the log of this host is almost full"));
+        lines
+            .filter(|line| line.contains("largest=\"group 70707 with"))
+            .count()
+    };
+    let mut hosts = Hosts::new(1);
+    hosts.limit_logs(64 << 10, 1 << 20);
+    hosts.probes[&1].is_faulty.store(true, Ordering::SeqCst);
+    let host = hosts.start_bulky(1);
+    for group in [0, GROUP] {
+        host.create(GroupId(group), &ALL[..1]).unwrap();
+    }
+    assert!(!host.status().unwrap().log_almost_full);
+    let mut written = 0;
+    while warnings() == 0 {
+        written = add_bulky(&host, GROUP, 1).unwrap();
+    }
+    eventually("the status", || {
+        host.status()?.log_almost_full.then_some(())
+    });
+    for _ in 0..written / 5 {
+        add_bulky(&host, GROUP, 1).unwrap();
+    }
+    assert_eq!(warnings(), 1);
+}
+
 fn groups_write_again_with_a_smaller_log(count: u64) {
     let mut hosts = Hosts::new(count);
     hosts.limit_logs(64 << 10, 4 << 20);

@@ -1,6 +1,10 @@
 //! `Host`: many groups in one process.
 
+mod evidence;
+mod full_disks;
 mod limits;
+#[cfg(feature = "raft-kv")]
+mod space;
 mod twins;
 mod verdicts;
 

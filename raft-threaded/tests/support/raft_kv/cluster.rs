@@ -18,7 +18,12 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(nodes: u64) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        Self::within(&std::env::temp_dir(), nodes)
+    }
+
+    /// Creates a cluster whose folders are somewhere below `parent`.
+    pub fn within(parent: &std::path::Path, nodes: u64) -> Self {
+        let folder = tempfile::tempdir_in(parent).unwrap();
         let nodes: Vec<Node> = (1..=nodes).map(|id| Node::new(folder.path(), id)).collect();
         let seats: Vec<Seat> = nodes.iter().map(seat).collect();
         raft_threaded::init(&seats).unwrap();

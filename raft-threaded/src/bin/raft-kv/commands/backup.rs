@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
-use raft_core::NodeId;
-use raft_core::replica::StateMachine;
+use raft_core::replica::{SnapshotRefusal, StateMachine};
 use raft_core::wal::Chunk;
+use raft_core::{Index, NodeId};
 use raft_threaded::kv::{KvImage, KvStore};
 use raft_threaded::resp::Reply;
-use raft_threaded::{load_backup, restore_backup, save_backup};
+use raft_threaded::{load_backup, restore_backup, save_backup, save_export};
 
 use crate::args::counted;
 use crate::args::nodes::NodeAddress;
@@ -74,11 +74,28 @@ pub(crate) fn backup(arguments: &Backup) -> Result<(), Failure> {
             format!("{error}\nno backup was written: the node has not confirmed that it has all writes, and --stale is not given")
         })?;
     }
-    let id = text(send(&["RAFT.SNAPSHOT".to_string()])?)?;
-    save_backup(file, |offset| {
-        let words = ["RAFT.SNAPSHOT", "READ", &id, &offset.to_string()].map(str::to_string);
+    let snapshot = send(&["RAFT.SNAPSHOT".to_string()]);
+    let mut read = |id: &str, offset: u64| {
+        let words = ["RAFT.SNAPSHOT", "READ", id, &offset.to_string()].map(str::to_string);
         Ok::<_, Failure>(part(&send(&words)?)?)
-    })?;
+    };
+    let id = match snapshot {
+        // The disk of the node may be full.
+        Err(CallError::Refused(refusal))
+            if refusal.contains(&SnapshotRefusal::Failed.to_string()) =>
+        {
+            let saved = save_export(file, Index(0), |id, offset| read(&id.to_string(), offset));
+            let last = saved.map_err(|error| {
+                format!("{refusal}\nthe backup failed without a snapshot, too: {error}")
+            })?;
+            last.to_string()
+        }
+        snapshot => {
+            let id = text(snapshot?)?;
+            save_backup(file, |offset| read(&id, offset))?;
+            id
+        }
+    };
     println!("{} has everything up to entry {id}", file.display());
     if arguments.stale {
         println!("writes that were acknowledged before the backup may be missing");

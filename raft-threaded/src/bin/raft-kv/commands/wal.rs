@@ -120,7 +120,7 @@ pub(crate) fn run(verb: &Verb) -> Result<(), Failure> {
         })
     );
     if is_host {
-        raft_threaded::inspect_host(data, |it| show(&it.file, &it.groups))?;
+        raft_threaded::inspect_host(data, |it| show(&it.file, &it.groups)).map_err(host_failure)?;
     } else {
         inspected?;
     }
@@ -138,6 +138,20 @@ pub(crate) fn run(verb: &Verb) -> Result<(), Failure> {
          new folder from the readable data, to replace this one"
     )
     .into())
+}
+
+/// Replaces the advice for a damaged log, because that of a host cannot be salvaged.
+fn host_failure(error: StartError) -> Failure {
+    if let StartError::Recovery { error, .. } = &error
+        && matches!(error, RecoveryError::Damaged { .. })
+    {
+        let finding = finding(error);
+        return format!(
+            "the log is damaged: {finding}; keep the files, and replace this host from its peers"
+        )
+        .into();
+    }
+    error.into()
 }
 
 fn salvage(arguments: &Salvage) -> Result<(), Failure> {

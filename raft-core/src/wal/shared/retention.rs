@@ -1,0 +1,89 @@
+//! The space that each replica takes in a shared log, and when a host should warn of a lack of space.
+//!
+//! Invariant: a warning is due before commands are refused, but only after replicas were asked to make room.
+
+use crate::types::ReplicaId;
+use crate::wal::Disk;
+
+use super::{SharedWal, SharedWalOptions};
+
+impl<D: Disk> SharedWal<D> {
+    /// Returns each store with the size of the records that it retains, in the order of their groups. The sizes change only
+    /// together with [`WalStats::bytes`](crate::wal::WalStats::bytes).
+    pub fn store_sizes(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
+        let stores = self.stores.values();
+        stores.map(|store| (store.id(self.head.boot), store.places.bytes))
+    }
+
+    /// Returns whether the stores come close to the limit that follows from
+    /// [`log_bytes_max`](SharedWalOptions::log_bytes_max), although they were asked to compact. It looks at all stores, so
+    /// call it at intervals.
+    pub fn is_almost_full(&self) -> bool {
+        let largest = self.store_sizes().map(|(_, bytes)| bytes).max();
+        is_near_limit(largest.unwrap_or(0), self.files.retained, self.unretained())
+    }
+}
+
+impl SharedWalOptions {
+    /// Returns whether a host should warn that its disk fills up. Its own files take `used_bytes`, and its next snapshots
+    /// need `snapshot_bytes`: as much as the largest one, and as all retained entries.
+    #[must_use]
+    pub const fn is_disk_almost_full(
+        &self,
+        free_bytes: u64,
+        used_bytes: u64,
+        snapshot_bytes: u64,
+    ) -> bool {
+        // The log begins a segment for entries only if two more fit, and a snapshot is written beside its predecessor.
+        let needed = snapshot_bytes.saturating_add(self.segment_bytes.saturating_mul(3));
+        // The time to react. It follows the space that the host can use, because a large disk may be mostly that of others.
+        let margin = free_bytes.saturating_add(used_bytes) / 5;
+        free_bytes < needed.saturating_add(margin)
+    }
+}
+
+/// Decides from the bytes of the largest store, those of all stores, and those that all together may still add.
+const fn is_near_limit(largest: u64, retained: u64, unretained: u64) -> bool {
+    // A store is asked to compact above half of the unretained bytes, and its commands are refused above all of them.
+    // Alone in the log, it is at three quarters of its limit here.
+    let has_large_store = 5 * largest > 3 * unretained;
+    // Many small stores are asked at three quarters of their common limit. This is four fifths.
+    let is_crowded = retained > 4 * unretained;
+    has_large_store || is_crowded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_comes_between_the_request_to_compact_and_the_refusal() {
+        const LIMIT: u64 = 1_000_000;
+        let warns = |count, bytes| is_near_limit(bytes, count * bytes, LIMIT - count * bytes);
+        for count in 1..=200 {
+            let asked_above = (LIMIT / (count + 2)).min(LIMIT * 3 / 4 / count);
+            assert!(!warns(count, asked_above), "{count} equal stores");
+            let refused_above = LIMIT / (count + 1);
+            assert!(
+                warns(count, refused_above * 92 / 100),
+                "{count} equal stores"
+            );
+        }
+        assert!(warns(1, LIMIT / 2 * 76 / 100));
+        assert!(warns(200, LIMIT / 200 * 81 / 100));
+        assert!(!warns(0, 0));
+    }
+
+    #[test]
+    fn a_disk_is_almost_full_a_fifth_before_the_next_files_do_not_fit() {
+        let options = SharedWalOptions {
+            segment_bytes: 10,
+            ..SharedWalOptions::default()
+        };
+        assert!(!options.is_disk_almost_full(230, 770, 0));
+        assert!(options.is_disk_almost_full(229, 771, 0));
+        assert!(!options.is_disk_almost_full(330, 670, 100));
+        assert!(options.is_disk_almost_full(329, 671, 100));
+        assert!(!options.is_disk_almost_full(u64::MAX, u64::MAX, 0));
+    }
+}

@@ -1,0 +1,335 @@
+//! A follower with a real log lane on a disk that fills up.
+
+use raft_core::wal::{LaneEvent, LogLane, LogTask, Wal, WalOptions};
+use raft_core::{
+    Action, Body, Bytes, Configuration, DiskHealth, Entry, Index, Input, Options, Payload, Span,
+};
+use raft_sim::MemoryDisk;
+
+use super::group::identity;
+use super::subject::{
+    Subject, append, applied, bodies, heartbeat, id, member, request_vote, session,
+};
+
+const MIB: u64 = 1 << 20;
+
+struct Rig {
+    subject: Subject,
+    lane: LogLane<MemoryDisk>,
+    disk: MemoryDisk,
+    segment_bytes: u64,
+    /// The commit index that the start has found on the disk.
+    stored_commit: Index,
+}
+
+impl Rig {
+    fn new(segment_bytes: u64, capacity: Option<u64>) -> Self {
+        let mut disk = MemoryDisk::new();
+        disk.set_block_bytes(4 << 10);
+        disk.set_capacity(capacity);
+        let voters = Configuration::of_voters((1..=3).map(member));
+        Wal::create(&mut disk, identity(1), &voters).unwrap();
+        Self::start(disk, segment_bytes)
+    }
+
+    fn start(disk: MemoryDisk, segment_bytes: u64) -> Self {
+        let options = WalOptions {
+            segment_bytes,
+            ..WalOptions::default()
+        };
+        let (wal, restored) = Wal::recover(disk.clone(), options).unwrap();
+        let mut rig = Self {
+            stored_commit: restored.hard_state.commit,
+            subject: Subject::from_store(3, restored, Options::default()),
+            lane: LogLane::new(wal),
+            disk,
+            segment_bytes,
+        };
+        rig.run(Vec::new());
+        rig
+    }
+
+    fn restart(mut self) -> Self {
+        self.lane.wal_mut().rest().unwrap();
+        Self::start(self.disk, self.segment_bytes)
+    }
+
+    /// Performs actions as a server does, and returns them with all that follow.
+    fn run(&mut self, mut actions: Vec<Action>) -> Vec<Action> {
+        let mut all = Vec::new();
+        // Some rounds without actions stand for the retries of a server.
+        let mut quiet = 0;
+        while quiet < 3 {
+            quiet += u32::from(actions.is_empty());
+            let mut inputs = Vec::new();
+            for action in &actions {
+                match action {
+                    Action::Persist(write) => self.lane.push(LogTask::Persist(write.clone())),
+                    Action::Apply { entries } => {
+                        let index = entries.last().unwrap().id.index;
+                        inputs.push(Input::Applied { index });
+                    }
+                    _ => {}
+                }
+            }
+            all.append(&mut actions);
+            let mut events = Vec::new();
+            self.lane.sync(&mut events).unwrap();
+            self.lane.maintain(&mut events).unwrap();
+            while !self.lane.is_prepared() && !self.lane.is_delayed() {
+                self.lane.maintain(&mut events).unwrap();
+            }
+            for event in events {
+                match event {
+                    LaneEvent::Input(input) => inputs.push(input),
+                    LaneEvent::Full(_) => {
+                        inputs.extend([Input::StorageFull, Input::ApplyFromMemory]);
+                    }
+                    LaneEvent::Available => inputs.push(Input::StorageAvailable),
+                    _ => {}
+                }
+            }
+            for input in inputs {
+                actions.extend(self.subject.step(input));
+            }
+            quiet = if actions.is_empty() { quiet } else { 0 };
+        }
+        all
+    }
+
+    fn receive(&mut self, from: u64, term: u64, body: Body) -> Vec<Action> {
+        let actions = self.subject.receive(from, term, session(term), body);
+        self.run(actions)
+    }
+
+    /// Returns an append of entries with these terms, which commits all earlier ones.
+    fn next(&self, entries: Vec<(u64, Payload)>) -> Body {
+        let last = self.subject.last();
+        let numbered = entries.into_iter().zip(last.index.0 + 1..);
+        let entries = numbered.map(|((term, payload), index)| Entry {
+            id: id(term, index),
+            payload,
+        });
+        append(last, last.index.0, entries.collect())
+    }
+
+    /// Receives a command from node 2, the leader of term 1.
+    fn write(&mut self, bytes: u64) {
+        self.receive(2, 1, self.next(vec![(1, command(bytes))]));
+    }
+
+    /// Receives commands until one waits for space.
+    fn fill(&mut self) {
+        self.disk.set_capacity(Some(self.disk.used()));
+        while self.subject.node.status().disk != DiskHealth::Full {
+            self.write(20_000);
+        }
+    }
+
+    /// Returns whether the node votes for node 3 after a long silence.
+    fn votes(&mut self, term: u64) -> bool {
+        self.subject.now = self.subject.now + Span::from_millis(60_000);
+        let actions = self.receive(3, term, request_vote(self.subject.last()));
+        bodies(&actions).contains(&Body::VoteReply { granted: true })
+    }
+
+    fn durable(&self) -> u64 {
+        self.subject.node.status().durable.0
+    }
+}
+
+fn command(bytes: u64) -> Payload {
+    Payload::Command(Bytes::from(vec![7; usize::try_from(bytes).unwrap()]))
+}
+
+#[test]
+fn a_dropped_entry_is_not_committed_by_the_mark_of_a_loss() {
+    let mut rig = Rig::new(256 << 10, None);
+    // The disk went back in time, and the deposed leader 2 sends an entry that was never committed.
+    rig.fill();
+    let stale = rig.subject.last().index.0;
+    // The true leader has other entries from there on, which this node had acknowledged.
+    rig.receive(3, 2, heartbeat(stale + 5, 1));
+    while rig.subject.last().index.0 == stale {
+        let actions = rig.subject.time_out();
+        rig.run(actions);
+    }
+    rig.disk.set_capacity(None);
+    rig.run(Vec::new());
+    assert_eq!(rig.subject.commit(), stale - 1);
+
+    let mut rig = rig.restart();
+    let actions = rig.subject.step(Input::Tick);
+    let applied = applied(&rig.run(actions));
+    assert!(
+        rig.subject.commit() < stale,
+        "entry {stale} of the deposed leader counts as committed; applied: {applied:?}"
+    );
+}
+
+#[test]
+fn the_mark_of_a_loss_is_on_the_disk_once_its_write_is_reported() {
+    for is_one_batch in [false, true] {
+        let mut rig = Rig::new(256 << 10, None);
+        rig.fill();
+        let lost = rig.subject.last().index.0 + 5;
+        let mut actions = rig.subject.receive(2, 1, session(1), heartbeat(lost, 1));
+        if !is_one_batch {
+            rig.run(std::mem::take(&mut actions));
+        }
+        let body = rig.next(vec![(1, command(10))]);
+        actions.extend(rig.subject.receive(2, 1, session(1), body));
+        rig.run(actions);
+        rig.disk.set_capacity(None);
+        rig.run(Vec::new());
+        assert_eq!(rig.durable(), rig.subject.last().index.0);
+        let found = rig.restart().stored_commit;
+        assert_eq!(found, Index(lost), "in one batch: {is_one_batch}");
+    }
+}
+
+#[test]
+fn a_full_follower_stores_a_first_entry_after_many_small_commands() {
+    for commands in [10, 100] {
+        let mut rig = Rig::new(256 << 10, None);
+        rig.fill();
+        for _ in 0..commands {
+            rig.write(10);
+        }
+        assert!(rig.votes(2));
+        rig.receive(3, 2, rig.next(vec![(2, Payload::Noop)]));
+        assert_eq!(rig.subject.last().term.0, 2);
+        let last = rig.subject.last().index.0;
+        assert_eq!(rig.durable(), last, "after {commands} commands");
+    }
+}
+
+/// Returns a node with a complete reserve, a well-filled segment, no spare, and about this much free space.
+fn nearly_full(free: u64) -> Rig {
+    let mut rig = Rig::new(8 * MIB, Some(10 * MIB + free));
+    for _ in 0..7 {
+        rig.write(MIB);
+    }
+    assert_eq!(rig.durable(), 7);
+    rig
+}
+
+#[test]
+fn a_large_first_command_after_a_start_holds_up_no_vote() {
+    for has_small_one_first in [true, false] {
+        let mut rig = nearly_full(600 << 10).restart();
+        if has_small_one_first {
+            rig.write(10);
+        }
+        rig.write(MIB);
+        assert_eq!(rig.subject.node.status().disk, DiskHealth::Full);
+        assert!(rig.votes(2), "a small one first: {has_small_one_first}");
+    }
+}
+
+#[test]
+fn large_commands_before_a_first_entry_hold_up_no_vote_after_a_start_from_the_reserve() {
+    let mut rig = nearly_full(100 << 10);
+    assert!(rig.votes(2));
+    let mut rig = rig.restart();
+    rig.receive(3, 2, rig.next(vec![(1, command(MIB)), (2, Payload::Noop)]));
+    assert_eq!(rig.subject.node.status().disk, DiskHealth::Full);
+    assert!(rig.votes(3));
+}
+
+#[test]
+fn commands_that_do_not_fit_before_a_first_entry_leave_the_free_space_to_snapshots() {
+    let mut rig = nearly_full(4 * MIB + (100 << 10));
+    let (before, last) = (rig.disk.used(), rig.subject.last());
+    let entries = vec![(1, command(6 * MIB)), (2, Payload::Noop)];
+    rig.receive(3, 2, rig.next(entries));
+    assert_eq!(rig.durable(), last.index.0);
+    // A leader with a shorter log replaces them, so nothing waits any more.
+    let first = Entry {
+        id: id(3, last.index.0 + 1),
+        payload: Payload::Noop,
+    };
+    rig.receive(2, 3, append(last, 0, vec![first]));
+    assert_eq!(rig.durable(), last.index.0 + 1);
+    let (taken, spare) = (rig.disk.used() - before, rig.disk.file("spare"));
+    let spare = spare.map(|bytes| bytes.len());
+    assert!(taken < MIB, "{taken} bytes are gone; spare: {spare:?}");
+}
+
+impl Rig {
+    /// Receives a command of term 1 from node 3, the leader of term 2.
+    fn catch_up(&mut self, bytes: u64) {
+        self.receive(3, 2, self.next(vec![(1, command(bytes))]));
+    }
+}
+
+#[test]
+fn a_follower_that_fills_up_while_it_catches_up_stores_the_first_entry() {
+    for commands in [10, 100] {
+        let mut rig = Rig::new(256 << 10, None);
+        assert!(rig.votes(2));
+        rig.disk.set_capacity(Some(rig.disk.used()));
+        while rig.subject.node.status().disk != DiskHealth::Full {
+            rig.catch_up(20_000);
+        }
+        (0..commands).for_each(|_| rig.catch_up(10));
+        rig.receive(3, 2, rig.next(vec![(2, Payload::Noop)]));
+        assert_eq!(rig.subject.last().term.0, 2);
+        let last = rig.subject.last().index.0;
+        assert_eq!(rig.durable(), last, "after {commands} commands");
+    }
+}
+
+#[test]
+fn the_writes_up_to_a_first_entry_leave_room_for_the_next_vote() {
+    let votes_after = |large: &u64| {
+        let mut rig = Rig::new(256 << 10, None);
+        rig.fill();
+        assert!(rig.votes(2));
+        // The reserve has space for the command that waits, but not for this one.
+        rig.catch_up(MIB);
+        (0..100).for_each(|_| rig.catch_up(10));
+        (0..*large).for_each(|_| rig.catch_up(MIB));
+        rig.receive(3, 2, rig.next(vec![(2, Payload::Noop)]));
+        (3..6).any(|term| rig.votes(term))
+    };
+    let silent: Vec<u64> = (0..5).filter(|large| !votes_after(large)).collect();
+    assert!(silent.is_empty(), "no vote after {silent:?} large commands");
+}
+
+/// Returns a node with 3 MiB of free space, on which a command waits that is larger than a segment.
+fn with_oversized_command() -> Rig {
+    let mut rig = Rig::new(256 << 10, None);
+    rig.write(10);
+    rig.disk.set_capacity(Some(rig.disk.used() + 3 * MIB));
+    rig.write(4 * MIB);
+    assert_eq!(rig.subject.node.status().disk, DiskHealth::Full);
+    rig
+}
+
+#[test]
+fn votes_take_no_segment_each_while_an_oversized_command_waits() {
+    let mut rig = with_oversized_command();
+    let before = rig.disk.used();
+    (2..12).for_each(|term| assert!(rig.votes(term)));
+    let taken = rig.disk.used() - before;
+    assert!(taken < MIB, "ten votes took {taken} bytes");
+}
+
+#[test]
+fn the_reported_space_is_enough_for_an_oversized_command() {
+    let mut rig = with_oversized_command();
+    let needed = rig.lane.wal_mut().needed_bytes().unwrap();
+    rig.disk.set_capacity(Some(rig.disk.used() + needed));
+    rig.run(Vec::new());
+    assert_eq!(rig.durable(), 2, "with {needed} free bytes");
+}
+
+#[test]
+fn the_reserve_survives_a_power_failure() {
+    let rig = Rig::new(256 << 10, None);
+    rig.disk.lose_power_where(|| false);
+    let names = rig.disk.names();
+    let files = names.iter().filter(|name| name.starts_with("reserve-"));
+    assert_eq!(files.count(), 8, "{names:?}");
+}
