@@ -19,6 +19,9 @@ use super::spare::full;
 use super::task::LogTask;
 use super::{Wal, unless_full};
 
+/// Further tasks wait for a sync once this much is appended. The log keeps a copy of it in memory until then.
+const BATCH_BYTES: usize = 8 << 20;
+
 /// A [`Wal`] with the tasks that wait for it, and with a reserve for a full disk.
 ///
 /// [`push`](Self::push) any number of tasks, then call [`sync`](Self::sync), and pass its events on. Repeat that at once while
@@ -133,7 +136,7 @@ impl<D: Disk> LogLane<D> {
         Ok(())
     }
 
-    /// Makes the tasks that have space durable with one sync.
+    /// Makes the tasks that have space durable with one sync, up to about 8 MiB of them.
     ///
     /// # Errors
     ///
@@ -225,6 +228,9 @@ impl<D: Disk> LogLane<D> {
         self.is_blocked = false;
         self.is_stalled = false;
         while let Some(task) = self.tasks.front() {
+            if self.is_syncing() && self.wal.current.buffer.len() >= BATCH_BYTES {
+                break;
+            }
             let done = match task {
                 LogTask::Persist(persist) if self.backlog.is_empty() => {
                     let appended = self.wal.append_with(persist, Room::of(persist));

@@ -333,3 +333,21 @@ fn the_reserve_survives_a_power_failure() {
     let files = names.iter().filter(|name| name.starts_with("reserve-"));
     assert_eq!(files.count(), 8, "{names:?}");
 }
+
+/// Regression: a follower that had fallen behind copied all waiting entries at once, and ran out of memory.
+#[test]
+fn one_sync_takes_a_bounded_part_of_the_waiting_writes() {
+    let mut rig = Rig::new(64 * MIB, None);
+    for _ in 0..12 {
+        let body = rig.next(vec![(1, command(MIB))]);
+        for action in rig.subject.receive(2, 1, session(1), body) {
+            if let Action::Persist(write) = action {
+                rig.lane.push(LogTask::Persist(write));
+            }
+        }
+    }
+    rig.lane.sync(&mut Vec::new()).unwrap();
+    assert!(rig.lane.has_work() && rig.lane.wal().stats().bytes < 9 * MIB);
+    rig.run(Vec::new());
+    assert_eq!(rig.durable(), 12);
+}
