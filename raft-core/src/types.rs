@@ -272,7 +272,7 @@ impl Span {
 
     /// Returns a span that is `factor` times as long.
     #[must_use]
-    pub(crate) const fn times(self, factor: u64) -> Self {
+    pub const fn times(self, factor: u64) -> Self {
         Self(self.0.saturating_mul(factor))
     }
 }

@@ -9,6 +9,7 @@
 //! | test a state machine under random faults | [`Simulation`], [`Workload`], [`Request`], [`Draw`], [`Profile`], [`Invariant`] |
 //! | test your client code, with its timeouts and retries | [`client`] |
 //! | test it in many groups on shared hosts | [`Simulation::groups`] |
+//! | check what sick nodes and overload cost with your options | [`degradation`] |
 //! | fuzz a state machine | [`Simulation::fuzz`] |
 //! | control faults yourself | [`Cluster`], [`Order`], [`scenario`] |
 //! | test your own runtime, or a recorded history | [`conformance`], [`history`] |
@@ -85,6 +86,7 @@
 //! | [`explore`] | exhaustive exploration of small clusters within bounds |
 //! | [`sweep`] | results of many runs: records, shards, summary |
 //! | [`graphs`] | liveness with links that stay cut |
+//! | [`degradation`] | sick nodes against dead ones, and the end of overload |
 //!
 //! # Out of scope
 //!
@@ -96,6 +98,7 @@ mod answers;
 mod check;
 pub mod client;
 pub mod conformance;
+pub mod degradation;
 pub mod explore;
 pub mod graphs;
 pub mod history;

@@ -90,25 +90,45 @@ pub(crate) fn image_bytes(image: &impl Image) -> Vec<u8> {
 
 const TAG_BYTES: usize = 8;
 
+/// Marks an operation whose command is padded. The low bits of its id give the length of the padding.
+const PADDED: OpId = 1 << 61;
+pub(crate) const PADDING_BYTES_MAX: u64 = (1 << 24) - 2;
+
+/// Returns the id of an operation whose command takes so many more bytes. Ids keep the order and the parity of their numbers.
+pub(crate) const fn padded_op(number: u64, padding_bytes: u64) -> OpId {
+    PADDED | (number << 24) | (padding_bytes & PADDING_BYTES_MAX) | (number & 1)
+}
+
+/// Returns the length of the tag and the padding before a command.
+const fn header_bytes(op: OpId) -> usize {
+    match op & PADDED {
+        0 => TAG_BYTES,
+        _ => TAG_BYTES + (op & PADDING_BYTES_MAX) as usize,
+    }
+}
+
 /// Returns the operation of an entry's command; `None` for commands of the replicas themselves.
 pub(crate) fn op_of(request: &Bytes) -> Option<OpId> {
     tag_of(&command_of(request)?)
 }
 
 /// Returns the operation of a command that replicas execute.
-pub(crate) fn tag_of(command: &Bytes) -> Option<OpId> {
+pub(crate) fn tag_of(command: &[u8]) -> Option<OpId> {
     command.first_chunk().map(|tag| u64::from_le_bytes(*tag))
 }
 
 impl<C: Command> Command for Tagged<C> {
     fn encode(&self) -> Bytes {
-        Bytes::from([&self.op.to_le_bytes(), &*self.encoded].concat())
+        let padding = vec![0; header_bytes(self.op) - TAG_BYTES];
+        Bytes::from([&self.op.to_le_bytes(), &*padding, &*self.encoded].concat())
     }
 
     fn decode(bytes: &Bytes) -> Result<Self, CommandError> {
         let short = || CommandError("a tagged command is longer than its tag".to_string());
-        let op = tag_of(bytes).ok_or_else(short)?;
-        let encoded = bytes.slice(TAG_BYTES..);
+        let op = tag_of(bytes)
+            .filter(|op| header_bytes(*op) <= bytes.len())
+            .ok_or_else(short)?;
+        let encoded = bytes.slice(header_bytes(op)..);
         Ok(Self {
             op,
             command: C::decode(&encoded)?,
@@ -276,7 +296,7 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn prepare<'a>(&self, commands: impl Iterator<Item = &'a [u8]>) {
-        let untagged = commands.filter_map(|command| command.get(TAG_BYTES..));
+        let untagged = commands.filter_map(|command| command.get(header_bytes(tag_of(command)?)..));
         let untagged: Vec<_> = untagged.collect();
         self.owed.prepared.set(untagged.len());
         if uses(self.methods, Methods::PREPARE) != Some(false) {

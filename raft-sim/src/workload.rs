@@ -222,6 +222,16 @@ pub(crate) struct RequestSource<S: Machine + 'static> {
     pub(crate) inputs: Arc<BTreeMap<OpId, Bytes>>,
 }
 
+impl<S: Machine + 'static> Clone for RequestSource<S> {
+    fn clone(&self) -> Self {
+        Self {
+            workload: self.workload.clone(),
+            seed: self.seed,
+            inputs: self.inputs.clone(),
+        }
+    }
+}
+
 impl<S: Machine + 'static> RequestSource<S> {
     /// Returns the request for a number, given the replies to earlier ones.
     pub(crate) fn request(&self, op: OpId, answers: &Answers<S>) -> RequestOf<S> {

@@ -17,6 +17,7 @@ use raft_core::{
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
+use super::capacity::Capacity;
 use super::disk::MemoryDisk;
 use super::events::{Scheduled, Seat};
 use super::mechanism::World;
@@ -50,6 +51,8 @@ pub struct Cluster<S: Machine> {
     /// The delay of messages on a link that healed.
     pub(crate) healthy_delay: Span,
     pub(super) seats: Vec<Seat>,
+    /// The speeds of each machine, if they are limited. Of the network, only `delay_min` then applies to packets.
+    pub(super) capacities: Vec<Capacity>,
     /// The disk of each host's shared log, if hosts have such logs.
     pub(super) shared_disks: Vec<MemoryDisk>,
     /// Messages that may arrive again much later.
@@ -175,6 +178,7 @@ impl<S: Machine> Cluster<S> {
             links: Links::new(nodes),
             healthy_delay: Span(500_000),
             seats: vec![Seat::new(); nodes],
+            capacities: Vec::new(),
             old: Vec::new(),
             calls: Vec::new(),
             is_held: None,

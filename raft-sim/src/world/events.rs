@@ -10,6 +10,7 @@ use raft_core::{Boot, GroupId, Input, NodeId, RequestId, Span, Time};
 
 use super::clock::LocalClock;
 use super::cluster::Cluster;
+use super::hangs::Hangs;
 use super::sessions::Heard;
 use crate::judge::{Invariant, mix};
 use crate::machine::Machine;
@@ -23,6 +24,7 @@ pub(super) struct Seat {
     /// The last deadline that expired, and how often it did.
     met: (Time, u32),
     pub(super) paused_until: Time,
+    pub(super) hangs: Hangs,
     /// The factor by which the disk is slower than others.
     pub(super) slow: u64,
     /// The time that each operation of the log takes in addition.
@@ -40,6 +42,11 @@ pub(super) struct Scheduled {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum What {
+    /// A packet reaches the queues of a machine with limited speeds.
+    Arrive {
+        slot: u32,
+        bytes: u64,
+    },
     Deliver(u32),
     Tick(NodeId),
     /// A step of a host's shared log, with its number.
@@ -114,6 +121,7 @@ impl<S: Machine> Cluster<S> {
         };
         self.world.now = at;
         match what {
+            What::Arrive { slot, bytes } => self.enqueue(slot, bytes),
             What::Deliver(slot) => self.deliver(slot),
             What::Tick(node) => self.tick(node),
             What::SharedLog(node, timer) => {
@@ -140,11 +148,13 @@ impl<S: Machine> Cluster<S> {
         }));
     }
 
-    /// Postpones an event if the node is paused, and returns whether it did.
+    /// Postpones an event if the node is paused or its part hangs, and returns whether it did.
     fn postponed(&mut self, node: NodeId, what: What) -> bool {
-        let until = self.seat(node).paused_until;
+        let seat = self.seat(node);
+        let until = seat.paused_until.max(seat.hangs.end_for(what));
         let paused = until > self.now();
         if paused {
+            self.seat_mut(node).hangs.postponed += 1;
             self.schedule(until, what);
         }
         paused

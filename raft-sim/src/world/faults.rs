@@ -5,6 +5,7 @@ use rand_core::Rng;
 
 use super::cluster::Cluster;
 use super::disk::MemoryDisk;
+use super::hangs::Hangs;
 use super::server::Death;
 use super::steps::affect;
 use crate::machine::{Machine, place};
@@ -42,7 +43,7 @@ impl<S: Machine> Cluster<S> {
     }
 
     /// Leaves this many bytes free for the log and all snapshots of a machine together, or any number.
-    pub(super) fn share_space(&self, node: NodeId, free: Option<u64>) {
+    pub(crate) fn share_space(&self, node: NodeId, free: Option<u64>) {
         let of_groups = self.worlds().map(|world| &world.server(node).disk);
         let disks: Vec<_> = of_groups
             .chain(self.shared_disks.get(place(node)))
@@ -101,6 +102,17 @@ impl<S: Machine> Cluster<S> {
         self.world.note(|| Happening::Pause { node, until });
         let seat = self.seat_mut(node);
         seat.paused_until = seat.paused_until.max(until);
+    }
+
+    pub(crate) fn hangs(&mut self, node: NodeId) -> &mut Hangs {
+        &mut self.seat_mut(node).hangs
+    }
+
+    /// Lets the log and the snapshot jobs of a machine wait until the given time.
+    pub(crate) fn stall_disk(&mut self, node: NodeId, until: Time) {
+        let hangs = self.hangs(node);
+        hangs.log = until;
+        hangs.snapshots = until;
     }
 
     pub(crate) fn paused_until(&self, node: NodeId) -> Time {

@@ -49,7 +49,7 @@ impl<S: Machine> World<S> {
         self.setup.hosting.is_some()
     }
 
-    pub(super) fn host(&self, node: NodeId) -> Option<&Groups<Watched<S>>> {
+    pub(crate) fn host(&self, node: NodeId) -> Option<&Groups<Watched<S>>> {
         Some(&self.hosts.get(place(node))?.as_ref()?.groups)
     }
 

@@ -2,11 +2,13 @@
 
 mod alone;
 mod calls;
+mod capacity;
 mod clock;
 mod cluster;
 mod disk;
 mod events;
 mod faults;
+mod hangs;
 mod host_requests;
 mod hosts;
 mod lifecycle;
@@ -28,6 +30,7 @@ mod traffic;
 
 mod mechanism;
 
+pub(crate) use self::capacity::{Loss, Traffic, time_of};
 pub(crate) use self::clock::TRUE_RATE;
 pub use self::cluster::Cluster;
 pub(crate) use self::disk::DiskTraits;

@@ -1,7 +1,7 @@
 //! Requests of clients and operators to a cluster, and their outcomes.
 
 use raft_core::replica::{RequestError, SnapshotRefusal};
-use raft_core::{EntryId, NodeId, Outcome, RequestId, Time};
+use raft_core::{EntryId, Input, NodeId, Outcome, RequestId, Time};
 
 use super::cluster::Cluster;
 use super::mechanism::World;
@@ -50,6 +50,27 @@ impl<S: Machine> Cluster<S> {
     #[must_use]
     pub fn reply(&self, request: RequestId) -> Option<&Result<S::Reply, RequestError>> {
         self.replies.get(&request)
+    }
+
+    /// Removes the outcome of some request, and returns it.
+    pub(crate) fn take_reply(&mut self) -> Option<(RequestId, Result<S::Reply, RequestError>)> {
+        self.replies.pop_first()
+    }
+
+    /// Lets a node take a snapshot and compact all of its log, if it runs.
+    pub(crate) fn make_room(&mut self, node: NodeId) {
+        self.give(node, |world, at| {
+            if let Some(replica) = world.given(node) {
+                replica.make_room(at);
+            }
+        });
+    }
+
+    /// Lets a node evict its committed entries from memory.
+    pub(crate) fn release_memory(&mut self, node: NodeId) {
+        self.give(node, |world, at| {
+            world.handle(at, node, Input::ReleaseMemory)
+        });
     }
 
     /// Sends an operator's command to a node, for example to change the membership or to transfer leadership.

@@ -59,6 +59,11 @@ impl<S: Machine> Setup<S> {
     where
         S: Default + 'static,
     {
+        Self::with_hooks(nodes, spares, options, Arc::new(Idle(S::default)))
+    }
+
+    /// The same for the state machine of a workload.
+    pub(crate) fn with_hooks(nodes: u64, spares: u64, options: Options, hooks: Hooks<S>) -> Self {
         Self {
             nodes,
             spares,
@@ -71,7 +76,7 @@ impl<S: Machine> Setup<S> {
             program: None,
             disk_traits: DiskTraits::default(),
             wal_options: WAL_OPTIONS,
-            hooks: Arc::new(Idle(S::default)),
+            hooks,
             checks_images: false,
             hosting: None,
         }

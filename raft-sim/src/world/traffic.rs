@@ -6,6 +6,7 @@ use raft_core::groups::Packet;
 use raft_core::{ClusterId, Envelope, NodeId, Span, Term, Time};
 use rand_core::Rng;
 
+use super::capacity::Capacity;
 use super::cluster::{Cluster, Flight};
 use super::events::{What, Work};
 use crate::machine::{Machine, place};
@@ -52,6 +53,9 @@ impl<S: Machine> Cluster<S> {
             && is_held(envelope)
         {
             return self.held.push(flight);
+        }
+        if !self.capacities.is_empty() {
+            return self.send_on_uplink(flight);
         }
         if self.links.is_healthy(from, to) {
             self.arrive(flight, self.now() + self.healthy_delay);
@@ -162,13 +166,62 @@ impl<S: Machine> Cluster<S> {
         self.arrive(flight, departure + Span(delay));
     }
 
+    /// Gives each machine speeds, losses and queues of this length.
+    pub(crate) fn limit_capacities(&mut self, queue_max: Span) {
+        let mut capacity = Capacity::default();
+        capacity.queue_max = queue_max;
+        self.capacities = vec![capacity; self.seats.len()];
+    }
+
+    /// Returns those of one machine, after [`Cluster::limit_capacities`].
+    pub(crate) fn capacity(&mut self, node: NodeId) -> &mut Capacity {
+        &mut self.capacities[place(node)]
+    }
+
+    fn send_on_uplink(&mut self, flight: Flight) {
+        let now = self.now();
+        let packet = &flight.packet;
+        let bytes = if packet.is_pulse() {
+            0
+        } else {
+            frame(packet).len() as u64
+        };
+        if let Some(departure) = self.capacity(packet.sender()).send(now, packet, bytes) {
+            let slot = self.keep(flight);
+            self.schedule(
+                departure + Span(self.network.delay_min),
+                What::Arrive { slot, bytes },
+            );
+        }
+    }
+
+    /// Passes a packet to the queues of its receiver.
+    pub(super) fn enqueue(&mut self, slot: u32, bytes: u64) {
+        let now = self.now();
+        let Some(flight) = self.flights[slot as usize].take() else {
+            return;
+        };
+        self.free.push(slot);
+        if self.is_up(flight.to)
+            && let Some(handled) = self.capacity(flight.to).receive(now, &flight.packet, bytes)
+        {
+            self.arrive(flight, handled);
+        }
+    }
+
     fn arrive(&mut self, flight: Flight, at: Time) {
+        let slot = self.keep(flight);
+        self.schedule(at, What::Deliver(slot));
+    }
+
+    /// Stores a packet in transit, and returns its slot.
+    fn keep(&mut self, flight: Flight) -> u32 {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.flights.push(None);
             u32::try_from(self.flights.len() - 1).expect("fewer messages than memory")
         });
         self.flights[slot as usize] = Some(flight);
-        self.schedule(at, What::Deliver(slot));
+        slot
     }
 
     /// Simulates rare faults: late, misdirected and corrupted messages. Returns false if the message itself does not

@@ -1,6 +1,7 @@
 //! `raft-sim`: runs, replays, shrinks and displays simulated Raft clusters.
 
 mod check;
+mod degradation;
 mod explore;
 mod graphs;
 mod incident;
@@ -52,6 +53,7 @@ enum Verb {
     Scenario(scenario::Arguments),
     Incident(incident::Arguments),
     Graphs(graphs::Arguments),
+    Degradation(degradation::Arguments),
     Explore(explore::Arguments),
     Play(play::Arguments),
     Completions(pages::Completions),
@@ -147,6 +149,7 @@ fn main() -> ExitCode {
         Verb::Scenario(arguments) => scenario::run(&arguments),
         Verb::Incident(arguments) => incident::run(&arguments),
         Verb::Graphs(arguments) => graphs::run(&arguments),
+        Verb::Degradation(arguments) => degradation::run(&arguments),
         Verb::Explore(arguments) => explore::run(&arguments),
         Verb::Play(arguments) => play::run(&arguments),
         Verb::Completions(arguments) => Ok(pages::completions(&arguments)),
