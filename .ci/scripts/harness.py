@@ -6,6 +6,7 @@ Read `Sandbox` first. Every process, folder and port belongs to one, and is rele
 import contextlib
 import os
 import queue
+import shutil
 import signal
 import socket
 import subprocess
@@ -226,6 +227,21 @@ def kill_group(process):
     if process.returncode is None:
         os.killpg(process.pid, signal.SIGKILL)
         process.wait()
+
+
+def small_disks(sandbox, mebibytes):
+    """Returns a function that moves each data folder to a file system with the next of the sizes."""
+    sizes = iter(mebibytes)
+
+    def confine(data):
+        aside = data.rename(data.with_suffix(".aside"))
+        data.mkdir()
+        subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={next(sizes)}m,mode=700", "raft-kv", data], check=True)
+        sandbox.callback(subprocess.run, ["umount", "--lazy", data], check=False)
+        shutil.copytree(aside, data, dirs_exist_ok=True)
+        return []
+
+    return confine
 
 
 class Server:
