@@ -44,6 +44,14 @@ pub trait Disk {
         buffer: &mut [u8],
     ) -> Result<usize, DiskError>;
 
+    /// Returns whether an error of [`Disk::read_at`] says that the medium has lost the bytes, as with a bad sector.
+    ///
+    /// A shared log treats a record as damaged if that lasts. So it must be false for a lack of memory or descriptors, and
+    /// for any other error that leaves the data intact.
+    fn is_unreadable(&self, _error: &DiskError) -> bool {
+        false
+    }
+
     /// Writes all bytes at an offset, growing the file if needed.
     ///
     /// # Errors

@@ -42,6 +42,7 @@ pub struct LogLane<D: Disk> {
     is_stalled: bool,
     full: Option<Full>,
     preparation: Preparation,
+    maintenance_error: Option<DiskError>,
     /// The segment in which [`LaneEvent::RunningOut`] was reported, until the next one is prepared.
     warned_in: Option<u64>,
 }
@@ -94,6 +95,7 @@ impl<D: Disk> LogLane<D> {
             is_stalled: false,
             full: None,
             preparation: Preparation::Unfinished,
+            maintenance_error: None,
             warned_in: None,
         }
     }
@@ -172,7 +174,9 @@ impl<D: Disk> LogLane<D> {
     /// # Errors
     ///
     /// The error of the disk, if [`Wal::has_failed`]. Other errors only delay the work: a write that needs it fails by itself.
+    /// [`LogLane::maintenance_error`] returns them.
     pub fn maintain(&mut self, events: &mut Vec<LaneEvent>) -> Result<(), DiskError> {
+        self.maintenance_error = None;
         self.preparation = match self.wal.maintain() {
             Ok(true) => Preparation::Unfinished,
             Ok(false) => Preparation::DoneIn(self.segment()),
@@ -181,10 +185,18 @@ impl<D: Disk> LogLane<D> {
                 self.report_running_out(events);
                 Preparation::Delayed
             }
-            Err(_) => Preparation::Delayed,
+            Err(error) => {
+                self.maintenance_error = Some(error);
+                Preparation::Delayed
+            }
         };
         self.report_space(events);
         Ok(())
+    }
+
+    /// Returns the error that has delayed the latest [`LogLane::maintain`], unless it was a full disk.
+    pub const fn maintenance_error(&self) -> Option<&DiskError> {
+        self.maintenance_error.as_ref()
     }
 
     /// Returns whether [`LogLane::sync`] can make progress now.

@@ -71,7 +71,8 @@ use self::room::Room;
 pub use self::salvage::{Contradiction, SalvageError, Salvaged, salvage};
 use self::segment::{Beginning, Header, Link, segment_name, segment_number};
 pub use self::shared::{
-    InspectedHostFile, SharedEvent, SharedSpace, SharedTask, SharedWal, SharedWalOptions,
+    InspectedHostFile, SharedEvent, SharedReview, SharedSpace, SharedTask, SharedWal,
+    SharedWalOptions,
 };
 pub use self::snapshot_error::SnapshotError;
 pub use self::snapshot_image::SnapshotReader;

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use raft_core::wal::{Disk, DiskError};
@@ -16,6 +17,8 @@ use rand_core::{Rng, SeedableRng};
 const SECTOR_BYTES: u64 = 512;
 /// The content of a destroyed block.
 const GARBAGE: u8 = 0xa5;
+/// The message of a read that meets lost bytes.
+const BAD_SECTOR: &str = "the simulated device has a bad sector";
 
 /// A directory of files in memory. Clones share it, as processes share a disk.
 #[derive(Clone, Debug, Default)]
@@ -71,6 +74,7 @@ struct Contents {
     /// The number of operations after which the machine turns off, so that all later ones fail.
     operations_max: Option<u64>,
     syncs: u64,
+    failed_reads: u64,
     /// Syncs report success, but make nothing durable.
     lying: bool,
 }
@@ -207,6 +211,25 @@ struct File {
     synced: Vec<u8>,
     /// Offset and length of each write since the last sync.
     unsynced: Vec<(u64, u64)>,
+    /// The bytes that cannot be read until they are written again.
+    unreadable: Vec<Range<usize>>,
+}
+
+impl File {
+    fn is_readable(&self, read: Range<usize>) -> bool {
+        let overlaps = |bad: &Range<usize>| bad.start.max(read.start) < bad.end.min(read.end);
+        !self.unreadable.iter().any(overlaps)
+    }
+
+    fn make_readable(&mut self, written: Range<usize>) {
+        for bad in core::mem::take(&mut self.unreadable) {
+            let before = bad.start..bad.end.min(written.start);
+            let after = bad.start.max(written.end)..bad.end;
+            let parts = [before, after].into_iter();
+            self.unreadable
+                .extend(parts.filter(|part| !part.is_empty()));
+        }
+    }
 }
 
 impl MemoryDisk {
@@ -325,6 +348,26 @@ impl MemoryDisk {
     /// damaged. `None` cancels the failure.
     pub fn set_refusing(&self, attempts: Option<u64>) {
         self.contents().refusing = attempts;
+    }
+
+    /// Makes reads fail, as with bad sectors, for all that has been written to the segments of a log so far. That includes
+    /// their headers, so no start succeeds while they exist. Bytes that are written later can be read.
+    pub fn make_unreadable(&self) {
+        let contents = &mut *self.contents();
+        for (name, id) in &contents.names {
+            if name.ends_with(".wal")
+                && let Some(file) = contents.files.get_mut(id)
+                && let Some(last) = file.bytes.iter().rposition(|byte| *byte != 0)
+            {
+                file.unreadable.push(0..last + 1);
+            }
+        }
+    }
+
+    /// Returns how many reads have failed because of [`MemoryDisk::make_unreadable`].
+    #[must_use]
+    pub fn failed_reads(&self) -> u64 {
+        self.contents().failed_reads
     }
 
     /// Sets whether writes succeed on a full disk and only the sync reports the error, as on network file systems or
@@ -456,6 +499,7 @@ impl MemoryDisk {
             synced: bytes.clone(),
             bytes,
             unsynced: Vec::new(),
+            unreadable: Vec::new(),
         };
         contents.files.insert(id, file);
     }
@@ -504,11 +548,21 @@ impl Disk for MemoryDisk {
     ) -> Result<usize, DiskError> {
         let mut contents = self.contents();
         contents.attempt("reading", On::File(file.0))?;
+        if !contents.files[&file.0]
+            .is_readable(index(offset)..index(offset).saturating_add(buffer.len()))
+        {
+            contents.failed_reads += 1;
+            return Err(On::File(file.0).failed("reading", BAD_SECTOR));
+        }
         let bytes = &contents.files[&file.0].bytes;
         let from = index(offset).min(bytes.len());
         let count = buffer.len().min(bytes.len() - from);
         buffer[..count].copy_from_slice(&bytes[from..from + count]);
         Ok(count)
+    }
+
+    fn is_unreadable(&self, error: &DiskError) -> bool {
+        matches!(error, DiskError::Failed { message, .. } if message == BAD_SECTOR)
     }
 
     fn write_at(&mut self, file: &MemoryFile, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -548,6 +602,7 @@ impl Disk for MemoryDisk {
         let (inside, beyond) = bytes.split_at(end.min(open.bytes.len()) - index(offset));
         open.bytes[index(offset)..][..inside.len()].copy_from_slice(inside);
         open.bytes.extend_from_slice(beyond);
+        open.make_readable(index(offset)..end);
         open.unsynced.push((offset, bytes.len() as u64));
         Ok(())
     }

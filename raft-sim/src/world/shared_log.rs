@@ -31,6 +31,8 @@ pub(super) struct SharedLane {
     is_syncing: bool,
     /// Whether there is background work to do.
     has_more: bool,
+    /// The pause after an error, which only new tasks end.
+    pause: Option<Span>,
     /// The number of the event of its next step. Other events are out of date.
     timer: Option<u64>,
 }
@@ -80,6 +82,9 @@ impl SharedLane {
 
     /// Writes the waiting tasks, and returns whether there is anything to do. The next step reports errors.
     fn begin(&mut self) -> bool {
+        if self.pause.is_some() && self.waiting.is_empty() {
+            return false;
+        }
         for (id, task) in self.waiting.drain(..) {
             self.wal.push(id, task);
         }
@@ -96,6 +101,26 @@ impl SharedLane {
         if self.waiting.is_empty() && !self.has_more {
             self.wal.rest()?;
         }
+        Ok(())
+    }
+
+    /// Completes a round after its sync. Returns the error that stops the host.
+    fn end_round(
+        &mut self,
+        at: Time,
+        disk: &MemoryDisk,
+        synced: Result<(), DiskError>,
+        events: &mut Vec<SharedEvent>,
+    ) -> Result<(), DiskError> {
+        if disk.failed_reads() == 0 {
+            // All other errors stand for a device or a machine that has failed as a whole.
+            synced?;
+            self.maintain(events)?;
+        } else if self.maintain(events).is_err() {
+            self.has_more = true;
+        }
+        let review = self.wal.review(at)?;
+        self.pause = review.retry_after.filter(|pause| *pause > Span(0));
         Ok(())
     }
 
@@ -260,6 +285,7 @@ impl<S: Machine> Cluster<S> {
                 waiting: Vec::new(),
                 is_syncing: false,
                 has_more: true,
+                pause: None,
                 timer: None,
             });
         }
@@ -284,6 +310,8 @@ impl<S: Machine> Cluster<S> {
         let takes = if lane.begin() {
             let (slow, lag) = (self.seat(node).slow, self.seat(node).lag);
             Span((1 + self.draw(self.network.sync_max)) * slow + lag.0)
+        } else if let Some(pause) = lane.pause.filter(|_| lane.timer.is_none()) {
+            pause
         } else if lane.wal.is_delayed() && lane.timer.is_none() {
             FULL_RETRY
         } else {
@@ -307,7 +335,7 @@ impl<S: Machine> Cluster<S> {
         let copied = lane.wal.space().copied_bytes;
         let synced = lane.wal.sync(&mut events);
         let is_real = disk.is_durable(".wal");
-        let result = synced.and_then(|()| lane.maintain(&mut events));
+        let result = lane.end_round(at, &disk, synced, &mut events);
         let has_copied = lane.wal.space().copied_bytes > copied;
         self.count(8, node);
         for event in events {

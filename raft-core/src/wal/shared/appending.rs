@@ -137,7 +137,7 @@ impl<D: Disk> SharedWal<D> {
                     ..Write::default()
                 };
                 // A damaged record becomes one without entries, as in a copy.
-                let record = self.files.read(place)?;
+                let record = self.files.read(*group, place)?;
                 let decoded = record.and_then(|record| Write::decode(&record).ok()?);
                 let entries = decoded.map_or_else(Vec::new, |(_, entries)| entries);
                 moved.push((*group, first.push(&write, &entries)));

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::entry::Entry;
-use crate::types::Index;
+use crate::types::{GroupId, Index};
 use crate::wal::chain::Segment;
 use crate::wal::current::Current;
 use crate::wal::record::{Kind, Record, append_record, padded, read_record};
@@ -23,6 +23,7 @@ use crate::wal::walk::read_range;
 use crate::wal::{Disk, DiskError, REST_BYTES, WalStats, block_of, no_retry, unless_full};
 
 use super::format::{PLACE_BYTES, Place, Write};
+use super::unreadable::Unreadable;
 
 /// Upper limit for the end of a segment that only urgent records may use.
 const URGENT_BYTES_MAX: u64 = 1 << 20;
@@ -48,6 +49,7 @@ pub(super) struct Files<D: Disk> {
     spare: Option<Spare<D::File>>,
     /// Sealed segments that were read, the latest last.
     open: VecDeque<(u64, D::File)>,
+    pub(super) unreadable: Unreadable,
     pub(super) reserve: Reserve,
     pub(super) reserve_file_bytes: u64,
     /// Size of the records in the places of all stores.
@@ -123,6 +125,7 @@ impl<D: Disk> Files<D> {
             footer,
             spare: None,
             open: VecDeque::new(),
+            unreadable: Unreadable::default(),
             reserve,
             reserve_file_bytes: 0,
             retained: 0,
@@ -451,7 +454,9 @@ impl<D: Disk> Files<D> {
         } = self.segments[0].header;
         let name = segment_name(number);
         self.open.retain(|(open, _)| *open != number);
+        let has_bad_blocks = self.unreadable.forget_segment(number);
         let is_wanted = self.spare_bytes() < self.segment_bytes
+            && !has_bad_blocks
             && !self.is_starved
             && allocated == self.segment_bytes;
         let removed = match is_wanted.then(|| self.disk.open(&name)) {
@@ -468,8 +473,27 @@ impl<D: Disk> Files<D> {
         Ok(())
     }
 
+    /// Reads a record of a group. Returns `None` if it is damaged, or unreadable and given up.
+    pub(super) fn read(
+        &mut self,
+        group: GroupId,
+        place: Place,
+    ) -> Result<Option<Record>, DiskError> {
+        let mut attempts = 0;
+        loop {
+            let error = match self.read_once(place) {
+                Err(error) if self.disk.is_unreadable(&error) => error,
+                read => return read,
+            };
+            attempts += 1;
+            if !self.unreadable.repeats(attempts) {
+                return self.unreadable.give_up(group, place, error).map(|()| None);
+            }
+        }
+    }
+
     /// Reads a record with one call of the disk. Returns `None` if it is damaged.
-    pub(super) fn read(&mut self, place: Place) -> Result<Option<Record>, DiskError> {
+    fn read_once(&mut self, place: Place) -> Result<Option<Record>, DiskError> {
         let (offset, size) = (u64::from(place.offset), u64::from(place.size));
         let position = self
             .segments

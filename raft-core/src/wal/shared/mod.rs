@@ -14,8 +14,10 @@ mod interface;
 mod reading;
 mod recovery;
 mod retention;
+mod review;
 mod store;
 mod tasks;
+mod unreadable;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -30,6 +32,8 @@ use self::files::Files;
 use self::format::Head;
 pub use self::inspection::InspectedHostFile;
 pub use self::interface::{SharedEvent, SharedSpace, SharedTask, SharedWalOptions};
+use self::review::Errors;
+pub use self::review::SharedReview;
 use self::store::{Store, Usage};
 use self::tasks::Waiting;
 use super::{Disk, DiskError, WalStats, unless_full};
@@ -38,7 +42,7 @@ use super::{Disk, DiskError, WalStats, unless_full};
 ///
 /// [`push`](Self::push) any number of tasks, then call [`sync`](Self::sync) and [`maintain`](Self::maintain), and pass
 /// their events on. Repeat that at once while [`has_work`](Self::has_work) or `maintain` returns true, and from time to
-/// time while [`is_delayed`](Self::is_delayed) does.
+/// time while [`is_delayed`](Self::is_delayed) does. [`review`](Self::review) decides what follows from their errors.
 pub struct SharedWal<D: Disk> {
     files: Files<D>,
     options: SharedWalOptions,
@@ -60,6 +64,7 @@ pub struct SharedWal<D: Disk> {
     /// Events that need no sync.
     notices: Vec<SharedEvent>,
     cleaner: Cleaner,
+    errors: Errors,
 }
 
 impl<D: Disk> SharedWal<D> {
@@ -105,21 +110,11 @@ impl<D: Disk> SharedWal<D> {
     /// covers, or a new store with entries.
     pub fn sync(&mut self, events: &mut Vec<SharedEvent>) -> Result<(), DiskError> {
         self.files.check_failed()?;
-        let before = self.position();
-        self.perform_all()?;
-        let has_news = core::mem::take(&mut self.has_written) || self.position() != before;
-        if unless_full(self.files.sync())?.is_some() {
-            events.append(&mut self.unsynced);
-            self.report_available();
-        } else {
-            self.report_stall();
-        }
-        if has_news {
-            self.earn(before);
-        }
-        self.ask_for_room(has_news);
-        events.append(&mut self.notices);
-        self.answer_reads(events)
+        let synced = self
+            .sync_tasks(events)
+            .and_then(|()| self.answer_reads(events));
+        self.errors.of_sync = synced.clone().err();
+        synced
     }
 
     /// Does one short step of preparing the next segment or of cleaning. Returns whether there is more to do at once.
@@ -130,6 +125,7 @@ impl<D: Disk> SharedWal<D> {
     pub fn maintain(&mut self, events: &mut Vec<SharedEvent>) -> Result<bool, DiskError> {
         self.files.check_failed()?;
         let more = self.tidy();
+        self.errors.of_maintenance = more.clone().err();
         events.append(&mut self.notices);
         more
     }
@@ -196,6 +192,24 @@ impl<D: Disk> SharedWal<D> {
             retained_bytes: self.files.retained,
             copied_bytes: self.cleaner.copied,
         }
+    }
+
+    fn sync_tasks(&mut self, events: &mut Vec<SharedEvent>) -> Result<(), DiskError> {
+        let before = self.position();
+        self.perform_all()?;
+        let has_news = core::mem::take(&mut self.has_written) || self.position() != before;
+        if unless_full(self.files.sync())?.is_some() {
+            events.append(&mut self.unsynced);
+            self.report_available();
+        } else {
+            self.report_stall();
+        }
+        if has_news {
+            self.earn(before);
+        }
+        self.ask_for_room(has_news);
+        events.append(&mut self.notices);
+        Ok(())
     }
 
     /// Returns the segment and the offset of the next record.

@@ -1,5 +1,6 @@
 //! Reading entries back, with one call of the disk for each record.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::action::ReadLog;
@@ -19,22 +20,40 @@ const READ_BYTES: u64 = 4 << 20;
 const READ_BYTES_MIN: u64 = 4 << 10;
 
 impl<D: Disk> SharedWal<D> {
+    /// Answers reads. One that fails stays queued, and holds back only those of its own replica.
     pub(super) fn answer_reads(&mut self, events: &mut Vec<SharedEvent>) -> Result<(), DiskError> {
         let mut bytes = 0;
-        while let Some(&(id, request)) = self.reads.front().filter(|_| bytes < READ_BYTES) {
-            let store = self
-                .stores
-                .get(&id.group)
-                .filter(|store| store.id(self.head.boot) == id);
-            if let Some(store) = store {
-                let (outcome, read) = store.read(&mut self.files, &request)?;
-                bytes += read.max(READ_BYTES_MIN);
-                let ticket = request.ticket;
-                events.push(SharedEvent::Input(id, Input::LogRead { ticket, outcome }));
+        let mut held = Vec::new();
+        let mut holders = BTreeSet::new();
+        let mut result = Ok(());
+        while bytes < READ_BYTES
+            && let Some((id, request)) = self.reads.pop_front()
+        {
+            let store = self.stores.get(&id.group);
+            let Some(store) = store.filter(|store| store.id(self.head.boot) == id) else {
+                continue;
+            };
+            if holders.contains(&id) {
+                held.push((id, request));
+                continue;
             }
-            self.reads.pop_front();
+            match store.read(&mut self.files, &request) {
+                Ok((outcome, read)) => {
+                    bytes += read.max(READ_BYTES_MIN);
+                    let ticket = request.ticket;
+                    events.push(SharedEvent::Input(id, Input::LogRead { ticket, outcome }));
+                }
+                Err(error) => {
+                    holders.insert(id);
+                    held.push((id, request));
+                    result = result.and(Err(error));
+                }
+            }
         }
-        Ok(())
+        for read in held.into_iter().rev() {
+            self.reads.push_front(read);
+        }
+        result
     }
 }
 
@@ -81,7 +100,7 @@ impl Store {
             // From the next place on, later records replace these entries.
             let limit = next.map_or(to, |next| to.min(next.previous()));
             let decoded = files
-                .read(place)?
+                .read(self.identity.group, place)?
                 .and_then(|record| Write::decode(&record).ok()?);
             let own = decoded.filter(|(write, _)| write.slot == self.slot);
             for entry in own.map_or_else(Vec::new, |(_, entries)| entries) {

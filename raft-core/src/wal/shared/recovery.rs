@@ -30,6 +30,7 @@ use super::appending::{FirstRecords, is_worth_replacing};
 use super::cleaning::Cleaner;
 use super::files::{Files, Fresh, begin, header_after};
 use super::format::{Head, Image, Operation, Place, Slot, Write, decode_start, encode_start};
+use super::review::Errors;
 use super::store::{Store, Usage};
 use super::{SharedWal, SharedWalOptions};
 
@@ -201,6 +202,7 @@ impl<D: Disk> SharedWal<D> {
             unsynced: Vec::new(),
             notices: Vec::new(),
             cleaner: Cleaner::default(),
+            errors: Errors::default(),
         };
         wal.files.retained = wal.stores.values().map(|store| store.places.bytes).sum();
         wal.files.size_reserve(first.records[0].1.len() as u64);

@@ -10,6 +10,7 @@
 mod crashes;
 mod golden;
 mod model;
+mod read_errors;
 
 use raft_core::wal::{
     InspectedFile, InspectedHostFile, RecoveryError, SharedEvent, SharedTask, SharedWal, Wal,

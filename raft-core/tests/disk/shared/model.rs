@@ -173,6 +173,8 @@ pub(super) struct Host {
     pub(super) asked: BTreeSet<u64>,
     /// The first entry of each group that could not be read at the start.
     pub(super) damaged: BTreeMap<u64, Index>,
+    /// The result of the latest read of each group.
+    pub(super) outcomes: BTreeMap<u64, LogReadOutcome>,
     /// The number of `Persisted`, `Opened` and `Deleted` events so far.
     pub(super) reports: u64,
     tasks: u64,
@@ -198,6 +200,7 @@ impl Host {
             ahead: BTreeMap::new(),
             asked: BTreeSet::new(),
             damaged: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
             reports: 0,
             tasks,
         };
@@ -523,7 +526,10 @@ impl Host {
                         self.ahead.entry(replica.group.0).or_default();
                     }
                     Input::StorageAvailable => assert!(self.full.remove(&replica.group.0)),
-                    Input::LogRead { outcome, .. } => read = Some(outcome),
+                    Input::LogRead { outcome, .. } => {
+                        self.outcomes.insert(replica.group.0, outcome.clone());
+                        read = Some(outcome);
+                    }
                     other => panic!("{other:?}"),
                 },
                 other => panic!("{other:?}"),

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use raft_core::wal::{Disk, DiskError};
 use raft_core::{Span, Time};
+use rustix::io::Errno;
 use tracing::info;
 
 use crate::base::clock;
@@ -32,6 +33,14 @@ const STEP_BYTES: u64 = 1 << 20;
 /// The interval at which a busy log looks whether its file was deleted. A write in between is lost like all before it, as if
 /// the file had been deleted that much later.
 const CHECK_INTERVAL: Span = Span::from_millis(100);
+
+/// The errors of a read that mean lost data: a bad sector, or a wrong checksum or structure in the file system.
+const LOST_DATA: &[Errno] = &[
+    Errno::IO,
+    Errno::BADMSG,
+    #[cfg(target_os = "linux")]
+    Errno::UCLEAN,
+];
 
 /// A directory that is usually locked against other processes until this value and all its clones are dropped.
 ///
@@ -491,6 +500,14 @@ impl Disk for FileDisk {
             }
         }
         Ok(filled)
+    }
+
+    fn is_unreadable(&self, error: &DiskError) -> bool {
+        // A `DiskError` keeps only the text, which includes the number.
+        let mut texts = LOST_DATA
+            .iter()
+            .map(|errno| io::Error::from(*errno).to_string());
+        matches!(error, DiskError::Failed { operation: "reading", message, .. } if texts.any(|text| text == *message))
     }
 
     fn write_at(&mut self, file: &NamedFile, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {

@@ -246,3 +246,23 @@ fn a_shared_log_that_was_written_with_smaller_blocks_opens() {
         wal.sync(&mut Vec::new()).unwrap();
     }
 }
+
+#[test]
+fn only_errors_of_the_medium_make_a_record_unreadable() {
+    let folder = tempfile::tempdir().unwrap();
+    let disk = FileDisk::open(folder.path()).unwrap();
+    let is_unreadable =
+        |operation, errno: Errno| disk.is_unreadable(&failed(operation, "a", &errno.into()));
+    assert!(is_unreadable("reading", Errno::IO));
+    assert!(!is_unreadable("opening", Errno::IO));
+    for errno in [
+        Errno::NOMEM,
+        Errno::MFILE,
+        Errno::NFILE,
+        Errno::BADF,
+        Errno::STALE,
+        Errno::TIMEDOUT,
+    ] {
+        assert!(!is_unreadable("reading", errno), "{errno}");
+    }
+}

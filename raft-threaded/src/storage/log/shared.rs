@@ -3,10 +3,10 @@
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
-use raft_core::wal::{Disk, DiskError, SharedEvent, SharedWal};
-use tracing::warn;
+use raft_core::wal::{Disk, DiskError, SharedEvent, SharedReview, SharedWal};
+use tracing::{error, warn};
 
-use super::writer::{LogEvent, LogJob, QUIET, RETRY_PAUSE, SharedResults, may_retry};
+use super::writer::{LogEvent, LogJob, QUIET, RETRY_PAUSE, SharedResults};
 use crate::base::clock;
 use crate::base::inbox::Outlet;
 use crate::storage::usage::log::LogGauge;
@@ -25,18 +25,12 @@ pub(crate) fn run<D: Disk>(
         events,
         sync_times,
     };
-    let (mut pause, mut failing) = (Duration::ZERO, None);
+    let mut pause = Duration::ZERO;
     loop {
         let (is_idle, is_closing) = log.collect(jobs, pause);
         let rests = is_idle && pause >= QUIET;
         pause = match log.work(rests) {
-            Ok(pause) => {
-                failing = None;
-                pause
-            }
-            Err(failure) if !log.wal.has_failed() && may_retry(&mut failing, &failure) => {
-                RETRY_PAUSE
-            }
+            Ok(pause) => pause,
             Err(failure) => {
                 log.events.send(LogEvent::Failed(failure));
                 return;
@@ -80,22 +74,19 @@ impl<D: Disk> SharedLog<D> {
     /// idle marker.
     fn work(&mut self, rests: bool) -> Result<Duration, DiskError> {
         let (begun, syncs, mut events) = (clock::now(), self.wal.stats().syncs, Vec::new());
-        let synced = self.wal.sync(&mut events);
+        // The review below deals with the errors of both steps.
+        let _ = self.wal.sync(&mut events);
         if self.wal.stats().syncs != syncs {
             self.sync_times.add(begun, clock::now());
         }
         self.report(events, rests);
-        synced?;
         let mut events = Vec::new();
         let has_more = self.wal.maintain(&mut events);
         self.report(events, false);
-        // While the log is intact, the next segment can wait: a write that needs it fails by itself.
-        if has_more.is_err() && !self.wal.has_failed() {
-            return Ok(if self.wal.has_work() {
-                QUIET
-            } else {
-                RETRY_PAUSE
-            });
+        let review = self.wal.review(clock::now())?;
+        log_review(&review);
+        if let Some(pause) = review.retry_after {
+            return Ok(Duration::from_nanos(pause.0));
         }
         if has_more? || self.wal.has_work() {
             return Ok(Duration::ZERO);
@@ -125,5 +116,19 @@ impl<D: Disk> SharedLog<D> {
                 .into(),
             ));
         }
+    }
+}
+
+/// Tells operators of the errors after which the host goes on.
+fn log_review(review: &SharedReview) {
+    if let Some(failure) = &review.new_error {
+        warn!(%failure, "an operation of the log failed; trying again");
+    }
+    for (group, failure) in &review.unreadable {
+        error!(
+            group = group.0,
+            %failure,
+            "entries stay unreadable and count as damaged, unless a snapshot replaces them; check the device and the kernel's log"
+        );
     }
 }

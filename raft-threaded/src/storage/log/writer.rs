@@ -238,7 +238,11 @@ impl<D: Disk> LogWork<D> {
         let written = self.lane.wal().stats().bytes;
         if is_quiet || written - self.prepared_at > PREPARE_AFTER_BYTES {
             self.prepared_at = written;
+            let was_failing = self.lane.maintenance_error().is_some();
             let maintained = self.lane.maintain(&mut self.results);
+            if !was_failing && let Some(failure) = self.lane.maintenance_error() {
+                warn!(%failure, "cannot prepare the next segment of the log; trying again");
+            }
             self.report();
             maintained?;
         }

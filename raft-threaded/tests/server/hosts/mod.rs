@@ -3,6 +3,7 @@
 mod evidence;
 mod full_disks;
 mod limits;
+mod read_errors;
 #[cfg(feature = "raft-kv")]
 mod space;
 mod twins;

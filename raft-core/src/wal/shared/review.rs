@@ -1,0 +1,88 @@
+//! The decision after errors that leave the log intact: try again, give a record up, or stop the host.
+//!
+//! Read first: "Errors of the disk" in `docs/shared-log-format.md`.
+//!
+//! Invariant: no task waits for a failing operation for longer than [`RETRY_TIMEOUT`].
+
+use alloc::vec::Vec;
+
+use crate::types::{GroupId, Span, Time};
+use crate::wal::{Disk, DiskError};
+
+use super::{SharedEvent, SharedWal};
+
+const RETRY_PAUSE: Span = Span::from_millis(50);
+const RETRY_TIMEOUT: Span = Span::from_millis(9_000);
+
+/// The result of [`SharedWal::review`] for a host that goes on.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct SharedReview {
+    /// After an error, the pause before the next round, whether or not the log has work. A new task may end it.
+    pub retry_after: Option<Span>,
+    /// The first error of a series, for the operator.
+    pub new_error: Option<DiskError>,
+    /// The groups with records that now count as damaged, and the cause, for the operator.
+    pub unreadable: Vec<(GroupId, DiskError)>,
+}
+
+/// The errors of the latest round.
+#[derive(Debug, Default)]
+pub(super) struct Errors {
+    pub(super) of_sync: Option<DiskError>,
+    pub(super) of_maintenance: Option<DiskError>,
+    /// The time since which every round has failed.
+    since: Option<Time>,
+}
+
+impl<D: Disk> SharedWal<D> {
+    /// Decides how to go on after the errors of [`SharedWal::sync`] and [`SharedWal::maintain`]. Call it after each round
+    /// of both, whatever they have returned. A driver that stops at the first error does not need it.
+    ///
+    /// A record that [stays unreadable](Disk::is_unreadable) for two seconds counts as damaged, which concerns only its
+    /// replica. No other error discards anything.
+    ///
+    /// # Errors
+    ///
+    /// The cause for which the host has to stop: the log has failed, or tasks wait for an operation that has failed for
+    /// nine seconds.
+    pub fn review(&mut self, now: Time) -> Result<SharedReview, DiskError> {
+        self.files.check_failed()?;
+        let affected = self.files.unreadable.end_round(now);
+        // The state machine has usually applied these entries, so its snapshot can still replace them.
+        for store in affected
+            .new
+            .iter()
+            .filter_map(|group| self.stores.get(group))
+        {
+            self.notices
+                .push(SharedEvent::MakeRoom(store.id(self.head.boot)));
+        }
+        let mut review = SharedReview {
+            retry_after: None,
+            new_error: None,
+            unreadable: affected.given_up,
+        };
+        let of_sync = self.errors.of_sync.take();
+        let is_awaited = of_sync.is_some() || !self.tasks.is_empty() || self.files.is_closed;
+        let Some(error) = of_sync.or(self.errors.of_maintenance.take()) else {
+            self.errors.since = None;
+            return Ok(review);
+        };
+        match self.errors.since {
+            None => {
+                self.errors.since = Some(now);
+                review.new_error = Some(error);
+            }
+            // Passing a bad area is progress, however large it is.
+            Some(_) if !review.unreadable.is_empty() => self.errors.since = Some(now),
+            Some(since) if is_awaited && now >= since + RETRY_TIMEOUT => return Err(error),
+            Some(_) => {}
+        }
+        review.retry_after = Some(match self.files.unreadable.is_giving_up() {
+            true => Span(0),
+            false => RETRY_PAUSE,
+        });
+        Ok(review)
+    }
+}

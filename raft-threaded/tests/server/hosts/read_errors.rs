@@ -1,0 +1,45 @@
+//! A host that cannot read an old segment.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use raft_core::GroupId;
+use raft_core::replica::Described;
+
+use super::Hosts;
+use crate::support::eventually;
+
+fn newest_segment(data: &Path) -> PathBuf {
+    let files = fs::read_dir(data)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let segments = files.filter(|file| file.extension().is_some_and(|ending| ending == "wal"));
+    segments.max().unwrap()
+}
+
+/// Regression: cleaning dropped the error and tried for ever. The writes of all groups hung, with "the disk stalls".
+#[test]
+fn a_segment_that_cannot_be_opened_stops_the_host_with_its_name() {
+    let mut hosts = Hosts::new(1);
+    let options = hosts.options.get_mut(&1).unwrap();
+    options.log.segment_bytes = 64 << 10;
+    options.log.log_bytes_max = 256 << 10;
+    let data = options.data.clone();
+    let mut hosts = hosts.with_groups(2);
+    hosts.add(1, 0, 1);
+    let old = newest_segment(&data);
+    while newest_segment(&data) == old {
+        hosts.add(1, 1, 1);
+    }
+    fs::remove_file(&old).unwrap();
+    fs::create_dir(&old).unwrap();
+    let host = hosts.running.remove(&1).unwrap();
+    let client = host.client(GroupId(1)).unwrap();
+    eventually("the host stops", || {
+        drop(client.propose(Described(1)));
+        host.is_stopped().then_some(())
+    });
+    let said = host.shutdown().unwrap_err().to_string();
+    let name = old.file_name().unwrap().to_str().unwrap();
+    assert!(said.contains(name), "{said}");
+}
