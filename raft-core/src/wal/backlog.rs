@@ -3,7 +3,8 @@
 //! Commands wait. Votes, snapshot marks and compactions go ahead of them, so that a replica can elect a leader and free space
 //! however many commands wait. Commands that a later write replaces, or that a snapshot contains, are never written.
 //!
-//! Invariant: entries reach the disk in order. A hard state that goes ahead never calls an entry committed that still waits.
+//! Invariant: entries reach the disk in order. A hard state that goes ahead never calls an entry committed that still waits,
+//! except with the mark of a loss, which lies beyond the log in any case.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -11,7 +12,7 @@ use alloc::collections::VecDeque;
 use crate::action::{CompactLog, Persist};
 use crate::entry::Entry;
 use crate::snapshot::SnapshotMark;
-use crate::types::{HardState, Index, PersistId};
+use crate::types::{Index, PersistId};
 
 use super::disk::DiskError;
 use super::room::{Room, is_command};
@@ -24,6 +25,25 @@ pub(super) struct Backlog {
     compaction: Option<CompactLog>,
     /// The last write whose hard state has gone ahead.
     ahead: Option<PersistId>,
+}
+
+/// The commit index and the last entry in the log.
+#[derive(Clone, Copy)]
+pub(super) struct Stored {
+    pub(super) commit: Index,
+    pub(super) last: Index,
+}
+
+impl Stored {
+    fn follow(&mut self, write: &Persist) {
+        if let Some(hard_state) = &write.hard_state {
+            self.commit = hard_state.commit;
+        }
+        if let Some(SnapshotMark::Installed(meta)) = write.snapshot.as_deref() {
+            self.last = meta.id.index;
+        }
+        self.last = last_index(write).unwrap_or(self.last);
+    }
 }
 
 /// A record for the log.
@@ -57,14 +77,14 @@ impl Backlog {
         self.writes.push_back(write);
     }
 
-    /// Passes everything that has space to `record`. `stored` is the hard state in the log.
+    /// Passes everything that has space to `record`.
     ///
     /// # Errors
     ///
     /// The error of `record`; [`DiskError::Full`] if anything still waits.
     pub(super) fn perform(
         &mut self,
-        mut stored: HardState,
+        mut stored: Stored,
         mut record: impl FnMut(Step<'_>) -> Result<(), DiskError>,
     ) -> Result<(), DiskError> {
         loop {
@@ -77,11 +97,11 @@ impl Backlog {
             };
             match record(Step::Write(write, self.room_of_first())) {
                 Ok(()) => {
-                    stored = write.hard_state.as_deref().copied().unwrap_or(stored);
+                    stored.follow(write);
                     self.writes.pop_front();
                 }
                 Err(full @ DiskError::Full { .. }) => {
-                    let head = self.head(stored.commit).ok_or(full)?;
+                    let head = self.head(stored.commit, stored.last).ok_or(full)?;
                     record(Step::Ahead(&head))?;
                     self.remove_head(&head);
                 }
@@ -114,7 +134,7 @@ impl Backlog {
     }
 
     /// Returns the latest hard state and mark as a write without entries, unless they have gone ahead.
-    fn head(&self, stored_commit: Index) -> Option<Persist> {
+    fn head(&self, stored_commit: Index, stored_last: Index) -> Option<Persist> {
         // The hard state of a new identity belongs to entries that the old one does not have.
         if self.writes.iter().any(|write| write.identity.is_some()) {
             return None;
@@ -128,13 +148,26 @@ impl Backlog {
         }
         let mark = self.mark();
         let in_snapshot = mark.as_ref().map_or(Index(0), |mark| mark.meta().id.index);
-        hard_state.commit = stored_commit.max(in_snapshot);
+        if !self.may_mark_loss(last.id, hard_state.commit, stored_last) {
+            hard_state.commit = stored_commit.max(in_snapshot);
+        }
         Some(Persist {
             hard_state: Some(hard_state),
             snapshot: mark.map(Box::new),
             entries: [].into(),
             ..last.clone()
         })
+    }
+
+    /// Returns whether the commit index of a write marks a loss, and can go ahead. A restart would forget the loss otherwise.
+    fn may_mark_loss(&self, id: PersistId, commit: Index, stored_last: Index) -> bool {
+        let mut up_to_it = self.writes.iter().rev().filter(|write| write.id <= id);
+        let is_beyond_log = up_to_it
+            .find_map(last_index)
+            .is_some_and(|last| commit > last);
+        // The mark calls all stored entries committed, so none may be about to be replaced.
+        let mut firsts = self.writes.iter().filter_map(first_replaced);
+        is_beyond_log && firsts.all(|first| first > stored_last)
     }
 
     /// Returns the latest mark. If its snapshot contains entries that wait, it replaces the log like a received one.

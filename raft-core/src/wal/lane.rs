@@ -12,7 +12,7 @@ use core::fmt;
 use crate::event::Input;
 use crate::types::StorageId;
 
-use super::backlog::{Backlog, Step};
+use super::backlog::{Backlog, Step, Stored};
 use super::disk::{Disk, DiskError};
 use super::room::Room;
 use super::spare::full;
@@ -275,7 +275,10 @@ impl<D: Disk> LogLane<D> {
     }
 
     fn perform_backlog(&mut self) -> Result<(), DiskError> {
-        let stored = self.wal.state.hard_state;
+        let stored = Stored {
+            commit: self.wal.state.hard_state.commit,
+            last: self.wal.last,
+        };
         self.backlog.perform(stored, |step| {
             match step {
                 Step::Compact(log) => self.wal.compact(log)?,

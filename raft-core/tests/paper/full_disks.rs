@@ -188,6 +188,18 @@ fn the_mark_of_a_loss_is_on_the_disk_once_its_write_is_reported() {
     }
 }
 
+/// Regression: the mark waited behind the commands. After a restart, the node elected a leader without the lost entries.
+#[test]
+fn a_restart_on_a_full_disk_does_not_forget_a_loss() {
+    let mut rig = Rig::new(256 << 10, None);
+    rig.fill();
+    let lost = rig.subject.last().index.0 + 5;
+    rig.receive(2, 1, heartbeat(lost, 1));
+    let mut rig = rig.restart();
+    assert!(!rig.votes(2));
+    assert_eq!(rig.stored_commit, Index(lost));
+}
+
 #[test]
 fn a_full_follower_stores_a_first_entry_after_many_small_commands() {
     for commands in [10, 100] {

@@ -12,7 +12,7 @@ use crate::event::Input;
 use crate::node::Restored;
 use crate::snapshot::SnapshotMeta;
 use crate::types::{Boot, Index, ReplicaId};
-use crate::wal::backlog::{Backlog, Step};
+use crate::wal::backlog::{Backlog, Step, Stored};
 use crate::wal::room::Room;
 use crate::wal::spare::full;
 use crate::wal::state::{Change, State};
@@ -89,7 +89,10 @@ impl<D: Disk> SharedWal<D> {
     /// Performs the waiting tasks of a replica that have space.
     fn retry(&mut self, id: ReplicaId) -> Result<(), DiskError> {
         let waiting = self.waiting.remove(&id);
-        let stored = self.store(id).map(|store| store.state.hard_state);
+        let stored = self.store(id).map(|store| Stored {
+            commit: store.state.hard_state.commit,
+            last: store.terms.last().index,
+        });
         let (Some(mut waiting), Some(stored)) = (waiting, stored) else {
             return Ok(());
         };
