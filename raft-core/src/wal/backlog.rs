@@ -220,10 +220,24 @@ fn last_index(write: &Persist) -> Option<Index> {
 fn merge(earlier: Persist, later: Persist, from: Index) -> Persist {
     let stays = |entry: &&Entry| entry.id.index < from;
     let entries = earlier.entries.iter().filter(stays).chain(&*later.entries);
+    let snapshot = match (earlier.snapshot.as_deref(), later.snapshot.as_deref()) {
+        // The stored log does not lead up to either snapshot, so the later one has to replace it.
+        (Some(SnapshotMark::Installed(_)), Some(mark)) => {
+            Some(SnapshotMark::Installed(mark.meta().clone()))
+        }
+        (earlier, later) => later.or(earlier).cloned(),
+    };
+    let base = match &snapshot {
+        Some(SnapshotMark::Installed(meta)) => meta.id.index,
+        Some(SnapshotMark::Taken(_)) | None => Index(0),
+    };
     Persist {
-        entries: entries.cloned().collect(),
+        entries: entries
+            .filter(|entry| entry.id.index > base)
+            .cloned()
+            .collect(),
         hard_state: later.hard_state.or(earlier.hard_state),
-        snapshot: later.snapshot.or(earlier.snapshot),
+        snapshot: snapshot.map(Box::new),
         identity: later.identity.or(earlier.identity),
         ..later
     }
