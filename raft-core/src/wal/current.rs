@@ -9,6 +9,9 @@ use super::disk::{Disk, DiskError};
 use super::record::{Control, Kind, Seed, append_pad, append_record, encode_content};
 use super::segment::{Beginning, Link, Summary};
 
+/// Further records wait for a sync once this much is appended. The log keeps a copy of it in memory until then.
+const BATCH_BYTES: usize = 8 << 20;
+
 /// The segment that is being written.
 #[derive(Debug)]
 pub(super) struct Current {
@@ -49,6 +52,10 @@ impl Current {
 
     pub(super) const fn is_synced(&self) -> bool {
         self.synced == self.end
+    }
+
+    pub(super) const fn is_batch_full(&self) -> bool {
+        self.buffer.len() >= BATCH_BYTES
     }
 
     /// Returns the link of the next segment to this one.

@@ -19,9 +19,6 @@ use super::spare::full;
 use super::task::LogTask;
 use super::{Wal, unless_full};
 
-/// Further tasks wait for a sync once this much is appended. The log keeps a copy of it in memory until then.
-const BATCH_BYTES: usize = 8 << 20;
-
 /// A [`Wal`] with the tasks that wait for it, and with a reserve for a full disk.
 ///
 /// [`push`](Self::push) any number of tasks, then call [`sync`](Self::sync), and pass its events on. Repeat that at once while
@@ -240,7 +237,7 @@ impl<D: Disk> LogLane<D> {
         self.is_blocked = false;
         self.is_stalled = false;
         while let Some(task) = self.tasks.front() {
-            if self.is_syncing() && self.wal.current.buffer.len() >= BATCH_BYTES {
+            if self.is_syncing() && self.wal.current.is_batch_full() {
                 break;
             }
             let done = match task {
@@ -283,6 +280,9 @@ impl<D: Disk> LogLane<D> {
             match step {
                 Step::Compact(log) => self.wal.compact(log)?,
                 Step::Write(persist, room) => {
+                    if self.wal.current.is_batch_full() {
+                        self.wal.sync()?;
+                    }
                     self.wal.append_with(persist, room)?;
                     self.persisted = Some(persist.persisted());
                 }

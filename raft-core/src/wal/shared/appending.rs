@@ -77,6 +77,9 @@ impl<D: Disk> SharedWal<D> {
         if self.files.is_stalled || (self.files.is_closed && room == Room::Whole) {
             return Err(full());
         }
+        if self.files.current.is_batch_full() {
+            self.files.sync()?;
+        }
         let mut may_replace = room >= Room::Urgent;
         loop {
             let needed = match self.files.append(write, entries, room) {

@@ -97,7 +97,7 @@ impl<D: Disk> SharedWal<D> {
         unless_full(self.files.flush()).map(drop)
     }
 
-    /// Makes all tasks that have space durable with one sync, and answers some reads.
+    /// Makes all tasks that have space durable, with one sync for each 8 MiB, and answers some reads.
     ///
     /// # Errors
     ///
