@@ -346,3 +346,52 @@ fn entries_in_a_snapshot_need_no_space() {
         replica.last
     );
 }
+
+/// The mark of a loss calls every entry on the disk committed.
+#[test]
+fn the_mark_of_a_loss_goes_ahead_unless_waiting_entries_replace_stored_ones() {
+    for kind in KINDS {
+        let full = full_disk(kind);
+        for replaces in [false, true] {
+            let disk = full.image();
+            let mut replica = Replica::start(kind, &disk).unwrap();
+            replica.vote();
+            replica.last.0 -= u64::from(replaces);
+            assert_eq!(replica.append(command(3 << 20)), Report::None);
+            let lost = replica.last.next();
+            replica.hard_state.commit = lost;
+            assert_eq!(replica.vote(), Report::Ahead);
+            let found = Replica::start(kind, &disk).unwrap().hard_state.commit;
+            assert_eq!(found, if replaces { Index(0) } else { lost }, "{kind:?}");
+        }
+    }
+}
+
+/// Regression: all commands that had waited were copied for one sync.
+#[test]
+fn commands_that_have_waited_are_synced_in_bounded_parts() {
+    let mut disk = MemoryDisk::new();
+    Wal::create(&mut disk, IDENTITY, &Configuration::default()).unwrap();
+    disk.set_capacity(Some(4 << 20));
+    let options = WalOptions {
+        segment_bytes: 16 << 20,
+        ..WalOptions::default()
+    };
+    let (wal, restored) = Wal::recover(disk.clone(), options).unwrap();
+    let mut replica = Replica {
+        log: Log::OfServer(LogLane::new(wal).into()),
+        boot: restored.boot,
+        hard_state: restored.hard_state,
+        last: Index(0),
+        writes: 0,
+    };
+    replica.vote();
+    (0..12).for_each(|_| assert_eq!(replica.append(command(1 << 20)), Report::None));
+    let Log::OfServer(lane) = &mut replica.log else {
+        unreachable!("it has a log of its own");
+    };
+    disk.set_capacity(None);
+    let before = lane.wal().stats().syncs;
+    lane.sync(&mut Vec::new()).unwrap();
+    assert_eq!(lane.wal().stats().syncs - before, 2);
+}

@@ -8,6 +8,7 @@
 )]
 
 mod crashes;
+mod full_disks;
 mod golden;
 mod model;
 mod read_errors;

@@ -362,6 +362,12 @@ impl Host {
         self.persist(group, None, entries);
     }
 
+    /// Appends entries of these kinds.
+    pub(super) fn append_payloads(&mut self, group: u64, payloads: Vec<Payload>) {
+        let entries = self.extend(group, 0, payloads);
+        self.persist(group, None, entries);
+    }
+
     /// Appends a no-op and a configuration, which replace entries as in [`Host::append`].
     pub(super) fn configure(&mut self, group: u64, replaced: u64) {
         let configuration = Payload::Configuration(configuration_of(self.tasks));
@@ -389,7 +395,7 @@ impl Host {
     }
 
     /// Takes a snapshot of all but `kept` entries, unless a later one exists. Returns its description.
-    fn take_snapshot(&mut self, group: u64, kept: usize) -> Option<SnapshotMeta> {
+    pub(super) fn take_snapshot(&mut self, group: u64, kept: usize) -> Option<SnapshotMeta> {
         let model = self.stores.get_mut(&group).unwrap();
         let meta = model.meta_at(model.log.len().checked_sub(kept + 1)?);
         if meta.id.index > model.covered() {
