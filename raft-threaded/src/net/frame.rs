@@ -17,7 +17,7 @@ const COPIED_BYTES_MAX: usize = 16 << 10;
 
 /// Maximum capacity that is reserved for the rest of a large frame, so that a snapshot chunk is not moved as it
 /// grows. Small frames arrive together, and the buffer grows for them anyway.
-const ROOM_BYTES_MAX: usize = 512 << 10;
+pub(crate) const ROOM_BYTES_MAX: usize = 512 << 10;
 
 /// The stream contains an invalid frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -108,10 +108,27 @@ pub(crate) struct Encoded<'a> {
     crc: u32,
 }
 
-impl Encoded<'_> {
+impl<'a> Encoded<'a> {
+    /// Frames a body that consists of these two parts.
+    pub(crate) fn new(control: &'a [u8], bulk: Bytes) -> Self {
+        let mut crc = Hasher::new();
+        crc.update(control);
+        crc.update(&bulk);
+        Self {
+            control,
+            bulk,
+            crc: crc.finalize(),
+        }
+    }
+
+    /// Returns the length of the frame without its bulk part.
+    pub(crate) const fn head_len(&self) -> usize {
+        FRAME_HEADER_BYTES + self.control.len()
+    }
+
     /// Returns the length of the whole frame.
     pub(crate) fn len(&self) -> u64 {
-        (FRAME_HEADER_BYTES + self.control.len() + self.bulk.len()) as u64
+        (self.head_len() + self.bulk.len()) as u64
     }
 
     /// Appends the frame without its bulk part.
@@ -146,14 +163,7 @@ impl Encoder {
         } else {
             Bytes::new()
         };
-        let mut crc = Hasher::new();
-        crc.update(&self.control);
-        crc.update(&bulk);
-        Encoded {
-            control: &self.control,
-            bulk,
-            crc: crc.finalize(),
-        }
+        Encoded::new(&self.control, bulk)
     }
 
     fn entries(&mut self, entries: &Arc<[Entry]>) -> &EncodedEntries {

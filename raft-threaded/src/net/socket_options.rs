@@ -44,3 +44,15 @@ pub(crate) fn give_up(stream: &TcpStream, after: Duration) -> io::Result<()> {
 pub(crate) fn give_up(_: &TcpStream, _: Duration) -> io::Result<()> {
     Ok(())
 }
+
+/// Limits the data that the kernel has accepted but not sent yet. Data in flight does not count, so a long link stays full.
+#[cfg(target_os = "linux")]
+pub(crate) fn limit_unsent(stream: &TcpStream, bytes: u32) -> io::Result<()> {
+    socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes)
+}
+
+/// Does nothing: `socket2` does not offer the limit here.
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn limit_unsent(_: &TcpStream, _: u32) -> io::Result<()> {
+    Ok(())
+}

@@ -11,6 +11,8 @@ use crate::base::advice::Advised;
 const MAGIC: [u8; 8] = *b"raft-tcp";
 /// The start of the body of a frame with an opaque message. Like [`MAGIC`], it is too high for the length of an envelope.
 pub(super) const OPAQUE: [u8; 8] = *b"raft-opq";
+/// The first minor version of the format that has fragments.
+const FRAGMENTS_MINOR: u16 = 5;
 
 /// The group in the hello of a host with many groups. Servers and hosts therefore refuse each other.
 pub(super) const HOSTS: GroupId = GroupId(u64::MAX);
@@ -262,6 +264,11 @@ pub(super) fn decode_with_more<T: DeserializeOwned, M: DeserializeOwned + Defaul
 /// Returns whether the sender uses a later minor version, whose messages may be unknown here.
 pub(super) fn is_of_later_version(bytes: &[u8]) -> bool {
     open(bytes).is_ok_and(|(minor, _)| minor > FORMAT_MINOR)
+}
+
+/// Returns whether the sender can reassemble fragments.
+pub(super) fn takes_fragments(bytes: &[u8]) -> bool {
+    open(bytes).is_ok_and(|(minor, _)| minor >= FRAGMENTS_MINOR)
 }
 
 impl Hello {

@@ -114,8 +114,11 @@ pub(crate) trait Transport: Send {
         false
     }
 
-    /// Queues an opaque message for another host, ahead of the messages that wait.
-    fn send_ahead(&mut self, _to: Member, _message: &[u8]) {}
+    /// Queues a pulse for another host, ahead of the messages that wait. It may replace an earlier pulse.
+    fn send_pulse(&mut self, _to: Member, _pulse: &[u8]) {}
+
+    /// Queues another opaque message for a host, or drops it. These messages take turns with those of the groups.
+    fn send_to_host(&mut self, _to: Member, _message: &[u8]) {}
 
     /// Sends all queued messages.
     fn flush(&mut self, now: Time, registry: &Registry, events: &mut Vec<TransportEvent>);

@@ -218,7 +218,12 @@ impl<S: Hosted> Replicas<S> {
             GroupsOutput::Send(packet) => {
                 let mut bytes = Vec::new();
                 packet.encode(&mut bytes);
-                io.transport.send_ahead(host_member(packet.to()), &bytes);
+                let to = host_member(packet.to());
+                if packet.is_pulse() {
+                    io.transport.send_pulse(to, &bytes);
+                } else {
+                    io.transport.send_to_host(to, &bytes);
+                }
             }
             GroupsOutput::Replica(id, Output::Action(action)) => self.on_action(id, action),
             GroupsOutput::Replica(id, output) => self.end_request(io, id, output),

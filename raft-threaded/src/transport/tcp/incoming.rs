@@ -8,6 +8,7 @@ use mio::net::TcpStream;
 use raft_core::{Member, NodeId, Time, codec};
 use tracing::warn;
 
+use super::fragments::{FRAGMENT, FragmentError, Reassembly};
 use crate::net::certificate_expiry::NO_CERTIFICATE;
 use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, small_frame, take_frame};
 use crate::net::stream::Stream;
@@ -15,6 +16,7 @@ use crate::net::wrong_protocol::{is_http, is_tls, refuse_http};
 use crate::transport::TransportEvent;
 use crate::transport::handshake::{
     Hello, HelloError, Introduction, OPAQUE, Opening, Situation, is_of_later_version, peer_of,
+    takes_fragments,
 };
 
 /// Maximum length of a frame before the dialer has sent its hello.
@@ -27,6 +29,7 @@ const TURN_BYTES: usize = 1 << 20;
 pub(super) struct Incoming {
     stream: Stream<TcpStream>,
     buffer: BytesMut,
+    reassembly: Reassembly,
     /// The time at which it was accepted.
     pub(super) since: Time,
     /// The time at which data last arrived.
@@ -37,6 +40,8 @@ pub(super) struct Incoming {
     pub(super) hello: Option<Hello>,
     /// The situation of the dialer according to it.
     pub(super) situation: Situation,
+    /// Whether the version of the dialer can reassemble fragments.
+    pub(super) takes_fragments: bool,
     /// The number of messages that were skipped because this version does not know them. `None` unless the dialer
     /// runs a later version.
     unknown: Option<u64>,
@@ -62,6 +67,8 @@ pub(crate) enum IncomingError {
     TooLong(u64),
     #[error("a message of the peer was damaged on the way")]
     Damaged,
+    #[error(transparent)]
+    Fragment(#[from] FragmentError),
     #[error(transparent)]
     Hello(#[from] HelloError),
     #[error(transparent)]
@@ -116,11 +123,13 @@ impl Incoming {
         Self {
             stream,
             buffer: BytesMut::new(),
+            reassembly: Reassembly::default(),
             since,
             heard: since,
             from: None,
             hello: None,
             situation: Situation::default(),
+            takes_fragments: false,
             unknown: None,
             ending: false,
         }
@@ -158,7 +167,11 @@ impl Incoming {
                 let Some(body) = taken.map_err(|error| self.explain(error))? else {
                     break;
                 };
-                self.take(own, &body, &mut receive)?;
+                if self.from.is_none() || !body.starts_with(&FRAGMENT) {
+                    self.take(own, &body, &mut receive)?;
+                } else if let Some(whole) = self.reassembly.add(&body, limit)? {
+                    self.take(own, &whole, &mut receive)?;
+                }
             }
             if read < scratch.len() && !self.ending && !self.stream.is_encrypted() {
                 // A short read means that the socket is drained, which saves another system call.
@@ -224,6 +237,7 @@ impl Incoming {
             Some(_) | None => {
                 let opening = Opening::decode(body)?;
                 self.unknown = is_of_later_version(body).then_some(0);
+                self.takes_fragments = takes_fragments(body);
                 return self.open(own, opening);
             }
         };
@@ -312,6 +326,7 @@ impl Incoming {
             | IncomingError::Frame(_)
             | IncomingError::TooLong(_)
             | IncomingError::Damaged
+            | IncomingError::Fragment(_)
             | IncomingError::Decode(_)
             | IncomingError::Certificate(_)
             | IncomingError::TwoProcesses(..)
@@ -388,6 +403,15 @@ mod tests {
         assert!(matches!(heard, (0, IncomingError::TooLong(_))), "{heard:?}");
         let heard = hear(&[hello, damaged.into()]);
         assert!(matches!(heard, (0, IncomingError::Damaged)), "{heard:?}");
+    }
+
+    #[test]
+    fn an_invalid_fragment_or_one_before_the_hello_ends_the_connection() {
+        let fragment = small_frame(&FRAGMENT);
+        let heard = hear(&[small_frame(&opening()), fragment.clone(), message()]);
+        assert_matches!(heard, (0, IncomingError::Fragment(_)));
+        let heard = hear(&[fragment]);
+        assert_matches!(heard, (0, IncomingError::Hello(HelloError::NotAPeer)));
     }
 
     /// During a rolling upgrade, newer nodes may send messages that older ones do not know. This must not end the

@@ -1,10 +1,13 @@
 //! The TCP transport, which runs on the replica thread.
 //!
-//! Each of the [`peers`] has an [`outgoing`] connection for sending, and an [`incoming`] one for receiving.
+//! Each of the [`peers`] has an [`outgoing`] connection for sending, and an [`incoming`] one for receiving. Between hosts, a
+//! [`backlog`] shares the connection among the groups, and large messages are sent in [`fragments`].
 
 mod address_order;
+mod backlog;
 mod backoff;
 mod copied_store;
+mod fragments;
 mod incoming;
 mod ip_addresses;
 mod link_health;
@@ -13,6 +16,7 @@ mod peers;
 pub(crate) mod rejections;
 mod send_queue;
 pub(crate) mod tls_probe;
+mod unsent_limit;
 pub(crate) mod who_is;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +28,7 @@ use raft_core::{Body, Configuration, Envelope, Identity, Member, NodeId, Refusal
 use tracing::field::display;
 use tracing::{debug, info, warn};
 
+use self::backlog::needs_fragments;
 use self::copied_store::{CopiedStores, Origin, copy_of};
 use self::incoming::{Incoming, IncomingError, Turn, hosts};
 use self::outgoing::{Need, Outgoing, PEER_INTERVAL, PEER_SILENCE};
@@ -133,6 +138,10 @@ impl Tcp {
         })
     }
 
+    fn is_host(&self) -> bool {
+        self.peers.own().identity.group == HOSTS
+    }
+
     fn peer_of(&self, member: Member) -> Member {
         peer_of(&self.peers.own().identity, member)
     }
@@ -217,6 +226,7 @@ impl Transport for Tcp {
 
     fn send(&mut self, envelope: Box<Envelope>, events: &mut Vec<TransportEvent>) {
         let to = self.peer_of(envelope.to);
+        let is_host = self.is_host();
         let Some(peer) = self.peers.addressed(to) else {
             return;
         };
@@ -225,7 +235,19 @@ impl Transport for Tcp {
             return;
         }
         let frame = self.encoder.encode(&envelope);
-        if peer.push(frame, self.queue_bytes_max) {
+        let is_queued = if is_host {
+            let takes = |from: &Incoming| from.from == Some(to) && from.takes_fragments;
+            let in_fragments = needs_fragments(&frame) && self.incoming.values().any(takes);
+            peer.push_of_group(
+                envelope.from.group,
+                frame,
+                in_fragments,
+                self.queue_bytes_max,
+            )
+        } else {
+            peer.push(frame, self.queue_bytes_max)
+        };
+        if is_queued {
             // Other requests are answered late, or only sometimes: a new leader holds reads back until it commits an entry.
             if let Body::ForwardProposals { .. } = envelope.body {
                 peer.ask();
@@ -250,9 +272,16 @@ impl Transport for Tcp {
         peer.is_some_and(|peer| peer.push_frame(frame, bytes_max))
     }
 
-    fn send_ahead(&mut self, to: Member, message: &[u8]) {
+    fn send_pulse(&mut self, to: Member, pulse: &[u8]) {
         if let Some(peer) = self.peers.addressed(to) {
-            peer.push_ahead(
+            peer.push_pulse(small_frame(&[&OPAQUE, pulse].concat()));
+            self.unsent.insert(to);
+        }
+    }
+
+    fn send_to_host(&mut self, to: Member, message: &[u8]) {
+        if let Some(peer) = self.peers.addressed(to) {
+            peer.push_of_host(
                 small_frame(&[&OPAQUE, message].concat()),
                 self.queue_bytes_max,
             );
@@ -262,10 +291,15 @@ impl Transport for Tcp {
 
     fn flush(&mut self, now: Time, registry: &Registry, events: &mut Vec<TransportEvent>) {
         self.encoder.forget();
+        let is_host = self.is_host();
         for member in core::mem::take(&mut self.unsent) {
-            if let Some(peer) = self.peers.get_mut(member)
-                && !peer.flush(now, registry)
-            {
+            let Some(peer) = self.peers.get_mut(member) else {
+                continue;
+            };
+            if is_host {
+                peer.limit_unsent(now);
+            }
+            if !peer.flush(now, registry) {
                 events.push(TransportEvent::Unreachable(member));
             }
         }
@@ -508,7 +542,7 @@ impl Tcp {
                     | IncomingError::Copy(_)
                     | IncomingError::TwoProcesses(..)
             );
-            if is_identity && self.identity().group == HOSTS {
+            if is_identity && self.is_host() {
                 next = "compare the ids that both hosts got from `init_host` with their lists of hosts".into();
             }
             let from = address.map(|address| address.ip());
@@ -539,5 +573,7 @@ impl Tcp {
     }
 }
 
+#[cfg(test)]
+mod busy_link_tests;
 #[cfg(test)]
 mod tests;

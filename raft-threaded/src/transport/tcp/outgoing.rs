@@ -7,19 +7,21 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
-use raft_core::{NodeId, Span, Time};
+use raft_core::{GroupId, NodeId, Span, Time};
 use tracing::{debug, info, warn};
 
 use super::address_order::AddressOrder;
+use super::backlog::Backlog;
 use super::backoff::Backoff;
 use super::ip_addresses::Addresses;
 use super::link_health::{Lossy, Unanswered};
 use super::send_queue::Queue;
+use super::unsent_limit::UnsentLimit;
 use super::who_is::not_a_peer;
 use crate::base::log_limit::LogLimit;
 use crate::net::dns::Found;
 use crate::net::frame::{Encoded, FrameError, small_frame, take_frame};
-use crate::net::socket_options::{give_up, keep_alive};
+use crate::net::socket_options::{give_up, keep_alive, limit_unsent};
 use crate::net::stream::{Security, Stream};
 
 /// Time limit for looking up a name, and for connecting to one of its addresses after another.
@@ -55,6 +57,8 @@ pub(super) struct Outgoing {
     /// Whether [`Outgoing::is_down_now`] has already reported the peer.
     down_said: bool,
     queue: Queue,
+    /// Always empty unless the peer is a host.
+    backlog: Backlog,
     /// Recent errors that were logged at a higher level; repetitions are not.
     told: Vec<String>,
     /// Rejections that were logged. A peer can reject one stable connection after another.
@@ -121,6 +125,9 @@ struct Open {
     /// Whether [`Need::Identify`] was returned.
     asked: bool,
     refusal: BytesMut,
+    unsent_limit: UnsentLimit,
+    /// The error of a write between two flushes. The system reports it only once.
+    write_error: Option<io::Error>,
 }
 
 /// An action that the connection needs from its owner.
@@ -147,6 +154,7 @@ impl Outgoing {
             backoff: Backoff::INITIAL,
             down_said: false,
             queue: Queue::default(),
+            backlog: Backlog::default(),
             told: Vec::new(),
             rejections: LogLimit::default(),
             unanswered: Unanswered::default(),
@@ -202,6 +210,7 @@ impl Outgoing {
         self.state = State::Idle(Time(0));
         self.backoff = Backoff::INITIAL;
         self.queue.clear();
+        self.backlog = Backlog::default();
     }
 
     /// Ends the backoff because the peer has sent a message: it is running and waits for replies.
@@ -324,10 +333,57 @@ impl Outgoing {
         fits
     }
 
-    /// Queues a small frame ahead of those that wait. It also fits into a queue that messages have filled.
-    pub(super) fn push_ahead(&mut self, frame: Bytes, bytes_max: u64) {
-        if self.is_open() && self.queue.bytes() <= 2 * bytes_max {
-            self.queue.push_ahead(frame);
+    /// Queues a pulse for another host.
+    pub(super) fn push_pulse(&mut self, frame: Bytes) {
+        if self.is_open() {
+            self.backlog.push_pulse(&mut self.queue, frame);
+        }
+    }
+
+    /// Queues another message between hosts, or drops it.
+    pub(super) fn push_of_host(&mut self, frame: Bytes, bytes_max: u64) {
+        if self.is_open() {
+            self.make_room(frame.len() as u64);
+            self.backlog.push_of_host(&mut self.queue, frame, bytes_max);
+        }
+    }
+
+    /// Queues the message of a group for another host, like [`Self::push`].
+    pub(super) fn push_of_group(
+        &mut self,
+        group: GroupId,
+        frame: Encoded<'_>,
+        in_fragments: bool,
+        bytes_max: u64,
+    ) -> bool {
+        self.make_room(frame.len());
+        self.is_open()
+            && self
+                .backlog
+                .push_of_group(&mut self.queue, group, frame, in_fragments, bytes_max)
+    }
+
+    /// Writes a full queue before the next flush, so that small messages need no backlog while the link keeps up.
+    fn make_room(&mut self, bytes: u64) {
+        if self.backlog.is_empty()
+            && !self.backlog.lets_pass(&self.queue, bytes)
+            && let State::Open(open) = &mut self.state
+            && open.established
+            && open.write_error.is_none()
+        {
+            let error = self.queue.write_to(&mut open.stream).err();
+            open.write_error = error.filter(|error| error.kind() != ErrorKind::WouldBlock);
+        }
+    }
+
+    /// Adjusts how much unsent data the kernel accepts, because pulses cannot pass it.
+    pub(super) fn limit_unsent(&mut self, now: Time) {
+        if let State::Open(open) = &mut self.state
+            && let Some(bytes) = open.unsent_limit.update(self.queue.written(), now)
+            && let Err(error) = limit_unsent(open.stream.socket(), bytes)
+        {
+            // The connection also works without the limit.
+            debug!(peer = self.endpoints.now(), %error, "cannot limit unsent data");
         }
     }
 
@@ -420,6 +476,8 @@ impl Outgoing {
                     answered: false,
                     asked: false,
                     refusal: BytesMut::new(),
+                    unsent_limit: UnsentLimit::default(),
+                    write_error: None,
                 });
             }
             Err(error) => self.fail(&error, now, registry),
@@ -461,6 +519,9 @@ impl Outgoing {
         let State::Open(open) = &mut self.state else {
             return Ok(());
         };
+        if let Some(error) = open.write_error.take() {
+            return Err(error);
+        }
         let stream = &mut open.stream;
         if !open.established {
             // While the socket is connecting it has neither an address nor an error.
@@ -484,6 +545,10 @@ impl Outgoing {
             }
         }
         self.queue.write_to(stream)?;
+        while !self.backlog.is_empty() {
+            self.backlog.refill(&mut self.queue);
+            self.queue.write_to(stream)?;
+        }
         stream.flush()
     }
 
@@ -571,6 +636,7 @@ impl Outgoing {
         }
         self.unanswered = Unanswered::default();
         self.queue.clear();
+        self.backlog = Backlog::default();
     }
 }
 

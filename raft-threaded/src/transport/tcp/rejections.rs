@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use raft_core::{Refusal, Span, Time};
 
+use super::fragments::FragmentError;
 use super::incoming::IncomingError;
 use crate::base::advice::Advised;
 use crate::transport::handshake::HelloError;
@@ -46,7 +47,9 @@ pub(super) fn refusal(error: &IncomingError) -> Option<(Refusal, String)> {
         IncomingError::Hello(HelloError::NotAPeer) | IncomingError::Frame(_) => {
             "use the client address for clients"
         }
-        IncomingError::TooLong(_) => "give all nodes the same limit for commands",
+        IncomingError::TooLong(_) | IncomingError::Fragment(FragmentError::TooLong { .. }) => {
+            "give all nodes the same limit for commands"
+        }
         IncomingError::Damaged => {
             "nothing, unless it persists: then test the network and the memory of both machines"
         }
@@ -72,6 +75,7 @@ pub(super) fn refusal(error: &IncomingError) -> Option<(Refusal, String)> {
         IncomingError::Hello(HelloError::Version { .. }) => "run the same version on all nodes",
         IncomingError::Hello(HelloError::Malformed(_) | HelloError::NoCluster)
         | IncomingError::Decode(_)
+        | IncomingError::Fragment(_)
         | IncomingError::Impostor { .. } => {
             "nothing, unless it persists: then find what connects here"
         }

@@ -15,11 +15,11 @@ const COPIED_BYTES_MAX: usize = 1 << 10;
 /// Frames to send. The first one may be partly sent.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    /// Each part, and whether it begins with a frame.
-    parts: VecDeque<(Bytes, bool)>,
+    parts: VecDeque<Bytes>,
     /// Small messages after the last part, collected in a reused buffer.
     gathered: BytesMut,
     bytes: u64,
+    written: u64,
 }
 
 impl Queue {
@@ -28,31 +28,30 @@ impl Queue {
         self.bytes
     }
 
+    /// Returns the number of bytes that were ever written.
+    pub(super) const fn written(&self) -> u64 {
+        self.written
+    }
+
     /// Queues a message.
     pub(super) fn push(&mut self, frame: Encoded<'_>) {
         self.bytes += frame.len();
         frame.put_head(&mut self.gathered);
-        if frame.bulk.len() <= COPIED_BYTES_MAX {
-            self.gathered.extend_from_slice(&frame.bulk);
-        } else {
-            self.seal();
-            self.parts.push_back((frame.bulk, false));
-        }
+        self.push_bulk(frame.bulk);
+    }
+
+    /// Queues an encoded frame that has two parts.
+    pub(super) fn push_parts(&mut self, head: &[u8], bulk: Bytes) {
+        self.bytes += (head.len() + bulk.len()) as u64;
+        self.gathered.extend_from_slice(head);
+        self.push_bulk(bulk);
     }
 
     /// Queues an encoded frame.
     pub(super) fn push_frame(&mut self, frame: Bytes) {
         self.seal();
         self.bytes += frame.len() as u64;
-        self.parts.push_back((frame, true));
-    }
-
-    /// Queues an encoded frame as early as possible. The first part stays first: it is the hello, or may be partly sent.
-    pub(super) fn push_ahead(&mut self, frame: Bytes) {
-        self.bytes += frame.len() as u64;
-        let next = self.parts.iter().skip(1).position(|(_, begins)| *begins);
-        let place = next.map_or(self.parts.len(), |next| next + 1);
-        self.parts.insert(place, (frame, true));
+        self.parts.push_back(frame);
     }
 
     /// Writes as much as the stream accepts.
@@ -60,7 +59,7 @@ impl Queue {
         self.seal();
         while !self.parts.is_empty() {
             let mut slices = [IoSlice::new(&[]); SLICES];
-            for (slice, (part, _)) in slices.iter_mut().zip(&self.parts) {
+            for (slice, part) in slices.iter_mut().zip(&self.parts) {
                 *slice = IoSlice::new(part);
             }
             let parts = self.parts.len().min(SLICES);
@@ -81,16 +80,26 @@ impl Queue {
         self.bytes = 0;
     }
 
+    fn push_bulk(&mut self, bulk: Bytes) {
+        if bulk.len() <= COPIED_BYTES_MAX {
+            self.gathered.extend_from_slice(&bulk);
+        } else {
+            self.seal();
+            self.parts.push_back(bulk);
+        }
+    }
+
     fn seal(&mut self) {
         if !self.gathered.is_empty() {
-            self.parts.push_back((self.gathered.split().freeze(), true));
+            self.parts.push_back(self.gathered.split().freeze());
         }
     }
 
     /// Removes sent bytes from the front.
     fn advance(&mut self, mut written: usize) {
         self.bytes -= written as u64;
-        while let Some((front, _)) = self.parts.front_mut() {
+        self.written += written as u64;
+        while let Some(front) = self.parts.front_mut() {
             if written < front.len() {
                 front.advance(written);
                 return;
