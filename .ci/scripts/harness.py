@@ -126,6 +126,10 @@ class Connection:
         return self
 
     def __exit__(self, *_):
+        self.close()
+
+    def close(self):
+        """Closes the connection."""
         self.input.close()
         self.socket.close()
 
@@ -205,7 +209,7 @@ class Sandbox(contextlib.ExitStack):
         raise Failure(f"no free ports in {PORTS}")
 
     def start(self, name, command):
-        """Starts a server. Call it on the main thread: the kernel kills the server when the calling thread ends."""
+        """Starts a server. The kernel kills it when the calling thread ends."""
         words = ["setpriv", "--pdeathsig", "KILL", *map(str, command)]
         with open(self.folder / f"{name}.log", "ab") as log:
             process = subprocess.Popen(
@@ -245,7 +249,7 @@ def small_disks(sandbox, mebibytes):
 
 
 class Server:
-    """A running `raft-kv` node or `redis-server`."""
+    """A running `raft-kv` node, host or `redis-server`."""
 
     def __init__(self, process, port):
         self.process = process
@@ -398,7 +402,7 @@ class Cluster:
 
 
 def program_path(text):
-    """Converts the argument that names a `raft-kv` program."""
+    """Converts the argument that names a program."""
     path = Path(text).resolve()
     if not os.access(path, os.X_OK):
         raise ValueError(text)
