@@ -17,7 +17,7 @@ const PATIENCE: Span = Span::from_millis(2_000);
 const DISTRUST: Span = Span::from_millis(60_000);
 /// Attempts to read a record in the round that gives it up.
 const LAST_ATTEMPTS: u32 = 2;
-/// Records that one round may give up. A read that fails can be slow, and the next sync waits for it.
+/// Records that a round may give up. A read that fails can be slow, and the next sync waits for it.
 const GIVEN_UP_MAX: u32 = 64;
 
 /// The segment and the offset of a record.
@@ -47,7 +47,7 @@ struct Suspect {
     since: Time,
 }
 
-/// The groups that one round could not read.
+/// The groups that a round could not read.
 pub(super) struct Affected {
     /// Those that the round before could read.
     pub(super) new: Vec<GroupId>,
