@@ -231,6 +231,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Returns the time after which the work for a request is overdue. The request is still pending for as long, or longer.
+    pub(crate) fn overdue_after(&self) -> Span {
+        self.election_timeout.min(Span(self.request_timeout.0 / 2))
+    }
+
     /// Returns the shortest time in which `snapshot_bytes_per_timeout` allows `bytes` to be fetched.
     pub(crate) fn time_to_fetch(&self, bytes: u64) -> Span {
         let time = u128::from(bytes) * u128::from(self.election_timeout.0);

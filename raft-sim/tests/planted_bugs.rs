@@ -14,7 +14,8 @@ use std::sync::{Mutex, PoisonError};
 
 use raft_core::planted::{Bug, plant};
 use raft_core::record::Recording;
-use raft_core::{Bytes, NodeId, Span};
+use raft_core::{Bytes, NodeId, Options, Span};
+use raft_sim::degradation::Degradation;
 use raft_sim::graphs::{Course, Digraph};
 use raft_sim::incident::Incident;
 use raft_sim::scenario::{self, ScenarioError};
@@ -51,7 +52,7 @@ fn simulation(bug: Bug) -> Simulation<RegisterWorkload> {
     let simulation = Simulation::new(RegisterWorkload).profile(profile(bug));
     if is_of_hosts(bug) {
         let simulation = simulation.groups(2..=30).time(Span::from_millis(20_000));
-        let is_shared = matches!(bug, Bug::H15 | Bug::H16 | Bug::H17 | Bug::H18 | Bug::H22);
+        let is_shared = matches!(bug, Bug::H15 | Bug::H16 | Bug::H17 | Bug::H18);
         return if is_shared {
             simulation.shared_log()
         } else {
@@ -143,7 +144,75 @@ fn aim_of(bug: Bug) -> Option<Invariant> {
     found.map(|(_, aim)| aim)
 }
 
+/// Returns the case of `raft-sim degradation` that shows a bug.
+fn case_for(bug: Bug) -> Option<&'static str> {
+    let cases = [
+        (Bug::F01, "limit: all disks stay full, 3 servers"),
+        (Bug::F02, "limit: all disks stay full, 3 servers"),
+        (Bug::F04, "limit: all disks stay full, 3 servers"),
+        (Bug::H22, "limit: all disks stay full, 3 hosts"),
+        (Bug::K01, "sick leader: receives only pulses, idle, 3 hosts"),
+        (
+            Bug::K02,
+            "sick leader: sends no large packets, active, 3 servers",
+        ),
+        (
+            Bug::K03,
+            "sick leader: receives no large packets, active, 3 servers",
+        ),
+        (
+            Bug::K04,
+            "overload: a needed voter lacks every snapshot for 4 T, 3 hosts",
+        ),
+        (
+            Bug::K05,
+            "limit: bare majority with a stalled disk, 3 hosts",
+        ),
+        (
+            Bug::K06,
+            "sick leader: state machine hangs, active, 3 servers",
+        ),
+        (Bug::K07, "limit: images of other groups hang, 3 hosts"),
+        (Bug::K08, "limit: bare majority with slow syncs, 3 servers"),
+        (Bug::K09, "sick follower: slow link, active, 3 hosts"),
+        (Bug::K10, "sick follower: disk full, active, 3 hosts"),
+        (Bug::K11, "overload: network outage for 4 T, 3 hosts"),
+        (Bug::K12, "overload: fivefold load for 4 T, 3 hosts"),
+        (Bug::K13, "sick follower: disk stalls, active, 3 hosts"),
+        (
+            Bug::K14,
+            "sick follower: receives no large packets, active, 3 servers",
+        ),
+        (Bug::K15, "sick leader: records unreadable, active, 3 hosts"),
+    ];
+    let found = cases.into_iter().find(|(known, _)| *known == bug);
+    found.map(|(_, name)| name)
+}
+
+/// The seeds with which the page of the degradation checks shows that each case passes without a bug.
+const CASE_SEEDS: u64 = 20;
+
+fn fails(case: &str, seed: u64) -> bool {
+    let checks = Degradation::new(RegisterWorkload, Options::default()).only(case);
+    checks
+        .run(seed)
+        .iter()
+        .any(|report| report.failure().is_some())
+}
+
 fn search(bug: Bug) -> Row {
+    if let Some(case) = case_for(bug) {
+        let seed = (0..CASE_SEEDS).find(|seed| fails(case, *seed));
+        return Row {
+            id: bug.id().to_string(),
+            profile: "degradation".to_string(),
+            rule: seed.map_or(MISSED, |_| case).to_string(),
+            seed: seed.unwrap_or(0).to_string(),
+            events: 0,
+            steps: 0,
+            faults: 1,
+        };
+    }
     if let Some(name) = scenario_for(bug) {
         return Row {
             id: bug.id().to_string(),
@@ -271,7 +340,8 @@ switched on:
 
 - *Profile*: the class of faults in the run (`--profile`). *Scenario*: a text scenario shows the bug, because random
   runs do not find it within minutes. The bugs H01 to H22 need hosts with many groups (`--groups --time 20s`), whose
-  scenarios are in `tests/cluster/links.rs`. H15 to H18 and H22 also need `--shared-log`.
+  scenarios are in `tests/cluster/links.rs`. H15 to H18 also need `--shared-log`. *Degradation*: the named case of
+  `raft-sim degradation` fails.
 - *Caught by*: the broken invariant. I20 is a panic, because nodes also check their own state. V1 for a scenario: no
   leader was elected. *Missed*: not caught in 4,000 runs.
 - *Seed* and *events*: the first run that caught the bug when it was searched for, and the number of events until
@@ -364,6 +434,10 @@ fn said(row: &Row) -> (String, u64) {
 fn found_again(bug: Bug, row: &Row) -> (String, u64) {
     if let Some(name) = scenario_for(bug) {
         return (broken_by(name), row.events);
+    }
+    if let Some(case) = case_for(bug) {
+        let is_caught = row.seed.parse().is_ok_and(|seed| fails(case, seed));
+        return (if is_caught { case } else { "passed" }.to_string(), 0);
     }
     if profile(bug).as_str() != row.profile {
         return (profile(bug).to_string(), 0);

@@ -20,11 +20,29 @@ use super::packet::{Content, NoStore, Store};
 use super::survey::Survey;
 use super::{Groups, GroupsError, ReplicaId, draw_id, generator};
 
+/// The number of new calls that are under way at once. Thousands would be repeated faster than they are answered.
+const WINDOW: usize = 256;
+
+/// The link timeouts after which a call makes room for the next one, because it may wait for a host that is down.
+const WINDOW_TIMEOUTS: u64 = 4;
+
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     open: BTreeMap<u64, Call>,
     /// When each call is repeated, in order of time. It may have ended by then.
-    repetitions: VecDeque<(Time, u64)>,
+    repetitions: BTreeSet<(Time, u64)>,
+    /// The open calls that are in the window, each with the time at which it leaves.
+    in_window: BTreeMap<u64, Time>,
+    /// The requests that wait for the window.
+    queued: VecDeque<Queued>,
+}
+
+#[derive(Debug)]
+struct Queued {
+    request: RequestId,
+    group: GroupId,
+    purpose: Purpose,
+    hosts: Vec<NodeId>,
 }
 
 #[derive(Debug)]
@@ -57,7 +75,17 @@ pub(super) fn cluster_of(group: GroupId, voters: &[Member]) -> ClusterId {
 
 impl Calls {
     pub(super) fn next_deadline(&self) -> Time {
-        self.repetitions.front().map_or(Time::NEVER, |next| next.0)
+        self.repetitions.first().map_or(Time::NEVER, |next| next.0)
+    }
+
+    /// Returns whether a queued request can begin.
+    pub(super) fn can_begin(&self) -> bool {
+        !self.queued.is_empty() && self.in_window.len() < WINDOW
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Call> {
+        self.in_window.remove(&number);
+        self.open.remove(&number)
     }
 }
 
@@ -175,9 +203,33 @@ impl<S: StateMachine> Groups<S> {
         if let Some(host) = hosts.iter().find(|host| !is_known(host)) {
             return self.finish(request, Err(GroupsError::UnknownHost(*host)));
         }
-        if self.calls.open.len() >= self.options.replicas_max as usize {
+        if self.calls.open.len() + self.calls.queued.len() >= self.options.replicas_max as usize {
             return self.finish(request, Err(GroupsError::Busy));
         }
+        let hosts = hosts.to_vec();
+        self.calls.queued.push_back(Queued {
+            request,
+            group,
+            purpose,
+            hosts,
+        });
+        self.begin_next_call();
+    }
+
+    /// Begins the request that has waited longest, if the window has room. Its timeout runs from now.
+    fn begin_next_call(&mut self) {
+        if !self.calls.can_begin() {
+            return;
+        }
+        let Some(Queued {
+            request,
+            group,
+            purpose,
+            hosts,
+        }) = self.calls.queued.pop_front()
+        else {
+            return;
+        };
         let survey = match purpose {
             Purpose::Create | Purpose::CheckUnused => Some(self.new_survey(group)),
             Purpose::Attach(_) | Purpose::Explain(_) => None,
@@ -195,6 +247,8 @@ impl<S: StateMachine> Groups<S> {
     fn open_call(&mut self, call: Call) {
         let number = self.random.next_u64();
         self.calls.open.insert(number, call);
+        let leaves = self.now + self.options.link_timeout.times(WINDOW_TIMEOUTS);
+        self.calls.in_window.insert(number, leaves);
         self.repeat_call(number);
     }
 
@@ -205,13 +259,14 @@ impl<S: StateMachine> Groups<S> {
         survey
     }
 
-    /// Repeats the calls that are due, but at most so many.
+    /// Begins the calls that have room and repeats those that are due, but at most so many.
     pub(super) fn repeat_calls(&mut self, most: usize) {
         for _ in 0..most {
-            if self.calls.next_deadline() > self.now {
+            if self.calls.can_begin() {
+                self.begin_next_call();
+            } else if self.calls.next_deadline() > self.now {
                 return;
-            }
-            if let Some((_, number)) = self.calls.repetitions.pop_front() {
+            } else if let Some((_, number)) = self.calls.repetitions.pop_first() {
                 self.repeat_call(number);
             }
         }
@@ -235,9 +290,22 @@ impl<S: StateMachine> Groups<S> {
             };
             return self.end_call(number, Err(error));
         }
+        // All calls outside of the window together are repeated as often as those in it.
+        let mut rounds = 1;
+        if self
+            .calls
+            .in_window
+            .get(&number)
+            .is_none_or(|leaves| *leaves <= self.now)
+        {
+            self.calls.in_window.remove(&number);
+            rounds = self.calls.open.len().div_ceil(WINDOW) as u64;
+        }
+        let next = call
+            .until
+            .min(self.now + self.options.link_timeout.times(rounds));
+        self.calls.repetitions.insert((next, number));
         self.ask(questions);
-        let next = self.now + self.options.link_timeout;
-        self.calls.repetitions.push_back((next, number));
     }
 
     /// Asks a host the questions of all calls at once, because its version has become known.
@@ -344,7 +412,7 @@ impl<S: StateMachine> Groups<S> {
         };
         if let Purpose::Attach(id) = call.purpose {
             let request = call.request;
-            self.calls.open.remove(&number);
+            self.calls.remove(number);
             return self.attach(request, id, host, store);
         }
         let was_prepared = call.voters().is_some();
@@ -379,7 +447,7 @@ impl<S: StateMachine> Groups<S> {
     }
 
     fn end_call(&mut self, number: u64, result: Result<(), GroupsError>) {
-        if let Some(call) = self.calls.open.remove(&number) {
+        if let Some(call) = self.calls.remove(number) {
             self.finish(call.request, result);
         }
     }

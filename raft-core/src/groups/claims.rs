@@ -55,7 +55,8 @@ impl<S: StateMachine> Groups<S> {
         }
         self.links.retain(|_, link| now < link.ends);
         if now >= self.pulse_due {
-            (self.pulse_due, self.campaigns) = (now + self.options.pulse_interval, 0);
+            self.pulse_due = now + self.options.pulse_interval;
+            self.campaigns.granted = 0;
             for (host, link) in &mut self.links {
                 let (from, to, content) = (self.node, *host, Content::Pulse(link.next_pulse()));
                 outputs.push(GroupsOutput::Send(HostMessage { from, to, content }.into()));
@@ -108,7 +109,8 @@ impl<S: StateMachine> Groups<S> {
             return;
         }
         self.take_down(host);
-        for slot in self.slots.iter_mut() {
+        for place in self.by_host.places(host) {
+            let slot = &mut self.slots[place];
             if let Some(peer) = slot.replica.node().leader().filter(|it| it.node == host) {
                 slot.give(self.now, Input::PeerDown { peer });
             }
@@ -124,12 +126,27 @@ impl<S: StateMachine> Groups<S> {
 
     /// Wakes the replicas with a partner on a host. If the link has come up, it gets all of their claims.
     fn link_changed(&mut self, host: NodeId) {
-        for place in self.slots.places().collect::<Vec<_>>() {
+        let is_up = self.links.get(&host).is_some_and(Link::is_up);
+        if is_up {
+            self.campaigns.link_came_up(self.now);
+        }
+        self.receiving
+            .holders()
+            .for_each(|place| self.schedule.mark_ready(place));
+        for place in self.by_host.remove(host) {
+            let Some(slot) = self.slots.get_mut(place) else {
+                continue;
+            };
+            if slot.campaigner.is_active() {
+                self.by_host.insert(host, place);
+                self.relink_campaign(place, is_up);
+            }
             let slot = &mut self.slots[place];
             let leader = slot.replica.node().leader();
             let partners = slot.partners.iter().map(|partner| partner.member);
             if partners.chain(leader).any(|member| member.node == host) {
                 slot.has_news = true;
+                self.by_host.insert(host, place);
                 self.schedule.mark_ready(place);
                 let mut partners = slot.partners.clone();
                 partners.retain(|partner| partner.member.node == host);
@@ -154,6 +171,7 @@ impl<S: StateMachine> Groups<S> {
         let node = self.slots[place].replica.node();
         let (own, partners) = (node.identity(), Vec::from_iter(node.partners()));
         for partner in partners {
+            self.by_host.insert(partner.member.node, place);
             if let Some(input) = self.news_for(own, partner) {
                 self.slots[place].give(self.now, input);
                 self.schedule.mark_ready(place);

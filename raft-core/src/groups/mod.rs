@@ -6,12 +6,16 @@
 
 mod budget;
 mod calls;
+mod campaign_window;
+mod campaigns;
 mod claims;
+mod host_index;
 mod interface;
 mod link;
 mod membership;
 mod options;
 mod packet;
+mod permits;
 mod schedule;
 mod serve;
 mod slot;
@@ -34,13 +38,16 @@ use crate::message::{Body, Envelope};
 use crate::replica::{Done, Output, Replica, StateMachine};
 use crate::types::{GroupId, NodeId, Time};
 
-use self::budget::{Permits, Usage};
+use self::budget::Usage;
 use self::calls::Calls;
+use self::campaigns::Campaigns;
+use self::host_index::HostIndex;
 pub use self::interface::{GroupsError, GroupsInput, GroupsOutput, GroupsStatus};
 use self::link::Link;
 pub use self::options::GroupsOptions;
 use self::packet::{Content, NoStore};
 pub use self::packet::{HostMessage, Packet};
+use self::permits::Permits;
 use self::schedule::Schedule;
 use self::slot::{Place, Slots};
 use self::stores::{Pending, Ticket};
@@ -61,8 +68,8 @@ pub struct Groups<S: StateMachine> {
     pulse_due: Time,
     /// The next pulse, or an earlier timeout of a link.
     links_due: Time,
-    /// Campaigns that have started since the last pulse.
-    campaigns: u32,
+    by_host: HostIndex,
+    campaigns: Campaigns,
     /// The sum over all replicas, apart from changes of `last_given`.
     usage: Usage,
     /// The replica that got the latest input.
@@ -108,7 +115,8 @@ impl<S: StateMachine> Groups<S> {
             links: BTreeMap::new(),
             pulse_due: at,
             links_due: at,
-            campaigns: 0,
+            by_host: HostIndex::default(),
+            campaigns: Campaigns::new(options.link_timeout),
             usage: Usage::default(),
             last_given: None,
             taking: Permits::new(options.snapshots_taken_max),
@@ -173,7 +181,11 @@ impl<S: StateMachine> Groups<S> {
     /// Returns when to pass [`GroupsInput::Tick`] and to drain. That is at once while replicas wait for their turn.
     #[must_use]
     pub fn next_deadline(&self) -> Time {
-        if self.schedule.ready() > 0 || !self.outbox.is_empty() || !self.loopback.is_empty() {
+        if self.schedule.ready() > 0
+            || !self.outbox.is_empty()
+            || !self.loopback.is_empty()
+            || self.calls.can_begin()
+        {
             return self.now;
         }
         let timers = self.schedule.next_deadline();
@@ -231,6 +243,7 @@ impl<S: StateMachine> Groups<S> {
             let place = self.schedule.next_ready();
             self.serve(place);
         }
+        self.grant_campaigns();
         core::mem::swap(outputs, &mut self.outbox);
     }
 
@@ -274,10 +287,20 @@ impl<S: StateMachine> Groups<S> {
             return;
         };
         self.admit(place);
+        if let Body::PreVoteReply { granted } | Body::VoteReply { granted } = envelope.body {
+            self.on_ballot(place, &envelope, granted);
+        } else if let Body::RequestPreVote { last } = envelope.body {
+            self.on_rival(place, envelope.from.member.node, last);
+        }
         let slot = &mut self.slots[place];
+        let node = slot.replica.node();
         if matches!(envelope.body, Body::InstallSnapshot { .. }) && !self.receiving.is_held(place) {
-            slot.offer = Some(envelope);
-        } else if self.now < slot.precedes_until && slot.replica.node().outranks(&envelope) {
+            slot.keep_offer(envelope);
+        } else if node.outranks(&envelope)
+            && slot
+                .campaigner
+                .precedes(self.now, node.options().election_timeout)
+        {
             // Pre-votes often cross on busy hosts. If both were granted, the vote would be split.
         } else {
             slot.give(self.now, Input::Receive(envelope));

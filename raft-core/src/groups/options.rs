@@ -25,7 +25,8 @@ pub struct GroupsOptions {
     ///
     /// Default 250 ms.
     pub link_timeout: Span,
-    /// The time for which `Create` and `Attach` wait for other hosts, and `Attach` for each new leader.
+    /// The time for which `Create` and `Attach` wait for other hosts, and `Attach` for each new leader. A host works on 256
+    /// new requests at once, and the time of the others runs from their turn.
     ///
     /// Default 30 s; at least `link_timeout`.
     pub call_timeout: Span,
@@ -37,7 +38,8 @@ pub struct GroupsOptions {
     ///
     /// Default 256.
     pub drain_replicas_max: u32,
-    /// The maximum number of campaigns that timeouts start between two pulses. Further replicas wait for their next timeout.
+    /// The maximum number of campaigns that timeouts start between two pulses. Further replicas wait in order.
+    /// The host also limits the campaigns that are open at once, according to the delay of the replies.
     ///
     /// Default 512.
     pub campaigns_max: u32,
@@ -50,7 +52,8 @@ pub struct GroupsOptions {
     ///
     /// Default 4.
     pub snapshots_received_max: u32,
-    /// The size of all entries in memory above which active replicas evict those that are committed and durable.
+    /// The size of all entries in memory above which active replicas evict those that are committed and durable. It is also the
+    /// budget for the uncommitted entries of leaders, unless `undurable_bytes_max` is larger, and is shared like that.
     ///
     /// Default 256 MiB.
     pub tail_bytes_max: u64,

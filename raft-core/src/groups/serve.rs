@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use crate::action::{Action, Observation};
 use crate::event::Input;
 use crate::replica::{Output, SnapshotJob, StateMachine};
-use crate::types::{Span, Time};
+use crate::types::Time;
 
 use super::slot::Place;
 use super::{Groups, GroupsOutput, Packet, ReplicaId};
@@ -26,7 +26,7 @@ impl<S: StateMachine> Groups<S> {
     }
 
     pub(super) fn serve(&mut self, place: Place) {
-        if self.slots[place].is_throttled {
+        if self.slots[place].is_throttled || self.slots[place].is_uncommitted_limited {
             self.limit(place);
         }
         if self.slots[place].has_news {
@@ -41,12 +41,18 @@ impl<S: StateMachine> Groups<S> {
             outputs.retain(|output| !self.ends_change(place, output));
         }
         for output in outputs.drain(..) {
-            self.route(id, output);
+            self.route(place, id, output);
         }
         self.scratch = (actions, outputs);
         self.exchange_claims(place);
         self.account(place);
         self.answer_caller(place);
+        if self.slots[place].campaigner.is_active() {
+            self.follow_campaign(place);
+        }
+        if let Some(job) = self.slots[place].late_image.take() {
+            self.write_image(place, *job);
+        }
         let slot = &mut self.slots[place];
         if let Some(state) = slot.replica.take_frozen() {
             let job = SnapshotJob::Hash(state);
@@ -61,18 +67,19 @@ impl<S: StateMachine> Groups<S> {
         slot.deadline = slot.next_deadline();
         let deadline = slot.deadline.min(slot.idle_at);
         self.schedule.set_deadline(place, deadline);
-        let receives = slot.offer.is_some() || slot.replica.is_fetching();
-        let wanted = (slot.replica.is_taking(), receives);
-        self.set_permits(place, wanted);
+        let takes = slot.replica.is_taking();
+        let source = slot.source();
+        self.set_permits(place, takes, source);
         self.put(|| GroupsOutput::Drained(id));
     }
 
     /// Gives a replica the inputs that come from the host itself.
     fn give_what_is_due(&mut self, place: Place) {
-        let (now, slot) = (self.now, &mut self.slots[place]);
-        if let Some(offer) = slot.offer.take_if(|_| self.receiving.is_held(place)) {
-            slot.give(now, Input::Receive(offer));
+        if self.slots[place].wants_to_receive {
+            self.use_receiving_permit(place);
         }
+        let now = self.now;
+        let slot = &mut self.slots[place];
         if slot.idle_at <= now {
             slot.idle_at = Time::NEVER;
             slot.replica.release_memory(now);
@@ -86,15 +93,9 @@ impl<S: StateMachine> Groups<S> {
                 slot.replica.end_postponement();
             }
             if slot.replica.node().is_campaign_due(now) {
-                if self.campaigns < self.options.campaigns_max {
-                    self.campaigns += 1;
-                    // Less than the time to its next campaign, which it may never win.
-                    let timeout = slot.replica.node().options().election_timeout;
-                    slot.precedes_until = now + Span(timeout.0 / 2);
-                } else {
-                    slot.give(now, Input::PostponeCampaign);
-                }
+                self.on_campaign_due(place);
             }
+            let slot = &mut self.slots[place];
             slot.give(now, Input::Tick);
             slot.backoff.poll(&mut slot.replica, now);
         }
@@ -102,7 +103,7 @@ impl<S: StateMachine> Groups<S> {
     }
 
     #[inline(always)]
-    fn route(&mut self, id: ReplicaId, output: Output<S>) {
+    fn route(&mut self, place: Place, id: ReplicaId, output: Output<S>) {
         if let Output::Action(Action::Send(envelope)) = output {
             // Another member on this host is a store that was deleted.
             if envelope.to.node != self.node {
@@ -111,10 +112,21 @@ impl<S: StateMachine> Groups<S> {
         } else if output.ends_request() || matches!(output, Output::Action(_)) {
             if let Output::Action(Action::Observed(Observation::Configuration { .. })) = output {
                 self.compare_cluster(id.group);
+            } else if let Output::Action(Action::Observed(Observation::Leader {
+                leader: Some(leader),
+                ..
+            })) = output
+            {
+                // A group with leases has no partners.
+                self.by_host.insert(leader.node, place);
             }
             self.put(|| GroupsOutput::Replica(id, output));
         } else if let Some(job) = output.into_snapshot_job() {
-            self.put(|| GroupsOutput::Snapshot(id, job));
+            if matches!(job, SnapshotJob::Take(..)) {
+                self.write_image(place, job);
+            } else {
+                self.put(|| GroupsOutput::Snapshot(id, job));
+            }
         }
     }
 

@@ -7,11 +7,12 @@ use core::ops::{Index, IndexMut};
 use crate::event::{Event, Input};
 use crate::message::Envelope;
 use crate::node::Partner;
-use crate::replica::{Replica, SnapshotBackoff, StateMachine};
+use crate::replica::{Replica, SnapshotBackoff, SnapshotJob, StateMachine};
 use crate::types::{GroupId, Member, Time};
 
 use super::ReplicaId;
 use super::budget::Usage;
+use super::campaigns::Campaigner;
 use super::membership::Changes;
 use super::stores::Caller;
 
@@ -29,16 +30,19 @@ pub(super) struct Slot<S: StateMachine> {
     /// Its part of the host's usage.
     pub(super) usage: Usage,
     pub(super) is_throttled: bool,
+    pub(super) is_uncommitted_limited: bool,
     /// Whether it has or awaits the permit to take a snapshot, and that to receive one.
-    pub(super) permits: (bool, bool),
-    /// When it has to return the permit to take a snapshot, unless it has begun one. Its state machine may hang.
+    pub(super) wants_to_take: bool,
+    pub(super) wants_to_receive: bool,
+    /// When it has to return the permit to take a snapshot, unless it has an image. Its state machine may hang.
     pub(super) permit_ends: Time,
+    /// The job with an image that waits for a new permit.
+    pub(super) late_image: Option<Box<SnapshotJob<S::Image>>>,
     /// The latest offer of a snapshot, while it waits for a permit.
     pub(super) offer: Option<Box<Envelope>>,
     /// The earliest deadline of the replica and its helpers at the last drain.
     pub(super) deadline: Time,
-    /// Until when its latest campaign takes precedence over those of lesser rivals.
-    pub(super) precedes_until: Time,
+    pub(super) campaigner: Campaigner,
     /// When to free its buffers, unless it gets another input.
     pub(super) idle_at: Time,
     /// The host that waits for the identity of the store.
@@ -57,11 +61,14 @@ impl<S: StateMachine> Slot<S> {
             has_news: false,
             usage: Usage::default(),
             is_throttled: false,
-            permits: (false, false),
+            is_uncommitted_limited: false,
+            wants_to_take: false,
+            wants_to_receive: false,
+            late_image: None,
             permit_ends: Time::NEVER,
             offer: None,
             deadline: Time::NEVER,
-            precedes_until: Time(0),
+            campaigner: Campaigner::default(),
             idle_at: Time::NEVER,
             caller: None,
             changes: None,
@@ -127,8 +134,8 @@ impl<S: StateMachine> Slots<S> {
         self.groups.iter().map(|(_, place)| *place)
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Slot<S>> {
-        self.slots.iter_mut().filter_map(Option::as_deref_mut)
+    pub(super) fn get_mut(&mut self, place: Place) -> Option<&mut Slot<S>> {
+        self.slots.get_mut(place)?.as_deref_mut()
     }
 
     /// Adds the replica of a group that has none.

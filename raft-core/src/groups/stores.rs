@@ -271,7 +271,8 @@ impl<S: StateMachine> Groups<S> {
         self.abandon_changes(place);
         self.forget_twins(id.group);
         self.set_claims(place, &partners, false);
-        self.set_permits(place, (false, false));
+        self.set_permits(place, false, None);
+        self.campaigns.leave(&mut self.slots[place].campaigner);
         self.last_given.take_if(|last| *last == place);
         self.schedule.clear(place);
         self.slots.remove(place);

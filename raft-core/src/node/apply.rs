@@ -99,7 +99,7 @@ impl Node {
             let (entries, _) = self.log.slice(from, to, bytes_max);
             self.hand_out(entries);
         } else {
-            let ticket = self.read_log(LogReader::Apply, from, to);
+            let ticket = self.read_log(LogReader::Apply, from, to, self.options.apply_bytes_max);
             self.rare_mut().reading = Some(ticket);
         }
     }
@@ -126,16 +126,18 @@ impl Node {
 
     /// Requests entries that are not in memory.
     #[cold]
-    pub(super) fn read_log(&mut self, reader: LogReader, from: Index, to: Index) -> ReadTicket {
+    pub(super) fn read_log(
+        &mut self,
+        reader: LogReader,
+        from: Index,
+        to: Index,
+        bytes_max: u64,
+    ) -> ReadTicket {
         let counted = self.counted();
         counted.ticket += 1;
         let ticket = ReadTicket(counted.ticket);
         let read = LogRead { reader, from };
         self.rare_mut().log_reads.insert(ticket, read);
-        let bytes_max = match reader {
-            LogReader::Peer(_) => self.options.append_bytes_max,
-            LogReader::Apply => self.options.apply_bytes_max,
-        };
         self.outbox.push(Action::ReadLog(ReadLog {
             ticket,
             from,

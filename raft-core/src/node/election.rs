@@ -37,6 +37,23 @@ pub(super) struct Campaign {
     is_transfer: bool,
 }
 
+/// The part of a node in the election of its group, for a host that limits campaigns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Candidacy {
+    /// It knows no leader, and its election timer runs.
+    Leaderless,
+    /// It knows no leader, and its host has stopped its timer.
+    Suspended,
+    /// It waits for ballots.
+    Asks,
+    /// It waits for its disk before it asks for votes.
+    StoresVote,
+    /// It leads, but has not committed an entry yet.
+    Elected,
+    /// It follows a leader, has committed an entry as one, or has halted.
+    Decided,
+}
+
 /// Returns the random part of an election timeout. A pure function, so that no generator state has to be kept, compared
 /// or restored.
 fn jitter(seed: u64, identity: Identity, term: Term, attempt: u64, below: Span) -> Span {
@@ -168,13 +185,13 @@ impl Node {
     }
 
     /// Returns whether this node leaves the election to the other voters. A node of priority 0, or one with a full disk
-    /// or a wrong state, does so a few times. Then it campaigns, because it may be the only one with every committed entry.
+    /// or a wrong or hanging state machine, does so a few times. Then it campaigns, because it may be the only one with every committed entry.
     fn yields(&mut self) -> bool {
         if self.abstains() {
             return true;
         }
         let is_last_choice =
-            self.options.priority == 0 || self.storage_full || self.rare().is_wrong;
+            self.options.priority == 0 || self.storage_full || !self.is_machine_sound();
         let yields = is_last_choice && self.yielded < YIELDED_MAX;
         self.yielded += u8::from(yields);
         yields
@@ -209,6 +226,36 @@ impl Node {
             && rank(self.log.last(), self.me()) > rank(*last, rival.from.member)
     }
 
+    pub(crate) fn candidacy(&self) -> Candidacy {
+        match &self.role {
+            Role::Follower(follower) if follower.leader.is_some() || self.is_over => {
+                Candidacy::Decided
+            }
+            Role::Follower(follower) if follower.deadline == Time::NEVER => Candidacy::Suspended,
+            Role::Follower(_) => Candidacy::Leaderless,
+            Role::Candidate(_) if !self.persistence.hard_state_is_durable() => {
+                Candidacy::StoresVote
+            }
+            Role::PreCandidate(_) | Role::Candidate(_) => Candidacy::Asks,
+            Role::Leader(leader) if self.commit_index < leader.noop => Candidacy::Elected,
+            Role::Leader(_) => Candidacy::Decided,
+        }
+    }
+
+    /// Returns whether a reply belongs to the present campaign.
+    pub(crate) fn awaits_ballot(&self, reply: &Envelope) -> bool {
+        matches!(&self.role, Role::PreCandidate(campaign) | Role::Candidate(campaign) if campaign.session == reply.session)
+    }
+
+    /// Sets the timer of a follower without a leader. A vote that it grants, or a message from a leader, restarts it as usual.
+    pub(crate) fn set_election_timer(&mut self, due: Time) {
+        if let Role::Follower(follower) = &mut self.role
+            && follower.leader.is_none()
+        {
+            follower.deadline = due;
+        }
+    }
+
     pub(super) fn on_postpone_campaign(&mut self) {
         if self.is_campaign_due(self.now) {
             self.on_election_timeout(false);
@@ -216,7 +263,7 @@ impl Node {
     }
 
     pub(super) fn on_election_timeout(&mut self, is_allowed: bool) {
-        if !self.persistence.hard_state_is_durable() && matches!(self.role, Role::Candidate(_)) {
+        if self.candidacy() == Candidacy::StoresVote {
             // The vote is still being written. The requests for votes leave once it is durable.
             let deadline = self.draw_election_deadline();
             if let Role::Candidate(campaign) = &mut self.role {
@@ -316,7 +363,7 @@ impl Node {
         Some(term)
     }
 
-    pub(super) fn other_voters(&self) -> alloc::vec::Vec<Member> {
+    pub(crate) fn other_voters(&self) -> alloc::vec::Vec<Member> {
         let configuration = self.configuration();
         let mut voters = configuration.voters.clone();
         voters.extend(&configuration.outgoing);

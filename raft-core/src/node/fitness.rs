@@ -1,7 +1,8 @@
 //! The choice of the next leader, and transfers that a leader starts without a request.
 //!
 //! Without a request, a leader transfers leadership to a voter that asked for it and has a higher priority. While its
-//! own disk stalls or is full, or its state is wrong, it transfers leadership to the best voter that is caught up and
+//! own disk stalls or is full, its state machine is wrong or hangs, or proposals do not reach it,
+//! it transfers leadership to the best voter that is caught up and
 //! healthy. Neither can go on forever:
 //!
 //! - Priorities do not change while a node runs, and a leader yields only to a higher one. So each of these transfers
@@ -208,7 +209,7 @@ impl Node {
     /// Tells the leader the fitness of this follower, unless it is healthy and has the priority that the leader assumes.
     pub(super) fn report_fitness(&mut self, from_leader: &Envelope, priority: u32) {
         let (now, timeout) = (self.now, self.options.election_timeout);
-        let is_healthy = self.keeps_up() && !self.rare().is_wrong;
+        let is_healthy = self.keeps_up() && self.is_machine_sound();
         let assumed = Fitness::assumed(priority);
         // A node of a higher priority asks for leadership anyway, so it only has to stand out from those of priority 0.
         let priority = self.options.priority.min(priority.max(1));
@@ -262,6 +263,20 @@ impl Node {
         self.check_fitness();
     }
 
+    pub(crate) fn note_machine_hangs(&mut self, hangs: bool) {
+        self.rare_mut().machine_hangs = hangs;
+    }
+
+    /// Returns whether the state machine is neither known to be wrong nor to hang.
+    pub(super) fn is_machine_sound(&self) -> bool {
+        !self.rare().is_wrong && !self.rare().machine_hangs
+    }
+
+    /// Returns whether the disk and the state machine of a peer are healthy, as far as this leader knows.
+    pub(super) fn is_healthy(&self, member: Member, peer: &Progress) -> bool {
+        peer.disk == DiskHealth::Healthy && self.fitness_of(member, peer).is_healthy
+    }
+
     /// Returns the peers that get no leadership from this node, and whose snapshots it does not offer.
     pub(crate) fn wrong_peers(&self) -> &[Member] {
         &self.rare().wrong_peers
@@ -275,8 +290,7 @@ impl Node {
         self.options.election_timeout.times(PACE)
     }
 
-    /// Raises an alert if the disk stalls. A leader with an unhealthy disk or a wrong state transfers leadership if that
-    /// helps.
+    /// Raises an alert if the disk stalls. A leader that is unfit transfers leadership if that helps.
     pub(super) fn check_fitness(&mut self) {
         if self.disk_stalls() && !self.stall_said {
             self.stall_said = true;
@@ -285,6 +299,8 @@ impl Node {
         let disk = self.disk_health();
         let cause = match disk {
             DiskHealth::Healthy if self.rare().is_wrong => TransferCause::WrongState,
+            DiskHealth::Healthy if self.rare().machine_hangs => TransferCause::MachineHangs,
+            DiskHealth::Healthy if self.misses_proposals() => TransferCause::LostMessages,
             DiskHealth::Healthy => return,
             DiskHealth::Stalled => TransferCause::HandOver(HandOverReason::DiskStalled),
             DiskHealth::Full => TransferCause::HandOver(HandOverReason::DiskFull),
@@ -358,7 +374,7 @@ impl Node {
         let (now, timeout) = (self.now, self.options.election_timeout);
         let ready = self.configuration().voters.contains(&self.me())
             && self.rare().unwell.allows(now)
-            && !self.rare().is_wrong
+            && self.is_machine_sound()
             && age.is_some_and(|age| age < timeout)
             && self.disk_health() == DiskHealth::Healthy;
         let Role::Follower(follower) = &mut self.role else {

@@ -41,6 +41,13 @@ impl ForwardWindows {
         self.seen.remove(origin);
     }
 
+    /// Returns whether the message before the latest one of a member has not arrived.
+    fn has_gap(&self, origin: Member) -> bool {
+        self.seen
+            .get(origin)
+            .is_some_and(|(_, window)| window.has_gap())
+    }
+
     /// Records a message, and returns whether it is certainly new. The numbers of an earlier boot are not known any more.
     pub(super) fn accept(&mut self, origin: Member, boot: Boot, number: u64) -> bool {
         let (known, window) = self.seen.get_or_insert(origin, Default::default());
@@ -227,6 +234,18 @@ impl Node {
         if !new {
             return;
         }
+        // A message without proposals only shows whether the one before it has arrived.
+        if commands.is_empty() {
+            if seen.has_gap(origin) {
+                self.note_lost_proposals(origin);
+            }
+            return;
+        }
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(obstacles) = &mut leader.obstacles
+        {
+            obstacles.lost_proposals.remove(origin);
+        }
         // If a transfer has ended since the last drain, the messages that it held come first.
         self.take_held();
         let hands_over = self.hands_over();
@@ -312,6 +331,16 @@ impl Node {
         envelope: &Envelope,
         outcomes: &[ForwardOutcome],
     ) {
+        // Leaders of earlier releases also answer a message without proposals.
+        if outcomes.is_empty()
+            && self
+                .rare()
+                .outgoing
+                .asked(Kind::Proposals, envelope.from.member, envelope.session)
+                .is_none()
+        {
+            return;
+        }
         let fits = |count| count == outcomes.len() && are_ascending(outcomes);
         let Some(sent) = self.take_answered(Kind::Proposals, envelope, fits) else {
             return;

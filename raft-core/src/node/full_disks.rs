@@ -84,34 +84,50 @@ impl Node {
             return false;
         };
         if !is_stuck {
-            leader.stuck_since = None;
+            if let Some(obstacles) = &mut leader.obstacles {
+                obstacles.stuck_since = None;
+            }
             return false;
         }
-        let since = *leader.stuck_since.get_or_insert(self.now);
+        let since = *leader
+            .obstacles
+            .get_or_insert_default()
+            .stuck_since
+            .get_or_insert(self.now);
         let noop = leader.noop;
         // The logs may still find space.
         if self.now < since + self.options.election_timeout {
             return false;
         }
-        let answers = |member| {
-            Some(
-                self.peer(member)
-                    .is_some_and(|peer| self.has_answered(peer)),
-            )
-        };
-        let can_be_replaced = self.configuration().tally(answers) == Tally::Won;
+        let can_be_replaced = self.can_be_replaced();
         // Its next term may succeed without the entries that it has not stored itself.
         let can_drop = self.storage_full && self.last_kept().next() < noop;
         if !can_be_replaced && !can_drop {
             return false;
         }
         if can_be_replaced {
-            let pause = self.options.election_timeout.times(ABSTAINED_TIMEOUTS);
-            self.rare_mut().abstains = (self.now + pause, self.hard_state.term);
+            self.abstain();
         }
         let cause = TransferCause::HandOver(HandOverReason::DiskFull);
         self.drop_leader(LeaderChangeReason::Transferred(cause));
         true
+    }
+
+    /// Returns whether the peers that answer this leader are a majority without it.
+    pub(super) fn can_be_replaced(&self) -> bool {
+        let answers = |member| {
+            Some(
+                self.peer(member)
+                    .is_some_and(|peer| self.has_answered(peer)),
+            )
+        };
+        self.configuration().tally(answers) == Tally::Won
+    }
+
+    /// Leaves the next elections to the other voters.
+    pub(super) fn abstain(&mut self) {
+        let pause = self.options.election_timeout.times(ABSTAINED_TIMEOUTS);
+        self.rare_mut().abstains = (self.now + pause, self.hard_state.term);
     }
 
     /// Returns whether this node has made way, and its log is still the one that was too long.

@@ -75,6 +75,10 @@ pub enum TransferCause {
     Unknown,
     /// The leader's state differs from that of the majority.
     WrongState,
+    /// A call of the leader's state machine did not return within `request_timeout`.
+    MachineHangs,
+    /// Commands between the leader and a majority of the voters kept getting lost, although heartbeats arrived.
+    LostMessages,
 }
 
 /// Not part of a node's hash, because it does not affect its behavior.

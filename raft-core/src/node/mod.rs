@@ -18,6 +18,7 @@ mod invariants;
 mod leader_change;
 mod leadership;
 mod leases;
+mod lost_messages;
 mod membership;
 mod numbers;
 mod outgoing;
@@ -64,6 +65,7 @@ use crate::types::{Boot, HardState, Identity, Index, Member, Span, Time};
 use self::apply::ApplyLane;
 pub(crate) use self::claims::Partner;
 use self::election::Campaign;
+pub(crate) use self::election::Candidacy;
 use self::follower::Follower;
 pub use self::leader_change::{LeaderChange, LeaderChangeReason, TransferCause};
 pub use self::leadership::Leadership;
@@ -268,6 +270,7 @@ impl Node {
         self.expire_requests();
         self.repeat_controls();
         self.ask_overdue_reads();
+        self.check_forwarded();
     }
 
     /// Halts the node. Every pending request gets its outcome first.

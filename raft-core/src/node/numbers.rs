@@ -96,7 +96,10 @@ impl Node {
         *last += 1;
         let number = *last;
         self.send(sent.leader, self.session_of(number), body);
-        self.rare_mut().outgoing.send(kind, number, sent);
+        let overdue = self.now + self.options.overdue_after();
+        let outgoing = &mut self.rare_mut().outgoing;
+        outgoing.watch(kind, number, overdue);
+        outgoing.send(kind, number, sent);
     }
 
     /// Removes the message that a reply belongs to, if its number of requests `fits`. Refuses the reply otherwise.

@@ -12,9 +12,12 @@ use crate::codec::outline;
 use crate::entry::OVERHEAD_BYTES;
 use crate::event::Consistency;
 use crate::message::{Control, Session};
-use crate::types::{Member, Term, Time};
+use crate::types::{Member, Span, Term, Time};
 
 use super::requests::Ticket;
+
+/// The failed checks from one alarm to the next. Each costs the leader a heartbeat, and it may only be slow.
+const ALARM_CHECKS: u8 = 4;
 
 /// A proposal that was not sent to a leader yet.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
@@ -71,6 +74,19 @@ pub(super) struct Outgoing {
     /// The bytes of all commands in `sent`.
     kept_bytes: u64,
     look: Option<Look>,
+    check: Option<Check>,
+}
+
+/// The next check for messages of any kind that have no reply.
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+struct Check {
+    at: Time,
+    /// The numbers of the latest messages when it was scheduled, for each kind.
+    known: [u64; 3],
+    /// Until when the node withholds its claim, because the check before has found an overdue message.
+    alarm_ends: Option<Time>,
+    /// The number of checks in a row that have found one.
+    failures: u8,
 }
 
 /// The next look for reads without an answer. Those in messages after `after`, up to `known`, have waited since the look
@@ -80,6 +96,8 @@ struct Look {
     at: Time,
     after: u64,
     known: u64,
+    /// The number of looks in a row that have found such reads.
+    repetitions: u8,
 }
 
 impl Outgoing {
@@ -94,6 +112,7 @@ impl Outgoing {
             sent: BTreeMap::new(),
             kept_bytes: 0,
             look: None,
+            check: None,
         }
     }
 
@@ -160,6 +179,65 @@ impl Outgoing {
         self.sent.insert((kind, number), sent);
     }
 
+    /// Schedules a check of a new message, unless an earlier one waits for its check.
+    pub(super) fn watch(&mut self, kind: Kind, number: u64, at: Time) {
+        if self.next_check().is_none() {
+            let mut known = [0; 3];
+            known[kind as usize] = number;
+            self.check = Some(Check {
+                at,
+                known,
+                alarm_ends: None,
+                failures: 0,
+            });
+        }
+    }
+
+    pub(super) fn next_check(&self) -> Option<Time> {
+        self.check
+            .filter(|_| !self.sent.is_empty())
+            .map(|check| check.alarm_ends.unwrap_or(check.at))
+    }
+
+    /// Returns whether a message to the leader of a term has had no reply since the last check.
+    pub(super) fn check(&mut self, now: Time, term: Term, interval: Span) -> bool {
+        let Some(check) = &mut self.check else {
+            return false;
+        };
+        check.alarm_ends = None;
+        if now < check.at {
+            return false;
+        }
+        check.at = now + interval;
+        let before = check.known;
+        let mut is_overdue = false;
+        for (&(kind, number), sent) in &self.sent {
+            check.known[kind as usize] = number;
+            is_overdue |= sent.term == term && number <= before[kind as usize];
+        }
+        check.failures = if is_overdue {
+            check.failures.wrapping_add(1)
+        } else {
+            0
+        };
+        if check.failures % ALARM_CHECKS == 1 {
+            // Long enough for a pulse, and too short to cost a slow leader its majority.
+            check.alarm_ends = Some(now + Span(interval.0 / 2));
+        }
+        is_overdue
+    }
+
+    /// Returns whether a check has just found such a message.
+    pub(super) fn is_overdue(&self) -> bool {
+        !self.sent.is_empty() && self.check.is_some_and(|check| check.alarm_ends.is_some())
+    }
+
+    /// Returns the leader of a term, if it has not answered the proposals with this number.
+    pub(super) fn receiver_of_proposals(&self, number: u64, term: Term) -> Option<Member> {
+        let sent = self.sent.get(&(Kind::Proposals, number))?;
+        (sent.term == term).then_some(sent.leader)
+    }
+
     /// Returns the message that a reply belongs to, if the reply comes from the leader that received the message.
     pub(super) fn asked(&self, kind: Kind, from: Member, session: Session) -> Option<&Sent> {
         let sent = self.sent.get(&(kind, session.counter))?;
@@ -196,6 +274,7 @@ impl Outgoing {
             at,
             after: 0,
             known: 0,
+            repetitions: 0,
         };
         self.look.get_or_insert(first);
     }
@@ -203,6 +282,11 @@ impl Outgoing {
     /// Returns when to look for reads without an answer.
     pub(super) fn next_look(&self) -> Option<Time> {
         self.look.map(|look| look.at)
+    }
+
+    /// Returns how often in a row reads were repeated.
+    pub(super) fn read_repetitions(&self) -> u8 {
+        self.look.map_or(0, |look| look.repetitions)
     }
 
     /// Postpones the next look.
@@ -237,6 +321,11 @@ impl Outgoing {
             at: next,
             after: look.known,
             known: newest + u64::from(!overdue.is_empty()),
+            repetitions: if overdue.is_empty() {
+                0
+            } else {
+                look.repetitions.saturating_add(1)
+            },
         });
         overdue
     }

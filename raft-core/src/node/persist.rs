@@ -33,7 +33,7 @@ impl Node {
             self.refused().stale_completions += 1;
             return;
         }
-        // The commit index marks a loss on the disk, and is not written ahead.
+        // The commit index marks a loss on the disk, and is not always written ahead.
         if self.rare().loss.is_some() {
             return;
         }

@@ -95,8 +95,24 @@ impl Node {
         }
         let uncommitted = leader.uncommitted_bytes;
         let wanted = uncommitted.saturating_add(bytes + OVERHEAD_BYTES);
-        (uncommitted > 0 && wanted > self.options.uncommitted_bytes_max)
-            .then_some(Rejection::Busy(Quota::UncommittedBytes))
+        let is_too_much =
+            wanted > self.options.uncommitted_bytes_max || self.rare().is_uncommitted_limited;
+        (uncommitted > 0 && is_too_much).then_some(Rejection::Busy(Quota::UncommittedBytes))
+    }
+
+    pub(crate) fn limit_uncommitted(&mut self, is_limited: bool) {
+        self.rare_mut().is_uncommitted_limited = is_limited;
+    }
+
+    /// Returns the size of the entries that a leader cannot evict before they are committed.
+    #[inline]
+    pub(crate) fn uncommitted_bytes(&self) -> u64 {
+        match self.role.as_leader() {
+            // The entries of earlier terms are not counted one by one.
+            Some(leader) if self.commit_index < leader.noop => self.log.tail_bytes(),
+            Some(leader) => leader.uncommitted_bytes,
+            None => 0,
+        }
     }
 
     /// Resolves the proposals that the committed log decides.

@@ -25,6 +25,8 @@ const WAIT_TIMEOUTS: u64 = 4;
 pub(super) struct QuorumCheck {
     probe: Index,
     until: Time,
+    /// The limit for `until` while the needed voters are only slow.
+    latest: Time,
 }
 
 /// The state of a check.
@@ -45,16 +47,27 @@ impl Node {
         if self.configuration().voters == new.voters {
             return Checked::Passed;
         }
-        let found = check.map(|it| (self.missing_voter(it.probe, new), self.now >= it.until));
-        match found {
-            Some((None, false)) => Checked::Passed,
-            Some((Some(_), false)) => Checked::Pending,
-            Some((Some(member), true)) => Checked::Failed(member.node),
-            // After a pause of this leader, the replies may be much older than their arrival.
-            None | Some((None, true)) => {
-                *check = Some(self.begin_quorum_check(new));
+        let Some(pending) = check else {
+            *check = Some(self.begin_quorum_check(new));
+            return Checked::Pending;
+        };
+        let is_expired = self.now >= pending.until;
+        match self.missing_voter(pending.probe, new) {
+            Some(member) if is_expired => Checked::Failed(member.node),
+            Some(_) => {
+                let are_only_slow = self.missing_voter(Index(0), new).is_none();
+                if are_only_slow {
+                    let further = self.now + self.options.election_timeout;
+                    pending.until = pending.until.max(further.min(pending.latest));
+                }
                 Checked::Pending
             }
+            // After a pause of this leader, the replies may be much older than their arrival.
+            None if is_expired => {
+                *pending = self.begin_quorum_check(new);
+                Checked::Pending
+            }
+            None => Checked::Passed,
         }
     }
 
@@ -68,6 +81,8 @@ impl Node {
         QuorumCheck {
             probe: self.append_own(Payload::Noop).index,
             until: self.now + patience,
+            // The probe may wait for an earlier write. A disk that takes longer reports a stall.
+            latest: self.now + self.options.disk_stall_timeout.times(2),
         }
     }
 

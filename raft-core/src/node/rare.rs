@@ -55,13 +55,17 @@ pub(super) struct Rare {
     pub(super) unapplied: Option<(Index, Time)>,
     /// Whether the state machine is known to have a wrong state.
     pub(super) is_wrong: bool,
+    /// Whether a call of the state machine does not return.
+    pub(super) machine_hangs: bool,
+    /// Whether the uncommitted entries of this node have used up its share of the host's memory.
+    pub(super) is_uncommitted_limited: bool,
     /// The other members whose states are known to be wrong. They may have forgotten it.
     pub(super) wrong_peers: Vec<Member>,
     /// When to tell the other members again that the disk is full; `None` while it is not.
     pub(super) tell_full_at: Option<Time>,
     /// Whether entries that have no space on the disk are accepted and applied.
     pub(super) applies_from_memory: bool,
-    /// Until when this node does not campaign, because the other voters had no space for its log in this term.
+    /// Until when this node does not campaign, because the other voters could not store or receive its log in this term.
     pub(super) abstains: (Time, Term),
     /// Versions of commands, if the state machine has them.
     pub(super) upgrade: Option<Box<Upgrade>>,
@@ -97,6 +101,8 @@ impl Rare {
             handed_over: (TransferCause::Unknown, Backoff::NONE),
             unapplied: None,
             is_wrong: false,
+            machine_hangs: false,
+            is_uncommitted_limited: false,
             wrong_peers: Vec::new(),
             upgrade: None,
             halted: None,
@@ -132,6 +138,8 @@ impl Rare {
             && self.handed_over.1.is_over(now)
             && self.unapplied.is_none()
             && !self.is_wrong
+            && !self.machine_hangs
+            && !self.is_uncommitted_limited
             && self.wrong_peers.is_empty()
             && self.upgrade.is_none()
             && self.halted.is_none()

@@ -15,6 +15,9 @@ use super::outgoing::{Kind, Sent};
 use super::requests::{Asker, Standing, Ticket};
 use super::{Node, Role};
 
+/// How often the interval between repetitions of a read may double.
+const DOUBLINGS_MAX: u8 = 3;
+
 impl Node {
     pub(super) fn on_read(&mut self, request: RequestId, consistency: Consistency) {
         let Some(ticket) = self.admit(request, Standing::Read) else {
@@ -210,7 +213,17 @@ impl Node {
             return;
         }
         self.forget_closed();
-        let next = self.now + self.options.election_timeout;
+        // While pulses arrive, the cause is more likely a slow host than a loss, and each repetition costs it a round of heartbeats.
+        let doublings = if self.is_claimed {
+            self.rare()
+                .outgoing
+                .read_repetitions()
+                .min(DOUBLINGS_MAX - 1)
+                + 1
+        } else {
+            0
+        };
+        let next = self.now + self.options.election_timeout.times(1 << doublings);
         let overdue = self.rare_mut().outgoing.overdue_reads(next);
         self.ask_later(overdue, Consistency::Linearizable);
     }

@@ -61,6 +61,12 @@ fn transferred(cause: TransferCause, from: NodeId) -> String {
         TransferCause::WrongState => {
             format!("the state of node {from} differs from that of the majority")
         }
+        TransferCause::MachineHangs => {
+            format!("a call of the state machine of node {from} did not return")
+        }
+        TransferCause::LostMessages => format!(
+            "the links of node {from} carry heartbeats but lose commands; check their maximum packet size"
+        ),
         TransferCause::Unknown => {
             format!("node {from} transferred leadership; its log gives the cause")
         }

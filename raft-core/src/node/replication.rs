@@ -15,6 +15,7 @@ use crate::action::{Action, Refusal};
 use crate::entry::{Entry, Payload, check_run};
 use crate::message::{AppendOutcome, Body, DiskHealth, Envelope};
 use crate::node::parts::by_member::ByMember;
+
 use crate::node::parts::lease_promise::Rounds;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::node::parts::read_queue::ReadQueue;
@@ -23,6 +24,7 @@ use crate::types::{EntryId, Index, Member, Round, Span, Time};
 
 use super::fitness::Successor;
 use super::forwarding::HeldForwards;
+use super::lost_messages::LostProposals;
 use super::membership::{Change, Departures};
 use super::outgoing::Kind;
 use super::requests::Ticket;
@@ -41,6 +43,8 @@ pub(super) struct Leader {
     pub(super) round_of_new_boot: Round,
     /// Never, while claims replace the heartbeats.
     pub(super) heartbeat_due: Time,
+    /// The time of the last regular heartbeats; never, if a link has changed since.
+    pub(super) heartbeat_sent: Time,
     pub(super) reads: ReadQueue<Ticket>,
     /// First entry of this leadership. Until it is committed, the leader may not know which earlier entries are.
     pub(super) noop: Index,
@@ -62,12 +66,21 @@ pub(super) struct Leader {
     pub(super) transfer: Option<Box<Transfer>>,
     /// Whether the disks of too many voters are full, apart from this leader's own.
     pub(super) lacks_space: bool,
-    /// Since when too few voters have had space for its first entry and those before it.
-    pub(super) stuck_since: Option<Time>,
+    pub(super) obstacles: Option<Box<Obstacles>>,
     /// Set once this leader is not a voter any more, until it steps down.
-    pub(super) leaving: Option<Leaving>,
+    pub(super) leaving: Option<Box<Leaving>>,
     #[serde(skip)]
     pub(super) spares: SpareEnvelopes,
+}
+
+/// Trouble for which a leader may give way, boxed because few ever have any.
+#[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
+pub(super) struct Obstacles {
+    /// Since when too few voters have had space for its first entry and those before it.
+    pub(super) stuck_since: Option<Time>,
+    /// Since when the appends to a majority have been lost.
+    pub(super) losing_since: Option<Time>,
+    pub(super) lost_proposals: ByMember<LostProposals>,
 }
 
 impl Leader {
@@ -158,39 +171,54 @@ impl Node {
             self.drop_leader(self.no_majority());
             return;
         }
-        if self.make_way_for_shorter_log() {
+        if self.make_way_for_shorter_log() || self.make_way_for_better_links() {
             return;
         }
         let due = self.now + self.options.heartbeat_interval;
         self.rest();
         self.note_confirmed();
-        let is_idle = self.is_idle();
+        let needed = self.heartbeat_needed();
         if let Role::Leader(leader) = &mut self.role {
-            if is_idle {
-                leader.heartbeat_due = Time::NEVER;
+            if needed > self.now {
+                leader.heartbeat_due = needed;
+                for peer in leader.peers.values_mut() {
+                    if peer.is_settled() {
+                        peer.pace.rest();
+                    } else {
+                        peer.pace.expire();
+                    }
+                }
                 return;
             }
             for peer in leader.peers.values_mut().filter(|peer| peer.is_in_doubt()) {
                 peer.begin_session();
             }
         }
-        self.broadcast_heartbeat();
+        self.send_regular_heartbeats();
         self.ask_versions();
         self.tell_to_lead();
         if let Role::Leader(leader) = &mut self.role {
             leader.heartbeat_due = due;
+            leader.heartbeat_sent = self.now;
             leader.settled = (leader.settled.1, self.commit_index);
             // Only regular heartbeats detect lost appends. There may be any number of rounds for reads.
             for peer in leader.peers.values_mut() {
-                peer.tell(leader.settled.1, leader.settled.0);
-                peer.ask(leader.round);
-                peer.unanswered = peer.unanswered.saturating_add(self.is_claimed.into());
+                peer.end_round(leader.round, leader.settled.1, leader.settled.0);
+                let counts = self.is_claimed && peer.pace.waits();
+                peer.unanswered = peer.unanswered.saturating_add(counts.into());
             }
         }
     }
 
     /// Starts a round of heartbeats and returns it. It confirms every read requested so far once a majority has replied.
     pub(super) fn broadcast_heartbeat(&mut self) -> Round {
+        self.send_heartbeats(|_, _| true)
+    }
+
+    pub(super) fn send_heartbeats(
+        &mut self,
+        is_sent: impl Fn(&mut Progress, Round) -> bool,
+    ) -> Round {
         let commit = self.commit_index;
         let promise = self.wanted_promise();
         let Role::Leader(leader) = &mut self.role else {
@@ -205,6 +233,9 @@ impl Node {
             .begin(round, self.now, self.options.election_timeout);
         let mut peers = core::mem::take(&mut leader.peers);
         for (member, peer) in peers.iter_mut() {
+            if !is_sent(peer, round) {
+                continue;
+            }
             // No higher than what the peer acknowledged (S46), even if it has lost that since.
             let commit = commit.min(peer.acknowledged_ever());
             let heartbeat = Body::Heartbeat {
@@ -263,19 +294,20 @@ impl Node {
             peer.needs_snapshot();
         }
         let appends = self.options.inflight_appends_max;
-        let bytes = self.options.inflight_bytes_max;
+        let bytes = peer.share_of(self.options.inflight_bytes_max).max(1);
         while peer.may_send(appends, bytes) && peer.reading.is_none() {
             let next = peer.next_index;
             if next > last {
                 break;
             }
+            let bytes_max = self.append_bytes_for(peer);
             if !self.log.in_memory(next) {
                 // Only durable entries are evicted from memory. Later ones may not be written yet.
                 let to = last.min(self.log.durable());
-                peer.reading = Some(self.read_log(LogReader::Peer(member), next, to));
+                peer.reading = Some(self.read_log(LogReader::Peer(member), next, to, bytes_max));
                 break;
             }
-            let bytes_max = self.options.append_bytes_max;
+
             let (entries, bytes) = self.log.slice(next, last, bytes_max);
             self.send_append(member, peer, entries, bytes);
         }
@@ -285,6 +317,15 @@ impl Node {
         if must_ask || must_tell {
             self.send_append(member, peer, Arc::default(), 0);
         }
+    }
+
+    fn append_bytes_for(&self, peer: &Progress) -> u64 {
+        // A full disk takes earlier entries only together with the first one of this term.
+        let is_new = |leader: &Leader| self.commit_index < leader.noop;
+        if peer.disk == DiskHealth::Full && self.role.as_leader().is_some_and(is_new) {
+            return self.options.append_bytes_max;
+        }
+        peer.share_of(self.options.append_bytes_max).max(1)
     }
 
     /// Sends entries that were read back from the disk.
@@ -385,7 +426,7 @@ impl Node {
                 // The peer acknowledges nothing, but may apply from memory. It limits that memory itself.
                 peer.inflight.acknowledged(received);
             }
-            if core::mem::replace(&mut peer.disk, disk) != disk {
+            if peer.set_disk(disk) {
                 self.count_full_disks();
             }
         }

@@ -427,7 +427,8 @@ impl Node {
         let again = rare.outgoing.next_repetition();
         let look = rare.outgoing.next_look();
         let next = rare.table.next_deadline();
-        next.into_iter().chain(again).chain(look).min()
+        let check = rare.outgoing.next_check();
+        next.into_iter().chain(again).chain(look).chain(check).min()
     }
 
     /// Ends the expired requests.

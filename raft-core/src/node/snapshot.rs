@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 use crate::action::{Action, Alert, CompactLog, HaltReason, Refusal};
 use crate::entry::OVERHEAD_BYTES;
 use crate::membership::configuration::Configurations;
-use crate::message::{Body, Envelope};
+use crate::message::{Body, DiskHealth, Envelope};
 use crate::node::parts::progress::{Offer, ProgressState};
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, Member, NodeId, ReadTicket, SnapshotTicket, Time};
 
 use super::leader_change::LeaderChangeReason;
-use super::replication::Leader;
+
 use super::{Node, Role};
 
 /// Highest accepted index of a snapshot. No log gets so long, and higher indexes stay free to count on.
@@ -53,6 +53,8 @@ pub(super) struct Snapshots {
     /// The last applied entry when the disk had no space for more of the log. Until the log is compacted up to there,
     /// compaction keeps no entries for peers that may return.
     scarce_since: Option<Index>,
+    /// Whether the log has asked for space again since then. Compaction then waits for nobody.
+    is_urgent: bool,
 }
 
 /// A snapshot that this node fetches.
@@ -93,15 +95,6 @@ enum Place {
     InLog,
     /// Not in the log, which ends before it or has a different entry there.
     Beyond,
-}
-
-impl Leader {
-    /// Returns the other peers that have every entry up to `index`.
-    fn holders(&self, except: Member, index: Index) -> Vec<Member> {
-        let peers = self.peers.iter();
-        let holders = peers.filter(|(member, peer)| *member != except && peer.match_index >= index);
-        holders.map(|(member, _)| member).collect()
-    }
 }
 
 impl Node {
@@ -220,6 +213,11 @@ impl Node {
     fn take_receiving(&mut self, ticket: SnapshotTicket) -> Option<Receiving> {
         let receiving = &mut self.snapshots.as_mut()?.receiving;
         receiving.take_if(|awaited| awaited.ticket == ticket)
+    }
+
+    /// Returns the node from which the last fetch failed.
+    pub(crate) fn failed_source(&self) -> Option<NodeId> {
+        self.snapshots().failed
     }
 
     fn take_failed(&mut self) -> Option<NodeId> {
@@ -391,12 +389,27 @@ impl Node {
         }
     }
 
+    /// Returns the other peers that have every entry up to `index`, and are likely to answer.
+    fn holders(&self, except: Member, index: Index) -> Vec<Member> {
+        let peers = self
+            .role
+            .as_leader()
+            .into_iter()
+            .flat_map(|leader| leader.peers.iter());
+        let holders = peers.filter(|(member, peer)| {
+            let can_serve = self.has_answered(peer) && peer.disk != DiskHealth::Stalled;
+            *member != except && peer.match_index >= index && can_serve
+        });
+        holders.map(|(member, _)| member).collect()
+    }
+
     fn offer_snapshot(&mut self, member: Member, id: EntryId) {
+        let holders = self.holders(member, id.index);
         let (me, now) = (self.me(), self.now);
         let Role::Leader(leader) = &mut self.role else {
             return;
         };
-        let holders = leader.holders(member, id.index);
+
         let Some(peer) = leader.peers.get_mut(member) else {
             return;
         };
@@ -414,13 +427,14 @@ impl Node {
         self.send(member, session, Body::InstallSnapshot { id, source });
     }
 
-    /// Returns the last entry that no responsive peer still needs; `None` if there is no such peer.
+    /// Returns the last entry that no responsive peer with a healthy disk still needs; `None` if there is no such peer.
     pub(super) fn not_needed_by_peers(&self) -> Option<Index> {
         let leader = self.role.as_leader()?;
         let patience = self.options.election_timeout.times(SILENT_TIMEOUTS);
         let peers = leader.peers.values();
         let heard = peers.filter(|peer| self.now - peer.contact(self.now) <= patience);
-        let has = heard.filter_map(|peer| match peer.state {
+        let storing = heard.filter(|peer| peer.disk == DiskHealth::Healthy);
+        let has = storing.filter_map(|peer| match peer.state {
             ProgressState::Probe | ProgressState::Paused | ProgressState::Replicate => {
                 Some(peer.match_index)
             }
@@ -433,7 +447,8 @@ impl Node {
     pub(crate) fn make_room(&mut self) {
         let applied = self.apply.applied;
         if self.log.base().index < applied {
-            self.snapshots.get_or_insert_default().scarce_since = Some(applied);
+            let snapshots = self.snapshots.get_or_insert_default();
+            snapshots.is_urgent = snapshots.scarce_since.replace(applied).is_some();
         }
     }
 
@@ -483,7 +498,9 @@ impl Node {
         if goal <= base {
             return None;
         }
-        let wait = if is_scarce {
+        let wait = if is_scarce && snapshots.is_urgent {
+            0
+        } else if is_scarce {
             usual
         } else {
             let wait = self.options.compact_wait_bytes_max;

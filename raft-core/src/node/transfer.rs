@@ -261,7 +261,7 @@ impl Node {
         if !committed || self.configuration().is_joint() {
             return;
         }
-        let Some(Leaving { known }) = leader.leaving else {
+        let Some(&Leaving { known }) = leader.leaving.as_deref() else {
             self.begin_leaving();
             return;
         };
@@ -276,7 +276,7 @@ impl Node {
         let known = self.broadcast_heartbeat();
         let target = self.best_target();
         if let Role::Leader(leader) = &mut self.role {
-            leader.leaving = Some(Leaving { known });
+            leader.leaving = Some(Box::new(Leaving { known }));
         }
         if let Some(to) = target {
             self.begin_handover(to, TransferCause::Removed);

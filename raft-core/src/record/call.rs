@@ -82,6 +82,12 @@ pub enum Call {
     SnapshotUnknown(EntryId),
     /// The other members whose states are known to be wrong have changed to these.
     WrongPeers(Vec<Member>),
+    /// A call of the state machine has begun to count as hanging, or has returned.
+    MachineHangs(bool),
+    /// The host has set the election timer of a node without a leader.
+    ElectionTimer(Time),
+    /// The host has begun or ceased to refuse further uncommitted entries.
+    UncommittedLimited(bool),
 }
 
 /// The form of all calls that are not written in a special way.
@@ -98,6 +104,9 @@ pub(super) enum Other {
     Agree(RequestId, u32),
     SnapshotUnknown(EntryId),
     WrongPeers(Vec<Member>),
+    MachineHangs(bool),
+    ElectionTimer(Time),
+    UncommittedLimited(bool),
 }
 
 const DRAIN: u8 = 0;
@@ -362,6 +371,9 @@ impl Context {
             Other::Outdated(versions) => Call::Outdated(versions),
             Other::SnapshotUnknown(id) => Call::SnapshotUnknown(id),
             Other::WrongPeers(peers) => Call::WrongPeers(peers),
+            Other::UncommittedLimited(is_limited) => Call::UncommittedLimited(is_limited),
+            Other::ElectionTimer(due) => Call::ElectionTimer(due),
+            Other::MachineHangs(hangs) => Call::MachineHangs(hangs),
             Other::Introduce(member, versions) => Call::Introduce(member, versions),
             Other::Agree(request, commands) => Call::Agree {
                 at,

@@ -206,6 +206,21 @@ impl RecordedNode {
         self.node.note_snapshot_bytes(bytes);
     }
 
+    pub(crate) fn note_machine_hangs(&mut self, hangs: bool) {
+        self.put(|_, out| Other::MachineHangs(hangs).put(out));
+        self.node.note_machine_hangs(hangs);
+    }
+
+    pub(crate) fn set_election_timer(&mut self, due: Time) {
+        self.put(|_, out| Other::ElectionTimer(due).put(out));
+        self.node.set_election_timer(due);
+    }
+
+    pub(crate) fn limit_uncommitted(&mut self, is_limited: bool) {
+        self.put(|_, out| Other::UncommittedLimited(is_limited).put(out));
+        self.node.limit_uncommitted(is_limited);
+    }
+
     pub(crate) fn make_room(&mut self) {
         self.put(|_, out| Other::MakeRoom.put(out));
         self.node.make_room();

@@ -87,6 +87,9 @@ impl<'a> Replay<'a> {
             Call::Outdated(versions) => self.node.halt_as_outdated(versions),
             Call::SnapshotUnknown(id) => self.node.halt_at_snapshot(id),
             Call::WrongPeers(peers) => self.node.note_wrong_peers(peers),
+            Call::UncommittedLimited(is_limited) => self.node.limit_uncommitted(is_limited),
+            Call::ElectionTimer(due) => self.node.set_election_timer(due),
+            Call::MachineHangs(hangs) => self.node.note_machine_hangs(hangs),
             Call::Introduce(member, versions) => self.node.introduce(member, versions),
             Call::Agree {
                 at,

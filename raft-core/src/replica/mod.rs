@@ -33,6 +33,7 @@ use self::apply::failure::{Failures, contain, named};
 pub use self::apply::stopwatch::{MachineCall, MachineCalls, MethodCalls};
 use self::apply::task::Calls;
 pub use self::apply::task::{Done, Task};
+use self::apply::watchdog::Watchdog;
 use self::comparison::Comparison;
 pub use self::comparison::Divergence;
 pub use self::comparison::frozen::{FrozenState, StateHash};
@@ -96,6 +97,7 @@ pub struct Replica<S: StateMachine> {
     executor: Option<Box<Executor<S>>>,
     /// Whether the driver calls the state machine.
     defers: bool,
+    watchdog: Watchdog,
     /// Calls of the state machine for the next task.
     calls: Box<Calls<S>>,
     now: Time,
@@ -187,6 +189,7 @@ impl<S: StateMachine> Replica<S> {
             node: RecordedNode::new(node),
             executor: Some(Box::new(executor)),
             defers: false,
+            watchdog: Watchdog::Off,
             calls: Box::default(),
             now: at,
             applied: Index(0),
@@ -322,6 +325,8 @@ impl<S: StateMachine> Replica<S> {
         if let Some(executor) = &self.executor {
             let needed = executor.time_needed(options.election_timeout);
             sooner(executor.elapsed.next_deadline(needed));
+        } else {
+            sooner(self.watchdog.next_deadline());
         }
         if let Some(comparison) = &self.comparison {
             sooner(comparison.next_deadline(self.node.leads().is_some()));
@@ -355,6 +360,8 @@ impl<S: StateMachine> Replica<S> {
         } else {
             if let Input::PeerDown { peer } = input {
                 self.lose_source(peer);
+            } else if matches!(input, Input::Tick) {
+                self.tick_watchdog();
             }
             self.node.handle(Event { at, input });
         }

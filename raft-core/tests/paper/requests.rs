@@ -275,7 +275,12 @@ fn all_forwarded_requests_end_after_their_timeout() {
         subject.settle(Input::Receive(first));
         let end = subject.now + options.request_timeout;
         assert_eq!(outcomes(&subject.step(input)), []);
-        let said = subject.time_out();
+        // Earlier deadlines only check whether the leader has answered.
+        let mut said = subject.time_out();
+        while subject.now < end {
+            assert_eq!(outcomes(&said), []);
+            said = subject.time_out();
+        }
         assert_eq!(subject.now, end);
         assert_eq!(outcomes(&said), [(1, expected)]);
     }

@@ -76,6 +76,7 @@ pub(super) enum Limit {
     BareMajorityStalls,
     BareMajorityIsSlow,
     ImagesHang,
+    DisksStayFull,
     SlowDisks,
     SlowLinks,
     ShortStall,
@@ -248,10 +249,11 @@ impl Trigger {
 }
 
 impl Limit {
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::BareMajorityStalls,
         Self::BareMajorityIsSlow,
         Self::ImagesHang,
+        Self::DisksStayFull,
         Self::SlowDisks,
         Self::SlowLinks,
         Self::ShortStall,
@@ -264,6 +266,7 @@ impl Limit {
             Self::BareMajorityStalls => "bare majority with a stalled disk",
             Self::BareMajorityIsSlow => "bare majority with slow syncs",
             Self::ImagesHang => "images of other groups hang",
+            Self::DisksStayFull => "all disks stay full",
             Self::SlowDisks => "all disks are slow",
             Self::SlowLinks => "all links are slow",
             Self::ShortStall => "short stall",

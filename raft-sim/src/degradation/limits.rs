@@ -24,6 +24,7 @@ pub(super) fn check<S: Machine>(subject: &Subject<S>, shape: Shape, limit: Limit
             return remove_dead_voter(&mut testbed, just_below(options.disk_stall_timeout));
         }
         Limit::ImagesHang => return hang_images(&mut testbed),
+        Limit::DisksStayFull => return super::full_disks::check(&mut testbed),
         Limit::SlowDisks => {
             // A write may wait for the sync before its own.
             let lag = Span(just_below(options.disk_stall_timeout).0 / 2);

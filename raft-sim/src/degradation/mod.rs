@@ -2,6 +2,7 @@
 
 mod case;
 mod clients;
+mod full_disks;
 mod limits;
 mod overload;
 mod report;

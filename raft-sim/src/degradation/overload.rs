@@ -1,6 +1,8 @@
 //! The second check: a trigger overloads a cluster for a while, and the overload has to end with it.
 
-use raft_core::{NodeId, Span};
+use std::ops::Range;
+
+use raft_core::{NodeId, Span, Time};
 
 use super::case::{Shape, Trigger};
 use super::clients::{PADDING_BYTES, share};
@@ -17,8 +19,9 @@ const GRACE_TIMEOUTS: u64 = 30;
 /// The time of the recovery as a multiple of its necessary work. The load takes half of the processor meanwhile.
 const WORK_FACTOR: u64 = 3;
 const OBSERVED_TIMEOUTS: u64 = 40;
-/// The exchanges of a new leader with each peer: a pre-vote, a vote, its first entry, and a heartbeat with the commit index.
-const ELECTION_EXCHANGES: u64 = 4;
+/// The exchanges of a new leader with each peer: a pre-vote, a vote, its first entry, three heartbeats until pulses have carried
+/// both claims, and a last one.
+const ELECTION_EXCHANGES: u64 = 7;
 /// The messages to the receiver of a snapshot: a probe, an offer, a part, and the next entries.
 const SNAPSHOT_MESSAGES: u64 = 4;
 /// Large commands need twice the speed of the uplink, or more.
@@ -41,9 +44,8 @@ pub(super) fn check<S: Machine>(
     begin(&mut testbed, trigger, duration)?;
     let triggered = testbed.now()..testbed.now() + duration;
     testbed.run_to(triggered.end)?;
-    let requests = testbed.clients.during(&triggered).iter();
-    let commands = requests.filter(|asked| asked.is_command).count() as u64;
-    let work = necessary_work(&mut testbed, trigger, commands);
+
+    let work = necessary_work(&mut testbed, trigger, &triggered);
     end(&mut testbed, trigger)?;
 
     let allowed = Span(testbed.timeouts(GRACE_TIMEOUTS).0 + WORK_FACTOR * work.0);
@@ -149,13 +151,19 @@ fn end<S: Machine>(testbed: &mut Testbed<S>, trigger: Trigger) -> Checked {
     Ok(())
 }
 
-/// Returns the time that one machine needs for its part of a recovery: an election in each group, the commands from the time of
-/// the trigger, and any snapshots.
-fn necessary_work<S: Machine>(testbed: &mut Testbed<S>, trigger: Trigger, commands: u64) -> Span {
+/// Returns the time that one machine needs for its part of a recovery: a full queue, an election in each group, the requests
+/// from the time of the trigger, and any snapshots.
+fn necessary_work<S: Machine>(
+    testbed: &mut Testbed<S>,
+    trigger: Trigger,
+    triggered: &Range<Time>,
+) -> Span {
+    let requests = testbed.clients.during(triggered);
+    let commands = requests.iter().filter(|asked| asked.is_command).count() as u64;
     let groups = testbed.cluster.groups().count() as u64;
     let peers = testbed.shape.voters - 1;
     let command_bytes = testbed.command_bytes - PADDING_BYTES + testbed.clients.padding_bytes;
-    let mut messages = (groups * ELECTION_EXCHANGES + commands) * peers;
+    let mut messages = (groups * ELECTION_EXCHANGES + requests.len() as u64) * peers;
     let mut bytes = commands * command_bytes * peers;
     if trigger == Trigger::Refill {
         messages += groups * SNAPSHOT_MESSAGES;
@@ -172,5 +180,7 @@ fn necessary_work<S: Machine>(testbed: &mut Testbed<S>, trigger: Trigger, comman
         bytes /= testbed.shape.voters;
     }
     let capacity = testbed.cluster.capacity(LEADER);
-    Span(capacity.input_time.times(messages).0 + time_of(bytes, capacity.uplink_time).0)
+    // Each message in the queue causes a reply.
+    let backlog = capacity.queue_max.times(2);
+    Span(backlog.0 + capacity.input_time.times(messages).0 + time_of(bytes, capacity.uplink_time).0)
 }

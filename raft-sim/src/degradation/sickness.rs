@@ -158,11 +158,10 @@ pub(super) fn check<S: Machine>(
     for group in (0..sick.clients.groups).map(GroupId) {
         compare(group, &period, &sick, &dead.testbed)?;
     }
-    sick.clients.next = None;
     // The group without clients learns of the sickness only from requests.
     if scene.shape.is_hosted {
         sick.clients.groups += 1;
-        sick.clients.next = Some(sick.now());
+
         sick.run_to(sick.now() + allowed)?;
         check_silence(&mut sick)?;
     }
@@ -193,7 +192,7 @@ fn afflict<S: Machine>(testbed: &mut Testbed<S>, node: NodeId, sickness: Sicknes
         Sickness::DiskStalls => cluster.stall_disk(node, FOREVER),
         Sickness::MachineHangs => cluster.hangs(node).calls = FOREVER,
         Sickness::SnapshotsHang => cluster.hangs(node).snapshots = FOREVER,
-        Sickness::Unreadable => {} //UNREADABLE
+        Sickness::Unreadable => cluster.log_disk(node).make_unreadable(),
         Sickness::SlowDisk => cluster.set_disk_lag(node, lag),
         Sickness::SlowLink => {
             let capacity = cluster.capacity(node);
@@ -218,9 +217,13 @@ fn has_effect<S: Machine>(testbed: &mut Testbed<S>, node: NodeId, sickness: Sick
             cluster.snapshot(node);
             cluster.hangs(node).postponed > 0
         }
-        Sickness::DiskFull => cluster.world.counts.full > 0,
+        Sickness::DiskFull => {
+            // The other program also takes what a compaction frees.
+            cluster.share_space(node, Some(0));
+            cluster.world.counts.full > 0
+        }
         Sickness::Inbound(_) | Sickness::Outbound(_) => cluster.capacity(node).lost > 0,
-        Sickness::Unreadable => true, //FAILEDREADS
+        Sickness::Unreadable => cluster.log_disk(node).failed_reads() > 0,
         Sickness::SlowDisk => cluster.status(node).durable < cluster.commit_index(),
         Sickness::SlowLink | Sickness::SlowProcessor => cluster.capacity(node).traffic.inputs > 0,
     }

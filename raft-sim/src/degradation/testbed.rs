@@ -90,7 +90,7 @@ impl Population {
         let groups = match self {
             Self::Few => {
                 options.snapshots_received_max = 1;
-                options.tail_bytes_max = 64 * command_bytes;
+                options.tail_bytes_max = 24 * command_bytes;
                 options.undurable_bytes_max = options.tail_bytes_max;
                 log.log_bytes_max = 8 * log.segment_bytes;
                 5

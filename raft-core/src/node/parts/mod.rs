@@ -6,6 +6,7 @@ pub(crate) mod backoff;
 pub(crate) mod by_member;
 pub(crate) mod forward_window;
 pub(crate) mod freshness;
+pub(crate) mod heartbeat_pace;
 pub(crate) mod inflight;
 pub(crate) mod lease_promise;
 pub(crate) mod pending_writes;

@@ -9,8 +9,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::event::LinkState;
 use crate::message::{DiskHealth, Session};
+use crate::node::parts::heartbeat_pace::HeartbeatPace;
 use crate::node::parts::inflight::Inflight;
 use crate::types::{Boot, EntryId, Index, ReadTicket, Round, Time};
+
+/// The probes in a row that may be lost by chance, without a smaller limit for the next one.
+const CHANCE_LOSSES: u8 = 2;
+/// Each further loss divides the limits by 2 to the power of this.
+const LOSS_SHIFT: u8 = 8;
+/// The count at which every limit is down to a single entry.
+const LOSSES_MAX: u8 = CHANCE_LOSSES + 4;
+/// The bytes for each heartbeat that a peer gets while it stores none of them. A larger entry is repeated less often.
+const FRUITLESS_BYTES: u64 = 16 << 10;
+/// The most heartbeats between two repetitions.
+const SKIPPED_MAX: u8 = 40;
 
 /// The mode in which a leader sends to a peer.
 #[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +72,12 @@ pub(crate) struct Progress {
     pub(crate) inflight: Inflight,
     /// The last entry in the outstanding probe, and the probe's size.
     probe: (Index, u64),
+    /// The number of probes with entries that the peer did not take. Each heartbeat that shows no loss takes one off.
+    losses: u8,
+    /// The answers to heartbeats that have shown the loss of the outstanding probe.
+    skipped: u8,
+    /// Whether the last probe was lost although the peer had nothing else to write, and it has stored nothing since.
+    pub(crate) misses_appends: bool,
     /// The time of the last message from the peer in this leadership.
     pub(crate) last_contact: Time,
     /// The last time at which a claim of the peer that has ended was in force.
@@ -69,6 +87,7 @@ pub(crate) struct Progress {
     is_told: bool,
     /// The number of regular heartbeats since the last reply to one. Only a leader that makes claims counts them.
     pub(crate) unanswered: u8,
+    pub(crate) pace: HeartbeatPace,
     /// The boot of the peer in its last answer.
     pub(crate) boot: Option<Boot>,
     /// The latest round that the peer answered.
@@ -105,11 +124,15 @@ impl Progress {
             next_index,
             inflight: Inflight::default(),
             probe: (Index(0), 0),
+            losses: 0,
+            skipped: 0,
+            misses_appends: false,
             last_contact: now,
             claimed: Time(0),
             link: LinkState::Up,
             is_told: false,
             unanswered: 0,
+            pace: HeartbeatPace::default(),
             boot: None,
             round: Round(0),
             confirmed: None,
@@ -123,6 +146,46 @@ impl Progress {
             reading: None,
             offer: None,
         }
+    }
+
+    /// Returns the part of a limit in bytes that applies to this peer. One that answers but takes no entries would otherwise get
+    /// its whole backlog with every heartbeat.
+    pub(crate) const fn share_of(&self, bytes_max: u64) -> u64 {
+        bytes_max >> (self.losses.saturating_sub(CHANCE_LOSSES) * LOSS_SHIFT)
+    }
+
+    /// Returns whether the peer does not even take single entries.
+    pub(crate) const fn takes_nothing(&self) -> bool {
+        self.losses == LOSSES_MAX
+            && matches!(self.state, ProgressState::Probe | ProgressState::Paused)
+    }
+
+    /// Records the state of the peer's disk, and returns whether it has changed. It may have been the cause of losses.
+    pub(crate) fn set_disk(&mut self, disk: DiskHealth) -> bool {
+        let has_changed = core::mem::replace(&mut self.disk, disk) != disk;
+        if has_changed {
+            self.losses = 0;
+        }
+        has_changed
+    }
+
+    /// Records that the probe was not taken, and returns whether to repeat it now.
+    fn lose_probe(&mut self, received: Index) -> bool {
+        let bytes = self.probe.1;
+        if bytes == 0 {
+            return true;
+        }
+        // A peer also drops entries while too many others wait for its disk.
+        self.misses_appends = self.disk == DiskHealth::Healthy && received <= self.match_index;
+        self.skipped = self.skipped.saturating_add(1);
+        let is_paid =
+            u64::from(self.skipped) * FRUITLESS_BYTES >= bytes || self.skipped >= SKIPPED_MAX;
+        if self.losses == LOSSES_MAX && !is_paid {
+            return false;
+        }
+        self.skipped = 0;
+        self.losses = LOSSES_MAX.min(self.losses + 1);
+        true
     }
 
     /// Returns whether an append with entries may be sent now.
@@ -168,6 +231,7 @@ impl Progress {
     pub(crate) fn acknowledged(&mut self, matched: Index) {
         if matched > self.match_index {
             self.match_index = matched;
+            self.misses_appends = false;
             self.next_index = self.next_index.max(matched.next());
             self.inflight.acknowledged(matched);
         }
@@ -215,6 +279,7 @@ impl Progress {
     pub(crate) fn heard(&mut self, round: Round, received: Index) {
         self.round = self.round.max(round);
         self.unanswered = 0;
+        self.pace.answered(round);
         let answered = self.asked.filter(|(asked, _)| round >= *asked);
         if answered.is_some() {
             self.asked = None;
@@ -225,11 +290,13 @@ impl Progress {
             (ProgressState::Replicate, Some((_, sent))) if received < sent => {
                 self.probe_from(received.next());
             }
+            (ProgressState::Replicate, Some(_)) => self.losses = self.losses.saturating_sub(1),
             (ProgressState::Replicate | ProgressState::Snapshot, _) => {}
             (ProgressState::Paused, _) if verified && received >= self.probe.0 => {
                 self.replicate_from(received.next());
             }
             // The heartbeat was sent after the probe, and the peer lacks the probe's entries.
+            (ProgressState::Paused, Some(_)) if !self.lose_probe(received) => {}
             (ProgressState::Paused, Some(_)) if verified => self.probe_from(received.next()),
             (ProgressState::Paused, Some(_)) => self.state = ProgressState::Probe,
             (ProgressState::Paused, None) => {}
@@ -256,6 +323,21 @@ impl Progress {
         self.is_told = self.link == LinkState::Claimed && self.match_index == commit && is_proof;
     }
 
+    /// Returns whether the peer's claim is in force, or was after this time.
+    pub(crate) fn has_claimed_since(&self, since: Time) -> bool {
+        self.link == LinkState::Claimed || (self.link == LinkState::Up && self.claimed > since)
+    }
+
+    /// Records a regular round with its commit index, whether or not the peer got it. The one before it had `earlier`.
+    pub(crate) fn end_round(&mut self, round: Round, commit: Index, earlier: Index) {
+        if self.pace.has_skipped() {
+            self.is_told &= commit == earlier;
+        } else {
+            self.tell(commit, earlier);
+            self.ask(round);
+        }
+    }
+
     /// Returns whether the peer needs no heartbeats while the commit index stays that of the last one.
     pub(crate) fn is_settled(&self) -> bool {
         self.is_told
@@ -266,6 +348,10 @@ impl Progress {
 
     /// Records a new state of the link, which worked until `heard`.
     pub(crate) fn set_link(&mut self, link: LinkState, heard: Time) {
+        if self.link == LinkState::Down {
+            self.pace = HeartbeatPace::default();
+            self.pace.expire();
+        }
         if core::mem::replace(&mut self.link, link) == LinkState::Claimed {
             self.claimed = heard;
         }
@@ -284,6 +370,7 @@ impl Progress {
     pub(crate) fn needs_snapshot(&mut self) {
         self.go_on_from(self.next_index);
         self.state = ProgressState::Snapshot;
+        self.misses_appends = false;
         self.reading = None;
         self.offer = None;
     }
@@ -314,6 +401,7 @@ impl Progress {
     fn replicate_from(&mut self, next: Index) {
         self.state = ProgressState::Replicate;
         self.go_on_from(next);
+        self.misses_appends = false;
     }
 
     fn go_on_from(&mut self, next: Index) {

@@ -6,3 +6,4 @@ pub(crate) mod failure;
 mod replicated_clock;
 pub(crate) mod stopwatch;
 pub(crate) mod task;
+pub(crate) mod watchdog;

@@ -220,6 +220,7 @@ impl<S: StateMachine> Replica<S> {
     pub fn take_task(&mut self) -> Option<Task<S>> {
         let mut executor = self.executor.take()?;
         executor.now = self.now;
+        self.arm_watchdog();
         if !executor.failures.requests.is_empty() {
             self.failures
                 .requests
@@ -245,6 +246,8 @@ impl<S: StateMachine> Replica<S> {
         self.waiting.take_back(&mut calls.waiting);
         let applied = executor.applied;
         self.executor = Some(executor);
+        self.stop_watchdog();
+        self.snapshots.is_overdue = false;
         self.pass_origin_changes();
         if self.calls.is_empty() {
             // Its buffers are empty, and can be used again.

@@ -21,6 +21,14 @@ impl<S: StateMachine> Replica<S> {
         &self.node
     }
 
+    pub(crate) fn set_election_timer(&mut self, due: Time) {
+        self.node.set_election_timer(due);
+    }
+
+    pub(crate) fn limit_uncommitted(&mut self, is_limited: bool) {
+        self.node.limit_uncommitted(is_limited);
+    }
+
     /// Counts a new request, unless the host has no room for it.
     #[inline]
     pub(crate) const fn is_within_budget(&mut self) -> bool {

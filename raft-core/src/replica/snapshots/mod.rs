@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 use crate::action::Rejection;
 use crate::event::{Event, Input};
 use crate::snapshot::SnapshotMeta;
-use crate::types::{EntryId, Index, NodeId, RequestId, Span, Time};
+use crate::types::{EntryId, Index, Member, NodeId, RequestId, Span, Time};
 
 use self::image::ReplicaImage;
 use super::requests::encoding::ReplicatedRequest;
@@ -59,6 +59,8 @@ pub(super) struct Snapshots {
     /// Whether the host allows no snapshot now, and whether one was due at the last drain nevertheless.
     is_barred: bool,
     is_postponed: bool,
+    /// Whether the task that takes the image has outlasted the permit of the host.
+    pub(super) is_overdue: bool,
     /// The latest snapshot, if its file is damaged. Another one has to replace it.
     damaged: Option<EntryId>,
     /// After a failure, no snapshot is taken before this time unless a caller asks for one.
@@ -208,19 +210,22 @@ impl<S: StateMachine> Replica<S> {
         self.snapshots.is_barred = is_barred;
     }
 
-    /// Stops waiting to take a snapshot. It waits again once the state machine is back from its task.
+    /// Gives up the permit for a snapshot that has no image yet. It is wanted again once the state machine is back from its task.
     pub(crate) const fn end_postponement(&mut self) {
         self.snapshots.is_postponed = false;
+        self.snapshots.is_overdue = self.is_calling();
     }
 
     /// Returns whether a snapshot is being taken, or waits until that is allowed.
     pub(crate) const fn is_taking(&self) -> bool {
-        self.snapshots.taking.is_some() || self.snapshots.is_postponed
+        (self.snapshots.taking.is_some() && !self.snapshots.is_overdue)
+            || self.snapshots.is_postponed
     }
 
-    /// Returns whether the node waits for a snapshot of another one.
-    pub(crate) fn is_fetching(&self) -> bool {
-        self.transfer.ticket().is_some()
+    /// Returns the member whose snapshot the node waits for.
+    pub(crate) fn fetch_source(&self) -> Option<Member> {
+        let fetch = self.transfer.fetch.as_ref()?;
+        fetch.ticket.map(|_| fetch.source)
     }
 
     /// Reports that a snapshot could not be taken. The replica tries again later.
@@ -375,7 +380,8 @@ impl<S: StateMachine> Replica<S> {
         }
         if self.snapshots.is_barred || self.is_calling() {
             // A state machine that hangs must not use up a permit of the host.
-            self.snapshots.is_postponed = was_postponed || !self.is_calling();
+            self.snapshots.is_postponed =
+                (was_postponed && !self.is_hanging()) || !self.is_calling();
             return;
         }
         let Some(snapshot) = self.node.snapshot_meta(self.applied) else {
@@ -446,7 +452,7 @@ impl<S: StateMachine> Replica<S> {
 #[cfg(test)]
 mod tests {
     use super::{Snapshots, retry_delay};
-    use crate::types::{EntryId, Index, NodeId, RequestId, Span, Time};
+    use crate::types::{EntryId, Index, Member, NodeId, RequestId, Span, Time};
 
     /// Regression: two nodes on one disk tried to take their snapshots at the same time for minutes.
     #[test]

@@ -1,10 +1,9 @@
 //! Calls of the program's state machine. They run apart from the state of the server, which can go on meanwhile.
 
 use raft_core::replica::{Done, MachineFailure, Stale, StateMachine, Task};
-use raft_core::{Input, Rejection, RequestId, RoleKind};
+use raft_core::{Rejection, RequestId};
 use tracing::warn;
 
-use super::replies::{Completion, Waiter};
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::{Io, Job, JobDone};
@@ -75,7 +74,7 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
         let results = done.downcast::<Results<S>>();
         let (done, stale) = *results.expect("a job returns to its group");
         self.replica.put_back(io.now, done);
-        self.state.calling_since = None;
+
         if stale.is_empty() {
             return;
         }
@@ -93,27 +92,15 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
         }
     }
 
-    /// Transfers leadership if a call of the state machine lasts longer than the request timeout, after which commands
-    /// are refused. Repeated after the same time if it fails.
-    pub(crate) fn leave_hanging_machine(&mut self, io: &Io) {
-        if !self.replica.is_calling() {
-            self.state.calling_since = None;
-            self.state.reporter.leader_changes.machine_hangs = false;
-            return;
+    /// Warns once if a call of the state machine lasts longer than the request timeout, after which commands are refused.
+    pub(crate) fn report_hanging_machine(&mut self) {
+        let is_hanging = self.replica.is_hanging();
+        let was_hanging = core::mem::replace(&mut self.state.is_hanging, is_hanging);
+        if is_hanging && !was_hanging {
+            warn!(
+                "a call of the state machine has not returned for {} ms; a leader transfers its leadership",
+                self.state.request_timeout.0 / 1_000_000
+            );
         }
-        let since = *self.state.calling_since.get_or_insert(io.now);
-        if io.now < since + self.state.request_timeout
-            || self.replica.status().role != RoleKind::Leader
-        {
-            return;
-        }
-        self.state.calling_since = Some(io.now);
-        warn!(
-            "a call of the state machine has not returned for {} ms; transferring leadership",
-            self.state.request_timeout.0 / 1_000_000
-        );
-        self.state.reporter.leader_changes.machine_hangs = true;
-        let request = self.wait_for(Waiter::Admin(Completion::call(drop)));
-        self.input(io.now, Input::TransferLeadership { request, to: None });
     }
 }

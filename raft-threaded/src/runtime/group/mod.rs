@@ -69,8 +69,8 @@ pub(crate) struct GroupState<S: StateMachine, F> {
     /// Number of administrative requests for which other nodes are being asked for their identity.
     asking: usize,
     request_timeout: Span,
-    /// The start of the calls of the state machine that are running.
-    calling_since: Option<Time>,
+    /// Whether the log has said that the present call of the state machine hangs.
+    is_hanging: bool,
     /// Whether a write was accepted since the last input of the node, so that further requests need no check.
     pub(crate) takes_writes: bool,
     /// Whether [`Group::input`] was called since the owner cleared this.
@@ -102,7 +102,7 @@ impl<S: StateMachine, F> GroupState<S, F> {
             reads: MachineReads::default(),
             asking: 0,
             request_timeout: options.request_timeout,
-            calling_since: None,
+            is_hanging: false,
             takes_writes: false,
             has_input: false,
             copies: Vec::new(),

@@ -230,11 +230,6 @@ impl Reporter {
         if is_own && changes.is_stopping || !is_own && view.transport.is_stopping(from) {
             return ("stopping", format!("node {from} was stopping"));
         }
-        let is_asked = matches!(&change.reason, LeaderChangeReason::Transferred(TransferCause::Requested(node)) if *node == own);
-        if is_own && is_asked && changes.machine_hangs {
-            let reason = format!("a call of the state machine of node {from} did not return");
-            return ("machine", reason);
-        }
         let (kind, mut reason) = (kind(&change.reason), change.explain(own));
         if let (LeaderChangeReason::Delayed(late), Some(busy)) = (&change.reason, &self.busy)
             && busy.explains(change.at, *late)
@@ -274,8 +269,6 @@ pub(crate) struct LeaderChanges {
     pub(crate) counts: BTreeMap<&'static str, u64>,
     /// Whether this node transfers its leadership because it is stopping.
     pub(crate) is_stopping: bool,
-    /// Whether this node transfers its leadership because its state machine hangs.
-    pub(crate) machine_hangs: bool,
 }
 
 impl Default for LeaderChanges {
@@ -284,7 +277,6 @@ impl Default for LeaderChanges {
             last: None,
             counts: REASONS.map(|reason| (reason, 0)).into(),
             is_stopping: false,
-            machine_hangs: false,
         }
     }
 }
@@ -328,6 +320,8 @@ const fn kind(reason: &LeaderChangeReason) -> &'static str {
             },
             TransferCause::Removed => "removed",
             TransferCause::WrongState => "wrong_state",
+            TransferCause::MachineHangs => "machine",
+            TransferCause::LostMessages => "lost_messages",
             TransferCause::Unknown => "transferred",
             _ => "other",
         },

@@ -249,7 +249,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Single<S, F> {
     }
 
     fn take_input(&mut self, io: &mut Io) -> bool {
-        self.group().leave_hanging_machine(io);
+        self.group().report_hanging_machine();
         self.take_snapshot_events(io);
         self.state.needed_bytes = self.backoff.needed_bytes();
         let mut taken = 0;
