@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
 
-use raft_core::{GroupId, NodeId, Span, Time};
+use raft_core::{DiskHealth, GroupId, NodeId, Span, Time};
 
 use super::case::{Role, Shape, Sickness};
 use super::clients::{Asked, share};
@@ -95,6 +95,11 @@ impl Scene {
         }
         if self.role == Role::Source {
             testbed.compact()?;
+            // The group without clients has an old record again.
+            if self.shape.is_hosted {
+                testbed.write(GroupId(testbed.clients.groups), LEADER);
+                testbed.run_for(1)?;
+            }
         }
         if self.is_idle {
             testbed.clients.next = None;
@@ -157,6 +162,9 @@ pub(super) fn check<S: Machine>(
     dead.testbed.run_to(sick.now()).map_err(in_dead_run)?;
     for group in (0..sick.clients.groups).map(GroupId) {
         compare(group, &period, &sick, &dead.testbed)?;
+    }
+    if sickness == Sickness::Unreadable && scene.shape.is_hosted {
+        check_containment(&mut sick, victim)?;
     }
     // The group without clients learns of the sickness only from requests.
     if scene.shape.is_hosted {
@@ -298,6 +306,21 @@ fn compare<S: Machine>(
     {
         return Err(format!(
             "no request of group {group} succeeds for more than T"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that old records which a host cannot read do not hold up its log for the groups that no longer need them.
+fn check_containment<S: Machine>(testbed: &mut Testbed<S>, node: NodeId) -> Checked {
+    let stalls = testbed.of_groups(|world| {
+        world
+            .status(node)
+            .is_some_and(|status| status.disk != DiskHealth::Healthy)
+    });
+    if stalls.contains(&true) {
+        return Err(format!(
+            "the log of host {node} still waits for its unreadable records"
         ));
     }
     Ok(())

@@ -4,6 +4,7 @@ mod alone;
 mod comparison;
 mod conformance;
 mod courses;
+mod degradation;
 mod explorer;
 mod graphs;
 mod groups;

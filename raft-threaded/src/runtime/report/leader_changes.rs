@@ -242,13 +242,14 @@ impl Reporter {
 
 /// The reasons in a word. The metrics have all of them from the start, because a counter that appears with its first event
 /// hides it from programs that look at differences.
-const REASONS: [&str; 15] = [
+const REASONS: [&str; 16] = [
     "delayed",
     "disk_full",
     "disk_stalled",
     "election",
     "ended",
     "left",
+    "lost_messages",
     "machine",
     "no_majority",
     "ordered",

@@ -1,0 +1,58 @@
+//! The checks of sick nodes and overload, as users call them. `.ci/run` and `.ci/nightly` run more cases.
+
+use raft_core::{Options, Span};
+use raft_sim::RegisterWorkload;
+use raft_sim::degradation::Degradation;
+
+const HANG: &str = "sick leader: state machine hangs, idle, 3 servers";
+
+fn checks(options: Options, case: &str) -> Degradation<RegisterWorkload> {
+    Degradation::new(RegisterWorkload, options).only(case)
+}
+
+#[test]
+fn the_time_for_a_detection_follows_the_options() {
+    let options = Options {
+        request_timeout: Span::from_millis(1_000),
+        ..Options::default()
+    };
+    let summary = checks(options, HANG).check(0..1).to_string();
+    assert!(
+        summary.contains("| state machine hangs | 14.0 | 4."),
+        "{summary}"
+    );
+}
+
+#[test]
+fn a_leader_that_loses_large_packets_in_either_direction_gives_way() {
+    let checks = checks(Options::default(), "no large packets, active, 3 servers").only("leader");
+    assert_eq!(checks.cases().len(), 2);
+    checks.check(0..1);
+}
+
+#[test]
+fn a_run_repeats_whether_or_not_other_cases_share_its_dead_run() {
+    let alone = checks(Options::default(), HANG).run(3);
+    let both = checks(Options::default(), "leader")
+        .only("idle, 3 servers")
+        .only(" sta")
+        .run(3);
+    assert_eq!(both.len(), 2);
+    assert_eq!(both[1..], alone);
+}
+
+#[test]
+#[should_panic(expected = "with a dead node: only")]
+fn options_that_refuse_the_load_prove_nothing() {
+    let options = Options {
+        command_bytes_max: 100,
+        ..Options::default()
+    };
+    checks(options, "sick leader: paused, idle, 3 servers").check(0..1);
+}
+
+#[test]
+#[should_panic(expected = "the filters have left none")]
+fn a_filter_without_a_case_fails() {
+    checks(Options::default(), "no such case").check(0..1);
+}
