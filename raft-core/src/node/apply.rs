@@ -112,7 +112,9 @@ impl Node {
         if let Some(snapshot) = rare.restore.take_if(|next| next.id.index <= durable) {
             rare.restoring = Some(snapshot.id);
             self.apply.handed = snapshot.id.index;
-            self.outbox.push(Action::RestoreSnapshot { snapshot });
+            self.outbox.push(Action::RestoreSnapshot {
+                snapshot: *snapshot,
+            });
         }
     }
 

@@ -78,7 +78,7 @@ impl Node {
         if !self.is_blank() {
             return self.identity.cluster;
         }
-        let joining = self.rare().joining;
+        let joining = self.rare().joining.as_deref();
         joining.map_or(ClusterId::NONE, |joining| joining.cluster)
     }
 
@@ -86,9 +86,9 @@ impl Node {
     #[cold]
     pub(super) fn check_cluster_to_join(&mut self, envelope: &Envelope) -> Result<(), Refusal> {
         let cluster = envelope.from.cluster;
-        let joining = self.rare().joining;
+        let joining = self.rare().joining.as_deref();
         let other = joining.filter(|joining| joining.cluster != cluster);
-        let heard = other.is_some_and(|joining| !self.is_silent(&joining));
+        let heard = other.is_some_and(|joining| !self.is_silent(joining));
         if cluster == ClusterId::NONE || heard {
             return Err(Refusal::Foreign);
         }
@@ -109,7 +109,7 @@ impl Node {
             self.begin_joining();
         }
         let heard = self.now;
-        self.rare_mut().joining = Some(Joining { cluster, heard });
+        self.rare_mut().joining = Some(Joining { cluster, heard }.into());
         Ok(())
     }
 
@@ -199,7 +199,7 @@ impl Node {
         if !self.is_blank() {
             return Some(self.identity.cluster);
         }
-        let joining = self.rare().joining;
+        let joining = self.rare().joining.as_deref();
         let present = joining.filter(|joining| !self.is_silent(joining));
         present.map(|joining| joining.cluster)
     }
@@ -318,7 +318,7 @@ impl Node {
             )
         });
         self.is_over = true;
-        self.rare_mut().emptying = Some(Emptying { ticket, store });
+        self.rare_mut().emptying = Some(Emptying { ticket, store }.into());
         self.outbox.push(Action::Wipe { store });
     }
 

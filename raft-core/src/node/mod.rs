@@ -232,7 +232,7 @@ impl Node {
         };
         if let Some(snapshot) = restored.snapshot {
             // The state machine starts empty and is restored from the snapshot.
-            node.rare.get_or_insert_default().restore = Some(snapshot);
+            node.rare.get_or_insert_default().restore = Some(snapshot.into());
         }
         node.restore_loss();
         let deadline = node.draw_election_deadline();

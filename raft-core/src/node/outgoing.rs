@@ -2,6 +2,7 @@
 //!
 //! Read first: `forwarding.rs`, which has the invariants.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
@@ -74,11 +75,11 @@ pub(super) struct Outgoing {
     /// The bytes of all commands in `sent`.
     kept_bytes: u64,
     look: Option<Look>,
-    check: Option<Check>,
+    check: Option<Box<Check>>,
 }
 
 /// The next check for messages of any kind that have no reply.
-#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Hash, Serialize, Deserialize)]
 struct Check {
     at: Time,
     /// The numbers of the latest messages when it was scheduled, for each kind.
@@ -122,6 +123,7 @@ impl Outgoing {
         // An empty map keeps its last node.
         if self.sent.is_empty() {
             self.sent = BTreeMap::new();
+            self.check = None;
         }
     }
 
@@ -184,17 +186,17 @@ impl Outgoing {
         if self.next_check().is_none() {
             let mut known = [0; 3];
             known[kind as usize] = number;
-            self.check = Some(Check {
+            **self.check.get_or_insert_default() = Check {
                 at,
                 known,
-                alarm_ends: None,
-                failures: 0,
-            });
+                ..Check::default()
+            };
         }
     }
 
     pub(super) fn next_check(&self) -> Option<Time> {
         self.check
+            .as_ref()
             .filter(|_| !self.sent.is_empty())
             .map(|check| check.alarm_ends.unwrap_or(check.at))
     }
@@ -229,7 +231,11 @@ impl Outgoing {
 
     /// Returns whether a check has just found such a message.
     pub(super) fn is_overdue(&self) -> bool {
-        !self.sent.is_empty() && self.check.is_some_and(|check| check.alarm_ends.is_some())
+        !self.sent.is_empty()
+            && self
+                .check
+                .as_ref()
+                .is_some_and(|check| check.alarm_ends.is_some())
     }
 
     /// Returns the leader of a term, if it has not answered the proposals with this number.

@@ -34,15 +34,15 @@ pub(super) struct Rare {
     /// The pending read for `Apply`.
     pub(super) reading: Option<ReadTicket>,
     /// Snapshot to restore next, not passed to the state machine yet.
-    pub(super) restore: Option<SnapshotMeta>,
+    pub(super) restore: Option<Box<SnapshotMeta>>,
     /// Snapshot that the state machine is restoring.
     pub(super) restoring: Option<EntryId>,
     /// Cluster that a blank store replies to.
-    pub(super) joining: Option<Joining>,
+    pub(super) joining: Option<Box<Joining>>,
     /// Pending requests to become a cluster of one.
     pub(super) solo: Vec<Solo>,
     /// The pending request to wipe the store.
-    pub(super) emptying: Option<Emptying>,
+    pub(super) emptying: Option<Box<Emptying>>,
     /// Latest configuration without this node that another node reported.
     pub(super) told_outside: Option<EntryId>,
     /// Committed entries that this node acknowledged and its disk has lost: see [`Node::loss`].

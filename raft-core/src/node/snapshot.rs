@@ -306,7 +306,7 @@ impl Node {
             "the state machine never goes back"
         );
         let rare = self.rare.get_or_insert_default();
-        rare.restore = Some(snapshot.clone());
+        rare.restore = Some(snapshot.clone().into());
         if let Some(reading) = rare.reading.take() {
             rare.log_reads.remove(&reading);
         }

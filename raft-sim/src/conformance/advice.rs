@@ -17,7 +17,7 @@ const GAP: &str = "the stored entries have a gap: sort their keys as numbers, do
     let `CompactLog` remove exactly the entries up to its base, and begin `Restored::terms` at the latest base or installed snapshot";
 const TERM: &str = "store `Persist::hard_state` with the rest of its write, and restore it";
 const INSTALL: &str = "make each `CompactLog`, and each installed snapshot with its mark, one atomic write, and restore the \
-    base of the log with its term";
+    base of the log with its term. Do writes in the order of their ids";
 const READ: &str = "answer `Action::ReadLog` with the entries from `from` on, as they were last written, or with `Compacted` if \
     the log begins later. Do writes in the order of their ids, and let `CompactLog` remove no entry above its base";
 const KEEP: &str =

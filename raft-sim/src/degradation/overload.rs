@@ -151,7 +151,7 @@ fn end<S: Machine>(testbed: &mut Testbed<S>, trigger: Trigger) -> Checked {
     Ok(())
 }
 
-/// Returns the time that one machine needs for its part of a recovery: a full queue, an election in each group, the requests
+/// Returns the time that a machine needs for its part of a recovery: a full queue, an election in each group, the requests
 /// from the time of the trigger, and any snapshots.
 fn necessary_work<S: Machine>(
     testbed: &mut Testbed<S>,

@@ -13,7 +13,7 @@ use raft_core::{NodeId, Span, Time};
 /// The size above which a packet counts as large. Heartbeats and votes are smaller.
 pub(crate) const LARGE_BYTES: u64 = 400;
 
-/// The packets that one direction of a machine's link loses.
+/// The packets that a direction of a machine's link loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Loss {
     All,

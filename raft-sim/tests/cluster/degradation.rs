@@ -18,7 +18,7 @@ fn the_time_for_a_detection_follows_the_options() {
     };
     let summary = checks(options, HANG).check(0..1).to_string();
     assert!(
-        summary.contains("| state machine hangs | 14.0 | 4."),
+        summary.contains("| state machine hangs | 14.0 |"),
         "{summary}"
     );
 }

@@ -9,7 +9,7 @@ use crate::node::machine::{Machine, State};
 use crate::node::{Standing, System};
 use crate::orders::{Counters, Plan, node_id, position};
 
-/// The number of groups whose elections a node starts at once. More would delay each other beyond their timeouts.
+/// The number of groups that a node orders to campaign at once. A host does not pace such orders.
 const PORTION: usize = 128;
 
 pub(super) struct OneHost {
