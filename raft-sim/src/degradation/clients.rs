@@ -20,6 +20,8 @@ const RETRIES_MAX: u32 = 4;
 pub(super) struct Asked {
     pub(super) at: Time,
     pub(super) group: GroupId,
+    /// The node of the first attempt.
+    pub(super) node: Option<NodeId>,
     pub(super) is_command: bool,
     /// The time of the reply, if the first attempt succeeded within an election timeout.
     pub(super) succeeded: Option<Time>,
@@ -88,6 +90,7 @@ impl<S: Machine + 'static> Clients<S> {
             self.asked.push(Asked {
                 at: now,
                 group,
+                node: None,
                 is_command: false,
                 succeeded: None,
             });
@@ -164,6 +167,7 @@ impl<S: Machine + 'static> Clients<S> {
         let sent = self.send(cluster, group, node);
         if attempt.retries == 0 {
             self.asked[attempt.request].is_command = sent.is_command;
+            self.asked[attempt.request].node = Some(node);
         }
         match sent.op {
             Some(op) => _ = self.open.insert(op, attempt),

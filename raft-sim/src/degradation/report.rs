@@ -72,12 +72,24 @@ impl Summary {
         self.reports.iter().filter(|report| report.result.is_err())
     }
 
-    /// Returns the longest of one time in some cases, in election timeouts.
+    /// Returns the longest outage in some cases, unless one of them has failed.
+    fn outage(&self, is_meant: impl Fn(&Case) -> bool) -> String {
+        if self.failures().any(|report| is_meant(&report.case)) {
+            return "failed".to_string();
+        }
+        self.longest(is_meant, |times| times.outage)
+    }
+
+    fn has_run(&self, is_meant: impl Fn(&Case) -> bool) -> bool {
+        self.reports.iter().any(|report| is_meant(&report.case))
+    }
+
+    /// Returns the longest of one time in the runs of some cases that have passed, in election timeouts.
     fn longest(&self, is_meant: impl Fn(&Case) -> bool, time: fn(&Times) -> Span) -> String {
         let mut longest = None;
         for report in self.reports.iter().filter(|report| is_meant(&report.case)) {
             let Ok(times) = &report.result else {
-                return "failed".to_string();
+                continue;
             };
             longest = longest.max(Some(
                 (time(times).0 * 10).div_ceil(report.election_timeout.0),
@@ -101,13 +113,12 @@ impl Summary {
         writeln!(f, "| dead | | {} |", dead.join(" | "))?;
         for row in Sickness::ALL {
             let is_in_row = |case: &Case| matches!(case.trouble, Trouble::Sick { sickness, .. } if sickness == row);
+            if !self.has_run(is_in_row) {
+                continue;
+            }
             let allowed = self.longest(is_in_row, |times| times.allowed);
-            let cells = Role::ALL.map(|role| {
-                self.longest(
-                    |case| is_in_row(case) && has_role(case, role),
-                    |times| times.outage,
-                )
-            });
+            let cells =
+                Role::ALL.map(|role| self.outage(|case| is_in_row(case) && has_role(case, role)));
             writeln!(f, "| {} | {allowed} | {} |", row.name(), cells.join(" | "))?;
         }
         writeln!(f)
@@ -121,12 +132,15 @@ impl Summary {
         writeln!(f, "| --- | --: | --: | --: | --: | --: |")?;
         for trigger in Trigger::ALL {
             for timeouts in Trigger::TIMEOUTS {
+                let trouble = Trouble::Overload { trigger, timeouts };
+                if !self.has_run(|case| case.trouble == trouble) {
+                    continue;
+                }
                 write!(f, "| {} | {timeouts} |", trigger.name())?;
                 for is_hosted in [false, true] {
-                    let trouble = Trouble::Overload { trigger, timeouts };
                     let is_meant =
                         |case: &Case| case.trouble == trouble && case.shape.is_hosted == is_hosted;
-                    let outage = self.longest(is_meant, |times| times.outage);
+                    let outage = self.outage(is_meant);
                     let allowed = self.longest(is_meant, |times| times.allowed);
                     write!(f, " {outage} | {allowed} |")?;
                 }

@@ -16,9 +16,14 @@ use super::testbed::{
 };
 use crate::machine::Machine;
 use crate::order::Order;
+use crate::world::Loss;
 
 /// The election timeouts from the detection of a sickness to the start of the observation.
 pub(super) const GRACE_TIMEOUTS: u64 = 10;
+/// The election timeouts for a change of leader, after the last command that its detection needs.
+const HANDOVER_TIMEOUTS: u64 = 4;
+/// The lost commands of a follower that lead to three reports. Those that follow each other closely share one.
+const REPORTED_COMMANDS: usize = 5;
 /// The shortest observation, in election timeouts.
 const OBSERVED_TIMEOUTS: u64 = 40;
 /// The longest wait for logs to fill up, in election timeouts. It suffices if one request of twenty is a command.
@@ -156,7 +161,10 @@ pub(super) fn check<S: Machine>(
         has_effect(testbed, victim, sickness)
     })?;
     let onset = sick.now();
-    let allowed = Span(sickness.detection(&sick.options).0 + sick.timeouts(GRACE_TIMEOUTS).0);
+    let mut allowed = Span(sickness.detection(&sick.options).0 + sick.timeouts(GRACE_TIMEOUTS).0);
+    if scene.role == Role::Leader {
+        allowed = allowed.max(wait_for_commands(&mut sick, sickness)? - onset);
+    }
     sick.run_to(onset + allowed)?;
     let period = observe(&mut sick, dead.sent_bytes)?;
     dead.testbed.run_to(sick.now()).map_err(in_dead_run)?;
@@ -170,7 +178,13 @@ pub(super) fn check<S: Machine>(
     if scene.shape.is_hosted {
         sick.clients.groups += 1;
 
-        sick.run_to(sick.now() + allowed)?;
+        let begin = sick.now();
+        let noticed = if scene.role == Role::Leader {
+            wait_for_commands(&mut sick, sickness)?
+        } else {
+            begin
+        };
+        sick.run_to(noticed.max(begin + allowed))?;
         check_silence(&mut sick)?;
     }
     sick.attach(NodeId(scene.shape.voters + 1))?;
@@ -179,6 +193,43 @@ pub(super) fn check<S: Machine>(
         allowed,
         dead_outage: dead.outage,
     })
+}
+
+/// Runs until each group has had the commands from which it notices a sick leader, because queries may not be affected. Returns
+/// the time by which it has another leader then. With rare commands, that is later than the usual limit.
+fn wait_for_commands<S: Machine>(testbed: &mut Testbed<S>, sickness: Sickness) -> Checked<Time> {
+    let begin = testbed.now();
+    let needs_reports = sickness == Sickness::Inbound(Loss::Large);
+    testbed.wait_at_most(
+        testbed.timeouts(FILLING_TIMEOUTS),
+        "commands of the workload in each group",
+        |testbed| {
+            let clients = &testbed.clients;
+            let requests = clients.during(&(begin..testbed.now()));
+            (0..clients.groups).map(GroupId).all(|group| {
+                let commands = || {
+                    requests
+                        .iter()
+                        .filter(|asked| asked.is_command && asked.group == group)
+                };
+                let has_reported = |node: &NodeId| {
+                    commands().filter(|asked| asked.node == Some(*node)).count()
+                        >= REPORTED_COMMANDS
+                };
+                if needs_reports {
+                    clients.nodes.iter().all(has_reported)
+                } else {
+                    commands().next().is_some()
+                }
+            })
+        },
+    )?;
+    let detection = if needs_reports {
+        Span(0)
+    } else {
+        sickness.detection(&testbed.options)
+    };
+    Ok(testbed.now() + detection + testbed.timeouts(HANDOVER_TIMEOUTS))
 }
 
 fn afflict<S: Machine>(testbed: &mut Testbed<S>, node: NodeId, sickness: Sickness) {

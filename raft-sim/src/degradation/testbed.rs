@@ -400,7 +400,9 @@ impl<S: Machine + 'static> Testbed<S> {
     /// Checks that no group has begun a term since these.
     pub(super) fn check_terms(&mut self, before: &[(GroupId, Option<Term>)]) -> Checked {
         match self.terms().iter().find(|term| !before.contains(term)) {
-            Some((group, _)) => Err(format!("group {group} began a new term")),
+            Some((group, _)) => Err(format!(
+                "expected no change of leader during the observation, but group {group} began a new term"
+            )),
             None => Ok(()),
         }
     }
