@@ -1,0 +1,234 @@
+//! Hosts and replicas that are half alive, and work that comes in bulk: neither stops the healthy groups.
+
+use raft_core::groups::{GroupsError, GroupsOutput};
+use raft_core::replica::{Replica, SnapshotJob};
+use raft_core::{Index, Input, Quota, Rejection, RequestId, Span};
+
+use super::world::{Fate, Work, World};
+
+const ALL: &[u64] = &[1, 2, 3];
+
+const fn is_task(work: &Work, host: u64, group: u64) -> bool {
+    work.host == host && matches!(&work.output, GroupsOutput::Task(id, _) if id.group.0 == group)
+}
+
+const fn writes_image(work: &Work) -> bool {
+    matches!(
+        work.output,
+        GroupsOutput::Snapshot(_, SnapshotJob::Take(..))
+    )
+}
+
+fn snapshot(world: &mut World, host: u64, group: u64) -> RequestId {
+    world.request(host, group, Replica::snapshot)
+}
+
+/// Returns one host with two groups, whose state machines run in tasks, and with one permit to take snapshots.
+fn two_groups_with_one_permit() -> World {
+    let world = World::with(1, |_, program| {
+        program.defers_calls = true;
+        program.host.snapshots_taken_max = 1;
+    });
+    world.with_groups(2, &[1])
+}
+
+/// Regression: the leader stayed idle and its followers had no timers, so their requests failed for ever.
+#[test]
+fn requests_at_followers_replace_an_idle_leader_that_gets_only_pulses() {
+    let mut world = World::new(3).with_groups(1, ALL);
+    world.lose(|work| {
+        work.packet()
+            .is_some_and(|packet| packet.to().0 == 1 && !packet.is_pulse())
+    });
+    world.propose(2, 1, 7);
+    assert!(world.run_until(4_000, |world| matches!(world.leaders(1)[..], [2 | 3])));
+    world.run(100);
+    world.write(2, 1, 8).unwrap();
+}
+
+/// Regression: fetches from a dead host kept the permits, and the groups took no writes for minutes.
+#[test]
+fn a_dead_host_does_not_delay_the_snapshots_of_another_one() {
+    const GROUPS: u64 = 100;
+    let mut world = World::with(3, |_, program| program.replica.compact_keep_bytes = 0)
+        .with_groups(GROUPS, ALL);
+    world.crash(3);
+    world.run(2_000);
+    for group in 1..=GROUPS {
+        world.write(1, group, 7).unwrap();
+    }
+    world.run(1_000);
+    for group in 1..=GROUPS {
+        snapshot(&mut world, 1, group);
+        snapshot(&mut world, 2, group);
+    }
+    world.run(3_000);
+    assert!((1..=GROUPS).all(|group| world.status(1, group).first > Index(3)));
+    world.restart(3);
+    world.run(100);
+    world.crash(2);
+    let is_filled = |world: &World| (1..=GROUPS).all(|group| world.values(3, group) == [7]);
+    assert!(!is_filled(&world));
+    assert!(world.run_until(2_000, is_filled));
+}
+
+/// Regression: each leader kept up to `uncommitted_bytes_max` in memory, whatever the budget of its host.
+#[test]
+fn uncommitted_entries_stay_within_the_budget_of_the_host() {
+    const GROUPS: u64 = 4;
+    const BUDGET: u64 = 4 << 10;
+    let world = World::with(3, |_, program| {
+        program.host.tail_bytes_max = BUDGET;
+        program.host.undurable_bytes_max = BUDGET;
+    });
+    let mut world = world.with_groups(GROUPS, ALL);
+    world.crash(3);
+    world.hold(|work| work.host == 2 && work.writes().is_some());
+    for value in 0..200 {
+        for group in 1..=GROUPS {
+            world.propose(1, group, value);
+        }
+        world.run(5);
+    }
+    assert!(world.groups(1).status().tail_bytes <= BUDGET);
+    assert_eq!(
+        world.write(1, 1, 7),
+        Err(Rejection::Busy(Quota::UncommittedBytes).into())
+    );
+    world.release();
+    world.settle();
+    world.write(1, 1, 7).unwrap();
+}
+
+/// Regression: it led for ever, and held all forwarded commands.
+#[test]
+fn a_leader_whose_state_machine_hangs_hands_over() {
+    let mut world = World::with(3, |_, program| program.defers_calls = true).with_groups(1, ALL);
+    world.hold(|work| is_task(work, 1, 1));
+    assert_eq!(world.write(2, 1, 7), Ok(1));
+    world.run(4_000);
+    assert_eq!(world.leaders(1), [1]);
+    world.run(2_000);
+    assert!(matches!(world.leaders(1)[..], [2 | 3]));
+    assert_eq!(world.write(2, 1, 8), Ok(2));
+    world.release();
+    world.settle();
+    assert_eq!(world.values(1, 1), [7, 8]);
+}
+
+/// Regression: tasks that hung with their images ended the snapshots of the whole host.
+#[test]
+fn a_hanging_task_loses_its_permit_and_its_late_image_waits_for_a_new_one() {
+    let mut world = two_groups_with_one_permit();
+    world.hold(|work| is_task(work, 1, 1) || writes_image(work));
+    let late = snapshot(&mut world, 1, 1);
+    world.run(100);
+    let healthy = snapshot(&mut world, 1, 2);
+    let images = |world: &World| world.held.iter().filter(|work| writes_image(work)).count();
+    assert!(world.run_until(6_000, |world| images(world) == 1));
+
+    world.hold(writes_image);
+    let task = world.held.remove(0);
+    assert!(is_task(&task, 1, 1));
+    world.perform(task);
+    world.run(10_000);
+    assert_eq!(images(&world), 1);
+    world.release();
+    world.reply(healthy).unwrap();
+    world.reply(late).unwrap();
+}
+
+/// Regression: the check before the removal gave up after four election timeouts, every time.
+#[test]
+fn a_group_with_a_slow_disk_can_remove_a_dead_voter() {
+    let mut world = World::new(3).with_groups(1, ALL);
+    world.crash(3);
+    world.set_rule(|work| {
+        let is_slow = work.host == 2 && work.writes().is_some();
+        Fate::After(vec![if is_slow { 1_100 } else { 1 }])
+    });
+    world.run(3_000);
+    assert_eq!(world.detach(1, 1, 3), Ok(()));
+    assert_eq!(world.voters(1, 1), [1, 2]);
+}
+
+#[test]
+fn each_change_of_a_link_gives_turns_only_to_the_replicas_behind_it() {
+    let mut world = World::new(3).with_groups(4, &[1, 2]);
+    world.create(1, 5, ALL).unwrap();
+    world.tell(1, 5, Input::Campaign);
+    world.settle();
+    for change in [World::crash, World::restart, World::crash] {
+        world.turns.clear();
+        change(&mut world, 3);
+        world.settle();
+        assert!(world.turns.contains(&(1, 5)));
+        assert!(world.turns.iter().all(|(_, group)| *group == 5));
+    }
+}
+
+/// Host 1 has many groups that lose their majority, and is the only one that can lead a further group.
+fn check_election_behind_hopeless_groups(fail: impl Fn(&mut World), millis: u64) {
+    const HOPELESS: u64 = 100;
+    const HEALTHY: u64 = HOPELESS + 1;
+    let mut world = World::new(4).with_groups(HOPELESS, &[4, 1]);
+    world.create(3, HEALTHY, ALL).unwrap();
+    world.tell(3, HEALTHY, Input::Campaign);
+    world.settle();
+    assert_eq!(world.leaders(HEALTHY), [3]);
+    world.crash(2);
+    world.write(3, HEALTHY, 7).unwrap();
+    fail(&mut world);
+    world.run(500);
+    world.crash(3);
+    world.restart(2);
+    assert!(world.run_until(millis, |world| world.leaders(HEALTHY) == [1]));
+}
+
+#[test]
+fn groups_without_links_to_a_majority_delay_no_election() {
+    check_election_behind_hopeless_groups(|world| world.crash(4), 1_000);
+}
+
+#[test]
+fn groups_whose_other_stores_are_gone_delay_an_election_for_a_bounded_time() {
+    let wipe = |world: &mut World| {
+        world.host(4).stores.clear();
+        world.restart(4);
+    };
+    check_election_behind_hopeless_groups(wipe, 10_000);
+}
+
+#[test]
+fn more_creations_than_the_window_of_calls_all_succeed() {
+    const GROUPS: u64 = 300;
+    let mut world = World::new(2);
+    world.hold(|work| matches!(work.output, GroupsOutput::CreateStore(_)));
+    let requests = Vec::from_iter((1..=GROUPS).map(|group| world.begin_create(1, group, &[1, 2])));
+    world.run(800);
+    assert_eq!(world.held.iter().filter(|work| work.host == 2).count(), 256);
+    world.release();
+    for request in requests {
+        assert_eq!(world.result(request), Ok(()));
+    }
+    world.settle();
+    assert!((1..=GROUPS).all(|group| world.leaders(group).len() == 1));
+}
+
+#[test]
+fn calls_to_a_dead_host_leave_the_window_to_later_ones() {
+    let mut world = World::with(3, |_, program| {
+        program.host.call_timeout = Span::from_millis(4_000)
+    });
+    world.run(500);
+    world.crash(3);
+    let futile = Vec::from_iter((1..=300).map(|group| world.begin_create(1, group, &[3])));
+    assert_eq!(world.create(1, 301, &[1, 2]), Ok(()));
+    assert_eq!(world.done.len(), 1);
+    for request in futile {
+        assert!(matches!(
+            world.result(request),
+            Err(GroupsError::NoAnswer(_))
+        ));
+    }
+}
