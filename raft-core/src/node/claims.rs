@@ -19,6 +19,10 @@ use super::{Node, Role};
 /// Heartbeats without a reply after which a leader withdraws its claim: pulses may arrive although messages do not.
 const UNANSWERED_MAX: u8 = 20;
 
+/// The count from which a claim no longer secures the leadership. Few paced heartbeats were sent until then, and they may have
+/// been lost by chance.
+const UNANSWERED_DOUBTFUL: u8 = UNANSWERED_MAX - 4;
+
 /// Election timeouts between the heartbeats of a group that is idle apart from a sick member.
 const SICK_TIMEOUTS: u64 = 8;
 
@@ -227,10 +231,9 @@ impl Node {
         // A follower withdraws its claim for a moment to wake its leader.
         let recently = Time(now.0.saturating_sub(timeout.0));
         let has_claimed = |member| {
-            Some(
-                self.peer(member)
-                    .is_none_or(|peer| peer.has_claimed_since(recently)),
-            )
+            Some(self.peer(member).is_none_or(|peer| {
+                peer.has_claimed_since(recently) && peer.unanswered < UNANSWERED_DOUBTFUL
+            }))
         };
         let is_secure = self.configuration().tally(has_claimed) == Tally::Won;
         // Changes and transfers need to know who has answered recently, and new reads wait for this very round.

@@ -2,7 +2,7 @@
 
 use raft_core::groups::{GroupsError, GroupsOutput};
 use raft_core::replica::{Replica, SnapshotJob};
-use raft_core::{Index, Input, Quota, Rejection, RequestId, Span};
+use raft_core::{Body, Index, Input, Quota, Rejection, RequestId, Span};
 
 use super::world::{Fate, Work, World};
 
@@ -230,5 +230,27 @@ fn calls_to_a_dead_host_leave_the_window_to_later_ones() {
             world.result(request),
             Err(GroupsError::NoAnswer(_))
         ));
+    }
+}
+
+/// Regression: the pauses between heartbeats grew so fast that three losses in a row deposed a healthy leader.
+#[test]
+fn a_leader_with_a_bare_majority_survives_a_few_lost_heartbeats() {
+    for losses in 1..=8 {
+        let mut world = World::new(2).with_groups(1, &[1, 2]);
+        let term = world.status(1, 1).term;
+        let mut sent = 0;
+        world.set_rule(move |work| {
+            let is_heartbeat = matches!(work.body(), Some(Body::Heartbeat { .. }));
+            sent += u32::from(is_heartbeat);
+            Fate::After(if is_heartbeat && sent <= losses {
+                vec![]
+            } else {
+                vec![1]
+            })
+        });
+        world.write(1, 1, 7).unwrap();
+        world.run(5_000);
+        assert_eq!(world.status(1, 1).term, term, "{losses} losses");
     }
 }
