@@ -134,6 +134,12 @@ impl<S: StateMachine> Slots<S> {
         self.groups.iter().map(|(_, place)| *place)
     }
 
+    /// Returns the groups from this id on, in ascending order.
+    pub(super) fn groups_from(&self, from: GroupId) -> impl Iterator<Item = GroupId> {
+        let first = self.groups.partition_point(|(group, _)| *group < from);
+        self.groups[first..].iter().map(|(group, _)| *group)
+    }
+
     pub(super) fn get_mut(&mut self, place: Place) -> Option<&mut Slot<S>> {
         self.slots.get_mut(place)?.as_deref_mut()
     }

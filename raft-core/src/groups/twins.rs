@@ -37,6 +37,8 @@ pub(super) struct Twins {
 #[derive(Debug, Default)]
 struct Queue {
     waiting: BTreeSet<GroupId>,
+    /// All groups from this id on wait, too.
+    all_from: Option<GroupId>,
     asked: Option<Question>,
 }
 
@@ -76,10 +78,11 @@ impl<S: StateMachine> Groups<S> {
 
     /// Asks a host about all groups, because its link has come up.
     pub(super) fn compare_all_clusters(&mut self, host: NodeId) {
-        let unopened = self.twins.unopened.keys().copied();
-        let waiting = self.ids().map(|id| id.group).chain(unopened).collect();
-        let asked = None;
-        self.twins.queues.insert(host, Queue { waiting, asked });
+        let queue = Queue {
+            all_from: Some(GroupId(0)),
+            ..Queue::default()
+        };
+        self.twins.queues.insert(host, queue);
     }
 
     /// Asks all linked hosts about a group, because its replica may have joined a cluster.
@@ -110,6 +113,14 @@ impl<S: StateMachine> Groups<S> {
         twins.queues.retain(|host, queue| {
             let link = links.get(host);
             let can_answer = link.is_some_and(|link| link.is_up() && link.peer == Peer::Current);
+            if can_answer
+                && queue.asked.is_none()
+                && queue.waiting.len() < GROUPS_MAX
+                && let Some(from) = queue.all_from
+            {
+                let unopened = twins.unopened.range(from..).map(|(group, _)| *group);
+                queue.refill(self.slots.groups_from(from), unopened);
+            }
             can_answer && (queue.asked.is_some() || !queue.waiting.is_empty())
         });
         for host in Vec::from_iter(twins.queues.keys().copied()) {
@@ -176,6 +187,22 @@ impl<S: StateMachine> Groups<S> {
                 self.twins.known.insert((group, host));
             }
         }
+    }
+}
+
+impl Queue {
+    /// Moves the groups for one question to `waiting`. Both lists ascend from `all_from`.
+    fn refill(
+        &mut self,
+        opened: impl Iterator<Item = GroupId>,
+        unopened: impl Iterator<Item = GroupId>,
+    ) {
+        let lowest = opened
+            .take(GROUPS_MAX + 1)
+            .chain(unopened.take(GROUPS_MAX + 1));
+        let mut ascending = BTreeSet::from_iter(lowest).into_iter();
+        self.waiting.extend(ascending.by_ref().take(GROUPS_MAX));
+        self.all_from = ascending.next();
     }
 }
 

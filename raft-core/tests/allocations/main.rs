@@ -3,4 +3,5 @@
 mod groups;
 mod hosts;
 mod idle;
+mod links;
 mod memory;

@@ -1,7 +1,7 @@
 //! One id, two groups: a creation asks the other hosts first, and twins that arise all the same are found.
 
 use raft_core::groups::{GroupsError, GroupsInput};
-use raft_core::{GroupId, NodeId, Span};
+use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, Span, StorageId};
 
 use super::world::World;
 
@@ -178,4 +178,31 @@ fn twins_of_simultaneous_creations_are_found_on_both_hosts() {
     assert_eq!(requests.map(|request| world.result(request)), [Ok(()); 2]);
     world.run(200);
     assert_eq!(twins(&world, 1), [Some(2), Some(1)]);
+}
+
+#[test]
+fn a_new_link_finds_the_twins_of_more_groups_than_fit_in_one_question() {
+    let mut world = World::new(2);
+    let groups = (0..2_100).chain([u64::MAX]).map(GroupId);
+    for host in [1, 2] {
+        let member = Member {
+            node: NodeId(host),
+            store: StorageId(host.into()),
+        };
+        let cluster = ClusterId(host.into());
+        for group in groups.clone() {
+            world.handle(
+                host,
+                GroupsInput::StoreWithoutReplica(Identity {
+                    group,
+                    cluster,
+                    member,
+                }),
+            );
+        }
+    }
+    world.run(900);
+    for group in groups {
+        assert_eq!(world.groups(1).twin(group), Some(NodeId(2)));
+    }
 }
