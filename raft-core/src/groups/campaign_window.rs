@@ -76,9 +76,8 @@ impl CampaignWindow {
     }
 
     /// Records that a link has come up. The growth during its silence says nothing about the peer.
-    pub(super) fn restart(&mut self, now: Time) {
+    pub(super) fn restart(&mut self) {
         self.size = self.size.min(INITIAL);
-        self.sufficed = now;
     }
 
     /// Records the first ballot of a campaign, while so many are open. Returns whether it met hardly any queue.

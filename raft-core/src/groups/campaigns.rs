@@ -113,8 +113,8 @@ impl Campaigns {
         }
     }
 
-    pub(super) fn link_came_up(&mut self, now: Time) {
-        self.window.restart(now);
+    pub(super) fn link_came_up(&mut self) {
+        self.window.restart();
     }
 
     /// Takes a replica out of its queue, or ends its permit.

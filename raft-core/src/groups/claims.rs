@@ -128,7 +128,7 @@ impl<S: StateMachine> Groups<S> {
     fn link_changed(&mut self, host: NodeId) {
         let is_up = self.links.get(&host).is_some_and(Link::is_up);
         if is_up {
-            self.campaigns.link_came_up(self.now);
+            self.campaigns.link_came_up();
         }
         self.receiving
             .holders()

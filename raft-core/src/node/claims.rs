@@ -19,10 +19,6 @@ use super::{Node, Role};
 /// Heartbeats without a reply after which a leader withdraws its claim: pulses may arrive although messages do not.
 const UNANSWERED_MAX: u8 = 20;
 
-/// The count from which a claim no longer secures the leadership. Few paced heartbeats were sent until then, and they may have
-/// been lost by chance.
-const UNANSWERED_DOUBTFUL: u8 = UNANSWERED_MAX - 4;
-
 /// Election timeouts between the heartbeats of a group that is idle apart from a sick member.
 const SICK_TIMEOUTS: u64 = 8;
 
@@ -230,9 +226,10 @@ impl Node {
         let timeout = self.options.election_timeout;
         // A follower withdraws its claim for a moment to wake its leader.
         let recently = Time(now.0.saturating_sub(timeout.0));
+        // The few paced heartbeats may have been lost by chance, so all are sent once a needed peer has its timer again.
         let has_claimed = |member| {
             Some(self.peer(member).is_none_or(|peer| {
-                peer.has_claimed_since(recently) && peer.unanswered < UNANSWERED_DOUBTFUL
+                peer.has_claimed_since(recently) && peer.unanswered < UNANSWERED_MAX
             }))
         };
         let is_secure = self.configuration().tally(has_claimed) == Tally::Won;

@@ -19,6 +19,8 @@ const GRACE_TIMEOUTS: u64 = 30;
 /// The time of the recovery as a multiple of its necessary work. The load takes half of the processor meanwhile.
 const WORK_FACTOR: u64 = 3;
 const OBSERVED_TIMEOUTS: u64 = 40;
+/// The election timeouts in which the leaders find that the laggard is back.
+const RETURN_TIMEOUTS: u64 = 8;
 /// The exchanges of a new leader with each peer: a pre-vote, a vote, its first entry, three heartbeats until pulses have carried
 /// both claims, and a last one.
 const ELECTION_EXCHANGES: u64 = 7;
@@ -104,13 +106,23 @@ fn begin<S: Machine>(testbed: &mut Testbed<S>, trigger: Trigger, duration: Span)
         Trigger::StalledDisks => voters
             .for_each(|node| cluster.stall_disk(node, until + testbed.options.election_timeout)),
         Trigger::FullDisks => return fill_disks(testbed),
-        Trigger::Refill => lost_voters(testbed.shape).for_each(|node| cluster.kill(node)),
+        Trigger::Refill => return begin_refill(testbed, until),
         Trigger::LargeCommands => {
             let legal = (testbed.options.command_bytes_max / 2).min(PADDING_BYTES_MAX);
             testbed.clients.padding_bytes = (LARGE_FACTOR * testbed.command_bytes).min(legal);
         }
         Trigger::FivefoldLoad => testbed.clients.interval.0 /= 5,
     }
+    Ok(())
+}
+
+/// Lets the laggard return with snapshot jobs that wait, and then makes it necessary. The leaders stay, and know that the lost
+/// voters have the snapshots.
+fn begin_refill<S: Machine>(testbed: &mut Testbed<S>, until: Time) -> Checked {
+    testbed.cluster.hangs(LAGGARD).snapshots = until + testbed.timeouts(RETURN_TIMEOUTS + 1);
+    testbed.start_node(LAGGARD)?;
+    testbed.run_for(RETURN_TIMEOUTS)?;
+    lost_voters(testbed.shape).for_each(|node| testbed.cluster.kill(node));
     Ok(())
 }
 
@@ -142,9 +154,9 @@ fn end<S: Machine>(testbed: &mut Testbed<S>, trigger: Trigger) -> Checked {
     match trigger {
         Trigger::Outage => voters.for_each(|node| cluster.capacity(node).inbound_loss = None),
         Trigger::Restart => return voters.try_for_each(|node| testbed.start_node(node)),
-        Trigger::StalledDisks => {}
+        Trigger::StalledDisks | Trigger::Refill => {}
         Trigger::FullDisks => voters.for_each(|node| cluster.share_space(node, None)),
-        Trigger::Refill => return testbed.start_node(LAGGARD),
+
         Trigger::LargeCommands => testbed.clients.padding_bytes = PADDING_BYTES,
         Trigger::FivefoldLoad => testbed.clients.interval.0 *= 5,
     }

@@ -364,14 +364,17 @@ fn compare<S: Machine>(
 
 /// Checks that old records which a host cannot read do not hold up its log for the groups that no longer need them.
 fn check_containment<S: Machine>(testbed: &mut Testbed<S>, node: NodeId) -> Checked {
-    let stalls = testbed.of_groups(|world| {
-        world
-            .status(node)
-            .is_some_and(|status| status.disk != DiskHealth::Healthy)
-    });
-    if stalls.contains(&true) {
+    let disk = testbed.cluster.log_disk(node);
+    let failed_reads = disk.failed_reads();
+    testbed.run_for(GRACE_TIMEOUTS)?;
+    let is_healthy = testbed
+        .cluster
+        .world
+        .status(node)
+        .is_some_and(|status| status.disk == DiskHealth::Healthy);
+    if !is_healthy || disk.failed_reads() > failed_reads {
         return Err(format!(
-            "the log of host {node} still waits for its unreadable records"
+            "host {node} has stopped, or still tries its unreadable records"
         ));
     }
     Ok(())

@@ -452,7 +452,7 @@ impl<S: StateMachine> Replica<S> {
 #[cfg(test)]
 mod tests {
     use super::{Snapshots, retry_delay};
-    use crate::types::{EntryId, Index, Member, NodeId, RequestId, Span, Time};
+    use crate::types::{EntryId, Index, NodeId, RequestId, Span, Time};
 
     /// Regression: two nodes on one disk tried to take their snapshots at the same time for minutes.
     #[test]
