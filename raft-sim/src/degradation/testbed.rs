@@ -85,11 +85,11 @@ impl Population {
         options.pulse_interval = replica.heartbeat_interval;
         options.link_timeout = replica.election_timeout;
         options.call_timeout = replica.election_timeout.times(PATIENCE_TIMEOUTS);
+        options.snapshots_received_max = 1;
         let mut log = SharedWalOptions::default();
         log.segment_bytes = (28 * command_bytes).next_multiple_of(4 << 10);
         let groups = match self {
             Self::Few => {
-                options.snapshots_received_max = 1;
                 options.tail_bytes_max = 24 * command_bytes;
                 options.undurable_bytes_max = options.tail_bytes_max;
                 log.log_bytes_max = 8 * log.segment_bytes;

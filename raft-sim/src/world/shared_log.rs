@@ -112,13 +112,16 @@ impl SharedLane {
         synced: Result<(), DiskError>,
         events: &mut Vec<SharedEvent>,
     ) -> Result<(), DiskError> {
-        if disk.failed_reads() == 0 {
-            // All other errors stand for a device or a machine that has failed as a whole.
-            synced?;
-            self.maintain(events)?;
-        } else if self.maintain(events).is_err() {
-            self.has_more = true;
+        // All other errors than bad sectors stand for a device or a machine that has failed as a whole.
+        let is_fatal = |result: &Result<(), DiskError>| result.is_err() && disk.failed_reads() == 0;
+        if is_fatal(&synced) {
+            return synced;
         }
+        let maintained = self.maintain(events);
+        if is_fatal(&maintained) {
+            return maintained;
+        }
+        self.has_more |= maintained.is_err();
         let review = self.wal.review(at)?;
         self.pause = review.retry_after.filter(|pause| *pause > Span(0));
         Ok(())
