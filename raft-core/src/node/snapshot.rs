@@ -368,6 +368,7 @@ impl Node {
         };
         let waiting = leader.peers.iter();
         let waiting = waiting.filter(|(_, peer)| peer.state == ProgressState::Snapshot);
+        let waiting = waiting.filter(|(_, peer)| peer.offer.is_none() || !peer.pace.holds_back());
         let waiting: Vec<(Member, Option<Offer>)> = waiting
             .map(|(member, peer)| (member, peer.offer.as_deref().copied()))
             .collect();

@@ -82,6 +82,11 @@ impl HeartbeatPace {
         self.waits &= low_bits(round).wrapping_sub(self.sent) > u16::MAX / 2;
     }
 
+    /// Returns whether the latest regular round was left out because the peer is slow. Other repetitions then wait as well.
+    pub(crate) const fn holds_back(&self) -> bool {
+        self.has_skipped() && self.late > 0
+    }
+
     /// Returns whether the latest regular round was left out.
     pub(crate) const fn has_skipped(&self) -> bool {
         self.age > 0
