@@ -87,7 +87,7 @@ const SEEDS_MAX: u64 = 4_000;
 const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/planted-bugs.md");
 
 /// Number of seeds that run in one block. The first violation of a block counts.
-const BLOCK: u64 = 64;
+const BLOCK: u64 = 8;
 
 /// Returns the scenario that shows a bug which random runs rarely find.
 fn scenario_for(bug: Bug) -> Option<&'static str> {
@@ -346,11 +346,11 @@ switched on:
   leader was elected. *Missed*: not caught in 4,000 runs.
 - *Seed* and *events*: the first run that caught the bug when it was searched for, and the number of events until
   then.
-- *Steps* and *faults*: the size of the run after `raft-sim shrink`. Bugs that prevent progress have no schedule of
-  steps, because removing steps prevents progress, too.
+- *Steps* and *faults*: the size of the run after `raft-sim shrink`, at the time of that search. Bugs that prevent
+  progress have no schedule of steps, because removing steps prevents progress, too.
 
 A test checks that each seed breaks its invariant after the listed number of events. With `UPDATE_EXPECT` it searches
-again for the bugs whose row is wrong, and writes this page:
+again for the bugs whose seed no longer does, and writes this page:
 
 ```text
 UPDATE_EXPECT=1 .ci/planted test --release -p raft-sim --test planted_bugs
@@ -400,8 +400,15 @@ fn every_planted_bug_is_caught_as_the_table_says() {
     if std::env::var_os("UPDATE_EXPECT").is_some() {
         let rows = Bug::ALL.iter().map(|bug| {
             let before = rows.iter().find(|row| row.id == bug.id());
-            let still = before.filter(|row| with(*bug, || found_again(*bug, row)) == said(row));
-            still.cloned().unwrap_or_else(|| {
+            // Most changes only shift the events of a run, and shrinking it again takes up to minutes.
+            let still = before.and_then(|row| {
+                let (rule, events) = with(*bug, || found_again(*bug, row));
+                (rule == row.rule).then(|| Row {
+                    events,
+                    ..row.clone()
+                })
+            });
+            still.unwrap_or_else(|| {
                 let row = with(*bug, || search(*bug));
                 eprintln!("{row:?}");
                 row
