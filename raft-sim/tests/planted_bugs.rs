@@ -80,7 +80,8 @@ struct Row {
     events: u64,
     /// Steps that are left after shrinking.
     steps: u64,
-    faults: u64,
+    /// `None` if the run was not shrunk.
+    faults: Option<u64>,
 }
 
 const SEEDS_MAX: u64 = 4_000;
@@ -210,7 +211,7 @@ fn search(bug: Bug) -> Row {
             seed: seed.unwrap_or(0).to_string(),
             events: 0,
             steps: 0,
-            faults: 1,
+            faults: Some(1),
         };
     }
     if let Some(name) = scenario_for(bug) {
@@ -221,7 +222,7 @@ fn search(bug: Bug) -> Row {
             seed: name.to_string(),
             events: 0,
             steps: 0,
-            faults: 0,
+            faults: Some(0),
         };
     }
     let simulation = simulation(bug);
@@ -231,15 +232,18 @@ fn search(bug: Bug) -> Row {
             let Some(violation) = report.violation.filter(counts) else {
                 continue;
             };
-            let shrunk = simulation.shrink(report.seed).unwrap();
+            let shrinks = std::env::var_os("RAFT_NO_SHRINKING").is_none();
+            let shrunk = shrinks.then(|| simulation.shrink(report.seed).unwrap());
             return Row {
                 id: bug.id().to_string(),
                 profile: profile(bug).to_string(),
                 rule: violation.invariant.code().to_string(),
                 seed: report.seed.to_string(),
                 events: report.events,
-                steps: shrunk.lines.len() as u64,
-                faults: shrunk.plan.faults.len() as u64,
+                steps: shrunk
+                    .as_ref()
+                    .map_or(0, |shrunk| shrunk.lines.len() as u64),
+                faults: shrunk.map(|shrunk| shrunk.plan.faults.len() as u64),
             };
         }
     }
@@ -250,7 +254,7 @@ fn search(bug: Bug) -> Row {
         seed: MISSED.to_string(),
         events: 0,
         steps: 0,
-        faults: 0,
+        faults: Some(0),
     }
 }
 
@@ -294,6 +298,7 @@ fn table(rows: &[Row]) -> String {
             number(row.events),
             number(row.steps),
             row.faults
+                .map_or("–".to_string(), |faults| faults.to_string())
         );
     }
     text.push_str(&never_first(rows));
@@ -347,7 +352,8 @@ switched on:
 - *Seed* and *events*: the first run that caught the bug when it was searched for, and the number of events until
   then.
 - *Steps* and *faults*: the size of the run after `raft-sim shrink`, at the time of that search. Bugs that prevent
-  progress have no schedule of steps, because removing steps prevents progress, too.
+  progress have no schedule of steps, because removing steps prevents progress, too. A row without either was
+  searched with `RAFT_NO_SHRINKING=1`, which saves up to minutes for each bug.
 
 A test checks that each seed breaks its invariant after the listed number of events. With `UPDATE_EXPECT` it searches
 again for the bugs whose seed no longer does, and writes this page:
@@ -388,7 +394,7 @@ fn rows() -> Vec<Row> {
                 seed: cells[5].to_string(),
                 events: number(cells[6]),
                 steps: number(cells[7]),
-                faults: number(cells[8]),
+                faults: cells[8].parse().ok(),
             }
         })
         .collect()

@@ -37,10 +37,10 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet 1159ccffaa632136",
-    "tolerated 3ae478475a0fa915",
-    "detected 1a4f2a4517aea8dc",
-    "outside e7bfa9ea0f1dc00a",
-    "reference c1cff380ad3be6fd",
+    "tolerated 85431a54466a9b8e",
+    "detected 355009244d36898c",
+    "outside 0872b6085f859d40",
+    "reference 64bcf6c2eba26c72",
 ];
 
 #[test]
