@@ -146,7 +146,8 @@ impl Ghost {
             Some(_) => Some(Index(0)),
             None => (!pending.links.is_empty()).then_some(pending.first),
         };
-        let first_waiting = self.lane.iter().filter_map(replaced).min();
+        // A later installation had not reached the log yet. Otherwise its own mark would have gone ahead.
+        let first_waiting = self.lane.iter().take(count).filter_map(replaced).min();
         let in_snapshot = whole.mark.map(|mark| mark.index);
         let in_snapshot = in_snapshot
             .filter(|last| is_marked && first_waiting.is_some_and(|first| first <= *last));

@@ -41,6 +41,17 @@ fn a_run_repeats_whether_or_not_other_cases_share_its_dead_run() {
     assert_eq!(both[1..], alone);
 }
 
+/// Regression: the checker took a mark that went ahead for an installation which the slow log had not seen yet, and reported
+/// durable entries as lost.
+#[test]
+fn a_mark_that_goes_ahead_of_a_later_installation_keeps_the_stored_entries() {
+    checks(
+        Options::default(),
+        "sick source: slow disk, active, 3 hosts",
+    )
+    .check(17..18);
+}
+
 #[test]
 #[should_panic(expected = "with a dead node: only")]
 fn options_that_refuse_the_load_prove_nothing() {
