@@ -305,7 +305,11 @@ impl Node {
 
     /// Returns the latest configuration without this node that other nodes reported, unless its log has a later one.
     pub(super) fn removed_by(&self) -> Option<EntryId> {
-        self.rare().told_outside.filter(|told| self.is_news(*told))
+        self.rare()
+            .told_outside
+            .as_deref()
+            .copied()
+            .filter(|told| self.is_news(*told))
     }
 
     /// Returns whether this node's log has neither a later configuration than this committed one, nor its commit.
@@ -320,7 +324,7 @@ impl Node {
     pub(super) fn on_not_a_member(&mut self, from: Member, configured: EntryId) {
         // Other nodes may know of different changes. Reports of older ones are ignored.
         if self.is_news(configured) && Some(configured) > self.removed_by() {
-            self.rare_mut().told_outside = Some(configured);
+            self.rare_mut().told_outside = Some(configured.into());
             self.outbox.push(Action::Alert(Alert::Removed {
                 by: from,
                 configured,

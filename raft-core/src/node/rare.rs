@@ -44,7 +44,7 @@ pub(super) struct Rare {
     /// The pending request to wipe the store.
     pub(super) emptying: Option<Box<Emptying>>,
     /// Latest configuration without this node that another node reported.
-    pub(super) told_outside: Option<EntryId>,
+    pub(super) told_outside: Option<Box<EntryId>>,
     /// Committed entries that this node acknowledged and its disk has lost: see [`Node::loss`].
     pub(super) loss: Option<EntryId>,
     /// The pause in which this node asks nobody for leadership, because it had trouble that may happen again.
