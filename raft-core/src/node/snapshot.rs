@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert, CompactLog, HaltReason, Refusal};
 use crate::entry::OVERHEAD_BYTES;
+use crate::event::LinkState;
 use crate::membership::configuration::Configurations;
 use crate::message::{Body, DiskHealth, Envelope};
 use crate::node::parts::progress::{Offer, ProgressState};
@@ -434,7 +435,8 @@ impl Node {
         let patience = self.options.election_timeout.times(SILENT_TIMEOUTS);
         let peers = leader.peers.values();
         let heard = peers.filter(|peer| self.now - peer.contact(self.now) <= patience);
-        let storing = heard.filter(|peer| peer.disk == DiskHealth::Healthy);
+        let storing =
+            heard.filter(|peer| peer.disk == DiskHealth::Healthy || self.is_finding_peers());
         let has = storing.filter_map(|peer| match peer.state {
             ProgressState::Probe | ProgressState::Paused | ProgressState::Replicate => {
                 Some(peer.match_index)
@@ -442,6 +444,22 @@ impl Node {
             ProgressState::Snapshot => peer.offer.as_ref().map(|offer| offer.id.index),
         });
         has.min()
+    }
+
+    /// Returns whether this leader is new, and has not yet sent its log to every peer. One that lacks only the last entries of the
+    /// former leader would otherwise need a snapshot, for which a full disk has no space. A silent peer gets as much time.
+    fn is_finding_peers(&self) -> bool {
+        let patience = self.options.election_timeout.times(SILENT_TIMEOUTS);
+        let rounds = patience.0 / self.options.heartbeat_interval.0;
+        self.role.as_leader().is_some_and(|leader| {
+            let mut peers = leader.peers.values();
+            leader.round.0 < rounds
+                && peers.any(|peer| {
+                    peer.state != ProgressState::Snapshot
+                        && peer.next_index <= leader.noop
+                        && peer.link != LinkState::Down
+                })
+        })
     }
 
     /// Compacts as much of the log as possible, because the disk has no space for more of it.
@@ -499,7 +517,7 @@ impl Node {
         if goal <= base {
             return None;
         }
-        let wait = if is_scarce && snapshots.is_urgent {
+        let wait = if is_scarce && snapshots.is_urgent && !self.is_finding_peers() {
             0
         } else if is_scarce {
             usual
