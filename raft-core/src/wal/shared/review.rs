@@ -31,7 +31,7 @@ pub struct SharedReview {
 pub(super) struct Errors {
     pub(super) of_sync: Option<DiskError>,
     pub(super) of_maintenance: Option<DiskError>,
-    /// The time since which every round has failed.
+    /// Set while every round fails: the time since which tasks have waited without progress.
     since: Option<Time>,
 }
 
@@ -75,8 +75,10 @@ impl<D: Disk> SharedWal<D> {
                 review.new_error = Some(error);
             }
             // Passing a bad area is progress, however large it is.
-            Some(_) if !review.unreadable.is_empty() => self.errors.since = Some(now),
-            Some(since) if is_awaited && now >= since + RETRY_TIMEOUT => return Err(error),
+            Some(_) if !is_awaited || !review.unreadable.is_empty() => {
+                self.errors.since = Some(now)
+            }
+            Some(since) if now >= since + RETRY_TIMEOUT => return Err(error),
             Some(_) => {}
         }
         review.retry_after = Some(match self.files.unreadable.is_giving_up() {

@@ -191,5 +191,6 @@ fn failing_maintenance_is_reported_once_and_stops_the_host_only_if_tasks_wait() 
     driver.run_until(|driver| driver.now > second(30)).unwrap();
     assert_eq!((driver.warnings, driver.unreadable.len()), (1, 0));
     driver.write(300).unwrap_err();
-    assert!(driver.now < second(31));
+    // The earlier errors, for which nothing has waited, do not shorten the patience.
+    assert!((second(39)..second(40)).contains(&driver.now));
 }
