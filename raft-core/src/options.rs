@@ -65,7 +65,8 @@ pub struct Options {
     /// Default 16 MiB; legal 1 B to 256 MiB.
     pub command_bytes_max: u64,
     /// The maximum number of entry bytes in one `AppendEntries` and in one `Persist`. A single larger entry is sent
-    /// and written alone.
+    /// and written alone. After terms without a commit, a leader sends smaller appends until it has committed an entry: a
+    /// quarter as much for each such term, down to 16 KiB.
     ///
     /// Default 1 MiB; legal 1 B to 64 MiB.
     pub append_bytes_max: u64,

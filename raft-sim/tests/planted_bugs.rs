@@ -185,6 +185,7 @@ fn case_for(bug: Bug) -> Option<&'static str> {
             "sick follower: receives no large packets, active, 3 servers",
         ),
         (Bug::K15, "sick leader: records unreadable, active, 3 hosts"),
+        (Bug::K16, "overload: large commands for 40 T, 3 servers"),
     ];
     let found = cases.into_iter().find(|(known, _)| *known == bug);
     found.map(|(_, name)| name)

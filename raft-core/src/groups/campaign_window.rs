@@ -23,6 +23,8 @@ const BREAK_TIMEOUTS: u64 = 4;
 #[derive(Debug)]
 pub(super) struct CampaignWindow {
     size: u32,
+    /// The successes since the last growth of a window below its initial size.
+    successes: u32,
     timeout: Span,
     /// The shortest recent round trip of a pre-vote to each host. Anything beyond it was spent in queues.
     round_trips: BTreeMap<NodeId, RoundTrip>,
@@ -46,6 +48,7 @@ impl CampaignWindow {
     pub(super) const fn new(timeout: Span) -> Self {
         Self {
             size: INITIAL,
+            successes: 0,
             timeout,
             round_trips: BTreeMap::new(),
             shrunk: Time(0),
@@ -109,8 +112,26 @@ impl CampaignWindow {
     }
 
     /// Records a campaign that has won with a prompt ballot while others waited.
-    pub(super) const fn widen(&mut self) {
+    ///
+    /// A small window grows by one for each round trip, and does not double. Its host is slow, and the requests that have waited for
+    /// a new leader arrive only after the permit has ended.
+    pub(super) const fn won(&mut self) {
+        self.successes += 1;
+        if self.size >= INITIAL || self.successes >= self.size {
+            self.widen();
+        }
+    }
+
+    const fn widen(&mut self) {
+        self.successes = 0;
         self.size = self.size.saturating_add(1);
+    }
+
+    /// Records the answer to a ping. If it is prompt, the campaigns from before it wait in no queue.
+    pub(super) fn pinged(&mut self, now: Time, voter: NodeId, sent: Time) {
+        if self.time_in_queues(now, voter, now - sent).0 <= self.timeout.0 / 8 {
+            self.prompt = self.prompt.max(sent);
+        }
     }
 
     /// Records a campaign that has expired without any ballot while others waited. Nobody works for it if a later one was

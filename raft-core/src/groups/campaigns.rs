@@ -5,6 +5,7 @@
 //! Invariant: a replica without an election timer and without a leader is in a queue. Every permit ends within a bounded time.
 
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 use rand_core::Rng;
 
@@ -17,7 +18,8 @@ use crate::types::{EntryId, Member, NodeId, Span, Time};
 
 use super::Groups;
 use super::campaign_window::CampaignWindow;
-use super::link::Link;
+use super::link::{Link, Peer};
+use super::packet::Content;
 use super::slot::Place;
 
 /// The attempts in a row that a replica makes without a further pause. A healthy group may lose a message, or split its vote.
@@ -49,6 +51,9 @@ pub(super) struct Campaigns {
     open: [u32; 3],
     /// Permits that were granted since the last pulse.
     pub(super) granted: u32,
+    /// The number and the time of the latest ping.
+    ping_call: u64,
+    ping_sent: Time,
 }
 
 /// The campaigns of one replica.
@@ -110,6 +115,8 @@ impl Campaigns {
             last_number: 0,
             open: [0; 3],
             granted: 0,
+            ping_call: 0,
+            ping_sent: Time(0),
         }
     }
 
@@ -173,8 +180,10 @@ impl<S: StateMachine> Groups<S> {
                 self.campaigns
                     .window
                     .unanswered(self.now, slot.campaigner.begun);
+                self.ping_voter(place);
             }
         }
+        let slot = &mut self.slots[place];
         self.campaigns.leave(&mut slot.campaigner);
         for voter in slot.replica.node().other_voters() {
             self.by_host.insert(voter.node, place);
@@ -188,6 +197,34 @@ impl<S: StateMachine> Groups<S> {
             self.postpone_campaign(place, Time::NEVER);
             self.campaigns.last_number += 1;
             self.enqueue_campaign(place, self.campaigns.last_number);
+        }
+    }
+
+    /// Finds out whether silent voters are overloaded, or merely lack their stores. A question about no groups serves as the ping:
+    /// unlike a pulse, it waits in the same queues as ballots.
+    fn ping_voter(&mut self, place: Place) {
+        if self.now < self.campaigns.ping_sent + self.options.link_timeout {
+            return;
+        }
+        let call = self.random.next_u64();
+        self.campaigns.ping_call = call;
+        self.campaigns.ping_sent = self.now;
+        let can_answer = |link: &Link| link.is_up() && link.peer == Peer::Current;
+        let mut voters = self.slots[place].replica.node().other_voters().into_iter();
+        if let Some(voter) =
+            voters.find(|voter| self.links.get(&voter.node).is_some_and(can_answer))
+        {
+            let groups = Vec::new();
+            self.send(voter.node, Content::AskClusters { call, groups });
+        }
+    }
+
+    /// Handles an answer if it belongs to the latest ping.
+    pub(super) fn note_ping(&mut self, host: NodeId, call: u64) {
+        if call == self.campaigns.ping_call {
+            self.campaigns
+                .window
+                .pinged(self.now, host, self.campaigns.ping_sent);
         }
     }
 
@@ -242,8 +279,8 @@ impl<S: StateMachine> Groups<S> {
     #[cold]
     pub(super) fn on_rival(&mut self, place: Place, rival: NodeId, last: EntryId) {
         let replica = &mut self.slots[place].replica;
-        let can_win =
-            last >= replica.status().last && self.links.get(&rival).is_some_and(Link::is_up);
+        let can_win = last >= replica.node().last_after_drop()
+            && self.links.get(&rival).is_some_and(Link::is_up);
         if can_win && replica.node().candidacy() == Candidacy::Suspended {
             replica.set_election_timer(self.now + replica.node().options().election_timeout);
         }
@@ -286,7 +323,7 @@ impl<S: StateMachine> Groups<S> {
                     && ballot == FirstBallot::Prompt
                     && self.campaigns.is_limited(queue)
                 {
-                    self.campaigns.window.widen();
+                    self.campaigns.window.won();
                 }
                 is_running
                     && self.now

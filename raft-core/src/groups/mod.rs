@@ -327,6 +327,7 @@ impl<S: StateMachine> Groups<S> {
             } => self.on_confirmed((from, call), group, ticket),
             Content::AskClusters { call, groups } => self.on_ask_clusters(from, call, &groups),
             Content::OtherClusters { call, groups } => {
+                self.note_ping(from, call);
                 self.note_survey(from, call, &groups);
                 self.note_twins(from, call, &groups);
             }

@@ -223,7 +223,7 @@ impl Node {
         };
         let rank = |last, member: Member| (last, member.node.0 ^ self.identity.group.0);
         campaign.session.term == rival.session.term
-            && rank(self.log.last(), self.me()) > rank(*last, rival.from.member)
+            && rank(self.last_after_drop(), self.me()) > rank(*last, rival.from.member)
     }
 
     pub(crate) fn candidacy(&self) -> Candidacy {
@@ -272,7 +272,10 @@ impl Node {
             return;
         }
         self.lose_leader(self.silence());
-        self.drop_unstored_entries();
+        if self.has_too_much_to_write() {
+            // They would keep out the entries of the next leader.
+            self.drop_unstored_entries();
+        }
         // While the disk stalls, a new term would only be one more write to wait for.
         let fit = is_allowed && self.persistence.hard_state_is_durable() && !self.disk_stalls();
         if fit && !self.is_bound(Cause::Timeout) && self.may_campaign() && !self.yields() {
@@ -318,7 +321,7 @@ impl Node {
             campaign.ballots.get_or_insert(self.me(), true);
         }
         self.change_role(Role::PreCandidate(campaign));
-        let last = self.log.last();
+        let last = self.last_after_drop();
         for voter in self.other_voters() {
             self.send(voter, session, Body::RequestPreVote { last });
         }
@@ -391,7 +394,10 @@ impl Node {
             .configuration()
             .tally(|member| campaign.ballots.get(member).copied());
         match (tally, &self.role) {
-            (Tally::Won, Role::PreCandidate(_)) => self.start_election(Cause::Timeout),
+            (Tally::Won, Role::PreCandidate(_)) => {
+                self.drop_unstored_entries();
+                self.start_election(Cause::Timeout);
+            }
             (Tally::Won, Role::Candidate(_)) => self.become_leader(),
             // If the election is lost or open, the next attempt starts when the timer expires.
             (Tally::Won | Tally::Lost | Tally::Open, _) => {}
@@ -434,7 +440,7 @@ impl Node {
         let granted = envelope.session.term > self.hard_state.term
             && self.can_store_vote()
             && self.covers_loss(envelope.session.term, last)
-            && self.is_up_to_date(last)
+            && (self.is_up_to_date(last) || self.needs_drop_for(last))
             && !self.keeps_leader(Cause::Timeout);
         // A pre-vote changes no term, vote or timer (S13).
         self.reply(envelope, Body::PreVoteReply { granted });
@@ -467,6 +473,12 @@ impl Node {
             // because it does not tell two stores of one node apart.
             Some(voted_for) => voted_for == candidate,
         };
+        // A candidate must keep the log with which it has asked for votes.
+        let may_drop =
+            self.hard_state.voted_for.is_none() && !matches!(self.role, Role::Candidate(_));
+        if open && may_drop && envelope.term == self.hard_state.term && self.needs_drop_for(last) {
+            self.drop_unstored_entries();
+        }
         // The candidate may be in a configuration that has not arrived here, so membership is not checked (dissertation
         // §4.1).
         let granted = envelope.term == self.hard_state.term

@@ -7,8 +7,8 @@
 //! The message is a reply to no heartbeat: a `HeartbeatReply` without a session. The release 56d1120 ignores it.
 //!
 //! Queries need a leader that has committed an entry of its term, so a majority must be able to store that leader's whole log.
-//! Commands without space must not prevent that. A node without a leader drops those that it has not stored, and a leader
-//! whose log is too long for the others makes way for a shorter one.
+//! Commands without space must not prevent that. Pre-votes do not count them, and a node drops them if a log without them has won a
+//! pre-vote. A leader whose log is too long for the others makes way for a shorter one.
 //!
 //! Invariant: what a node is told by other members than its followers only appears in its status.
 
@@ -62,11 +62,24 @@ impl Node {
 
     /// Drops the entries that wait for space and are not known to be committed, as a restart would. This node has
     /// acknowledged none of them. With them, it would elect only a leader whose log no majority can store.
+    ///
+    /// They may be committed by the others and compacted since, and a snapshot would have no space. So this is done as late as possible.
     pub(super) fn drop_unstored_entries(&mut self) {
-        if self.storage_full && self.last_kept() < self.log.last().index {
+        if self.last_after_drop() < self.log.last() {
             self.truncate(self.last_kept().next());
             self.persistence.dropped();
         }
+    }
+
+    /// Returns the last entry that [`Node::drop_unstored_entries`] would leave.
+    pub(crate) fn last_after_drop(&self) -> EntryId {
+        let kept = self.log.id(self.last_kept()).filter(|_| self.storage_full);
+        kept.unwrap_or(self.log.last())
+    }
+
+    /// Returns whether only entries without space prevent a vote for a log that ends with `last`.
+    pub(super) fn needs_drop_for(&self, last: EntryId) -> bool {
+        (self.last_after_drop()..self.log.last()).contains(&last)
     }
 
     /// Returns the last entry that may not be dropped.

@@ -13,6 +13,7 @@ mod fitness;
 mod follower;
 mod forwarding;
 mod full_disks;
+mod heartbeats;
 mod identity;
 mod invariants;
 mod leader_change;

@@ -52,10 +52,14 @@ impl Node {
             return Checked::Pending;
         };
         let is_expired = self.now >= pending.until;
-        match self.missing_voter(pending.probe, new) {
+        let has_probe = |stored, disk| stored >= pending.probe && disk == DiskHealth::Healthy;
+        match self.missing_voter(new, has_probe) {
             Some(member) if is_expired => Checked::Failed(member.node),
             Some(_) => {
-                let are_only_slow = self.missing_voter(Index(0), new).is_none();
+                // A slow disk reports a stall while the probe waits for the sync before its own.
+                let are_only_slow = self
+                    .missing_voter(new, |_, disk| disk != DiskHealth::Full)
+                    .is_none();
                 if are_only_slow {
                     let further = self.now + self.options.election_timeout;
                     pending.until = pending.until.max(further.min(pending.latest));
@@ -81,21 +85,24 @@ impl Node {
         QuorumCheck {
             probe: self.append_own(Payload::Noop).index,
             until: self.now + patience,
-            // The probe may wait for an earlier write. A disk that takes longer reports a stall.
+            // The probe may wait for an earlier write.
             latest: self.now + self.options.disk_stall_timeout.times(2),
         }
     }
 
     /// Returns a promoted member that is not known to be able to store entries; or such a voter, if the others are no
-    /// majority.
-    fn missing_voter(&self, probe: Index, new: &Configuration) -> Option<Member> {
-        let is_stored = self.log.durable() >= probe && self.disk_health() == DiskHealth::Healthy;
+    /// majority. `can_store` gets the last durable entry of a member, and the state of its disk.
+    fn missing_voter(
+        &self,
+        new: &Configuration,
+        can_store: impl Fn(Index, DiskHealth) -> bool,
+    ) -> Option<Member> {
         let is_able = |member: Member| match self.peer(member) {
             Some(peer) => {
                 let is_reached = self.has_answered(peer) && peer.state == ProgressState::Replicate;
-                is_reached && peer.match_index >= probe && peer.disk == DiskHealth::Healthy
+                is_reached && can_store(peer.match_index, peer.disk)
             }
-            None => member == self.me() && is_stored,
+            None => member == self.me() && can_store(self.log.durable(), self.disk_health()),
         };
         let has_majority = new.tally(|member| Some(is_able(member))) == Tally::Won;
         let promoted = new.voters.difference(&self.configuration().voters);

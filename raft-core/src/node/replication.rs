@@ -31,6 +31,12 @@ use super::requests::Ticket;
 use super::transfer::{Leaving, Transfer};
 use super::{LogReader, Node, Role};
 
+/// Each term without a commit divides the size of appends by 2 to the power of this.
+const FRUITLESS_SHIFT: u64 = 2;
+/// The number of such terms that reduces every limit to the minimum.
+const FRUITLESS_TERMS_MAX: u64 = 16;
+const REDUCED_BYTES_MIN: u64 = 16 << 10;
+
 /// State that only a leader has.
 #[derive(Clone, Debug, Default, Hash, Serialize, Deserialize)]
 pub(super) struct Leader {
@@ -321,11 +327,35 @@ impl Node {
 
     fn append_bytes_for(&self, peer: &Progress) -> u64 {
         // A full disk takes earlier entries only together with the first one of this term.
-        let is_new = |leader: &Leader| self.commit_index < leader.noop;
-        if peer.disk == DiskHealth::Full && self.role.as_leader().is_some_and(is_new) {
+
+        if peer.disk == DiskHealth::Full && self.is_new_leader() {
             return self.options.append_bytes_max;
         }
-        peer.share_of(self.options.append_bytes_max).max(1)
+        peer.share_of(self.append_bytes_max()).max(1)
+    }
+
+    /// Returns the size limit of appends, which shrinks with each term that has passed without a commit.
+    ///
+    /// An append that takes longer than the election timeout holds up the heartbeats behind it. Each new leader would send one
+    /// to the followers that lag, and lose its majority before its first commit.
+    #[inline(always)]
+    fn append_bytes_max(&self) -> u64 {
+        let usual = self.options.append_bytes_max;
+        if !self.is_new_leader() {
+            return usual;
+        }
+        let committed = self.log.term(self.commit_index).unwrap_or_default();
+        let fruitless = (self.hard_state.term.0 - committed.0).saturating_sub(1);
+        let reduced = usual >> (fruitless.min(FRUITLESS_TERMS_MAX) * FRUITLESS_SHIFT);
+        reduced.max(usual.min(REDUCED_BYTES_MIN))
+    }
+
+    /// Returns whether this node leads, and has not committed its first entry.
+    #[inline(always)]
+    fn is_new_leader(&self) -> bool {
+        self.role
+            .as_leader()
+            .is_some_and(|leader| self.commit_index < leader.noop)
     }
 
     /// Sends entries that were read back from the disk.
@@ -423,8 +453,7 @@ impl Node {
             }
             peer.heard(round, received);
             if disk == DiskHealth::Full {
-                // The peer acknowledges nothing, but may apply from memory. It limits that memory itself.
-                peer.inflight.acknowledged(received);
+                peer.keeps_in_memory(received, self.log.base().index);
             }
             if peer.set_disk(disk) {
                 self.count_full_disks();

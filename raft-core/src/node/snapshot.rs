@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert, CompactLog, HaltReason, Refusal};
 use crate::entry::OVERHEAD_BYTES;
-use crate::event::LinkState;
+
 use crate::membership::configuration::Configurations;
 use crate::message::{Body, DiskHealth, Envelope};
 use crate::node::parts::progress::{Offer, ProgressState};
@@ -54,7 +54,7 @@ pub(super) struct Snapshots {
     /// The last applied entry when the disk had no space for more of the log. Until the log is compacted up to there,
     /// compaction keeps no entries for peers that may return.
     scarce_since: Option<Index>,
-    /// Whether the log has asked for space again since then. Compaction then waits for nobody.
+    /// Whether the log has asked for space again since then. Compaction then leaves slow peers behind.
     is_urgent: bool,
 }
 
@@ -429,37 +429,25 @@ impl Node {
         self.send(member, session, Body::InstallSnapshot { id, source });
     }
 
-    /// Returns the last entry that no responsive peer with a healthy disk still needs; `None` if there is no such peer.
-    pub(super) fn not_needed_by_peers(&self) -> Option<Index> {
+    /// Returns the last entry that is not needed by the peers for which compaction waits; `None` if it waits for none.
+    fn not_needed_by_peers(&self, is_urgent: bool) -> Option<Index> {
         let leader = self.role.as_leader()?;
         let patience = self.options.election_timeout.times(SILENT_TIMEOUTS);
-        let peers = leader.peers.values();
-        let heard = peers.filter(|peer| self.now - peer.contact(self.now) <= patience);
-        let storing =
-            heard.filter(|peer| peer.disk == DiskHealth::Healthy || self.is_finding_peers());
-        let has = storing.filter_map(|peer| match peer.state {
+        let awaited = leader.peers.values().filter(|peer| {
+            let is_storing =
+                peer.disk == DiskHealth::Healthy && self.now - peer.contact(self.now) <= patience;
+            // It may lack only the last entries of the former leader, and have no space for a snapshot.
+            let is_new =
+                peer.is_being_found(leader.noop) && self.now - peer.last_contact <= patience;
+            is_new || (is_storing && !is_urgent)
+        });
+        let has = awaited.filter_map(|peer| match peer.state {
             ProgressState::Probe | ProgressState::Paused | ProgressState::Replicate => {
                 Some(peer.match_index)
             }
             ProgressState::Snapshot => peer.offer.as_ref().map(|offer| offer.id.index),
         });
         has.min()
-    }
-
-    /// Returns whether this leader is new, and has not yet sent its log to every peer. One that lacks only the last entries of the
-    /// former leader would otherwise need a snapshot, for which a full disk has no space. A silent peer gets as much time.
-    fn is_finding_peers(&self) -> bool {
-        let patience = self.options.election_timeout.times(SILENT_TIMEOUTS);
-        let rounds = patience.0 / self.options.heartbeat_interval.0;
-        self.role.as_leader().is_some_and(|leader| {
-            let mut peers = leader.peers.values();
-            leader.round.0 < rounds
-                && peers.any(|peer| {
-                    peer.state != ProgressState::Snapshot
-                        && peer.next_index <= leader.noop
-                        && peer.link != LinkState::Down
-                })
-        })
     }
 
     /// Compacts as much of the log as possible, because the disk has no space for more of it.
@@ -517,9 +505,7 @@ impl Node {
         if goal <= base {
             return None;
         }
-        let wait = if is_scarce && snapshots.is_urgent && !self.is_finding_peers() {
-            0
-        } else if is_scarce {
+        let wait = if is_scarce {
             usual
         } else {
             let wait = self.options.compact_wait_bytes_max;
@@ -527,7 +513,7 @@ impl Node {
         };
         let forced = sizes.behind(end, wait);
         let spared = self
-            .not_needed_by_peers()
+            .not_needed_by_peers(is_scarce && snapshots.is_urgent)
             .map_or(goal, |free| goal.min(free));
         let to = spared.max(forced);
         let worth = to == goal || to == forced || sizes.between(base, to) >= STEP_BYTES;

@@ -1,12 +1,14 @@
 //! Log compaction: which entries are removed, and when (§7, dissertation §5.1).
 
 use raft_core::{
-    Action, AppendOutcome, Body, Bytes, Configuration, EntryId, HardState, Index, Input, Options,
-    Payload, RequestId, SnapshotMark, SnapshotMeta, Span, Term, Time,
+    Action, AppendOutcome, Body, Bytes, Configuration, DiskHealth, EntryId, HardState, Index,
+    Input, Options, Payload, ProgressState, RequestId, Round, SnapshotMark, SnapshotMeta, Span,
+    Term, Time,
 };
 
 use super::subject::{
-    Subject, append, command, compactions, id, log, member, persists, sent, session,
+    Subject, append, bodies, command, compactions, id, log, member, persists, round_of, sent,
+    session,
 };
 
 /// Space that a command takes in the log.
@@ -329,4 +331,50 @@ fn on_a_full_disk_the_mark_of_a_snapshot_passes_the_limit_of_writes() {
     let full = subject.step(Input::StorageFull);
     let marks = Vec::from_iter(persists(&full).map(|write| write.snapshot.is_some()));
     assert_eq!(marks, [true]);
+}
+
+/// Regression: a probe went back to the last acknowledged entry, and the follower was offered a snapshot for ever.
+#[test]
+fn a_full_follower_with_the_compacted_entries_in_its_memory_needs_no_snapshot() {
+    for (received, expected) in [(9, ProgressState::Snapshot), (10, ProgressState::Replicate)] {
+        let mut subject = leader(0, 0);
+        subject.matched(3, 1);
+        write(&mut subject, 10);
+        subject.take_snapshot();
+        subject.step(Input::PeerUnreachable { peer: member(3) });
+        let state = |subject: &Subject| subject.node.status().replication().last().unwrap().1;
+        assert_eq!(state(&subject), ProgressState::Snapshot);
+        let reply = Body::HeartbeatReply {
+            round: Round(round_of(&subject.time_out())),
+            received: Index(received),
+            matched: Index(1),
+            promised: Span(0),
+            disk: DiskHealth::Full,
+        };
+        let replies = bodies(&subject.receive(3, 1, session(1), reply));
+        assert_eq!(state(&subject), expected);
+        let is_told_commit = replies.contains(&append(id(1, 10), 10, vec![]));
+        assert_eq!(is_told_commit, received == 10);
+    }
+}
+
+#[test]
+fn a_new_leader_without_space_waits_four_timeouts_for_the_first_answer_of_a_peer() {
+    let mut subject = leader(20, 20);
+    let end = subject.now + Options::default().election_timeout.times(4);
+    write(&mut subject, 10);
+    subject.take_snapshot();
+    for input in [
+        Input::StorageFull,
+        Input::StorageAvailable,
+        Input::StorageFull,
+    ] {
+        subject.settle(input);
+    }
+    while subject.now <= end {
+        assert_eq!(subject.node.status().first, Index(1));
+        subject.time_out();
+        subject.matched(2, 10);
+    }
+    assert_eq!(subject.node.status().first, Index(11));
 }

@@ -2,13 +2,14 @@
 
 use raft_core::wal::{LaneEvent, LogLane, LogTask, Wal, WalOptions};
 use raft_core::{
-    Action, Body, Bytes, Configuration, DiskHealth, Entry, Index, Input, Options, Payload, Span,
+    Action, Body, Bytes, Configuration, DiskHealth, Entry, Envelope, Index, Input, Options,
+    Payload, Span,
 };
 use raft_sim::MemoryDisk;
 
 use super::group::identity;
 use super::subject::{
-    Subject, append, applied, bodies, heartbeat, id, member, request_vote, session,
+    Subject, append, applied, bodies, heartbeat, id, member, request_vote, sent, session,
 };
 
 const MIB: u64 = 1 << 20;
@@ -133,6 +134,17 @@ impl Rig {
         bodies(&actions).contains(&Body::VoteReply { granted: true })
     }
 
+    /// Lets timers expire until the node asks for pre-votes, and returns a request.
+    fn ask_for_pre_votes(&mut self) -> Envelope {
+        let request = (0..100).find_map(|_| {
+            let actions = self.subject.time_out();
+            let is_request =
+                |envelope: &&Envelope| matches!(envelope.body, Body::RequestPreVote { .. });
+            sent(&self.run(actions)).find(is_request).cloned()
+        });
+        request.unwrap()
+    }
+
     fn durable(&self) -> u64 {
         self.subject.node.status().durable.0
     }
@@ -150,6 +162,8 @@ fn a_dropped_entry_is_not_committed_by_the_mark_of_a_loss() {
     let stale = rig.subject.last().index.0;
     // The true leader has other entries from there on, which this node had acknowledged.
     rig.receive(3, 2, heartbeat(stale + 5, 1));
+    // A node drops its entries at a timeout if they fill its memory.
+    rig.subject.step(Input::Throttle { is_throttled: true });
     while rig.subject.last().index.0 == stale {
         let actions = rig.subject.time_out();
         rig.run(actions);
@@ -362,4 +376,42 @@ fn one_sync_takes_a_bounded_part_of_the_waiting_writes() {
     assert!(rig.lane.has_work() && rig.lane.wal().stats().bytes < 9 * MIB);
     rig.run(Vec::new());
     assert_eq!(rig.durable(), 12);
+}
+
+/// Regression: each election timeout dropped them. The others had committed and compacted them, and a snapshot had no space.
+#[test]
+fn entries_without_space_stay_until_a_log_without_them_gets_the_vote() {
+    let mut rig = Rig::new(256 << 10, None);
+    rig.fill();
+    let in_memory = rig.subject.last();
+    let stored = id(1, rig.durable());
+    assert!(stored < in_memory);
+    rig.ask_for_pre_votes();
+    for (last, granted) in [(stored, true), (id(1, rig.durable() - 1), false)] {
+        let replies = bodies(
+            &rig.subject
+                .receive(3, 1, session(2), Body::RequestPreVote { last }),
+        );
+        assert!(replies.contains(&Body::PreVoteReply { granted }));
+    }
+    assert!(rig.votes(2));
+    assert_eq!(rig.subject.last(), in_memory);
+
+    let replies = bodies(&rig.receive(3, 3, request_vote(stored)));
+    assert!(replies.contains(&Body::VoteReply { granted: true }));
+    assert_eq!(rig.subject.last(), stored);
+}
+
+#[test]
+fn a_full_node_campaigns_without_the_entries_that_have_no_space() {
+    let mut rig = Rig::new(256 << 10, None);
+    rig.fill();
+    let last = id(1, rig.durable());
+    let request = rig.ask_for_pre_votes();
+    assert_eq!(request.body, Body::RequestPreVote { last });
+    let actions = rig
+        .subject
+        .receive(3, 1, request.session, Body::PreVoteReply { granted: true });
+    assert!(bodies(&rig.run(actions)).contains(&request_vote(last)));
+    assert_eq!(rig.subject.last(), last);
 }

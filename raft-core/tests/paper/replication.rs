@@ -573,3 +573,35 @@ fn a_follower_that_awaits_the_commit_index_gets_it_before_the_next_heartbeat() {
     assert_eq!(committed(&group, 2), committed(&group, 1));
     assert!(committed(&group, 3) < committed(&group, 1));
 }
+
+/// Regression: on a slow link, each new leader lost its majority behind its first large append.
+#[test]
+fn appends_shrink_with_each_term_without_a_commit_until_the_next_commit() {
+    /// Returns the number of entries in the first append to a peer that reports an empty log.
+    fn first_append(subject: &mut Subject, peer: u64) -> usize {
+        let entries = bodies(&subject.matched(peer, 0))
+            .into_iter()
+            .find_map(|body| match body {
+                Body::AppendEntries { entries, .. } => Some(entries.len()),
+                _ => None,
+            });
+        entries.unwrap()
+    }
+    for (fruitless, expected) in [(0, 104), (1, 26), (2, 6), (3, 1), (1_000, 1)] {
+        let hard_state = HardState {
+            term: Term(fruitless),
+            ..HardState::default()
+        };
+        let mut subject = Subject::restored(3, hard_state, vec![]);
+        subject.elect();
+        for request in 0..200 {
+            subject.settle(Input::Propose {
+                request: RequestId(request),
+                command: vec![7; 10_000].into(),
+            });
+        }
+        assert_eq!(first_append(&mut subject, 2), expected, "{fruitless} terms");
+        subject.matched(2, 1);
+        assert_eq!(first_append(&mut subject, 3), 104);
+    }
+}

@@ -163,6 +163,10 @@ impl fmt::Display for Summary {
         for failure in self.failures() {
             writeln!(f, "- {failure}")?;
         }
+        if self.failures().next().is_some() {
+            // The next line would otherwise continue the list.
+            writeln!(f)?;
+        }
         writeln!(
             f,
             "{} of {} runs failed.",

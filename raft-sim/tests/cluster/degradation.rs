@@ -67,3 +67,9 @@ fn options_that_refuse_the_load_prove_nothing() {
 fn a_filter_without_a_case_fails() {
     checks(Options::default(), "no such case").check(0..1);
 }
+
+/// Regression: the probe waited for two syncs, so the follower reported a stall, and the removal was refused every time.
+#[test]
+fn a_slow_disk_that_reports_short_stalls_allows_the_removal_of_a_dead_voter() {
+    checks(Options::default(), "bare majority with slow syncs, 5 hosts").check(11..12);
+}

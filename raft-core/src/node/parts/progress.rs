@@ -160,6 +160,15 @@ impl Progress {
             && matches!(self.state, ProgressState::Probe | ProgressState::Paused)
     }
 
+    /// Returns whether the leader whose first entry is `noop` still searches for the end of this peer's log. That takes a few round trips.
+    pub(crate) fn is_being_found(&self, noop: Index) -> bool {
+        matches!(self.state, ProgressState::Probe | ProgressState::Paused)
+            && self.match_index == Index(0)
+            && self.next_index <= noop
+            && self.losses <= CHANCE_LOSSES
+            && self.link != LinkState::Down
+    }
+
     /// Records the state of the peer's disk, and returns whether it has changed. It may have been the cause of losses.
     pub(crate) fn set_disk(&mut self, disk: DiskHealth) -> bool {
         let has_changed = core::mem::replace(&mut self.disk, disk) != disk;
@@ -307,6 +316,18 @@ impl Progress {
             (ProgressState::Probe, _) => {}
         }
         self.check();
+    }
+
+    /// Records that a peer with a full disk has the log up to `received`. It acknowledges nothing, but may apply from memory, and
+    /// limits that memory itself. The leader's log begins after `base`.
+    pub(crate) fn keeps_in_memory(&mut self, received: Index, base: Index) {
+        self.inflight.acknowledged(received);
+        // Heartbeats tell it no commit index above what it has acknowledged.
+        self.commit_wanted = self.commit_wanted.max(received);
+        // A probe goes back to the last acknowledged entry, which may be compacted. A snapshot would have no space.
+        if self.state == ProgressState::Snapshot && received >= self.next_index.max(base) {
+            self.replicate_from(received.next());
+        }
     }
 
     /// Records a regular heartbeat. The earliest unanswered one is kept, so that lost messages are detected even if

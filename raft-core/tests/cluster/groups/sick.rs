@@ -196,7 +196,7 @@ fn groups_whose_other_stores_are_gone_delay_an_election_for_a_bounded_time() {
         world.host(4).stores.clear();
         world.restart(4);
     };
-    check_election_behind_hopeless_groups(wipe, 10_000);
+    check_election_behind_hopeless_groups(wipe, 1_500);
 }
 
 #[test]
