@@ -22,6 +22,7 @@ use self::handle::HostHandle;
 use self::start::parse_hosts;
 use crate::base::random::random;
 use crate::runtime::leadership::LeadershipEvents;
+use crate::runtime::main_loop::StopFlag;
 use crate::runtime::main_loop::threads::Threads;
 use crate::server::client::Client;
 use crate::server::ports::Ports;
@@ -49,6 +50,7 @@ pub struct Host<S: StateMachine> {
 struct Running {
     /// Receives the result when the main loop has ended.
     ended: Receiver<Result<(), StopError>>,
+    stopped: StopFlag,
     threads: Threads,
     log: JoinHandle<()>,
     /// Disconnected when the threads of the pools have ended, and how long to wait for that.
@@ -258,7 +260,9 @@ where
     /// Returns whether the host has stopped on its own; [`Host::wait`] returns the reason.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.running.as_ref().is_none_or(|it| !it.ended.is_empty())
+        self.running
+            .as_ref()
+            .is_none_or(|running| running.stopped.is_set())
     }
 
     /// Shuts down cleanly: acknowledged commands are durable, and the log is closed. The groups that this host leads hold

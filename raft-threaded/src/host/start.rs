@@ -138,21 +138,19 @@ where
         replicas.set_hosts(&mut io, hosts);
         let handle = HostHandle::new(&replicas);
         let (jobs, taken) = writer::queue();
-        let main_loop = MainLoop::new(
-            io,
-            (Box::new(jobs), log_events),
-            Box::new(replicas),
-            &wakeup,
-        );
+        let replicas = Box::new(replicas);
+        let main_loop = MainLoop::new(io, (Box::new(jobs), log_events), replicas, &wakeup);
         let log = spawn("raft-log", move || {
             shared::run(wal, &taken, log_outlet, log_gauge)
         });
         let log = log.map_err(StartError::system("cannot start the log thread"))?;
+        let stopped = main_loop.stop_flag();
         let (ended, threads) = threads::start(main_loop, poll, wakeup, &options.node, disk)
             .map_err(StartError::system("cannot start the replica thread"))?;
         let patience = Duration::from_nanos(options.node.request_timeout.0);
         let running = Some(Running {
             ended,
+            stopped,
             threads,
             log,
             pools,

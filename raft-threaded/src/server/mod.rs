@@ -40,7 +40,7 @@ use crate::runtime::group::calls::Call;
 use crate::runtime::leadership::LeadershipEvents;
 use crate::runtime::main_loop::io::Io;
 use crate::runtime::main_loop::threads::{self, Threads};
-use crate::runtime::main_loop::{MainLoop, TCP_TOKENS};
+use crate::runtime::main_loop::{MainLoop, StopFlag, TCP_TOKENS};
 use crate::runtime::report::recorder::Recorder;
 use crate::runtime::request::Setting;
 use crate::runtime::resources::Resources;
@@ -248,10 +248,12 @@ where
         let write = move || writer::run(LogWork::new(wal, log_outlet, ended), &jobs_taken);
         let log =
             spawn("raft-log", write).map_err(StartError::system("cannot start the log thread"))?;
+        let stopped = main_loop.stop_flag();
         let (ended, driving) = threads::start(main_loop, poll, wakeup, &options.node, disk)
             .map_err(StartError::system("cannot start the replica thread"))?;
         let replica = Driver {
             ended,
+            stopped,
             threads: Some(driving),
         };
         Ok(Self {
@@ -402,7 +404,9 @@ where
     /// Returns whether the server has stopped on its own; [`Server::wait`] returns the reason.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
-        self.replica.as_ref().is_none_or(|it| !it.ended.is_empty())
+        self.replica
+            .as_ref()
+            .is_none_or(|driver| driver.stopped.is_set())
     }
 
     /// Shuts down cleanly: acknowledged commands are durable, and the log is closed. If this node leads, the others
@@ -443,6 +447,7 @@ impl<S: StateMachine> fmt::Debug for Server<S> {
 struct Driver {
     /// Receives the result when the server has ended.
     ended: Receiver<Result<(), StopError>>,
+    stopped: StopFlag,
     /// `None` for a thread shared with other servers.
     threads: Option<Threads>,
 }

@@ -223,6 +223,7 @@ impl Network {
         let log = Box::new(InlineLog::new(LogWork::new(wal, log_outlet, ended)));
         let io = Io::new(registry, Box::new(port), Resources::default());
         let main_loop = MainLoop::new(io, (log, log_events), group, wakeup);
+        let stopped = main_loop.stop_flag();
         let (ends, ended) = crossbeam_channel::bounded(1);
         let main_loop = Box::new(main_loop);
         self.shared.admit(Entry {
@@ -234,6 +235,7 @@ impl Network {
             handle,
             replica: Some(Driver {
                 ended,
+                stopped,
                 threads: None,
             }),
             log: None,

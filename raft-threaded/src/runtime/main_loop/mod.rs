@@ -102,6 +102,16 @@ enum Lookup {
     Identified(Member, String),
 }
 
+/// Shows that a main loop has ended. It is set before the pending requests are dropped, while the result is sent only afterwards.
+#[derive(Clone, Default)]
+pub(crate) struct StopFlag(Arc<AtomicBool>);
+
+impl StopFlag {
+    pub(crate) fn is_set(&self) -> bool {
+        self.0.load(Ordering::SeqCst)
+    }
+}
+
 /// The state that the driving thread owns.
 pub(crate) struct MainLoop {
     io: Io,
@@ -116,6 +126,7 @@ pub(crate) struct MainLoop {
     /// How often actions were carried out in the present turn.
     rounds: usize,
     is_log_full: bool,
+    stopped: StopFlag,
 }
 
 impl MainLoop {
@@ -135,7 +146,12 @@ impl MainLoop {
             more_calls: false,
             rounds: 0,
             is_log_full: false,
+            stopped: StopFlag::default(),
         }
+    }
+
+    pub(crate) fn stop_flag(&self) -> StopFlag {
+        self.stopped.clone()
     }
 
     /// Runs one round: collects input, passes it to the group, and carries out the resulting actions.
@@ -309,10 +325,11 @@ impl MainLoop {
     }
 }
 
-/// Saves a recording if the thread panics. Its last call is the one that panicked.
 impl Drop for MainLoop {
     fn drop(&mut self) {
+        self.stopped.0.store(true, Ordering::SeqCst);
         if thread::panicking() {
+            // The last call in the recording is the one that panicked.
             self.group.record_panic(&self.io);
         }
     }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use raft_core::GroupId;
 use raft_core::replica::Described;
+use raft_threaded::ClientError;
 
 use super::Hosts;
 use crate::support::eventually;
@@ -36,9 +37,10 @@ fn a_segment_that_cannot_be_opened_stops_the_host_with_its_name() {
     let host = hosts.running.remove(&1).unwrap();
     let client = host.client(GroupId(1)).unwrap();
     eventually("the host stops", || {
-        drop(client.propose(Described(1)));
-        host.is_stopped().then_some(())
+        matches!(client.propose(Described(1)), Err(ClientError::Stopped)).then_some(())
     });
+    // Regression: clients learned of the stop before the host reported it.
+    assert!(host.is_stopped());
     let said = host.shutdown().unwrap_err().to_string();
     let name = old.file_name().unwrap().to_str().unwrap();
     assert!(said.contains(name), "{said}");
