@@ -141,7 +141,8 @@ pub enum Input {
         /// The address at which peers reach this node, opaque to consensus.
         address: String,
     },
-    /// Become a cluster of one that keeps everything in the log. Resolved exactly once.
+    /// Become a cluster of one that keeps everything in the log. Resolved exactly once. Like a restart, it drops the entries that a full
+    /// disk has not stored, unless they are known to be committed.
     Solo {
         /// The caller's id for the request.
         request: RequestId,

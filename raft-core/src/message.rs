@@ -60,7 +60,7 @@ pub struct Session {
 pub enum Body {
     /// Asks whether the receiver would vote for the sender. Does not change the receiver's state (dissertation §9.6).
     RequestPreVote {
-        /// The sender's last entry.
+        /// The sender's last entry. On a full disk, it leaves out those that it would drop before the election.
         last: EntryId,
     },
     /// The reply to a pre-vote. The session has the requested term, the envelope the voter's own (S14).

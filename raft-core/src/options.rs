@@ -66,7 +66,7 @@ pub struct Options {
     pub command_bytes_max: u64,
     /// The maximum number of entry bytes in one `AppendEntries` and in one `Persist`. A single larger entry is sent
     /// and written alone. After terms without a commit, a leader sends smaller appends until it has committed an entry: a
-    /// quarter as much for each such term, down to 16 KiB.
+    /// quarter as much for each such term, down to 16 KiB. Peers with a full disk are exempt.
     ///
     /// Default 1 MiB; legal 1 B to 64 MiB.
     pub append_bytes_max: u64,

@@ -175,6 +175,7 @@ impl CampaignWindow {
 
     fn shrink_to(&mut self, now: Time, size: u32) {
         self.size = size.max(SMALLEST);
+        self.successes = 0;
         self.shrunk = now;
     }
 }

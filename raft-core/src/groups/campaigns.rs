@@ -206,14 +206,15 @@ impl<S: StateMachine> Groups<S> {
         if self.now < self.campaigns.ping_sent + self.options.link_timeout {
             return;
         }
-        let call = self.random.next_u64();
-        self.campaigns.ping_call = call;
-        self.campaigns.ping_sent = self.now;
+
         let can_answer = |link: &Link| link.is_up() && link.peer == Peer::Current;
         let mut voters = self.slots[place].replica.node().other_voters().into_iter();
         if let Some(voter) =
             voters.find(|voter| self.links.get(&voter.node).is_some_and(can_answer))
         {
+            let call = self.random.next_u64();
+            self.campaigns.ping_call = call;
+            self.campaigns.ping_sent = self.now;
             let groups = Vec::new();
             self.send(voter.node, Content::AskClusters { call, groups });
         }

@@ -35,6 +35,8 @@ pub(super) struct Campaign {
     ballots: ByMember<bool>,
     /// Whether a leader gave up its leadership for it.
     is_transfer: bool,
+    /// Whether its pre-vote has left out entries without space.
+    omits_entries: bool,
 }
 
 /// The part of a node in the election of its group, for a host that limits campaigns.
@@ -306,6 +308,7 @@ impl Node {
             session,
             ballots: ByMember::default(),
             is_transfer: cause != Cause::Timeout,
+            omits_entries: self.last_after_drop() < self.log.last(),
         }
     }
 
@@ -395,7 +398,9 @@ impl Node {
             .tally(|member| campaign.ballots.get(member).copied());
         match (tally, &self.role) {
             (Tally::Won, Role::PreCandidate(_)) => {
-                self.drop_unstored_entries();
+                if campaign.omits_entries {
+                    self.drop_unstored_entries();
+                }
                 self.start_election(Cause::Timeout);
             }
             (Tally::Won, Role::Candidate(_)) => self.become_leader(),
@@ -473,18 +478,17 @@ impl Node {
             // because it does not tell two stores of one node apart.
             Some(voted_for) => voted_for == candidate,
         };
+        // The candidate may be in a configuration that has not arrived here, so membership is not checked (dissertation
+        // §4.1).
+        let is_eligible =
+            envelope.term == self.hard_state.term && open && self.covers_loss(envelope.term, last);
         // A candidate must keep the log with which it has asked for votes.
         let may_drop =
             self.hard_state.voted_for.is_none() && !matches!(self.role, Role::Candidate(_));
-        if open && may_drop && envelope.term == self.hard_state.term && self.needs_drop_for(last) {
-            self.drop_unstored_entries();
+        if is_eligible && may_drop {
+            self.drop_entries_for(last);
         }
-        // The candidate may be in a configuration that has not arrived here, so membership is not checked (dissertation
-        // §4.1).
-        let granted = envelope.term == self.hard_state.term
-            && open
-            && self.covers_loss(envelope.term, last)
-            && self.is_up_to_date(last);
+        let granted = is_eligible && self.is_up_to_date(last);
         if !granted {
             self.reply(envelope, Body::VoteReply { granted });
             return;

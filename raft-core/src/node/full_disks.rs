@@ -8,7 +8,7 @@
 //!
 //! Queries need a leader that has committed an entry of its term, so a majority must be able to store that leader's whole log.
 //! Commands without space must not prevent that. Pre-votes do not count them, and a node drops them if a log without them has won a
-//! pre-vote. A leader whose log is too long for the others makes way for a shorter one.
+//! pre-vote, or if they fill its memory while it has no leader. A leader whose log is too long for the others makes way for a shorter one.
 //!
 //! Invariant: what a node is told by other members than its followers only appears in its status.
 
@@ -65,8 +65,25 @@ impl Node {
     ///
     /// They may be committed by the others and compacted since, and a snapshot would have no space. So this is done as late as possible.
     pub(super) fn drop_unstored_entries(&mut self) {
-        if self.last_after_drop() < self.log.last() {
-            self.truncate(self.last_kept().next());
+        self.drop_entries_after(self.last_after_drop());
+    }
+
+    /// Drops the entries that prevent a vote for a log that ends with `last`, if they have no space.
+    pub(super) fn drop_entries_for(&mut self, last: EntryId) {
+        if !self.needs_drop_for(last) {
+            return;
+        }
+        let is_shared = self.log.id(last.index) == Some(last);
+        self.drop_entries_after(if is_shared {
+            last
+        } else {
+            self.last_after_drop()
+        });
+    }
+
+    fn drop_entries_after(&mut self, kept: EntryId) {
+        if kept < self.log.last() {
+            self.truncate(kept.index.next());
             self.persistence.dropped();
         }
     }
@@ -146,7 +163,7 @@ impl Node {
     /// Returns whether this node has made way, and its log is still the one that was too long.
     pub(super) fn abstains(&self) -> bool {
         let (until, term) = self.rare().abstains;
-        self.now < until && self.log.last().term <= term
+        self.now < until && self.last_after_drop().term <= term
     }
 
     /// Returns whether full disks keep this leader from committing its first entry.

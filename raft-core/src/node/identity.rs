@@ -217,6 +217,8 @@ impl Node {
         };
         self.lose_leader(LeaderChangeReason::Left);
         self.become_follower(term, None);
+        // The new configuration would wait behind them.
+        self.drop_unstored_entries();
         // Other nodes will not answer earlier requests, because they do not know this member.
         self.leave(Kind::Proposals);
         self.leave(Kind::Control);

@@ -54,6 +54,7 @@ pub(super) struct Leader {
     pub(super) reads: ReadQueue<Ticket>,
     /// First entry of this leadership. Until it is committed, the leader may not know which earlier entries are.
     pub(super) noop: Index,
+    pub(super) elected: Time,
     /// Start times of rounds, and whether heartbeats ask for promises.
     pub(super) rounds: Rounds,
     /// Commit indexes at the last two regular heartbeats, the older one first.
@@ -95,6 +96,7 @@ impl Leader {
             stays_voter: true,
             heartbeat_due: now + heartbeat_interval,
             noop,
+            elected: now,
             rounds: Rounds::new(),
             ..Self::default()
         }

@@ -437,8 +437,7 @@ impl Node {
             let is_storing =
                 peer.disk == DiskHealth::Healthy && self.now - peer.contact(self.now) <= patience;
             // It may lack only the last entries of the former leader, and have no space for a snapshot.
-            let is_new =
-                peer.is_being_found(leader.noop) && self.now - peer.last_contact <= patience;
+            let is_new = peer.awaits(leader.noop) && self.now - leader.elected <= patience;
             is_new || (is_storing && !is_urgent)
         });
         let has = awaited.filter_map(|peer| match peer.state {

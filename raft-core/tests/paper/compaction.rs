@@ -1,9 +1,9 @@
 //! Log compaction: which entries are removed, and when (§7, dissertation §5.1).
 
 use raft_core::{
-    Action, AppendOutcome, Body, Bytes, Configuration, DiskHealth, EntryId, HardState, Index,
-    Input, Options, Payload, ProgressState, RequestId, Round, SnapshotMark, SnapshotMeta, Span,
-    Term, Time,
+    Action, AppendOutcome, Body, Bytes, Configuration, DiskHealth, Entry, EntryId, HardState,
+    Index, Input, Options, Payload, ProgressState, RequestId, Round, SnapshotMark, SnapshotMeta,
+    Span, Term, Time,
 };
 
 use super::subject::{
@@ -128,7 +128,7 @@ fn a_full_disk_compacts_all_entries_covered_by_the_snapshot() {
 /// A snapshot and a compacted log name the configuration at their last entry (hashicorp/raft `membership.md`, S61).
 #[test]
 fn snapshots_and_compacted_logs_name_the_configuration_at_their_end() {
-    let change = |term, index, voters: u64| raft_core::Entry {
+    let change = |term, index, voters: u64| Entry {
         payload: Payload::Configuration(Configuration::of_voters((1..=voters).map(member)).into()),
         ..command(term, index)
     };
@@ -377,4 +377,87 @@ fn a_new_leader_without_space_waits_four_timeouts_for_the_first_answer_of_a_peer
         subject.matched(2, 10);
     }
     assert_eq!(subject.node.status().first, Index(11));
+}
+
+/// Returns the state of a peer that lacked entries of the former leader, and has stored the first append.
+fn after_first_append(count: u64, term: u64) -> ProgressState {
+    let entries = (1..=count).map(|index| Entry {
+        id: id(1, index),
+        payload: Payload::Command(Bytes::from(vec![7; 10_000])),
+    });
+    let state = HardState {
+        term: Term(term),
+        commit: Index(1),
+        ..HardState::default()
+    };
+    let mut subject = Subject::restored(3, state, entries.collect());
+    subject.elect();
+    let conflict = AppendOutcome::Conflict {
+        previous: Index(count),
+        hint: id(1, 1),
+    };
+    let sent = subject.receive(3, term + 1, session(term + 1), Body::AppendReply(conflict));
+    let end = bodies(&sent).into_iter().find_map(|body| match body {
+        Body::AppendEntries { entries, .. } => Some(entries.last()?.id.index.0),
+        _ => None,
+    });
+    subject.matched(2, count + 1);
+    subject.take_snapshot();
+    for input in [
+        Input::StorageFull,
+        Input::StorageAvailable,
+        Input::StorageFull,
+    ] {
+        subject.settle(input);
+    }
+    assert_eq!(subject.node.status().first, Index(1));
+    subject.matched(3, end.unwrap());
+    subject.node.status().replication().last().unwrap().1
+}
+
+#[test]
+fn a_new_leader_keeps_its_log_for_a_peer_that_lacks_two_appends() {
+    assert_eq!(after_first_append(150, 1), ProgressState::Replicate);
+}
+
+#[test]
+fn a_new_leader_keeps_its_log_for_a_peer_that_lacks_30_kb_after_failed_terms() {
+    assert_eq!(after_first_append(4, 4), ProgressState::Replicate);
+}
+
+#[test]
+fn a_lost_commit_index_is_repeated_for_a_full_follower() {
+    let mut subject = leader(20, 20);
+    subject.matched(3, 1);
+    write(&mut subject, 10);
+    let mut told = 0;
+    for _ in 0..40 {
+        let mut actions = subject.time_out();
+        let round = round_of(&actions);
+        subject.heartbeat_reply(2, round, 10);
+        let reply = Body::HeartbeatReply {
+            round: Round(round),
+            received: Index(10),
+            matched: Index(1),
+            promised: Span(0),
+            disk: DiskHealth::Full,
+        };
+        actions.extend(subject.receive(3, 1, session(1), reply));
+        told += sent(&actions)
+            .filter(|envelope| {
+                envelope.to == member(3)
+                    && matches!(
+                        envelope.body,
+                        Body::AppendEntries {
+                            commit: Index(10),
+                            ..
+                        } | Body::Heartbeat {
+                            commit: Index(10),
+                            ..
+                        }
+                    )
+            })
+            .count();
+    }
+    assert!(told > 1, "told {told} times");
 }

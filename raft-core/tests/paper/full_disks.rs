@@ -2,14 +2,15 @@
 
 use raft_core::wal::{LaneEvent, LogLane, LogTask, Wal, WalOptions};
 use raft_core::{
-    Action, Body, Bytes, Configuration, DiskHealth, Entry, Envelope, Index, Input, Options,
-    Payload, Span,
+    Action, Body, Bytes, ClusterId, Configuration, DiskHealth, Entry, Envelope, Index, Input,
+    Options, Payload, RequestId, RoleKind, Round, Span, StorageId,
 };
 use raft_sim::MemoryDisk;
 
 use super::group::identity;
 use super::subject::{
-    Subject, append, applied, bodies, heartbeat, id, member, request_vote, sent, session,
+    Subject, append, applied, bodies, heartbeat, id, latest_round, log, member, outcomes,
+    request_vote, sent, session,
 };
 
 const MIB: u64 = 1 << 20;
@@ -414,4 +415,97 @@ fn a_full_node_campaigns_without_the_entries_that_have_no_space() {
         .receive(3, 1, request.session, Body::PreVoteReply { granted: true });
     assert!(bodies(&rig.run(actions)).contains(&request_vote(last)));
     assert_eq!(rig.subject.last(), last);
+}
+
+#[test]
+fn solo_after_a_timeout_is_not_held_up_by_a_command_without_space() {
+    let mut rig = with_oversized_command();
+    rig.ask_for_pre_votes();
+    let actions = rig.subject.step(Input::Solo {
+        request: RequestId(1),
+        expect: ClusterId(1),
+        cluster: ClusterId(2),
+        store: StorageId(900),
+    });
+    let mut all = rig.run(actions);
+    for _ in 0..10 {
+        let actions = rig.subject.time_out();
+        all.extend(rig.run(actions));
+    }
+    let outcomes = outcomes(&all);
+    assert_eq!(
+        rig.subject.commit(),
+        rig.subject.last().index.0,
+        "{:?} {outcomes:?}",
+        rig.subject.role()
+    );
+}
+
+#[test]
+fn a_voter_keeps_the_entries_that_the_candidate_has() {
+    let mut rig = Rig::new(256 << 10, None);
+    rig.fill();
+    let shared = rig.subject.last();
+    let entry = Entry {
+        id: id(1, shared.index.0 + 1),
+        payload: command(10),
+    };
+    rig.receive(2, 1, append(shared, 0, vec![entry]));
+    rig.ask_for_pre_votes();
+    let replies = bodies(&rig.receive(3, 2, request_vote(shared)));
+    assert!(replies.contains(&Body::VoteReply { granted: true }));
+    assert_eq!(rig.subject.last(), shared);
+}
+
+#[test]
+fn a_candidate_asks_for_votes_with_the_log_that_won_the_pre_vote() {
+    let mut subject = Subject::new(3);
+    let first = subject.receive(2, 1, session(1), heartbeat(0, 1));
+    subject.persisted(&first);
+    subject.receive(2, 1, session(1), append(id(0, 0), 0, log(&[(1, 1)])));
+    let request = sent(&subject.time_out()).next().unwrap().clone();
+    assert_eq!(request.body, Body::RequestPreVote { last: id(1, 1) });
+    subject.step(Input::StorageFull);
+    subject.receive(3, 1, request.session, Body::PreVoteReply { granted: true });
+    assert_eq!(subject.last(), id(1, 1));
+}
+
+#[test]
+fn a_node_that_made_way_does_not_campaign_with_the_same_log() {
+    let mut subject = Subject::new(3);
+    subject.elect();
+    while subject.role() == RoleKind::Leader {
+        let Some(round) = latest_round(&subject.time_out()) else {
+            continue;
+        };
+        for peer in [2, 3] {
+            let reply = Body::HeartbeatReply {
+                round: Round(round),
+                received: Index(0),
+                matched: Index(0),
+                promised: Span(0),
+                disk: DiskHealth::Full,
+            };
+            subject.receive(peer, 1, session(1), reply);
+        }
+    }
+    let end = subject.now + Options::default().election_timeout.times(20);
+    let term = subject.receive(2, 2, session(2), heartbeat(0, 1));
+    subject.persisted(&term);
+    let entries = vec![
+        Entry {
+            id: id(1, 2),
+            payload: command(10),
+        },
+        Entry {
+            id: id(2, 3),
+            payload: Payload::Noop,
+        },
+    ];
+    subject.receive(2, 2, session(2), append(id(1, 1), 0, entries));
+    subject.step(Input::StorageFull);
+    while subject.now < end {
+        let sent = bodies(&subject.time_out());
+        assert!(!sent.contains(&Body::RequestPreVote { last: id(1, 1) }));
+    }
 }

@@ -160,12 +160,10 @@ impl Progress {
             && matches!(self.state, ProgressState::Probe | ProgressState::Paused)
     }
 
-    /// Returns whether the leader whose first entry is `noop` still searches for the end of this peer's log. That takes a few round trips.
-    pub(crate) fn is_being_found(&self, noop: Index) -> bool {
-        matches!(self.state, ProgressState::Probe | ProgressState::Paused)
-            && self.match_index == Index(0)
-            && self.next_index <= noop
-            && self.losses <= CHANCE_LOSSES
+    /// Returns whether the entry at `index` has yet to be sent to the peer, and can be sent from the log.
+    pub(crate) fn awaits(&self, index: Index) -> bool {
+        self.next_index <= index
+            && self.state != ProgressState::Snapshot
             && self.link != LinkState::Down
     }
 
@@ -322,7 +320,8 @@ impl Progress {
     /// limits that memory itself. The leader's log begins after `base`.
     pub(crate) fn keeps_in_memory(&mut self, received: Index, base: Index) {
         self.inflight.acknowledged(received);
-        // Heartbeats tell it no commit index above what it has acknowledged.
+        // Heartbeats tell it no commit index above what it has acknowledged, and an append with it may have been lost.
+        self.commit_sent = self.commit_sent.min(self.match_index);
         self.commit_wanted = self.commit_wanted.max(received);
         // A probe goes back to the last acknowledged entry, which may be compacted. A snapshot would have no space.
         if self.state == ProgressState::Snapshot && received >= self.next_index.max(base) {
