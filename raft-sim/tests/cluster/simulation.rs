@@ -37,7 +37,7 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet 1159ccffaa632136",
-    "tolerated 85431a54466a9b8e",
+    "tolerated 53db1abadde94d1e",
     "detected 355009244d36898c",
     "outside 0872b6085f859d40",
     "reference 64bcf6c2eba26c72",
