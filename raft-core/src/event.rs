@@ -142,7 +142,7 @@ pub enum Input {
         address: String,
     },
     /// Become a cluster of one that keeps everything in the log. Resolved exactly once. Like a restart, it drops the entries that a full
-    /// disk has not stored, unless they are known to be committed.
+    /// disk has not stored, unless they are known to be committed. Free space first to keep them.
     Solo {
         /// The caller's id for the request.
         request: RequestId,
