@@ -21,7 +21,8 @@ use super::survey::Survey;
 use super::{Groups, GroupsError, ReplicaId, draw_id, generator};
 
 /// The number of new calls that are under way at once. Thousands would be repeated faster than they are answered.
-const WINDOW: usize = 256;
+/// With fewer, quick hosts would need more than an election timeout to create 10,000 groups.
+const WINDOW: usize = 512;
 
 /// The link timeouts after which a call makes room for the next one, because it may wait for a host that is down.
 const WINDOW_TIMEOUTS: u64 = 4;

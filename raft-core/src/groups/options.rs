@@ -25,7 +25,7 @@ pub struct GroupsOptions {
     ///
     /// Default 250 ms.
     pub link_timeout: Span,
-    /// The time for which `Create` and `Attach` wait for other hosts, and `Attach` for each new leader. A host works on 256
+    /// The time for which `Create` and `Attach` wait for other hosts, and `Attach` for each new leader. A host works on 512
     /// new requests at once, and the time of the others runs from their turn.
     ///
     /// Default 30 s; at least `link_timeout`.

@@ -201,12 +201,12 @@ fn groups_whose_other_stores_are_gone_delay_an_election_for_a_bounded_time() {
 
 #[test]
 fn more_creations_than_the_window_of_calls_all_succeed() {
-    const GROUPS: u64 = 300;
+    const GROUPS: u64 = 550;
     let mut world = World::new(2);
     world.hold(|work| matches!(work.output, GroupsOutput::CreateStore(_)));
     let requests = Vec::from_iter((1..=GROUPS).map(|group| world.begin_create(1, group, &[1, 2])));
     world.run(800);
-    assert_eq!(world.held.iter().filter(|work| work.host == 2).count(), 256);
+    assert_eq!(world.held.iter().filter(|work| work.host == 2).count(), 512);
     world.release();
     for request in requests {
         assert_eq!(world.result(request), Ok(()));
@@ -222,8 +222,8 @@ fn calls_to_a_dead_host_leave_the_window_to_later_ones() {
     });
     world.run(500);
     world.crash(3);
-    let futile = Vec::from_iter((1..=300).map(|group| world.begin_create(1, group, &[3])));
-    assert_eq!(world.create(1, 301, &[1, 2]), Ok(()));
+    let futile = Vec::from_iter((1..=550).map(|group| world.begin_create(1, group, &[3])));
+    assert_eq!(world.create(1, 551, &[1, 2]), Ok(()));
     assert_eq!(world.done.len(), 1);
     for request in futile {
         assert!(matches!(
