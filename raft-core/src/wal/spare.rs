@@ -264,6 +264,14 @@ pub(super) fn seal_with<D: Disk>(
     }
     let mut bytes = Vec::new();
     append_record(seed, link.chain, Kind::Footer, &mut bytes, footer);
+    // Some file systems report a lack of space only at the sync, and then at each later one. No vote could pass that.
+    let size = bytes.len() as u64;
+    let lacks_space = disk
+        .free_bytes()
+        .is_some_and(|free| free < size.next_multiple_of(block_of(disk)));
+    if lacks_space && link.end + size > disk.length(file)? {
+        return disk.sync(file);
+    }
     match disk.write_at(file, link.end, &bytes) {
         Ok(()) | Err(DiskError::Full { .. }) => disk.sync(file),
         Err(error) => Err(error),

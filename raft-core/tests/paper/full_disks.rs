@@ -509,3 +509,21 @@ fn a_node_that_made_way_does_not_campaign_with_the_same_log() {
         assert!(!sent.contains(&Body::RequestPreVote { last: id(1, 1) }));
     }
 }
+
+/// Regression: the footer extended its segment, and each sync failed from then on, although the reserve was complete.
+#[test]
+fn a_footer_without_space_holds_up_no_vote_on_a_disk_that_reports_late() {
+    const TERM: u64 = 3_000;
+    let mut rig = Rig::new(256 << 10, None);
+    rig.disk.set_late(true);
+    // The footer lists each term, so it takes several blocks.
+    let entries = (1..=TERM).map(|term| (term, Payload::Noop)).collect();
+    rig.receive(2, TERM, rig.next(entries));
+    rig.disk.set_capacity(Some(rig.disk.used()));
+    while rig.subject.node.status().disk != DiskHealth::Full {
+        rig.receive(2, TERM, rig.next(vec![(TERM, command(10))]));
+    }
+    assert!(rig.votes(TERM + 1));
+    let durable = rig.durable();
+    assert_eq!(rig.restart().durable(), durable);
+}
