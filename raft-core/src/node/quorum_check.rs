@@ -85,8 +85,13 @@ impl Node {
         QuorumCheck {
             probe: self.append_own(Payload::Noop).index,
             until: self.now + patience,
-            // The probe may wait for an earlier write.
-            latest: self.now + self.options.disk_stall_timeout.times(2),
+            // The probe may wait for an earlier write, but the request needs its outcome in time.
+            latest: self.now
+                + self
+                    .options
+                    .disk_stall_timeout
+                    .times(2)
+                    .min(self.options.request_timeout),
         }
     }
 
