@@ -233,6 +233,13 @@ fn search(bug: Bug) -> Row {
             let Some(violation) = report.violation.filter(counts) else {
                 continue;
             };
+            // The run may have found a real fault instead.
+            plant(None);
+            let is_clean = simulation.run(report.seed).violation.is_none();
+            plant(Some(bug));
+            if !is_clean && profile(bug) != Profile::Outside {
+                continue;
+            }
             let shrinks = std::env::var_os("RAFT_NO_SHRINKING").is_none();
             let shrunk = shrinks.then(|| simulation.shrink(report.seed).unwrap());
             return Row {

@@ -109,7 +109,9 @@ impl<S: Machine> Judge<S> {
             );
             return self.report(Some(node), Invariant::SnapshotsMatchLog, text);
         }
-        if let Some(known) = self.ghost(node).configured_at(index)
+        // A node with a full disk may have applied entries that it has not handed to its log. `check_configured` covers those.
+        if index <= self.ghost(node).handed.last_index()
+            && let Some(known) = self.ghost(node).configured_at(index)
             && (known.index != meta.configured.index || known.configuration != meta.configuration)
         {
             let text = format!(

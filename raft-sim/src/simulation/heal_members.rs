@@ -83,7 +83,8 @@ impl<S: Machine + 'static> Run<S> {
             self.wait(4, |run| run.cluster.status(asked).last.index.0 >= step);
             self.restart_leader(asked);
         }
-        let demoted = draw.percent(30) && self.demote_once_it_votes(node);
+        let tries_demotion = draw.percent(30);
+        let demoted = tries_demotion && self.demote_once_it_votes(node);
         let end = self.cluster.now() + self.patience() + self.patience();
         self.run_until(end, |run| !run.cluster.world.orders.contains_key(&request));
         let is_done = self.cluster.world.carried_out == Some(request);
@@ -93,6 +94,8 @@ impl<S: Machine + 'static> Run<S> {
         if self.is_over() {
             return;
         }
+        // A demotion whose outcome is not known may have followed a successful attachment.
+        let may_be_demoted = demoted || (tries_demotion && is_done);
         if self.cluster.world.orders.contains_key(&request) {
             self.report(Invariant::OutcomesInTime, "an attachment has no outcome");
         } else if demoted && self.is_as_ordered(Order::Attach { node }) {
@@ -101,7 +104,7 @@ impl<S: Machine + 'static> Run<S> {
         } else if !demoted && !is_done && self.cluster.status(asked).configured == before {
             let text = "an attachment does not wait for the next leader";
             self.report(Invariant::MembershipChanges, text);
-        } else if !demoted && !is_given_up && self.is_as_ordered(Order::Learner { node }) {
+        } else if !may_be_demoted && !is_given_up && self.is_as_ordered(Order::Learner { node }) {
             let text = "an attachment leaves a learner behind";
             self.report(Invariant::MembershipChanges, text);
         }

@@ -58,6 +58,8 @@ pub(super) enum What {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Work {
     Lane,
+    /// The next attempt of a log that waits for space. As on a server, new tasks do not wait for it.
+    Retry,
     Snapshots,
     Call,
     Trouble(NodeId, Trouble),
@@ -103,6 +105,7 @@ impl Work {
             Self::Drain => 2,
             Self::Snapshots => 4,
             Self::Call => 8,
+            Self::Retry => 16,
             Self::Trouble(..) => 0,
         }
     }
@@ -200,7 +203,7 @@ impl<S: Machine> Cluster<S> {
 
     fn work(&mut self, node: NodeId, work: Work) {
         let (kind, step) = match work {
-            Work::Lane => (2, Step::Disk { node }),
+            Work::Lane | Work::Retry => (2, Step::Disk { node }),
             Work::Drain => (4, Step::Drain { node }),
             Work::Snapshots => (5, Step::Snapshots { node }),
             Work::Call => (7, Step::Call { node }),
@@ -217,6 +220,9 @@ impl<S: Machine> Cluster<S> {
         };
         if let Some(process) = self.world.process_mut(node) {
             process.scheduled &= !work.bit();
+            if work == Work::Retry && process.scheduled & Work::Lane.bit() != 0 {
+                return;
+            }
         }
         self.count(kind, node);
         self.perform(&step);
@@ -344,13 +350,13 @@ impl<S: Machine> Cluster<S> {
             let syncs = process.is_syncing();
             let only_waits = !syncs && process.reads.is_empty();
             let longest = if syncs { sync_max } else { READ_MAX.0 };
-            self.plan(node, Work::Lane, |it| {
-                if only_waits {
-                    FULL_RETRY.0
-                } else {
-                    (1 + it.draw(longest)) * slow + lag
-                }
-            });
+            if only_waits {
+                self.plan(node, Work::Retry, |_| FULL_RETRY.0);
+            } else {
+                self.plan(node, Work::Lane, |cluster| {
+                    (1 + cluster.draw(longest)) * slow + lag
+                });
+            }
         }
         if snapshots {
             let longest = READ_MAX.0 + sync_max;

@@ -21,7 +21,7 @@ impl Hangs {
     pub(super) fn end_for(&self, what: What) -> Time {
         let is_spared = |group| self.first_spared.is_some_and(|first| group >= first);
         match what {
-            What::SharedLog(..) | What::Process(.., Work::Lane) => self.log,
+            What::SharedLog(..) | What::Process(.., Work::Lane | Work::Retry) => self.log,
             What::Process(.., Work::Snapshots) => self.snapshots,
             What::Process(group, .., Work::Call) if !is_spared(group) => self.calls,
             What::Process(..) | What::Arrive { .. } | What::Deliver(_) | What::Tick(_) => Time(0),

@@ -116,7 +116,8 @@ impl<S: Machine> World<S> {
                 hosts.iter().all(|host| self.has_had_entries(*host))
             }
             (HostRequest::Attach { host, since }, Ok(())) => {
-                self.judge.has_made_a_voter(*host, *since)
+                // The checker follows only the configurations of the first cluster with this group id.
+                self.judge.is_stranger(node) || self.judge.has_made_a_voter(*host, *since)
             }
             (HostRequest::Delete { store, .. }, Ok(())) => self.deleted.contains(store),
             (HostRequest::Delete { force, .. }, Err(error)) => {

@@ -37,7 +37,7 @@ fn a_seed_gives_the_same_run_everywhere() {
 
 const COURSES: [&str; 5] = [
     "quiet 1159ccffaa632136",
-    "tolerated 53db1abadde94d1e",
+    "tolerated a5097b1717c72833",
     "detected 355009244d36898c",
     "outside 0872b6085f859d40",
     "reference 64bcf6c2eba26c72",
@@ -460,4 +460,17 @@ fn combinations_of_optional_methods_break_no_invariant() {
         hits.extend(report.hits.into_keys());
     }
     assert!(hits.contains("hashed-state") && hits.contains("slow-call"));
+}
+
+/// Regression: the check before a removal waited for a stalled disk for longer than the request timeout.
+#[test]
+fn a_removal_beside_a_stalled_disk_has_its_outcome_in_time() {
+    assert!(
+        Simulation::new(RegisterWorkload)
+            .profile(Profile::Tolerated)
+            .time(Span::from_millis(60_000))
+            .run(2_014)
+            .violation
+            .is_none()
+    );
 }
