@@ -95,6 +95,11 @@ impl CampaignWindow {
                 self.shrink_to(now, self.size.min(open) / 2);
             }
         }
+        self.note_if_prompt(queued, begun)
+    }
+
+    /// Records a request from the time `begun` if its answer met hardly any queue, and returns whether it did.
+    fn note_if_prompt(&mut self, queued: Span, begun: Time) -> bool {
         let is_prompt = queued.0 <= self.timeout.0 / 8;
         if is_prompt {
             self.prompt = self.prompt.max(begun);
@@ -129,9 +134,8 @@ impl CampaignWindow {
 
     /// Records the answer to a ping. If it is prompt, the campaigns from before it wait in no queue.
     pub(super) fn pinged(&mut self, now: Time, voter: NodeId, sent: Time) {
-        if self.time_in_queues(now, voter, now - sent).0 <= self.timeout.0 / 8 {
-            self.prompt = self.prompt.max(sent);
-        }
+        let queued = self.time_in_queues(now, voter, now - sent);
+        self.note_if_prompt(queued, sent);
     }
 
     /// Records a campaign that has expired without any ballot while others waited. Nobody works for it if a later one was

@@ -358,11 +358,8 @@ fn a_full_follower_with_the_compacted_entries_in_its_memory_needs_no_snapshot() 
     }
 }
 
-#[test]
-fn a_new_leader_without_space_waits_four_timeouts_for_the_first_answer_of_a_peer() {
-    let mut subject = leader(20, 20);
-    let end = subject.now + Options::default().election_timeout.times(4);
-    write(&mut subject, 10);
+/// Takes a snapshot, and lets the disk fill up twice.
+fn compact_urgently(subject: &mut Subject) {
     subject.take_snapshot();
     for input in [
         Input::StorageFull,
@@ -371,6 +368,14 @@ fn a_new_leader_without_space_waits_four_timeouts_for_the_first_answer_of_a_peer
     ] {
         subject.settle(input);
     }
+}
+
+#[test]
+fn a_new_leader_without_space_waits_four_timeouts_for_the_first_answer_of_a_peer() {
+    let mut subject = leader(20, 20);
+    let end = subject.now + Options::default().election_timeout.times(4);
+    write(&mut subject, 10);
+    compact_urgently(&mut subject);
     while subject.now <= end {
         assert_eq!(subject.node.status().first, Index(1));
         subject.time_out();
@@ -402,14 +407,7 @@ fn after_first_append(count: u64, term: u64) -> ProgressState {
         _ => None,
     });
     subject.matched(2, count + 1);
-    subject.take_snapshot();
-    for input in [
-        Input::StorageFull,
-        Input::StorageAvailable,
-        Input::StorageFull,
-    ] {
-        subject.settle(input);
-    }
+    compact_urgently(&mut subject);
     assert_eq!(subject.node.status().first, Index(1));
     subject.matched(3, end.unwrap());
     subject.node.status().replication().last().unwrap().1
