@@ -178,9 +178,7 @@ impl<S: StateMachine> Groups<S> {
         host: NodeId,
         error: GroupsError,
     ) {
-        // A host of version 0 cannot tell, and would take the question for a request to create a store.
-        let can_tell = |link: &Link| link.is_up() && link.peer == Peer::Current;
-        if !self.links.get(&host).is_some_and(can_tell) {
+        if !self.links.get(&host).is_some_and(Link::can_answer) {
             return self.finish(request, Err(error));
         }
         self.open_call(Call {

@@ -18,7 +18,7 @@ use crate::types::{EntryId, Member, NodeId, Span, Time};
 
 use super::Groups;
 use super::campaign_window::CampaignWindow;
-use super::link::{Link, Peer};
+use super::link::Link;
 use super::packet::Content;
 use super::slot::Place;
 
@@ -206,11 +206,9 @@ impl<S: StateMachine> Groups<S> {
         if self.now < self.campaigns.ping_sent + self.options.link_timeout {
             return;
         }
-
-        let can_answer = |link: &Link| link.is_up() && link.peer == Peer::Current;
         let mut voters = self.slots[place].replica.node().other_voters().into_iter();
         if let Some(voter) =
-            voters.find(|voter| self.links.get(&voter.node).is_some_and(can_answer))
+            voters.find(|voter| self.links.get(&voter.node).is_some_and(Link::can_answer))
         {
             let call = self.random.next_u64();
             self.campaigns.ping_call = call;

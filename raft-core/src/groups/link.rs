@@ -120,6 +120,11 @@ impl Link {
         self.up.is_some()
     }
 
+    /// Returns whether the other host can answer questions. One of version 0 would take them for requests to create a store.
+    pub(super) fn can_answer(&self) -> bool {
+        self.is_up() && self.peer == Peer::Current
+    }
+
     /// Returns when the link goes down or ends, unless pulses arrive.
     pub(super) fn deadline(&self, timeout: Span) -> Time {
         let down = self.is_up().then(|| self.heard + timeout);

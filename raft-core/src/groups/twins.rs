@@ -14,7 +14,7 @@ use crate::replica::StateMachine;
 use crate::types::{ClusterId, GroupId, Identity, NodeId, Time};
 
 use super::Groups;
-use super::link::Peer;
+use super::link::Link;
 use super::packet::Content;
 
 /// The most groups in one question, which then has less than 30 kB.
@@ -112,7 +112,7 @@ impl<S: StateMachine> Groups<S> {
         }
         twins.queues.retain(|host, queue| {
             let link = links.get(host);
-            let can_answer = link.is_some_and(|link| link.is_up() && link.peer == Peer::Current);
+            let can_answer = link.is_some_and(Link::can_answer);
             if can_answer
                 && queue.asked.is_none()
                 && queue.waiting.len() < GROUPS_MAX

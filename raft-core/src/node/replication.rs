@@ -329,7 +329,6 @@ impl Node {
 
     fn append_bytes_for(&self, peer: &Progress) -> u64 {
         // A full disk takes earlier entries only together with the first one of this term.
-
         if peer.disk == DiskHealth::Full && self.is_new_leader() {
             return self.options.append_bytes_max;
         }

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::action::{Action, Alert, CompactLog, HaltReason, Refusal};
 use crate::entry::OVERHEAD_BYTES;
-
 use crate::membership::configuration::Configurations;
 use crate::message::{Body, DiskHealth, Envelope};
 use crate::node::parts::progress::{Offer, ProgressState};
@@ -21,7 +20,6 @@ use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, Member, NodeId, ReadTicket, SnapshotTicket, Time};
 
 use super::leader_change::LeaderChangeReason;
-
 use super::{Node, Role};
 
 /// Highest accepted index of a snapshot. No log gets so long, and higher indexes stay free to count on.
