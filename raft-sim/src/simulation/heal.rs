@@ -61,7 +61,7 @@ impl<S: Machine + 'static> Run<S> {
             let text = "a majority healed, but no majority follows a leader";
             self.report(Invariant::ElectsLeader, text);
         }
-        let committed = self.patiently(Self::leader_has_committed_all);
+        let committed = self.leader_commits_its_log(&core);
         if !committed && owed(self) {
             let text = "a majority healed, but its leader does not commit its log";
             self.report(Invariant::CommitsProposals, text);
@@ -69,6 +69,27 @@ impl<S: Machine + 'static> Run<S> {
         if !self.commits_something(&core) && owed(self) {
             let text = "the healed majority does not commit any new proposal";
             self.report(Invariant::CommitsProposals, text);
+        }
+    }
+
+    /// Whether the leader commits its whole log in time.
+    ///
+    /// The usual limit allows a round trip for each entry. A leader outside the healed majority may lose messages by chance and
+    /// stay, and each loss costs it a heartbeat. It gets more time while it commits an entry in each election timeout on average.
+    fn leader_commits_its_log(&mut self, healed: &[NodeId]) -> bool {
+        loop {
+            let timeouts = self.patience().0 / self.plan.options.election_timeout.0;
+            let least = Index(self.cluster.commit_index().0 + timeouts);
+            if self.patiently(Self::leader_has_committed_all) {
+                return true;
+            }
+            let has_faults = self
+                .cluster
+                .leader()
+                .is_some_and(|leader| !healed.contains(&leader));
+            if !has_faults || self.cluster.commit_index() < least {
+                return false;
+            }
         }
     }
 
