@@ -3,7 +3,7 @@
 use raft_core::groups::{GroupsInput, Packet};
 use raft_core::{Input, NodeId};
 
-use super::packets::encoded;
+use super::wire::encoded;
 use super::world::{World, nodes};
 
 const ALL: &[u64] = &[1, 2, 3];

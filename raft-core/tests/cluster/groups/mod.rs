@@ -19,5 +19,6 @@ mod sick;
 mod stores;
 mod successors;
 mod twins;
+mod wire;
 mod world;
 mod wrong_states;

@@ -1,41 +1,9 @@
 //! The encoding of packets.
 
-use raft_core::groups::Packet;
-use raft_core::{Bytes, NodeId};
+use raft_core::NodeId;
 
+use super::wire::{decode, encoded};
 use super::world::World;
-
-pub(super) fn encoded(packet: &Packet) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    packet.encode(&mut bytes);
-    bytes
-}
-
-fn decode(bytes: &[u8]) -> Result<Packet, String> {
-    Packet::decode(&Bytes::copy_from_slice(bytes)).map_err(|error| error.to_string())
-}
-
-pub(super) fn check_round_trip(packet: &Packet) {
-    assert_eq!(decode(&encoded(packet)).as_ref(), Ok(packet));
-}
-
-/// The end of each pulse: the withdrawal of a claim of group 1 on the highest store.
-fn version_1() -> Vec<u8> {
-    [&[1, 254][..], &[255; 16], &[0]].concat()
-}
-
-/// Returns a packet from or to a host of version 0: a pulse loses its version, and later kinds must not occur.
-pub(super) fn as_of_version_0(packet: &Packet) -> Packet {
-    let mut bytes = encoded(packet);
-    if packet.is_pulse() {
-        assert!(bytes.ends_with(&version_1()));
-        let version = bytes.len() - version_1().len();
-        bytes[version] = 0;
-    } else if let Packet::Host(_) = packet {
-        assert!(bytes[3] <= 3, "version 0 does not know {packet:?}");
-    }
-    decode(&bytes).unwrap()
-}
 
 /// Hosts of different releases exchange these bytes.
 #[test]

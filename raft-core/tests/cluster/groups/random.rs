@@ -6,7 +6,7 @@ use std::rc::Rc;
 use raft_core::groups::GroupsInput;
 use raft_core::{DiskHealth, GroupId, Input, NodeId, RequestId};
 
-use super::packets::check_round_trip;
+use super::wire::check_round_trip;
 use super::world::{Fate, World};
 
 const HOSTS: u64 = 4;

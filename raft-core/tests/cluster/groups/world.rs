@@ -9,7 +9,7 @@ use raft_core::{
 };
 
 use super::host::{Host, Journal, Program};
-use super::packets::as_of_version_0;
+use super::wire::as_of_version_0;
 
 /// An output of a host that is still to be carried out.
 pub(super) struct Work {
