@@ -5,6 +5,7 @@ use raft_core::record::{Occasion, Recording};
 use raft_core::replica::{Filter, Position, RequestError, WatchRefusal};
 use raft_core::{Index, Input, MemberChange, MembershipChange, NodeId, Rejection, Span};
 
+use super::scenarios;
 use super::world::World;
 
 const ALL: &[u64] = &[1, 2, 3];
@@ -144,6 +145,16 @@ fn an_idle_follower_takes_over_on_request() {
     world.order(3, 1, |request| Input::StepDown { request });
     world.settle();
     assert!(matches!(world.leaders(1)[..], [1 | 2]));
+}
+
+#[test]
+fn an_idle_leader_ends_a_transfer_that_does_not_complete() {
+    scenarios::transfer_that_never_completes().unwrap();
+}
+
+#[test]
+fn a_follower_on_a_dead_host_gets_no_heartbeats() {
+    scenarios::follower_on_a_dead_host().unwrap();
 }
 
 #[test]

@@ -15,6 +15,7 @@ mod membership;
 mod nodes;
 mod packets;
 mod random;
+mod scenarios;
 mod sick;
 mod stores;
 mod successors;

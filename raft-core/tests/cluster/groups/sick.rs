@@ -2,8 +2,9 @@
 
 use raft_core::groups::{GroupsError, GroupsOutput};
 use raft_core::replica::{Replica, SnapshotJob};
-use raft_core::{Body, Index, Input, Quota, Rejection, RequestId, Span};
+use raft_core::{Body, Index, Quota, Rejection, RequestId, Span};
 
+use super::scenarios;
 use super::world::{Fate, Work, World};
 
 const ALL: &[u64] = &[1, 2, 3];
@@ -154,65 +155,27 @@ fn a_group_with_a_slow_disk_can_remove_a_dead_voter() {
 
 #[test]
 fn each_change_of_a_link_gives_turns_only_to_the_replicas_behind_it() {
-    let mut world = World::new(3).with_groups(4, &[1, 2]);
-    world.create(1, 5, ALL).unwrap();
-    world.tell(1, 5, Input::Campaign);
-    world.settle();
-    for change in [World::crash, World::restart, World::crash] {
-        world.turns.clear();
-        change(&mut world, 3);
-        world.settle();
-        assert!(world.turns.contains(&(1, 5)));
-        assert!(world.turns.iter().all(|(_, group)| *group == 5));
-    }
-}
-
-/// Host 1 has many groups that lose their majority, and is the only one that can lead a further group.
-fn check_election_behind_hopeless_groups(fail: impl Fn(&mut World), millis: u64) {
-    const HOPELESS: u64 = 100;
-    const HEALTHY: u64 = HOPELESS + 1;
-    let mut world = World::new(4).with_groups(HOPELESS, &[4, 1]);
-    world.create(3, HEALTHY, ALL).unwrap();
-    world.tell(3, HEALTHY, Input::Campaign);
-    world.settle();
-    assert_eq!(world.leaders(HEALTHY), [3]);
-    world.crash(2);
-    world.write(3, HEALTHY, 7).unwrap();
-    fail(&mut world);
-    world.run(500);
-    world.crash(3);
-    world.restart(2);
-    assert!(world.run_until(millis, |world| world.leaders(HEALTHY) == [1]));
+    scenarios::changes_of_one_link().unwrap();
 }
 
 #[test]
 fn groups_without_links_to_a_majority_delay_no_election() {
-    check_election_behind_hopeless_groups(|world| world.crash(4), 1_000);
+    scenarios::election_behind_hopeless_groups(|world| world.crash(4), 1_000).unwrap();
 }
 
 #[test]
 fn groups_whose_other_stores_are_gone_delay_an_election_for_a_bounded_time() {
-    let wipe = |world: &mut World| {
-        world.host(4).stores.clear();
-        world.restart(4);
-    };
-    check_election_behind_hopeless_groups(wipe, 1_500);
+    scenarios::voters_without_stores().unwrap();
+}
+
+#[test]
+fn a_small_window_of_campaigns_grows_by_one_in_each_round_trip() {
+    scenarios::campaigns_after_a_stall().unwrap();
 }
 
 #[test]
 fn more_creations_than_the_window_of_calls_all_succeed() {
-    const GROUPS: u64 = 550;
-    let mut world = World::new(2);
-    world.hold(|work| matches!(work.output, GroupsOutput::CreateStore(_)));
-    let requests = Vec::from_iter((1..=GROUPS).map(|group| world.begin_create(1, group, &[1, 2])));
-    world.run(800);
-    assert_eq!(world.held.iter().filter(|work| work.host == 2).count(), 512);
-    world.release();
-    for request in requests {
-        assert_eq!(world.result(request), Ok(()));
-    }
-    world.settle();
-    assert!((1..=GROUPS).all(|group| world.leaders(group).len() == 1));
+    scenarios::many_creations().unwrap();
 }
 
 #[test]

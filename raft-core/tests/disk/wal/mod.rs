@@ -14,6 +14,7 @@ mod machine_errors;
 mod missing_newest;
 mod model;
 mod room;
+mod scenarios;
 mod watched_disk;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -7,6 +7,7 @@ use raft_core::{Configuration, EntryId, Index, SnapshotMark, SnapshotMeta, Stora
 use raft_sim::MemoryDisk;
 
 use super::model::{MEMBER, Model, entries, entry, new_store, open, options, persist};
+use super::scenarios;
 
 fn with_segments_of(segment_bytes: u64) -> WalOptions {
     WalOptions {
@@ -169,6 +170,11 @@ fn the_last_disk_space_is_reserved_for_votes_and_marks() {
     let (_, restored) = Wal::recover(disk, with_segments_of(1 << 20)).unwrap();
     let found = (restored.terms.last().index, restored.hard_state.term);
     assert_eq!(found, (Index(index), Term(3)));
+}
+
+#[test]
+fn a_write_that_a_full_disk_cuts_short_is_repeated() {
+    scenarios::write_cut_short().unwrap();
 }
 
 /// On a full disk, writes wait and continue later.
