@@ -9,6 +9,30 @@
 #[path = "cluster/links.rs"]
 mod links;
 
+#[path = "../../raft-core/tests/cluster/groups"]
+#[expect(
+    dead_code,
+    clippy::wildcard_enum_match_arm,
+    reason = "the harness of other tests, of which the scenarios need a part"
+)]
+mod groups {
+    mod host;
+    pub(crate) mod scenarios;
+    mod wire;
+    mod world;
+}
+
+#[path = "../../raft-core/tests/disk/wal"]
+#[expect(
+    dead_code,
+    clippy::wildcard_enum_match_arm,
+    reason = "the harness of other tests, of which the scenarios need a part"
+)]
+mod wal {
+    mod model;
+    pub(crate) mod scenarios;
+}
+
 use std::fmt::Write as _;
 use std::sync::{Mutex, PoisonError};
 
@@ -105,13 +129,49 @@ fn scenario_for(bug: Bug) -> Option<&'static str> {
         (Bug::U04, "member-with-an-old-program"),
         (Bug::H12, "pulse-across-a-restart"),
         (Bug::H13, "old-echoes"),
+        (Bug::D16, "write-cut-short"),
+        (Bug::H04, "follower-on-a-dead-host"),
+        (Bug::H06, "transfer-that-never-completes"),
+        (Bug::K17, "changes-of-one-link"),
+        (Bug::K18, "many-creations"),
+        (Bug::K19, "voters-without-stores"),
+        (Bug::K20, "campaigns-after-a-stall"),
     ];
     let found = scenarios.into_iter().find(|(known, _)| *known == bug);
     found.map(|(_, name)| name)
 }
 
-/// Returns the code of the invariant that a scenario breaks.
+/// The scenarios among the tests of `raft-core`. They run without the simulator's invariants.
+const CORE_SCENARIOS: [(&str, links::Scenario); 7] = [
+    ("write-cut-short", wal::scenarios::write_cut_short),
+    (
+        "follower-on-a-dead-host",
+        groups::scenarios::follower_on_a_dead_host,
+    ),
+    (
+        "transfer-that-never-completes",
+        groups::scenarios::transfer_that_never_completes,
+    ),
+    (
+        "changes-of-one-link",
+        groups::scenarios::changes_of_one_link,
+    ),
+    ("many-creations", groups::scenarios::many_creations),
+    (
+        "voters-without-stores",
+        groups::scenarios::voters_without_stores,
+    ),
+    (
+        "campaigns-after-a-stall",
+        groups::scenarios::campaigns_after_a_stall,
+    ),
+];
+
+/// Returns the code of the invariant that a scenario breaks, or the symptom that it reports.
 fn broken_by(name: &str) -> String {
+    if let Some((_, scenario)) = CORE_SCENARIOS.iter().find(|(known, _)| *known == name) {
+        return scenario().err().unwrap_or(MISSED).to_string();
+    }
     if let Some((_, scenario)) = links::SCENARIOS.iter().find(|(known, _)| *known == name) {
         assert!(scenario().is_err(), "scenario {name} breaks no rule");
         // A link that is up by mistake keeps idle groups from waking.
@@ -351,12 +411,13 @@ switched on:
 .ci/planted run --release -p raft-sim -- run --seeds 0..60 --plant R01
 ```
 
-- *Profile*: the class of faults in the run (`--profile`). *Scenario*: a text scenario shows the bug, because random
-  runs do not find it within minutes. The bugs H01 to H22 need hosts with many groups (`--groups --time 20s`), whose
-  scenarios are in `tests/cluster/links.rs`. H15 to H18 also need `--shared-log`. *Degradation*: the named case of
-  `raft-sim degradation` fails.
-- *Caught by*: the broken invariant. I20 is a panic, because nodes also check their own state. V1 for a scenario: no
-  leader was elected. *Missed*: not caught in 4,000 runs.
+- *Profile*: the class of faults in the run (`--profile`). The bugs H01 to H22 need hosts with many groups
+  (`--groups --time 20s`). H15 to H18 also need `--shared-log`. *Degradation*: the named case of `raft-sim degradation`
+  fails. *Scenario*: a fixed scenario shows the bug, because random runs do not find it within minutes or do not check
+  its effect. Scenarios are in `scenarios`, in `tests/cluster/links.rs`, and in the files `scenarios.rs` below
+  `raft-core/tests`.
+- *Caught by*: the broken invariant, or the symptom that a scenario of `raft-core` reports. I20 is a panic, because
+  nodes also check their own state. V1 for a scenario: no leader was elected. *Missed*: not caught in 4,000 runs.
 - *Seed* and *events*: the first run that caught the bug when it was searched for, and the number of events until
   then.
 - *Steps* and *faults*: the size of the run after `raft-sim shrink`, at the time of that search. Bugs that prevent
@@ -444,6 +505,19 @@ fn every_planted_bug_is_caught_as_the_table_says() {
     });
     let wrong: Vec<String> = wrong.collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn the_scenarios_of_raft_core_fail_only_with_their_bugs() {
+    for (name, scenario) in CORE_SCENARIOS {
+        let turn = SWITCH.lock().unwrap_or_else(PoisonError::into_inner);
+        assert_eq!(scenario(), Ok(()), "{name}");
+        drop(turn);
+        let bug = Bug::ALL
+            .iter()
+            .find(|bug| scenario_for(**bug) == Some(name));
+        assert!(with(*bug.unwrap(), scenario).is_err(), "{name}");
+    }
 }
 
 /// Returns the invariant and the number of events of a row.

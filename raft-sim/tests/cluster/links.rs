@@ -4,7 +4,7 @@ use raft_core::groups::{Groups, GroupsInput, GroupsOptions, GroupsOutput, Packet
 use raft_core::{NodeId, Span, Time};
 use raft_sim::Registers;
 
-type Scenario = fn() -> Result<(), &'static str>;
+pub(crate) type Scenario = fn() -> Result<(), &'static str>;
 
 pub(crate) const SCENARIOS: [(&str, Scenario); 2] = [
     ("pulse-across-a-restart", pulse_across_a_restart),
