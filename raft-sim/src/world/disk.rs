@@ -56,6 +56,9 @@ struct Contents {
     files: BTreeMap<u64, File>,
     next_file: u64,
     capacity: Option<u64>,
+    /// Whether the capacity is a quota, so that the disk reports `reported_free` in place of its free space.
+    hides_capacity: bool,
+    reported_free: Option<u64>,
     /// The other directories whose files count against the capacity.
     neighbors: Vec<Weak<Mutex<Self>>>,
     /// Whether a write of whole blocks syncs itself, if the file has that length and no unsynced data.
@@ -321,6 +324,13 @@ impl MemoryDisk {
     /// Limits the total length of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.contents().capacity = bytes;
+    }
+
+    /// Makes the disk report this free space whatever its capacity, as under a user quota. With `None`, it cannot tell.
+    pub fn set_reported_free(&self, bytes: Option<u64>) {
+        let mut contents = self.contents();
+        contents.hides_capacity = true;
+        contents.reported_free = bytes;
     }
 
     /// Puts directories on one file system that has this many bytes free, or any number.
@@ -643,7 +653,11 @@ impl Disk for MemoryDisk {
     }
 
     fn free_bytes(&mut self) -> Option<u64> {
-        self.contents().free()
+        let contents = self.contents();
+        if contents.hides_capacity {
+            return contents.reported_free;
+        }
+        contents.free()
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
