@@ -114,7 +114,8 @@ pub trait Disk {
 
     /// Returns how many bytes can still be written to new files, if the disk can tell.
     ///
-    /// The log then leaves space for the next snapshot. Otherwise both find out by writing.
+    /// The log then leaves space for the next snapshot. Otherwise both find out by writing, as they do if the result is too
+    /// high because it ignores a quota.
     fn free_bytes(&mut self) -> Option<u64> {
         None
     }

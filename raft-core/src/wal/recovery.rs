@@ -23,8 +23,8 @@ use super::segment::{Beginning, Header, Link, Summary, segment_name, segment_num
 use super::snapshot_file::SnapshotFile;
 use super::snapshot_name::snapshot_name;
 use super::spare::{
-    HEADROOM_BYTES, SPARE_NAME, Spare, begin_small, begin_whole, full, is_kept, name_segment,
-    recycle, seal,
+    HEADROOM_BYTES, SPARE_NAME, Spare, begin_small, begin_whole, forgo_footer, full, is_kept,
+    name_segment, recycle, seal,
 };
 use super::state::State;
 use super::walk::{Walk, load_tail, read_all, summarize, walk};
@@ -68,12 +68,15 @@ struct Begun<F> {
 
 impl Plan {
     /// Writes the fresh segment into the spare file, before its rename. On a full disk it is small, but has space for votes.
+    ///
+    /// With `is_over_quota`, it prefers the reserve whatever space the disk reports.
     fn begin<D: Disk>(
         &self,
         disk: &mut D,
         names: &[String],
         options: WalOptions,
         reserve: &mut Reserve,
+        is_over_quota: bool,
     ) -> Result<Begun<D::File>, DiskError> {
         let whole = begin_whole(disk, names, options.segment_bytes);
         let whole = whole.and_then(|spare| self.write(disk, spare, Origin::Ordinary));
@@ -81,9 +84,7 @@ impl Plan {
             return Ok(begun);
         }
         let needed = Beginning::size(&self.records, block_of(disk));
-        let is_tight = disk
-            .free_bytes()
-            .is_none_or(|free| free < needed + HEADROOM_BYTES);
+        let is_tight = is_over_quota || !self.seems_to_fit(disk);
         // A copy that only saves a segment is worth one file of the reserve, because it frees one.
         let is_worth = !self.copies_more || 2 * needed <= reserve.longest();
         if is_tight && reserve.bytes() > 0 {
@@ -96,7 +97,17 @@ impl Plan {
             }
         }
         let spare = begin_small(disk, needed)?;
+        // The reported space for votes is not there, but a file of the reserve has it.
+        if !is_tight && spare.filled < needed + HEADROOM_BYTES && reserve.bytes() > 0 {
+            return Err(full());
+        }
         self.write(disk, spare, Origin::Ordinary)
+    }
+
+    /// Returns whether the disk reports enough space for a small fresh segment and votes, or cannot tell.
+    fn seems_to_fit<D: Disk>(&self, disk: &mut D) -> bool {
+        let needed = Beginning::size(&self.records, block_of(disk)) + HEADROOM_BYTES;
+        disk.free_bytes().is_none_or(|free| free >= needed)
     }
 
     fn write<D: Disk>(
@@ -186,12 +197,20 @@ impl<D: Disk> Wal<D> {
         // durable before anything depends on them, and the fresh segment before anything that it replaces is changed.
         disk.sync_directory()?;
         remove_stale(&mut disk, &names, &chain, newest.identity.cluster)?;
-        let mut begun = plan.begin(&mut disk, &names, options, &mut reserve);
+        let mut begun = plan.begin(&mut disk, &names, options, &mut reserve, false);
+        // The reported space ignores quotas, so only a failed write may show that this start needs the reserve.
+        let is_over_quota =
+            matches!(begun, Err(DiskError::Full { .. })) && plan.seems_to_fit(&mut disk);
+        if is_over_quota {
+            recovered = unplanned.clone();
+            plan = newest.plan(&mut recovered, u64::MAX)?;
+            begun = plan.begin(&mut disk, &names, options, &mut reserve, is_over_quota);
+        }
         // Copying only to save a segment must not prevent the start.
         if matches!(begun, Err(DiskError::Full { .. })) && plan.footer.is_none() {
             recovered = unplanned;
             plan = newest.plan(&mut recovered, 0)?;
-            begun = plan.begin(&mut disk, &names, options, &mut reserve);
+            begun = plan.begin(&mut disk, &names, options, &mut reserve, is_over_quota);
         }
         let Begun {
             file,
@@ -206,7 +225,8 @@ impl<D: Disk> Wal<D> {
         let mut spare_left = None;
         if let Some(footer) = plan.footer {
             let seed = newest.segment.seed;
-            seal(&mut disk, &newest.file, seed, plan.header.link, &footer)?;
+            let sealed = seal(&mut disk, &newest.file, seed, plan.header.link, &footer);
+            forgo_footer(&mut disk, sealed)?;
         } else {
             spare_left = recycle(&mut disk, newest.file, number, options.segment_bytes)?;
             segments.remove(&number);

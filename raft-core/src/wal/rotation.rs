@@ -12,7 +12,7 @@ use super::disk::{Disk, DiskError};
 use super::record::Kind;
 use super::room::Room;
 use super::segment::{Beginning, Header, Link, Summary, segment_name, segment_number};
-use super::spare::{name_segment, seal};
+use super::spare::{forgo_footer, name_segment, seal};
 use super::{Origin, Wal};
 
 impl<D: Disk> Wal<D> {
@@ -27,7 +27,10 @@ impl<D: Disk> Wal<D> {
         self.flush()?;
         let link = self.current.link();
         let footer = self.current.summary.footer();
-        let sealed = seal(&mut self.disk, &self.file, self.current.seed, link, &footer);
+        let mut sealed = seal(&mut self.disk, &self.file, self.current.seed, link, &footer);
+        if self.current.is_synced() {
+            sealed = forgo_footer(&mut self.disk, sealed);
+        }
         self.settle(sealed)?;
         self.begin_segment(self.identity, link, beginning, origin)?;
         // Everything in the previous segment is synced.

@@ -278,6 +278,19 @@ pub(super) fn seal_with<D: Disk>(
     }
 }
 
+/// Accepts a failed [`seal`] of a segment whose records were synced before, if the disk has refused space that it still reports.
+///
+/// Only the footer is lost then. Under a quota, each further attempt would fail in the same way.
+pub(super) fn forgo_footer<D: Disk>(
+    disk: &mut D,
+    sealed: Result<(), DiskError>,
+) -> Result<(), DiskError> {
+    match sealed {
+        Err(DiskError::Full { .. }) if disk.free_bytes().is_none_or(|free| free > 0) => Ok(()),
+        sealed => sealed,
+    }
+}
+
 /// Writes the next zeros of a file that will have `size` bytes; returns its new length.
 pub(super) fn fill_step<D: Disk>(
     disk: &mut D,

@@ -232,6 +232,93 @@ fn starts_do_not_use_up_the_reserve() {
     }
 }
 
+/// Calls `check` with each log on full disks that overstate their free space or cannot tell it, and with a name for the case.
+fn under_quotas(check: impl Fn(Kind, &MemoryDisk, &str)) {
+    for kind in KINDS {
+        let full = full_disk(kind);
+        for reported in [None, Some(1 << 40)] {
+            for late in [false, true] {
+                let disk = full.image();
+                disk.set_reported_free(reported);
+                disk.set_late(late);
+                check(
+                    kind,
+                    &disk,
+                    &format!("{kind:?}, {reported:?}, late: {late}"),
+                );
+            }
+        }
+    }
+}
+
+/// Regression: a server did not start, because it took the reserve only if the disk reported a lack of space.
+#[test]
+fn starts_under_a_quota_use_the_reserve_and_do_not_use_it_up() {
+    under_quotas(|kind, full, case| {
+        for free in [1, 60_000] {
+            let disk = full.image();
+            disk.set_capacity(Some(disk.used() + free));
+            // After ten elections, a server's segment is not short.
+            for start in 0..12 {
+                assert_eq!(
+                    elections(kind, &disk, 10),
+                    10,
+                    "{case}, {free} free, start {start}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn a_command_beyond_a_quota_before_a_first_entry_holds_up_no_vote() {
+    under_quotas(|kind, disk, case| {
+        let mut replica = Replica::start(kind, disk).unwrap();
+        replica.fill();
+        assert!(!replica.elect(), "{case}");
+        for vote in 0..70 {
+            assert_eq!(replica.vote(), Report::Ahead, "{case}, vote {vote}");
+        }
+        assert_eq!(elections(kind, disk, 3), 3, "{case}");
+    });
+}
+
+/// Regression: the start failed at the sync of the segment that the footer had extended.
+#[test]
+fn a_footer_beyond_a_quota_acknowledges_no_unsynced_record_and_holds_up_no_start() {
+    let mut disk = MemoryDisk::new();
+    Wal::create(&mut disk, IDENTITY, &Configuration::default()).unwrap();
+    let mut replica = Replica::start(Kind::OfServer, &disk).unwrap();
+    disk.set_capacity(Some(disk.used()));
+    disk.set_reported_free(Some(1 << 40));
+    disk.set_late(true);
+    let Log::OfServer(lane) = &mut replica.log else {
+        unreachable!("it has a log of its own");
+    };
+    // One batch crosses the end of the segment, and the footer lists each of its terms.
+    for number in 1..=2_000 {
+        replica.hard_state.term = Term(number);
+        let entry = Entry {
+            id: EntryId {
+                term: Term(number),
+                index: Index(number),
+            },
+            payload: command(100),
+        };
+        lane.push(LogTask::Persist(Persist {
+            id: PersistId(number),
+            store: IDENTITY.member.store,
+            boot: replica.boot,
+            hard_state: Some(Box::new(replica.hard_state)),
+            snapshot: None,
+            identity: None,
+            entries: vec![entry].into(),
+        }));
+    }
+    assert!(replica.settle().is_empty());
+    assert_eq!(elections(Kind::OfServer, &disk, 3), 3);
+}
+
 #[test]
 fn the_reserve_covers_the_stated_elections() {
     for (kind, stated) in [(Kind::OfServer, 180), (Kind::Shared, 10_000)] {

@@ -510,20 +510,43 @@ fn a_node_that_made_way_does_not_campaign_with_the_same_log() {
     }
 }
 
+/// The footer lists each term, so it takes several blocks after this many.
+const MANY_TERMS: u64 = 3_000;
+
+/// Returns a node whose segment has a large footer, on a disk that has no free block and reports that late.
+fn with_large_footer() -> Rig {
+    let mut rig = Rig::new(256 << 10, None);
+    rig.disk.set_late(true);
+    let entries = (1..=MANY_TERMS).map(|term| (term, Payload::Noop)).collect();
+    rig.receive(2, MANY_TERMS, rig.next(entries));
+    rig.disk.set_capacity(Some(rig.disk.used()));
+    rig
+}
+
+fn check_vote_and_start_when_full(mut rig: Rig) {
+    while rig.subject.node.status().disk != DiskHealth::Full {
+        rig.receive(2, MANY_TERMS, rig.next(vec![(MANY_TERMS, command(10))]));
+    }
+    assert!(rig.votes(MANY_TERMS + 1));
+    let durable = rig.durable();
+    let crashed = rig.disk.image();
+    crashed.lose_power(0);
+    assert_eq!(Rig::start(crashed, rig.segment_bytes).durable(), durable);
+    assert_eq!(rig.restart().durable(), durable);
+}
+
 /// Regression: the footer extended its segment, and each sync failed from then on, although the reserve was complete.
 #[test]
 fn a_footer_without_space_holds_up_no_vote_on_a_disk_that_reports_late() {
-    const TERM: u64 = 3_000;
-    let mut rig = Rig::new(256 << 10, None);
-    rig.disk.set_late(true);
-    // The footer lists each term, so it takes several blocks.
-    let entries = (1..=TERM).map(|term| (term, Payload::Noop)).collect();
-    rig.receive(2, TERM, rig.next(entries));
-    rig.disk.set_capacity(Some(rig.disk.used()));
-    while rig.subject.node.status().disk != DiskHealth::Full {
-        rig.receive(2, TERM, rig.next(vec![(TERM, command(10))]));
+    check_vote_and_start_when_full(with_large_footer());
+}
+
+/// Regression: the footer was written because the disk reported no lack of space, and no vote passed its failed sync.
+#[test]
+fn a_footer_beyond_a_quota_holds_up_no_vote() {
+    for reported in [None, Some(1 << 40)] {
+        let rig = with_large_footer();
+        rig.disk.set_reported_free(reported);
+        check_vote_and_start_when_full(rig);
     }
-    assert!(rig.votes(TERM + 1));
-    let durable = rig.durable();
-    assert_eq!(rig.restart().durable(), durable);
 }
