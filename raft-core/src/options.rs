@@ -131,6 +131,9 @@ pub struct Options {
     /// The duration of a write above which a disk counts as stalled. A leader then transfers leadership, and a
     /// follower does not campaign.
     ///
+    /// Before it removes a voter, a leader waits for slow disks for up to twice this time, but at most for `request_timeout`, so
+    /// raise both together. `request_timeout` does not limit the basic wait of four election timeouts.
+    ///
     /// In the driver's unit; default 2 s; at least `election_timeout`.
     pub disk_stall_timeout: Span,
     /// The time without any response of a new voter after which the change that adds it fails. A voter that responds
