@@ -69,14 +69,14 @@ struct Begun<F> {
 impl Plan {
     /// Writes the fresh segment into the spare file, before its rename. On a full disk it is small, but has space for votes.
     ///
-    /// With `is_over_quota`, it prefers the reserve whatever space the disk reports.
+    /// The reported space ignores quotas. If the disk refuses it, this sets `is_over_quota`, and the next attempt prefers the reserve.
     fn begin<D: Disk>(
         &self,
         disk: &mut D,
         names: &[String],
         options: WalOptions,
         reserve: &mut Reserve,
-        is_over_quota: bool,
+        is_over_quota: &mut bool,
     ) -> Result<Begun<D::File>, DiskError> {
         let whole = begin_whole(disk, names, options.segment_bytes);
         let whole = whole.and_then(|spare| self.write(disk, spare, Origin::Ordinary));
@@ -84,7 +84,10 @@ impl Plan {
             return Ok(begun);
         }
         let needed = Beginning::size(&self.records, block_of(disk));
-        let is_tight = is_over_quota || !self.seems_to_fit(disk);
+        let is_tight = *is_over_quota
+            || disk
+                .free_bytes()
+                .is_some_and(|free| free < needed + HEADROOM_BYTES);
         // A copy that only saves a segment is worth one file of the reserve, because it frees one.
         let is_worth = !self.copies_more || 2 * needed <= reserve.longest();
         if is_tight && reserve.bytes() > 0 {
@@ -96,18 +99,15 @@ impl Plan {
                 return self.write(disk, spare, Origin::Reserve);
             }
         }
-        let spare = begin_small(disk, needed)?;
-        // The reported space for votes is not there, but a file of the reserve has it.
-        if !is_tight && spare.filled < needed + HEADROOM_BYTES && reserve.bytes() > 0 {
-            return Err(full());
-        }
-        self.write(disk, spare, Origin::Ordinary)
-    }
-
-    /// Returns whether the disk reports enough space for a small fresh segment and votes, or cannot tell.
-    fn seems_to_fit<D: Disk>(&self, disk: &mut D) -> bool {
-        let needed = Beginning::size(&self.records, block_of(disk)) + HEADROOM_BYTES;
-        disk.free_bytes().is_none_or(|free| free >= needed)
+        let small = begin_small(disk, needed).and_then(|spare| {
+            // The reported space for votes is not there, but a file of the reserve has it.
+            if !is_tight && spare.filled < needed + HEADROOM_BYTES && reserve.bytes() > 0 {
+                return Err(full());
+            }
+            self.write(disk, spare, Origin::Ordinary)
+        });
+        *is_over_quota |= !is_tight && matches!(small, Err(DiskError::Full { .. }));
+        small
     }
 
     fn write<D: Disk>(
@@ -125,6 +125,26 @@ impl Plan {
             beginning,
             origin,
         })
+    }
+}
+
+/// Returns the length up to which a start copies the newest segment into the fresh one.
+fn copy_limit<D: Disk>(
+    disk: &mut D,
+    names: &[String],
+    options: WalOptions,
+    reserve: &Reserve,
+) -> u64 {
+    // A start that takes a file of the reserve replaces the newest segment if it can, and so frees another one.
+    let is_from_reserve = reserve.bytes() > 0
+        && !names.iter().any(|name| name == SPARE_NAME)
+        && disk
+            .free_bytes()
+            .is_some_and(|free| free < reserve.longest());
+    if is_from_reserve {
+        u64::MAX
+    } else {
+        options.segment_bytes / 4
     }
 }
 
@@ -179,16 +199,7 @@ impl<D: Disk> Wal<D> {
         check_snapshot(&mut disk, &mut recovered.state)?;
         let unplanned = recovered.clone();
         let mut reserve = Reserve::find(&mut disk, &names)?;
-        // A start that takes a file of the reserve replaces the newest segment if it can, and so frees another one.
-        let is_from_reserve = reserve.bytes() > 0
-            && !names.iter().any(|name| name == SPARE_NAME)
-            && disk
-                .free_bytes()
-                .is_some_and(|free| free < reserve.longest());
-        let short_max = match is_from_reserve {
-            true => u64::MAX,
-            false => options.segment_bytes / 4,
-        };
+        let mut short_max = copy_limit(&mut disk, &names, options, &reserve);
         let mut plan = newest.plan(&mut recovered, short_max)?;
         let (valid, tail) = (&newest.walk.records[newest.valid..], options.tail_bytes_max);
         let tail = load_tail(valid, base, tail)?;
@@ -197,21 +208,19 @@ impl<D: Disk> Wal<D> {
         // durable before anything depends on them, and the fresh segment before anything that it replaces is changed.
         disk.sync_directory()?;
         remove_stale(&mut disk, &names, &chain, newest.identity.cluster)?;
-        let mut begun = plan.begin(&mut disk, &names, options, &mut reserve, false);
-        // The reported space ignores quotas, so only a failed write may show that this start needs the reserve.
-        let is_over_quota =
-            matches!(begun, Err(DiskError::Full { .. })) && plan.seems_to_fit(&mut disk);
-        if is_over_quota {
+        let mut is_over_quota = false;
+        let begun = loop {
+            let was_over_quota = is_over_quota;
+            let begun = plan.begin(&mut disk, &names, options, &mut reserve, &mut is_over_quota);
+            short_max = match begun {
+                Err(DiskError::Full { .. }) if is_over_quota && !was_over_quota => u64::MAX,
+                // Copying only to save a segment must not prevent the start.
+                Err(DiskError::Full { .. }) if plan.footer.is_none() && short_max > 0 => 0,
+                Ok(_) | Err(_) => break begun,
+            };
             recovered = unplanned.clone();
-            plan = newest.plan(&mut recovered, u64::MAX)?;
-            begun = plan.begin(&mut disk, &names, options, &mut reserve, is_over_quota);
-        }
-        // Copying only to save a segment must not prevent the start.
-        if matches!(begun, Err(DiskError::Full { .. })) && plan.footer.is_none() {
-            recovered = unplanned;
-            plan = newest.plan(&mut recovered, 0)?;
-            begun = plan.begin(&mut disk, &names, options, &mut reserve, is_over_quota);
-        }
+            plan = newest.plan(&mut recovered, short_max)?;
+        };
         let Begun {
             file,
             beginning,

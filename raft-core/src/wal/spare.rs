@@ -278,7 +278,7 @@ pub(super) fn seal_with<D: Disk>(
     }
 }
 
-/// Accepts a failed [`seal`] of a segment whose records were synced before, if the disk has refused space that it still reports.
+/// Accepts a failed [`seal`] of a segment whose records were synced before, unless the disk reports that it has no space at all.
 ///
 /// Only the footer is lost then. Under a quota, each further attempt would fail in the same way.
 pub(super) fn forgo_footer<D: Disk>(

@@ -270,6 +270,54 @@ fn starts_under_a_quota_use_the_reserve_and_do_not_use_it_up() {
     });
 }
 
+/// Regression: the reported space sufficed only for the second plan of a start, which then did not try the reserve.
+#[test]
+fn a_start_under_a_quota_succeeds_whatever_space_is_reported() {
+    let mut disk = MemoryDisk::new();
+    Wal::create(&mut disk, IDENTITY, &Configuration::default()).unwrap();
+    let options = WalOptions {
+        segment_bytes: 1 << 20,
+        ..WalOptions::default()
+    };
+    let (wal, restored) = Wal::recover(disk.clone(), options).unwrap();
+    let mut lane = LogLane::new(wal);
+    while !lane.is_prepared() {
+        lane.maintain(&mut Vec::new()).unwrap();
+    }
+    // The segment is short enough to be copied, but not worth a file of the reserve.
+    let entry = Entry {
+        id: EntryId {
+            term: Term(1),
+            index: Index(1),
+        },
+        payload: command(200 << 10),
+    };
+    let persist = Persist {
+        id: PersistId(1),
+        store: IDENTITY.member.store,
+        boot: restored.boot,
+        hard_state: Some(Box::new(HardState {
+            term: Term(1),
+            ..HardState::default()
+        })),
+        snapshot: None,
+        identity: None,
+        entries: vec![entry].into(),
+    };
+    let wal = lane.wal_mut();
+    wal.append(&persist).unwrap();
+    wal.sync().unwrap();
+    wal.rest().unwrap();
+    raft_core::wal::Disk::remove(&mut disk, "spare").unwrap();
+    for reported_kib in [100, 300, 400, 500, 2_000] {
+        let disk = disk.image();
+        disk.set_capacity(Some(disk.used() + (60 << 10)));
+        disk.set_reported_free(Some(reported_kib << 10));
+        let started = Wal::recover(disk, options).map(drop);
+        assert!(started.is_ok(), "{reported_kib} KiB: {started:?}");
+    }
+}
+
 #[test]
 fn a_command_beyond_a_quota_before_a_first_entry_holds_up_no_vote() {
     under_quotas(|kind, disk, case| {
