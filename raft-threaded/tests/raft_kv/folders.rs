@@ -180,7 +180,10 @@ fn a_node_stops_when_its_data_folder_is_deleted() {
         set(&cluster, 0, "kept");
         let node = &mut cluster.nodes[0];
         let mut client = Client::connect(node.client).unwrap();
-        fs::remove_dir_all(&node.data).unwrap();
+        // The node may still be creating the files of its reserve.
+        while let Err(error) = fs::remove_dir_all(&node.data) {
+            assert_eq!(error.kind(), std::io::ErrorKind::DirectoryNotEmpty);
+        }
         if !is_idle {
             // The log looks for its file every 100 ms, and a segment has room for 8,192 syncs.
             let is_acknowledged = |_: &u32| {
