@@ -144,6 +144,7 @@ mod node;
 mod options;
 pub mod quorum;
 pub mod record;
+pub mod remote;
 pub mod replica;
 mod snapshot;
 mod store;

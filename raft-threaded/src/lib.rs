@@ -177,8 +177,8 @@ pub use self::net::tls::TlsOptions;
 #[doc(hidden)]
 pub use self::remote::check_client_frames;
 pub use self::remote::{
-    AsyncRemoteClient, ClientPort, RemoteAdmin, RemoteClient, RemoteError, RemoteMember,
-    RemoteOptions, RemoteStatus,
+    AsyncRemoteClient, ClientPort, RemoteAdmin, RemoteClient, RemoteError, RemoteHosts,
+    RemoteMember, RemoteOptions, RemoteStatus,
 };
 pub use self::runtime::leadership::LeadershipEvents;
 pub use self::server::client::Client;

@@ -11,14 +11,12 @@ use rmp_serde::{Deserializer, Serializer};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::fingerprint::check_unchanged;
-use super::typed::MARKER;
+use super::typed::{MARKER, REFUSED, refusal_in};
 
 /// The deepest nesting of lists, structs, maps and variants.
 const DEPTH_MAX: usize = 128;
 /// The most names that [`unknown_field`] tests, because each test decodes the value again.
 const PROBES_MAX: usize = 32;
-/// Follows the marker if a value has no encoding, before the cause. MessagePack never uses this byte.
-const REFUSED: u8 = 0xc1;
 /// An extension value, which no field accepts.
 const POISON: &[u8] = &[0xd4, 0, 0];
 
@@ -110,9 +108,8 @@ fn fields<'a>(bytes: &'a [u8], visit: Visit<'a, '_>) -> Result<(), String> {
     if !bytes.starts_with(MARKER) {
         return Err("expected `Described`, found another encoding, such as `Serde`".into());
     }
-    if let [REFUSED, cause @ ..] = &bytes[MARKER.len()..] {
-        let cause = String::from_utf8_lossy(cause);
-        return Err(format!("its sender could not encode it: {cause:.200}"));
+    if let Some(cause) = refusal_in(bytes) {
+        return Err(format!("its sender could not encode it: {cause}"));
     }
     match skip(bytes, MARKER.len(), DEPTH_MAX, visit) {
         Some(end) if end == bytes.len() => Ok(()),

@@ -49,3 +49,12 @@ pub(crate) fn cause(error: DecodeError) -> String {
         error.to_string()
     }
 }
+
+/// Follows the marker if a value has no encoding, before the cause. MessagePack never uses this byte.
+pub(super) const REFUSED: u8 = 0xc1;
+
+/// Returns the cause, if bytes stand for a value without an encoding.
+pub(crate) fn refusal_in(bytes: &[u8]) -> Option<String> {
+    let cause = bytes.strip_prefix(MARKER)?.strip_prefix(&[REFUSED])?;
+    Some(String::from_utf8_lossy(cause).chars().take(200).collect())
+}

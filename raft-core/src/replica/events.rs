@@ -55,6 +55,22 @@ impl Position {
         }
     }
 
+    /// Checks a subscriber's position against one from a later [`Replica::read_index`].
+    ///
+    /// # Errors
+    ///
+    /// If the cluster has not reached it, for example because all disks were restored from copies. Other events will take the
+    /// places up to it, and the subscriber would skip them.
+    pub fn check_reached(self, present: Self) -> Result<(), WatchRefusal> {
+        if self.has_history_of(present) && present.index < self.index {
+            return Err(WatchRefusal::Behind {
+                after: self,
+                start: present,
+            });
+        }
+        Ok(())
+    }
+
     fn has_history_of(self, other: Self) -> bool {
         (self.cluster, self.group) == (other.cluster, other.group)
     }
@@ -147,11 +163,8 @@ pub struct Batch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum WatchRefusal {
     /// The events after the position are no longer kept, or precede the node's start or its last restored snapshot.
-    #[error(
-        "the subscriber is at entry {}, and events are kept only after entry {}: read the state again, and watch from the \
-         position of that read; `keep_events` sets how many are kept",
-        after.index, start.index
-    )]
+    /// If `after` is the later position, the cluster has [lost](Position::check_reached) it.
+    #[error(fmt = describe_gap)]
     Behind {
         /// The position of the subscriber.
         after: Position,
@@ -179,6 +192,24 @@ pub enum WatchRefusal {
     /// The state of this node [is wrong](Replica::is_wrong).
     #[error("the state of the node differs from that of the majority")]
     WrongState,
+}
+
+fn describe_gap(after: &Position, start: &Position, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    const ADVICE: &str = "read the state again, and watch from the position of that read";
+    write!(f, "the subscriber is at entry {}, and ", after.index)?;
+    if after < start {
+        write!(
+            f,
+            "events are kept only after entry {}: {ADVICE}; `keep_events` sets how many are kept",
+            start.index
+        )
+    } else {
+        write!(
+            f,
+            "the cluster only at entry {}, as after a restore of its disks: {ADVICE}",
+            start.index
+        )
+    }
 }
 
 /// The latest events of a replica. A driver can keep a copy, to serve subscribers on another thread.
@@ -213,6 +244,13 @@ impl EventLog {
     #[must_use]
     pub const fn start(&self) -> Position {
         self.start
+    }
+
+    /// Returns whether a position of this cluster lies after the last entry in this log. Either this node lags, or the cluster has
+    /// lost that entry: [`Position::check_reached`] tells which.
+    #[must_use]
+    pub fn ends_before(&self, position: Position) -> bool {
+        position.has_history_of(self.end) && self.end.index < position.index
     }
 
     /// Returns the position of the latest event, or the start.

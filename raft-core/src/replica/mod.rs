@@ -58,6 +58,7 @@ pub use self::machine::simple::{Simple, SimpleMachine};
 pub use self::machine::{Applied, StateMachine};
 pub use self::output::{Output, RequestError};
 use self::requests::arena::Arena;
+pub(crate) use self::requests::cancellation::{CancelToken, Cancellable};
 pub use self::requests::encoding::{ReplicatedRequest, command_of};
 use self::requests::encoding::{put_in_session, put_plain};
 use self::requests::held_commands::Held;
@@ -108,7 +109,7 @@ pub struct Replica<S: StateMachine> {
     /// Requests that wait until the state machine reaches an index.
     waiting: Waiting<S>,
     /// Queries whose read index is not known yet.
-    asked: BTreeMap<RequestId, S::Query>,
+    asked: BTreeMap<RequestId, Cancellable<S::Query>>,
     /// Deadlines of all requests that wait until the state machine reaches an index, in order of time.
     deadlines: VecDeque<(Time, Index)>,
     /// Number of queries without a reply.
@@ -451,7 +452,7 @@ impl<S: StateMachine> Replica<S> {
     }
 
     /// Refuses a request without passing it to the node.
-    fn refuse(&mut self, at: Time, request: RequestId, error: RequestError) {
+    pub(crate) fn refuse(&mut self, at: Time, request: RequestId, error: RequestError) {
         self.now = self.now.max(at);
         self.refused.push(Output::failed(request, error));
     }
@@ -469,12 +470,18 @@ impl<S: StateMachine> Replica<S> {
         consistency: Consistency,
         query: S::Query,
     ) {
-        if self.is_wrong {
-            self.refuse(at, request, Rejection::WrongState.into());
-        } else if self.queries >= self.options.requests_max as usize || !self.is_within_budget() {
-            self.refuse(at, request, Rejection::Busy(Quota::Requests).into());
-        } else {
-            self.queries += 1;
+        self.query_cancellable(at, request, consistency, Cancellable { query, token: None });
+    }
+
+    #[inline]
+    pub(crate) fn query_cancellable(
+        &mut self,
+        at: Time,
+        request: RequestId,
+        consistency: Consistency,
+        query: Cancellable<S::Query>,
+    ) {
+        if self.admits_query(at, request) {
             self.asked.insert(request, query);
             let input = Input::Read {
                 request,
@@ -482,6 +489,21 @@ impl<S: StateMachine> Replica<S> {
             };
             self.handle(Event { at, input });
         }
+    }
+
+    /// Counts a new query, or refuses it.
+    #[inline]
+    fn admits_query(&mut self, at: Time, request: RequestId) -> bool {
+        let rejection = if self.is_wrong {
+            Rejection::WrongState
+        } else if self.queries >= self.options.requests_max as usize || !self.is_within_budget() {
+            Rejection::Busy(Quota::Requests)
+        } else {
+            self.queries += 1;
+            return true;
+        };
+        self.refuse(at, request, rejection.into());
+        false
     }
 
     /// Applies committed entries, then appends all pending work for the driver to `outputs`.

@@ -80,6 +80,12 @@ impl<S: Hosted> HostHandle<S> {
         }))
     }
 
+    pub(crate) fn has_halted(&self, group: GroupId) -> bool {
+        lock(&self.directory)
+            .get(&group)
+            .is_some_and(|listed| listed.has_halted)
+    }
+
     /// Runs a function on the driving thread, which completes the request then or later.
     pub(super) fn send<T: Send + 'static>(
         &self,

@@ -17,7 +17,7 @@ use crate::kv::resp::{Link, Reply};
 use crate::net::dns::TimeLimit;
 use crate::net::password::Password;
 use crate::types::address::parse_address;
-use crate::types::retry::{Attempts, Failure, Retry};
+use crate::types::retry::{Attempts, Failure, Retry, jitter};
 
 /// The options of a [`KvClient`].
 ///
@@ -276,11 +276,11 @@ impl KvClient {
         };
         if failure == Failure::SessionEnded {
             self.session = None;
-        } else if failure.retry() != Retry::Never {
+        } else if Retry::after(failure) != Retry::Never {
             self.connection = None;
             self.current = (self.current + 1) % self.options.nodes.len().max(1);
         }
-        let next = attempts.failed(failure, clock::now());
+        let next = attempts.failed(failure, clock::now(), jitter());
         let pause = KvClientError::unless_again(next, failure, self.options.timeout, &last)?;
         sleep(pause);
         self.retries += 1;
@@ -355,7 +355,9 @@ impl KvClient {
         match reply {
             Ok(Reply::Error(error)) => match meaning(&error) {
                 None => Ok(Reply::Error(error)),
-                Some(failure) if failure.retry() == Retry::Never => Err(Failed(failure, error)),
+                Some(failure) if Retry::after(failure) == Retry::Never => {
+                    Err(Failed(failure, error))
+                }
                 Some(failure) => Err(Failed(failure, format!("{address}: {error}"))),
             },
             Ok(reply) => Ok(reply),

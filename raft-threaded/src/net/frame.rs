@@ -1,23 +1,12 @@
-//! Framing of a byte stream: length, checksum, body.
-//!
-//! Invariant: the length is checked against the limit before any of the body is buffered. Memory grows only as bytes
-//! arrive, apart from a small reserve.
+//! The frames between peers: length, checksum, body.
 
 use std::sync::Arc;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use crc32fast::Hasher;
+use raft_core::remote::internal;
+pub(crate) use raft_core::remote::internal::{FRAME_HEADER_BYTES, ROOM_BYTES_MAX, first_length};
 use raft_core::{Body, Entry, Envelope, codec};
-
-/// The length and the checksum before each body.
-pub(crate) const FRAME_HEADER_BYTES: usize = 8;
-
-/// Bodies up to this size are copied out of the read buffer. Larger ones are sliced from it.
-const COPIED_BYTES_MAX: usize = 16 << 10;
-
-/// Maximum capacity that is reserved for the rest of a large frame, so that a snapshot chunk is not moved as it
-/// grows. Small frames arrive together, and the buffer grows for them anyway.
-pub(crate) const ROOM_BYTES_MAX: usize = 512 << 10;
 
 /// The stream contains an invalid frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,46 +29,14 @@ pub enum FrameError {
     },
 }
 
-/// Returns the length of the body of the first frame in a stream; `None` if it has not arrived yet.
-pub(crate) fn first_length(stream: &[u8]) -> Option<u32> {
-    stream.get(..4).map(|mut length| length.get_u32_le())
-}
-
 /// Removes the next complete frame from the buffer and returns its body.
 pub(crate) fn take_frame(buffer: &mut BytesMut, limit: u64) -> Result<Option<Bytes>, FrameError> {
-    let Some(mut header) = buffer.get(..FRAME_HEADER_BYTES) else {
-        return Ok(None);
-    };
-    let length = header.get_u32_le();
-    let found = header.get_u32_le();
-    if u64::from(length) > limit {
-        return Err(FrameError::TooLong {
-            found: length.into(),
-            limit,
-        });
-    }
-    let whole = FRAME_HEADER_BYTES + length as usize;
-    if buffer.len() < whole {
-        if length as usize > COPIED_BYTES_MAX {
-            buffer.reserve((whole - buffer.len()).min(ROOM_BYTES_MAX));
+    internal::take_frame(buffer, limit).map_err(|error| match error {
+        internal::FrameError::TooLong { found, limit } => FrameError::TooLong { found, limit },
+        internal::FrameError::Checksum { expected, found } => {
+            FrameError::Checksum { expected, found }
         }
-        return Ok(None);
-    }
-    let body = if length as usize <= COPIED_BYTES_MAX {
-        // A slice would keep the whole read buffer in memory for as long as any entry in it exists.
-        let body = Bytes::copy_from_slice(&buffer[FRAME_HEADER_BYTES..whole]);
-        buffer.advance(whole);
-        body
-    } else {
-        let mut frame = buffer.split_to(whole);
-        frame.advance(FRAME_HEADER_BYTES);
-        frame.freeze()
-    };
-    let expected = crc32fast::hash(&body);
-    if found != expected {
-        return Err(FrameError::Checksum { expected, found });
-    }
-    Ok(Some(body))
+    })
 }
 
 /// Encodes a frame with a small body.

@@ -1,7 +1,6 @@
 //! Sockets, frames, name lookup, TLS, passwords and the memory of clients. Nothing here knows Raft.
 
 pub(crate) mod certificate_expiry;
-pub(crate) mod client_memory;
 pub(crate) mod dial;
 pub(crate) mod dns;
 pub(crate) mod frame;
@@ -11,4 +10,3 @@ pub(crate) mod socket_options;
 pub(crate) mod stream;
 #[cfg_attr(not(feature = "tls"), path = "tls/disabled.rs")]
 pub(crate) mod tls;
-pub(crate) mod wrong_protocol;

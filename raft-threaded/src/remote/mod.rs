@@ -1,18 +1,16 @@
 //! Clients in other processes, for any state machine.
 //!
-//! [`port`] serves them on a thread of its own, on top of the in-process client. [`client`] holds [`RemoteClient`]
-//! and its thread. Read first: the format in [`protocol`], and [`crate::types::retry`].
+//! [`raft_core::remote`] makes the decisions. [`port`] and [`client`] add sockets, TLS, passwords and a thread each.
 
-mod calls;
 mod client;
-mod framed;
 mod options;
 mod port;
-mod protocol;
-mod protocol_check;
+mod socket;
+mod waiting;
 
 pub use self::client::admin::{RemoteAdmin, RemoteMember, RemoteStatus};
+pub use self::client::hosts::RemoteHosts;
 pub use self::client::{AsyncRemoteClient, RemoteClient};
 pub use self::options::{ClientPort, RemoteOptions};
-pub use self::protocol_check::check_client_frames;
 pub use crate::types::remote_error::RemoteError;
+pub use raft_core::remote::internal::check_bytes as check_client_frames;

@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use raft_core::GroupId;
+use raft_core::remote::PortOptions;
+use raft_core::{GroupId, NodeId};
 
+use crate::base::clock::span;
 use crate::net::password::Password;
 use crate::types::address::parse_address;
 
@@ -94,6 +96,19 @@ impl ClientPort {
             handshake_timeout: Duration::from_secs(10),
             idle_timeout: Duration::from_secs(600),
         }
+    }
+
+    pub(super) fn limits(&self, node: NodeId) -> PortOptions {
+        let mut options = PortOptions::new(node);
+        options.has_administration = self.admin_password.is_some();
+        options.clients_max = self.clients_max;
+        options.request_bytes_max = self.request_bytes_max;
+        options.requests_max = self.requests_max;
+        options.waiting_bytes_max = self.waiting_bytes_max;
+        options.memory_bytes_max = self.memory_bytes_max;
+        options.handshake_timeout = span(self.handshake_timeout);
+        options.idle_timeout = span(self.idle_timeout);
+        options
     }
 
     /// Returns why no port can be opened with these options, if so.
@@ -205,13 +220,8 @@ impl RemoteOptions {
     /// Returns why no request can succeed with these options, if so. Limits the patience to what timers accept.
     pub(super) fn check(&mut self) -> Result<(), String> {
         self.patience = self.patience.min(Duration::from_secs(365 * 86_400));
-        // Hosts do not advertise their ports.
-        self.follows_members &= self.group.is_none();
-        if self.nodes.is_empty() {
-            return Err("there is no server to ask".to_string());
-        }
-        if self.patience.is_zero() || self.requests_max == 0 {
-            return Err("`patience` and `requests_max` must be above zero".to_string());
+        if self.requests_max == 0 {
+            return Err("`requests_max` must be above zero".to_string());
         }
         #[cfg(feature = "tls")]
         if let Some(file) = &self.tls_ca

@@ -23,8 +23,6 @@ pub(crate) enum Request<S: StateMachine> {
     EndSession(SessionId),
     /// Replicate a command of a session.
     ProposeIn(Serial, S::Command),
-    /// The same for a command that a remote client has encoded.
-    ProposeBytesIn(Serial, Bytes),
     /// Answer a query with the given consistency.
     Query(Consistency, S::Query),
     /// Answer a query immediately from the state of this node, which may be stale.

@@ -12,6 +12,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
+use raft_core::remote::Roster;
 use raft_core::replica::{Batch, EventLog, Filter, MachineFailure, Position, WatchRefusal};
 use raft_core::{Span, Time};
 use tracing::error;
@@ -21,7 +22,6 @@ use crate::base::mutex::lock;
 use crate::base::threads::spawn;
 use crate::runtime::group::publisher::Update;
 use crate::runtime::group::replies::Completion;
-use crate::types::roster::Roster;
 
 /// The size of a batch for a subscriber.
 const BATCH_BYTES: usize = 1 << 20;
@@ -70,7 +70,12 @@ impl State {
             .read(after, filter, BATCH_BYTES, self.roster.is_current)
     }
 
-    fn log(&self) -> Result<&EventLog, WatchRefusal> {
+    /// Returns whether the copy has had an update since it is followed.
+    pub(crate) const fn is_known(&self) -> bool {
+        self.log.is_some() && !self.is_outdated
+    }
+
+    pub(crate) fn log(&self) -> Result<&EventLog, WatchRefusal> {
         let log = self.log.as_ref().filter(|_| !self.is_outdated);
         let log = log.ok_or(WatchRefusal::CutOff)?;
         log.as_ref().map_err(|refusal| *refusal)

@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
+use raft_core::remote::Port;
+
 use crate::base::inbox::Wakeup;
 use crate::base::mutex::lock;
 use crate::net::stream::Security;
@@ -23,25 +25,19 @@ pub(crate) struct Counts {
 }
 
 impl Counts {
-    pub(crate) fn connected(&self) {
-        self.clients.fetch_add(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn disconnected(&self) {
-        self.clients.fetch_sub(1, Ordering::Relaxed);
-    }
-
-    pub(crate) fn asked(&self) {
-        self.requests.fetch_add(1, Ordering::Relaxed);
-    }
-
     pub(crate) fn refused(&self) {
         self.refused.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Notes the memory of one port, which was `before` in the last call.
-    pub(crate) fn occupied(&self, before: &mut [u64; 2], now: [u64; 2]) {
-        for ((all, before), now) in self.memory.iter().zip(before).zip(now) {
+    /// Notes the counters of one port, which were `before` in the last call.
+    pub(crate) fn publish(&self, before: &mut [u64; 4], port: &Port) {
+        let counters = [
+            (&self.clients, port.clients() as u64),
+            (&self.requests, port.requests()),
+            (&self.memory[0], port.memory_bytes()),
+            (&self.memory[1], port.options().memory_bytes_max as u64),
+        ];
+        for ((all, now), before) in counters.into_iter().zip(before) {
             // Wraps around if there is less than before.
             all.fetch_add(now.wrapping_sub(*before), Ordering::Relaxed);
             *before = now;

@@ -464,28 +464,13 @@ impl ClientError {
     /// Returns whether the request may be sent again. [`Client::session`](crate::Client::session) does so where it helps.
     #[must_use]
     pub const fn retry(&self) -> Retry {
-        self.failure().retry()
+        Retry::after(self.failure())
     }
 
     /// Returns what the error says about the attempt.
     pub(crate) const fn failure(&self) -> Failure {
         match self {
-            Self::Request(error) => match error {
-                RequestError::Rejected(Rejection::WrongState) => Failure::NotHere,
-                RequestError::Rejected(
-                    Rejection::TooLarge { .. } | Rejection::OtherTerm { .. },
-                )
-                | RequestError::Unreadable
-                | RequestError::Panicked
-                | RequestError::VersionNotAgreed { .. }
-                | RequestError::SequencePassed { .. } => Failure::Refused,
-                RequestError::Rejected(_)
-                | RequestError::Superseded(_)
-                | RequestError::WindowFull { .. } => Failure::NotDone,
-                RequestError::Unknown => Failure::Unknown,
-                RequestError::ReplyLost(_) => Failure::ReplyLost,
-                RequestError::SessionExpired => Failure::SessionEnded,
-            },
+            Self::Request(error) => Failure::of(error),
             Self::Overloaded => Failure::NotDone,
             Self::Stopped | Self::WouldDeadlock { sent: true } => Failure::Stopped,
             Self::NoCluster { .. } | Self::NotAMember { .. } | Self::Removed { .. } => {

@@ -8,6 +8,5 @@ pub(crate) mod log_stats;
 pub(crate) mod membership;
 pub(crate) mod remote_error;
 pub(crate) mod retry;
-pub(crate) mod roster;
 pub(crate) mod standing;
 pub(crate) mod status;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use raft_core::remote::TaskError;
+
 use crate::types::address::InvalidAddress;
 use crate::types::retry::{Failure, Next, Retry};
 
@@ -59,13 +61,22 @@ impl RemoteError {
         timeout: Duration,
         last: &str,
     ) -> Result<Duration, Self> {
-        let last = last.to_string();
-        Err(match next {
-            Next::Again(pause) => return Ok(pause),
-            Next::Unknown => Self::Unknown { timeout, last },
-            Next::NotDone => Self::NotDone { timeout, last },
-            Next::Fail if failure == Failure::ReplyLost => Self::ReplyLost(last),
-            Next::Fail => Self::Refused(last),
-        })
+        let pause = next
+            .pause_or(failure, || last.to_string())
+            .map_err(|error| Self::of(error, timeout))?;
+        Ok(Duration::from_nanos(pause.0))
+    }
+
+    pub(crate) fn of(error: TaskError, timeout: Duration) -> Self {
+        match error {
+            TaskError::Refused(why) => Self::Refused(why),
+            TaskError::NotDone(last) => Self::NotDone { timeout, last },
+            TaskError::Unknown(last) => Self::Unknown { timeout, last },
+            TaskError::ReplyLost(why) => Self::ReplyLost(why),
+            later => Self::Unknown {
+                timeout,
+                last: later.to_string(),
+            },
+        }
     }
 }

@@ -1,13 +1,7 @@
-//! When a failed request is sent again: one set of rules for all clients.
-//!
-//! Read first: dissertation §6.3.
-//!
-//! Invariant: after an attempt with an unknown outcome, a command is sent again only in its session, and no refusal of
-//! a later attempt is reported as the outcome.
+//! Whether a failed request may be sent again. The rules of the clients are in `raft_core::remote`.
 
-use std::time::Duration;
-
-use raft_core::{Span, Time};
+pub(crate) use raft_core::remote::Failure;
+pub(crate) use raft_core::remote::internal::{Attempts, Next};
 
 use crate::base::random::random;
 
@@ -23,203 +17,19 @@ pub enum Retry {
     Never,
 }
 
-/// The meaning of a failed attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
-    /// The attempt had no effect. The same node may execute the request later.
-    NotDone,
-    /// The attempt had no effect, and will have none at this node until its settings or its membership change.
-    NotHere,
-    /// The attempt may have taken effect, or may still do so.
-    Unknown,
-    /// The same, and there is no other server to ask.
-    Stopped,
-    /// The attempt had no effect, because the session has ended.
-    SessionEnded,
-    /// An attempt took effect, and its reply is not available.
-    ReplyLost,
-    /// The attempt had no effect, and would have none at any node.
-    Refused,
-}
-
-impl Failure {
-    pub(crate) const fn retry(self) -> Retry {
-        match self {
-            Self::NotDone | Self::NotHere => Retry::Safe,
-            Self::Unknown | Self::Stopped => Retry::IfIdempotent,
-            Self::SessionEnded | Self::ReplyLost | Self::Refused => Retry::Never,
-        }
-    }
-}
-
-/// The shortest and the longest pause after all nodes were tried.
-const PAUSES: [Span; 2] = [Span::from_millis(2), Span::from_millis(200)];
-
-/// The attempts at one request.
-#[derive(Debug)]
-pub(crate) struct Attempts {
-    /// The number of nodes that can be asked, at least 1.
-    pub(crate) nodes: usize,
-    until: Time,
-    /// Whether the request can take effect, so that its outcome matters.
-    has_effect: bool,
-    /// Whether an earlier attempt may have taken effect.
-    is_open: bool,
-    tried: usize,
-    /// The number of latest attempts that ended with [`Failure::NotHere`].
-    not_here: usize,
-    pause: Span,
-}
-
-/// The next step after a failed attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
-    /// Ask the next node after this pause. After [`Failure::SessionEnded`], use another session.
-    Again(Duration),
-    /// Report the error of the attempt: another one would fail, too.
-    Fail,
-    /// Report that the request had no effect in time.
-    NotDone,
-    /// Report that the outcome is unknown.
-    Unknown,
-}
-
-impl Attempts {
-    /// Attempts at a command until a time, at any of a number of nodes.
-    pub(crate) const fn at_command(nodes: usize, until: Time) -> Self {
-        Self {
-            nodes: if nodes == 0 { 1 } else { nodes },
-            until,
-            has_effect: true,
-            is_open: false,
-            tried: 0,
-            not_here: 0,
-            pause: PAUSES[0],
-        }
-    }
-
-    /// Attempts at a request that can be repeated without harm: a query, or the opening of a session.
-    pub(crate) const fn at_query(nodes: usize, until: Time) -> Self {
-        Self {
-            has_effect: false,
-            ..Self::at_command(nodes, until)
-        }
-    }
-
-    /// Returns the time after which no attempt begins.
-    pub(crate) const fn until(&self) -> Time {
-        self.until
-    }
-
-    /// Decides what to do after a failed attempt.
-    pub(crate) fn failed(&mut self, failure: Failure, now: Time) -> Next {
-        let is_not_here = failure == Failure::NotHere;
-        self.not_here = if is_not_here { self.not_here + 1 } else { 0 };
-        self.is_open |= self.has_effect && failure.retry() == Retry::IfIdempotent;
-        let is_over = match failure {
-            Failure::NotDone | Failure::Unknown => false,
-            Failure::NotHere => self.not_here >= self.nodes,
-            // A command that was never sent in the session can use another one.
-            Failure::SessionEnded => self.is_open,
-            Failure::ReplyLost => return Next::Fail,
-            Failure::Stopped | Failure::Refused => true,
-        };
-        let pause = self.next_pause();
-        if !is_over && now + pause < self.until {
-            Next::Again(Duration::from_nanos(pause.0))
-        } else if self.is_open {
-            Next::Unknown
-        } else if is_over {
-            Next::Fail
+impl Retry {
+    pub(crate) const fn after(failure: Failure) -> Self {
+        if matches!(failure, Failure::NotDone | Failure::NotHere) {
+            Self::Safe
+        } else if failure.is_in_doubt() {
+            Self::IfIdempotent
         } else {
-            Next::NotDone
+            Self::Never
         }
-    }
-
-    /// Returns the pause before the next attempt: none until all nodes were tried, then longer each time.
-    fn next_pause(&mut self) -> Span {
-        self.tried += 1;
-        if !self.tried.is_multiple_of(self.nodes) {
-            return Span(0);
-        }
-        let pause = self.pause;
-        self.pause = Span((pause.0 * 2).min(PAUSES[1].0));
-        // The random part keeps clients from returning all together.
-        let draw = random().map_or(0, |draw| u64::try_from(draw % 1_000).unwrap_or(0));
-        Span(pause.0 / 2 + pause.0 * draw / 1_000)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const LATE: Time = Time(u64::MAX);
-
-    /// Returns the next step after each of these failures.
-    fn after_each(mut attempts: Attempts, failures: &[Failure]) -> Vec<&'static str> {
-        let next = |failure: &Failure| match attempts.failed(*failure, Time(0)) {
-            Next::Again(pause) if pause.is_zero() => "at once",
-            Next::Again(_) => "later",
-            Next::Fail => "failed",
-            Next::NotDone => "not done",
-            Next::Unknown => "unknown",
-        };
-        failures.iter().map(next).collect()
-    }
-
-    fn command(nodes: usize, failures: &[Failure]) -> Vec<&'static str> {
-        after_each(Attempts::at_command(nodes, LATE), failures)
-    }
-
-    #[test]
-    fn all_nodes_are_tried_before_a_pause() {
-        let failures = [Failure::NotDone; 6];
-        let expected = ["at once", "at once", "later", "at once", "at once", "later"];
-        assert_eq!(command(3, &failures), expected);
-        assert_eq!(command(1, &failures[..2]), ["later", "later"]);
-    }
-
-    /// A refusal says nothing about an earlier attempt at another node.
-    #[test]
-    fn a_refusal_after_an_unknown_outcome_leaves_it_unknown() {
-        use Failure::{NotDone, NotHere, Refused, ReplyLost, SessionEnded, Stopped, Unknown};
-        for (failures, expected) in [
-            (&[Refused][..], "failed"),
-            (&[NotDone, Refused], "failed"),
-            (&[Unknown, Refused], "unknown"),
-            (&[Unknown, NotDone, Refused], "unknown"),
-            (&[SessionEnded], "later"),
-            (&[Unknown, SessionEnded], "unknown"),
-            (&[Unknown, ReplyLost], "failed"),
-            (&[Stopped], "unknown"),
-            (&[NotHere], "failed"),
-            (&[Unknown, NotHere], "unknown"),
-        ] {
-            let last = command(1, failures).pop();
-            assert_eq!(last, Some(expected), "{failures:?}");
-        }
-        let query = Attempts::at_query(1, LATE);
-        assert_eq!(after_each(query, &[Unknown, Refused]), ["later", "failed"]);
-    }
-
-    /// One wrong address among several must not fail requests; only wrong ones must not keep the caller waiting.
-    #[test]
-    fn a_request_fails_early_if_every_address_is_wrong() {
-        use Failure::{NotDone, NotHere};
-        let again = ["at once", "later", "at once"];
-        assert_eq!(command(2, &[NotHere, NotDone, NotHere]), again);
-        assert_eq!(command(2, &[NotHere, NotHere]), ["at once", "failed"]);
-    }
-
-    #[test]
-    fn no_attempt_begins_after_the_time_limit() {
-        let end = Time(1_000_000_000);
-        let mut attempts = Attempts::at_command(2, end);
-        let next = attempts.failed(Failure::NotDone, Time(0));
-        assert!(matches!(next, Next::Again(_)), "{next:?}");
-        // The other node may have done it later, so the wrong one does not decide.
-        assert_eq!(attempts.failed(Failure::NotHere, end), Next::NotDone);
-        assert_eq!(attempts.failed(Failure::Unknown, end), Next::Unknown);
-    }
+/// Returns a random number for the pause between two attempts.
+pub(crate) fn jitter() -> u64 {
+    random().map_or(0, |draw| (draw >> 64) as u64)
 }

@@ -28,7 +28,7 @@ use crate::replica::sessions::Executed;
 use crate::replica::sessions::table::Sessions;
 use crate::replica::snapshots::export;
 use crate::replica::snapshots::image::ReplicaImage;
-use crate::replica::{Output, RequestError, StateMachine};
+use crate::replica::{CancelToken, Cancellable, Output, RequestError, StateMachine};
 
 /// Number of entries passed to [`StateMachine::prepare`] together. The data that they use has to stay in a small cache
 /// until they are applied.
@@ -278,8 +278,9 @@ impl<S: StateMachine> Executor<S> {
     pub(crate) fn answer_request(
         &mut self,
         request: RequestId,
-        query: S::Query,
+        Cancellable { query, token }: Cancellable<S::Query>,
     ) -> Result<S::Reply, RequestError> {
+        let _running = token.as_ref().map(CancelToken::run).transpose()?;
         self.try_answer(query)
             .map_err(|failure| match self.failures.fatal {
                 Some(_) => RequestError::Unknown,

@@ -16,10 +16,10 @@ use crate::types::{RequestId, Time};
 
 use crate::replica::apply::failure::contain;
 use crate::replica::sessions::Bound;
-use crate::replica::{Output, Replica, RequestError, StateMachine};
+use crate::replica::{CancelToken, Output, Replica, RequestError, Serial, StateMachine};
 
 /// The reason for which commands are refused that cannot wait, or waited too long.
-const BUSY: RequestError = RequestError::Rejected(Rejection::Busy(Quota::StateMachine));
+pub(super) const BUSY: RequestError = RequestError::Rejected(Rejection::Busy(Quota::StateMachine));
 
 /// Commands that wait for the state machine.
 #[derive(Debug, Default)]
@@ -39,6 +39,7 @@ struct Own {
     command: Bytes,
     bound: Bound,
     deadline: Time,
+    token: Option<CancelToken>,
 }
 
 impl Held {
@@ -75,6 +76,29 @@ impl<S: StateMachine> Replica<S> {
         self.is_calling() || !self.held.own.is_empty() || !self.held.forwarded.is_empty()
     }
 
+    /// Does the same as [`Replica::propose_bytes_in`], unless the command is cancelled before the program's code checks it.
+    pub(crate) fn propose_cancellable(
+        &mut self,
+        at: Time,
+        request: RequestId,
+        serial: Serial,
+        command: &Bytes,
+        token: CancelToken,
+    ) {
+        match token.run() {
+            Ok(_running) => self.propose_bytes_in(at, request, serial, command),
+            Err(error) => self.refuse(at, request, error),
+        }
+        if let Some(held) = self
+            .held
+            .own
+            .back_mut()
+            .filter(|held| held.request == request)
+        {
+            held.token = Some(token);
+        }
+    }
+
     /// Holds the command of a client.
     pub(crate) fn hold(&mut self, at: Time, request: RequestId, command: Bytes, bound: Bound) {
         self.now = self.now.max(at);
@@ -87,6 +111,7 @@ impl<S: StateMachine> Replica<S> {
                 command,
                 bound,
                 deadline,
+                token: None,
             });
         } else {
             self.refuse(at, request, BUSY);
@@ -114,6 +139,11 @@ impl<S: StateMachine> Replica<S> {
         let Held { own, forwarded, .. } = core::mem::take(&mut self.held);
         let now = self.now;
         for held in own {
+            let running = held.token.as_ref().map(CancelToken::run);
+            if let Some(Err(error)) = running {
+                self.refuse(now, held.request, error);
+                continue;
+            }
             let refusal = contain(self.failures.contains, || self.held_refusal(&held.command));
             match refusal.unwrap_or_else(|failure| Some(self.failures.of(held.request, failure))) {
                 Some(error) => self.refuse(now, held.request, error),

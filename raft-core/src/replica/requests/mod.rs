@@ -1,6 +1,7 @@
 //! Requests of clients: their encoding in the log, and the queues in which they wait.
 
 pub(crate) mod arena;
+pub(crate) mod cancellation;
 pub(crate) mod encoding;
 pub(crate) mod held_commands;
 pub(crate) mod positions;

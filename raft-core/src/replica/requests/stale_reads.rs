@@ -1,8 +1,8 @@
 //! Reads from the state of a single node, which may be stale.
 
-use crate::types::{Span, Time};
-
-use crate::replica::{Replica, StateMachine};
+use crate::action::Rejection;
+use crate::replica::{Cancellable, Replica, StateMachine};
+use crate::types::{RequestId, Span, Time};
 
 /// A reply from the state of a single node, which may be behind others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,21 @@ impl<S: StateMachine> Replica<S> {
         Stale {
             reply: self.machine().query_at(query, self.clock(at)),
             age: self.staleness(at),
+        }
+    }
+
+    /// Answers a query from the present state or a later one, as soon as the state machine is free. A drain returns the reply.
+    pub(crate) fn query_applied(
+        &mut self,
+        at: Time,
+        request: RequestId,
+        query: Cancellable<S::Query>,
+    ) {
+        self.now = self.now.max(at);
+        if self.node.is_halted() {
+            self.refuse(at, request, Rejection::Halted.into());
+        } else if self.admits_query(at, request) {
+            self.queue_query(self.applied, request, query);
         }
     }
 

@@ -8,11 +8,11 @@ use alloc::vec::Vec;
 use crate::action::{Quota, Rejection};
 use crate::message::DiskHealth;
 use crate::replica::sessions::SessionRequest;
-use crate::replica::{Output, Replica, RequestError, StateMachine};
+use crate::replica::{Cancellable, Output, Replica, RequestError, StateMachine};
 use crate::types::{EntryId, Index, RequestId, Time};
 
 /// Queries with their deadlines.
-type Queries<Q> = Vec<(RequestId, Q, Time)>;
+type Queries<Q> = Vec<(RequestId, Cancellable<Q>, Time)>;
 
 /// Requests that wait until the state machine reaches an index.
 #[derive(Debug)]
@@ -139,7 +139,7 @@ impl<S: StateMachine> Replica<S> {
         &mut self,
         index: Index,
         request: RequestId,
-        query: S::Query,
+        query: Cancellable<S::Query>,
         outputs: &mut Vec<Output<S>>,
     ) {
         if index <= self.applied
@@ -150,10 +150,20 @@ impl<S: StateMachine> Replica<S> {
             self.reads.answers.push((request, self.applied));
             outputs.push(Output::Reply { request, result });
         } else {
-            let deadline = self.wait_for(index);
-            let queries = self.waiting.queries.entry(index).or_default();
-            queries.push((request, query, deadline));
+            self.queue_query(index, request, query);
         }
+    }
+
+    /// Keeps a query until the state machine has reached `index`, and is free.
+    pub(super) fn queue_query(
+        &mut self,
+        index: Index,
+        request: RequestId,
+        query: Cancellable<S::Query>,
+    ) {
+        let deadline = self.wait_for(index);
+        let queries = self.waiting.queries.entry(index).or_default();
+        queries.push((request, query, deadline));
     }
 
     /// Counts the queries that were answered, and drops the deadlines of requests whose entry is applied.

@@ -2,9 +2,9 @@
 
 use mio::Token;
 use raft_core::Time;
+use raft_core::remote::internal::Budget;
 
 use super::connection::Connection;
-use crate::net::client_memory::Budget;
 
 /// Connections with pending work; some of them may be closed.
 #[derive(Debug)]

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use mio::event::Event;
 use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
+use raft_core::remote::internal::Excess;
 use raft_core::replica::Replica;
 use raft_core::{Consistency, Index, Member, RequestId, Span, Time};
 use tracing::{info, warn};
@@ -36,6 +37,7 @@ use self::errors::refuse_with;
 use self::programs::{Programs, View};
 use self::quota::Quota;
 use self::reserve::{Place, SILENT_GRACE};
+use crate::base::advice::Advised;
 use crate::base::clock::{self, span};
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
@@ -44,7 +46,6 @@ use crate::kv::execute::Scripts;
 use crate::kv::parse::{Item, Local, Parsed, Program};
 use crate::kv::resp::Reply;
 use crate::kv::store::{KvCommand, KvReply, KvStore, Step};
-use crate::net::client_memory::Excess;
 use crate::net::stream::Security;
 use crate::runtime::front::{FRONT_TOKENS, Front, Peers, Served};
 use crate::runtime::request::{Answer, Request, RequestIds};
@@ -261,11 +262,13 @@ impl RespFront {
                 let (client, bytes) = (connection.from, connection.bytes());
                 let (_, others) = reported.get_or_insert(((client, bytes, excess), 0));
                 *others += 1;
+                let excess = excess.describe(Advised::ClientMemory);
                 connection.cut(&format!("UNKNOWN {excess}"), now);
             }
         }
         // One line is enough for thousands of clients.
         if let Some(((client, bytes, excess), ended)) = reported {
+            let excess = excess.describe(Advised::ClientMemory);
             warn!(%client, bytes, ended, "ending clients' connections: {excess}");
         }
         for (token, connection) in &mut self.connections {

@@ -1,28 +1,24 @@
 //! Administration of a cluster from another process.
 
 use std::cell::Cell;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::time::Duration;
 
+use raft_core::remote::{self, Backup, Order, Reply, Roster, Task, TaskError};
 use raft_core::replica::Position;
 use raft_core::wal::Chunk;
-use raft_core::{Bytes, EntryId, Index, MemberChange, MembershipChange, NodeId, Term, Time};
+use raft_core::{Bytes, ClusterId, EntryId, Index, MemberChange, MembershipChange, NodeId, Term};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::handle::Task;
-use super::{RemoteClient, split};
+use super::RemoteClient;
 use crate::base::clock::{self, after};
-use crate::remote::calls::{Call, Order};
 use crate::remote::options::RemoteOptions;
 use crate::storage::folder::backup::{BackupError, save_backup, save_export};
 use crate::storage::folder::recordings::{RecordError, save_recording};
-use crate::types::membership::Joiner;
+use crate::types::membership::{Joiner, Part};
 use crate::types::remote_error::RemoteError;
-use crate::types::roster::Roster;
-
-/// The pause between two looks at a node that has to catch up.
-const PAUSE: Duration = Duration::from_millis(20);
 
 /// The status of a node in another process. The fields are those of [`ServerStatus`](crate::ServerStatus).
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -103,7 +99,12 @@ impl RemoteAdmin {
 
     /// Adds nodes, as [`Client::attach`](crate::Client::attach).
     pub fn attach(&self, joiners: Vec<Joiner>) -> Result<EntryId, RemoteError> {
-        Ok(self.order(None, Order::Attach(joiners))?.0)
+        Ok(self
+            .order(
+                None,
+                Order::Attach(joiners.into_iter().map(to_remote).collect()),
+            )?
+            .0)
     }
 
     /// Removes nodes, as [`Client::detach`](crate::Client::detach).
@@ -132,18 +133,22 @@ impl RemoteAdmin {
     /// up again. It fails if another cluster answers in its place.
     pub fn backup(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
         let until = after(self.0.timeout);
-        let Position { cluster, index, .. } = self.0.position()?;
-        // The index means nothing in another cluster.
-        let mut bound = self.clone();
-        bound.0.cluster = cluster;
-        let snapshot = bound.snapshot_with(node, index, until);
-        bound.download(node, snapshot, index, to)
+        let position = self.0.position()?;
+        let applied_of = |json: &[u8]| {
+            Some(Index(
+                serde_json::from_slice::<RemoteStatus>(json)
+                    .ok()?
+                    .applied_index,
+            ))
+        };
+        let snapshot = self.take_snapshot(Backup::new(node, position, until, applied_of));
+        self.download(node, snapshot, Some(position), to)
     }
 
     /// Writes a backup of what a node has applied, even without a leader. Acknowledged writes may be missing.
     pub fn backup_stale(&self, node: NodeId, to: &Path) -> Result<EntryId, BackupError> {
         let snapshot = self.order(Some(node), Order::Snapshot).map(|(id, _)| id);
-        self.download(node, snapshot, Index(0), to)
+        self.download(node, snapshot, None, to)
     }
 
     /// Saves the recording of a node to a new file on this machine, as [`Server::record`](crate::Server::record).
@@ -160,31 +165,16 @@ impl RemoteAdmin {
         save_recording(to, &pieces)
     }
 
-    /// Returns a snapshot of a node that contains the entry at `index`.
-    fn snapshot_with(
-        &self,
-        node: NodeId,
-        index: Index,
-        until: Time,
-    ) -> Result<EntryId, RemoteError> {
+    fn take_snapshot(&self, mut backup: Backup) -> Result<EntryId, RemoteError> {
         loop {
-            // The status only avoids useless snapshots: the node may restart before it takes one, and be behind again.
-            let mut applied = Index(self.status(node)?.applied_index);
-            if applied >= index {
-                let (id, _): (EntryId, _) = self.order(Some(node), Order::Snapshot)?;
-                if id.index >= index {
-                    return Ok(id);
-                }
-                applied = id.index;
+            let reply = self.0.wait(backup.task(), Ok)?;
+            match backup
+                .advance(clock::now(), reply)
+                .map_err(|error| RemoteError::of(error, self.0.timeout))?
+            {
+                ControlFlow::Break(snapshot) => return Ok(snapshot),
+                ControlFlow::Continue(pause) => clock::sleep(Duration::from_nanos(pause.0)),
             }
-            if clock::now() >= until {
-                let last = format!(
-                    "node {node} has applied entry {applied}, expected {index}: name another node"
-                );
-                let timeout = self.0.timeout;
-                return Err(RemoteError::NotDone { timeout, last });
-            }
-            clock::sleep(PAUSE);
         }
     }
 
@@ -193,12 +183,17 @@ impl RemoteAdmin {
         &self,
         node: NodeId,
         snapshot: Result<EntryId, RemoteError>,
-        least: Index,
+        least: Option<Position>,
         to: &Path,
     ) -> Result<EntryId, BackupError> {
+        let cluster = least.map_or(ClusterId::NONE, |position| position.cluster);
+        let least = least.map_or(Index(0), |position| position.index);
         let has_begun = Cell::new(false);
         let read = |id, offset| {
-            let (total, bytes) = self.order(Some(node), Order::ReadSnapshot(id, offset))?;
+            let (total, bytes) = self.0.wait(
+                Task::order(Some(node), Order::ReadSnapshot(id, offset)).only_in(cluster),
+                split,
+            )?;
             has_begun.set(true);
             Ok::<_, BackupError>(Chunk { total, bytes })
         };
@@ -232,7 +227,17 @@ impl RemoteAdmin {
         node: Option<NodeId>,
         order: Order,
     ) -> Result<(T, Bytes), RemoteError> {
-        let task = Task::Call(Call::Order(node, order), Bytes::new());
-        split(self.0.wait(task)?)
+        self.0.wait(Task::order(node, order), split)
     }
+}
+
+/// Returns the value in the reply to an order, and the bytes after it.
+fn split<T: DeserializeOwned>(mut reply: Reply) -> Result<(T, Bytes), TaskError> {
+    Ok((reply.take_value()?, reply.into_bytes()))
+}
+
+fn to_remote(joiner: Joiner) -> remote::Joiner {
+    let mut sent = remote::Joiner::new(joiner.node, joiner.address);
+    sent.is_learner = joiner.part == Part::Learner;
+    sent
 }

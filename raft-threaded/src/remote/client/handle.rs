@@ -8,26 +8,25 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use mio::Poll;
-use raft_core::replica::{Command, SessionId, encode_reply};
-use raft_core::{Bytes, ClusterId, Consistency};
-use serde::Serialize;
+use raft_core::GroupId;
+use raft_core::remote::{Client, Reply, Task, TaskError};
+use raft_core::replica::MachineFailure;
+use tracing::error;
 
-use super::event_loop::{Driver, WAKER};
-use crate::base::clock::after;
+use super::event_loop::Driver;
 use crate::base::inbox::Wakeup;
 use crate::base::serving::Service;
 use crate::base::slot::Outcome;
 use crate::base::threads::spawn;
-use crate::remote::calls::{Call, Order};
 use crate::remote::options::RemoteOptions;
+use crate::remote::socket::WAKER;
 use crate::types::remote_error::RemoteError;
-use crate::types::retry::Attempts;
 
 /// The maximum time for which dropping the last client waits for the end of its sessions.
 const DROP_WAIT: Duration = Duration::from_millis(200);
 
 /// Receives the encoded reply, or an error.
-pub(crate) type Done = Box<dyn FnOnce(Result<Bytes, RemoteError>) + Send>;
+pub(crate) type Done = Box<dyn FnOnce(Result<Reply, TaskError>) + Send>;
 
 /// The driver's end of a request whose reply is awaited. It reports an error if the driver drops it.
 pub(super) struct Answered<T> {
@@ -54,131 +53,79 @@ impl<T> Drop for Answered<T> {
     }
 }
 
-/// The content of a request.
-#[derive(Debug)]
-pub(super) enum Task {
-    /// Begin a session, for the driver itself.
-    Register,
-    /// End a session, after the last client was dropped.
-    End(SessionId),
-    Command(Bytes),
-    Query(Consistency, Bytes),
-    Call(Call, Bytes),
-}
-
-impl Task {
-    pub(crate) fn command(command: &impl Command) -> Self {
-        Self::Command(command.encode())
-    }
-
-    pub(crate) fn query(consistency: Consistency, query: &impl Serialize) -> Self {
-        Self::Query(consistency, encode_reply(query))
-    }
-
-    /// Returns whether the server keeps the request until it has news. No caller waits for a poll of a dropped client.
-    pub(super) const fn is_poll(&self) -> bool {
-        matches!(
-            self,
-            Self::Call(Call::Events { .. } | Call::Roster { .. }, _)
-        )
-    }
-
-    /// Returns whether the request is the driver's own poll for the members.
-    pub(super) const fn is_roster(&self) -> bool {
-        matches!(self, Self::Call(Call::Roster { .. }, _))
-    }
-
-    /// Returns whether the request changes the members or their agreement, which no other cluster must do in its place.
-    pub(super) const fn is_change(&self) -> bool {
-        matches!(
-            self,
-            Self::Call(
-                Call::Order(
-                    _,
-                    Order::Attach(_) | Order::Change(_) | Order::AgreeVersion(_)
-                ),
-                _
-            )
-        )
-    }
-
-    /// Returns the attempts at this request, which end after a timeout.
-    pub(super) fn attempts(&self, timeout: Duration) -> Attempts {
-        let until = after(timeout);
-        match self {
-            Self::Command(_) => Attempts::at_command(1, until),
-            Self::Call(Call::Order(_, order), _) if order.has_effect() => {
-                Attempts::at_command(1, until)
-            }
-            Self::Call(call, _) if self.is_poll() => Attempts::at_query(1, until + call.wait()),
-            Self::Register | Self::End(_) | Self::Query(..) | Self::Call(..) => {
-                Attempts::at_query(1, until)
-            }
-        }
-    }
-}
-
 /// A request for the driver.
 pub(super) struct Submission {
+    pub(super) group: Option<GroupId>,
     pub(super) task: Task,
-    /// The only cluster that may get it; [`ClusterId::NONE`] for any.
-    pub(super) cluster: ClusterId,
+    pub(super) caller: Caller,
+}
+
+/// The receiver of a request's result.
+pub(super) struct Caller {
     pub(super) timeout: Duration,
     pub(super) done: Done,
+    /// `None` for a poll, which does not count.
+    pub(super) place: Option<Place>,
 }
+
+/// Counts a request without a reply, for its client and for the driver, until it is dropped.
+pub(super) struct Place([Arc<AtomicUsize>; 2]);
 
 /// The clients' side of a driver. The driver ends after the last client was dropped and all its requests are complete.
 #[derive(Debug)]
 pub(super) struct Handle {
-    orders: Option<Sender<Submission>>,
+    submissions: Option<Sender<Submission>>,
     wakeup: Arc<Wakeup>,
-    counts: Arc<Counts>,
+    waiting: Arc<AtomicUsize>,
+    retries: Arc<AtomicU64>,
     requests_max: usize,
-    pub(super) patience: Duration,
-    /// The thread of the driver, and a channel that closes when it ends.
-    driver: (ThreadId, Receiver<()>),
+    thread: ThreadId,
+    /// Closes when the thread ends.
+    ended: Receiver<()>,
 }
 
-#[derive(Debug, Default)]
-pub(crate) struct Counts {
-    /// Requests of the program without a reply, besides polls.
-    waiting: AtomicUsize,
-    retries: AtomicU64,
-}
-
-impl Counts {
-    pub(super) fn retried(&self) {
-        self.retries.fetch_add(1, Ordering::Relaxed);
+impl Caller {
+    pub(super) fn end(self, result: Result<Reply, TaskError>) {
+        // The callback may submit the next request.
+        drop(self.place);
+        if let Err(panic) = MachineFailure::catch("callback", || (self.done)(result)) {
+            error!("cannot pass a result to a client: {panic}");
+        }
     }
+}
 
-    pub(crate) fn ended(&self) {
-        self.waiting.fetch_sub(1, Ordering::Relaxed);
+impl Drop for Place {
+    fn drop(&mut self) {
+        for count in &self.0 {
+            count.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 }
 
 impl Handle {
-    pub(crate) fn start(options: RemoteOptions) -> Result<Self, io::Error> {
+    pub(super) fn start(client: Client, options: RemoteOptions) -> Result<Self, io::Error> {
         let poll = Poll::new()?;
-        let registry = poll.registry().try_clone()?;
-        let wakeup = Wakeup::new(&registry, WAKER)?;
-        let (sender, orders) = unbounded();
-        let counts = Arc::new(Counts::default());
-        let (requests_max, patience) = (options.requests_max, options.patience);
-        let driver = Driver::new(options, registry, wakeup.clone(), orders, counts.clone());
+        let wakeup = Wakeup::new(poll.registry(), WAKER)?;
+        let (sender, submissions) = unbounded();
+        let requests_max = options.requests_max;
+        let driver = Driver::new(client, options, poll, wakeup.clone(), submissions);
         let (runs, ended) = bounded(0);
         let service = Service::of(&wakeup);
+        let retries = Arc::<AtomicU64>::default();
+        let counter = Arc::clone(&retries);
         let thread = spawn("raft-remote", move || {
             let _serving = service.serve();
-            driver.run(poll);
+            driver.run(&counter);
             drop(runs);
         })?;
         Ok(Self {
-            orders: Some(sender),
+            submissions: Some(sender),
             wakeup,
-            counts,
+            waiting: Arc::default(),
+            retries,
             requests_max,
-            patience,
-            driver: (thread.thread().id(), ended),
+            thread: thread.thread().id(),
+            ended,
         })
     }
 
@@ -186,39 +133,51 @@ impl Handle {
         Service::of(&self.wakeup)
     }
 
-    /// Starts a request. `done` is called once, on the thread of the driver.
-    pub(super) fn ask(&self, order: Submission) -> Result<(), RemoteError> {
-        let counted = usize::from(!order.task.is_poll());
-        let waiting = self.counts.waiting.fetch_add(counted, Ordering::Relaxed);
-        let refused = |last: String| {
-            self.counts.waiting.fetch_sub(counted, Ordering::Relaxed);
-            let timeout = Duration::ZERO;
-            Err(RemoteError::NotDone { timeout, last })
-        };
-        if counted > 0 && waiting >= self.requests_max {
-            return refused(format!("{waiting} requests of this client wait already"));
+    /// Counts a request of the client with this counter, unless it has too many.
+    pub(super) fn take_place(&self, own: &Arc<AtomicUsize>) -> Result<Place, RemoteError> {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let waiting = own.fetch_add(1, Ordering::Relaxed);
+        let place = Place([Arc::clone(own), Arc::clone(&self.waiting)]);
+        if waiting >= self.requests_max {
+            return Err(not_sent(format!(
+                "{waiting} requests of this client wait already"
+            )));
         }
-        let orders = self.orders.as_ref();
-        if orders.is_none_or(|orders| orders.send(order).is_err()) {
-            return refused("the thread of this client has ended".to_string());
+        Ok(place)
+    }
+
+    /// Starts a request. Its caller gets the result on the thread of the driver.
+    pub(super) fn ask(&self, submission: Submission) -> Result<(), RemoteError> {
+        if self
+            .submissions
+            .as_ref()
+            .is_none_or(|sender| sender.send(submission).is_err())
+        {
+            return Err(not_sent("the thread of this client has ended".to_string()));
         }
         self.wakeup.notify();
         Ok(())
     }
 
-    pub(crate) fn retries(&self) -> u64 {
-        self.counts.retries.load(Ordering::Relaxed)
+    pub(super) fn retries(&self) -> u64 {
+        self.retries.load(Ordering::Relaxed)
     }
 }
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.orders = None;
+        self.submissions = None;
         self.wakeup.notify();
         // The process may exit next. With requests in flight it does not, and the driver ends the sessions after them.
-        let (driver, ended) = &self.driver;
-        if self.counts.waiting.load(Ordering::Relaxed) == 0 && thread::current().id() != *driver {
-            let _ = ended.recv_timeout(DROP_WAIT);
+        if self.waiting.load(Ordering::Relaxed) == 0 && thread::current().id() != self.thread {
+            let _ = self.ended.recv_timeout(DROP_WAIT);
         }
+    }
+}
+
+const fn not_sent(last: String) -> RemoteError {
+    RemoteError::NotDone {
+        timeout: Duration::ZERO,
+        last,
     }
 }

@@ -1,28 +1,24 @@
 //! Clients of a replicated state machine in other processes: [`RemoteClient`] blocks, [`AsyncRemoteClient`] is awaited.
 
 pub(super) mod admin;
-mod connection;
 mod event_loop;
 mod handle;
-mod servers;
-mod sessions;
+pub(super) mod hosts;
 mod watch;
 
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use raft_core::replica::{
-    Command, Filter, MachineFailure, Position, Stale, StateMachine, encode_reply,
-};
-use raft_core::{Bytes, ClusterId, Consistency};
+use raft_core::remote::{Client, ClientOptions, Reply, Task, TaskError};
+use raft_core::replica::{Command, Filter, Position, Stale, StateMachine};
+use raft_core::{Consistency, GroupId};
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use self::handle::{Answered, Done, Handle, Submission, Task};
+use self::handle::{Answered, Caller, Done, Handle, Submission};
 use self::watch::Remote;
-use super::calls::{Call, WAIT_MAX, take};
 use super::options::RemoteOptions;
 use crate::base::clock::span;
 use crate::base::serving::WOULD_DEADLOCK;
@@ -31,9 +27,7 @@ use crate::server::client::pending::Pending;
 use crate::server::client::watch::Watch;
 use crate::types::address::parse_address;
 use crate::types::remote_error::RemoteError;
-
-/// The error for the reply to a call that does not have the format.
-const INVALID: &str = "the server sent an invalid reply";
+use crate::types::retry::jitter;
 
 /// A client of a replicated state machine in other processes, see
 /// [`Server::serve_clients`](crate::Server::serve_clients).
@@ -68,8 +62,11 @@ const INVALID: &str = "the server sent an invalid reply";
 pub struct RemoteClient<S> {
     driver: Arc<Handle>,
     timeout: Duration,
-    /// The only cluster that gets the requests; [`ClusterId::NONE`] for any.
-    cluster: ClusterId,
+    group: Option<GroupId>,
+    /// The requests of this client and its clones without a reply.
+    waiting: Arc<AtomicUsize>,
+    /// Whether its requests are polls, which do not count.
+    is_subscriber: bool,
     machine: PhantomData<fn() -> S>,
 }
 
@@ -93,7 +90,11 @@ impl<S> RemoteClient<S> {
     /// # Errors
     ///
     /// If an address is invalid, an option allows no request, or the operating system provides no thread.
-    pub fn new(mut options: RemoteOptions) -> Result<Self, RemoteError> {
+    pub fn new(options: RemoteOptions) -> Result<Self, RemoteError> {
+        Self::open(options, false)
+    }
+
+    fn open(mut options: RemoteOptions, spreads_groups: bool) -> Result<Self, RemoteError> {
         options.check().map_err(RemoteError::Refused)?;
         for address in &options.nodes {
             parse_address(address).map_err(|error| RemoteError::Address {
@@ -102,13 +103,22 @@ impl<S> RemoteClient<S> {
             })?;
         }
         let timeout = options.timeout;
-        let driver = Handle::start(options).map_err(|error| {
+        let group = options.group;
+        let mut decisions = ClientOptions::new(&options.nodes);
+        decisions.follows_members = options.follows_members;
+        decisions.spreads_groups = spreads_groups;
+        decisions.patience = span(options.patience);
+        let client =
+            Client::new(decisions, jitter()).map_err(|error| RemoteError::of(error, timeout))?;
+        let driver = Handle::start(client, options).map_err(|error| {
             RemoteError::Refused(format!("cannot start the thread of a client: {error}"))
         })?;
         Ok(Self {
             driver: Arc::new(driver),
             timeout,
-            cluster: ClusterId::NONE,
+            group,
+            waiting: Arc::default(),
+            is_subscriber: false,
             machine: PhantomData,
         })
     }
@@ -137,7 +147,7 @@ impl<S> RemoteClient<S> {
     ///
     /// As [`RemoteClient::query`].
     pub fn position(&self) -> Result<Position, RemoteError> {
-        Ok(split(self.wait(Task::Call(Call::Position, Bytes::new()))?)?.0)
+        self.wait(Task::position(), |mut reply| reply.take_value())
     }
 
     /// Subscribes to the selected [events](crate::guide::watching) after a position. The server applies the filter, which
@@ -147,8 +157,10 @@ impl<S> RemoteClient<S> {
     /// if none serves it within the timeout.
     pub fn watch<E: Command>(&self, after: Position, filter: Filter) -> Watch<E> {
         let source = Remote {
-            wait: span(self.driver.patience / 2).min(WAIT_MAX),
-            client: self.share(self.timeout),
+            client: RemoteClient {
+                is_subscriber: true,
+                ..self.share(self.timeout)
+            },
             polled: None,
             is_ahead: false,
         };
@@ -160,27 +172,36 @@ impl<S> RemoteClient<S> {
         RemoteClient {
             driver: Arc::clone(&self.driver),
             timeout,
-            cluster: self.cluster,
+            group: self.group,
+            waiting: Arc::clone(&self.waiting),
+            is_subscriber: false,
             machine: PhantomData,
         }
     }
 
     /// Passes a request to the thread that serves all clones.
     fn ask(&self, task: Task, done: Done) -> Result<(), RemoteError> {
-        self.driver.ask(Submission {
-            task,
-            cluster: self.cluster,
+        let place = (!self.is_subscriber)
+            .then(|| self.driver.take_place(&self.waiting))
+            .transpose()?;
+        let caller = Caller {
             timeout: self.timeout,
             done,
+            place,
+        };
+        self.driver.ask(Submission {
+            group: self.group,
+            task,
+            caller,
         })
     }
 
-    /// Waits for the encoded reply to a request.
-    fn wait(&self, task: Task) -> Result<Bytes, RemoteError> {
+    /// Waits for the reply to a request, and decodes it on this thread.
+    fn wait<T>(&self, task: Task, read: Read<T>) -> Result<T, RemoteError> {
         if self.driver.service().would_deadlock() {
             return Err(RemoteError::Refused(WOULD_DEADLOCK.to_string()));
         }
-        self.pend(task, Ok).wait()
+        finish(Ok(self.pend(task, Ok).wait()?), read, self.timeout)
     }
 
     /// Starts a request whose reply can be awaited. `read` decodes it on the thread that serves all clones.
@@ -190,7 +211,8 @@ impl<S> RemoteClient<S> {
             outcome: Some(Arc::clone(&outcome)),
             timeout: self.timeout,
         };
-        let done = move |reply: Result<Bytes, RemoteError>| answered.with(reply.and_then(read));
+        let timeout = self.timeout;
+        let done = move |result| answered.with(finish(result, read, timeout));
         if let Err(error) = self.ask(task, Box::new(done)) {
             outcome.change(|slot| *slot = Some(Err(error)));
         }
@@ -209,7 +231,7 @@ impl<S: StateMachine> RemoteClient<S> {
     ///
     /// [`RemoteError::retry`] tells whether the command may be sent again.
     pub fn propose(&self, command: &S::Command) -> Result<S::Reply, RemoteError> {
-        executed::<S>(self.wait(Task::command(command))?)
+        self.wait(Task::command(command), plain::<S>)
     }
 
     /// Answers a linearizable query: it sees every command that any server answered before.
@@ -237,7 +259,7 @@ impl<S: StateMachine> RemoteClient<S> {
     where
         S::Query: Serialize,
     {
-        answered::<S>(self.wait(Task::query(consistency, query))?)
+        self.wait(Task::query(consistency, query), plain::<S>)
     }
 
     /// Answers a query from the state of one server, as [`Client::query_stale`](crate::Client::query_stale). It needs no
@@ -250,7 +272,7 @@ impl<S: StateMachine> RemoteClient<S> {
     where
         S::Query: Serialize,
     {
-        stale::<S>(self.wait(Task::Call(Call::Stale, encode_reply(query)))?)
+        self.wait(Task::query_stale(query), stale::<S>)
     }
 
     /// Answers a query with the position of the state, as [`Client::query_with_position`](crate::Client::query_with_position).
@@ -262,7 +284,7 @@ impl<S: StateMachine> RemoteClient<S> {
     where
         S::Query: Serialize,
     {
-        positioned::<S>(self.wait(Task::Call(Call::Read, encode_reply(query)))?)
+        self.wait(Task::query_with_position(query), positioned::<S>)
     }
 
     /// Replicates a command without waiting. Calls `done` exactly once, with the state machine's reply or an error.
@@ -279,7 +301,7 @@ impl<S: StateMachine> RemoteClient<S> {
         S: 'static,
         F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
     {
-        self.start(Task::command(command), executed::<S>, done)
+        self.start(Task::command(command), plain::<S>, done)
     }
 
     /// Answers a query without waiting, like [`RemoteClient::submit`].
@@ -298,7 +320,7 @@ impl<S: StateMachine> RemoteClient<S> {
         S::Query: Serialize,
         F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
     {
-        self.start(Task::query(consistency, query), answered::<S>, done)
+        self.start(Task::query(consistency, query), plain::<S>, done)
     }
 
     fn start<F>(&self, task: Task, read: Read<S::Reply>, done: F) -> Result<(), RemoteError>
@@ -306,44 +328,37 @@ impl<S: StateMachine> RemoteClient<S> {
         S: 'static,
         F: FnOnce(Result<S::Reply, RemoteError>) + Send + 'static,
     {
-        let done = move |reply: Result<Bytes, RemoteError>| done(reply.and_then(read));
+        let timeout = self.timeout;
+        let done = move |result| done(finish(result, read, timeout));
         self.ask(task, Box::new(done))
     }
 }
 
 /// Decodes the reply to a request.
-type Read<T> = fn(Bytes) -> Result<T, RemoteError>;
+type Read<T> = fn(Reply) -> Result<T, TaskError>;
 
-fn decode<S: StateMachine>(reply: &Bytes) -> Result<S::Reply, String> {
-    const OTHER: &str = "this program cannot read the reply: run the same version on clients and servers, and check that \
-                         `StateMachine::decode_reply` reads what `encode_reply` writes for it";
-    let reply = MachineFailure::catch("StateMachine::decode_reply", || S::decode_reply(reply));
-    let reply = reply.map_err(|panic| panic.to_string())?;
-    reply.ok_or_else(|| OTHER.to_string())
+fn plain<S: StateMachine>(reply: Reply) -> Result<S::Reply, TaskError> {
+    reply.decode::<S>()
 }
 
-fn executed<S: StateMachine>(reply: Bytes) -> Result<S::Reply, RemoteError> {
-    decode::<S>(&reply).map_err(RemoteError::ReplyLost)
+fn stale<S: StateMachine>(mut reply: Reply) -> Result<Stale<S::Reply>, TaskError> {
+    let age = reply.take_value()?;
+    reply.decode::<S>().map(|reply| Stale { reply, age })
 }
 
-fn answered<S: StateMachine>(reply: Bytes) -> Result<S::Reply, RemoteError> {
-    decode::<S>(&reply).map_err(RemoteError::Refused)
+fn positioned<S: StateMachine>(mut reply: Reply) -> Result<(S::Reply, Position), TaskError> {
+    let position = reply.take_value()?;
+    Ok((reply.decode::<S>()?, position))
 }
 
-fn stale<S: StateMachine>(reply: Bytes) -> Result<Stale<S::Reply>, RemoteError> {
-    let (age, reply) = split(reply)?;
-    answered::<S>(reply).map(|reply| Stale { reply, age })
-}
-
-fn positioned<S: StateMachine>(reply: Bytes) -> Result<(S::Reply, Position), RemoteError> {
-    let (position, reply) = split(reply)?;
-    Ok((answered::<S>(reply)?, position))
-}
-
-/// Returns the value in the reply to a call, and the bytes after it.
-fn split<T: DeserializeOwned>(mut reply: Bytes) -> Result<(T, Bytes), RemoteError> {
-    let value = take(&mut reply).ok_or_else(|| RemoteError::Refused(INVALID.to_string()))?;
-    Ok((value, reply))
+fn finish<T>(
+    result: Result<Reply, TaskError>,
+    read: Read<T>,
+    timeout: Duration,
+) -> Result<T, RemoteError> {
+    result
+        .and_then(read)
+        .map_err(|error| RemoteError::of(error, timeout))
 }
 
 /// A [`RemoteClient`] whose requests return a [`Pending`], which can be awaited on any executor.
@@ -382,7 +397,7 @@ where
 {
     /// Replicates a command, as [`RemoteClient::propose`].
     pub fn propose(&self, command: &S::Command) -> Pending<S::Reply, RemoteError> {
-        self.0.pend(Task::command(command), executed::<S>)
+        self.0.pend(Task::command(command), plain::<S>)
     }
 
     /// Answers a linearizable query, as [`RemoteClient::query`].
@@ -402,7 +417,7 @@ where
     where
         S::Query: Serialize,
     {
-        self.0.pend(Task::query(consistency, query), answered::<S>)
+        self.0.pend(Task::query(consistency, query), plain::<S>)
     }
 
     /// Answers a query from the state of one server, as [`RemoteClient::query_stale`].
@@ -410,8 +425,7 @@ where
     where
         S::Query: Serialize,
     {
-        self.0
-            .pend(Task::Call(Call::Stale, encode_reply(query)), stale::<S>)
+        self.0.pend(Task::query_stale(query), stale::<S>)
     }
 
     /// Answers a query with the position of the state, as [`RemoteClient::query_with_position`].
@@ -423,13 +437,13 @@ where
         S::Query: Serialize,
     {
         self.0
-            .pend(Task::Call(Call::Read, encode_reply(query)), positioned::<S>)
+            .pend(Task::query_with_position(query), positioned::<S>)
     }
 
     /// Returns the present position, as [`RemoteClient::position`].
     pub fn position(&self) -> Pending<Position, RemoteError> {
-        let task = Task::Call(Call::Position, Bytes::new());
-        self.0.pend(task, |reply| Ok(split(reply)?.0))
+        let task = Task::position();
+        self.0.pend(task, |mut reply| reply.take_value())
     }
 
     /// Subscribes to events, as [`RemoteClient::watch`].

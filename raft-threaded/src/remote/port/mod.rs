@@ -1,9 +1,8 @@
 //! The port that serves clients in other processes: `serve_clients` of a [`Server`] or [`Host`] starts its [`event_loop`].
 
-mod connection;
+mod backend;
 mod event_loop;
 mod orders;
-mod polls;
 mod requests;
 
 use std::net::SocketAddr;
@@ -13,7 +12,8 @@ use raft_core::replica::StateMachine;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use self::event_loop::{Owner, Port};
+use self::backend::Owner;
+use self::event_loop::Driver;
 use super::options::ClientPort;
 use crate::host::Host;
 use crate::server::Server;
@@ -68,7 +68,7 @@ where
     {
         let (node, client) = (self.identity().member.node, self.client().to_async());
         let counts = client.counts();
-        Port::start(port, node, Owner::Server(client), counts, &self.ports)
+        Driver::start(port, node, Owner::Server(client), counts, &self.ports)
     }
 }
 
@@ -85,6 +85,6 @@ impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> 
     {
         let owner = Owner::Host(self.handle.clone());
         let counts = Arc::clone(&self.handle.counts);
-        Port::start(port, self.id(), owner, counts, &self.ports)
+        Driver::start(port, self.id(), owner, counts, &self.ports)
     }
 }

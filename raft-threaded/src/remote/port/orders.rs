@@ -1,21 +1,21 @@
 //! The requests of remote administrators, on the server's side.
 
+use raft_core::remote::{self, Order, Response};
 use raft_core::replica::RequestError;
 use raft_core::{ChangeRefusal, Outcome, Rejection, TransferRefusal};
 
-use crate::remote::calls::{Order, encode};
-use crate::remote::protocol::Answer;
 use crate::runtime::request::{AdminOp, AdminOutcome, LeaderOp, LocalOp, MemberOp};
 use crate::types::error::ClientError;
+use crate::types::membership::{Joiner, Part};
 use crate::types::retry::Failure;
 
 /// Returns the request for the node; `None` for its status.
-pub(super) fn operation(order: Order) -> Option<AdminOp> {
-    Some(match order {
-        Order::Status | Order::Members => return None,
+pub(super) fn operation(order: Order) -> Result<Option<AdminOp>, Response> {
+    Ok(Some(match order {
+        Order::Status | Order::Members => return Ok(None),
         Order::Init(node, address) => AdminOp::Local(LocalOp::Init { node, address }),
         Order::Attach(joiners) => AdminOp::Members(MemberOp::Attach {
-            joiners,
+            joiners: joiners.into_iter().map(joiner).collect(),
             expect: None,
         }),
         Order::Change(change) => AdminOp::Members(MemberOp::Change(change)),
@@ -23,29 +23,48 @@ pub(super) fn operation(order: Order) -> Option<AdminOp> {
         Order::Transfer(to) => AdminOp::Leader(LeaderOp::Transfer(to)),
         Order::Snapshot => AdminOp::Local(LocalOp::Snapshot),
         Order::ReadSnapshot(id, offset) => AdminOp::Local(LocalOp::ReadSnapshot(id, offset)),
-        Order::Record(None) => AdminOp::Local(LocalOp::Record),
-        Order::Record(Some(number)) => AdminOp::Local(LocalOp::History(number as usize)),
-    })
+        Order::Record(attachment) => AdminOp::Local(
+            attachment.map_or(LocalOp::Record, |number| LocalOp::History(number as usize)),
+        ),
+        _ => {
+            return Err(Response::failed(
+                Failure::NotHere,
+                "this server does not know the order: upgrade it",
+            ));
+        }
+    }))
+}
+
+fn joiner(joiner: remote::Joiner) -> Joiner {
+    let part = if joiner.is_learner {
+        Part::Learner
+    } else {
+        Part::Voter
+    };
+    Joiner {
+        node: joiner.node,
+        address: joiner.address,
+        part,
+    }
 }
 
 /// Returns the answer to an order that the node has carried out.
-pub(super) fn answer(outcome: AdminOutcome) -> Answer {
-    let reply = match outcome {
-        AdminOutcome::Node(Outcome::Changed(id)) | AdminOutcome::Snapshot(id) => encode(&id, &[]),
-        AdminOutcome::Node(Outcome::Transferred(term)) => encode(&term, &[]),
-        AdminOutcome::Node(Outcome::Alone { .. }) => encode(&true, &[]),
-        AdminOutcome::Existed => encode(&false, &[]),
-        AdminOutcome::Position(position) => encode(&position, &[]),
-        AdminOutcome::Part(Ok(part)) => encode(&part.total, &part.bytes),
-        AdminOutcome::Part(Err(error)) => {
-            return Answer::Failed(Failure::Refused, error.to_string());
+pub(super) fn response<R>(outcome: AdminOutcome) -> Response<R> {
+    match outcome {
+        AdminOutcome::Node(Outcome::Changed(id)) | AdminOutcome::Snapshot(id) => {
+            Response::value(&id, &[])
         }
-        AdminOutcome::Recorded(pieces) => pieces.concat().into(),
+        AdminOutcome::Node(Outcome::Transferred(term)) => Response::value(&term, &[]),
+        AdminOutcome::Node(Outcome::Alone { .. }) => Response::value(&true, &[]),
+        AdminOutcome::Existed => Response::value(&false, &[]),
+        AdminOutcome::Position(position) => Response::value(&position, &[]),
+        AdminOutcome::Part(Ok(part)) => Response::value(&part.total, &part.bytes),
+        AdminOutcome::Part(Err(error)) => Response::failed(Failure::Refused, error),
+        AdminOutcome::Recorded(pieces) => Response::value(&(), &pieces.concat()),
         AdminOutcome::Node(_) | AdminOutcome::Set => {
             unreachable!("no order has the outcome {outcome:?}")
         }
-    };
-    Answer::reply(reply, Failure::Refused)
+    }
 }
 
 /// Returns what an error means for the next attempt. The leader's refusals of orders go to the administrator at once, unless

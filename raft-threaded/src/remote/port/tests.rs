@@ -6,13 +6,11 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raft_core::remote::internal::Excess;
 use raft_core::replica::{Applied, Serde, StateMachine, decode_reply, encode_reply};
-use raft_core::{Bytes, Consistency, NodeId};
+use raft_core::{Bytes, NodeId};
 
-use crate::net::frame::take_frame;
-use crate::remote::protocol::{
-    ANSWER_BYTES_MAX, Answer, Hello, Refusal, Request, Welcome, frame, put_frame,
-};
+use crate::net::frame::{small_frame, take_frame};
 use crate::remote::{ClientPort, RemoteClient, RemoteOptions};
 use crate::server::Server;
 use crate::server::network::{Network, NetworkOptions};
@@ -115,11 +113,14 @@ fn large_requests_of_many_clients_share_the_memory_limit() {
     wait_for(&server, |status| status.client_memory_bytes == Some(0));
 }
 
+/// Returns the frame of a linearizable query.
+fn query(id: u64, query: &[u8]) -> Bytes {
+    small_frame(&[&id.to_le_bytes()[..], &[2, 0], query].concat())
+}
+
 /// Connects and sends a hello, then `more`.
 fn connect(address: SocketAddr, more: &[u8]) -> TcpStream {
-    let hello = Hello::new(Bytes::new());
-    let mut sent = frame(|out| hello.put(out));
-    sent.extend_from_slice(more);
+    let sent = [&small_frame(b"raft-cli\x01\0\x02\0\0\0"), more].concat();
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(&sent).unwrap();
     stream
@@ -134,9 +135,7 @@ fn a_stalled_upload_is_closed_for_another_clients_request() {
         port.memory_bytes_max = 2 * COMMAND_BYTES + (64 << 10);
     });
     let command = Bytes::from(vec![1; COMMAND_BYTES]);
-    let mut upload = BytesMut::new();
-    let query = Request::Query(Consistency::Linearizable, command.clone());
-    put_frame(&mut upload, |out| query.put(1, out));
+    let upload = query(1, &command);
     let _stalled = [(); 2].map(|()| connect(address, &upload[..100]));
     let occupied = Some(2 * COMMAND_BYTES as u64);
     wait_for(&server, |status| status.client_memory_bytes > occupied);
@@ -150,8 +149,7 @@ fn a_client_that_never_reads_is_disconnected_with_the_reason() {
     let (_network, server, address) = start(|port| port.waiting_bytes_max = 1);
     let mut sent = BytesMut::new();
     for id in 1..=500 {
-        let query = Request::Query(Consistency::Linearizable, encode_reply(&(256 << 10)));
-        put_frame(&mut sent, |out| query.put(id, out));
+        sent.extend_from_slice(&query(id, &encode_reply(&(256 << 10))));
     }
     let mut stream = connect(address, &sent);
     wait_for(&server, |status| status.refused_clients == Some(1));
@@ -160,24 +158,24 @@ fn a_client_that_never_reads_is_disconnected_with_the_reason() {
     let mut chunk = vec![0; 64 << 10];
     let mut answers = 0;
     let reason = loop {
-        match take_frame(&mut input, ANSWER_BYTES_MAX).unwrap() {
+        match take_frame(&mut input, u64::MAX).unwrap() {
             None => {
                 let count = stream.read(&mut chunk).unwrap();
                 assert!(count > 0, "no reason after {answers} answers");
                 input.extend_from_slice(&chunk[..count]);
             }
-            Some(body) if Welcome::is_one(&body) => match Welcome::decode(body).unwrap() {
-                Welcome::Accepted(_) => {}
-                Welcome::Refused(_, why) => break why,
-            },
+            Some(body) if body.starts_with(b"raft-cli") => {
+                // The code after the version is zero in a welcome.
+                if body[12] != 0 {
+                    break String::from_utf8_lossy(&body[13..]).into_owned();
+                }
+            }
             Some(body) => {
-                let (_, answer) = Answer::decode(body).unwrap();
-                assert!(matches!(answer, Answer::Reply(_)), "{answer:?}");
+                assert_eq!(body[8], 0, "expected a reply, found {body:?}");
                 answers += 1;
             }
         }
     };
     assert!(answers < 500, "all answers arrived");
-    let excess = Refusal::from(crate::net::client_memory::Excess::Pipeline);
-    assert_eq!(reason, excess.to_string());
+    assert_eq!(reason, Excess::Pipeline.describe(""));
 }

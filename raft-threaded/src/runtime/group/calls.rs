@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use crossbeam_channel::TrySendError;
 use raft_core::groups::ReplicaId;
+use raft_core::remote::{Response, Work};
 use raft_core::replica::StateMachine;
 use raft_core::{ClusterId, RequestId};
 
@@ -24,7 +25,9 @@ use crate::types::status::ServerStatus;
 pub(crate) enum Call<S: StateMachine> {
     /// A request of a client in this process.
     Request(Request<S>, Waiter<S::Reply>),
-    /// A request of a remote client that takes the node for a member of this cluster. If it is not, the request ends as
+    /// A request of a remote client.
+    Remote(Box<Work<S::Query>>, Completion<Response<S::Reply>>),
+    /// An order of a remote client that takes the node for a member of this cluster. If it is not, the request ends as
     /// [`ClientError::NoCluster`]. Only the thread of the node can check that without a race against `solo` and `reset`.
     InCluster(ClusterId, Request<S>, Waiter<S::Reply>),
     /// Call a function with the state machine.
@@ -93,6 +96,7 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
                 let id = self.wait_for(waiter);
                 self.on_request(io, id, request);
             }
+            Call::Remote(work, done) => self.on_work(io, *work, done),
             Call::Inspect(inspect) => self.state.reads.inspections.push(inspect),
             Call::Asked(request, cluster, asked) => self.on_asked(io, request, cluster, asked),
             Call::Read(request, pieces) => {

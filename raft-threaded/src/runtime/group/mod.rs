@@ -142,6 +142,18 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
     /// Handles an output that ends a request.
     #[inline]
     pub(crate) fn end_request(&mut self, io: &mut Io, output: Output<S>) {
+        // Errors take the way of all others, which explains and counts them.
+        if let Output::Reply {
+            request,
+            result: Ok(_),
+        }
+        | Output::Done { request, .. }
+        | Output::Registered { request, .. } = output
+            && let Some(Waiter::Remote(..)) = self.state.waiters.get(request)
+            && let Some(Waiter::Remote(receipt, done)) = self.state.waiters.remove(request)
+        {
+            return done.end(Ok(receipt.respond(io.now, self.replica, output)));
+        }
         #[expect(
             clippy::wildcard_enum_match_arm,
             reason = "the others are work for the owner"

@@ -3,11 +3,13 @@
 //! Invariant: that thread asks for one update at a time, so the work of the node does not depend on the subscribers.
 
 use raft_core::replica::{Batch, EventLog, Filter, Position, Replica, StateMachine, WatchRefusal};
-use raft_core::{ClusterId, Event, Input, Options, RoleKind, Span, Time};
+use raft_core::{ClusterId, Event, Input, NodeId, Options, RoleKind, Span, Time};
 
 use super::replies::Completion;
 use crate::types::address::parse_address;
-use crate::types::roster::Members;
+
+/// Each member with the address of its client port, if that is known.
+type Members = Vec<(NodeId, Option<String>)>;
 
 /// The size of the events in one update. Their keys and values are shared, not copied.
 const UPDATE_BYTES: usize = 16 << 20;

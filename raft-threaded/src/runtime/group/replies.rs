@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crossbeam_channel::Sender;
 use raft_core::RequestId;
+use raft_core::remote::{Receipt, Response};
 use raft_core::replica::{MachineFailure, Position, SessionId, Stale};
 use tracing::error;
 
@@ -88,6 +89,8 @@ pub(crate) enum Waiter<R> {
     Session(Completion<SessionId>),
     /// Waits for the result of an administrative request.
     Admin(Completion<AdminOutcome>),
+    /// Waits for the result of a remote client's request.
+    Remote(Receipt, Completion<Response<R>>),
 }
 
 impl<R> Waiter<R> {
@@ -99,6 +102,7 @@ impl<R> Waiter<R> {
             Self::Stale(client) => client.forget(),
             Self::Session(client) => client.forget(),
             Self::Admin(client) => client.forget(),
+            Self::Remote(_, client) => client.forget(),
         }
     }
 
@@ -113,6 +117,7 @@ impl<R> Waiter<R> {
             (Self::Read(client), Err(error)) => client.end(Err(error)),
             (Self::Stale(client), Err(error)) => client.end(Err(error)),
             (Self::Session(client), Err(error)) => client.end(Err(error)),
+            (Self::Remote(_, client), Err(error)) => client.end(Err(error)),
             (Self::Admin(client), Err(error)) => client.end(Err(error)),
         }
     }

@@ -1,9 +1,11 @@
 //! Client requests, and the checks before they are passed to the replica.
 
+use raft_core::remote::{Response, Work};
 use raft_core::replica::MachineFailure;
 use raft_core::{Quota, Rejection, RequestId};
 use tracing::error;
 
+use super::replies::{Completion, Waiter};
 use super::{Group, Hosted};
 use crate::runtime::front::Front;
 use crate::runtime::main_loop::io::Io;
@@ -44,9 +46,6 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
                 self.replica.propose_in(now, id, serial, &command);
                 discard(command);
             }
-            Request::ProposeBytesIn(serial, bytes) => {
-                self.replica.propose_bytes_in(now, id, serial, &bytes);
-            }
             Request::Query(consistency, query) => {
                 self.replica.query_with(now, id, consistency, query);
             }
@@ -62,29 +61,52 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
         }
     }
 
+    pub(super) fn on_work(
+        &mut self,
+        io: &Io,
+        work: Work<S::Query>,
+        done: Completion<Response<S::Reply>>,
+    ) {
+        let id = self.state.ids.next();
+        if let Some(error) = self.client_refusal(io, work.is_write()) {
+            self.state.reporter.note_failed(id, &error, io.now);
+            done.end(Err(error));
+            return discard(work);
+        }
+        match work.submit(io.now, id, self.replica) {
+            Ok(receipt) => self.state.waiters.insert(id, Waiter::Remote(receipt, done)),
+            Err(response) => done.end(Ok(response)),
+        }
+    }
+
     /// Returns an error if the request would probably stay unanswered.
     fn refusal(&mut self, io: &Io, request: &Request<S>) -> Option<ClientError> {
-        if self.state.takes_writes && !matches!(request, Request::Admin(..)) {
-            return None;
-        }
-        let status = self.replica.status();
-        let outside = standing::refusal(&status, io.now);
         match request {
-            // If a write is lost on the way to the leader, its outcome stays unknown, so reject it instead.
             Request::Propose(..)
             | Request::ProposeInTerm(..)
             | Request::Register
             | Request::EndSession(_)
-            | Request::ProposeIn(..)
-            | Request::ProposeBytesIn(..) => {
-                let refusal = outside.or_else(|| Some(self.out_of_reach(io)?.into()));
-                self.state.takes_writes = refusal.is_none();
-                refusal
+            | Request::ProposeIn(..) => self.client_refusal(io, true),
+            Request::Query(..) | Request::QueryStale(..) | Request::Position => {
+                self.client_refusal(io, false)
             }
-            // Lost queries can be repeated.
-            Request::Query(..) | Request::QueryStale(..) | Request::Position => outside,
-            Request::Admin(order) => outside.filter(|_| !matches!(order, AdminOp::Local(_))),
+            Request::Admin(AdminOp::Local(_)) => None,
+            Request::Admin(_) => standing::refusal(&self.replica.status(), io.now),
         }
+    }
+
+    /// The same for a write or a read.
+    fn client_refusal(&mut self, io: &Io, is_write: bool) -> Option<ClientError> {
+        if self.state.takes_writes {
+            return None;
+        }
+        let mut refusal = standing::refusal(&self.replica.status(), io.now);
+        // A lost query can be repeated, but the outcome of a write that is lost on the way to the leader stays unknown.
+        if is_write {
+            refusal = refusal.or_else(|| Some(self.out_of_reach(io)?.into()));
+            self.state.takes_writes = refusal.is_none();
+        }
+        refusal
     }
 
     /// Returns an error if the leader is known but not connected to this node. Another node may be connected to it.

@@ -7,6 +7,7 @@ use tracing::info_span;
 
 use super::snapshots::Lane;
 use super::{Replicas, Step};
+use crate::base::mutex::lock;
 use crate::runtime::front::NoFront;
 use crate::runtime::group::calls::{Call, CallOutlet};
 use crate::runtime::group::replies::Waiter;
@@ -244,6 +245,9 @@ impl<S: Hosted> Replicas<S> {
             self.summary
                 .warn("replicas have halted", id.group, &failure);
             entry.failure = Some(failure.into());
+            lock(&self.directory)
+                .entry(id.group)
+                .and_modify(|listed| listed.has_halted = true);
             let active = entry.active.take();
             entry.is_dropping = active.as_ref().is_some_and(|it| it.calling_since.is_some());
             discard(active);

@@ -59,6 +59,7 @@ pub(crate) type Directory = Arc<Mutex<BTreeMap<GroupId, Listed>>>;
 /// A replica in the [`Directory`].
 pub(crate) struct Listed {
     pub(crate) id: ReplicaId,
+    pub(crate) has_halted: bool,
     /// A value that all of its clients share, once it has one.
     pub(crate) shared: Option<Arc<dyn Any + Send + Sync>>,
 }

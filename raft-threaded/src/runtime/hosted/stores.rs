@@ -164,7 +164,14 @@ impl<S: Hosted> Replicas<S> {
             has_stored_verdict: false,
         };
         self.entries.insert(id.group, entry);
-        lock(&self.directory).insert(id.group, Listed { id, shared: None });
+        lock(&self.directory).insert(
+            id.group,
+            Listed {
+                id,
+                has_halted: false,
+                shared: None,
+            },
+        );
         match replica.map(|replica| self.groups.insert(clock::now(), replica)) {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => {

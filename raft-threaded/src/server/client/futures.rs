@@ -398,6 +398,8 @@ impl<S: StateMachine> AsyncClient<S> {
         };
         if let Call::Request(_, waiter) | Call::InCluster(.., waiter) = call {
             waiter.forget();
+        } else if let Call::Remote(_, done) = call {
+            done.forget();
         } else if let Call::Status(answer) = call {
             answer.forget();
         }

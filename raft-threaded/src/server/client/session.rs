@@ -9,7 +9,7 @@ use raft_core::replica::{ClientSession, RequestError, Serial, StateMachine};
 use crate::base::clock::{self, after, sleep};
 use crate::server::client::Client;
 use crate::types::error::ClientError;
-use crate::types::retry::{Attempts, Failure, Next};
+use crate::types::retry::{Attempts, Failure, Next, jitter};
 
 /// A client whose commands take effect at most once despite lost messages and changes of leader. Each command is
 /// retried until it is answered or the timeout has passed.
@@ -94,8 +94,8 @@ impl<S: StateMachine> Session<S> {
             if failure == Failure::SessionEnded {
                 (self.account, serial) = (None, None);
             }
-            match attempts.failed(failure, clock::now()) {
-                Next::Again(pause) => sleep(pause),
+            match attempts.failed(failure, clock::now(), jitter()) {
+                Next::Again(pause) => sleep(Duration::from_nanos(pause.0)),
                 Next::Unknown if error != ClientError::Stopped => break Err(UNKNOWN),
                 Next::Unknown | Next::NotDone | Next::Fail => break Err(error),
             }
@@ -121,8 +121,8 @@ impl<S: StateMachine> Session<S> {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };
-            match attempts.failed(error.failure(), clock::now()) {
-                Next::Again(pause) => sleep(pause),
+            match attempts.failed(error.failure(), clock::now(), jitter()) {
+                Next::Again(pause) => sleep(Duration::from_nanos(pause.0)),
                 Next::Fail | Next::NotDone | Next::Unknown => return Err(error),
             }
         }

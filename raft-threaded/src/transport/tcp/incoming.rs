@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
+use raft_core::remote::internal::{is_http, is_tls, refuse_http};
 use raft_core::{Member, NodeId, Time, codec};
 use tracing::warn;
 
@@ -12,7 +13,6 @@ use super::fragments::{FRAGMENT, FragmentError, Reassembly};
 use crate::net::certificate_expiry::NO_CERTIFICATE;
 use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, small_frame, take_frame};
 use crate::net::stream::Stream;
-use crate::net::wrong_protocol::{is_http, is_tls, refuse_http};
 use crate::transport::TransportEvent;
 use crate::transport::handshake::{
     Hello, HelloError, Introduction, OPAQUE, Opening, Situation, is_of_later_version, peer_of,

@@ -40,9 +40,11 @@ impl Effect {
         }
         match error.failure() {
             Failure::NotDone | Failure::NotHere | Failure::Refused => Self::None,
-            Failure::Unknown | Failure::Stopped | Failure::ReplyLost | Failure::SessionEnded => {
-                Self::Unknown
-            }
+            Failure::Unknown
+            | Failure::Stopped
+            | Failure::ReplyLost
+            | Failure::SessionEnded
+            | _ => Self::Unknown,
         }
     }
 }

@@ -14,6 +14,7 @@ use std::net::{Shutdown, SocketAddr};
 
 use bytes::{Bytes, BytesMut};
 use mio::net::TcpStream;
+use raft_core::remote::internal::Use;
 use raft_core::{RequestId, Time};
 
 use self::access::{Access, Database, Permission};
@@ -28,7 +29,6 @@ use super::reserve::Place;
 use crate::kv::parse::{Local, Parsed, Program, Reads, Script};
 use crate::kv::resp::{Limits, Parser, Protocol, Reply, Request as Words};
 use crate::kv::store::{KvQuery, KvStore};
-use crate::net::client_memory::Use;
 use crate::net::stream::Stream;
 use crate::runtime::request::Request;
 

@@ -1,111 +1,107 @@
-//! The messages between a [`RemoteClient`](super::RemoteClient) and the client port of a server or host: format "client 1.3".
-//!
-//! Both directions are streams of frames: the length of the body and its CRC-32 (`u32` each), then the body. All
-//! numbers are little-endian.
-//!
-//! | body | fields |
-//! | --- | --- |
-//! | hello, the client's first | magic `raft-cli`, major and minor version (`u16` each), length of the password (`u16`), password; since 1.3 the group |
-//! | welcome, the server's first | magic, major and minor version, 0, longest request (`u64`), most requests without an answer (`u32`); since 1.2 the node's id and its roster, as a value of [`super::calls`]; since 1.3 the group |
-//! | refusal, instead of it or before the end | magic, major and minor version, code of the failure (`u8`), text in UTF-8 |
-//! | request | id (`u64`), kind (`u8`), fields |
-//! | answer, in any order | id of the request, kind (`u8`), fields |
-//!
-//! | request | kind | fields |
-//! | --- | --- | --- |
-//! | begin a session | 0 | |
-//! | command | 1 | session as term and index, sequence, lowest sequence without a reply (`u64` each), encoded command |
-//! | query | 2 | consistency (`u8`): 0 linearizable, 1 with a lease; encoded query |
-//! | end a session, since 1.1 | 3 | term and index (`u64` each); the answer is an empty reply |
-//! | call, since 1.2 | 4 | see [`super::calls`] |
-//!
-//! | answer | kind | fields |
-//! | --- | --- | --- |
-//! | reply | 0 | encoded reply |
-//! | new session | 1 | term and index (`u64` each) |
-//! | failure | 2 to 7, see [`failure`] | text in UTF-8 |
-//!
-//! The group is an optional value of [`super::calls`]. Only a host and its clients send it; all other messages keep the minor version 2.
-//! A client sends no request unless the welcome repeats its group, which that of an older server does not.
-//!
-//! Another major version is refused. In a later minor version, a hello or welcome may be longer, and there may be more
-//! kinds of requests and answers. A server uses only the answers of the client's minor version.
-//! An older server ignores the rest of a longer hello, and refuses a request of an unknown kind without ending the
-//! connection.
-//!
-//! Invariant: before a client has sent the password, it learns nothing but the version, and can make the server store
-//! no more than a hello.
+//! Hellos, welcomes, requests and answers. The [parent module](super) has their layout.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
-use raft_core::replica::{Sequence, Serial, SessionId};
-use raft_core::{ClusterId, Consistency, EntryId, GroupId, Index, NodeId, Term};
 
-use crate::net::client_memory::Excess;
-use crate::net::frame::{FRAME_HEADER_BYTES, FrameError, first_length, take_frame};
-use crate::net::wrong_protocol::{is_http, is_tls, refuse_http};
-use crate::remote::calls::{self, CALLS_MINOR};
-use crate::types::retry::Failure;
-use crate::types::roster::Roster;
+use super::calls::{self, CALLS_MINOR, Roster};
+use super::frame::{FRAME_HEADER_BYTES, FrameError, first_length, frame, take_frame};
+use super::wrong_protocol::{is_http, is_tls, refuse_http};
+use crate::remote::retry::Failure;
+use crate::replica::{Sequence, Serial, SessionId};
+use crate::{ClusterId, Consistency, EntryId, GroupId, Index, NodeId, Span, Term};
 
 const MAGIC: [u8; 8] = *b"raft-cli";
 /// The major and the minor version of the format.
-pub(super) const VERSION: (u16, u16) = (1, 3);
+pub(crate) const VERSION: (u16, u16) = (1, 4);
+/// The minor version in which requests can be withdrawn, and name their groups.
+pub(crate) const WITHDRAW_MINOR: u16 = 4;
+/// The id of a ping, and of its answer.
+pub(crate) const PING: u64 = 0;
+/// The words by which clients recognize that a host of any version does not have their group.
+pub(crate) const NO_REPLICA: &str = "this host has no replica of group";
 
 /// The longest hello or welcome: a hello with the longest password and a group.
-pub(super) const HELLO_BYTES_MAX: u64 = 24 + u16::MAX as u64;
+pub(crate) const HELLO_BYTES_MAX: u64 = 24 + u16::MAX as u64;
 /// The length of a request besides its command or query.
-pub(super) const REQUEST_HEADER_BYTES: u64 = 41;
+pub(crate) const REQUEST_HEADER_BYTES: u64 = 66;
 /// The longest answer.
-pub(super) const ANSWER_BYTES_MAX: u64 = 1 << 30;
+pub(crate) const ANSWER_BYTES_MAX: u64 = 1 << 30;
 
 /// The first message of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Hello {
+pub(crate) struct Hello {
     /// The client's minor version.
-    pub(super) minor: u16,
-    pub(super) password: Bytes,
-    pub(super) group: Option<GroupId>,
+    pub(crate) minor: u16,
+    pub(crate) password: Bytes,
+    pub(crate) group: Option<GroupId>,
 }
 
 /// The first message of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Welcome {
+pub(crate) enum Welcome {
     Accepted(Terms),
-    Refused(Failure, String),
+    Refused {
+        minor: u16,
+        failure: Failure,
+        why: String,
+    },
 }
 
 /// The limits of a server for one connection, and its place in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Terms {
+pub(crate) struct Terms {
+    /// The minor version of the connection.
+    pub(crate) minor: u16,
     /// The longest command or query.
-    pub(super) request_bytes_max: u64,
+    pub(crate) request_bytes_max: u64,
     /// The number of requests that may be without an answer, besides polls.
-    pub(super) requests_max: u32,
+    pub(crate) requests_max: u32,
+    /// The size of these requests from which no more are read.
+    pub(crate) waiting_bytes_max: u64,
     /// The node, its members and, at a host, their group; `None` for a server before 1.2, which knows no calls.
-    pub(super) member: Option<(NodeId, Roster, Option<GroupId>)>,
+    pub(crate) member: Option<(NodeId, Roster, Option<GroupId>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Request {
+pub(crate) enum Request {
     Register,
     Command(Serial, Bytes),
     Query(Consistency, Bytes),
     End(SessionId),
     Call(Bytes),
+    /// Withdraws a request that the port has had for at least this long.
+    Withdraw(Span),
+    InGroup(GroupId, ClusterId, Box<Self>),
     /// A request of a later minor version.
     Other(u8),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(crate) enum Answer {
     Reply(Bytes),
     Registered(SessionId),
     Failed(Failure, String),
+    OtherCluster,
+    Withdrawn(Withdrawal),
+}
+
+/// The state of a request that its client has tried to withdraw.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Withdrawal {
+    /// The program's code does not have it, and will not get it from this port. A command may still be applied.
+    Released = 0,
+    /// The program's code has it, and would probably hang on any other node, too.
+    Executing = 1,
+    /// It has only just arrived, or waits for the client to read earlier answers.
+    Delayed = 2,
 }
 
 /// The reason why a server ends a client's connection, in words for both.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(crate) enum Refusal {
     #[error("this port is for `RemoteClient`, and received {0}")]
     Foreign(&'static str),
     #[error("this port is not encrypted: connect without an authority")]
@@ -128,14 +124,14 @@ pub(super) enum Refusal {
     NoHost,
     #[error("{0}")]
     NoReplica(String),
-    #[error("the group's replica on this host was deleted, or has halted")]
-    Stopped,
+    #[error("the password of this connection is no longer valid")]
+    RemovedPassword,
     #[error("the node has left the cluster to which it belonged when the client connected")]
     LeftCluster,
     #[error("the server is full: its limit for clients is {0}")]
     Full(usize),
     #[error("{0}")]
-    Excess(#[from] Excess),
+    Excess(String),
 }
 
 impl From<TryGetError> for Refusal {
@@ -146,7 +142,7 @@ impl From<TryGetError> for Refusal {
 
 impl Refusal {
     /// Returns the bytes that tell the client, in a form that it probably understands.
-    pub(super) fn answer(&self) -> BytesMut {
+    pub(crate) fn answer(&self, minor: u16) -> BytesMut {
         let sentence = self.to_string();
         let failure = match self {
             Self::Foreign(HTTP) => return refuse_http(&sentence).as_bytes().into(),
@@ -165,9 +161,16 @@ impl Refusal {
             | Self::NoGroup
             | Self::NoHost
             | Self::NoReplica(_)
-            | Self::Stopped => Failure::NotHere,
+            | Self::RemovedPassword => Failure::NotHere,
         };
-        frame(|out| Welcome::Refused(failure, sentence).put(out))
+        frame(|out| {
+            Welcome::Refused {
+                minor,
+                failure,
+                why: sentence,
+            }
+            .put(out)
+        })
     }
 }
 
@@ -199,30 +202,19 @@ fn check_start(stream: &[u8]) -> Result<(), Refusal> {
     }
 }
 
-/// Returns a frame with the body that `put` appends.
-pub(super) fn frame(put: impl FnOnce(&mut BytesMut)) -> BytesMut {
-    let mut frame = BytesMut::new();
-    put_frame(&mut frame, put);
-    frame
+/// Returns the minor version of a hello or welcome, if `latest` is the latest that may be used.
+pub(crate) const fn minor_for(latest: u16, group: Option<GroupId>) -> u16 {
+    match group {
+        None if latest < WITHDRAW_MINOR => CALLS_MINOR,
+        Some(_) | None => latest,
+    }
 }
 
-/// Appends a frame with the body that `put` appends.
-pub(super) fn put_frame(out: &mut BytesMut, put: impl FnOnce(&mut BytesMut)) {
-    let start = out.len();
-    out.put_bytes(0, FRAME_HEADER_BYTES);
-    put(out);
-    let (header, body) = out[start..].split_at_mut(FRAME_HEADER_BYTES);
-    let length = u32::try_from(body.len());
-    let length = length.unwrap_or_else(|_| unreachable!("messages are shorter than 4 GiB"));
-    header[..4].copy_from_slice(&length.to_le_bytes());
-    header[4..].copy_from_slice(&crc32fast::hash(body).to_le_bytes());
-}
-
-/// Appends the magic and the version of a message with or without a group.
-fn put_prefix(group: Option<GroupId>, out: &mut BytesMut) {
+/// Appends the magic and the version.
+fn put_prefix(minor: u16, out: &mut BytesMut) {
     out.put_slice(&MAGIC);
     out.put_u16_le(VERSION.0);
-    out.put_u16_le(group.map_or(CALLS_MINOR, |_| VERSION.1));
+    out.put_u16_le(minor);
 }
 
 /// Removes the magic and the version, and returns the minor version.
@@ -278,8 +270,8 @@ const fn failure(code: u8) -> Result<Failure, Refusal> {
 }
 
 impl Hello {
-    /// Returns the hello of a client without a group.
-    pub(super) const fn new(password: Bytes) -> Self {
+    /// Returns the hello of a client with format 1.2.
+    pub(crate) const fn new(password: Bytes) -> Self {
         Self {
             minor: CALLS_MINOR,
             password,
@@ -287,8 +279,8 @@ impl Hello {
         }
     }
 
-    pub(super) fn put(&self, out: &mut BytesMut) {
-        put_prefix(self.group, out);
+    pub(crate) fn put(&self, out: &mut BytesMut) {
+        put_prefix(self.minor, out);
         // A longer password than fits is refused by the server.
         let password = &self.password[..self.password.len().min(u16::MAX.into())];
         out.put_u16_le(u16::try_from(password.len()).unwrap_or(u16::MAX));
@@ -296,7 +288,7 @@ impl Hello {
         out.extend(self.group.map(|_| calls::encode(&self.group, &[])));
     }
 
-    pub(super) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
+    pub(crate) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
         let minor = take_prefix(&mut body)?;
         let length = usize::from(body.try_get_u16_le()?);
         if body.len() < length {
@@ -311,8 +303,33 @@ impl Hello {
 }
 
 impl Terms {
+    fn decode(minor: u16, mut body: Bytes) -> Result<Self, Refusal> {
+        let request_bytes_max = body.try_get_u64_le()?;
+        let requests_max = body.try_get_u32_le()?;
+        let member = calls::take(&mut body).filter(|_| minor >= CALLS_MINOR);
+        let member = member.map(|(node, roster)| (node, roster, calls::take(&mut body).flatten()));
+        let waiting_bytes_max =
+            calls::take(&mut body).filter(|_| minor >= WITHDRAW_MINOR && member.is_some());
+        Ok(Self {
+            minor,
+            request_bytes_max,
+            requests_max,
+            waiting_bytes_max: waiting_bytes_max.unwrap_or(u64::MAX),
+            member,
+        })
+    }
+
+    /// Returns the node, if the welcome names it.
+    pub(crate) fn node(&self) -> Option<NodeId> {
+        self.member.as_ref().map(|(node, ..)| *node)
+    }
+
+    pub(crate) fn group(&self) -> Option<GroupId> {
+        self.member.as_ref().and_then(|(.., group)| *group)
+    }
+
     /// Returns the cluster that the welcome names, or [`ClusterId::NONE`].
-    pub(super) fn cluster(&self) -> ClusterId {
+    pub(crate) fn cluster(&self) -> ClusterId {
         let member = self.member.as_ref();
         member.map_or(ClusterId::NONE, |(_, roster, _)| roster.cluster)
     }
@@ -320,48 +337,67 @@ impl Terms {
 
 impl Welcome {
     /// Returns whether a message of a server is a refusal instead of an answer, whose id is never that large.
-    pub(super) fn is_one(body: &[u8]) -> bool {
+    pub(crate) fn is_one(body: &[u8]) -> bool {
         body.starts_with(&MAGIC)
     }
 
-    pub(super) fn put(&self, out: &mut BytesMut) {
+    pub(crate) fn put(&self, out: &mut BytesMut) {
         match self {
             Self::Accepted(terms) => {
-                put_prefix(terms.member.as_ref().and_then(|(.., group)| *group), out);
+                put_prefix(terms.minor, out);
                 out.put_u8(0);
                 out.put_u64_le(terms.request_bytes_max);
                 out.put_u32_le(terms.requests_max);
                 if let Some((node, roster, group)) = &terms.member {
                     out.put_slice(&calls::encode(&(node, roster), &[]));
-                    out.extend(group.map(|_| calls::encode(group, &[])));
+                    if terms.minor >= WITHDRAW_MINOR {
+                        out.put_slice(&calls::encode(&(group, terms.waiting_bytes_max), &[]));
+                    } else {
+                        out.extend(group.map(|_| calls::encode(group, &[])));
+                    }
                 }
             }
-            Self::Refused(failure, why) => {
-                put_prefix(None, out);
+            Self::Refused {
+                minor,
+                failure,
+                why,
+            } => {
+                put_prefix(*minor, out);
                 out.put_u8(code(*failure));
                 out.put_slice(why.as_bytes());
             }
         }
     }
 
-    pub(super) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
+    pub(crate) fn decode(mut body: Bytes) -> Result<Self, Refusal> {
         let minor = take_prefix(&mut body)?;
         match body.try_get_u8()? {
-            0 => Ok(Self::Accepted(Terms {
-                request_bytes_max: body.try_get_u64_le()?,
-                requests_max: body.try_get_u32_le()?,
-                member: calls::take(&mut body)
-                    .filter(|_| minor >= CALLS_MINOR)
-                    .map(|(node, roster)| (node, roster, calls::take(&mut body).flatten())),
-            })),
-            code => Ok(Self::Refused(failure(code)?, text(&body))),
+            0 => Terms::decode(minor, body).map(Self::Accepted),
+            code => Ok(Self::Refused {
+                minor,
+                failure: failure(code)?,
+                why: text(&body),
+            }),
         }
     }
 }
 
 impl Request {
-    pub(super) fn put(&self, id: u64, out: &mut BytesMut) {
+    /// Returns the size that counts for the limit on requests without an answer.
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Command(_, bytes) | Self::Query(_, bytes) | Self::Call(bytes) => bytes.len(),
+            Self::InGroup(.., request) => request.bytes(),
+            Self::Register | Self::End(_) | Self::Withdraw(_) | Self::Other(_) => 0,
+        }
+    }
+
+    pub(crate) fn put(&self, id: u64, out: &mut BytesMut) {
         out.put_u64_le(id);
+        self.put_fields(out);
+    }
+
+    fn put_fields(&self, out: &mut BytesMut) {
         match self {
             Self::Register => out.put_u8(0),
             Self::Command(serial, command) => {
@@ -387,13 +423,38 @@ impl Request {
                 out.put_u8(4);
                 out.put_slice(call);
             }
+            Self::Withdraw(age) => {
+                out.put_u8(5);
+                out.put_u64_le(age.0);
+            }
+            Self::InGroup(group, cluster, request) => {
+                out.put_u8(6);
+                out.put_u64_le(group.0);
+                out.put_u128_le(cluster.0);
+                request.put_fields(out);
+            }
             Self::Other(kind) => out.put_u8(*kind),
         }
     }
 
-    pub(super) fn decode(mut body: Bytes) -> Result<(u64, Self), Refusal> {
+    pub(crate) fn decode(mut body: Bytes) -> Result<(u64, Self), Refusal> {
         let id = body.try_get_u64_le()?;
         let request = match body.try_get_u8()? {
+            5 => Self::Withdraw(Span(body.try_get_u64_le()?)),
+            6 => {
+                let group = GroupId(body.try_get_u64_le()?);
+                let cluster = ClusterId(body.try_get_u128_le()?);
+                let request = Self::decode_fields(body.try_get_u8()?, body)?;
+                Self::InGroup(group, cluster, Box::new(request))
+            }
+            kind => Self::decode_fields(kind, body)?,
+        };
+        Ok((id, request))
+    }
+
+    /// Decodes a request for a replica.
+    fn decode_fields(kind: u8, mut body: Bytes) -> Result<Self, Refusal> {
+        Ok(match kind {
             0 => Self::Register,
             1 => {
                 let serial = Serial {
@@ -414,14 +475,13 @@ impl Request {
             3 => Self::End(take_session(&mut body)?),
             4 => Self::Call(body),
             kind => Self::Other(kind),
-        };
-        Ok((id, request))
+        })
     }
 }
 
 impl Answer {
     /// Returns the answer with a reply, or with `failure` if that is too long.
-    pub(super) fn reply(reply: Bytes, failure: Failure) -> Self {
+    pub(crate) fn reply(reply: Bytes, failure: Failure) -> Self {
         if reply.len() as u64 <= ANSWER_BYTES_MAX / 2 {
             return Self::Reply(reply);
         }
@@ -429,7 +489,7 @@ impl Answer {
         Self::Failed(failure, why)
     }
 
-    pub(super) fn put(&self, id: u64, out: &mut BytesMut) {
+    pub(crate) fn put(&self, id: u64, out: &mut BytesMut) {
         out.put_u64_le(id);
         match self {
             Self::Reply(reply) => {
@@ -440,6 +500,8 @@ impl Answer {
                 out.put_u8(1);
                 put_session(*session, out);
             }
+            Self::OtherCluster => out.put_u8(8),
+            Self::Withdrawn(withdrawal) => out.put_slice(&[9, *withdrawal as u8]),
             Self::Failed(failure, why) => {
                 out.put_u8(code(*failure));
                 out.put_slice(why.as_bytes());
@@ -447,11 +509,18 @@ impl Answer {
         }
     }
 
-    pub(super) fn decode(mut body: Bytes) -> Result<(u64, Self), Refusal> {
+    pub(crate) fn decode(mut body: Bytes) -> Result<(u64, Self), Refusal> {
         let id = body.try_get_u64_le()?;
         let answer = match body.try_get_u8()? {
             0 => Self::Reply(body),
             1 => Self::Registered(take_session(&mut body)?),
+            8 => Self::OtherCluster,
+            9 => Self::Withdrawn(match body.try_get_u8()? {
+                0 => Withdrawal::Released,
+                1 => Withdrawal::Executing,
+                2 => Withdrawal::Delayed,
+                _ => return Err(Refusal::Malformed),
+            }),
             code => Self::Failed(failure(code)?, text(&body)),
         };
         Ok((id, answer))
@@ -460,8 +529,8 @@ impl Answer {
 
 /// The stream of a client, as a server reads it.
 #[derive(Debug)]
-pub(super) struct Intake {
-    pub(super) buffer: BytesMut,
+pub(crate) struct Intake {
+    pub(crate) buffer: BytesMut,
     /// Whether the hello was taken.
     is_open: bool,
     request_bytes_max: u64,
@@ -469,13 +538,13 @@ pub(super) struct Intake {
 
 /// A message of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Received {
+pub(crate) enum Received {
     Hello(Hello),
     Request(u64, Request),
 }
 
 impl Intake {
-    pub(super) const fn new(buffer: BytesMut, request_bytes_max: u64) -> Self {
+    pub(crate) const fn new(buffer: BytesMut, request_bytes_max: u64) -> Self {
         Self {
             buffer,
             is_open: false,
@@ -484,7 +553,7 @@ impl Intake {
     }
 
     /// Returns the length of the longest frame that can follow, with its header.
-    pub(super) const fn frame_bytes_max(&self) -> u64 {
+    pub(crate) const fn frame_bytes_max(&self) -> u64 {
         let body = if self.is_open {
             self.request_bytes_max + REQUEST_HEADER_BYTES
         } else {
@@ -494,12 +563,12 @@ impl Intake {
     }
 
     /// Returns the length of the incomplete frame at the start of the buffer; 0 if it is not known yet.
-    pub(super) fn begun(&self) -> usize {
+    pub(crate) fn begun(&self) -> usize {
         first_length(&self.buffer).map_or(0, |length| FRAME_HEADER_BYTES + length as usize)
     }
 
     /// Removes the next complete message from the buffer.
-    pub(super) fn take(&mut self) -> Result<Option<Received>, Refusal> {
+    pub(crate) fn take(&mut self) -> Result<Option<Received>, Refusal> {
         if !self.is_open {
             check_start(&self.buffer)?;
         }
@@ -517,5 +586,5 @@ impl Intake {
 }
 
 #[cfg(test)]
-#[path = "protocol_tests.rs"]
+#[path = "tests.rs"]
 mod tests;

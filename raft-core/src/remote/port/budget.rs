@@ -8,9 +8,12 @@
 //! the budget nevertheless, or if one waits for memory, idle ones that occupy more than an equal part end, the largest
 //! first. So unfinished uploads do not keep others waiting.
 
-use raft_core::{Span, Time};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt::Display;
 
-use crate::base::advice::Advised;
+use crate::{Span, Time};
 
 /// The interval between checks while a client does not read.
 const CHECK: Span = Span::from_millis(1_000);
@@ -23,11 +26,11 @@ const IDLE_MIN: Span = Span::from_millis(1_000);
 /// The same if another connection waits for memory: longer than a network usually loses messages.
 const STALLED_MIN: Span = Span::from_millis(5_000);
 /// The time in which a client can read the error that ends its connection.
-pub(crate) const FAREWELL: Span = Span::from_millis(30_000);
+pub(super) const FAREWELL: Span = Span::from_millis(30_000);
 
 /// The memory of all clients.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub struct Budget {
     bytes_max: usize,
     /// The memory in use.
     bytes: usize,
@@ -38,47 +41,54 @@ pub(crate) struct Budget {
 
 /// The state of one connection, as far as it matters here.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Use {
+pub struct Use {
     /// The memory that the connection occupies.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
     /// Since when the client has read nothing, although there are replies for it.
-    pub(crate) unread: Option<Time>,
+    pub unread: Option<Time>,
     /// Whether the client sends more than fits into its share.
-    pub(crate) is_blocked: bool,
+    pub is_blocked: bool,
     /// When anything was last received or sent.
-    pub(crate) active: Time,
+    pub active: Time,
     /// When the connection was ended with an error.
-    pub(crate) ended: Option<Time>,
+    pub ended: Option<Time>,
 }
 
-/// The reason for which a connection ends, in words for the client and for the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Excess {
+/// The reason for which a connection ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Excess {
     /// The client sent too much without reading.
-    #[error(
-        "too many commands were sent while their replies were not read, so the connection ends; the commands without a \
-         reply may have been executed. Read replies while sending, or send fewer at a time"
-    )]
     Pipeline,
     /// The client read nothing for too long.
-    #[error("the replies were not read for too long, {}", OUTCOME)]
     Unread,
     /// Other clients need the memory.
-    #[error(
-        "the memory for the clients of this node is used up ({}), {}",
-        Advised::ClientMemory,
-        OUTCOME
-    )]
     Memory,
     /// The time to read the final error is over.
-    #[error("the last error was not read, {}", OUTCOME)]
     Farewell,
 }
 
-const OUTCOME: &str = "so the connection ends; the commands without a reply may have been executed";
+impl Excess {
+    /// Returns the words for the client and for the log. `option` names the setting for the memory.
+    pub fn describe(self, option: impl Display) -> String {
+        const OUTCOME: &str =
+            "so the connection ends; the commands without a reply may have been executed";
+        match self {
+            Self::Pipeline => format!(
+                "too many commands were sent while their replies were not read, {OUTCOME}. Read replies while sending, or send \
+                 fewer at a time"
+            ),
+            Self::Unread => format!("the replies were not read for too long, {OUTCOME}"),
+            Self::Memory => {
+                format!("the memory for the clients of this node is used up ({option}), {OUTCOME}")
+            }
+            Self::Farewell => format!("the last error was not read, {OUTCOME}"),
+        }
+    }
+}
 
 impl Budget {
-    pub(crate) const fn new(bytes_max: usize) -> Self {
+    /// Creates a budget of which nothing is in use.
+    pub const fn new(bytes_max: usize) -> Self {
         Self {
             bytes_max,
             bytes: 0,
@@ -88,19 +98,19 @@ impl Budget {
     }
 
     /// Returns how much memory a connection may occupy.
-    pub(crate) const fn share(&self) -> usize {
+    pub const fn share(&self) -> usize {
         self.bytes_max.saturating_sub(self.bytes)
     }
 
     /// Returns the memory in use and its limit.
-    pub(crate) const fn in_use(&self) -> [u64; 2] {
+    pub const fn in_use(&self) -> [u64; 2] {
         [self.bytes as u64, self.bytes_max as u64]
     }
 
     /// Notes that a connection occupies `bytes` instead of `counted`. Returns how much it may occupy.
     ///
     /// `needs_watch` tells whether its client leaves replies unread.
-    pub(crate) fn count(
+    pub fn count(
         &mut self,
         counted: &mut usize,
         bytes: usize,
@@ -115,27 +125,28 @@ impl Budget {
     }
 
     /// Notes that a connection waits until it may occupy `bytes` more. Must be repeated after each check.
-    pub(crate) fn lack(&mut self, bytes: usize, now: Time) {
+    pub fn lack(&mut self, bytes: usize, now: Time) {
         self.wanted = Some(self.wanted.map_or(bytes, |least| least.min(bytes)));
         self.check_at.get_or_insert(now + CHECK);
     }
 
     /// Notes that no connection waits for memory any more.
-    pub(crate) const fn lack_nothing(&mut self) {
+    pub const fn lack_nothing(&mut self) {
         self.wanted = None;
     }
 
     /// Notes that a connection has ended.
-    pub(crate) const fn release(&mut self, counted: usize) {
+    pub const fn release(&mut self, counted: usize) {
         self.bytes -= counted;
     }
 
-    pub(crate) const fn next_check(&self) -> Option<Time> {
+    /// Returns when to check all connections.
+    pub const fn next_check(&self) -> Option<Time> {
         self.check_at
     }
 
     /// Whether it is time to check all connections. The next check follows only if `count` finds a reason.
-    pub(crate) fn is_due(&mut self, now: Time) -> bool {
+    pub fn is_due(&mut self, now: Time) -> bool {
         let due = self.check_at.is_some_and(|at| now >= at);
         if due {
             self.check_at = None;
@@ -144,7 +155,7 @@ impl Budget {
     }
 
     /// Returns the connections to end, with the reason.
-    pub(crate) fn over<T: Copy>(&mut self, now: Time, uses: &[(T, Use)]) -> Vec<(T, Excess)> {
+    pub fn over<T: Copy>(&mut self, now: Time, uses: &[(T, Use)]) -> Vec<(T, Excess)> {
         let wanted = self.wanted.take().unwrap_or(0);
         let bytes_max = self.bytes_max.saturating_sub(wanted);
         let idle_min = if self.bytes > self.bytes_max {

@@ -1,18 +1,18 @@
 //! Tests of the encoding of messages, and of streams that are not in this format.
 
+use alloc::{vec, vec::Vec};
+
 use quickcheck::{Arbitrary, Gen};
 
 use super::*;
-use crate::base::fixtures::entry_id;
-use crate::remote::calls::{Call, Order, decode_events, encode_events};
-use crate::remote::protocol_check::{check_client_frames, read};
-use crate::transport::handshake::Opening;
-use crate::types::membership::{Joiner, Part};
+use crate::remote::format::calls::{Call, Joiner, Order, decode_events, encode_events};
+use crate::remote::format::check::read;
+use crate::remote::fuzz::check_bytes;
 
 const SEEDS: u64 = 500;
 
 fn entry(choices: &mut Gen) -> EntryId {
-    entry_id(u64::arbitrary(choices), u64::arbitrary(choices))
+    EntryId::of(u64::arbitrary(choices), u64::arbitrary(choices))
 }
 
 fn request(choices: &mut Gen) -> Request {
@@ -72,8 +72,8 @@ fn messages_decode_to_themselves_from_any_split_of_the_stream() {
 #[test]
 fn arbitrary_bytes_are_read_or_refused_within_the_limit() {
     for seed in 0..SEEDS {
-        let choices = &mut Gen::from_size_and_seed(200, seed);
-        check_client_frames(&Vec::<u8>::arbitrary(choices), 5);
+        let choices = &mut Gen::from_size_and_seed(1_500, seed);
+        check_bytes(&Vec::<u8>::arbitrary(choices), 5);
     }
 }
 
@@ -103,7 +103,7 @@ fn a_password_may_have_any_length() {
 /// A program on the wrong port learns it from the first answer, in its own protocol.
 #[test]
 fn clients_of_other_protocols_get_an_error_in_theirs() {
-    let peer = frame(|out| out.put_slice(&Opening::WhoAreYou.encode()));
+    let peer = frame(|out| out.put_slice(b"raft-tcp\x01\0"));
     for (stream, found, answer) in [
         (&b"GET / HTTP/1.1\r\n\r\n"[..], HTTP, &b"HTTP/1.1 400 "[..]),
         (b"*1\r\n$4\r\nPING\r\n", OTHER, b"-ERR this port is for"),
@@ -112,7 +112,7 @@ fn clients_of_other_protocols_get_an_error_in_theirs() {
     ] {
         let refusal = read(stream, stream.len()).1.unwrap();
         assert_eq!(refusal, Refusal::Foreign(found));
-        assert!(refusal.answer().starts_with(answer), "{refusal}");
+        assert!(refusal.answer(VERSION.1).starts_with(answer), "{refusal}");
     }
     let tls = [22, 3, 1, 2, 0, 1, 0, 1];
     assert_eq!(read(&tls, 8).1, Some(Refusal::Encrypted));
@@ -146,10 +146,12 @@ fn the_encoding_of_version_1_0_is_stable() {
     let terms = Terms {
         request_bytes_max: 1 << 24,
         requests_max: 1_024,
+        minor: 2,
+        waiting_bytes_max: u64::MAX,
         member: None,
     };
     let serial = Serial {
-        session: SessionId(entry_id(2, 5)),
+        session: SessionId(EntryId::of(2, 5)),
         sequence: Sequence(3),
         lowest: Sequence(1),
     };
@@ -178,8 +180,7 @@ fn the_encoding_of_version_1_0_is_stable() {
 /// Variants of calls are only appended, and the fields of their types never change.
 #[test]
 fn the_encoding_of_version_1_2_is_stable() {
-    use raft_core::replica::{Batch, Emitted, Position, WatchRefusal};
-    use raft_core::{ClusterId, GroupId, Span};
+    use crate::replica::{Batch, Emitted, Position, WatchRefusal};
 
     let (cluster, wait, node) = (ClusterId(9), Span(5), NodeId(4));
     let after = Position {
@@ -191,7 +192,7 @@ fn the_encoding_of_version_1_2_is_stable() {
     let joiner = Joiner {
         node,
         address: "a".into(),
-        part: Part::Learner,
+        is_learner: true,
     };
     let check = |call, expected: &[u8]| assert_eq!(calls::encode(&call, &[]), expected, "{call:?}");
     check(Call::Stale, b"\0");
@@ -234,4 +235,51 @@ fn the_encoding_of_version_1_2_is_stable() {
     let start = after;
     let refusal = WatchRefusal::OtherCluster { after, start };
     check(Err(refusal), b"\x01\x01\x09\x08\x07\x06\x09\x08\x07\x06");
+}
+
+#[test]
+fn the_encoding_of_version_1_4_is_stable() {
+    let body = |put: &dyn Fn(&mut BytesMut)| frame(put).split_off(FRAME_HEADER_BYTES).freeze();
+    let in_group = Request::InGroup(GroupId(2), ClusterId(3), Request::Register.into());
+    for (request, expected) in [
+        (Request::Withdraw(Span(9)), &b"\x05\x09\0\0\0\0\0\0\0"[..]),
+        (
+            in_group,
+            b"\x06\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
+        ),
+    ] {
+        let bytes = body(&|out| request.put(7, out));
+        assert_eq!(bytes[8..], *expected);
+        assert_eq!(Request::decode(bytes), Ok((7, request)));
+    }
+    for (answer, expected) in [
+        (Answer::OtherCluster, &b"\x08"[..]),
+        (Answer::Withdrawn(Withdrawal::Released), b"\x09\0"),
+        (Answer::Withdrawn(Withdrawal::Executing), b"\x09\x01"),
+        (Answer::Withdrawn(Withdrawal::Delayed), b"\x09\x02"),
+    ] {
+        let bytes = body(&|out| answer.put(7, out));
+        assert_eq!(bytes[8..], *expected);
+        assert_eq!(Answer::decode(bytes), Ok((7, answer)));
+    }
+    let welcome = Welcome::Accepted(Terms {
+        minor: 4,
+        request_bytes_max: 5,
+        requests_max: 6,
+        waiting_bytes_max: 7,
+        member: Some((NodeId(1), Roster::default(), None)),
+    });
+    let bytes = body(&|out| welcome.put(out));
+    assert_eq!(
+        *bytes,
+        *b"raft-cli\x01\0\x04\0\0\x05\0\0\0\0\0\0\0\x06\0\0\0\x01\0\0\0\0\x07"
+    );
+    assert_eq!(Welcome::decode(bytes), Ok(welcome));
+}
+
+/// Otherwise one frame could overflow the stack of a port.
+#[test]
+fn requests_to_groups_do_not_nest() {
+    let (_, request) = Request::decode(vec![6; 1 << 20].into()).unwrap();
+    assert!(matches!(request, Request::InGroup(.., inner) if *inner == Request::Other(6)));
 }

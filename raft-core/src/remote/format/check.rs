@@ -1,11 +1,12 @@
 //! The properties of the format that hold for any bytes. Tests and the fuzz target `client_frames` use them.
 
+use alloc::vec::Vec;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::calls::{Call, decode_events, encode, encode_events, take};
-use super::protocol::{
-    Answer, Hello, Intake, Received, Refusal, Request, Welcome, frame, put_frame,
-};
+use super::frame::{frame, put_frame};
+use super::messages::{Answer, Hello, Intake, Received, Refusal, Request, Welcome};
 
 /// Small enough for short inputs to exceed it.
 const REQUEST_BYTES_MAX: u64 = 64;
@@ -16,7 +17,7 @@ const REQUEST_BYTES_MAX: u64 = 64;
 /// # Panics
 ///
 /// If the format violates this.
-pub fn check_client_frames(bytes: &[u8], piece: usize) {
+pub(crate) fn check_client_frames(bytes: &[u8], piece: usize) {
     let hello = Hello::new(Bytes::new());
     let mut stream = frame(|out| hello.put(out));
     // With a valid frame around them, the bytes reach the decoder.

@@ -1,4 +1,4 @@
-//! The requests of format "client 1.2", and their replies. They share the kind 4 of [`super::protocol`].
+//! The requests of format "client 1.2", and their replies. They share the kind 4 of [`super`].
 //!
 //! A request is a [`Call`], followed by bytes. A reply is a value, followed by bytes. Calls and values have the standard
 //! encoding of bincode, and at most 128 KiB. Variants are only appended; a server refuses those that it does not know.
@@ -15,24 +15,26 @@
 //! `Events` and `Roster` are *polls*: the server keeps them until it has news, or until their time is over. A client that
 //! does not poll again costs it nothing.
 
+use alloc::string::String;
+use alloc::vec::Vec;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use raft_core::replica::{Batch, Emitted, Position, WatchRefusal};
-use raft_core::{EntryId, Index, MembershipChange, NodeId, Span};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::types::membership::Joiner;
+use crate::replica::{Batch, Emitted, Position, WatchRefusal};
+use crate::{ClusterId, EntryId, Index, MembershipChange, NodeId, Span};
 
 /// The minor version of the format that has calls.
-pub(super) const CALLS_MINOR: u16 = 2;
+pub(crate) const CALLS_MINOR: u16 = 2;
 /// The longest key or prefix of a filter.
-pub(super) const FILTER_BYTES_MAX: usize = 4 << 10;
+pub(crate) const FILTER_BYTES_MAX: usize = 4 << 10;
 /// The longest time for which a server keeps a poll.
-pub(super) const WAIT_MAX: Span = Span::from_millis(30_000);
+pub(crate) const WAIT_MAX: Span = Span::from_millis(30_000);
 const VALUE_BYTES_MAX: usize = 128 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Call {
+pub(crate) enum Call {
     /// Answer a query from the state of this node.
     Stale,
     /// Answer a linearizable query, with the position of the state.
@@ -52,19 +54,23 @@ pub(super) enum Call {
 
 /// A request of an administrator. The reply to a change is its entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Order {
+#[non_exhaustive]
+pub enum Order {
     /// The reply is the roster, followed by the status in JSON.
     Status,
     /// The same, from a node that has contact with a leader.
     Members,
-    /// The reply tells whether the cluster is new.
+    /// Creates a cluster of this node, with this address for peers. The reply tells whether the cluster is new.
     Init(NodeId, String),
+    /// Adds nodes.
     Attach(Vec<Joiner>),
+    /// Changes the membership.
     Change(MembershipChange),
+    /// Lets the members agree on a version.
     AgreeVersion(u32),
-    /// The reply is a term.
+    /// Transfers the leadership. The reply is a term.
     Transfer(Option<NodeId>),
-    /// The reply is the last entry in the snapshot.
+    /// Takes a snapshot. The reply is the last entry in the snapshot.
     Snapshot,
     /// The reply is the length of the snapshot, followed by its bytes from the offset on.
     ReadSnapshot(EntryId, u64),
@@ -72,9 +78,46 @@ pub(super) enum Order {
     Record(Option<u32>),
 }
 
+/// A node that [`Order::Attach`] adds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Joiner {
+    /// The node's id.
+    pub node: NodeId,
+    /// Its address for peers.
+    pub address: String,
+    /// Whether it joins without a vote.
+    pub is_learner: bool,
+}
+
+/// The members of a cluster as one node knows them, for the clients that follow it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Roster {
+    /// The node's cluster.
+    pub cluster: ClusterId,
+    /// Whether the node [has contact](crate::replica::Replica::current_until) with a leader. Otherwise the members may have changed.
+    pub is_current: bool,
+    /// Each member with the address of its client port, if that is known.
+    pub members: Vec<(NodeId, Option<String>)>,
+}
+
+impl Joiner {
+    /// Returns a node that joins as a voter.
+    #[must_use]
+    pub const fn new(node: NodeId, address: String) -> Self {
+        Self {
+            node,
+            address,
+            is_learner: false,
+        }
+    }
+}
+
 impl Order {
     /// Returns whether the order changes the cluster, so that its outcome matters.
-    pub(super) const fn has_effect(&self) -> bool {
+    #[must_use]
+    pub const fn has_effect(&self) -> bool {
         match self {
             Self::Init(..)
             | Self::Attach(_)
@@ -92,7 +135,7 @@ impl Order {
 
 impl Call {
     /// Returns how long a server may take, besides the time for an ordinary request.
-    pub(super) const fn wait(&self) -> Span {
+    pub(crate) const fn wait(&self) -> Span {
         match self {
             Self::Events { wait, .. } | Self::Roster { wait, .. } => *wait,
             Self::Stale
@@ -106,7 +149,7 @@ impl Call {
 }
 
 /// Returns the encoding of a value, followed by bytes.
-pub(super) fn encode(value: &impl Serialize, rest: &[u8]) -> Bytes {
+pub(crate) fn encode(value: &impl Serialize, rest: &[u8]) -> Bytes {
     let encoded = bincode::serde::encode_to_vec(value, bincode::config::standard());
     let mut out =
         encoded.unwrap_or_else(|error| unreachable!("encoding into memory failed: {error}"));
@@ -115,7 +158,7 @@ pub(super) fn encode(value: &impl Serialize, rest: &[u8]) -> Bytes {
 }
 
 /// Removes the value at the start of a message.
-pub(super) fn take<T: DeserializeOwned>(message: &mut Bytes) -> Option<T> {
+pub(crate) fn take<T: DeserializeOwned>(message: &mut Bytes) -> Option<T> {
     let config = bincode::config::standard().with_limit::<VALUE_BYTES_MAX>();
     let (value, length) = bincode::serde::decode_from_slice(message, config).ok()?;
     message.advance(length);
@@ -123,7 +166,7 @@ pub(super) fn take<T: DeserializeOwned>(message: &mut Bytes) -> Option<T> {
 }
 
 /// Returns the reply to [`Call::Events`].
-pub(super) fn encode_events(batch: &Result<Batch, WatchRefusal>) -> Bytes {
+pub(crate) fn encode_events(batch: &Result<Batch, WatchRefusal>) -> Bytes {
     let mut out = BytesMut::from(encode(&batch.as_ref().map(|batch| batch.end), &[]));
     for event in batch.iter().flat_map(|batch| &batch.events) {
         out.put_u64_le(event.position.index.0);
@@ -139,7 +182,7 @@ pub(super) fn encode_events(batch: &Result<Batch, WatchRefusal>) -> Bytes {
 }
 
 /// Decodes the reply to [`Call::Events`].
-pub(super) fn decode_events(mut reply: Bytes) -> Option<Result<Batch, WatchRefusal>> {
+pub(crate) fn decode_events(mut reply: Bytes) -> Option<Result<Batch, WatchRefusal>> {
     let end: Position = match take(&mut reply)? {
         Ok(end) => end,
         Err(refusal) => return Some(Err(refusal)),

@@ -2,12 +2,13 @@
 //!
 //! Invariant: a session is known only together with its cluster, because another one may have a session with the same id.
 
-use std::collections::BTreeMap;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
-use raft_core::ClusterId;
-use raft_core::replica::{ClientSession, Serial, SessionId};
+use crate::ClusterId;
+use crate::replica::{ClientSession, Serial, SessionId};
 
-/// The maximum number of sessions, each of which allows [`raft_core::replica::SESSION_WINDOW`] commands in flight.
+/// The maximum number of sessions, each of which allows [`crate::replica::SESSION_WINDOW`] commands in flight.
 const SESSIONS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
@@ -49,6 +50,10 @@ impl Sessions {
         if let Some(session) = self.open.get_mut(&(cluster, serial.session)) {
             session.answered(serial.sequence);
         }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.open.is_empty()
     }
 
     /// Removes all sessions, and returns them.

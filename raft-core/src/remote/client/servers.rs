@@ -3,19 +3,44 @@
 //! Invariant: the addresses in the options are never forgotten. A learned one is used only for the cluster that named it,
 //! and a given one for another cluster only if attempts to reach all members of the known one have failed since it answered.
 
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::ops::{Deref, DerefMut};
+use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+use core::net::SocketAddr;
+use core::ops::{Deref, DerefMut};
 
-use raft_core::{ClusterId, NodeId};
+use super::error::{Cause, Failed};
+use crate::remote::{Failure, LinkId, Roster};
+use crate::{ClusterId, NodeId};
 
-use super::connection::{Cause, Failed, Link, Node};
-use crate::types::retry::Failure;
-use crate::types::roster::Roster;
+/// A server, as the requests of one group have found it.
+#[derive(Debug, Default)]
+pub(super) struct Server {
+    pub(super) address: String,
+    /// The node that answered there last, if it told its id.
+    pub(super) id: Option<NodeId>,
+    /// Whether the last attempt to connect has failed.
+    pub(super) is_unreachable: bool,
+    /// The connection that takes the requests.
+    pub(super) link: Option<LinkId>,
+    /// The latest failure of the server, unless it has replied since.
+    pub(super) failed: Option<Failed>,
+}
+
+impl Server {
+    fn at(address: &str) -> Self {
+        Self {
+            address: address.to_string(),
+            ..Self::default()
+        }
+    }
+}
 
 /// The servers by their index, which stays the same while a server is in use.
+#[derive(Debug)]
 pub(super) struct Servers {
-    nodes: Vec<Node>,
+    nodes: Vec<Server>,
     /// The number of servers from the options, which come first.
     given: usize,
     /// The members, as far as the servers have told them.
@@ -25,15 +50,15 @@ pub(super) struct Servers {
 }
 
 impl Deref for Servers {
-    type Target = [Node];
+    type Target = [Server];
 
-    fn deref(&self) -> &[Node] {
+    fn deref(&self) -> &[Server] {
         &self.nodes
     }
 }
 
 impl DerefMut for Servers {
-    fn deref_mut(&mut self) -> &mut [Node] {
+    fn deref_mut(&mut self) -> &mut [Server] {
         &mut self.nodes
     }
 }
@@ -41,7 +66,10 @@ impl DerefMut for Servers {
 impl Servers {
     pub(super) fn new(addresses: &[String]) -> Self {
         Self {
-            nodes: addresses.iter().map(|address| Node::at(address)).collect(),
+            nodes: addresses
+                .iter()
+                .map(|address| Server::at(address))
+                .collect(),
             given: addresses.len(),
             roster: Roster::default(),
             gone: None,
@@ -63,7 +91,7 @@ impl Servers {
         }
         let is_doubtful = |server: &usize| {
             let node = &self[*server];
-            let has_left = |id| self.roster.members.iter().all(|it| it.0 != id);
+            let has_left = |id| self.roster.members.iter().all(|member| member.0 != id);
             node.is_unreachable || node.id.is_some_and(has_left)
         };
         let untried = self.after(failed).filter(|server| !tried.contains(server));
@@ -92,7 +120,7 @@ impl Servers {
         let expected = self.roster.cluster;
         let may_remain = |other: usize| {
             let node = &self[other];
-            let is_gone = node.is_unreachable && self.gone.iter().any(|it| it.contains(&other));
+            let is_gone = node.is_unreachable && self.gone.iter().any(|gone| gone.contains(&other));
             let is_node = |(id, address): &(_, Option<_>)| {
                 node.id == Some(*id) || address.as_ref() == Some(&node.address)
             };
@@ -122,13 +150,13 @@ impl Servers {
         let mut given = self.nodes[..self.given].iter();
         if !given.any(|node| is_loopback(&node.address)) {
             for (_, address) in &mut roster.members {
-                address.take_if(|it| is_loopback(it));
+                address.take_if(|address| is_loopback(address));
             }
         }
         if roster.cluster == self.roster.cluster {
             for (node, address) in &self.roster.members {
                 let is_kept = !roster.is_current && address.is_some();
-                match roster.members.iter_mut().find(|it| it.0 == *node) {
+                match roster.members.iter_mut().find(|member| member.0 == *node) {
                     Some((_, told)) if told.is_none() || is_kept => told.clone_from(address),
                     None if !roster.is_current => roster.members.push((*node, address.clone())),
                     Some(_) | None => {}
@@ -138,7 +166,7 @@ impl Servers {
             return;
         }
         self.roster = roster.clone();
-        for address in roster.members.into_iter().filter_map(|it| it.1) {
+        for address in roster.members.into_iter().filter_map(|member| member.1) {
             self.add(&address);
         }
     }
@@ -148,21 +176,16 @@ impl Servers {
         if self.iter().any(|node| node.address == address) {
             return;
         }
-        let is_free = |server: &usize| {
-            let node = &self[*server];
-            let is_idle =
-                matches!(node.link, Link::Idle) && node.queue.is_empty() && node.silent.is_empty();
-            is_idle && !self.is_in_use(*server)
-        };
+        let is_free = |server: &usize| self[*server].link.is_none() && !self.is_in_use(*server);
         match (0..self.len()).find(is_free) {
-            Some(free) => self[free] = Node::at(address),
-            None => self.nodes.push(Node::at(address)),
+            Some(free) => self[free] = Server::at(address),
+            None => self.nodes.push(Server::at(address)),
         }
     }
 
     fn is_in_use(&self, server: usize) -> bool {
         let (address, members) = (Some(&self[server].address), &self.roster.members);
-        server < self.given || members.iter().any(|it| it.1.as_ref() == address)
+        server < self.given || members.iter().any(|member| member.1.as_ref() == address)
     }
 }
 
@@ -175,6 +198,8 @@ fn is_loopback(address: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec;
+
     use super::*;
 
     /// Returns whether a client with one address in its options would connect to another one that a member advertises.

@@ -1,0 +1,103 @@
+//! Why attempts and requests fail, and which of several causes helps the user most.
+
+use alloc::string::String;
+
+use crate::remote::format::messages::NO_REPLICA;
+use crate::remote::retry::{Failure, Next};
+use crate::{ClusterId, NodeId, Span};
+
+/// The reason why a request has no reply, with the most useful error of its attempts. The variants are all that can be known of
+/// its effect.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TaskError {
+    /// It had no effect, and a retry would not help.
+    #[error("{0}")]
+    Refused(String),
+    /// No node executed it in time. It had no effect, and will have none.
+    #[error("nothing was done in time: {0}")]
+    NotDone(String),
+    /// It may have taken effect, and may still do so until a later command in the same session is answered.
+    #[error("the outcome is not known: {0}")]
+    Unknown(String),
+    /// It took effect.
+    #[error("it took effect, and its reply is lost: {0}")]
+    ReplyLost(String),
+}
+
+/// A failed attempt.
+#[derive(Clone, Debug)]
+pub(super) struct Failed(pub(super) Failure, pub(super) Cause);
+
+/// Why an attempt failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Cause {
+    #[error("no answer came in time")]
+    Silence,
+    /// The connection failed, or could not be opened.
+    #[error("{0}")]
+    Broken(String),
+    /// The answer of a server, or a setting, rules the request out.
+    #[error("{0}")]
+    Refusal(String),
+    /// The request is for this node, and the server is another one.
+    #[error(
+        "cannot reach node {0}, which has to be a member with a client port, or be named in the options"
+    )]
+    OtherNode(NodeId),
+    /// The request is bound to a cluster, and the server belongs to another one.
+    #[error("the request is for cluster {expected}, and the server belongs to cluster {found}")]
+    OtherCluster {
+        expected: ClusterId,
+        found: ClusterId,
+    },
+}
+
+/// How much an error helps the user, the least first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Weight {
+    /// Most hosts have no replica of a group. That is the cause only if all say so.
+    NoReplica,
+    Unreachable,
+    Answer,
+    /// Another program is at the address.
+    WrongServer,
+    WrongSetting,
+}
+
+impl Failed {
+    pub(super) fn weight(&self) -> Weight {
+        let Self(failure, cause) = self;
+        let is_lasting = *failure == Failure::NotHere;
+        match cause {
+            Cause::Refusal(why) if why.starts_with(NO_REPLICA) => Weight::NoReplica,
+            Cause::Refusal(_) | Cause::OtherCluster { .. } if is_lasting => Weight::WrongSetting,
+            Cause::Refusal(_) | Cause::OtherCluster { .. } => Weight::Answer,
+            Cause::Silence | Cause::Broken(_) | Cause::OtherNode(_) if is_lasting => {
+                Weight::WrongServer
+            }
+            Cause::Silence | Cause::Broken(_) | Cause::OtherNode(_) => Weight::Unreachable,
+        }
+    }
+}
+
+impl Next {
+    /// Returns the pause before the next attempt.
+    ///
+    /// # Errors
+    ///
+    /// The result of the request, if there is no further attempt.
+    pub fn pause_or(
+        self,
+        failure: Failure,
+        why: impl FnOnce() -> String,
+    ) -> Result<Span, TaskError> {
+        Err(match self {
+            Self::Again(pause) => return Ok(pause),
+            Self::Unknown => TaskError::Unknown(why()),
+            Self::NotDone => TaskError::NotDone(why()),
+            Self::Fail if failure == Failure::ReplyLost => TaskError::ReplyLost(why()),
+            Self::Fail => TaskError::Refused(why()),
+        })
+    }
+}

@@ -1,0 +1,177 @@
+//! A client's connection to one server, with a channel for each group that uses it.
+
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
+
+use bytes::BytesMut;
+
+use crate::remote::format::frame::put_frame;
+use crate::remote::format::messages::{PING, Request, Terms, WITHDRAW_MINOR};
+use crate::remote::format::send_buffer::SendBuffer;
+use crate::{ClusterId, GroupId, RequestId, Span, Time};
+
+/// Unsent output from which no more requests are added to it.
+const OUTPUT_BYTES_MAX: usize = 256 << 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Link {
+    pub(super) address: String,
+    /// The index of its server.
+    pub(super) server: usize,
+    /// The group in the hello. A host before format 1.4 serves no other one.
+    pub(super) group: Option<GroupId>,
+    /// `None` before the welcome.
+    pub(super) terms: Option<Terms>,
+    /// The deadline for the connection, and then for the welcome.
+    pub(super) opens_by: Time,
+    pub(super) input: BytesMut,
+    pub(super) output: SendBuffer,
+    /// Whether the driver knows that there is output.
+    pub(super) is_writing: bool,
+    pub(super) channels: BTreeMap<Option<GroupId>, Channel>,
+    /// The channels that may have a request to send. Each sends one in its turn.
+    pub(super) turns: VecDeque<Option<GroupId>>,
+    /// The attempts without an answer, by their numbers.
+    pub(super) attempts: BTreeMap<u64, Attempt>,
+    /// When anything was last received.
+    pub(super) heard: Time,
+    /// When the connection last took a part of more output than it could take at once.
+    pub(super) uploaded: Time,
+    /// The first ping since anything was received.
+    pub(super) pinged: Option<Time>,
+}
+
+/// The requests of one group on a link.
+#[derive(Debug, Default)]
+pub(super) struct Channel {
+    /// The cluster of the group at this server, once it has named one. The server refuses the requests if that changes.
+    pub(super) cluster: ClusterId,
+    /// Requests that wait for the connection, or for the answers to others.
+    pub(super) queue: BTreeSet<RequestId>,
+    pub(super) has_turn: bool,
+    /// The number of attempts without an answer.
+    pub(super) attempts: usize,
+    /// The number and size of those that count for the server's limits: all but polls.
+    pub(super) requests: u32,
+    pub(super) bytes: u64,
+    /// When the last of these was answered.
+    pub(super) answered: Time,
+}
+
+/// An attempt without an answer. Its request may have ended, or gone on to another server.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempt {
+    pub(super) request: RequestId,
+    pub(super) group: Option<GroupId>,
+    /// The cluster of its channel when it was sent.
+    pub(super) cluster: ClusterId,
+    /// Its size; `None` for a poll.
+    pub(super) bytes: Option<u64>,
+    pub(super) asks_cluster: bool,
+}
+
+impl Channel {
+    pub(super) const fn has_room(&self, terms: &Terms) -> bool {
+        self.requests < terms.requests_max && self.bytes <= terms.waiting_bytes_max
+    }
+}
+
+impl Link {
+    /// Returns whether both ends have format 1.4.
+    pub(super) fn is_recent(&self) -> bool {
+        self.terms
+            .as_ref()
+            .is_some_and(|terms| terms.minor >= WITHDRAW_MINOR)
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.terms.is_some()
+            && self.attempts.is_empty()
+            && self
+                .channels
+                .values()
+                .all(|channel| channel.queue.is_empty())
+    }
+
+    /// Lets a channel send, if it has requests.
+    pub(super) fn give_turn(&mut self, group: Option<GroupId>) {
+        if let Some(channel) = self.channels.get_mut(&group)
+            && !channel.queue.is_empty()
+            && !channel.has_turn
+        {
+            channel.has_turn = true;
+            self.turns.push_back(group);
+        }
+    }
+
+    /// Removes the next request that may be sent now.
+    pub(super) fn next_request(&mut self) -> Option<RequestId> {
+        let terms = self
+            .terms
+            .as_ref()
+            .filter(|_| self.output.len() < OUTPUT_BYTES_MAX)?;
+        loop {
+            let group = self.turns.pop_front()?;
+            let Some(channel) = self.channels.get_mut(&group) else {
+                continue;
+            };
+            channel.has_turn = false;
+            if channel.has_room(terms)
+                && let Some(request) = channel.queue.pop_first()
+            {
+                self.give_turn(group);
+                return Some(request);
+            }
+        }
+    }
+
+    pub(super) fn put(&mut self, id: u64, request: &Request) {
+        put_frame(&mut self.output.bytes, |out| request.put(id, out));
+    }
+
+    pub(super) fn begin_attempt(&mut self, number: u64, attempt: Attempt, mut request: Request) {
+        if let Some(group) = attempt.group.filter(|_| self.is_recent()) {
+            request = Request::InGroup(group, attempt.cluster, request.into());
+        }
+        self.put(number, &request);
+        self.attempts.insert(number, attempt);
+        let channel = self.channels.entry(attempt.group).or_default();
+        channel.attempts += 1;
+        channel.requests += u32::from(attempt.bytes.is_some());
+        channel.bytes += attempt.bytes.unwrap_or(0);
+    }
+
+    pub(super) fn end_attempt(&mut self, number: u64, now: Time) -> Option<Attempt> {
+        let attempt = self.attempts.remove(&number)?;
+        let channel = self.channels.get_mut(&attempt.group)?;
+        channel.attempts -= 1;
+        if let Some(bytes) = attempt.bytes {
+            channel.requests -= 1;
+            channel.bytes -= bytes;
+            channel.answered = now;
+            self.give_turn(attempt.group);
+        }
+        Some(attempt)
+    }
+
+    /// Asks for a sign of life, unless there was one within this time.
+    pub(super) fn ping(&mut self, within: Span, now: Time) {
+        if self.terms.is_some() && self.pinged.is_none() && self.heard + within <= now {
+            self.pinged = Some(now);
+            self.put(PING, &Request::Withdraw(Span(0)));
+        }
+    }
+
+    /// Returns whether a ping has had no answer for this time. It cannot have one while it waits behind an upload.
+    pub(super) fn is_silent(&self, span: Span, now: Time) -> bool {
+        self.pinged
+            .is_some_and(|pinged| pinged.max(self.uploaded + span) + span <= now)
+    }
+
+    /// Returns whether a large message is on its way, in either direction.
+    pub(super) fn is_moving(&self, within: Span, now: Time) -> bool {
+        let uploads = !self.output.is_empty() && now < self.uploaded + within;
+        let downloads = !self.input.is_empty() && now < self.heard + within;
+        uploads || downloads
+    }
+}

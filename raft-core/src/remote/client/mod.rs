@@ -1,0 +1,391 @@
+//! A client: sends requests to one server after another until they are answered.
+//!
+//! Read first: [`attempts`] for the course of a request. [`links`] opens and closes connections, [`traffic`] uses them,
+//! [`overdue`] decides about requests without an answer, and [`polls`] has what is special about events and members.
+//!
+//! Invariant: each request ends once, at the latest at its deadline. A command keeps its serial number until then. A request
+//! that is bound to a cluster is sent to no server that names another one.
+
+mod attempts;
+pub(super) mod error;
+pub(super) mod interface;
+mod link;
+mod links;
+mod overdue;
+mod polls;
+mod servers;
+mod sessions;
+pub(super) mod task;
+mod traffic;
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use rand_chacha::ChaCha8Rng;
+use rand_core::SeedableRng;
+
+use self::error::TaskError;
+use self::interface::{ClientInput, ClientOptions, ClientOutput};
+use self::link::Link;
+use self::links::Host;
+use self::polls::Gap;
+use self::servers::Servers;
+use self::sessions::Sessions;
+use self::task::{Kind, Task};
+use crate::remote::LinkId;
+use crate::remote::format::calls::{Call, WAIT_MAX};
+use crate::remote::retry::Attempts;
+use crate::replica::Serial;
+use crate::{ClusterId, GroupId, RequestId, Span, Time};
+
+/// The time for ending a session. If that fails, the session expires.
+const END_TIMEOUT: Span = Span::from_millis(5_000);
+/// The time without requests after which a group is forgotten. By default, its sessions have expired by then.
+const FORGET_AFTER: Span = Span::from_millis(3_600_000);
+
+/// A client of one cluster of servers, or of all groups of a cluster of hosts. See the [module](crate::remote) for the contract.
+///
+/// It has one link to each host, or one for each group to a host before format 1.4. It does not limit the number of requests.
+#[derive(Debug)]
+pub struct Client {
+    options: ClientOptions,
+    now: Time,
+    random: ChaCha8Rng,
+    /// The state of each group; under `None` that of a cluster of servers.
+    groups: BTreeMap<Option<GroupId>, Group>,
+    forget_at: Time,
+    /// What all groups know about each address in the options.
+    hosts: Vec<Host>,
+    links: BTreeMap<LinkId, Box<Link>>,
+    /// The deadlines of the links without a welcome.
+    opening: BTreeSet<(Time, LinkId)>,
+    /// Links that may have something to send.
+    sending: BTreeSet<LinkId>,
+    /// Links that were silent for too long. They get no more requests, but may still deliver replies.
+    silent: Vec<LinkId>,
+    asks: BTreeMap<RequestId, Box<Ask>>,
+    /// The number of these that the caller has made.
+    awaited: usize,
+    timers: BTreeSet<(Time, RequestId)>,
+    /// Groups whose sessions may have room for commands that wait.
+    with_room: BTreeSet<Option<GroupId>>,
+    /// The last number of a request, a link or an attempt.
+    last_number: u64,
+    retries: u64,
+    is_closing: bool,
+    outputs: Vec<ClientOutput>,
+}
+
+#[derive(Debug)]
+struct Group {
+    servers: Servers,
+    /// The index of the server for new requests.
+    server: usize,
+    sessions: Sessions,
+    /// Commands that wait for a session with room for them.
+    without_session: VecDeque<RequestId>,
+    /// Whether a poll for the members is under way.
+    is_following: bool,
+    /// The earliest time of the next search for a server that has a leader.
+    search_at: Time,
+    /// The number of its requests, and when the last one ended.
+    asks: usize,
+    used: Time,
+}
+
+#[derive(Debug)]
+struct Ask {
+    kind: Kind,
+    group: Option<GroupId>,
+    owner: Owner,
+    timeout: Span,
+    serial: Option<Serial>,
+    /// The cluster to which it is bound: by its session, its caller, or its first attempt. Otherwise [`ClusterId::NONE`].
+    cluster: ClusterId,
+    attempts: Attempts,
+    /// The time after which the next attempt is withdrawn.
+    patience: Span,
+    /// The number of attempts whose answer may still arrive.
+    unanswered: u32,
+    /// The report that the reply was not kept. It is the result unless an earlier attempt has the reply.
+    lost: Option<String>,
+    stage: Stage,
+    /// The index of the server to ask.
+    server: usize,
+    /// The servers that have failed in this round.
+    tried: BTreeSet<usize>,
+    /// Whether one of them may take the request later.
+    may_succeed: bool,
+    /// The latest obstacle that says nothing about other requests to that server.
+    refusal: Option<String>,
+    gap: Option<Box<Gap>>,
+    /// When something has to happen even without an answer.
+    due: Time,
+}
+
+/// Who gets the result of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Owner {
+    Caller,
+    Sessions,
+    /// The poll that follows the members.
+    Members,
+    /// The search for a server that has a leader.
+    Search,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Waits for a session with room for another command.
+    NoSession,
+    /// Waits before the next attempt.
+    Paused,
+    /// Waits in a queue of this link.
+    Queued(LinkId),
+    Sent(Sent),
+    /// Took effect, and waits for the answers to earlier attempts.
+    Executed,
+}
+
+/// The latest attempt at a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Sent {
+    link: LinkId,
+    attempt: u64,
+    overdue: Time,
+    /// Whether it only asks the server for its cluster.
+    asks_cluster: bool,
+    /// Whether a withdrawal is under way, or has failed.
+    is_withdrawn: bool,
+}
+
+impl Client {
+    /// Creates a client, which connects when it has a request. Give each client another seed: it spreads their retries.
+    ///
+    /// # Errors
+    ///
+    /// If the options allow no request.
+    pub fn new(options: ClientOptions, seed: u64) -> Result<Self, TaskError> {
+        if options.nodes.is_empty() {
+            return Err(TaskError::Refused("there is no server to ask".into()));
+        }
+        if options.patience == Span(0) {
+            return Err(TaskError::Refused("`patience` must be above zero".into()));
+        }
+        Ok(Self {
+            hosts: options.nodes.iter().map(|_| Host::default()).collect(),
+            options,
+            now: Time(0),
+            random: ChaCha8Rng::seed_from_u64(seed),
+            groups: BTreeMap::new(),
+            forget_at: Time(0),
+            links: BTreeMap::new(),
+            opening: BTreeSet::new(),
+            sending: BTreeSet::new(),
+            silent: Vec::new(),
+            asks: BTreeMap::new(),
+            awaited: 0,
+            timers: BTreeSet::new(),
+            with_room: BTreeSet::new(),
+            last_number: 0,
+            retries: 0,
+            is_closing: false,
+            outputs: Vec::new(),
+        })
+    }
+
+    /// Starts a request to a group of hosts, or with `None` to servers. Requests in flight take effect in any order.
+    pub fn ask(
+        &mut self,
+        at: Time,
+        group: Option<GroupId>,
+        mut task: Task,
+        timeout: Span,
+    ) -> RequestId {
+        self.now = self.now.max(at);
+        if let Kind::Call(Call::Events { wait, .. }, _) = &mut task.kind {
+            *wait = self.half_patience().min(WAIT_MAX);
+        }
+        self.add_group(group);
+        self.avoid_dead_host(group);
+        self.awaited += 1;
+        self.begin(group, task, timeout, Owner::Caller)
+    }
+
+    /// Handles an input. Its effects follow with the next drain.
+    pub fn handle(&mut self, at: Time, input: ClientInput<'_>) {
+        self.now = self.now.max(at);
+        match input {
+            ClientInput::Connected(link, password) => self.connected(link, password),
+            ClientInput::Received(link, bytes) => self.received(link, bytes),
+            ClientInput::Written(link, count) => self.written(link, count),
+            ClientInput::Closed(link, error) => self.closed(link, error),
+            ClientInput::Tick => {}
+        }
+    }
+
+    /// Appends all pending work for the driver to `outputs`.
+    pub fn drain(&mut self, outputs: &mut Vec<ClientOutput>) {
+        loop {
+            self.run_timers();
+            while let Some(group) = self.with_room.pop_first() {
+                self.use_sessions(group);
+            }
+            while let Some(link) = self.sending.pop_first() {
+                self.send(link);
+            }
+            if self.is_closing && self.awaited == 0 {
+                self.end_sessions();
+            }
+            if !self.has_work() {
+                break;
+            }
+        }
+        self.close_unneeded_links();
+        outputs.append(&mut self.outputs);
+    }
+
+    /// Returns when to give [`ClientInput::Tick`] and drain. That is at once after an input that was not drained.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Time> {
+        if self.has_work() || !self.outputs.is_empty() {
+            return Some(self.now);
+        }
+        self.next_timer()
+    }
+
+    /// Returns the bytes to write to a link.
+    #[must_use]
+    pub fn unsent(&self, link: LinkId) -> &[u8] {
+        self.links.get(&link).map_or(&[], |link| &link.output.bytes)
+    }
+
+    /// Returns the number of retries so far.
+    #[must_use]
+    pub const fn retries(&self) -> u64 {
+        self.retries
+    }
+
+    /// Ends the polls at once, and the sessions after the other requests. Drive the client until it [is closed](Client::is_closed).
+    pub fn close(&mut self) {
+        self.is_closing = true;
+        self.end_all(Kind::is_poll);
+    }
+
+    /// Returns whether the last drain has completed [`Client::close`]. The links can then be dropped.
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        self.is_closing
+            && self.asks.is_empty()
+            && self.groups.values().all(|group| group.sessions.is_empty())
+    }
+
+    fn next_timer(&self) -> Option<Time> {
+        let request = self.timers.first().map(|(due, _)| *due);
+        let link = self.opening.first().map(|(due, _)| *due);
+        request
+            .into_iter()
+            .chain(link)
+            .min()
+            .filter(|due| *due != Time::NEVER)
+    }
+
+    fn has_work(&self) -> bool {
+        !self.sending.is_empty()
+            || !self.with_room.is_empty()
+            || self.next_timer().is_some_and(|due| due <= self.now)
+    }
+
+    const fn half_patience(&self) -> Span {
+        Span(self.options.patience.0.div_ceil(2))
+    }
+
+    const fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    fn add_group(&mut self, key: Option<GroupId>) {
+        if self.groups.contains_key(&key) {
+            return;
+        }
+        self.forget_groups();
+        let number = key
+            .filter(|_| self.options.spreads_groups)
+            .map_or(0, |group| group.0);
+        let group = Group {
+            servers: Servers::new(&self.options.nodes),
+            server: usize::try_from(number % self.hosts.len() as u64).unwrap_or(0),
+            sessions: Sessions::default(),
+            without_session: VecDeque::new(),
+            is_following: false,
+            search_at: Time(0),
+            asks: 0,
+            used: self.now,
+        };
+        self.groups.insert(key, group);
+    }
+
+    /// Forgets the groups that were not used for long, which may have been deleted.
+    fn forget_groups(&mut self) {
+        if self.now < self.forget_at {
+            return;
+        }
+        self.forget_at = self.now + FORGET_AFTER;
+        let is_unused = |group: &Group| group.asks == 0 && group.used + FORGET_AFTER <= self.now;
+        let is_awaited = |key| {
+            self.links.values().any(|link| {
+                link.channels
+                    .get(key)
+                    .is_some_and(|channel| channel.attempts > 0)
+            })
+        };
+        let unused = self
+            .groups
+            .iter()
+            .filter(|(key, group)| is_unused(group) && !is_awaited(*key));
+        for key in Vec::from_iter(unused.map(|(key, _)| *key)) {
+            self.groups.remove(&key);
+            self.links
+                .values_mut()
+                .for_each(|link| _ = link.channels.remove(&key));
+        }
+    }
+
+    fn end_sessions(&mut self) {
+        if self
+            .asks
+            .values()
+            .any(|ask| matches!(ask.kind, Kind::End(_)))
+        {
+            return;
+        }
+        self.end_all(|_| true);
+        for key in Vec::from_iter(self.groups.keys().copied()) {
+            for (cluster, session) in group_of(&mut self.groups, key).sessions.take() {
+                self.begin(
+                    key,
+                    Task::new(Kind::End(session)).only_in(cluster),
+                    END_TIMEOUT,
+                    Owner::Sessions,
+                );
+            }
+        }
+    }
+
+    fn end_all(&mut self, is_chosen: fn(&Kind) -> bool) {
+        let chosen = self.asks.iter().filter(|(_, ask)| is_chosen(&ask.kind));
+        for id in Vec::from_iter(chosen.map(|(id, _)| *id)) {
+            self.end(id, Err(TaskError::NotDone("the client is closing".into())));
+        }
+    }
+}
+
+/// Returns the group of a request or a channel.
+fn group_of(groups: &mut BTreeMap<Option<GroupId>, Group>, key: Option<GroupId>) -> &mut Group {
+    groups
+        .get_mut(&key)
+        .expect("a group stays while it has requests or channels")
+}

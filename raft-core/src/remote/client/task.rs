@@ -1,0 +1,200 @@
+//! The requests of a client, and their replies.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::error::TaskError;
+use crate::codec::typed::refusal_in;
+use crate::remote::format::calls::{Call, Order, take};
+use crate::remote::retry::Attempts;
+use crate::replica::{Command, MachineFailure, SessionId, StateMachine, encode_reply};
+use crate::{ClusterId, Consistency, NodeId, Span, Time};
+
+/// A request for [`Client::ask`](super::Client::ask).
+#[derive(Clone, Debug)]
+pub struct Task {
+    pub(super) kind: Kind,
+    pub(super) cluster: ClusterId,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Kind {
+    /// Begin a session, for the client itself.
+    Register,
+    /// End a session, when the client closes.
+    End(SessionId),
+    Command(Bytes),
+    Query(Consistency, Bytes),
+    Call(Call, Bytes),
+}
+
+/// The encoded reply to a [`Task`]: a value for some tasks, then the reply of the state machine or other bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reply {
+    pub(super) bytes: Bytes,
+    pub(super) has_effect: bool,
+}
+
+impl Task {
+    /// A command, which takes effect at most once.
+    pub fn command(command: &impl Command) -> Self {
+        Self::new(Kind::Command(command.encode()))
+    }
+
+    /// A query.
+    pub fn query(consistency: Consistency, query: &impl Serialize) -> Self {
+        Self::new(Kind::Query(consistency, encode_reply(query)))
+    }
+
+    /// A query of the state of one server. The value is the [age](crate::replica::Stale::age) of that state, an `Option<Span>`.
+    pub fn query_stale(query: &impl Serialize) -> Self {
+        Self::new(Kind::Call(Call::Stale, encode_reply(query)))
+    }
+
+    /// A linearizable query. The value is the [`Position`](crate::replica::Position) of the state.
+    pub fn query_with_position(query: &impl Serialize) -> Self {
+        Self::new(Kind::Call(Call::Read, encode_reply(query)))
+    }
+
+    /// The value is a [`Position`](crate::replica::Position) at or after all acknowledged commands.
+    #[must_use]
+    pub const fn position() -> Self {
+        Self::new(Kind::Call(Call::Position, Bytes::new()))
+    }
+
+    /// An order of an administrator, for one node or for any.
+    #[must_use]
+    pub const fn order(node: Option<NodeId>, order: Order) -> Self {
+        Self::new(Kind::Call(Call::Order(node, order), Bytes::new()))
+    }
+
+    /// Keeps a query or an order from all other clusters. A command goes to the cluster of its session.
+    #[must_use]
+    pub const fn only_in(mut self, cluster: ClusterId) -> Self {
+        self.cluster = cluster;
+        self
+    }
+
+    pub(crate) const fn new(kind: Kind) -> Self {
+        Self {
+            kind,
+            cluster: ClusterId::NONE,
+        }
+    }
+}
+
+impl Kind {
+    /// Returns whether the server keeps the request until it has news.
+    pub(super) const fn is_poll(&self) -> bool {
+        matches!(
+            self,
+            Self::Call(Call::Events { .. } | Call::Roster { .. }, _)
+        )
+    }
+
+    pub(super) const fn is_roster(&self) -> bool {
+        matches!(self, Self::Call(Call::Roster { .. }, _))
+    }
+
+    pub(super) const fn is_query(&self) -> bool {
+        matches!(
+            self,
+            Self::Query(..) | Self::Call(Call::Stale | Call::Read, _)
+        )
+    }
+
+    pub(super) const fn is_command(&self) -> bool {
+        matches!(self, Self::Command(_))
+    }
+
+    /// Returns whether the request changes the members or their agreement, which no other cluster must do in its place.
+    pub(super) const fn is_change(&self) -> bool {
+        matches!(
+            self,
+            Self::Call(
+                Call::Order(
+                    _,
+                    Order::Attach(_) | Order::Change(_) | Order::AgreeVersion(_)
+                ),
+                _
+            )
+        )
+    }
+
+    /// Returns how long a server may take, besides the time for an ordinary request.
+    pub(super) const fn wait(&self) -> Span {
+        if let Self::Call(call, _) = self {
+            call.wait()
+        } else {
+            Span(0)
+        }
+    }
+
+    /// Returns the attempts at this request, which end at a deadline.
+    pub(super) fn attempts(&self, until: Time) -> Attempts {
+        match self {
+            Self::Command(_) => Attempts::at_command(1, until),
+            Self::Call(Call::Order(_, order), _) if order.has_effect() => {
+                Attempts::at_command(1, until)
+            }
+            Self::Call(call, _) if self.is_poll() => Attempts::at_query(1, until + call.wait()),
+            Self::Register | Self::End(_) | Self::Query(..) | Self::Call(..) => {
+                Attempts::at_query(1, until)
+            }
+        }
+    }
+}
+
+impl Reply {
+    /// Removes the value that the [`Task`] or [`Order`] names.
+    ///
+    /// # Errors
+    ///
+    /// If the reply does not begin with such a value.
+    pub fn take_value<T: DeserializeOwned>(&mut self) -> Result<T, TaskError> {
+        take(&mut self.bytes).ok_or_else(invalid_reply)
+    }
+
+    /// Decodes the reply of the state machine.
+    ///
+    /// # Errors
+    ///
+    /// If the server could not encode it, or this program cannot read it. A command has taken effect all the same.
+    pub fn decode<S: StateMachine>(&self) -> Result<S::Reply, TaskError> {
+        let why = match MachineFailure::catch("StateMachine::decode_reply", || {
+            S::decode_reply(&self.bytes)
+        }) {
+            Ok(Some(reply)) => return Ok(reply),
+            Ok(None) => self.why_unreadable(),
+            Err(panic) => panic.to_string(),
+        };
+        Err(if self.has_effect {
+            TaskError::ReplyLost(why)
+        } else {
+            TaskError::Refused(why)
+        })
+    }
+
+    /// Returns the bytes that are left.
+    #[must_use]
+    pub fn into_bytes(self) -> Bytes {
+        self.bytes
+    }
+
+    fn why_unreadable(&self) -> String {
+        match refusal_in(&self.bytes) {
+            Some(cause) => format!("the server could not encode the reply: {cause}"),
+            None => "this program cannot read the reply: run the same version on clients and servers, and check that \
+                     `StateMachine::decode_reply` reads what `encode_reply` writes for it".to_string(),
+        }
+    }
+}
+
+/// Returns the error for a reply that does not have the format.
+pub(crate) fn invalid_reply() -> TaskError {
+    TaskError::Refused("the server sent an invalid reply".to_string())
+}

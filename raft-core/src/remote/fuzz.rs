@@ -1,0 +1,177 @@
+//! Runs a port and a client on arbitrary frames. Tests and the fuzz target `client_frames` use it.
+
+use alloc::vec::Vec;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::format::check::check_client_frames;
+use super::format::frame::frame;
+use super::*;
+use crate::replica::{EventLog, Filter, Position, WatchRefusal};
+use crate::{ClusterId, Consistency, GroupId, Index, NodeId, Span, Time};
+
+const TIMEOUT: Span = Span::from_millis(5_000);
+const GROUP: GroupId = GroupId(0);
+const START: Position = Position {
+    cluster: ClusterId(1),
+    group: GROUP,
+    index: Index(1),
+    events: u32::MAX,
+};
+
+struct Idle;
+
+impl Backend for Idle {
+    fn access(&self, _: &[u8]) -> Access {
+        Access::Admin
+    }
+
+    fn roster(&mut self, _: Option<GroupId>) -> Result<Option<Roster>, Absence> {
+        Ok(Some(Roster {
+            cluster: START.cluster,
+            is_current: true,
+            members: Vec::new(),
+        }))
+    }
+
+    fn with_events<T>(
+        &self,
+        _: Option<GroupId>,
+        read: impl FnOnce(&EventLog) -> T,
+    ) -> Result<T, WatchRefusal> {
+        Ok(read(&EventLog::new(START)))
+    }
+}
+
+/// A client and a port, with the ends of their latest link.
+struct Pair {
+    now: Time,
+    client: Client,
+    port: Port,
+    near: LinkId,
+    far: LinkId,
+    works: Vec<WorkId>,
+    open_requests: usize,
+}
+
+/// Checks the format, and injects frames made of the bytes between a client and a port.
+///
+/// # Panics
+///
+/// If either panics, a request does not end exactly once, or the port keeps memory without clients.
+pub fn check_bytes(bytes: &[u8], piece: usize) {
+    check_client_frames(bytes, piece);
+    for group in [None, Some(GROUP)] {
+        let mut pair = Pair::new(group);
+        let mut rest = bytes;
+        while let [action, id, length, more @ ..] = rest {
+            let body;
+            (body, rest) = more.split_at(more.len().min(usize::from(length % 64)));
+            // Small ids and kinds meet those of real requests.
+            let injected = frame(|out| {
+                out.put_u64_le((id % 16).into());
+                out.put_u8(id / 16 % 10);
+                out.put_slice(body);
+            });
+            pair.exchange();
+            pair.act(*action, &injected);
+        }
+        pair.now = pair.now + TIMEOUT.times(2);
+        pair.exchange();
+        assert_eq!(pair.open_requests, 0, "each request ends by its timeout");
+        pair.port.handle(pair.now, PortInput::Closed(pair.far));
+        assert_eq!((pair.port.clients(), pair.port.memory_bytes()), (0, 0));
+    }
+}
+
+impl Pair {
+    fn new(group: Option<GroupId>) -> Self {
+        let mut options = PortOptions::new(NodeId(1));
+        options.is_host = group.is_some();
+        let mut client =
+            Client::new(ClientOptions::new(["a:1"]), 0).expect("the default options are valid");
+        let ahead = Position {
+            index: Index(2),
+            ..START
+        };
+        let tasks = [
+            Task::command(&Bytes::new()),
+            Task::query(Consistency::Lease, &()),
+            Task::query_stale(&()),
+            Subscriber::new(START, Filter::ALL).poll(),
+            Subscriber::new(ahead, Filter::ALL).poll(),
+        ];
+        let open_requests = tasks
+            .map(|task| client.ask(Time(0), group, task, TIMEOUT))
+            .len();
+        let port = Port::new(options);
+        Self {
+            now: Time(0),
+            client,
+            port,
+            near: LinkId(0),
+            far: LinkId(0),
+            works: Vec::new(),
+            open_requests,
+        }
+    }
+
+    fn act(&mut self, action: u8, injected: &BytesMut) {
+        let response = match action % 6 {
+            0 => {
+                return self
+                    .port
+                    .handle(self.now, PortInput::Received(self.far, injected));
+            }
+            1 => {
+                return self
+                    .client
+                    .handle(self.now, ClientInput::Received(self.near, injected));
+            }
+            2 => return self.now = self.now + Span::from_millis(8 * u64::from(action)),
+            3 => Response::value(&START, &[]),
+            4 => Response::failed(Failure::Unknown, "no answer"),
+            _ => Response::other_cluster(),
+        };
+        if let Some(work) = self.works.pop() {
+            self.port.handle(self.now, PortInput::Done(work, response));
+        }
+    }
+
+    fn exchange(&mut self) {
+        let mut outputs = Vec::new();
+        self.client.handle(self.now, ClientInput::Tick);
+        self.client.drain(&mut outputs);
+        for output in outputs {
+            if let ClientOutput::Connect(link, _) = output {
+                self.port.handle(self.now, PortInput::Closed(self.far));
+                self.near = link;
+                self.far = self.port.accept(self.now);
+                self.client
+                    .handle(self.now, ClientInput::Connected(link, Bytes::new()));
+            }
+            self.open_requests -= usize::from(matches!(output, ClientOutput::Done(..)));
+        }
+        let count = self.client.unsent(self.near).len();
+        self.port.handle(
+            self.now,
+            PortInput::Received(self.far, self.client.unsent(self.near)),
+        );
+        self.client
+            .handle(self.now, ClientInput::Written(self.near, count));
+        let mut outputs = Vec::new();
+        self.port.drain(&mut Idle, &mut outputs);
+        for output in outputs {
+            if let PortOutput::Work(work) = output {
+                self.works.push(work.id());
+            }
+        }
+        let count = self.port.unsent(self.far).len();
+        self.client.handle(
+            self.now,
+            ClientInput::Received(self.near, self.port.unsent(self.far)),
+        );
+        self.port
+            .handle(self.now, PortInput::Written(self.far, count));
+    }
+}

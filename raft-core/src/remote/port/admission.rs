@@ -1,0 +1,146 @@
+//! The beginning and the end of a client's connection.
+//!
+//! Invariant: a connection is served for at most a second after the backend has stopped accepting its password.
+
+use alloc::string::ToString;
+
+use bytes::BytesMut;
+
+use super::Shared;
+use super::connection::{Connection, Stage};
+use super::interface::{Access, Backend, PortOutput};
+use crate::remote::format::frame::put_frame;
+use crate::remote::format::messages::{Hello, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for};
+use crate::remote::{Failure, Roster};
+use crate::{Span, Time};
+
+/// The places beyond the limit for clients that only administrators get.
+const ADMINS_MAX: usize = 8;
+/// The number of members whose addresses always fit into a welcome.
+const WELCOME_MEMBERS_MAX: usize = 60;
+/// The interval at which the passwords of all connections are checked again.
+const PASSWORD_CHECK: Span = Span::from_millis(1_000);
+
+impl Connection {
+    pub(super) fn admit(
+        &mut self,
+        hello: Hello,
+        shared: &mut Shared,
+        backend: &mut impl Backend,
+    ) -> Result<(), Refusal> {
+        self.minor = minor_for(hello.minor.min(shared.options.minor), hello.group);
+        self.group = hello.group;
+        self.password = hello.password;
+        let access = backend.access(&self.password);
+        let clients_max = shared.options.clients_max;
+        let places = match access {
+            Access::Denied if self.password.is_empty() => return Err(Refusal::NoPassword),
+            Access::Denied => return Err(Refusal::WrongPassword),
+            Access::Open | Access::Client => clients_max,
+            Access::Admin => clients_max.saturating_add(ADMINS_MAX),
+        };
+        if shared.clients >= places {
+            return Err(Refusal::Full(clients_max));
+        }
+        let roster = self.first_roster(shared, backend)?;
+        if access == Access::Open && !self.password.is_empty() {
+            shared.outputs.push(PortOutput::UnusedPassword(self.link));
+        }
+        self.stage = Stage::Client;
+        self.cluster = roster.cluster;
+        self.check_password_at = next_check(shared.now);
+        shared.clients += 1;
+        let options = &shared.options;
+        let welcome = Welcome::Accepted(Terms {
+            minor: self.minor,
+            request_bytes_max: options.request_bytes_max,
+            requests_max: options.requests_max,
+            waiting_bytes_max: options.waiting_bytes_max as u64,
+            member: Some((options.node, roster, self.group)),
+        });
+        put_frame(&mut self.output.bytes, |out| welcome.put(out));
+        Ok(())
+    }
+
+    pub(super) fn check_password_again(&mut self, shared: &mut Shared, backend: &impl Backend) {
+        if self.check_password_at <= shared.now {
+            self.check_password_at = next_check(shared.now);
+            if backend.access(&self.password) == Access::Denied {
+                self.refuse(&Refusal::RemovedPassword, shared);
+            }
+        }
+    }
+
+    /// Tells the client why the connection ends.
+    pub(super) fn refuse(&mut self, refusal: &Refusal, shared: &mut Shared) {
+        if matches!(self.stage, Stage::Refused { .. }) {
+            return;
+        }
+        self.abandon(shared);
+        if matches!(refusal, Refusal::Excess(_)) {
+            self.output.drop_whole_frames();
+        } else if matches!(refusal, Refusal::Tls(_)) {
+            // This refusal is sent without encryption, and no answer may go with it.
+            self.output = Default::default();
+        }
+        self.output
+            .bytes
+            .extend_from_slice(&refusal.answer(self.minor));
+        shared
+            .outputs
+            .push(PortOutput::Refused(self.link, refusal.to_string()));
+    }
+
+    /// Gives up all requests of the client.
+    pub(super) fn abandon(&mut self, shared: &mut Shared) {
+        shared.clients -= usize::from(self.stage == Stage::Client);
+        shared.set_lack(self.link, None);
+        if self.poll_bytes > 0 {
+            shared.topics.forget(self.link);
+        }
+        for pending in core::mem::take(&mut self.pending).values() {
+            pending.cancel_query();
+        }
+        self.stage = Stage::Refused { since: shared.now };
+        self.check_password_at = Time::NEVER;
+        self.intake.buffer = BytesMut::new();
+        self.next = None;
+        self.turns.clear();
+        self.admitted = 0;
+        self.pending_bytes = 0;
+        self.poll_bytes = 0;
+    }
+
+    /// Returns the roster for the welcome. That of a host is empty.
+    fn first_roster(
+        &self,
+        shared: &mut Shared,
+        backend: &mut impl Backend,
+    ) -> Result<Roster, Refusal> {
+        if shared.options.is_host != self.group.is_some() {
+            return Err(if shared.options.is_host {
+                Refusal::NoGroup
+            } else {
+                Refusal::NoHost
+            });
+        }
+        if shared.options.is_host && self.minor >= WITHDRAW_MINOR {
+            return Ok(Roster::default());
+        }
+        match shared.topic(self.group, backend).roster.clone() {
+            Ok(Some(mut roster)) if self.group.is_none() => {
+                roster.members.truncate(WELCOME_MEMBERS_MAX);
+                Ok(roster)
+            }
+            Err(absence) if absence.failure() == Failure::NotHere => {
+                Err(Refusal::NoReplica(absence.to_string()))
+            }
+            Ok(_) | Err(_) => Ok(Roster::default()),
+        }
+    }
+}
+
+/// All connections are checked at the same time, so that the port wakes up once for them.
+fn next_check(now: Time) -> Time {
+    Time(now.0 - now.0 % PASSWORD_CHECK.0) + PASSWORD_CHECK
+}

@@ -1,0 +1,323 @@
+//! The port of a server or host: turns the bytes of clients into work, and results and events into bytes.
+//!
+//! Read first: [`connection`] for the limits of one client. [`requests`] takes its messages, [`replies`] answers them, and
+//! [`polls`] keeps those that wait for news.
+//!
+//! Invariant: the memory exceeds the budget by at most one request of 64 KiB and one reply for each connection, besides short
+//! errors and the replies to commands.
+
+mod admission;
+pub(super) mod budget;
+mod connection;
+pub(super) mod interface;
+mod polls;
+mod replies;
+mod requests;
+pub(super) mod work;
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use self::budget::Budget;
+use self::connection::{Connection, INPUT_BYTES, Stage};
+use self::interface::{Backend, PortInput, PortOptions, PortOutput};
+use self::polls::Topics;
+use crate::Time;
+use crate::remote::LinkId;
+use crate::remote::format::messages::Refusal;
+
+/// The number of connections of strangers beside those of clients. The oldest of them makes room for another.
+const STRANGERS_MAX: usize = 256;
+/// The largest limit for requests. No larger command can be replicated.
+const REQUEST_BYTES_MAX: u64 = 256 << 20;
+
+/// The server's end of the connections of remote clients. See the [module](crate::remote) for the contract.
+#[derive(Debug)]
+pub struct Port {
+    connections: BTreeMap<LinkId, Box<Connection>>,
+    last_link: u64,
+    /// Connections that may have work to do.
+    ready: BTreeSet<LinkId>,
+    /// No timer of a connection expires before this time.
+    look_at: Time,
+    shared: Shared,
+}
+
+/// The state that all connections use.
+#[derive(Debug)]
+struct Shared {
+    options: PortOptions,
+    now: Time,
+    budget: Budget,
+    /// Connections that wait for memory, with the amount that replies to others have to leave free.
+    without_memory: BTreeMap<LinkId, usize>,
+    /// The largest of these amounts.
+    wanted_bytes: usize,
+    /// Whether memory was released since these began to wait.
+    has_freed: bool,
+    topics: Topics,
+    /// Whether the state machine has encoded any reply; `None` before the first one.
+    encodes: Option<bool>,
+    clients: usize,
+    requests: u64,
+    outputs: Vec<PortOutput>,
+}
+
+impl Port {
+    /// Creates a port without connections.
+    #[must_use]
+    pub fn new(mut options: PortOptions) -> Self {
+        // Without any, clients would wait until their deadlines.
+        options.requests_max = options.requests_max.max(1);
+        options.request_bytes_max = options.request_bytes_max.min(REQUEST_BYTES_MAX);
+        let largest = usize::try_from(options.request_bytes_max).unwrap_or(usize::MAX);
+        options.memory_bytes_max = options
+            .memory_bytes_max
+            .max(largest.saturating_add(INPUT_BYTES));
+        Self {
+            connections: BTreeMap::new(),
+            last_link: 0,
+            ready: BTreeSet::new(),
+            look_at: Time::NEVER,
+            shared: Shared {
+                budget: Budget::new(options.memory_bytes_max),
+                options,
+                now: Time(0),
+                without_memory: BTreeMap::new(),
+                wanted_bytes: 0,
+                has_freed: false,
+                topics: Topics::default(),
+                encodes: None,
+                clients: 0,
+                requests: 0,
+                outputs: Vec::new(),
+            },
+        }
+    }
+
+    /// Adds a connection that was just accepted.
+    pub fn accept(&mut self, at: Time) -> LinkId {
+        self.shared.now = self.shared.now.max(at);
+        self.make_room();
+        self.last_link += 1;
+        let link = LinkId(self.last_link);
+        self.connections
+            .insert(link, Box::new(Connection::new(link, &self.shared)));
+        self.ready.insert(link);
+        link
+    }
+
+    /// Handles an input. Its effects follow with the next drain.
+    pub fn handle(&mut self, at: Time, input: PortInput<'_>) {
+        self.shared.now = self.shared.now.max(at);
+        match input {
+            PortInput::Received(link, bytes) => self.with(link, |connection, shared| {
+                connection.received(bytes, shared.now)
+            }),
+            PortInput::Written(link, count) => {
+                self.with(link, |connection, shared| connection.written(count, shared))
+            }
+            PortInput::TlsFailed(link, why) => {
+                self.with(link, |connection, shared| {
+                    connection.refuse(&Refusal::Tls(why.into()), shared)
+                });
+            }
+            PortInput::Closed(link) => self.remove(link),
+            PortInput::Done(id, response) => self.with(id.link, |connection, shared| {
+                connection.done(id.request, response, shared)
+            }),
+            PortInput::Changed(group) => self.shared.topics.changed(group),
+            PortInput::Tick => {}
+        }
+    }
+
+    /// Appends all pending work for the driver to `outputs`.
+    pub fn drain(&mut self, backend: &mut impl Backend, outputs: &mut Vec<PortOutput>) {
+        self.run_timers(backend);
+        self.end_excessive();
+        for poll in self.shared.take_due_polls(backend) {
+            self.with(poll.link, |connection, shared| {
+                connection.resume_poll(poll, shared, backend)
+            });
+        }
+        if core::mem::take(&mut self.shared.has_freed) {
+            self.ready.extend(self.shared.without_memory.keys());
+        }
+        while let Some(link) = self.ready.pop_first() {
+            if let Some(connection) = self.connections.get_mut(&link) {
+                connection.serve(&mut self.shared, backend);
+                self.look_at = self.look_at.min(connection.next_deadline(&self.shared));
+            }
+        }
+        outputs.append(&mut self.shared.outputs);
+    }
+
+    /// Returns when to give [`PortInput::Tick`] and drain. That is at once after an input that was not drained.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Time> {
+        let shared = &self.shared;
+        if !self.ready.is_empty() || (shared.has_freed && !shared.without_memory.is_empty()) {
+            return Some(shared.now);
+        }
+        let deadlines = [
+            Some(self.look_at),
+            shared.budget.next_check(),
+            shared.topics.next_deadline(),
+        ];
+        deadlines
+            .into_iter()
+            .flatten()
+            .min()
+            .filter(|due| *due != Time::NEVER)
+    }
+
+    /// Returns how many bytes the driver may read from a connection.
+    #[must_use]
+    pub fn readable(&self, link: LinkId) -> usize {
+        self.connections
+            .get(&link)
+            .map_or(0, |connection| connection.readable())
+    }
+
+    /// Returns the bytes to write to a connection. Report how many were written before any other call.
+    #[must_use]
+    pub fn unsent(&self, link: LinkId) -> &[u8] {
+        self.connections
+            .get(&link)
+            .map_or(&[], |connection| &connection.output.bytes)
+    }
+
+    /// Returns the number of connected clients.
+    #[must_use]
+    pub const fn clients(&self) -> usize {
+        self.shared.clients
+    }
+
+    /// Returns the number of requests so far, without those for events and members.
+    #[must_use]
+    pub const fn requests(&self) -> u64 {
+        self.shared.requests
+    }
+
+    /// Returns the memory of requests without an answer, and of unread answers.
+    #[must_use]
+    pub const fn memory_bytes(&self) -> u64 {
+        self.shared.budget.in_use()[0]
+    }
+
+    /// Returns the options, with the limits that apply.
+    #[must_use]
+    pub const fn options(&self) -> &PortOptions {
+        &self.shared.options
+    }
+
+    /// Changes a connection, unless it has ended.
+    fn with(&mut self, link: LinkId, change: impl FnOnce(&mut Connection, &mut Shared)) {
+        if let Some(connection) = self.connections.get_mut(&link) {
+            change(connection, &mut self.shared);
+            connection.count(&mut self.shared);
+            self.ready.insert(link);
+        }
+    }
+
+    /// Ends the oldest connection of a stranger if there are too many connections.
+    fn make_room(&mut self) {
+        if self.connections.len()
+            < self
+                .shared
+                .options
+                .clients_max
+                .saturating_add(STRANGERS_MAX)
+        {
+            return;
+        }
+        // Ids ascend with time.
+        let oldest = self
+            .connections
+            .values()
+            .find(|connection| connection.stage != Stage::Client);
+        if let Some(link) = oldest.map(|connection| connection.link) {
+            self.close(link);
+        }
+    }
+
+    fn close(&mut self, link: LinkId) {
+        self.remove(link);
+        self.shared.outputs.push(PortOutput::Close(link));
+    }
+
+    fn remove(&mut self, link: LinkId) {
+        if let Some(mut connection) = self.connections.remove(&link) {
+            connection.abandon(&mut self.shared);
+            self.shared.budget.release(connection.counted);
+            self.shared.has_freed = true;
+        }
+    }
+
+    /// Ends the connections of clients that do not read, or that occupy too much memory.
+    fn end_excessive(&mut self) {
+        let now = self.shared.now;
+        if !self.shared.budget.is_due(now) {
+            return;
+        }
+        if self.shared.without_memory.is_empty() {
+            self.shared.budget.lack_nothing();
+        }
+        let clients = self
+            .connections
+            .values()
+            .filter(|connection| connection.stage == Stage::Client);
+        let uses =
+            Vec::from_iter(clients.map(|connection| (connection.link, connection.usage(now))));
+        for (link, excess) in self.shared.budget.over(now, &uses) {
+            let refusal = Refusal::Excess(excess.describe("`memory_bytes_max`"));
+            self.with(link, |connection, shared| {
+                connection.refuse(&refusal, shared)
+            });
+        }
+        // The next check follows if one of them still does not read, or still has no memory.
+        let unread = uses.iter().filter(|(_, used)| used.unread.is_some());
+        self.ready.extend(unread.map(|(link, _)| *link));
+        self.ready.extend(self.shared.without_memory.keys());
+    }
+
+    fn run_timers(&mut self, backend: &impl Backend) {
+        if self.shared.now < self.look_at {
+            return;
+        }
+        self.look_at = Time::NEVER;
+        let mut overdue = Vec::new();
+        for (link, connection) in &mut self.connections {
+            let due = connection.next_deadline(&self.shared);
+            if connection.ends_at(&self.shared) <= self.shared.now {
+                overdue.push(*link);
+            } else if due <= self.shared.now {
+                connection.check_password_again(&mut self.shared, backend);
+                self.ready.insert(*link);
+            } else {
+                self.look_at = self.look_at.min(due);
+            }
+        }
+        overdue.into_iter().for_each(|link| self.close(link));
+    }
+}
+
+impl Shared {
+    /// Returns the unread answers that a connection may have before it gets another reply to a query, or events.
+    fn room(&self) -> usize {
+        let free = self.budget.share().saturating_sub(self.wanted_bytes);
+        free.min(self.options.waiting_bytes_max)
+    }
+
+    /// Records whether a connection waits for memory, and how much replies to others have to leave free for it.
+    fn set_lack(&mut self, link: LinkId, lack: Option<usize>) {
+        let before = match lack {
+            Some(bytes) => self.without_memory.insert(link, bytes),
+            None => self.without_memory.remove(&link),
+        };
+        if before.unwrap_or(0) != lack.unwrap_or(0) {
+            self.wanted_bytes = self.without_memory.values().copied().max().unwrap_or(0);
+        }
+    }
+}

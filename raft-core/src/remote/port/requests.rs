@@ -1,0 +1,201 @@
+//! Checks the requests of a client, and turns them into work or polls.
+
+use alloc::format;
+use alloc::string::{String, ToString};
+use core::fmt::Display;
+
+use bytes::Bytes;
+
+use super::Shared;
+use super::connection::{Connection, SMALL_BYTES};
+use super::interface::{Access, Backend, PortOutput};
+use super::polls::{Poll, Wanted};
+use super::replies::Target;
+use super::work::{NO_ENCODING, Operation, Read};
+use crate::remote::Failure;
+use crate::remote::format::calls::{self, Call, FILTER_BYTES_MAX, Order};
+use crate::remote::format::messages::{Answer, Refusal, Request, VERSION, WITHDRAW_MINOR};
+use crate::replica::{Filter, WatchRefusal};
+use crate::{GroupId, Span};
+
+/// What a valid request asks for.
+enum Parsed {
+    Work(Operation),
+    Poll(Wanted, Span),
+}
+
+impl Connection {
+    pub(super) fn take_request(
+        &mut self,
+        id: u64,
+        mut request: Request,
+        shared: &mut Shared,
+        backend: &mut impl Backend,
+    ) -> Result<(), Refusal> {
+        let mut target = Target {
+            group: self.group,
+            cluster: self.cluster,
+            is_named: false,
+        };
+        if self.minor >= WITHDRAW_MINOR {
+            if let Request::Withdraw(age) = request {
+                let withdrawal = self.withdraw(id, age, shared);
+                self.answer(id, &Answer::Withdrawn(withdrawal));
+                return Ok(());
+            } else if let Request::InGroup(group, cluster, inner) = request {
+                if !shared.options.is_host {
+                    return Err(Refusal::NoHost);
+                }
+                target = Target {
+                    group: Some(group),
+                    cluster,
+                    is_named: true,
+                };
+                request = *inner;
+            }
+        }
+        if self.pending.contains_key(&id) {
+            return Err(Refusal::Malformed);
+        }
+        let bytes = request.bytes();
+        let parsed = parse(request, shared.options.minor);
+        shared.requests += u64::from(!matches!(parsed, Ok(Parsed::Poll(..))));
+        let checked = parsed.and_then(|parsed| {
+            self.check(&parsed, target.group, shared, backend)
+                .map(|()| parsed)
+        });
+        match checked {
+            Ok(Parsed::Work(operation)) => self.begin(id, target, operation, bytes, shared),
+            Ok(Parsed::Poll(wanted, wait)) => {
+                let poll = Poll::new(self.link, id, target.group, wanted, wait, shared.now);
+                self.poll_bytes += poll.bytes();
+                self.resume_poll(poll, shared, backend);
+            }
+            Err(answer) => self.answer(id, &answer),
+        }
+        Ok(())
+    }
+
+    fn check(
+        &self,
+        parsed: &Parsed,
+        group: Option<GroupId>,
+        shared: &mut Shared,
+        backend: &mut impl Backend,
+    ) -> Result<(), Answer> {
+        let limit = shared
+            .options
+            .waiting_bytes_max
+            .min(shared.budget.share() / 2)
+            .max(SMALL_BYTES);
+        match parsed {
+            Parsed::Poll(..) if self.poll_bytes > limit => {
+                let why = format!(
+                    "the subscribers of this client exceed its {limit} bytes of memory at the server"
+                );
+                Err(Answer::Failed(Failure::NotDone, why))
+            }
+            Parsed::Work(Operation::Command(..)) if shared.encodes == Some(false) => {
+                Err(refused(NO_ENCODING))
+            }
+            Parsed::Work(Operation::Order(_))
+                if backend.access(&self.password) != Access::Admin =>
+            {
+                let why = if shared.options.has_administration {
+                    "the password is not the one for administration"
+                } else {
+                    "remote administration is off: the server needs a `ClientPort::admin_password`"
+                };
+                shared
+                    .outputs
+                    .push(PortOutput::Refused(self.link, why.to_string()));
+                Err(Answer::Failed(Failure::NotHere, why.to_string()))
+            }
+            Parsed::Work(Operation::Order(Order::Members)) => check_members(group, shared, backend),
+            Parsed::Work(_) | Parsed::Poll(..) => Ok(()),
+        }
+    }
+}
+
+/// Checks that a node knows the present members.
+fn check_members(
+    group: Option<GroupId>,
+    shared: &mut Shared,
+    backend: &mut impl Backend,
+) -> Result<(), Answer> {
+    let node = shared.options.node;
+    let why = match &shared.topic(group, backend).roster {
+        Err(absence) => return Err(Answer::Failed(absence.failure(), absence.to_string())),
+        // The rosters of a host name no members.
+        Ok(Some(roster)) if group.is_none() && roster.members.is_empty() => {
+            format!(
+                "node {node} is in no cluster and waits to be attached to one; `init` creates a new cluster"
+            )
+        }
+        Ok(Some(roster)) if roster.is_current => return Ok(()),
+        Ok(_) => WatchRefusal::CutOff.to_string(),
+    };
+    Err(Answer::Failed(Failure::NotDone, why))
+}
+
+fn parse(request: Request, minor: u16) -> Result<Parsed, Answer> {
+    Ok(Parsed::Work(match request {
+        Request::Register => Operation::Register,
+        Request::End(session) => Operation::End(session),
+        Request::Command(serial, bytes) => Operation::Command(serial, bytes),
+        Request::Query(consistency, bytes) => Operation::Query(Read::Plain(consistency), bytes),
+        Request::Call(bytes) => return parse_call(bytes, minor),
+        Request::Withdraw(_) | Request::InGroup(..) => {
+            return Err(refused(
+                "this request needs a connection with format client 1.4",
+            ));
+        }
+        Request::Other(kind) => {
+            return Err(refused(unknown(
+                minor,
+                format_args!("request of kind {kind}"),
+            )));
+        }
+    }))
+}
+
+fn parse_call(mut bytes: Bytes, minor: u16) -> Result<Parsed, Answer> {
+    let no_call = || Answer::Failed(Failure::NotHere, unknown(minor, "such call"));
+    Ok(match calls::take(&mut bytes).ok_or_else(no_call)? {
+        Call::Stale => Parsed::Work(Operation::Query(Read::Stale, bytes)),
+        Call::Read => Parsed::Work(Operation::Query(Read::WithPosition, bytes)),
+        Call::Position => Parsed::Work(Operation::Position),
+        Call::Order(_, order) => Parsed::Work(Operation::Order(order)),
+        Call::Roster { known, wait } => Parsed::Poll(Wanted::Roster(known), wait),
+        Call::Events { .. } if bytes.len() > FILTER_BYTES_MAX => {
+            let length = bytes.len();
+            return Err(refused(format_args!(
+                "a filter of {length} bytes exceeds the limit of {FILTER_BYTES_MAX}"
+            )));
+        }
+        Call::Events {
+            after,
+            is_prefix,
+            wait,
+        } => {
+            // A copy, which does not keep the whole input in memory.
+            let filter = if is_prefix {
+                Filter::prefix(bytes)
+            } else {
+                Filter::key(bytes)
+            };
+            Parsed::Poll(Wanted::Events(after, filter), wait)
+        }
+    })
+}
+
+fn refused(why: impl Display) -> Answer {
+    Answer::Failed(Failure::Refused, why.to_string())
+}
+
+fn unknown(minor: u16, what: impl Display) -> String {
+    format!(
+        "the server has format client {}.{minor}, which has no {what}",
+        VERSION.0
+    )
+}

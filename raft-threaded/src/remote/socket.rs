@@ -1,0 +1,93 @@
+//! A non-blocking connection and its readiness, for ports and clients.
+
+use std::io::{self, Write};
+
+use mio::event::Event;
+use mio::net::TcpStream;
+use mio::{Interest, Registry, Token};
+use raft_core::remote::LinkId;
+
+use crate::net::stream::{Stream, non_blocking};
+
+/// The most bytes that are read from a connection before others get their turn.
+pub(super) const READ_BYTES: usize = 64 << 10;
+/// Links have their numbers as tokens, which never get so high.
+pub(super) const WAKER: Token = Token(usize::MAX - 1);
+
+#[derive(Debug)]
+pub(super) struct Socket {
+    stream: Stream<TcpStream>,
+    pub(super) is_readable: bool,
+    is_writable: bool,
+    /// Whether to close the sending side once TLS has written everything.
+    pub(super) is_finishing: bool,
+}
+
+pub(super) fn link_of(event: &Event) -> LinkId {
+    LinkId(event.token().0 as u64)
+}
+
+impl Socket {
+    pub(super) fn new(
+        mut stream: Stream<TcpStream>,
+        registry: &Registry,
+        link: LinkId,
+    ) -> io::Result<Self> {
+        let token = Token(usize::try_from(link.0).map_err(io::Error::other)?);
+        registry.register(
+            stream.socket_mut(),
+            token,
+            Interest::READABLE | Interest::WRITABLE,
+        )?;
+        // Data may have arrived before the registration.
+        Ok(Self {
+            stream,
+            is_readable: true,
+            is_writable: true,
+            is_finishing: false,
+        })
+    }
+
+    pub(super) fn on_ready(&mut self, event: &Event) {
+        self.is_readable |= event.is_readable() || event.is_read_closed() || event.is_error();
+        self.is_writable |= event.is_writable() || event.is_error();
+    }
+
+    /// Reads once. Returns `None` if nothing has arrived, and zero at the end. `InvalidData` means that TLS has failed.
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        if !self.is_readable || buffer.is_empty() {
+            return Ok(None);
+        }
+        let count = self.stream.try_read(buffer)?;
+        self.is_readable = count.is_some();
+        Ok(count)
+    }
+
+    /// Writes until the socket is full. Returns the number of bytes.
+    pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let mut written = 0;
+        while self.is_writable && (written < bytes.len() || self.stream.has_unsent()) {
+            let count = match &bytes[written..] {
+                [] => non_blocking(|| self.stream.flush().map(|()| 0))?,
+                rest => non_blocking(|| self.stream.write(rest))?,
+            };
+            self.is_writable = count.is_some();
+            written += count.unwrap_or(0);
+        }
+        if !self.stream.has_unsent() && core::mem::take(&mut self.is_finishing) {
+            self.stream.say_goodbye();
+            // The remote end may have closed the connection already.
+            let _ = self.stream.socket().shutdown(std::net::Shutdown::Write);
+        }
+        Ok(written)
+    }
+
+    /// Writes a few bytes without encryption, for a client that does not use it.
+    pub(super) fn write_plain(&mut self, bytes: &[u8]) {
+        let _ = self.stream.socket_mut().write(bytes);
+    }
+
+    pub(super) fn close(mut self, registry: &Registry) {
+        let _ = registry.deregister(self.stream.socket_mut());
+    }
+}
