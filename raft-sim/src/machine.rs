@@ -99,8 +99,13 @@ pub(crate) const fn padded_op(number: u64, padding_bytes: u64) -> OpId {
     PADDED | (number << 24) | (padding_bytes & PADDING_BYTES_MAX) | (number & 1)
 }
 
+/// Returns the number of a padded operation.
+pub(crate) fn number_of(op: OpId) -> usize {
+    usize::try_from((op & !PADDED) >> 24).unwrap_or(usize::MAX)
+}
+
 /// Returns the length of the tag and the padding before a command.
-const fn header_bytes(op: OpId) -> usize {
+pub(crate) const fn header_bytes(op: OpId) -> usize {
     match op & PADDED {
         0 => TAG_BYTES,
         _ => TAG_BYTES + (op & PADDING_BYTES_MAX) as usize,
@@ -284,15 +289,15 @@ impl<S: Machine> StateMachine for Watched<S> {
 
     fn apply_encoded(&mut self, id: EntryId, command: &[u8]) -> Option<Self::Reply> {
         let simulated = uses(self.methods, Methods::APPLY_ENCODED);
-        let tagged = command.split_first_chunk();
-        let (tag, own) = tagged.filter(|_| simulated != Some(false))?;
+        let op = tag_of(command).filter(|_| simulated != Some(false))?;
+        let own = command.get(header_bytes(op)..)?;
         let name = || call_name::<S>("apply_encoded", id, own);
         let Some(reply) = naming(name, || self.machine.apply_encoded(id, own)) else {
             let command = simulated.and_then(|_| Tagged::decode(&command.to_vec().into()).ok());
             let command = command.filter(|command| self.knows(command))?;
             return Some(self.apply(Applied { id, command }));
         };
-        Some(self.executed(id, u64::from_le_bytes(*tag), reply))
+        Some(self.executed(id, op, reply))
     }
 
     fn prepare<'a>(&self, commands: impl Iterator<Item = &'a [u8]>) {

@@ -8,7 +8,7 @@ use raft_core::replica::{RequestError, Serial, SessionId, StateMachine};
 use raft_core::{NodeId, Span};
 
 use super::environment::Environment;
-use super::mishap::NODES;
+use super::mishap::{Mishap, NODES};
 use super::site::{Answer, Message, Outcome, Site};
 use crate::machine::Machine;
 use crate::text::shortened;
@@ -121,7 +121,7 @@ impl<S: Machine + 'static> Connection<S> {
             (1..=NODES).contains(&node.0),
             "expected a node from 1 to {NODES}, found {node}"
         );
-        let (number, mishap) = self.environment.next_request();
+        let (number, mishap) = self.environment.next_request(Mishap::draw);
         self.site.borrow_mut().send(number, node, message, mishap);
         Ticket(number)
     }

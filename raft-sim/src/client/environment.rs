@@ -53,6 +53,13 @@ struct State {
     violation: Option<Violation>,
 }
 
+impl State {
+    /// Returns the seed of the next cluster.
+    fn next_seed(&self) -> u64 {
+        self.seed ^ (self.sites.len() as u64) << 48
+    }
+}
+
 impl Environment {
     /// Starts a cluster of three nodes, whose state machines come from `machine`. It has a leader.
     pub fn cluster<S: Machine + 'static>(
@@ -124,7 +131,7 @@ impl Environment {
     ) -> Connection<W::Machine> {
         let mut state = self.0.borrow_mut();
         let (number, now) = (state.sites.len(), state.now);
-        let mut plan = Plan::plain(state.seed ^ (number as u64) << 48, NODES);
+        let mut plan = Plan::plain(state.next_seed(), NODES);
         let mut draw = Draw::new(plan.seed, 0);
         for op in 1..=load.0 / LOAD_GAP.0 {
             let at = now + Span((op - 1) * LOAD_GAP.0 + draw.below(LOAD_GAP.0));
@@ -136,16 +143,31 @@ impl Environment {
             }
             plan.requests.push(Asked { at, target, op });
         }
-        let run = Simulation::new(workload).prepare(&plan, state.keep);
-        let site = Rc::new(RefCell::new(Site::new(run)));
-        state.sites.push(site.clone());
         drop(state);
-        self.advance(now);
+        let site =
+            self.add_site(|_, keep| Site::new(Simulation::new(workload).prepare(&plan, keep)));
         Connection::new(self.clone(), site)
     }
 
+    /// Creates a cluster from its seed, and brings it to the client's time.
+    pub(super) fn add_site<T: AnySite + 'static>(
+        &self,
+        create: impl FnOnce(u64, Keep) -> T,
+    ) -> Rc<RefCell<T>> {
+        let mut state = self.0.borrow_mut();
+        let site = Rc::new(RefCell::new(create(state.next_seed(), state.keep)));
+        state.sites.push(site.clone());
+        let now = state.now;
+        drop(state);
+        self.advance(now);
+        site
+    }
+
     /// Returns the number and the mishap of the client's next request.
-    pub(super) fn next_request(&self) -> (usize, Option<Mishap>) {
+    pub(super) fn next_request(
+        &self,
+        draw: fn(u64, usize) -> Option<Mishap>,
+    ) -> (usize, Option<Mishap>) {
         let state = &mut *self.0.borrow_mut();
         let number = state.sent;
         state.sent += 1;
@@ -156,7 +178,7 @@ impl Environment {
             });
             return (number, given);
         }
-        let mishap = Mishap::draw(state.seed, number);
+        let mishap = draw(state.seed, number);
         let cause = |it| (state.now, Cause::Mishap(number, it));
         state.causes.extend(mishap.clone().map(cause));
         (number, mishap)

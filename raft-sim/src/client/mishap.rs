@@ -4,6 +4,7 @@ use std::fmt;
 
 use raft_core::Span;
 
+use super::remote::RemoteMishap;
 use crate::simulation::{FaultKind, TOLERATED};
 use crate::workload::Draw;
 
@@ -11,7 +12,7 @@ use crate::workload::Draw;
 pub(super) const NODES: u64 = 3;
 
 /// The random streams of mishaps: one for each request. Workloads use the streams from 1 on.
-const MISHAPS: u64 = 1 << 49;
+pub(super) const MISHAPS: u64 = 1 << 49;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Mishap {
@@ -26,6 +27,8 @@ pub(super) enum Mishap {
         after: Span,
         lasts: Span,
     },
+    /// The mishap of a call of a remote client.
+    Remote(RemoteMishap),
 }
 
 /// A possible cause of a failure, which shrinking can remove.
@@ -68,6 +71,7 @@ impl fmt::Display for Mishap {
             Self::LateRequest(by) => write!(f, "the request is {} ms late", by.0 / 1_000_000),
             Self::LateReply(by) => write!(f, "the reply is {} ms late", by.0 / 1_000_000),
             Self::Fault { kind, .. } => write!(f, "a fault follows ({})", kind.name()),
+            Self::Remote(mishap) => write!(f, "{mishap:?}"),
         }
     }
 }

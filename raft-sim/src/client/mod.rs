@@ -33,10 +33,14 @@
 //!
 //! This is no general runtime: there are no threads and no futures. [`Connection::send`] lets requests overlap, and
 //! [`Environment::cluster_with`] adds other clients.
+//!
+//! A [`Connection`] leaves retries to your code. If that uses `RemoteClient` of `raft-threaded`, take
+//! [`Environment::remote_cluster`] or [`Environment::remote_hosts`]: they run the same client and port on simulated links.
 
 mod connection;
 mod environment;
 mod mishap;
+mod remote;
 mod site;
 
 use std::cell::Cell;
@@ -48,6 +52,7 @@ use raft_core::Span;
 pub use self::connection::{CallError, Connection, Ticket};
 pub use self::environment::Environment;
 use self::mishap::Cause;
+pub use self::remote::{Pending, RemoteClient, RemoteCluster, RemoteMachine};
 use crate::judge::{Invariant, Violation};
 use crate::panics::{self, quietly};
 use crate::shrink::minimize;

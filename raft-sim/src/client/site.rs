@@ -21,7 +21,7 @@ use crate::workload::Request;
 /// The time that a request or a reply travels.
 pub(super) const WAY: Span = Span(500_000);
 /// The time without a new fault after each one, so that a client that keeps trying gets through.
-const CALM: Span = Span::from_millis(2_000);
+pub(super) const CALM: Span = Span::from_millis(2_000);
 /// The client's requests are numbered from here on, above those of a workload.
 const FIRST_OP: u64 = 1 << 41;
 

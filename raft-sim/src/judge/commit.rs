@@ -135,6 +135,11 @@ impl<S: Machine> Judge<S> {
             let (deed, change) = self.deed(id, payload);
             let result = self.requests.committed(term, deed);
             self.check(node, result);
+            if let Some(commands) = &mut self.commands
+                && let Some(Change::Command(command)) = &change
+            {
+                commands.push((index, command.clone()));
+            }
             if let Some(change) = change {
                 self.change(node, id, change);
             }

@@ -131,6 +131,18 @@ rules! {
     G6 StuckReplicaIsAlone
     /// On full disks, nodes start, elect a leader and answer queries, and hosts delete replicas. Commands go on once there is space.
     D3 FullDisksHaveAWayOut
+    /// A remote client's results are true: an acknowledged command was applied once, and a failed one never.
+    C1 ResultsAreTrue
+    /// The log has the bytes that a remote client has sent.
+    C2 LogHasClientBytes
+    /// No query executes on two nodes at once while its client can reach both.
+    C3 QueryRunsOnOneNode
+    /// A backup has all writes that were acknowledged before it began.
+    C4 BackupsAreComplete
+    /// A port exceeds its memory by at most one reply for each connection, besides the replies to commands.
+    C5 PortKeepsBudget
+    /// Each call of a remote client makes progress, or ends with a true error.
+    C6 CallsProgress
 }
 
 impl Invariant {
@@ -162,6 +174,7 @@ impl Invariant {
                 | Self::SettledGroupsAreSilent
                 | Self::StuckReplicaIsAlone
                 | Self::FullDisksHaveAWayOut
+                | Self::CallsProgress
         )
     }
 }

@@ -13,6 +13,7 @@ mod invariant;
 mod log;
 mod machines;
 mod promises;
+mod remote;
 mod requests;
 mod sessions;
 mod snapshot;
@@ -56,6 +57,8 @@ pub(crate) struct Judge<S: Machine> {
     commits: BTreeMap<Term, Index>,
     leaders: BTreeMap<Term, NodeId>,
     pub(crate) requests: Requests<S>,
+    /// The commands that have taken effect, if somebody collects them.
+    pub(crate) commands: Option<Vec<(Index, Bytes)>>,
     /// The state that results from the committed log.
     state: GhostState<S>,
     pub(crate) machines: MachineCheck<S>,
@@ -136,6 +139,7 @@ impl<S: Machine> Judge<S> {
             commits: BTreeMap::new(),
             leaders: BTreeMap::new(),
             requests: Requests::new(reference),
+            commands: None,
             state: GhostState::new(is_canonical.then_some(hooks)),
             machines,
             hasher: ImageHasher { is_canonical },

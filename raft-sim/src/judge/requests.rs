@@ -13,6 +13,7 @@ use raft_core::replica::{Applied, Outbox, RequestError, StateMachine};
 use raft_core::{EntryId, Index, NodeId, Term, Time};
 
 use super::invariant::Invariant;
+use super::remote::REMOTE;
 use super::sessions::Deed;
 use crate::machine::{Machine, OpId, Witnessed};
 use crate::panics::naming;
@@ -81,7 +82,7 @@ type Answers<R> = Vec<(OpId, Witnessed<R>)>;
 /// All client requests that can still matter.
 pub(crate) struct Requests<S: Machine> {
     requests: BTreeMap<OpId, Request<S>>,
-    /// The requests without an outcome. Most others are refused ones, which stay for long.
+    /// The requests to nodes without an outcome. Most others are refused ones, which stay for long.
     open: BTreeSet<OpId>,
     /// Committed entries above `base`.
     facts: VecDeque<Fact<S::Reply>>,
@@ -153,7 +154,9 @@ impl<S: Machine> Requests<S> {
             ending: Ending::Open,
         };
         self.requests.insert(op, request);
-        self.open.insert(op);
+        if node != REMOTE {
+            self.open.insert(op);
+        }
     }
 
     /// Marks a new read that a leader may answer from its lease.
@@ -196,6 +199,10 @@ impl<S: Machine> Requests<S> {
         let Some(request) = self.requests.get_mut(&op) else {
             return Ok(());
         };
+        // All attempts of a remote client are one request.
+        if request.node == REMOTE && op == first {
+            return Ok(());
+        }
         if let Call::Write(_) = request.call {
             (request.committed, request.repeats) = (Some(at), Some(first));
         }

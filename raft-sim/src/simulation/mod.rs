@@ -42,7 +42,7 @@ use crate::judge::Violation;
 use crate::panics::quietly;
 use crate::trace::Trace;
 use crate::workload::{RequestSource, Workload};
-use crate::world::Setup;
+use crate::world::{CLUSTER, Setup};
 
 /// How often a run that a state machine may have broken is repeated. The order of a small hash map often stays the same.
 pub(crate) const REPETITIONS: usize = 6;
@@ -196,6 +196,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         let is_plain = plan.nodes == 1 && plan.profile == Profile::Reference;
         let groups = self.groups.filter(|_| !is_plain);
         Setup {
+            cluster: CLUSTER,
             hosting: groups.map(|groups| plan.hosting(groups, self.shares_log)),
             nodes: plan.nodes,
             spares: plan.spares,

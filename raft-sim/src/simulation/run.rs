@@ -98,7 +98,7 @@ pub(crate) struct Run<S: Machine + 'static> {
 }
 
 impl<S: Machine + 'static> Run<S> {
-    pub(super) fn new(source: RequestSource<S>, setup: Setup<S>, plan: Plan, keep: Keep) -> Self {
+    pub(crate) fn new(source: RequestSource<S>, setup: Setup<S>, plan: Plan, keep: Keep) -> Self {
         let mut cluster = Cluster::stopped(setup, plan.network);
         cluster.keeps_replies = false;
         cluster.listens = plan.clients > 0;

@@ -12,6 +12,8 @@ pub(crate) struct Hangs {
     pub(crate) calls: Time,
     /// The first group whose calls go on, if there is one.
     pub(crate) first_spared: Option<GroupId>,
+    /// One group whose calls wait, apart from `calls`.
+    pub(crate) group_calls: Option<(GroupId, Time)>,
     /// The number of events that have had to wait, also for a pause of the whole process.
     pub(crate) postponed: u64,
 }
@@ -23,7 +25,10 @@ impl Hangs {
         match what {
             What::SharedLog(..) | What::Process(.., Work::Lane | Work::Retry) => self.log,
             What::Process(.., Work::Snapshots) => self.snapshots,
-            What::Process(group, .., Work::Call) if !is_spared(group) => self.calls,
+            What::Process(group, .., Work::Call) if !is_spared(group) => match self.group_calls {
+                Some((busy, until)) if busy == group => self.calls.max(until),
+                Some(_) | None => self.calls,
+            },
             What::Process(..) | What::Arrive { .. } | What::Deliver(_) | What::Tick(_) => Time(0),
         }
     }

@@ -25,6 +25,7 @@ use super::host_requests::HostRequests;
 use super::hosts::Host;
 use super::lifecycle::ORDERS_OF_GROUP;
 use super::machine_store::MachineStore;
+use super::port_work::PortWork;
 use super::programs::Agreements;
 use super::recordings::Recordings;
 use super::server::{Owner, Process, Server};
@@ -124,6 +125,7 @@ pub(crate) struct World<S: Machine> {
     pub(crate) stores_verdicts: bool,
     pub(super) agreements: Agreements,
     pub(crate) effects: Effects<S::Reply>,
+    pub(crate) port_work: PortWork<S::Reply>,
     pub(crate) answers: Answers<S>,
     pub(crate) counts: Counts,
     pub(crate) alerts: Vec<(NodeId, Alert)>,
@@ -144,8 +146,6 @@ pub(crate) struct World<S: Machine> {
     pub(super) drains: u64,
 }
 
-/// The initial cluster.
-const CLUSTER: ClusterId = ClusterId(0xc1);
 /// Commands of operators are numbered above the requests of clients.
 pub(super) const ORDERS: u64 = 1 << 62;
 
@@ -207,7 +207,7 @@ impl<S: Machine> World<S> {
 
     /// The same for one of many groups. On hosts, it has no stores and no cluster yet.
     pub(super) fn of_group(mut setup: Setup<S>, group: GroupId) -> Self {
-        let cluster = setup.hosting.map_or(CLUSTER, |_| ClusterId::NONE);
+        let cluster = setup.hosting.map_or(setup.cluster, |_| ClusterId::NONE);
         let nodes = (1..=setup.servers()).map(NodeId);
         let members: Vec<Member> = nodes.map(|node| member(node, 0)).collect();
         let voters = members.iter().filter(|member| member.node.0 <= setup.nodes);
@@ -216,7 +216,7 @@ impl<S: Machine> World<S> {
         let servers = members.iter().map(|member| {
             // A store that is not a member yet belongs to no cluster, and receives a snapshot.
             let (begins, cluster) = if configuration.is_voter(*member) {
-                (&configuration, CLUSTER)
+                (&configuration, setup.cluster)
             } else {
                 (&nobody, ClusterId::NONE)
             };
@@ -242,7 +242,7 @@ impl<S: Machine> World<S> {
             released: BTreeSet::new(),
             host_requests: HostRequests::default(),
             cluster,
-            last_cluster: CLUSTER,
+            last_cluster: setup.cluster,
             leaving: BTreeMap::new(),
             left: BTreeSet::new(),
             alone: BTreeMap::new(),
@@ -259,6 +259,7 @@ impl<S: Machine> World<S> {
             drains: 0,
             setup,
             agreements: Agreements::new(),
+            port_work: PortWork::default(),
             answers: Answers::default(),
             effects: Effects {
                 sent: Vec::new(),

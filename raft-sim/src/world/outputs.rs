@@ -52,6 +52,8 @@ impl<S: Machine> World<S> {
                 self.counts.sent += 1;
                 self.server_mut(node).sent += 1;
                 self.effects.sent.push(envelope);
+            } else if let Some((request, receipt)) = self.take_receipt(&output) {
+                self.end_work(node, request, receipt, output);
             } else if !self.carry_out(node, output) {
                 break;
             }

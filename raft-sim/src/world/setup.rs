@@ -3,12 +3,15 @@
 use std::sync::Arc;
 
 use raft_core::wal::WalOptions;
-use raft_core::{Options, Span};
+use raft_core::{ClusterId, Options, Span};
 
 use super::disk::DiskTraits;
 use super::hosts::Hosting;
 use crate::machine::{Machine, Methods};
 use crate::workload::{Hooks, Idle};
+
+/// The usual id of the initial cluster.
+pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
 
 /// Options of simulated logs: small segments, so that they change often.
 pub(crate) const WAL_OPTIONS: WalOptions = WalOptions {
@@ -18,6 +21,8 @@ pub(crate) const WAL_OPTIONS: WalOptions = WalOptions {
 
 /// The configuration of a new world.
 pub(crate) struct Setup<S: Machine> {
+    /// The initial cluster. Hosts choose their own.
+    pub(crate) cluster: ClusterId,
     pub(crate) nodes: u64,
     /// Servers that are not members at first.
     pub(crate) spares: u64,
@@ -65,6 +70,7 @@ impl<S: Machine> Setup<S> {
     /// The same for the state machine of a workload.
     pub(crate) fn with_hooks(nodes: u64, spares: u64, options: Options, hooks: Hooks<S>) -> Self {
         Self {
+            cluster: CLUSTER,
             nodes,
             spares,
             options,

@@ -165,9 +165,17 @@ impl Reply {
     ///
     /// If the server could not encode it, or this program cannot read it. A command has taken effect all the same.
     pub fn decode<S: StateMachine>(&self) -> Result<S::Reply, TaskError> {
-        let why = match MachineFailure::catch("StateMachine::decode_reply", || {
-            S::decode_reply(&self.bytes)
-        }) {
+        self.decode_with(S::decode_reply)
+    }
+
+    /// Does the same with another decoder.
+    ///
+    /// # Errors
+    ///
+    /// As [`Reply::decode`].
+    pub fn decode_with<R>(&self, decode: impl FnOnce(&Bytes) -> Option<R>) -> Result<R, TaskError> {
+        let why = match MachineFailure::catch("StateMachine::decode_reply", || decode(&self.bytes))
+        {
             Ok(Some(reply)) => return Ok(reply),
             Ok(None) => self.why_unreadable(),
             Err(panic) => panic.to_string(),

@@ -358,15 +358,19 @@ impl<R> Response<R> {
     /// Encodes the reply of the state machine, if there is one. This can be done on any thread.
     #[must_use]
     pub fn encode<S: StateMachine<Reply = R>>(self) -> Response {
+        self.encode_with(S::encode_reply)
+    }
+
+    /// Does the same with another encoder.
+    #[must_use]
+    pub fn encode_with(self, encode: impl FnOnce(&R) -> Option<Bytes>) -> Response {
         Response(match self.0 {
             Content::Reply {
                 prefix,
                 reply,
                 loss,
             } => {
-                match MachineFailure::catch("StateMachine::encode_reply", move || {
-                    S::encode_reply(&reply)
-                }) {
+                match MachineFailure::catch("StateMachine::encode_reply", move || encode(&reply)) {
                     Ok(Some(reply)) => Content::Reply {
                         prefix,
                         reply,

@@ -1,0 +1,180 @@
+//! A call of a remote client, and the bytes by which the checks recognize its request and its reply.
+
+use std::fmt;
+
+use raft_core::remote::{Backup, Subscriber, Task, TaskError};
+use raft_core::replica::{Batch, Filter, Position, StateMachine, WatchRefusal};
+use raft_core::{Bytes, Consistency, EntryId, GroupId, Index, NodeId, Span, Time};
+
+use super::handles::RemoteMachine;
+use super::mishaps::RemoteMishap;
+use crate::machine::{Machine, OpId, Watched, Witnessed, command_text, header_bytes, padded_op};
+use crate::text::shortened;
+
+/// The least padding of a command.
+const PADDING_BYTES: u64 = 2;
+
+pub(super) enum Kind<Q> {
+    /// An encoded command.
+    Command(Bytes),
+    Query(Read, Q),
+    Position,
+    Events(Position, Filter),
+    /// A backup of a node, with its state once it has a position.
+    Backup(NodeId, Option<(Position, Backup)>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Read {
+    Linearizable,
+    WithPosition,
+    Stale,
+}
+
+/// The result of a call.
+#[derive(Clone)]
+pub(super) enum Value<R> {
+    Reply(Witnessed<R>, Option<Position>),
+    Position(Position),
+    Events(Result<Batch, WatchRefusal>),
+    Snapshot(EntryId),
+}
+
+pub(super) type Outcome<R> = Result<Value<R>, TaskError>;
+
+pub(super) struct Call<S: Machine> {
+    pub(super) number: usize,
+    pub(super) client: usize,
+    pub(super) group: Option<GroupId>,
+    pub(super) kind: Kind<S::Query>,
+    pub(super) began: Time,
+    pub(super) timeout: Span,
+    pub(super) mishap: Option<RemoteMishap>,
+    /// The last entry that a reply of the present cluster had shown when the call began.
+    pub(super) floor: Index,
+    /// The entry of a command, in any cluster.
+    pub(super) applied: Option<Index>,
+    /// The last time at which it had a reason to make no progress.
+    pub(super) hindered: Time,
+    pub(super) outcome: Option<(Time, Outcome<S::Reply>)>,
+}
+
+impl<S: RemoteMachine> Call<S> {
+    /// Returns its id for the invariant checker.
+    pub(super) const fn op(&self) -> OpId {
+        let padding = if let Some(RemoteMishap::LargeCommand(bytes)) = self.mishap {
+            bytes
+        } else {
+            PADDING_BYTES
+        };
+        padded_op(self.number as u64, padding)
+    }
+
+    /// Returns the bytes of a command as the client sends them. Decoding ignores the padding and encoding fills it with zeros, so
+    /// the log shows whether a node has encoded the command again.
+    pub(super) fn command_bytes(&self) -> Bytes {
+        let mut bytes = self.op().to_le_bytes().to_vec();
+        bytes.resize(header_bytes(self.op()), u8::MAX);
+        if let Kind::Command(command) = &self.kind {
+            bytes.extend_from_slice(command);
+        }
+        bytes.into()
+    }
+
+    /// Returns its next request. A query has the number of the call with it.
+    pub(super) fn task(&self) -> Task {
+        match &self.kind {
+            Kind::Command(_) => Task::command(&self.command_bytes()),
+            Kind::Query(Read::Linearizable, query) => {
+                Task::query(Consistency::Linearizable, &(self.number, query))
+            }
+            Kind::Query(Read::WithPosition, query) => {
+                Task::query_with_position(&(self.number, query))
+            }
+            Kind::Query(Read::Stale, query) => Task::query_stale(&(self.number, query)),
+            Kind::Position | Kind::Backup(_, None) => Task::position(),
+            Kind::Events(after, filter) => Subscriber::new(*after, filter.clone()).poll(),
+            Kind::Backup(_, Some((_, backup))) => backup.task(),
+        }
+    }
+
+    /// Returns its line in a story.
+    pub(super) fn story(&self) -> String {
+        let outcome = self
+            .outcome
+            .as_ref()
+            .map_or("no result".into(), |(at, result)| {
+                let text = match result {
+                    Ok(Value::Reply(witnessed, _)) => format!("{:?}", witnessed.reply),
+                    Ok(Value::Position(position)) => format!("entry {}", position.index),
+                    Ok(Value::Snapshot(last)) => format!("a snapshot of entry {}", last.index),
+                    Ok(Value::Events(Ok(batch))) => format!(
+                        "{} events up to entry {}",
+                        batch.events.len(),
+                        batch.end.index
+                    ),
+                    Ok(Value::Events(Err(gap))) => gap.to_string(),
+                    Err(error) => format!("an error: {error}"),
+                };
+                format!(
+                    "after {} ms, {}",
+                    (*at - self.began).0 / 1_000_000,
+                    shortened(&text)
+                )
+            });
+        let applied = self
+            .applied
+            .map_or(String::new(), |index| format!("applied as entry {index}; "));
+        format!("{self}: {applied}{outcome}")
+    }
+}
+
+impl<S: Machine> fmt::Display for Call<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match &self.kind {
+            Kind::Command(command) => command_text::<S>(command),
+            Kind::Query(Read::Stale, query) => format!("the stale query {query:?}"),
+            Kind::Query(_, query) => format!("the query {query:?}"),
+            Kind::Position => "the position".into(),
+            Kind::Events(after, _) => format!("the events after entry {}", after.index),
+            Kind::Backup(node, _) => format!("a backup of node {node}"),
+        };
+        let group = self
+            .group
+            .map_or(String::new(), |group| format!(" in group {group}"));
+        write!(
+            f,
+            "call {} of client {} ({}{group})",
+            self.number,
+            self.client + 1,
+            shortened(&text)
+        )
+    }
+}
+
+/// Encodes a reply with the clock at which it was given, after some padding.
+pub(super) fn encode_padded<S: Machine>(
+    reply: &Witnessed<S::Reply>,
+    padding_bytes: usize,
+) -> Option<Bytes> {
+    let header = [reply.clock.0, padding_bytes as u64].map(u64::to_le_bytes);
+    Some(
+        [
+            header.as_flattened(),
+            &vec![0; padding_bytes],
+            &Watched::<S>::encode_reply(reply)?,
+        ]
+        .concat()
+        .into(),
+    )
+}
+
+pub(super) fn decode_padded<S: Machine>(bytes: &Bytes) -> Option<Witnessed<S::Reply>> {
+    let (clock, rest) = bytes.split_first_chunk()?;
+    let (padding_bytes, rest) = rest.split_first_chunk()?;
+    let reply = rest.get(usize::try_from(u64::from_le_bytes(*padding_bytes)).ok()?..)?;
+    Some(Witnessed {
+        clock: Span(u64::from_le_bytes(*clock)),
+        ..Watched::<S>::decode_reply(&bytes.slice_ref(reply))?
+    })
+}

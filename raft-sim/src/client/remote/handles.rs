@@ -1,0 +1,334 @@
+//! The calls of your code to remote clients.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::rc::Rc;
+
+use raft_core::remote::TaskError;
+use raft_core::replica::{Batch, Command, Filter, Position, WatchRefusal};
+use raft_core::{EntryId, GroupId, NodeId, Span};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::call::{Kind, Read, Value};
+use super::mishaps::RemoteMishap;
+use super::site::RemoteSite;
+use crate::client::environment::Environment;
+use crate::client::mishap::Mishap;
+use crate::machine::Machine;
+use crate::simulation::{Simulation, TURN};
+use crate::workload::Idle;
+
+/// A state machine whose queries can be sent to another process. It also needs
+/// [`encode_reply`](raft_core::replica::StateMachine::encode_reply) and `decode_reply`, which a `SimpleMachine` has.
+pub trait RemoteMachine: Machine<Query: Serialize + DeserializeOwned> + 'static {}
+
+impl<S: Machine<Query: Serialize + DeserializeOwned> + 'static> RemoteMachine for S {}
+
+/// Three servers or hosts, each with a [`Port`](raft_core::remote::Port). A port takes requests of up to 256 KiB.
+///
+/// The seed determines the limits of the ports, the rate of the links, and which ends have only format 1.3. It also gives calls
+/// their mishaps: a link is slow, stalls or is reset, a node fails or restarts, sessions expire, a query takes long, or commands and
+/// replies are large.
+///
+/// A run fails unless all of this holds:
+///
+/// 1. An acknowledged command was applied once, in the answering cluster, with that reply. After `NotDone` or `Refused`, it is never
+///    applied. Calls are linearizable, and events are those of the log.
+/// 2. The log has the bytes that the client has sent.
+/// 3. No query executes on two nodes at once while its client can reach the first one.
+/// 4. A backup has all writes that were acknowledged before.
+/// 5. A port exceeds its memory by at most one reply for each connection, besides the replies to commands.
+/// 6. A call ends within 12 s of a healthy majority, whatever other clients and groups do. An error before its timeout has a cause.
+///    No subscriber is told that there is no news while an event is 5 s old.
+pub struct RemoteCluster<S: RemoteMachine> {
+    environment: Environment,
+    site: Rc<RefCell<RemoteSite<S>>>,
+}
+
+/// The [`Client`](raft_core::remote::Client) that `raft_threaded::RemoteClient` runs. Clones share its connections and sessions.
+///
+/// Each call begins at once, so calls overlap until you [wait](Pending::wait) for them.
+pub struct RemoteClient<S: RemoteMachine> {
+    cluster: RemoteCluster<S>,
+    client: usize,
+    group: Option<GroupId>,
+    timeout: Span,
+}
+
+/// A call that has begun. It goes on if this is dropped.
+#[must_use = "only `wait` tells whether the call has succeeded"]
+pub struct Pending<S: RemoteMachine, T> {
+    cluster: RemoteCluster<S>,
+    number: usize,
+    select: fn(Value<S::Reply>) -> Option<T>,
+}
+
+impl Environment {
+    /// Starts three servers with ports for remote clients. Their state machines come from `machine`.
+    pub fn remote_cluster<S: RemoteMachine>(
+        &self,
+        machine: impl Fn() -> S + Send + Sync + 'static,
+    ) -> RemoteCluster<S> {
+        self.start_remote(Simulation::new(Idle(machine)))
+    }
+
+    /// Starts three hosts with ports for remote clients, and creates the groups from 0 on. Each has one to three replicas.
+    ///
+    /// # Panics
+    ///
+    /// If the number of groups is not from 1 to 100.
+    pub fn remote_hosts<S: RemoteMachine>(
+        &self,
+        groups: u64,
+        machine: impl Fn() -> S + Send + Sync + 'static,
+    ) -> RemoteCluster<S> {
+        self.start_remote(Simulation::new(Idle(machine)).groups(groups..=groups))
+    }
+
+    fn start_remote<S: RemoteMachine>(
+        &self,
+        simulation: Simulation<Idle<impl Fn() -> S + Send + Sync + 'static>>,
+    ) -> RemoteCluster<S> {
+        let site = self.add_site(|seed, keep| RemoteSite::new(seed, keep, simulation));
+        while !site.borrow().is_created() {
+            self.sleep(TURN);
+        }
+        RemoteCluster {
+            environment: self.clone(),
+            site,
+        }
+    }
+}
+
+impl<S: RemoteMachine> RemoteCluster<S> {
+    /// Allows a further mishap: an empty cluster takes the addresses of this one, whose data is lost.
+    #[must_use]
+    pub fn replaceable(self) -> Self {
+        self.site.borrow_mut().mishaps.allows_replacement = true;
+        self
+    }
+
+    /// Starts another client, with a timeout of 30 s. On hosts, its calls go to group 0.
+    #[must_use]
+    pub fn client(&self) -> RemoteClient<S> {
+        let mut site = self.site.borrow_mut();
+        RemoteClient {
+            cluster: self.clone(),
+            client: site.add_client(),
+            group: site.key(GroupId(0)),
+            timeout: Span::from_millis(30_000),
+        }
+    }
+}
+
+impl<S: RemoteMachine> RemoteClient<S> {
+    /// Returns a clone whose calls go to this group of the hosts.
+    ///
+    /// # Panics
+    ///
+    /// If there is no such group.
+    #[must_use]
+    #[track_caller]
+    pub fn group(&self, group: GroupId) -> Self {
+        let site = self.cluster.site.borrow();
+        let groups = site.run.cluster.groups().count() as u64;
+        assert!(
+            group.0 < groups,
+            "expected a group below {groups}, found {group}"
+        );
+        Self {
+            group: site.key(group),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a clone with another timeout.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Span) -> Self {
+        Self {
+            timeout,
+            ..self.clone()
+        }
+    }
+
+    /// Proposes a command, which takes effect at most once.
+    pub fn propose(&self, command: &S::Command) -> Pending<S, S::Reply> {
+        self.call(Kind::Command(command.encode()), reply_of)
+    }
+
+    /// Sends a linearizable query.
+    pub fn query(&self, query: &S::Query) -> Pending<S, S::Reply> {
+        self.call(Kind::Query(Read::Linearizable, query.clone()), reply_of)
+    }
+
+    /// Queries the state of one node, which may be behind.
+    pub fn query_stale(&self, query: &S::Query) -> Pending<S, S::Reply> {
+        self.call(Kind::Query(Read::Stale, query.clone()), reply_of)
+    }
+
+    /// Sends a linearizable query, and also asks for the position of the state that it reads.
+    pub fn query_with_position(&self, query: &S::Query) -> Pending<S, (S::Reply, Position)> {
+        self.call(Kind::Query(Read::WithPosition, query.clone()), |value| {
+            let Value::Reply(witnessed, position) = value else {
+                return None;
+            };
+            Some((witnessed.reply, position?))
+        })
+    }
+
+    /// Asks for a position at or after all acknowledged commands.
+    pub fn position(&self) -> Pending<S, Position> {
+        self.call(Kind::Position, |value| {
+            let Value::Position(position) = value else {
+                return None;
+            };
+            Some(position)
+        })
+    }
+
+    /// Asks for the next events after a position, or the gap that no node can fill. Without news, the batch is empty after a
+    /// second. Go on from its end.
+    pub fn events(
+        &self,
+        after: Position,
+        filter: Filter,
+    ) -> Pending<S, Result<Batch, WatchRefusal>> {
+        self.call(Kind::Events(after, filter), |value| {
+            let Value::Events(batch) = value else {
+                return None;
+            };
+            Some(batch)
+        })
+    }
+
+    /// Lets a node take the snapshot for a backup. The result is its last entry.
+    pub fn backup(&self, node: NodeId) -> Pending<S, EntryId> {
+        self.call(Kind::Backup(node, None), |value| {
+            let Value::Snapshot(last) = value else {
+                return None;
+            };
+            Some(last)
+        })
+    }
+
+    /// Ends the client's calls for events at once, and its sessions after its other calls.
+    pub fn close(self) {
+        self.cluster.site.borrow_mut().close_client(self.client);
+    }
+
+    /// Looks at the state after all committed commands, like [`Connection::inspect`](crate::client::Connection::inspect).
+    pub fn inspect<T>(&self, inspect: impl FnOnce(&S) -> T) -> T {
+        inspect(
+            self.cluster
+                .site
+                .borrow()
+                .world(self.group)
+                .judge
+                .machines
+                .original(),
+        )
+    }
+
+    fn call<T>(
+        &self,
+        kind: Kind<S::Query>,
+        select: fn(Value<S::Reply>) -> Option<T>,
+    ) -> Pending<S, T> {
+        let draw = |seed, number| RemoteMishap::draw(seed, number).map(Mishap::Remote);
+        let (number, mishap) = self.cluster.environment.next_request(draw);
+        let mishap = if let Some(Mishap::Remote(mishap)) = mishap {
+            Some(mishap)
+        } else {
+            None
+        };
+        self.cluster.site.borrow_mut().begin_call(
+            number,
+            self.client,
+            self.group,
+            kind,
+            self.timeout,
+            mishap,
+        );
+        Pending {
+            cluster: self.cluster.clone(),
+            number,
+            select,
+        }
+    }
+}
+
+impl<S: RemoteMachine, T> Pending<S, T> {
+    /// Lets time pass until the call has ended.
+    ///
+    /// # Errors
+    ///
+    /// If it has no reply. The variant tells what is known of its effect.
+    pub fn wait(self) -> Result<T, TaskError> {
+        let RemoteCluster { environment, site } = &self.cluster;
+        loop {
+            let end = environment.deadline(Span(u64::MAX));
+            let now = site.borrow_mut().run_until(end, Some(self.number));
+            environment.advance(now);
+            if let Some((_, result)) = site.borrow().calls[&self.number].outcome.clone() {
+                return result
+                    .map(|value| (self.select)(value).expect("a result has the kind of its call"));
+            }
+            if environment.violation().is_some() {
+                // The client is unwinding, and has made this call in `Drop`.
+                return Err(TaskError::Unknown("the run has ended".into()));
+            }
+        }
+    }
+
+    /// Returns whether the call has ended.
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.cluster.site.borrow().calls[&self.number]
+            .outcome
+            .is_some()
+    }
+}
+
+fn reply_of<R>(value: Value<R>) -> Option<R> {
+    let Value::Reply(witnessed, _) = value else {
+        return None;
+    };
+    Some(witnessed.reply)
+}
+
+impl<S: RemoteMachine> Clone for RemoteCluster<S> {
+    fn clone(&self) -> Self {
+        Self {
+            environment: self.environment.clone(),
+            site: self.site.clone(),
+        }
+    }
+}
+
+impl<S: RemoteMachine> Clone for RemoteClient<S> {
+    fn clone(&self) -> Self {
+        Self {
+            cluster: self.cluster.clone(),
+            ..*self
+        }
+    }
+}
+
+impl<S: RemoteMachine> fmt::Debug for RemoteCluster<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.site.borrow().run.cluster.fmt(f)
+    }
+}
+
+impl<S: RemoteMachine> fmt::Debug for RemoteClient<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "client {}", self.client + 1)
+    }
+}
+
+impl<S: RemoteMachine, T> fmt::Debug for Pending<S, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "call {}", self.number)
+    }
+}

@@ -1,0 +1,330 @@
+//! What happens during the calls of remote clients.
+//!
+//! Invariant: mishaps of one class do not overlap, so that a client that keeps trying gets through.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_core::remote::PortInput;
+use raft_core::{GroupId, NodeId, Span, Time};
+
+use super::call::{Call, Kind};
+use super::handles::RemoteMachine;
+use super::link::{FarEnd, Stream};
+use super::site::RemoteSite;
+use crate::client::mishap::{MISHAPS, NODES};
+use crate::client::site::CALM;
+use crate::machine::place;
+use crate::simulation::{Fault, FaultKind, MILLI, TOLERATED, Target};
+use crate::workload::Draw;
+
+/// The number of sessions in a cluster. So many new ones end all others.
+pub(super) const SESSIONS_MAX: u32 = 32;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::client) enum RemoteMishap {
+    /// The command has so many more bytes.
+    LargeCommand(u64),
+    /// The query takes this long on each node.
+    SlowQuery(Span),
+    /// Something happens a little after the call has begun.
+    Disturbance {
+        kind: Disturbance,
+        after: Span,
+        lasts: Span,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::client) enum Disturbance {
+    /// The replies to the client's queries have so many more bytes, and its links may be slow.
+    Load {
+        reply_bytes: usize,
+        is_slow: bool,
+    },
+    /// The links to the client's node deliver no replies. Unless only these are late, nothing reaches that node either.
+    Stall {
+        only_replies: bool,
+    },
+    /// These links end. With them, all sessions may end.
+    Reset {
+        ends_sessions: bool,
+    },
+    Fault {
+        kind: FaultKind,
+        at_leader: bool,
+    },
+    Replacement,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Load,
+    Query,
+    Link,
+    Node,
+}
+
+/// The mishaps of a run.
+#[derive(Default)]
+pub(super) struct Mishaps {
+    pub(super) allows_replacement: bool,
+    /// The calls whose disturbances are to come.
+    pub(super) due: BTreeSet<(Time, usize)>,
+    calm_until: BTreeMap<Class, Time>,
+    /// The time by which all have ended.
+    pub(super) quiet_at: Time,
+    /// The end of the last fault of each node, or stall of links to it.
+    pub(super) impaired_until: BTreeMap<NodeId, Time>,
+    /// The last time at which a new cluster was starting.
+    pub(super) replaced: Time,
+}
+
+impl RemoteMishap {
+    /// Draws the mishap of a call. Their frequency depends on the seed.
+    pub(super) fn draw(seed: u64, number: usize) -> Option<Self> {
+        let percent = Draw::new(seed, MISHAPS).pick(&[3, 10, 30]);
+        let mut draw = Draw::new(seed, MISHAPS + 1 + number as u64);
+        if !draw.percent(percent) {
+            return None;
+        }
+        let mut lasts = Span::from_millis(draw.pick(&[100, 1_500, 3_000, 8_000, 20_000]));
+        let kind = match draw.below(14) {
+            0 => return Some(Self::LargeCommand(draw.pick(&[10_000, 140_000]))),
+            1 | 2 => return Some(Self::SlowQuery(lasts)),
+            3 | 4 => Disturbance::Load {
+                reply_bytes: draw.pick(&[0, 20_000, 100_000]),
+                is_slow: draw.percent(60),
+            },
+            5 | 6 => Disturbance::Stall {
+                only_replies: draw.percent(50),
+            },
+            7 | 8 => {
+                lasts = Span(0);
+                Disturbance::Reset {
+                    ends_sessions: draw.percent(40),
+                }
+            }
+            9 => Disturbance::Replacement,
+            10 => {
+                // A restart, after which the client may be there before the leader.
+                lasts = Span::from_millis(draw.pick(&[1, 20]));
+                Disturbance::Fault {
+                    kind: FaultKind::Crash { actions: None },
+                    at_leader: false,
+                }
+            }
+            _ => Disturbance::Fault {
+                kind: draw.pick(&TOLERATED)(&mut draw, NODES),
+                at_leader: draw.percent(50),
+            },
+        };
+        // Within the time of one request, or of the several that open a session or take a backup.
+        let within = draw.pick(&[3 * MILLI, 12 * MILLI]);
+        Some(Self::Disturbance {
+            kind,
+            after: Span(1 + draw.below(within)),
+            lasts,
+        })
+    }
+}
+
+impl Mishaps {
+    /// Returns whether a mishap can happen to a new call, and plans it if so.
+    pub(super) fn schedule<S: RemoteMachine>(
+        &mut self,
+        mishap: &RemoteMishap,
+        call: &Call<S>,
+    ) -> bool {
+        match mishap {
+            RemoteMishap::LargeCommand(_) => matches!(call.kind, Kind::Command(_)),
+            RemoteMishap::SlowQuery(takes) => {
+                matches!(call.kind, Kind::Query(..))
+                    && self.reserve(Class::Query, call.began, *takes)
+            }
+            RemoteMishap::Disturbance { kind, after, lasts } => {
+                let class = match kind {
+                    Disturbance::Replacement if !self.allows_replacement => return false,
+                    Disturbance::Load { .. } => Class::Load,
+                    Disturbance::Stall { .. } | Disturbance::Reset { .. } => Class::Link,
+                    Disturbance::Fault { .. } | Disturbance::Replacement => Class::Node,
+                };
+                let at = if class == Class::Load {
+                    call.began
+                } else {
+                    call.began + *after
+                };
+                self.reserve(class, at, *lasts) && self.due.insert((at, call.number))
+            }
+        }
+    }
+
+    fn reserve(&mut self, class: Class, at: Time, lasts: Span) -> bool {
+        let calm_until = self.calm_until.entry(class).or_default();
+        if at < *calm_until {
+            return false;
+        }
+        *calm_until = at + lasts + CALM;
+        self.quiet_at = self.quiet_at.max(*calm_until);
+        true
+    }
+
+    pub(super) fn impair(&mut self, node: NodeId, until: Time) {
+        let known = self.impaired_until.entry(node).or_default();
+        *known = until.max(*known);
+    }
+}
+
+impl<S: RemoteMachine> RemoteSite<S> {
+    pub(super) fn strike_due(&mut self) {
+        while self
+            .mishaps
+            .due
+            .first()
+            .is_some_and(|(due, _)| *due <= self.now())
+            && let Some((_, number)) = self.mishaps.due.pop_first()
+            && let Some(RemoteMishap::Disturbance { kind, lasts, .. }) =
+                self.calls[&number].mishap.clone()
+        {
+            self.strike(number, kind, lasts);
+        }
+    }
+
+    fn strike(&mut self, number: usize, kind: Disturbance, lasts: Span) {
+        let Call { client, group, .. } = self.calls[&number];
+        let node = self.clients[client].node;
+        let group = group.unwrap_or(GroupId(0));
+        let mut leader = node;
+        self.run
+            .cluster
+            .in_group(group, |cluster| leader = cluster.leader().unwrap_or(node));
+        if !matches!(kind, Disturbance::Load { .. }) {
+            self.hinder_all();
+        }
+        match kind {
+            Disturbance::Load {
+                reply_bytes,
+                is_slow,
+            } => self.load(client, reply_bytes, is_slow, lasts),
+            Disturbance::Stall { only_replies } => self.stall(client, node, only_replies, lasts),
+            Disturbance::Reset { ends_sessions } => {
+                self.note(format!(
+                    "the link from client {} to node {node} is reset",
+                    client + 1
+                ));
+                self.reset(client, node);
+                if ends_sessions && !self.run.cluster.is_paused(leader) {
+                    self.note("new sessions displace all others".into());
+                    self.run.cluster.in_group(group, |cluster| {
+                        (0..SESSIONS_MAX).for_each(|_| _ = cluster.register(leader))
+                    });
+                }
+            }
+            Disturbance::Fault { kind, at_leader } => {
+                self.fault(if at_leader { leader } else { node }, group, kind, lasts)
+            }
+            Disturbance::Replacement => self.replace(),
+        }
+    }
+
+    fn load(&mut self, client: usize, reply_bytes: usize, is_slow: bool, lasts: Span) {
+        let until = self.now() + lasts;
+        let process = &mut self.clients[client];
+        process.padding_bytes = reply_bytes;
+        process.padded_until = until;
+        if is_slow {
+            process.slow_until = until;
+        }
+        let links = if is_slow { " on slow links" } else { "" };
+        self.note(format!(
+            "for {} ms, client {} gets replies with {reply_bytes} more bytes{links}",
+            lasts.0 / MILLI,
+            client + 1
+        ));
+    }
+
+    fn stall(&mut self, client: usize, node: NodeId, only_replies: bool, lasts: Span) {
+        let until = self.now() + lasts;
+        for link in self
+            .links
+            .iter_mut()
+            .filter(|link| link.client == client && link.node == node)
+        {
+            link.down.stalled_until = until;
+            if !only_replies {
+                link.up.stalled_until = until;
+                self.clients[client].blocked_until.insert(node, until);
+            }
+        }
+        self.clients[client].disconnected = until;
+        self.mishaps.impair(node, until);
+        let what = if only_replies {
+            "no replies"
+        } else {
+            "nothing"
+        };
+        self.note(format!(
+            "for {} ms, the link from client {} to node {node} delivers {what}",
+            lasts.0 / MILLI,
+            client + 1
+        ));
+    }
+
+    /// Ends links at both ends, and drops the bytes on their way.
+    fn reset(&mut self, client: usize, node: NodeId) {
+        let now = self.now();
+        self.clients[client].disconnected = self.clients[client].disconnected.max(now);
+        for link in self
+            .links
+            .iter_mut()
+            .filter(|link| link.client == client && link.node == node)
+        {
+            if let FarEnd::Open(far) = link.far
+                && let Some(process) = &mut self.servers[place(node)].process
+            {
+                process.port.handle(now, PortInput::Closed(far));
+            }
+            link.far = FarEnd::Closed;
+            link.down = Stream::default();
+        }
+    }
+
+    fn fault(&mut self, node: NodeId, group: GroupId, kind: FaultKind, lasts: Span) {
+        // The group of a fault follows from its time.
+        let groups = self.run.cluster.groups().count() as u64;
+        let at = Time(self.now().0.next_multiple_of(groups) + group.0);
+        let impaired = if matches!(kind, FaultKind::Cut { .. }) {
+            self.run.cluster.nodes()
+        } else {
+            vec![node]
+        };
+        impaired
+            .into_iter()
+            .for_each(|node| self.mishaps.impair(node, at + lasts));
+        self.note(format!(
+            "a fault strikes node {node} for {} ms ({})",
+            lasts.0 / MILLI,
+            kind.name()
+        ));
+        self.run
+            .add_fault(Fault::new(at, Target::Node(node), kind, lasts));
+    }
+
+    fn replace(&mut self) {
+        if self.run.cluster.violation().is_some() {
+            return;
+        }
+        self.notes.extend(self.cluster_story());
+        self.note("an empty cluster replaces this one".into());
+        for node in self.run.cluster.nodes() {
+            (0..self.clients.len()).for_each(|client| self.reset(client, node));
+            self.stop_port(node);
+        }
+        self.run = (self.launch)(self.now());
+        self.mishaps.replaced = self.now();
+        self.histories.clear();
+        self.open
+            .clone()
+            .into_iter()
+            .for_each(|number| self.announce(number));
+    }
+}

@@ -1,0 +1,17 @@
+//! The client and the port of [`raft_core::remote`] on simulated links.
+//!
+//! Read first: [`site`], which runs them beside a cluster. [`clients`] and [`ports`] are their drivers, [`mishaps`] disturbs them,
+//! and [`safety`] and [`progress`] check them.
+
+mod call;
+mod clients;
+mod handles;
+mod link;
+mod mishaps;
+mod ports;
+mod progress;
+mod safety;
+mod site;
+
+pub use self::handles::{Pending, RemoteClient, RemoteCluster, RemoteMachine};
+pub(super) use self::mishaps::RemoteMishap;

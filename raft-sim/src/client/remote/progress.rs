@@ -1,0 +1,202 @@
+//! Checks that each call of a remote client makes progress, or ends with a true error.
+//!
+//! Invariant: the load of another client is no reason to wait, and neither is a lasting fault of a minority or of another group.
+
+use raft_core::remote::TaskError;
+use raft_core::replica::{Filter, Position};
+use raft_core::{GroupId, Index, NodeId, Span, Time};
+
+use super::call::{Call, Kind, Value};
+use super::handles::RemoteMachine;
+use super::ports::SlowQuery;
+use super::site::RemoteSite;
+use crate::judge::Invariant;
+use crate::machine::place;
+use crate::simulation::MILLI;
+
+/// The longest time of a call without a hindrance: a node's request timeout, and the client's patience with each of the nodes.
+const CALL_MAX: Span = Span::from_millis(12_000);
+/// The age of an event from which a node has it, or knows that it is behind.
+const NEWS_MAX: Span = Span::from_millis(5_000);
+/// The time by which a call may miss its timeout: the last pause between attempts, or the wait of a poll.
+const TOLERANCE: Span = Span::from_millis(1_000);
+
+impl<S: RemoteMachine> RemoteSite<S> {
+    /// Lets the time of all calls begin again.
+    pub(super) fn hinder_all(&mut self) {
+        for number in &self.open {
+            self.calls
+                .entry(*number)
+                .and_modify(|call| call.hindered = self.run.cluster.now());
+        }
+    }
+
+    pub(super) fn check_progress(&mut self) {
+        let now = self.now();
+        for node in self.run.cluster.nodes() {
+            if self.servers[place(node)].process.is_none() {
+                self.mishaps.impair(node, now);
+            }
+        }
+        if !self.is_created() {
+            self.mishaps.replaced = now;
+        }
+        if now < self.progress_due {
+            return;
+        }
+        self.progress_due = now + Span::from_millis(100);
+        for number in self.open.clone() {
+            let call = &self.calls[&number];
+            if now > call.began + call.timeout + TOLERANCE {
+                self.report(
+                    Invariant::CallsProgress,
+                    format!("{call} outlasts its timeout"),
+                );
+            } else if self.is_hindered(call) {
+                self.calls
+                    .entry(number)
+                    .and_modify(|call| call.hindered = now);
+            } else if now > call.hindered + CALL_MAX {
+                let text = format!(
+                    "{call} has no result, although nothing has hindered it for {} ms",
+                    CALL_MAX.0 / MILLI
+                );
+                self.report(Invariant::CallsProgress, text);
+            }
+        }
+    }
+
+    /// Checks that an early error, a gap or the lack of news has a cause.
+    pub(super) fn check_cause(
+        &mut self,
+        number: usize,
+        result: &Result<Value<S::Reply>, TaskError>,
+    ) {
+        let call = &self.calls[&number];
+        let text = match (&call.kind, result) {
+            (Kind::Events(after, filter), Ok(Value::Events(Ok(batch))))
+                if batch.end == *after && self.has_old_event(call, *after, filter) =>
+            {
+                format!(
+                    "{call} gets no news, although an event is {} ms old",
+                    NEWS_MAX.0 / MILLI
+                )
+            }
+            (Kind::Events(after, _), Ok(Value::Events(Err(gap))))
+                if self.could_serve(call, *after) =>
+            {
+                format!("{call} is refused, although a healthy node has the events: {gap}")
+            }
+            (_, Err(error)) if !self.may_fail(call) => {
+                format!("{call} fails early without a cause: {error}")
+            }
+            _ => return,
+        };
+        self.report(Invariant::CallsProgress, text);
+    }
+
+    fn slow_queries(
+        &self,
+        node: NodeId,
+        group: Option<GroupId>,
+    ) -> impl Iterator<Item = &SlowQuery> {
+        let queries = self.servers[place(node)]
+            .process
+            .iter()
+            .flat_map(|process| &process.slow_queries);
+        queries.filter(move |query| query.job.work.group() == group)
+    }
+
+    fn is_impaired(&self, node: NodeId, group: Option<GroupId>, since: Time) -> bool {
+        self.mishaps
+            .impaired_until
+            .get(&node)
+            .is_some_and(|until| *until >= since)
+            || self.slow_queries(node, group).next().is_some()
+    }
+
+    fn is_hindered(&self, call: &Call<S>) -> bool {
+        let now = self.now();
+        let world = self.world(call.group);
+        let members = Vec::from_iter(world.nodes().filter(|node| world.has_store(*node)));
+        let impaired = members
+            .iter()
+            .filter(|node| self.is_impaired(**node, call.group, now))
+            .count();
+        let lacks_nodes = 2 * impaired >= members.len()
+            || matches!(call.kind, Kind::Backup(node, _) if self.is_impaired(node, call.group, now) || !members.contains(&node));
+        // With format 1.3, a client cannot tell its query from the one that hangs.
+        let is_blind = self.old_percent > 0 && matches!(call.kind, Kind::Query(..));
+        let mut slow_queries = members
+            .iter()
+            .flat_map(|node| self.slow_queries(*node, call.group));
+        let waits_for_query =
+            slow_queries.any(|query| is_blind || query.job.query == Some(call.number));
+        lacks_nodes
+            || waits_for_query
+            || self.mishaps.replaced == now
+            || now < self.clients[call.client].slow_until
+    }
+
+    fn may_fail(&self, call: &Call<S>) -> bool {
+        let world = self.world(call.group);
+        let is_impossible = match &call.kind {
+            // A node may refuse a snapshot.
+            Kind::Backup(..) => true,
+            Kind::Events(..) => world
+                .nodes()
+                .filter_map(|node| self.run.cluster.replica_in(call.group, node))
+                .any(|replica| replica.event_log().is_err()),
+            Kind::Command(command) => command.len() > 256 << 10,
+            Kind::Query(..) | Kind::Position => false,
+        };
+        let is_late = self.now() + TOLERANCE >= call.began + call.timeout;
+        is_impossible
+            || is_late
+            || self.clients[call.client].refused.max(self.mishaps.replaced) >= call.began
+    }
+
+    fn has_old_event(&self, call: &Call<S>, after: Position, filter: &Filter) -> bool {
+        let commits = self
+            .histories
+            .get(&call.group)
+            .into_iter()
+            .flat_map(|history| &history.commits);
+        let old = commits
+            .take_while(|(at, _)| *at + NEWS_MAX <= call.began)
+            .last()
+            .map_or(Index(0), |(_, index)| *index);
+        let mut events = self
+            .world(call.group)
+            .judge
+            .events_after(after)
+            .into_iter()
+            .flatten();
+        events.any(|(position, key, _)| position.index <= old && filter.matches(key))
+    }
+
+    /// Returns whether a node that the client could use all the time has the events after a position.
+    fn could_serve(&self, call: &Call<S>, after: Position) -> bool {
+        let world = self.world(call.group);
+        let since = Time(call.began.0.saturating_sub(NEWS_MAX.0));
+        let healthy = world
+            .nodes()
+            .filter(|node| !self.is_impaired(*node, call.group, since));
+        let mut logs = healthy.filter_map(|node| {
+            self.run
+                .cluster
+                .replica_in(call.group, node)?
+                .event_log()
+                .ok()
+        });
+        let client = &self.clients[call.client];
+        let was_free = call.hindered == call.began
+            && client.slow_until < since
+            && client.refused < call.began
+            && call.timeout > CALL_MAX;
+        was_free
+            && logs.any(|log| {
+                !log.ends_before(after) && log.read(after, &Filter::ALL, 0, true).is_ok()
+            })
+    }
+}

@@ -1,0 +1,250 @@
+//! A cluster with its ports, its remote clients and the links between them.
+//!
+//! Invariant: time passes only when no client, port or link has anything to do.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_core::{ClusterId, GroupId, Index, Span, Time};
+
+use super::call::Call;
+use super::clients::ClientProcess;
+use super::handles::RemoteMachine;
+use super::link::{FarEnd, Link};
+use super::mishaps::{Mishaps, SESSIONS_MAX};
+use super::ports::Server;
+use super::safety::History;
+use crate::client::mishap::NODES;
+use crate::client::site::AnySite;
+use crate::judge::{Invariant, Violation, mix};
+use crate::simulation::{Keep, Plan, Run, Simulation};
+use crate::story;
+use crate::workload::{Draw, Workload};
+use crate::world::World;
+
+/// The random streams of the settings, and of the links.
+const SETTINGS: u64 = 1 << 50;
+const LINKS: u64 = SETTINGS + 1;
+/// The most rounds of clients and ports at one instant. More would keep a real processor busy.
+const ROUNDS_MAX: u32 = 10_000;
+
+pub(super) struct RemoteSite<S: RemoteMachine> {
+    pub(super) run: Run<S>,
+    /// Starts a cluster at a time.
+    pub(super) launch: Box<dyn Fn(Time) -> Run<S>>,
+    pub(super) servers: Vec<Server>,
+    pub(super) clients: Vec<ClientProcess>,
+    pub(super) links: Vec<Link>,
+    pub(super) calls: BTreeMap<usize, Call<S>>,
+    /// The calls without a result.
+    pub(super) open: BTreeSet<usize>,
+    /// Calls that send their next request at a time.
+    pub(super) paused: BTreeSet<(Time, usize)>,
+    pub(super) mishaps: Mishaps,
+    pub(super) histories: BTreeMap<Option<GroupId>, History>,
+    /// When to look at the calls without a result again.
+    pub(super) progress_due: Time,
+    pub(super) settings: Draw,
+    /// The share of clients and ports with format 1.3.
+    pub(super) old_percent: u64,
+    pub(super) draw: Draw,
+    /// Lines of the story besides the calls and the present cluster.
+    pub(super) notes: Vec<(Time, String)>,
+}
+
+impl<S: RemoteMachine> RemoteSite<S> {
+    pub(super) fn new<W: Workload<Machine = S> + Send + Sync + 'static>(
+        seed: u64,
+        keep: Keep,
+        simulation: Simulation<W>,
+    ) -> Self {
+        let launch = move |now: Time| launch(&simulation, mix(seed, now.0), keep, now);
+        let run = launch(Time(1));
+        let mut settings = Draw::new(seed, SETTINGS);
+        let old_percent = settings.pick(&[0, 0, 40]);
+        let is_hosted = run.cluster.world.is_hosted();
+        let servers = run
+            .cluster
+            .world
+            .nodes()
+            .map(|node| Server::new(node, is_hosted, old_percent, &mut settings));
+        Self {
+            servers: servers.collect(),
+            run,
+            launch: Box::new(launch),
+            clients: Vec::new(),
+            links: Vec::new(),
+            calls: BTreeMap::new(),
+            open: BTreeSet::new(),
+            paused: BTreeSet::new(),
+            mishaps: Mishaps::default(),
+            histories: BTreeMap::new(),
+            progress_due: Time(0),
+            settings,
+            old_percent,
+            draw: Draw::new(seed, LINKS),
+            notes: Vec::new(),
+        }
+    }
+
+    pub(super) const fn now(&self) -> Time {
+        self.run.cluster.now()
+    }
+
+    /// Returns what clients and ports call a group.
+    pub(super) fn key(&self, group: GroupId) -> Option<GroupId> {
+        self.run.cluster.world.is_hosted().then_some(group)
+    }
+
+    pub(super) fn world(&self, group: Option<GroupId>) -> &World<S> {
+        self.run
+            .cluster
+            .world_of(group)
+            .expect("clients name only groups that exist")
+    }
+
+    pub(super) fn is_created(&self) -> bool {
+        self.run
+            .cluster
+            .worlds()
+            .all(|world| world.judge.commit_index() > Index(0))
+    }
+
+    pub(super) fn note(&mut self, text: String) {
+        self.notes.push((self.now(), text));
+    }
+
+    pub(super) fn report(&mut self, invariant: Invariant, text: String) {
+        self.run.cluster.world.judge.report(None, invariant, text);
+    }
+
+    /// Runs until a time, or until a call has ended. Returns the time then.
+    pub(super) fn run_until(&mut self, end: Time, awaited: Option<usize>) -> Time {
+        while self.run.cluster.violation().is_none() {
+            self.exchange();
+            if self.now() >= end || awaited.is_some_and(|number| !self.open.contains(&number)) {
+                return self.now();
+            }
+            let until = self.next_event().min(end);
+            let servers = &self.servers;
+            self.run.watch(|run| {
+                run.run_until(until, |run| {
+                    servers.iter().any(|server| server.has_news(&run.cluster))
+                });
+            });
+        }
+        if awaited.is_some() { self.now() } else { end }
+    }
+
+    /// Returns the lines of the present cluster's story. Groups repeat what happens to their hosts.
+    pub(super) fn cluster_story(&self) -> BTreeSet<(Time, String)> {
+        let traces = self
+            .run
+            .cluster
+            .worlds()
+            .filter_map(|world| world.trace.as_ref());
+        traces
+            .flat_map(|trace| story::lines(trace, |_| false))
+            .collect()
+    }
+
+    /// Does all that clients, ports and links can do now.
+    fn exchange(&mut self) {
+        self.check_progress();
+        for _ in 0..ROUNDS_MAX {
+            self.check_commits();
+            self.strike_due();
+            self.resume_calls();
+            let mut has_worked = false;
+            for node in self.run.cluster.nodes() {
+                has_worked |= self.drive_port(node);
+            }
+            for client in 0..self.clients.len() {
+                has_worked |= self.drive_client(client);
+            }
+            self.links
+                .retain(|link| link.near.is_some() || matches!(link.far, FarEnd::Open(_)));
+            if !has_worked {
+                return;
+            }
+        }
+        self.report(
+            Invariant::BoundedMemory,
+            format!("clients and ports take {ROUNDS_MAX} turns while no time passes"),
+        );
+    }
+
+    fn next_event(&self) -> Time {
+        let now = self.now();
+        let links = self.links.iter().map(|link| link.next_event(now));
+        let ports = self
+            .servers
+            .iter()
+            .map(|server| server.next_event(&self.run.cluster));
+        let clients = self
+            .clients
+            .iter()
+            .filter_map(|process| process.client.next_deadline());
+        let calls = [self.paused.first(), self.mishaps.due.first()]
+            .into_iter()
+            .flatten()
+            .map(|(at, _)| *at);
+        // The checks look at least once a second.
+        links
+            .chain(ports)
+            .chain(clients)
+            .chain(calls)
+            .fold(now + Span::from_millis(1_000), Time::min)
+    }
+}
+
+impl<S: RemoteMachine> AnySite for RemoteSite<S> {
+    fn advance(&mut self, end: Time) -> Option<Violation> {
+        self.run_until(end, None);
+        let mut violation = self.run.cluster.violation()?.clone();
+        for call in self.calls.values() {
+            violation.text = violation
+                .text
+                .replace(&call.op().to_string(), &call.number.to_string());
+        }
+        Some(violation)
+    }
+
+    fn quiet_at(&self) -> Time {
+        self.mishaps.quiet_at
+    }
+
+    fn story(&self) -> Vec<(Time, String)> {
+        let calls = self.calls.values().map(|call| (call.began, call.story()));
+        calls
+            .chain(self.notes.clone())
+            .chain(self.cluster_story())
+            .collect()
+    }
+}
+
+/// Starts a cluster whose id and options follow from a seed.
+fn launch<W: Workload + Send + Sync + 'static>(
+    simulation: &Simulation<W>,
+    seed: u64,
+    keep: Keep,
+    now: Time,
+) -> Run<W::Machine> {
+    let mut plan = Plan::plain(seed, NODES);
+    plan.options.sessions_max = SESSIONS_MAX;
+    if Draw::new(seed, SETTINGS).percent(25) {
+        plan.options.session_timeout = plan.options.request_timeout;
+    }
+    let mut setup = simulation.setup(&plan);
+    setup.cluster = ClusterId(u128::from(seed) + 1);
+    // As on servers, a node goes on while its state machine executes a slow query.
+    setup.slow_calls = Span::from_millis(1);
+    let mut run = Run::new(simulation.source(&plan), setup, plan, keep);
+    run.cluster.world.now = now;
+    for group in run.cluster.groups() {
+        run.cluster.in_group(group, |cluster| {
+            cluster.world.judge.commands = Some(Vec::new())
+        });
+    }
+    run.watch(Run::launch);
+    run
+}
