@@ -20,6 +20,8 @@ pub(super) struct Server {
     pub(super) address: String,
     /// The node that answered there last, if it told its id.
     pub(super) id: Option<NodeId>,
+    /// The cluster that answered there last.
+    cluster: ClusterId,
     /// Whether the last attempt to connect has failed.
     pub(super) is_unreachable: bool,
     /// The connection that takes the requests.
@@ -118,13 +120,15 @@ impl Servers {
     /// Checks the cluster of a server that was just connected. Servers of earlier releases do not tell it.
     pub(super) fn check(&mut self, server: usize, found: ClusterId) -> Result<(), Failed> {
         let expected = self.roster.cluster;
+        self[server].cluster = found;
         let may_remain = |other: usize| {
             let node = &self[other];
             let is_gone = node.is_unreachable && self.gone.iter().any(|gone| gone.contains(&other));
             let is_node = |(id, address): &(_, Option<_>)| {
                 node.id == Some(*id) || address.as_ref() == Some(&node.address)
             };
-            other != server && !is_gone && self.roster.members.iter().any(is_node)
+            // The client keeps its roster until it finds a leader of the new cluster, and has to reach all nodes for that.
+            node.cluster != found && !is_gone && self.roster.members.iter().any(is_node)
         };
         let (failure, advice) = if found == expected {
             return Ok(());
@@ -221,6 +225,25 @@ mod tests {
             assert!(learns("127.0.0.1:7201", loopback), "{loopback}");
         }
         assert!(learns("db1:7200", "db2:7200"));
+    }
+
+    /// A client reached one node of a new cluster at the same addresses, and took it for a remaining member of the old one. While
+    /// that node had no leader, the client refused the other two.
+    #[test]
+    fn a_node_of_the_new_cluster_is_no_member_of_the_old_one() {
+        let members = [1, 2, 3].map(|id| (NodeId(id), format!("db{id}:7200")));
+        let mut servers = Servers::new(&members.clone().map(|(_, address)| address));
+        servers.learn(Roster {
+            cluster: ClusterId(1),
+            is_current: true,
+            members: members.map(|(id, address)| (id, Some(address))).into(),
+        });
+        let accepted = [0, 1, 2, 0, 1].map(|server| {
+            let is_accepted = servers.check(server, ClusterId(2)).is_ok();
+            servers.note_attempt(server, !is_accepted);
+            is_accepted
+        });
+        assert_eq!(accepted, [false, false, true, true, true]);
     }
 
     /// Members that had been unreachable once, long ago, counted as gone. When the last one failed, writes went to another cluster.
