@@ -6,7 +6,7 @@ use alloc::string::String;
 use bytes::BytesMut;
 
 use crate::remote::format::frame::put_frame;
-use crate::remote::format::messages::{PING, Request, Terms, WITHDRAW_MINOR};
+use crate::remote::format::messages::{Answer, PING, Request, Terms, WITHDRAW_MINOR};
 use crate::remote::format::send_buffer::SendBuffer;
 use crate::{ClusterId, GroupId, RequestId, Span, Time};
 
@@ -54,8 +54,8 @@ pub(super) struct Channel {
     /// The number and size of those that count for the server's limits: all but polls.
     pub(super) requests: u32,
     pub(super) bytes: u64,
-    /// When the last of these was answered.
-    pub(super) answered: Time,
+    /// When the last of these succeeded. Failures also free places, but are no reason to stay in the queue.
+    pub(super) served: Time,
 }
 
 /// An attempt without an answer. Its request may have ended, or gone on to another server.
@@ -141,14 +141,21 @@ impl Link {
         channel.bytes += attempt.bytes.unwrap_or(0);
     }
 
-    pub(super) fn end_attempt(&mut self, number: u64, now: Time) -> Option<Attempt> {
+    pub(super) fn end_attempt(
+        &mut self,
+        number: u64,
+        answer: &Answer,
+        now: Time,
+    ) -> Option<Attempt> {
         let attempt = self.attempts.remove(&number)?;
         let channel = self.channels.get_mut(&attempt.group)?;
         channel.attempts -= 1;
         if let Some(bytes) = attempt.bytes {
             channel.requests -= 1;
             channel.bytes -= bytes;
-            channel.answered = now;
+            if matches!(answer, Answer::Reply(_) | Answer::Registered(_)) {
+                channel.served = now;
+            }
             self.give_turn(attempt.group);
         }
         Some(attempt)

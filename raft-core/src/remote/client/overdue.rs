@@ -96,13 +96,13 @@ impl Client {
         }
     }
 
-    /// Takes a request to the next server if it waits behind others that get no answers.
+    /// Takes a request to the next server if it waits behind others that get no replies.
     fn check_queued(&mut self, id: RequestId, link_id: LinkId) {
         let link = &self.links[&link_id];
         let channel = &link.channels[&self.asks[&id].group];
         let patience = self.options.patience;
         let is_stuck = link.terms.is_some()
-            && channel.answered + patience <= self.now
+            && channel.served + patience <= self.now
             && !link.is_moving(patience, self.now);
         self.ping(link_id);
         if is_stuck {

@@ -147,7 +147,7 @@ impl Client {
             return;
         }
         let server = link.server;
-        let Some(attempt) = link.end_attempt(number, self.now) else {
+        let Some(attempt) = link.end_attempt(number, &answer, self.now) else {
             return;
         };
         let outcome = match answer {
