@@ -8,6 +8,8 @@
 
 #[path = "cluster/links.rs"]
 mod links;
+#[path = "cluster/remote/load.rs"]
+mod load;
 
 #[path = "../../raft-core/tests/cluster/groups"]
 #[expect(
@@ -39,6 +41,7 @@ use std::sync::{Mutex, PoisonError};
 use raft_core::planted::{Bug, plant};
 use raft_core::record::Recording;
 use raft_core::{Bytes, NodeId, Options, Span};
+use raft_sim::client::ClientSimulation;
 use raft_sim::degradation::Degradation;
 use raft_sim::graphs::{Course, Digraph};
 use raft_sim::incident::Incident;
@@ -262,7 +265,41 @@ fn fails(case: &str, seed: u64) -> bool {
         .any(|report| report.failure().is_some())
 }
 
+/// The seeds of remote clients within which each of their bugs has to be caught.
+const REMOTE_SEEDS: u64 = 2_000;
+
+/// Whether a bug is in the remote client or its port.
+fn is_remote(bug: Bug) -> bool {
+    bug.id().starts_with('P')
+}
+
+/// Returns the code of the invariant that a run of remote clients breaks.
+fn remote_rule(seed: u64) -> &'static str {
+    let failure = ClientSimulation::new(load::mixed_load).run(seed).err();
+    failure.map_or(MISSED, |failure| failure.violation.invariant.code())
+}
+
+#[test]
+fn remote_clients_pass_without_a_bug() {
+    let _turn = SWITCH.lock().unwrap_or_else(PoisonError::into_inner);
+    ClientSimulation::new(load::mixed_load).check(0..2 * REMOTE_SEEDS);
+}
+
 fn search(bug: Bug) -> Row {
+    if is_remote(bug) {
+        let seed = (0..REMOTE_SEEDS)
+            .find(|seed| remote_rule(*seed) != MISSED)
+            .unwrap_or(0);
+        return Row {
+            id: bug.id().to_string(),
+            profile: "remote".to_string(),
+            rule: remote_rule(seed).to_string(),
+            seed: seed.to_string(),
+            events: 0,
+            steps: 0,
+            faults: None,
+        };
+    }
     if let Some(case) = case_for(bug) {
         let seed = (0..CASE_SEEDS).find(|seed| fails(case, *seed));
         return Row {
@@ -415,7 +452,7 @@ switched on:
   (`--groups --time 20s`). H15 to H18 also need `--shared-log`. *Degradation*: the named case of `raft-sim degradation`
   fails. *Scenario*: a fixed scenario shows the bug, because random runs do not find it within minutes or do not check
   its effect. Scenarios are in `scenarios`, in `tests/cluster/links.rs`, and in the files `scenarios.rs` below
-  `raft-core/tests`.
+  `raft-core/tests`. *Remote*: the clients of `tests/cluster/remote/load.rs`, which pass 4,000 seeds without a bug.
 - *Caught by*: the broken invariant, or the symptom that a scenario of `raft-core` reports. I20 is a panic, because
   nodes also check their own state. V1 for a scenario: no leader was elected. *Missed*: not caught in 4,000 runs.
 - *Seed* and *events*: the first run that caught the bug when it was searched for, and the number of events until
@@ -527,6 +564,13 @@ fn said(row: &Row) -> (String, u64) {
 
 /// Runs a row's seed or scenario, and returns the invariant that it breaks and the number of events.
 fn found_again(bug: Bug, row: &Row) -> (String, u64) {
+    if is_remote(bug) {
+        // A row that says `missed` never holds.
+        return (
+            remote_rule(row.seed.parse().unwrap()).replace(MISSED, "passed"),
+            0,
+        );
+    }
     if let Some(name) = scenario_for(bug) {
         return (broken_by(name), row.events);
     }

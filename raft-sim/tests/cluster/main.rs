@@ -14,6 +14,7 @@ mod links;
 mod mangled;
 mod own_code;
 mod registers;
+mod remote;
 mod salvage;
 mod scenarios;
 mod seeds;

@@ -25,7 +25,7 @@ pub trait RemoteMachine: Machine<Query: Serialize + DeserializeOwned> + 'static 
 
 impl<S: Machine<Query: Serialize + DeserializeOwned> + 'static> RemoteMachine for S {}
 
-/// Three servers or hosts, each with a [`Port`](raft_core::remote::Port). A port takes requests of up to 256 KiB.
+/// Three servers or hosts, each with a [`Port`](raft_core::remote::Port). Commands may have up to 256 KiB.
 ///
 /// The seed determines the limits of the ports, the rate of the links, and which ends have only format 1.3. It also gives calls
 /// their mishaps: a link is slow, stalls or is reset, a node fails or restarts, sessions expire, a query takes long, or commands and
@@ -41,6 +41,39 @@ impl<S: Machine<Query: Serialize + DeserializeOwned> + 'static> RemoteMachine fo
 /// 5. A port exceeds its memory by at most one reply for each connection, besides the replies to commands.
 /// 6. A call ends within 12 s of a healthy majority, whatever other clients and groups do. An error before its timeout has a cause.
 ///    No subscriber is told that there is no news while an event is 5 s old.
+///
+/// ```
+/// use raft_core::remote::TaskError;
+/// use raft_core::replica::{Applied, Described, Simple, SimpleMachine};
+/// use raft_sim::client::{ClientSimulation, Environment};
+///
+/// # #[derive(Default)]
+/// # struct Sum(u64);
+/// # impl SimpleMachine for Sum {
+/// #     type Command = u64;
+/// #     type Query = ();
+/// #     type Reply = u64;
+/// #     type Image = u64;
+/// #     fn apply(&mut self, entry: Applied<u64>) -> u64 { self.0 += entry.command; self.0 }
+/// #     fn query(&self, _: &()) -> u64 { self.0 }
+/// #     fn image(&self) -> u64 { self.0 }
+/// #     fn restore(&mut self, image: u64) { self.0 = image }
+/// # }
+/// fn client(environment: &Environment) -> Result<(), String> {
+///     let client = environment.remote_cluster(|| Simple(Sum::default())).client();
+///     for expected in 1..=10 {
+///         match client.propose(&Described(1)).wait() {
+///             Ok(sum) => assert_eq!(sum, expected),
+///             // Its session has expired while its outcome was in doubt.
+///             Err(TaskError::Unknown(_)) => break,
+///             Err(error) => return Err(error.to_string()),
+///         }
+///     }
+///     Ok(())
+/// }
+///
+/// ClientSimulation::new(client).check(0..5);
+/// ```
 pub struct RemoteCluster<S: RemoteMachine> {
     environment: Environment,
     site: Rc<RefCell<RemoteSite<S>>>,

@@ -27,6 +27,9 @@ const LINKS: u64 = SETTINGS + 1;
 /// The most rounds of clients and ports at one instant. More would keep a real processor busy.
 const ROUNDS_MAX: u32 = 10_000;
 
+/// The number of calls above which a story has only the one that fails a check, and the errors of its client.
+const STORY_CALLS_MAX: usize = 30;
+
 pub(super) struct RemoteSite<S: RemoteMachine> {
     pub(super) run: Run<S>,
     /// Starts a cluster at a time.
@@ -214,7 +217,24 @@ impl<S: RemoteMachine> AnySite for RemoteSite<S> {
     }
 
     fn story(&self) -> Vec<(Time, String)> {
-        let calls = self.calls.values().map(|call| (call.began, call.story()));
+        let mut calls = Vec::from_iter(self.calls.values());
+        if let Some(violation) = self
+            .run
+            .cluster
+            .violation()
+            .filter(|_| calls.len() > STORY_CALLS_MAX)
+            && let Some(named) = self
+                .calls
+                .values()
+                .find(|call| violation.text.starts_with(&call.to_string()))
+        {
+            let has_failed = |call: &Call<S>| {
+                call.client == named.client && matches!(call.outcome, Some((_, Err(_))))
+            };
+            calls.retain(|call| call.number == named.number || has_failed(call));
+            calls.dedup_by_key(|call| (call.began, call.number == named.number));
+        }
+        let calls = calls.into_iter().map(|call| (call.began, call.story()));
         calls
             .chain(self.notes.clone())
             .chain(self.cluster_story())
