@@ -252,6 +252,7 @@ impl Connection {
                         self.pending.insert(id, pending);
                         return;
                     }
+                    self.share_failure(&response, pending.target.group, shared);
                     self.leave_window(pending.target.group, shared);
                 } else if !fits {
                     return self.end(id, &pending, withdrawn(), shared);
@@ -328,6 +329,22 @@ impl Connection {
             let is_limited =
                 |load: &GroupLoad| load.in_window > self.window.extra && !load.queued.is_empty();
             self.window.extra += usize::from(self.loads.get(&group).is_some_and(is_limited));
+        }
+    }
+
+    /// Fails the queries that wait behind one which the node could not serve. Each would otherwise wait as long again.
+    fn share_failure(&mut self, response: &Response, group: Option<GroupId>, shared: &mut Shared) {
+        if let Content::Other(answer @ Answer::Failed(Failure::NotDone | Failure::Unknown, _)) =
+            &response.0
+        {
+            while let Some(id) = self
+                .loads
+                .get_mut(&group)
+                .and_then(|load| load.queued.pop_front())
+                && let Some(pending) = self.pending.remove(&id)
+            {
+                self.end(id, &pending, answer.clone(), shared);
+            }
         }
     }
 
