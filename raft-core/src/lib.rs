@@ -136,7 +136,6 @@ mod event;
 pub mod groups;
 #[cfg(any(doc, doctest))]
 pub mod guide;
-mod hashing;
 mod log;
 mod membership;
 mod message;

@@ -10,7 +10,7 @@ use core::{fmt, slice};
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::hashing::unordered;
+use crate::membership::hashing::unordered;
 use crate::types::Member;
 
 /// A set of members, in ascending order.

@@ -2,4 +2,5 @@
 
 pub(crate) mod change;
 pub(crate) mod configuration;
+pub(crate) mod hashing;
 pub(crate) mod members;

@@ -190,7 +190,7 @@ impl Hasher for Tokens {
         self.list.push(Token::Write(number));
     }
 
-    /// Markers of collections without an order: see `raft-core/src/hashing.rs`.
+    /// Markers of collections without an order: see `raft-core/src/membership/hashing.rs`.
     fn write_i8(&mut self, mark: i8) {
         self.list.push(match mark {
             1 => Token::Begin,

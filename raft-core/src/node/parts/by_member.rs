@@ -9,7 +9,7 @@ use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-use crate::hashing::unordered;
+use crate::membership::hashing::unordered;
 use crate::types::Member;
 
 /// Up to this length a linear search is faster than a binary one.

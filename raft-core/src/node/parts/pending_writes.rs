@@ -12,7 +12,7 @@ use core::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-use crate::hashing::unordered;
+use crate::membership::hashing::unordered;
 use crate::message::Envelope;
 use crate::snapshot::{SnapshotMark, SnapshotMeta};
 use crate::types::{EntryId, Identity, Index, PersistId, StorageId, Time};
