@@ -17,7 +17,7 @@ use crate::base::watched_file::{Reloaded, Source};
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(Passwords);
 
-/// Reasons why a file provides no password.
+/// Reasons why a secret or a file provides no password.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PasswordError {
@@ -35,6 +35,9 @@ pub enum PasswordError {
         /// The file.
         file: PathBuf,
     },
+    /// The secret is empty, or only white space.
+    #[error("the password is empty or blank: check the variable or setting that it comes from")]
+    Empty,
 }
 
 #[derive(Clone)]
@@ -46,7 +49,28 @@ enum Passwords {
 struct PasswordFile(PathBuf);
 
 impl Password {
-    /// Returns a password of any bytes, or `None` if there are none.
+    /// Returns a password of any bytes.
+    ///
+    /// ```
+    /// use raft_threaded::Password;
+    ///
+    /// assert!(Password::from_secret("open sesame").is_ok());
+    /// assert!(Password::from_secret("").is_err());
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// If the secret is empty or only white space, for example because a variable is not set.
+    pub fn from_secret(secret: impl Into<Bytes>) -> Result<Self, PasswordError> {
+        let secret = secret.into();
+        if secret.trim_ascii().is_empty() {
+            return Err(PasswordError::Empty);
+        }
+        Ok(Self(Passwords::Given([secret].into())))
+    }
+
+    /// Returns a password of any bytes, or `None` if there are none. A port with `None` admits everybody, so prefer
+    /// [`Password::from_secret`].
     ///
     /// ```
     /// use raft_threaded::Password;
@@ -197,6 +221,18 @@ fn mistake(line: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression: a variable that was not set opened the port to everybody.
+    #[test]
+    fn a_blank_secret_is_an_error() {
+        for secret in ["", " ", "\r\n"] {
+            assert!(matches!(
+                Password::from_secret(secret),
+                Err(PasswordError::Empty)
+            ));
+        }
+        assert_eq!(Password::from_secret(" a ").ok(), Password::new(" a "));
+    }
 
     /// Regression: a node accepted only one password, so clients and nodes had to change it in the same moment.
     #[test]

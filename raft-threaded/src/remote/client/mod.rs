@@ -45,14 +45,14 @@ use crate::types::retry::jitter;
 ///
 /// ```no_run
 /// # use raft_core::replica::{Serde, StateMachine};
-/// use raft_threaded::{Password, RemoteClient, RemoteError, RemoteOptions};
+/// use raft_threaded::{Password, RemoteClient, RemoteOptions};
 ///
-/// # fn add<Counter>() -> Result<(), RemoteError>
+/// # fn add<Counter>() -> Result<(), Box<dyn std::error::Error>>
 /// # where
 /// #     Counter: StateMachine<Command = Serde<u64>, Query = (), Reply = u64>,
 /// # {
 /// let mut options = RemoteOptions::new(["db1:7200", "db2:7200", "db3:7200"]);
-/// options.password = Password::new("open sesame");
+/// options.password = Some(Password::from_secret("open sesame")?);
 /// let client = RemoteClient::<Counter>::new(options)?;
 /// let sum = client.propose(&Serde(42))?;
 /// assert!(client.query(&())? >= sum);
