@@ -377,7 +377,8 @@ impl<S: StateMachine> Executor<S> {
 
 impl<S: StateMachine> Replica<S> {
     /// Returns a batch of the selected events after a position. Call it again with [`Batch::end`]: at once if the batch
-    /// [has more](Batch::has_more), otherwise after the next drain.
+    /// [has more](Batch::has_more), otherwise after the next drain. If the log [ends before](EventLog::ends_before) the position,
+    /// [check](Position::check_reached) that first.
     ///
     /// # Errors
     ///

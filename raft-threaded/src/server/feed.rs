@@ -61,6 +61,8 @@ pub(crate) struct State {
     is_followed: bool,
     /// Whether the copy was not followed for some time since its last update.
     is_outdated: bool,
+    /// Whether a subscriber has to look again even without a change.
+    has_retry: bool,
 }
 
 impl State {
@@ -109,7 +111,8 @@ impl State {
         }
         // Subscribers of a node that is cut off or wrong count the time.
         let is_fit = self.roster.is_current && before != Err(WatchRefusal::WrongState);
-        is_new || !is_fit || before != self.log().map(EventLog::latest)
+        let has_retry = core::mem::take(&mut self.has_retry);
+        is_new || has_retry || !is_fit || before != self.log().map(EventLog::latest)
     }
 }
 
@@ -213,6 +216,11 @@ pub(crate) struct Subscription(Arc<Feed>, u64);
 impl Subscription {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.0.0)
+    }
+
+    /// Lets the next check of the copy's age count as a change.
+    pub(crate) fn wake_soon(&self) {
+        self.state().has_retry = true;
     }
 
     /// Asks for one wake-up at the next change. Call it before looking at the state.

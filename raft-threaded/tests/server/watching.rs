@@ -215,6 +215,61 @@ fn a_position_of_another_cluster_is_refused() {
     assert!(is_foreign(numbers));
 }
 
+/// After all disks were restored from copies, subscribers skipped the new events up to their old position.
+#[test]
+fn a_position_beyond_the_log_is_a_gap_for_good() {
+    let cluster = Ledgers::start(1);
+    let client = cluster.remote(1);
+    let mut lost = client.position().unwrap();
+    lost.index.0 += 3;
+    let mut subscribers = both(&cluster, 1, lost, &Filter::ALL);
+    subscribers.iter_mut().for_each(check_lost);
+    for number in 0..5 {
+        client.propose(&append("", number)).unwrap();
+    }
+    subscribers.iter_mut().for_each(check_lost);
+}
+
+#[cfg(feature = "raft-kv")]
+#[test]
+fn a_position_beyond_the_log_of_a_group_is_a_gap() {
+    let hosts = crate::host_remote::Hosts::start(1, false);
+    hosts.create(7, &[1]);
+    let remote = hosts.client(7);
+    let local = hosts.hosts[0].client(raft_core::GroupId(7)).unwrap();
+    let mut lost = remote.position().unwrap();
+    lost.index.0 += 100;
+    check_lost(&mut local.watch(lost, Filter::ALL));
+    check_lost(&mut remote.watch(lost, Filter::ALL));
+}
+
+fn check_lost(numbers: &mut Numbers) {
+    let error = numbers.wait_timeout(Duration::from_secs(60)).unwrap_err();
+    assert!(matches!(error, WatchError::Gap(_)), "{error}");
+    assert!(error.to_string().contains("the cluster only at"), "{error}");
+}
+
+#[test]
+fn a_position_beyond_the_log_of_a_lagging_node_is_no_gap() {
+    let cluster = Ledgers::start(3);
+    let leads = |node: &u64| cluster.servers[node].status().unwrap().is_leader();
+    let lagging = (1..=3).find(|node| !leads(node)).unwrap();
+    let writer = cluster.remote(lagging % 3 + 1);
+    cluster.network.cut_off(NodeId(lagging));
+    writer.propose(&append("", 1)).unwrap();
+    let mut numbers: Numbers = cluster
+        .local(lagging)
+        .watch(writer.position().unwrap(), Filter::ALL);
+    let early = numbers.wait_timeout(Duration::from_millis(20));
+    assert!(
+        matches!(early, Ok(None) | Err(WatchError::Unavailable(_))),
+        "{early:?}"
+    );
+    cluster.network.reconnect(NodeId(lagging));
+    writer.propose(&append("", 2)).unwrap();
+    assert_eq!(eventually("the event", || numbers.wait().ok()).value.0, 2);
+}
+
 #[test]
 fn a_subscriber_of_a_stopped_server_continues_elsewhere() {
     let mut cluster = Ledgers::start(3);

@@ -150,10 +150,10 @@ impl<S: StateMachine> AsyncClient<S> {
         S: StateMachine<Command: Send, Query: Send, Reply: Send> + 'static,
     {
         let source: Box<dyn Source> = match self.subscribe() {
-            Ok(subscription) => Box::new(Local {
-                subscription,
-                unavailable: None,
-            }),
+            Ok(subscription) => {
+                let client = self.clone();
+                Box::new(Local::new(subscription, move || client.position()))
+            }
             Err(error) => Box::new(WatchError::Refused(format!(
                 "cannot start the thread for events: {error}"
             ))),

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::future::poll_fn;
 use std::marker::PhantomData;
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -15,14 +16,15 @@ use raft_core::replica::{Batch, Command, Emitted, Filter, Position, WatchRefusal
 use crate::base::clock::{self, after};
 use crate::base::serving::{Service, WOULD_DEADLOCK};
 use crate::base::slot::block_on;
+use crate::server::client::pending::Pending;
 use crate::server::feed::Subscription;
 
 /// The reason why a subscriber got no event. It stays usable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum WatchError {
-    /// The subscriber is too far behind, or its position belongs to another cluster. Read the state again with
-    /// `query_with_position`, and watch from there.
+    /// The subscriber is too far behind, or its position belongs to another cluster or lies beyond the log. Read the state
+    /// again with `query_with_position`, and watch from there.
     #[error(transparent)]
     Gap(WatchRefusal),
     /// No node could serve the subscriber in time. Nothing was missed: wait again.
@@ -76,17 +78,70 @@ impl Source for WatchError {
 
 /// A server in this process.
 pub(super) struct Local {
-    pub(super) subscription: Subscription,
+    subscription: Subscription,
     /// Since when the node is unable to serve this subscriber.
-    pub(super) unavailable: Option<Time>,
+    unavailable: Option<Time>,
+    /// Asks for the present position of the cluster.
+    ask_position: Box<dyn Fn() -> Pending<Position> + Send + Sync>,
+    /// That request, while it is under way.
+    check: Option<Pending<Position>>,
+    /// A position of the subscriber that the cluster is known to have reached.
+    reached: Option<Position>,
+}
+
+impl Local {
+    pub(super) fn new(
+        subscription: Subscription,
+        ask_position: impl Fn() -> Pending<Position> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            subscription,
+            unavailable: None,
+            ask_position: Box::new(ask_position),
+            check: None,
+            reached: None,
+        }
+    }
+
+    /// Finds out whether a position after the events of this node means that the node lags, or that the cluster has lost it.
+    fn check_position(
+        &mut self,
+        context: &mut Context<'_>,
+        after: Position,
+    ) -> Poll<Result<(), WatchError>> {
+        if self.check.is_none() && !self.needs_check(after) {
+            return Poll::Ready(Ok(()));
+        }
+        let check = self.check.get_or_insert_with(&self.ask_position);
+        let present = ready!(Pin::new(check).poll(context));
+        self.check = None;
+        match present {
+            Ok(present) => {
+                after.check_reached(present)?;
+                self.reached = Some(after);
+                Poll::Ready(Ok(()))
+            }
+            Err(error) => {
+                self.subscription.wake_soon();
+                Poll::Ready(Err(WatchError::Unavailable(error.to_string())))
+            }
+        }
+    }
+
+    fn needs_check(&self, after: Position) -> bool {
+        let state = self.subscription.state();
+        let is_ahead = state.log().is_ok_and(|log| log.ends_before(after));
+        is_ahead && state.roster.is_current && self.reached != Some(after)
+    }
 }
 
 impl Source for Local {
     fn poll(&mut self, context: &mut Context<'_>, after: Position, filter: &Filter) -> Fetched {
         self.subscription.register(context.waker());
+        let checked = ready!(self.check_position(context, after));
         let state = self.subscription.state();
         let since = self.unavailable.take();
-        match state.read(after, filter).map_err(WatchError::from) {
+        match checked.and_then(|()| state.read(after, filter).map_err(WatchError::from)) {
             Ok(batch) if batch.end == after => Poll::Pending,
             Err(WatchError::Unavailable(_)) if state.has_stopped => {
                 Poll::Ready(Err(WatchError::Stopped))
@@ -119,6 +174,8 @@ pub struct Watch<E> {
     sources: VecDeque<(Box<dyn Source>, Service)>,
     /// The errors of the sources since the last batch.
     errors: Vec<WatchError>,
+    /// The refusal of a position that the cluster has lost. It is final: once the log has grown again, no source can tell.
+    lost: Option<WatchRefusal>,
     filter: Filter,
     position: Position,
     events: VecDeque<Emitted>,
@@ -138,6 +195,7 @@ impl<E: Command> Watch<E> {
         Self {
             sources: [source].into(),
             errors: Vec::new(),
+            lost: None,
             filter,
             position: after,
             events: VecDeque::new(),
@@ -206,10 +264,18 @@ impl<E: Command> Watch<E> {
                 return Poll::Ready(decode(event));
             }
             self.position = self.fetched;
+            if let Some(lost) = self.lost {
+                return Poll::Ready(Err(WatchError::Gap(lost)));
+            }
             match ready!(self.sources[0].0.poll(context, self.fetched, &self.filter)) {
                 Ok(batch) => {
                     (self.events, self.fetched) = (batch.events.into(), batch.end);
                     self.errors.clear();
+                }
+                Err(WatchError::Gap(lost @ WatchRefusal::Behind { after, start }))
+                    if after > start =>
+                {
+                    self.lost = Some(lost)
                 }
                 Err(error) => self.next_source(error)?,
             }
