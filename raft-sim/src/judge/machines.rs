@@ -23,7 +23,9 @@ use crate::workload::Hooks;
 /// grow with the square of a large state.
 const DENSE_CHANGES: u64 = 100;
 
-/// The most calls of `elapsed` that a machine may need for one deadline.
+/// The most calls of `elapsed` that a machine may need for one deadline: one for each earlier entry, within these bounds. After
+/// that a leader slows the calls down, and a run would end before there are many more.
+const OVERDUE_CALLS_MIN: u64 = 128;
 const OVERDUE_CALLS_MAX: u64 = 1_000;
 
 const KINDS: usize = 5;
@@ -320,11 +322,13 @@ impl<S: Machine> MachineCheck<S> {
         let due = deadline.filter(|it| *it <= self.clock);
         let (before, calls) = self.overdue;
         self.overdue = (due, if due == before { calls + 1 } else { 0 });
-        if due.is_none() || self.overdue.1 < OVERDUE_CALLS_MAX {
+        let calls = self.overdue.1;
+        let entries = self.last.index.0.saturating_sub(calls);
+        if due.is_none() || calls < entries.clamp(OVERDUE_CALLS_MIN, OVERDUE_CALLS_MAX) {
             return Ok(());
         }
         let text = format!(
-            "`next_deadline` still returns {due:?} after {OVERDUE_CALLS_MAX} calls of `elapsed` with that time or a later one"
+            "`next_deadline` still returns {due:?} after {calls} calls of `elapsed` with that time or a later one"
         );
         Err((Invariant::Own, text + &self.states(Kind::Original)))
     }
