@@ -138,7 +138,7 @@ impl<S: StateMachine> Executor<S> {
             }
         }
         self.freeze(0);
-        self.look_at_deadline();
+        self.look_at_deadline(self.applied);
     }
 
     /// Applies entries up to one that this program does not know.
@@ -209,7 +209,7 @@ impl<S: StateMachine> Executor<S> {
         self.elapsed.restored(self.now);
         if self.is_sound_after("StateMachine::restore") {
             self.settle(id);
-            self.look_at_deadline();
+            self.look_at_deadline(self.applied);
         }
     }
 
@@ -323,11 +323,22 @@ impl<S: StateMachine> Executor<S> {
         Span(self.sessions.clock().0.saturating_add(since.0))
     }
 
+    /// Lets a leader check whether `elapsed` has moved the deadline. Later commands of the batch may rightly make it due again.
+    pub(crate) fn check_overdue(&mut self, index: Index) {
+        if self.elapsed.is_measuring() {
+            if self.deadline.is_some() {
+                self.look_at_deadline(index);
+            }
+            self.elapsed
+                .note_deadline(index, self.sessions.clock(), self.deadline);
+        }
+    }
+
     /// Asks a changed state machine for its next deadline.
-    fn look_at_deadline(&mut self) {
+    fn look_at_deadline(&mut self, applied: Index) {
         self.stopwatch.count(Method::NextDeadline);
         let ask = || self.machine.next_deadline();
-        self.deadline = named("StateMachine::next_deadline", Some(self.applied), ask);
-        self.stopwatch.ended(Method::NextDeadline, self.applied);
+        self.deadline = named("StateMachine::next_deadline", Some(applied), ask);
+        self.stopwatch.ended(Method::NextDeadline, applied);
     }
 }

@@ -3,6 +3,7 @@
 pub(crate) mod agreed_version;
 pub(crate) mod executor;
 pub(crate) mod failure;
+mod overdue;
 mod replicated_clock;
 pub(crate) mod stopwatch;
 pub(crate) mod task;

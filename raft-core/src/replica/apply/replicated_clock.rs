@@ -8,17 +8,20 @@
 //!
 //! Invariant: a span is not replicated again before it is known that the first attempt did not count.
 
-use crate::types::{EntryId, Span, Term, Time};
+use alloc::boxed::Box;
+
+use super::overdue::{Overdue, PAUSE};
+use crate::types::{EntryId, Index, Span, Term, Time};
 
 /// Measures the time while this replica leads.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct Elapsed {
     measuring: Option<Measuring>,
     /// When the last span was applied, or when this replica started or was restored.
     heard: Time,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Measuring {
     /// The term in which this replica leads.
     term: Term,
@@ -26,10 +29,12 @@ struct Measuring {
     told: Time,
     /// When to replicate the next span even if the state machine does not need it earlier.
     due: Time,
-    /// No entry is appended before this time, because the last attempt was refused.
+    /// No entry is appended before this time, because the last attempt was refused or the deadline is stuck.
     not_before: Time,
     /// The entry with the latest span, and the end of that span, until the entry is applied.
-    telling: Option<(EntryId, Time)>,
+    telling: Option<(Index, Time)>,
+    /// Rarely present, and boxed to keep idle replicas small.
+    overdue: Option<Box<Overdue>>,
 }
 
 impl Elapsed {
@@ -55,6 +60,7 @@ impl Elapsed {
         };
         if self
             .measuring
+            .as_ref()
             .is_none_or(|measuring| measuring.term != term)
         {
             self.measuring = Some(Measuring {
@@ -63,6 +69,7 @@ impl Elapsed {
                 due: now + interval,
                 not_before: now,
                 telling: None,
+                overdue: None,
             });
         }
     }
@@ -70,7 +77,7 @@ impl Elapsed {
     /// Returns when to replicate the next span. The state machine needs it once `needed` has passed since the last
     /// one.
     pub(crate) fn next_deadline(&self, needed: Option<Span>) -> Option<Time> {
-        let measuring = self.measuring?;
+        let measuring = self.measuring.as_ref()?;
         let needed = needed.map(|after| measuring.told + after);
         let due = needed.into_iter().fold(measuring.due, Time::min);
         let waits = measuring.telling.is_none();
@@ -80,19 +87,21 @@ impl Elapsed {
     /// Returns the span to replicate now, if it is due.
     pub(crate) fn due(&self, now: Time, needed: Option<Span>) -> Option<Span> {
         let due = self.next_deadline(needed)? <= now;
-        let told = self.measuring?.told;
+        let told = self.measuring.as_ref()?.told;
         due.then(|| now - told)
     }
 
     /// Returns whether the regular interval has passed, whether or not the state machine needs the time earlier.
     pub(crate) fn is_regular(&self, now: Time) -> bool {
-        self.measuring.is_some_and(|measuring| measuring.due <= now)
+        self.measuring
+            .as_ref()
+            .is_some_and(|measuring| measuring.due <= now)
     }
 
     /// Records that the time up to now is in this entry. The next regular span follows after `interval`.
     pub(crate) fn told(&mut self, now: Time, entry: EntryId, interval: Span) {
         if let Some(measuring) = &mut self.measuring {
-            measuring.telling = Some((entry, now));
+            measuring.telling = Some((entry.index, now));
             if measuring.due <= now {
                 measuring.due = now + interval;
             }
@@ -110,18 +119,41 @@ impl Elapsed {
     pub(crate) fn applied(&mut self, entry: EntryId, now: Time) {
         self.heard = now;
         if let Some(measuring) = &mut self.measuring
-            && let Some((id, until)) = measuring.telling
-            && id == entry
+            && let Some((index, until)) = measuring.telling
+            && entry.index == index
+            && entry.term == measuring.term
         {
             measuring.told = until;
             measuring.telling = None;
         }
     }
 
+    pub(crate) const fn is_measuring(&self) -> bool {
+        self.measuring.is_some()
+    }
+
+    /// Records the deadline with which a call of `elapsed` has left the state machine. Delays the next span if it is stuck.
+    pub(crate) fn note_deadline(&mut self, index: Index, clock: Span, deadline: Option<Span>) {
+        let Some(measuring) = &mut self.measuring else {
+            return;
+        };
+        let before = measuring.overdue.as_deref().copied();
+        let overdue = deadline.and_then(|deadline| Overdue::after(before, index, clock, deadline));
+        if overdue.is_some_and(|overdue| overdue.is_stuck()) {
+            measuring.not_before = measuring.told + PAUSE;
+        }
+        measuring.overdue = overdue.map(Box::new);
+    }
+
+    pub(crate) fn take_overdue_calls(&mut self) -> Option<u64> {
+        self.measuring.as_mut()?.overdue.as_mut()?.take_report()
+    }
+
     /// Returns the time that has passed since the last replicated span, as far as this replica knows.
     pub(crate) fn since(&self, now: Time) -> Span {
         now - self
             .measuring
+            .as_ref()
             .map_or(self.heard, |measuring| measuring.told)
     }
 }

@@ -149,6 +149,8 @@ pub trait StateMachine {
     /// The call is late by the time that an entry takes, but never early. If a command starts a period, return
     /// `Span(0)`, which requests a call immediately, and count the period from that call: the last clock value that
     /// the machine received may be old.
+    ///
+    /// `elapsed` has to move or remove a deadline that is due, or the leader [slows its calls down](crate::guide::state_machine#time).
     fn next_deadline(&self) -> Option<Span> {
         None
     }

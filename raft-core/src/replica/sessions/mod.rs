@@ -183,6 +183,12 @@ impl<S: StateMachine> Replica<S> {
         self.executor().clock(self.now.max(at))
     }
 
+    /// Returns the number of calls of [`StateMachine::elapsed`] that have left the [deadline](StateMachine::next_deadline) due,
+    /// if this leader has slowed them down for that reason. Log it: it is returned once, and then about every ten minutes.
+    pub fn take_overdue_calls(&mut self) -> Option<u64> {
+        self.executor.as_mut()?.elapsed.take_overdue_calls()
+    }
+
     /// Replicates the time that has passed, if a session or the state machine needs it. While the state machine is
     /// called, nothing is known of either.
     pub(super) fn tell_time(&mut self) {
@@ -308,6 +314,7 @@ impl<S: StateMachine> Executor<S> {
                 let tell = || self.machine.elapsed(id, self.sessions.clock());
                 named("StateMachine::elapsed", entry, tell);
                 self.stopwatch.ended(Method::Elapsed, id.index);
+                self.check_overdue(id.index);
                 // No client waits for this entry.
                 Err(RequestError::ReplyLost(id))
             }

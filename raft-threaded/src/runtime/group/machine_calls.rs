@@ -74,6 +74,7 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
         let results = done.downcast::<Results<S>>();
         let (done, stale) = *results.expect("a job returns to its group");
         self.replica.put_back(io.now, done);
+        self.report_overdue_deadline();
 
         if stale.is_empty() {
             return;
@@ -89,6 +90,17 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
                 Ok(reply) => self.answer(request, Answer::Stale(Stale { reply, age })),
                 Err(error) => self.fail(io, request, error),
             }
+        }
+    }
+
+    /// Warns if the replica has slowed down the entries for a deadline that stays due.
+    pub(crate) fn report_overdue_deadline(&mut self) {
+        if let Some(calls) = self.replica.take_overdue_calls() {
+            warn!(
+                group = self.replica.identity().group.0,
+                "`next_deadline` of the state machine is still due after {calls} calls of `elapsed`, so further calls are \
+                 slowed down: implement `elapsed`, and let it move or remove the deadline"
+            );
         }
     }
 

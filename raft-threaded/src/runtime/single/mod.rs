@@ -250,6 +250,7 @@ impl<S: Hosted, F: Front<S>> AnyGroup for Single<S, F> {
 
     fn take_input(&mut self, io: &mut Io) -> bool {
         self.group().report_hanging_machine();
+        self.group().report_overdue_deadline();
         self.take_snapshot_events(io);
         self.state.needed_bytes = self.backoff.needed_bytes();
         let mut taken = 0;
