@@ -8,7 +8,7 @@ use crate::types::{EntryId, Span};
 use super::{Applied, Outbox, StateMachine, described::Described};
 
 /// A state machine of serde types. [`Simple`] makes it a [`StateMachine`], which explains the methods, and has further
-/// ones: for other encodings, queries that read the clock, comparisons of states, and durable stores and their errors.
+/// ones: for other encodings, queries that read the clock, and durable stores and their errors.
 pub trait SimpleMachine {
     /// The type of commands.
     type Command: Serialize + DeserializeOwned;
@@ -44,6 +44,11 @@ pub trait SimpleMachine {
     }
     /// See [`StateMachine::elapsed`].
     fn elapsed(&mut self, _id: EntryId, _clock: Span) {}
+    /// Return `Some(1)` to let the replicas compare their states, if equal states have equal images. That rules out a `HashMap`
+    /// or `HashSet` in the image. See [`StateMachine::canonical_image`].
+    fn canonical_image(&self) -> Option<u32> {
+        None
+    }
     /// See [`StateMachine::outbox`].
     fn outbox(&mut self) -> Option<&mut Outbox> {
         None
@@ -72,6 +77,9 @@ impl<M: SimpleMachine> StateMachine for Simple<M> {
     }
     fn restore(&mut self, image: Self::Image) {
         self.0.restore(image.0);
+    }
+    fn canonical_image(&self) -> Option<u32> {
+        self.0.canonical_image()
     }
     fn encode_reply(reply: &M::Reply) -> Option<Bytes> {
         Described::encode_reply(reply)
