@@ -14,6 +14,7 @@
 //! | drive it | [`Node`], [`Input`], [`Action`], [`Outcome`] |
 //! | drive it with a state machine and files | [`replica::Replica`], [`replica::Output`], [`wal::Wal`] |
 //! | run thousands of groups in one process | [`groups::Groups`], [`guide::many_groups`] |
+//! | serve clients in other processes, or be one | [`remote::Port`], [`remote::Client`] |
 //! | keep log and snapshots in a database | [`StoreState`], [`replica::SnapshotTable`] |
 //!
 //! # The driving loop
@@ -108,6 +109,7 @@
 //! | `node/` `log/` | consensus, with one submodule for each section of the paper or each task; its data structures (`node/parts/`); the log in memory |
 //! | `replica/` | the host of a `StateMachine`: requests, sessions, applying, snapshots, comparison of states, administration |
 //! | `groups/` | many replicas in one process: scheduling, pulses between hosts, budgets, creation and deletion |
+//! | `remote/` | clients in other processes and their port: format, retries, sessions, limits |
 //! | `wal/` | the log files: records, segments, recovery; the snapshot files |
 //! | `store` | the state of a store besides its entries, for a log in a database |
 //! | `record/` | recordings of a node, and their replay |

@@ -61,6 +61,7 @@
 //! | operate a cluster from another process | [`RemoteAdmin`] |
 //! | add a node | [`init_joiner`], [`Joiner`] |
 //! | run many groups in one process | [`Host`], [`init_host`], [`HostOptions`], [`HostStatus`] |
+//! | use many groups from another process | [`RemoteHosts`] |
 //! | test without sockets and files | [`Network`] |
 //!
 //! Only authors of a transport need [`custom_transport`].
@@ -104,14 +105,14 @@
 //! | --- | --- |
 //! | `bin/raft-kv/` | the program: its arguments and commands |
 //! | `kv/` | the key-value server for Redis clients; `kv/store/` has all code that can make its replicas differ |
-//! | `remote/` | clients in other processes, and their port |
+//! | `remote/` | sockets and threads for the client and the port of `raft_core::remote` |
 //! | `host/` | starting and stopping hosts, and requests to them |
 //! | `server/` | starting and stopping servers, clients in the same process, metrics |
 //! | `runtime/` | the main loop (`main_loop/`), the replica of a server (`single/`) or those of a host (`hosted/`), the clients of a replica (`group/`), log lines and the status (`report/`) |
 //! | `transport/` | messages between nodes: over TCP, in one process, or by a custom transport |
 //! | `storage/` | disks, data folders, and the threads that write the log and snapshots |
 //! | `net/` | sockets, name lookup, TLS and passwords |
-//! | `types/` | errors, the status, addresses, the rules for retries |
+//! | `types/` | errors, the status, addresses |
 //! | `base/` | the clock, queues between threads, text |
 //!
 //! # Deliberately absent

@@ -19,15 +19,16 @@ use crate::types::address::parse_address;
 /// use raft_threaded::{ClientPort, Password};
 ///
 /// let mut port = ClientPort::new("0.0.0.0:7200".parse()?);
-/// port.password = Password::new("open sesame");
-/// # Ok::<(), std::net::AddrParseError>(())
+/// port.password = Some(Password::from_secret("open sesame")?);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ClientPort {
     /// The address to listen on.
     pub listen: SocketAddr,
-    /// The password that clients must send. Without one, every host that reaches the port may send commands.
+    /// The password that clients must send. Without one, every host that reaches the port may send commands, and the
+    /// server warns if a client sends one. Connections end within about two seconds if their password is removed from its file.
     ///
     /// Default: none.
     pub password: Option<Password>,
@@ -42,7 +43,7 @@ pub struct ClientPort {
     /// Default: the address that the port listens on. If that is `0.0.0.0` or `[::]`, the host is the one at which peers reach
     /// this node.
     pub advertise: Option<String>,
-    /// The maximum number of clients. Another one is refused, and tries the next server.
+    /// The maximum number of clients. Another one is refused, and tries the next server. Administrators have eight more places.
     ///
     /// Default: 1,024. Each client needs a file descriptor.
     pub clients_max: usize,
@@ -50,21 +51,22 @@ pub struct ClientPort {
     ///
     /// Default: 16 MiB, as [`Options::command_bytes_max`](raft_core::Options::command_bytes_max), which also applies.
     pub request_bytes_max: u64,
-    /// The maximum number of requests of one client without an answer, at least 1. It may send more, which are not read
-    /// until then.
+    /// The maximum number of requests of one client without an answer, at least 1. Further ones wait. At a host, the
+    /// limit applies to each group.
     ///
     /// Default: 1,024.
     pub requests_max: u32,
-    /// The size of one client's requests without an answer and of its unread answers from which no more requests are
-    /// read. The answers to those that were read before come on top.
+    /// The size of one client's requests without an answer from which further ones wait; at a host, for each group. Its queries
+    /// and events also wait while it has this many bytes of unread answers.
     ///
     /// Default: 16 MiB.
     pub waiting_bytes_max: usize,
     /// The memory for requests without an answer and for unread answers, of all clients together.
     ///
-    /// Each client may use as much as is free. While there is less, no requests of those that use most are read. A client
+    /// Each client may use as much as is free. While there is less, the requests of those that use most wait. A client
     /// that does not read its answers is disconnected after two minutes, or after five seconds if it sends more requests
     /// than fit. The largest request always fits. Besides, the server keeps up to 64 KiB of the input of each client.
+    /// One reply or batch of events for each client, and the replies to commands, can exceed the limit.
     ///
     /// Default: 256 MiB.
     pub memory_bytes_max: usize,
@@ -171,6 +173,7 @@ pub struct RemoteOptions {
     pub nodes: Vec<String>,
     /// The group to use, if the addresses are those of hosts. The client then knows only the hosts in `nodes`, so name all
     /// to which a replica may move. A host refuses a client without a group, and a server refuses one with a group.
+    /// For many groups, use [`RemoteHosts`](crate::RemoteHosts) instead.
     ///
     /// Default: none.
     pub group: Option<GroupId>,
@@ -190,12 +193,13 @@ pub struct RemoteOptions {
     /// Default: 30 s.
     pub timeout: Duration,
     /// The maximum time to wait for one server before a request is sent to the next. The first reply counts, also if
-    /// it is that of an earlier attempt.
+    /// it is that of an earlier attempt. A query that the state machine is executing stays with its server while the port answers.
     ///
     /// Default: 2 s, longer than an election usually takes.
     #[doc(alias("timeout"))]
     pub patience: Duration,
-    /// The maximum number of requests without a reply. Another one fails at once.
+    /// The maximum number of requests without a reply. Another one fails at once. With [`RemoteHosts`](crate::RemoteHosts), each
+    /// client of a group has this limit.
     ///
     /// Default: 65,536.
     pub requests_max: usize,
