@@ -9,6 +9,9 @@ mod operators;
 #[cfg(feature = "processors")]
 mod processors;
 mod recordings;
+mod remote;
 mod sessions;
+#[cfg(feature = "described")]
+mod simple;
 mod snapshots;
 mod versions;

@@ -102,26 +102,27 @@ fn client(options: &RemoteOptions) -> RemoteClient<Padding<true>> {
 /// A slow command with a reply of 5 kB ended as "reply is lost" on a healthy cluster.
 #[test]
 fn a_late_reply_to_an_earlier_attempt_is_used() {
-    let (open, gate) = mpsc::channel();
+    let (open, gate) = mpsc::sync_channel(0);
     let gate = Some(gate);
     let (_folder, server, mut options) = serve(Padding::<true> {
         gate,
         ..Padding::default()
     });
     options.patience = Duration::from_millis(100);
-    // The answers to its polls for the members would keep the connections from being silent.
     options.follows_members = false;
     let client = client(&options);
     let reply = client.to_async().propose(&Serde(5_000));
-    let clients = || server.status().unwrap().clients;
-    eventually("attempts on three connections", || {
-        (clients() >= 3).then_some(())
+    // This returns when `apply` has the command.
+    open.send(()).unwrap();
+    let before = client.retries();
+    eventually("later attempts at both ports", || {
+        (client.retries() >= before + 2).then_some(())
     });
     drop(open);
     assert_eq!(reply.wait().map(|reply| reply.len()), Ok(5_000));
     assert_eq!(client.query(&()).unwrap().len(), 1);
-    eventually("silent connections to close", || {
-        (clients() <= 2).then_some(())
+    eventually("at most one connection to each port", || {
+        (server.status().unwrap().clients <= 2).then_some(())
     });
 }
 

@@ -2,7 +2,8 @@
 
 #![cfg(feature = "raft-kv")]
 
-use std::net::SocketAddr;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::mpsc::channel;
 use std::sync::{Arc, Condvar, Mutex};
@@ -12,7 +13,7 @@ use std::time::Duration;
 use raft_core::replica::{Applied, Serde, StateMachine};
 use raft_core::{EntryId, NodeId, Span};
 use raft_threaded::{
-    Client, ClientError, Seat, Server, ServerOptions, StartError, StopError, init,
+    Client, ClientError, ClientPort, Seat, Server, ServerOptions, StartError, StopError, init,
 };
 
 use crate::support::{eventually, free_port, log};
@@ -270,4 +271,50 @@ fn a_server_stops_despite_a_hanging_state_machine() {
     let server = eventually("the end of the call", || start(&gate, &seat, timeout).ok());
     assert_eq!(server.client().session(patience).query(&()), Ok(2));
     assert_eq!(server.shutdown(), Ok(()));
+}
+
+fn send_frame(stream: &mut TcpStream, parts: &[&[u8]]) {
+    let body = parts.concat();
+    let header = [u32::try_from(body.len()).unwrap(), crc32fast::hash(&body)].map(u32::to_le_bytes);
+    stream.write_all(&[header.concat(), body].concat()).unwrap();
+}
+
+fn receive_frame(stream: &mut TcpStream) -> Vec<u8> {
+    let mut header = [0; 8];
+    stream.read_exact(&mut header).unwrap();
+    let mut body = vec![0; u32::from_le_bytes(*header.first_chunk().unwrap()) as usize];
+    stream.read_exact(&mut body).unwrap();
+    body
+}
+
+/// A remote client could not tell a hanging query from a lost one. It sent it to one node after another, until all hung.
+#[test]
+fn the_port_tells_a_hanging_query_from_those_behind_it() {
+    const QUERY: &[u8] = &[2, 0];
+    const WITHDRAW: &[u8] = &[5, 0, 0, 0, 0, 0, 0, 0, 0];
+    const RELEASED: &[u8] = &[9, 0];
+    const EXECUTING: &[u8] = &[9, 1];
+    let folder = tempfile::tempdir().unwrap();
+    let gate = Arc::new(Gate::default());
+    let [seat] = seats(folder.path(), [1]);
+    let server = start(&gate, &seat, Span::from_millis(60_000)).unwrap();
+    eventually("a leader", || server.client().query(()).ok());
+    let address = server
+        .serve_clients(ClientPort::new("127.0.0.1:0".parse().unwrap()))
+        .unwrap();
+    let id = 1_u64.to_le_bytes();
+    gate.close(1, "query");
+    let answers = [(); 2].map(|()| {
+        let mut stream = TcpStream::connect(address).unwrap();
+        send_frame(&mut stream, &[b"raft-cli\x01\0\x04\0\0\0\0"]);
+        receive_frame(&mut stream);
+        send_frame(&mut stream, &[&id, QUERY]);
+        gate.wait_for_call();
+        send_frame(&mut stream, &[&id, WITHDRAW]);
+        // A released query may get its own answer first.
+        let mut answers = std::iter::repeat_with(|| receive_frame(&mut stream).split_off(id.len()));
+        answers.find(|answer| answer[0] == RELEASED[0]).unwrap()
+    });
+    gate.open();
+    assert_eq!(answers, [EXECUTING, RELEASED]);
 }
