@@ -14,13 +14,19 @@ use crate::replica::{Batch, Filter, Position, WatchRefusal};
 pub struct Subscriber {
     after: Position,
     filter: Filter,
+    /// The refusal of a position that the cluster has lost. Once the log has grown again, no server can tell.
+    lost: Option<WatchRefusal>,
 }
 
 impl Subscriber {
     /// Creates a subscriber of the events after a position. The filter can have up to 4 KiB.
     #[must_use]
     pub const fn new(after: Position, filter: Filter) -> Self {
-        Self { after, filter }
+        Self {
+            after,
+            filter,
+            lost: None,
+        }
     }
 
     /// Returns the position after the last batch.
@@ -45,13 +51,58 @@ impl Subscriber {
         ))
     }
 
-    /// Takes the reply to the last poll. Returns its events, or the gap that no server could fill.
+    /// Takes the reply to the last poll. Returns its events, or the gap that no server could fill. The gap of a position that the
+    /// cluster has lost is final.
     ///
     /// # Errors
     ///
     /// If it is not the reply to a poll.
     pub fn advance(&mut self, reply: Reply) -> Result<Result<Batch, WatchRefusal>, TaskError> {
         let batch = decode_events(reply.into_bytes()).ok_or_else(invalid_reply)?;
-        Ok(batch.inspect(|batch| self.after = batch.end))
+        if let Err(lost @ WatchRefusal::Behind { after, start }) = batch
+            && after > start
+        {
+            self.lost = Some(lost);
+        }
+        Ok(self
+            .lost
+            .map_or(batch, Err)
+            .inspect(|batch| self.after = batch.end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::*;
+    use crate::remote::format::calls::encode_events;
+    use crate::{ClusterId, GroupId, Index};
+
+    #[test]
+    fn a_lost_position_stays_a_gap_when_the_log_has_grown_again() {
+        let at = |index| Position {
+            cluster: ClusterId(1),
+            group: GroupId(0),
+            index: Index(index),
+            events: u32::MAX,
+        };
+        let gap = Err(WatchRefusal::Behind {
+            after: at(9),
+            start: at(3),
+        });
+        let later = Ok(Batch {
+            events: Vec::new(),
+            end: at(12),
+            has_more: false,
+        });
+        let mut subscriber = Subscriber::new(at(9), Filter::ALL);
+        for answer in [&gap, &later] {
+            let reply = Reply {
+                bytes: encode_events(answer),
+                has_effect: false,
+            };
+            assert_eq!(subscriber.advance(reply), Ok(gap.clone()));
+        }
     }
 }

@@ -35,8 +35,8 @@ pub(crate) enum Kind {
 /// The encoded reply to a [`Task`]: a value for some tasks, then the reply of the state machine or other bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reply {
-    pub(super) bytes: Bytes,
-    pub(super) has_effect: bool,
+    pub(in crate::remote) bytes: Bytes,
+    pub(in crate::remote) has_effect: bool,
 }
 
 impl Task {
