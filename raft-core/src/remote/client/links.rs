@@ -28,7 +28,7 @@ const SILENT_MAX: usize = 4;
 /// The multiple of the patience for which new requests avoid a host that could not be reached.
 const AVOIDED_FOR: u64 = 15;
 
-/// What all groups know about one host.
+/// The state of one host, which all groups share.
 #[derive(Debug, Default)]
 pub(super) struct Host {
     shared: Option<LinkId>,
@@ -38,7 +38,7 @@ pub(super) struct Host {
 }
 
 impl Client {
-    /// Spares the other groups the wait that one has had for a dead host.
+    /// Skips the hosts that any group has found dead.
     pub(super) fn avoid_dead_host(&mut self, key: Option<GroupId>) {
         if key.is_some() {
             let group = group_of(&mut self.groups, key);

@@ -56,7 +56,7 @@ pub struct Client {
     /// The state of each group; under `None` that of a cluster of servers.
     groups: BTreeMap<Option<GroupId>, Group>,
     forget_at: Time,
-    /// What all groups know about each address in the options.
+    /// The host at each address in the options.
     hosts: Vec<Host>,
     links: BTreeMap<LinkId, Box<Link>>,
     /// The deadlines of the links without a welcome.

@@ -91,13 +91,15 @@ pub enum PortOutput {
     Close(LinkId),
     /// Carry out a request, and report [`PortInput::Done`] exactly once.
     Work(Work),
-    /// A client or one of its orders was refused for this reason. Clients repeat their attempts, so limit the rate of log lines.
+    /// A client was refused for this reason. Clients repeat their attempts, so limit the rate of log lines.
     Refused(LinkId, String),
+    /// The same for an order. The client stays connected.
+    OrderRefused(LinkId, String),
     /// A client has sent a password, although the port requires none. The secret may be missing on this side.
     UnusedPassword(LinkId),
 }
 
-/// What a password allows.
+/// The rights of a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Access {
@@ -137,7 +139,7 @@ impl Absence {
     }
 }
 
-/// What a port looks up during a drain. No method may block. The group is `None` on a server.
+/// The passwords and replicas that a port looks up during a drain. No method may block. The group is `None` on a server.
 pub trait Backend {
     /// Checks a password, which is empty if the client has none. The port asks again each second, and for each order.
     fn access(&self, password: &[u8]) -> Access;

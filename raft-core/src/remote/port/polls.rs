@@ -46,7 +46,7 @@ pub(super) struct Poll {
     is_checked: bool,
 }
 
-/// What follows from a look at a poll.
+/// The result of a look at a poll.
 enum Step {
     Answer(Answer),
     Wait,

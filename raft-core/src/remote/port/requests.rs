@@ -18,7 +18,7 @@ use crate::remote::format::messages::{Answer, Refusal, Request, VERSION, WITHDRA
 use crate::replica::{Filter, WatchRefusal};
 use crate::{GroupId, Span};
 
-/// What a valid request asks for.
+/// A valid request.
 enum Parsed {
     Work(Operation),
     Poll(Wanted, Span),
@@ -108,7 +108,7 @@ impl Connection {
                 };
                 shared
                     .outputs
-                    .push(PortOutput::Refused(self.link, why.to_string()));
+                    .push(PortOutput::OrderRefused(self.link, why.to_string()));
                 Err(Answer::Failed(Failure::NotHere, why.to_string()))
             }
             Parsed::Work(Operation::Order(Order::Members)) => check_members(group, shared, backend),

@@ -1,4 +1,4 @@
-//! What happens during the calls of remote clients.
+//! The mishaps during the calls of remote clients.
 //!
 //! Invariant: mishaps of one class do not overlap, so that a client that keeps trying gets through.
 

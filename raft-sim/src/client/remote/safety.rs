@@ -19,7 +19,7 @@ const SHORT_ANSWERS_BYTES: usize = 32 << 10;
 /// The time after a stall or a pause in which a client may still take a link for dead.
 const SUSPICION: Span = Span::from_millis(2_000);
 
-/// What has happened in a group of the present cluster.
+/// The past of a group of the present cluster.
 #[derive(Default)]
 pub(super) struct History {
     /// The last entry that a linearizable reply has shown.

@@ -226,6 +226,11 @@ impl<S: Hosted<Query: Serialize + DeserializeOwned>> Driver<S> {
                     self.write(link);
                 }
             }
+            PortOutput::OrderRefused(link, why) => {
+                if let Some(from) = self.may_warn(link, &why) {
+                    warn!("refused an order: {why} client={from}");
+                }
+            }
             PortOutput::UnusedPassword(link) => {
                 self.warn(link, "a client sent a password, but this port admits everybody: set `ClientPort::password`");
             }
@@ -234,13 +239,17 @@ impl<S: Hosted<Query: Serialize + DeserializeOwned>> Driver<S> {
     }
 
     fn warn(&mut self, link: LinkId, text: &str) {
-        if let Some(peer) = self.peers.get(&link)
-            && self
-                .warnings
-                .allows(Some(peer.from.ip()), text.to_string(), self.now)
-        {
-            warn!(client = %peer.from, "{text}");
+        if let Some(from) = self.may_warn(link, text) {
+            warn!(client = %from, "{text}");
         }
+    }
+
+    /// Returns the address of a client, unless the log has had enough of this warning.
+    fn may_warn(&mut self, link: LinkId, text: &str) -> Option<SocketAddr> {
+        let from = self.peers.get(&link)?.from;
+        self.warnings
+            .allows(Some(from.ip()), text.to_string(), self.now)
+            .then_some(from)
     }
 
     fn accept(&mut self) {
