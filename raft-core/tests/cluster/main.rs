@@ -9,6 +9,7 @@ mod operators;
 #[cfg(feature = "processors")]
 mod processors;
 mod recordings;
+#[cfg(test)]
 mod remote;
 mod sessions;
 #[cfg(feature = "described")]

@@ -1,0 +1,5 @@
+//! A remote client and the ports of hosts, driven by hand. The tests script the replicas.
+
+mod network;
+mod requests;
+mod subscribers;
