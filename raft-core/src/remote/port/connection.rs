@@ -1,19 +1,20 @@
 //! The connection of one client: its buffers, its memory and its timers.
 //!
-//! A port limits a client by not reading on. Clients know the limits of a group, and stay within them.
+//! A port limits a client by not reading on. Clients know the limits of a group, and stay within them. They do not know the
+//! budget, so a request that would wait for the memory of stuck ones fails: withdrawals and other groups wait behind it.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::Shared;
 use super::budget::{FAREWELL, Use};
 use super::interface::{Backend, PortOutput};
 use super::replies::{Estimate, GroupLoad, Pending, QueryWindow, Turn};
-use crate::remote::LinkId;
-use crate::remote::format::frame::put_frame;
+use crate::remote::format::frame::{FRAME_HEADER_BYTES, put_frame};
 use crate::remote::format::messages::{Answer, Intake, PING, Received, Refusal, Request};
 use crate::remote::format::send_buffer::SendBuffer;
+use crate::remote::{Failure, LinkId};
 use crate::{ClusterId, GroupId, Span, Time};
 
 /// The input that a connection may keep without counting it.
@@ -54,6 +55,8 @@ pub(super) struct Connection {
     pub(super) poll_bytes: usize,
     /// The length of the large request that may be read as a whole.
     pub(super) admitted: usize,
+    /// The bytes still to discard of a large request that has failed.
+    skipped: usize,
     /// The memory that the budget knows of.
     pub(super) counted: usize,
     /// When anything was last received or sent.
@@ -104,6 +107,7 @@ impl Connection {
             command_reply: Estimate::default(),
             poll_bytes: 0,
             admitted: 0,
+            skipped: 0,
             counted: 0,
             active: shared.now,
             sent: shared.now,
@@ -226,7 +230,7 @@ impl Connection {
 
     /// Returns when to show the client that this port is alive. It would otherwise send a hanging request to the next node.
     fn keepalive_at(&self) -> Time {
-        let is_behind = self.next.is_some() || !self.intake.buffer.is_empty();
+        let is_behind = self.next.is_some() || self.skipped > 0 || !self.intake.buffer.is_empty();
         if is_behind && !self.pending.is_empty() && self.output.is_empty() {
             self.sent + KEEPALIVE
         } else {
@@ -245,6 +249,9 @@ impl Connection {
         backend: &mut impl Backend,
     ) -> Result<Option<usize>, Refusal> {
         loop {
+            let count = self.skipped.min(self.intake.buffer.len());
+            self.intake.buffer.advance(count);
+            self.skipped -= count;
             let (id, request) = match self.next.take() {
                 Some(next) => next,
                 None => match self.intake.take()? {
@@ -254,11 +261,22 @@ impl Connection {
                         continue;
                     }
                     Some(Received::Request(id, request)) => (id, request),
-                    None => return Ok(self.admit_rest(shared)),
+                    None => {
+                        let lack = self.admit_rest(shared);
+                        let may_fail = self.takes_answers(shared) && self.is_stuck(shared.now);
+                        if lack.is_some() && may_fail && self.skip_request()? {
+                            continue;
+                        }
+                        return Ok(lack);
+                    }
                 },
             };
             let is_within_limits = self.is_within_limits(&request, shared);
             if !is_within_limits || !self.has_memory_for(&request, shared) {
+                if is_within_limits && self.is_stuck(shared.now) {
+                    self.fail_without_memory(id)?;
+                    continue;
+                }
                 self.next = Some((id, request));
                 return Ok(is_within_limits.then_some(0));
             }
@@ -268,25 +286,66 @@ impl Connection {
         }
     }
 
+    /// Fails the large request that has begun, and discards its bytes. Returns false if its id has not arrived yet.
+    fn skip_request(&mut self) -> Result<bool, Refusal> {
+        let mut body = self
+            .intake
+            .buffer
+            .get(FRAME_HEADER_BYTES..)
+            .unwrap_or_default();
+        let Ok(id) = body.try_get_u64_le() else {
+            return Ok(false);
+        };
+        self.skipped = self.intake.begun();
+        self.fail_without_memory(id)?;
+        Ok(true)
+    }
+
+    fn fail_without_memory(&mut self, id: u64) -> Result<(), Refusal> {
+        if self.pending.contains_key(&id) {
+            return Err(Refusal::Malformed);
+        }
+        let why =
+            "requests without an answer occupy the memory for this client (`memory_bytes_max`)";
+        self.answer(id, &Answer::Failed(Failure::NotDone, why.into()));
+        Ok(())
+    }
+
+    fn load_of(&self, request: &Request) -> Option<&GroupLoad> {
+        let group = if let Request::InGroup(group, ..) = request {
+            Some(*group)
+        } else {
+            self.group
+        };
+        self.loads.get(&group)
+    }
+
     /// Returns whether the client has few enough answers to read, and to wait for.
     fn is_within_limits(&self, request: &Request, shared: &Shared) -> bool {
         let options = &shared.options;
         let is_full = |load: &GroupLoad| {
             load.requests >= options.requests_max || load.bytes > options.waiting_bytes_max
         };
-        let group = if let Request::InGroup(group, ..) = request {
-            Some(*group)
-        } else {
-            self.group
-        };
         let has_place =
-            matches!(request, Request::Withdraw(_)) || !self.loads.get(&group).is_some_and(is_full);
-        has_place && self.output.len() <= shared.room().max(SMALL_BYTES)
+            matches!(request, Request::Withdraw(_)) || !self.load_of(request).is_some_and(is_full);
+        has_place && self.takes_answers(shared)
+    }
+
+    fn takes_answers(&self, shared: &Shared) -> bool {
+        self.output.len() <= shared.room().max(SMALL_BYTES)
     }
 
     /// Returns whether the budget allows another request. Each client may have one, whatever others occupy.
     fn has_memory_for(&self, request: &Request, shared: &Shared) -> bool {
-        let replies = self.commands.saturating_mul(self.command_reply.bytes());
+        let mut commands = self.commands;
+        if self.is_stuck(shared.now) {
+            // The replies of other groups may never come.
+            commands = commands.min(
+                self.load_of(request)
+                    .map_or(0, |load| load.requests as usize),
+            );
+        }
+        let replies = commands.saturating_mul(self.command_reply.bytes());
         let is_free =
             self.pending.is_empty() || self.admitted > 0 || matches!(request, Request::Withdraw(_));
         is_free

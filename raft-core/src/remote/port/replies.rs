@@ -23,6 +23,8 @@ use crate::{ClusterId, GroupId, Span, Time};
 const REQUEST_BYTES: usize = 256;
 /// The time after which queries no longer hold up those of other groups, and events. Their group may have no leader.
 const RESERVATION: Span = Span::from_millis(50);
+/// The time without a response after which other requests no longer wait for the memory of a request.
+const STUCK_AFTER: Span = Span::from_millis(1_000);
 
 /// The replica that a request is for.
 #[derive(Clone, Copy, Debug)]
@@ -286,6 +288,13 @@ impl Connection {
             self.leave_window(group, shared);
         }
         Withdrawal::Released
+    }
+
+    /// Returns whether the oldest request has waited long for its replica. Ids ascend with time.
+    pub(super) fn is_stuck(&self, now: Time) -> bool {
+        let oldest = self.pending.values().next();
+        oldest.is_some_and(|pending| pending.arrived + STUCK_AFTER <= now)
+            && !self.is_backed_up(STUCK_AFTER, now)
     }
 
     /// Returns whether queries wait for the client to read, or have done so within this time.

@@ -1,6 +1,7 @@
 //! Requests to replicas that hang, behind ports that answer.
 
 use raft_core::Span;
+use raft_core::remote::{Order, Task};
 
 use super::network::{Network, query};
 
@@ -18,4 +19,30 @@ fn check_failover(queries: usize, bytes: usize) {
 #[test]
 fn queries_leave_a_node_that_hangs() {
     check_failover(100, 1);
+}
+
+/// The port stopped reading for lack of memory, so no withdrawal arrived. Its signs of life kept the requests from the healthy
+/// nodes until their timeout.
+#[test]
+fn queries_leave_a_node_that_hangs_with_its_memory_full() {
+    check_failover(60, 10_000);
+    check_failover(10, 100_000);
+}
+
+/// After one large reply, the replies that a stuck group might give took all memory, and no other group was served.
+#[test]
+fn the_expected_replies_of_a_stuck_group_do_not_stop_other_groups() {
+    let mut network = Network::new(1, 256 << 20);
+    network.hosts[0].replies.insert(0, (Span(0), 1 << 20));
+    let large = network.ask(0, Task::order(None, Order::Status));
+    network.wait_for(large).unwrap();
+    for _ in 0..300 {
+        network.ask(1, Task::position());
+    }
+    network.run_for(Span::from_millis(1_500));
+    for _ in 0..3 {
+        let healthy = network.ask(0, query(1));
+        network.run_for(Span::from_millis(100));
+        assert!(matches!(network.results.get(&healthy), Some(Ok(_))));
+    }
 }
