@@ -53,6 +53,7 @@ impl Client {
             patience: self.options.patience,
             unanswered: 0,
             lost: None,
+            has_hung: false,
             stage: Stage::Paused,
             server: group.server,
             tried: BTreeSet::new(),
@@ -190,6 +191,14 @@ impl Client {
                 self.end_unless_again(id, failure, Some(why));
             }
             Failure::Refused => self.end_unless_again(id, failure, Some(why)),
+            Failure::NotDone | Failure::NotHere | Failure::Unknown | Failure::Stopped
+                if ask.has_hung =>
+            {
+                let why = format!(
+                    "{why}; the state machine there was still executing this request, so it was sent to no other node"
+                );
+                self.end(id, Err(TaskError::NotDone(why)));
+            }
             Failure::NotDone | Failure::NotHere | Failure::Unknown | Failure::Stopped => {
                 ask.turn_to_next(group, failed, why);
                 if ask.has_lasting_gap(self.options.patience, self.now) {

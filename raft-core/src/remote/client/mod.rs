@@ -111,6 +111,8 @@ struct Ask {
     unanswered: u32,
     /// The report that the reply was not kept. It is the result unless an earlier attempt has the reply.
     lost: Option<String>,
+    /// Whether it is a query that a withdrawal has found executing. That attempt is its last one.
+    has_hung: bool,
     stage: Stage,
     /// The index of the server to ask.
     server: usize,

@@ -4,7 +4,7 @@
 //! answers that by itself, so it does so even if its node hangs.
 //!
 //! Invariant: a request that the program's code is executing goes to no other server while its port answers. It would stop one
-//! node after another.
+//! node after another. A query that was found executing goes to none afterwards either: it may be why the server was restarted.
 
 use alloc::format;
 
@@ -72,6 +72,7 @@ impl Client {
                 self.failed(id, NO_ANSWER);
             }
             Withdrawal::Executing => {
+                ask.has_hung = ask.kind.is_query();
                 let address = &self.links[&sent.link].address;
                 ask.refusal = Some(format!(
                     "the state machine at {address} is still executing this request; it was sent to no other node, which it would \

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use raft_core::remote::{
-    Absence, Access, Backend, Client, ClientInput, ClientOptions, ClientOutput, LinkId, Port,
-    PortInput, PortOptions, PortOutput, Reply, Response, Roster, Task, TaskError, Work, WorkId,
+    Absence, Access, Backend, Client, ClientInput, ClientOptions, ClientOutput, LinkError, LinkId,
+    Port, PortInput, PortOptions, PortOutput, Reply, Response, Roster, Task, TaskError, Work,
+    WorkId,
 };
 use raft_core::replica::{Emitted, EventLog, Position, WatchRefusal};
 use raft_core::{Bytes, ClusterId, Consistency, GroupId, Index, NodeId, RequestId, Span, Time};
@@ -171,6 +172,13 @@ impl Network {
 
     pub(super) fn run_for(&mut self, span: Span) {
         (0..span.0 / STEP.0).for_each(|_| self.step());
+    }
+
+    pub(super) fn reset_links(&mut self) {
+        for link in self.links.keys() {
+            self.client
+                .handle(self.now, ClientInput::Closed(*link, LinkError::Ended));
+        }
     }
 
     pub(super) fn step(&mut self) {

@@ -1,7 +1,7 @@
 //! Requests to replicas that hang, behind ports that answer.
 
 use raft_core::Span;
-use raft_core::remote::{Order, Task};
+use raft_core::remote::{Order, Task, Work};
 
 use super::network::{Network, query};
 
@@ -45,4 +45,18 @@ fn the_expected_replies_of_a_stuck_group_do_not_stop_other_groups() {
         network.run_for(Span::from_millis(100));
         assert!(matches!(network.results.get(&healthy), Some(Ok(_))));
     }
+}
+
+/// The restart of a node that a query had stopped sent this query to the next node.
+#[test]
+fn a_query_that_was_found_hanging_is_not_repeated_when_its_link_ends() {
+    let mut network = Network::new(3, 1 << 20);
+    let request = network.ask(0, query(1));
+    network.run_for(Span::from_millis(100));
+    let hanging = std::mem::take(&mut network.hosts[0].unanswered);
+    Work::while_executing(&hanging, || network.run_for(Span::from_millis(10_000)));
+    network.reset_links();
+    let error = network.wait_for(request).unwrap_err().to_string();
+    assert!(network.hosts.iter().all(|host| host.unanswered.is_empty()));
+    assert!(error.contains("executing this request"), "{error}");
 }

@@ -8,6 +8,7 @@ use raft_core::{GroupId, Index, NodeId, Span, Time};
 
 use super::call::{Call, Kind, Value};
 use super::handles::RemoteMachine;
+use super::mishaps::RemoteMishap;
 use super::ports::SlowQuery;
 use super::site::RemoteSite;
 use crate::judge::Invariant;
@@ -148,7 +149,9 @@ impl<S: RemoteMachine> RemoteSite<S> {
                 .filter_map(|node| self.run.cluster.replica_in(call.group, node))
                 .any(|replica| replica.event_log().is_err()),
             Kind::Command(command) => command.len() > 256 << 10,
-            Kind::Query(..) | Kind::Position => false,
+            // A query that was found executing ends with its link.
+            Kind::Query(..) => matches!(call.mishap, Some(RemoteMishap::SlowQuery(_))),
+            Kind::Position => false,
         };
         let is_late = self.now() + TOLERANCE >= call.began + call.timeout;
         is_impossible
