@@ -5,6 +5,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use super::Shared;
@@ -44,6 +45,8 @@ pub(super) struct Poll {
     has_advanced: bool,
     /// Whether the cluster is known to have reached its position.
     is_checked: bool,
+    /// Keeps its replica followed while it waits for room or for a check.
+    interest: Option<Arc<()>>,
 }
 
 /// The result of a look at a poll.
@@ -72,6 +75,8 @@ pub(super) struct Topic {
     /// When to look at them again.
     look_at: Time,
     used: Time,
+    /// Shared with all its polls, parked or not.
+    interest: Arc<()>,
 }
 
 impl Poll {
@@ -95,6 +100,7 @@ impl Poll {
             due: Time(end - end % step),
             has_advanced: false,
             is_checked: false,
+            interest: None,
         }
     }
 
@@ -227,6 +233,7 @@ impl Shared {
                 parked: Vec::new(),
                 look_at: now,
                 used: now,
+                interest: Arc::default(),
             }
         });
         // Nothing reports the change when an absent replica appears.
@@ -247,8 +254,8 @@ impl Shared {
             && let Some((_, group)) = self.topics.timers.pop_first()
             && let Some(topic) = self.topics.all.get_mut(&group)
         {
-            if topic.parked.is_empty() && (topic.roster.is_err() || topic.used + LINGER <= self.now)
-            {
+            let has_polls = Arc::strong_count(&topic.interest) > 1;
+            if !has_polls && (topic.roster.is_err() || topic.used + LINGER <= self.now) {
                 self.topics.all.remove(&group);
                 backend.release(group);
                 continue;
@@ -266,13 +273,15 @@ impl Connection {
     /// Looks at a poll that is new or may have news, as soon as it is its turn.
     pub(super) fn resume_poll(
         &mut self,
-        poll: Poll,
+        mut poll: Poll,
         shared: &mut Shared,
         backend: &mut impl Backend,
     ) {
         if self.stage != Stage::Client {
             return;
         }
+        poll.interest
+            .get_or_insert_with(|| Arc::clone(&shared.topic(poll.group, backend).interest));
         if self.turns.is_empty() && self.has_room(shared) {
             self.look(poll, shared, backend);
         } else {

@@ -76,3 +76,14 @@ fn a_subscriber_learns_that_its_events_were_dropped_while_it_waited_for_room() {
     let batch = batch_of(network.wait_for(requests[9]).unwrap());
     assert!(matches!(batch, Err(WatchRefusal::Behind { .. })));
 }
+
+/// The port did not follow a group whose poll waited for room. It then told the subscriber that the healthy node had no leader.
+#[test]
+fn a_poll_that_waits_long_for_room_gets_its_events() {
+    let mut network = slow_network();
+    for request in Vec::from_iter((0..40).map(|group| network.ask(group, poll()))) {
+        let batch = batch_of(network.wait_for(request).unwrap());
+        assert_eq!(batch.unwrap().events.len(), 1);
+    }
+    assert_eq!(network.client.retries(), 0);
+}
