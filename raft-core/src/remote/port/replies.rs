@@ -2,6 +2,7 @@
 //!
 //! The size of a reply is known only afterwards. So the window of queries begins at one and doubles, and each query reserves as
 //! much as recent replies took. A reply that finds no room all the same is dropped, and its query runs again later.
+//! Polls and new queries then wait for it, or they could take its room each time.
 //!
 //! Invariant: queries and polls get the room in the output in the order in which they came to need it.
 
@@ -62,6 +63,7 @@ enum QueryStage {
     Due,
     Running {
         reserved: usize,
+        since: Time,
     },
     /// The replica has it, and will not run it.
     Withdrawn,
@@ -81,6 +83,8 @@ pub(super) struct GroupLoad {
 #[derive(Debug)]
 pub(super) enum Turn {
     Query(u64),
+    /// A query whose reply was dropped, and the time that it took.
+    Repeat(u64, Span),
     Poll(Poll),
 }
 
@@ -97,9 +101,17 @@ pub(super) struct QueryWindow {
     reserved: usize,
     /// When the last of these began.
     begun: Time,
+    /// The latest repeated query, while only other repeated ones may follow it.
+    repeated: Option<Repeated>,
     /// Whether queries wait for the client to read, and when they last did.
     is_blocked: bool,
     blocked: Option<Time>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Repeated {
+    id: u64,
+    until: Time,
 }
 
 impl Estimate {
@@ -114,7 +126,9 @@ impl Estimate {
 
 impl QueryWindow {
     pub(super) fn reserved_until(&self) -> Time {
-        if self.reserved > 0 {
+        if let Some(repeated) = self.repeated {
+            repeated.until
+        } else if self.reserved > 0 {
             self.begun + RESERVATION
         } else {
             Time::NEVER
@@ -208,19 +222,27 @@ impl Connection {
 
     /// Returns whether the output has room for another reply, besides those that are expected.
     pub(super) fn has_room(&self, shared: &Shared) -> bool {
-        self.output.len() + self.window.reserved <= shared.room()
+        let may_follow =
+            self.window.repeated.is_none() || matches!(self.turns.front(), Some(Turn::Repeat(..)));
+        may_follow && self.output.len() + self.window.reserved <= shared.room()
     }
 
     /// Runs queries and answers polls while there is room.
     pub(super) fn take_turns(&mut self, shared: &mut Shared, backend: &mut impl Backend) {
         if self.window.reserved_until() <= shared.now {
             self.window.reserved = 0;
+            self.window.repeated = None;
         }
         while self.has_room(shared)
             && let Some(turn) = self.turns.pop_front()
         {
             match turn {
                 Turn::Query(id) => self.run_query(id, shared),
+                Turn::Repeat(id, took) => {
+                    let until = shared.now + took.times(2).min(STUCK_AFTER) + RESERVATION;
+                    self.window.repeated = Some(Repeated { id, until });
+                    self.run_query(id, shared);
+                }
                 Turn::Poll(poll) => self.look(poll, shared, backend),
             }
         }
@@ -245,12 +267,15 @@ impl Connection {
             Kind::Query(_, ref mut stage) => {
                 let fits =
                     reply_bytes.is_none() || self.output.len() <= shared.room().max(SMALL_BYTES);
-                if let QueryStage::Running { reserved } = *stage {
+                // A short reply takes less memory than its request frees.
+                let fits = fits || reply_bytes.is_some_and(|bytes| bytes <= REQUEST_BYTES / 2);
+                self.window.repeated.take_if(|repeated| repeated.id == id);
+                if let QueryStage::Running { reserved, since } = *stage {
                     self.window.reserved = self.window.reserved.saturating_sub(reserved);
                     self.note_query_reply(reply_bytes, pending.target.group);
                     if !fits {
                         *stage = QueryStage::Due;
-                        self.turns.push_back(Turn::Query(id));
+                        self.turns.push_back(Turn::Repeat(id, shared.now - since));
                         self.pending.insert(id, pending);
                         return;
                     }
@@ -389,7 +414,10 @@ impl Connection {
             && let Kind::Query(operation, stage) = &mut pending.kind
         {
             let reserved = self.window.reply.bytes();
-            *stage = QueryStage::Running { reserved };
+            *stage = QueryStage::Running {
+                reserved,
+                since: shared.now,
+            };
             self.window.reserved += reserved;
             self.window.begun = shared.now;
             let operation = operation.clone();
@@ -404,8 +432,9 @@ impl Connection {
         {
             load.queued.remove(place);
         } else {
-            self.turns
-                .retain(|turn| !matches!(turn, Turn::Query(due) if *due == id));
+            self.turns.retain(
+                |turn| !matches!(turn, Turn::Query(due) | Turn::Repeat(due, _) if *due == id),
+            );
             self.leave_window(group, shared);
         }
         if let Some(pending) = self.pending.remove(&id) {

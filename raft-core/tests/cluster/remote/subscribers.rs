@@ -87,3 +87,18 @@ fn a_poll_that_waits_long_for_room_gets_its_events() {
     }
     assert_eq!(network.client.retries(), 0);
 }
+
+/// Other answers filled the output while the query ran. Its reply was dropped each time, until the timeout.
+#[test]
+fn a_query_is_answered_beside_requests_that_keep_the_output_full() {
+    for load in [poll(), query(1)] {
+        for (millis, bytes) in [(10, 1), (10, 20_000), (300, 20_000)] {
+            let mut network = slow_network();
+            let replies = &mut network.hosts[0].replies;
+            replies.insert(0, (Span(0), LARGE_BYTES));
+            replies.insert(1, (Span::from_millis(millis), bytes));
+            let reply = reply_beside(&mut network, query(1), &load);
+            assert_eq!(reply.into_bytes().len(), bytes);
+        }
+    }
+}
