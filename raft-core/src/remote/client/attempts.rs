@@ -223,9 +223,8 @@ impl Client {
         let Some(ask) = self.asks.get_mut(&id) else {
             return;
         };
-        let next = ask
-            .attempts
-            .failed(failure, self.now, self.random.next_u64());
+        let random = self.random.next_u64();
+        let next = ask.attempts.failed(failure, self.now, random);
         match next.pause_or(failure, || {
             why.unwrap_or_else(|| ask.cause(&self.groups[&ask.group]))
         }) {
@@ -235,6 +234,10 @@ impl Client {
                 } else if pause > Span(0) {
                     // The client may be idle, and all servers down for long.
                     pause = half;
+                }
+                if ask.group.is_some() && pause > Span(0) {
+                    let until = ask.attempts.until();
+                    pause = pause.max(self.pacing.pause(id, self.now, until, random));
                 }
                 self.set_stage(id, Stage::Paused, self.now + pause);
             }
@@ -248,6 +251,7 @@ impl Client {
             return;
         };
         self.timers.remove(&(ask.due, id));
+        self.pacing.ended(id);
         let group = group_of(&mut self.groups, ask.group);
         group.asks -= 1;
         group.used = self.now;

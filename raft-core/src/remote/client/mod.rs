@@ -12,6 +12,7 @@ pub(super) mod interface;
 mod link;
 mod links;
 mod overdue;
+mod pacing;
 mod polls;
 mod servers;
 mod sessions;
@@ -30,6 +31,7 @@ use self::error::TaskError;
 use self::interface::{ClientInput, ClientOptions, ClientOutput};
 use self::link::Link;
 use self::links::Host;
+use self::pacing::Pacing;
 use self::polls::Gap;
 use self::servers::Servers;
 use self::sessions::Sessions;
@@ -74,6 +76,7 @@ pub struct Client {
     /// The last number of a request, a link or an attempt.
     last_number: u64,
     retries: u64,
+    pacing: Pacing,
     is_closing: bool,
     outputs: Vec<ClientOutput>,
 }
@@ -193,6 +196,7 @@ impl Client {
             with_room: BTreeSet::new(),
             last_number: 0,
             retries: 0,
+            pacing: Pacing::default(),
             is_closing: false,
             outputs: Vec::new(),
         })
