@@ -2,6 +2,7 @@
 //!
 //! Read first: [`program`], which every process runs. Its clients write, read, watch and administer, and no call may fail.
 
+mod all_groups;
 mod process;
 mod program;
 
@@ -11,6 +12,7 @@ use std::path::PathBuf;
 use raft_core::{GroupId, NodeId};
 use tempfile::TempDir;
 
+use self::all_groups::AllGroups;
 use self::process::{Process, Version};
 use self::program::{LOCAL_COUNTER, Machine, Order, Role, Settings};
 use super::{released, sequence};
@@ -46,6 +48,8 @@ struct Cluster {
     machines: Vec<Machine>,
     /// The client at each place raises the counter of [`counter_of`].
     clients: Vec<Process>,
+    /// A further client of hosts, in the process of the test.
+    all_groups: Option<AllGroups>,
     nodes: Vec<Process>,
     /// The value of [`LOCAL_COUNTER`] in each group.
     added: BTreeMap<GroupId, u64>,
@@ -69,6 +73,7 @@ impl Cluster {
             kind,
             machines: machines.collect(),
             clients: Vec::new(),
+            all_groups: None,
             nodes: Vec::new(),
             added: BTreeMap::new(),
             folder,
@@ -80,6 +85,7 @@ impl Cluster {
             for group in cluster.groups() {
                 cluster.nodes[0].repeat(&Order::Create(group));
             }
+            cluster.all_groups = Some(AllGroups::new(&cluster.machines));
         }
         cluster.add_to_all_groups(0);
         for (place, version) in [old, &Version::Current].into_iter().enumerate() {
@@ -126,6 +132,10 @@ impl Cluster {
     fn add_to_all_groups(&mut self, place: usize) {
         for group in self.groups() {
             self.add(place, group);
+        }
+        let groups = self.groups();
+        if let Some(client) = &mut self.all_groups {
+            client.check(&groups);
         }
     }
 
