@@ -374,7 +374,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
             PortOutput::Read(far) => self.with_far(node, far, |link| link.up.is_paused = false),
             PortOutput::Close(far) => self.with_far(node, far, |link| link.far = FarEnd::Closed),
             PortOutput::Work(work) => self.begin_work(node, work),
-            PortOutput::Refused(_, why) => {
+            PortOutput::Refused(_, why) | PortOutput::OrderRefused(_, why) => {
                 self.note(format!("node {node} refuses a client: {why}"))
             }
             // A client closes the link when it reads the refusal, and has no password.

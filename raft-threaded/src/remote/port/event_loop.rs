@@ -227,6 +227,7 @@ impl<S: Hosted<Query: Serialize + DeserializeOwned>> Driver<S> {
                 }
             }
             PortOutput::OrderRefused(link, why) => {
+                self.counts.refused();
                 if let Some(from) = self.may_warn(link, &why) {
                     warn!("refused an order: {why} client={from}");
                 }
