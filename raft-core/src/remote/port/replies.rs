@@ -7,14 +7,14 @@
 //! Invariant: queries and polls get the room in the output in the order in which they came to need it.
 
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::ToString;
 
 use super::Shared;
 use super::connection::{Connection, SMALL_BYTES};
 use super::interface::{Backend, PortOutput};
 use super::polls::Poll;
-use super::work::{Content, Operation, Response, Work, WorkId};
+use super::work::{Content, Operation, Read, Response, Work, WorkId};
 use crate::remote::Failure;
 use crate::remote::format::messages::{Answer, Refusal, Withdrawal};
 use crate::replica::CancelToken;
@@ -57,7 +57,7 @@ enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum QueryStage {
-    /// Waits for the window of its group.
+    /// Waits for the window of its lane.
     Queued,
     /// Waits for room in the output.
     Due,
@@ -74,9 +74,23 @@ enum QueryStage {
 pub(super) struct GroupLoad {
     pub(super) requests: u32,
     pub(super) bytes: usize,
+    confirmed: Lane,
+    /// Stale reads need no leader, so they must not wait behind queries that do.
+    stale: Lane,
+}
+
+/// Queries that share a window.
+#[derive(Debug, Default)]
+struct Lane {
     /// The queries that are due or running.
     in_window: usize,
     queued: VecDeque<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LaneId {
+    group: Option<GroupId>,
+    is_stale: bool,
 }
 
 /// Something that waits for room in the output.
@@ -94,7 +108,7 @@ pub(super) struct Estimate(usize);
 
 #[derive(Debug, Default)]
 pub(super) struct QueryWindow {
-    /// The queries that may run in each group besides the first.
+    /// The queries that may run in each lane besides the first.
     extra: usize,
     reply: Estimate,
     /// The expected size of the replies to running queries.
@@ -140,11 +154,32 @@ impl QueryWindow {
     }
 }
 
+impl LaneId {
+    fn find(self, loads: &mut BTreeMap<Option<GroupId>, GroupLoad>) -> Option<&mut Lane> {
+        loads.get_mut(&self.group).map(|load| self.within(load))
+    }
+
+    const fn within(self, load: &mut GroupLoad) -> &mut Lane {
+        if self.is_stale {
+            &mut load.stale
+        } else {
+            &mut load.confirmed
+        }
+    }
+}
+
 impl Pending {
     /// Cancels a query, which is of no use without its client.
     pub(super) fn cancel_query(&self) {
         if matches!(self.kind, Kind::Query(..)) {
             self.token.cancel();
+        }
+    }
+
+    const fn lane(&self) -> LaneId {
+        LaneId {
+            group: self.target.group,
+            is_stale: matches!(self.kind, Kind::Query(Operation::Query(Read::Stale, _), _)),
         }
     }
 
@@ -182,10 +217,11 @@ impl Connection {
             kind: Kind::Command,
         };
         if matches!(operation, Operation::Query(..)) {
-            load.queued.push_back(id);
             pending.kind = Kind::Query(operation, QueryStage::Queued);
+            let lane = pending.lane();
+            lane.within(load).queued.push_back(id);
             self.pending.insert(id, pending);
-            self.fill_window(target.group, shared);
+            self.fill_window(lane, shared);
         } else {
             self.commands += 1;
             shared
@@ -258,6 +294,7 @@ impl Connection {
             return;
         };
         let reply_bytes = self.note_response(&response, pending.target, shared);
+        let lane = pending.lane();
         match pending.kind {
             Kind::Check(poll) => return self.end_check(*poll, response),
             Kind::Command => {
@@ -272,15 +309,15 @@ impl Connection {
                 self.window.repeated.take_if(|repeated| repeated.id == id);
                 if let QueryStage::Running { reserved, since } = *stage {
                     self.window.reserved = self.window.reserved.saturating_sub(reserved);
-                    self.note_query_reply(reply_bytes, pending.target.group);
+                    self.note_query_reply(reply_bytes, lane);
                     if !fits {
                         *stage = QueryStage::Due;
                         self.turns.push_back(Turn::Repeat(id, shared.now - since));
                         self.pending.insert(id, pending);
                         return;
                     }
-                    self.share_failure(&response, pending.target.group, shared);
-                    self.leave_window(pending.target.group, shared);
+                    self.share_failure(&response, lane, shared);
+                    self.leave_window(lane, shared);
                 } else if !fits {
                     return self.end(id, &pending, withdrawn(), shared);
                 }
@@ -305,12 +342,12 @@ impl Connection {
         if !pending.token.cancel() {
             return Withdrawal::Executing;
         }
-        let group = pending.target.group;
+        let lane = pending.lane();
         if waits {
-            self.drop_queued(id, group, shared);
+            self.drop_queued(id, lane, shared);
         } else if let Kind::Query(_, stage @ QueryStage::Running { .. }) = &mut pending.kind {
             *stage = QueryStage::Withdrawn;
-            self.leave_window(group, shared);
+            self.leave_window(lane, shared);
         }
         Withdrawal::Released
     }
@@ -357,23 +394,22 @@ impl Connection {
     }
 
     /// Widens the window by one for each reply while it holds queries back, so that it doubles in each round.
-    fn note_query_reply(&mut self, bytes: Option<usize>, group: Option<GroupId>) {
+    fn note_query_reply(&mut self, bytes: Option<usize>, lane: LaneId) {
         if let Some(bytes) = bytes {
             self.window.reply.note(bytes);
             let is_limited =
-                |load: &GroupLoad| load.in_window > self.window.extra && !load.queued.is_empty();
-            self.window.extra += usize::from(self.loads.get(&group).is_some_and(is_limited));
+                |load: &mut Lane| load.in_window > self.window.extra && !load.queued.is_empty();
+            self.window.extra += usize::from(lane.find(&mut self.loads).is_some_and(is_limited));
         }
     }
 
     /// Fails the queries that wait behind one which the node could not serve. Each would otherwise wait as long again.
-    fn share_failure(&mut self, response: &Response, group: Option<GroupId>, shared: &mut Shared) {
+    fn share_failure(&mut self, response: &Response, lane: LaneId, shared: &mut Shared) {
         if let Content::Other(answer @ Answer::Failed(Failure::NotDone | Failure::Unknown, _)) =
             &response.0
         {
-            while let Some(id) = self
-                .loads
-                .get_mut(&group)
+            while let Some(id) = lane
+                .find(&mut self.loads)
                 .and_then(|load| load.queued.pop_front())
                 && let Some(pending) = self.pending.remove(&id)
             {
@@ -382,15 +418,15 @@ impl Connection {
         }
     }
 
-    fn leave_window(&mut self, group: Option<GroupId>, shared: &Shared) {
-        if let Some(load) = self.loads.get_mut(&group) {
+    fn leave_window(&mut self, lane: LaneId, shared: &Shared) {
+        if let Some(load) = lane.find(&mut self.loads) {
             load.in_window -= 1;
         }
-        self.fill_window(group, shared);
+        self.fill_window(lane, shared);
     }
 
-    fn fill_window(&mut self, group: Option<GroupId>, shared: &Shared) {
-        let Some(load) = self.loads.get_mut(&group) else {
+    fn fill_window(&mut self, lane: LaneId, shared: &Shared) {
+        let Some(load) = lane.find(&mut self.loads) else {
             return;
         };
         while load.in_window < self.window.size(shared.room())
@@ -426,8 +462,8 @@ impl Connection {
     }
 
     /// Ends a query that the replica does not have.
-    fn drop_queued(&mut self, id: u64, group: Option<GroupId>, shared: &mut Shared) {
-        if let Some(load) = self.loads.get_mut(&group)
+    fn drop_queued(&mut self, id: u64, lane: LaneId, shared: &mut Shared) {
+        if let Some(load) = lane.find(&mut self.loads)
             && let Some(place) = load.queued.iter().position(|queued| *queued == id)
         {
             load.queued.remove(place);
@@ -435,7 +471,7 @@ impl Connection {
             self.turns.retain(
                 |turn| !matches!(turn, Turn::Query(due) | Turn::Repeat(due, _) if *due == id),
             );
-            self.leave_window(group, shared);
+            self.leave_window(lane, shared);
         }
         if let Some(pending) = self.pending.remove(&id) {
             self.end(id, &pending, withdrawn(), shared);

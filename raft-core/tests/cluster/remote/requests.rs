@@ -60,3 +60,18 @@ fn a_query_that_was_found_hanging_is_not_repeated_when_its_link_ends() {
     assert!(network.hosts.iter().all(|host| host.unanswered.is_empty()));
     assert!(error.contains("executing this request"), "{error}");
 }
+
+/// A stale read waited behind a query that needed a leader, and then failed with it.
+#[test]
+fn a_stale_read_passes_queries_that_wait_for_a_leader() {
+    let mut network = Network::new(1, 1 << 20);
+    network.ask(0, query(1));
+    network.ask(0, query(1));
+    network.run_for(Span::from_millis(100));
+    network.hosts[0].replies.insert(0, (Span(0), 1));
+    let stale = [(); 3].map(|()| network.ask(0, Task::query_stale(&())));
+    network.run_for(Span::from_millis(100));
+    for request in stale {
+        assert!(matches!(network.results.get(&request), Some(Ok(_))));
+    }
+}
