@@ -9,6 +9,7 @@
 mod admission;
 pub(super) mod budget;
 mod connection;
+mod encoding;
 pub(super) mod interface;
 mod polls;
 mod replies;
@@ -21,6 +22,7 @@ use alloc::vec::Vec;
 
 use self::budget::Budget;
 use self::connection::{Connection, INPUT_BYTES, Stage};
+use self::encoding::Encoding;
 use self::interface::{Backend, PortInput, PortOptions, PortOutput};
 use self::polls::Topics;
 use crate::Time;
@@ -57,8 +59,7 @@ struct Shared {
     /// Whether memory was released since these began to wait.
     has_freed: bool,
     topics: Topics,
-    /// Whether the state machine has encoded any reply; `None` before the first one.
-    encodes: Option<bool>,
+    encoding: Encoding,
     clients: usize,
     requests: u64,
     outputs: Vec<PortOutput>,
@@ -88,7 +89,7 @@ impl Port {
                 wanted_bytes: 0,
                 has_freed: false,
                 topics: Topics::default(),
-                encodes: None,
+                encoding: Encoding::Unproven(BTreeMap::new()),
                 clients: 0,
                 requests: 0,
                 outputs: Vec::new(),

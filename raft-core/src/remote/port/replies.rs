@@ -12,6 +12,7 @@ use alloc::string::ToString;
 
 use super::Shared;
 use super::connection::{Connection, SMALL_BYTES};
+use super::encoding::Encoding;
 use super::interface::{Backend, PortOutput};
 use super::polls::Poll;
 use super::work::{Content, Operation, Read, Response, Work, WorkId};
@@ -380,15 +381,17 @@ impl Connection {
     ) -> Option<usize> {
         match &response.0 {
             Content::Reply { reply, .. } => {
-                shared.encodes = Some(true);
+                shared.encoding = Encoding::Implemented;
                 return Some(reply.len());
             }
             Content::Other(Answer::Reply(reply)) => return Some(reply.len()),
-            Content::NoEncoding(_) => shared.encodes = shared.encodes.or(Some(false)),
+            Content::NoEncoding(Failure::ReplyLost) => {
+                shared.encoding.note_missing(target.group, shared.now)
+            }
             Content::Position(position) if self.cluster == ClusterId::NONE && !target.is_named => {
                 self.cluster = position.cluster
             }
-            Content::Position(_) | Content::Other(_) => {}
+            Content::NoEncoding(_) | Content::Position(_) | Content::Other(_) => {}
         }
         None
     }

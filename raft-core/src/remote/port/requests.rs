@@ -95,7 +95,7 @@ impl Connection {
                 );
                 Err(Answer::Failed(Failure::NotDone, why))
             }
-            Parsed::Work(Operation::Command(..)) if shared.encodes == Some(false) => {
+            Parsed::Work(Operation::Command(..)) if shared.encoding.refuses(group, shared.now) => {
                 Err(refused(NO_ENCODING))
             }
             Parsed::Work(Operation::Order(_))
@@ -198,4 +198,87 @@ fn unknown(minor: u16, what: impl Display) -> String {
         "the server has format client {}.{minor}, which has no {what}",
         VERSION.0
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::remote::port::work::{Content, Response};
+    use crate::remote::{Absence, Port, PortInput, PortOptions, Roster};
+    use crate::replica::{EventLog, Sequence, Serial, SessionId};
+    use crate::{Consistency, EntryId, Index, NodeId, Term, Time};
+
+    struct Open;
+
+    impl Backend for Open {
+        fn access(&self, _: &[u8]) -> Access {
+            Access::Open
+        }
+
+        fn roster(&mut self, _: Option<GroupId>) -> Result<Option<Roster>, Absence> {
+            Ok(None)
+        }
+
+        fn with_events<T>(
+            &self,
+            _: Option<GroupId>,
+            _: impl FnOnce(&EventLog) -> T,
+        ) -> Result<T, WatchRefusal> {
+            Err(WatchRefusal::CutOff)
+        }
+    }
+
+    fn command() -> Request {
+        let entry = EntryId {
+            term: Term(1),
+            index: Index(1),
+        };
+        let serial = Serial {
+            session: SessionId(entry),
+            sequence: Sequence(0),
+            lowest: Sequence(0),
+        };
+        Request::Command(serial, Bytes::new())
+    }
+
+    /// Returns whether the port passes on the request of a new client. Its reply then has no encoding.
+    fn passes(port: &mut Port, seconds: u64, group: u64, request: Request) -> bool {
+        let now = Time(0) + Span::from_millis(seconds * 1_000);
+        let is_command = matches!(request, Request::Command(..));
+        let loss = if is_command {
+            Failure::ReplyLost
+        } else {
+            Failure::Refused
+        };
+        let link = port.accept(now);
+        port.with(link, |connection, shared| {
+            connection.group = Some(GroupId(group));
+            assert!(
+                connection
+                    .take_request(1, request, shared, &mut Open)
+                    .is_ok()
+            );
+            connection.take_turns(shared, &mut Open);
+        });
+        let Some(PortOutput::Work(work)) = port.shared.outputs.pop() else {
+            return false;
+        };
+        port.handle(
+            now,
+            PortInput::Done(work.id(), Response(Content::NoEncoding(loss))),
+        );
+        true
+    }
+
+    /// After one such reply, a port refused the commands of all groups until a query succeeded or the server restarted.
+    #[test]
+    fn a_reply_without_an_encoding_stops_the_commands_of_one_group_for_a_limited_time() {
+        let port = &mut Port::new(PortOptions::new(NodeId(1)));
+        let query = Request::Query(Consistency::Linearizable, Bytes::new());
+        assert!(passes(port, 0, 0, query));
+        assert!(passes(port, 0, 0, command()));
+        assert!(!passes(port, 9, 0, command()));
+        assert!(passes(port, 9, 1, command()));
+        assert!(passes(port, 10, 0, command()));
+    }
 }

@@ -392,8 +392,7 @@ impl<R> Response<R> {
 }
 
 /// The reason if the state machine encodes no reply.
-pub(super) const NO_ENCODING: &str =
-    "the state machine does not implement `StateMachine::encode_reply`, which remote clients need";
+pub(super) const NO_ENCODING: &str = "`StateMachine::encode_reply` is not implemented or has returned `None`; remote clients need it for every reply";
 
 impl Response {
     pub(super) fn into_answer(self) -> Answer {

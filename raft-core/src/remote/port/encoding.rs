@@ -1,0 +1,35 @@
+//! Refuses commands while the state machine seems to lack `encode_reply`. Each would take effect, and then fail.
+//!
+//! Invariant: a refusal ends by itself, and affects one group. The machine may lack an encoding for only some replies.
+
+use alloc::collections::BTreeMap;
+
+use crate::{GroupId, Span, Time};
+
+/// The time after which commands are tried again.
+const REFUSAL: Span = Span::from_millis(10_000);
+
+/// What the replies so far say about `encode_reply`.
+#[derive(Debug)]
+pub(super) enum Encoding {
+    /// No reply was encoded yet. The commands of these groups are refused until these times.
+    Unproven(BTreeMap<Option<GroupId>, Time>),
+    Implemented,
+}
+
+impl Encoding {
+    /// Notes that the reply to a command had no encoding.
+    pub(super) fn note_missing(&mut self, group: Option<GroupId>, now: Time) {
+        if let Self::Unproven(refused) = self {
+            refused.retain(|_, until| now < *until);
+            refused.insert(group, now + REFUSAL);
+        }
+    }
+
+    pub(super) fn refuses(&self, group: Option<GroupId>, now: Time) -> bool {
+        match self {
+            Self::Unproven(refused) => refused.get(&group).is_some_and(|until| now < *until),
+            Self::Implemented => false,
+        }
+    }
+}
