@@ -4,7 +4,7 @@
 //! [`polls`] keeps those that wait for news.
 //!
 //! Invariant: the memory exceeds the budget by at most one request of 64 KiB and one reply for each connection, besides short
-//! errors and the replies to commands.
+//! errors and the replies to commands. Replies that the driver has not passed to the port yet are only estimated.
 
 mod admission;
 pub(super) mod budget;
