@@ -114,7 +114,9 @@ pub(super) struct QueryWindow {
     reply: Estimate,
     /// The expected size of the replies to running queries.
     reserved: usize,
-    /// When the last of these began.
+    /// The reservations that have expired in a row. Each halves the next ones, so that few rounds pass any number of stuck groups.
+    expiries: u32,
+    /// When the last of these queries began.
     begun: Time,
     /// The latest repeated query, while only other repeated ones may follow it.
     repeated: Option<Repeated>,
@@ -268,6 +270,7 @@ impl Connection {
     pub(super) fn take_turns(&mut self, shared: &mut Shared, backend: &mut impl Backend) {
         if self.window.reserved_until() <= shared.now {
             self.window.reserved = 0;
+            self.window.expiries = self.window.expiries.saturating_add(1);
             self.window.repeated = None;
         }
         while self.has_room(shared)
@@ -282,6 +285,9 @@ impl Connection {
                 }
                 Turn::Poll(poll) => self.look(poll, shared, backend),
             }
+        }
+        if self.turns.is_empty() || self.output.len() > shared.room() {
+            self.window.expiries = 0;
         }
         let is_blocked = !self.turns.is_empty() && self.output.len() > SMALL_BYTES;
         if core::mem::replace(&mut self.window.is_blocked, is_blocked) {
@@ -452,7 +458,11 @@ impl Connection {
         if let Some(pending) = self.pending.get_mut(&id)
             && let Kind::Query(operation, stage) = &mut pending.kind
         {
-            let reserved = self.window.reply.bytes();
+            let reserved = self
+                .window
+                .reply
+                .bytes()
+                .unbounded_shr(self.window.expiries);
             *stage = QueryStage::Running {
                 reserved,
                 since: shared.now,

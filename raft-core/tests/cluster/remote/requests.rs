@@ -75,3 +75,19 @@ fn a_stale_read_passes_queries_that_wait_for_a_leader() {
         assert!(matches!(network.results.get(&request), Some(Ok(_))));
     }
 }
+
+/// After one large reply, only 17 queries began in each 50 ms, and a healthy group waited two seconds behind the stuck ones.
+#[test]
+fn a_query_soon_passes_those_of_many_stuck_groups() {
+    let mut network = Network::new(1, 256 << 20);
+    network.hosts[0].replies.insert(0, (Span(0), 1 << 20));
+    let large = network.ask(0, query(1));
+    network.wait_for(large).unwrap();
+    network.hosts[0].replies.insert(0, (Span(0), 1));
+    for group in 1..1_000 {
+        network.ask(group, query(1));
+    }
+    let healthy = network.ask(0, query(1));
+    network.run_for(Span::from_millis(400));
+    assert!(matches!(network.results.get(&healthy), Some(Ok(_))));
+}
