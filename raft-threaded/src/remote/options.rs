@@ -193,7 +193,7 @@ pub struct RemoteOptions {
     /// Default: 30 s.
     pub timeout: Duration,
     /// The maximum time to wait for one server before a request is sent to the next. The first reply counts, also if
-    /// it is that of an earlier attempt. A query that the state machine is executing stays with its server while the port answers.
+    /// it is that of an earlier attempt. A query that the state machine is executing by then goes to no other server.
     ///
     /// Default: 2 s, longer than an election usually takes.
     #[doc(alias("timeout"))]

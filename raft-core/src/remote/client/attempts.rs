@@ -195,9 +195,10 @@ impl Client {
                 if ask.has_hung =>
             {
                 let why = format!(
-                    "{why}; the state machine there was still executing this request, so it was sent to no other node"
+                    "{why}; the state machine there was still executing this request, so it was sent to no further node"
                 );
-                self.end(id, Err(TaskError::NotDone(why)));
+                // After `NotDone`, a caller may repeat it, and would block the next node.
+                self.end(id, Err(TaskError::Refused(why)));
             }
             Failure::NotDone | Failure::NotHere | Failure::Unknown | Failure::Stopped => {
                 ask.turn_to_next(group, failed, why);

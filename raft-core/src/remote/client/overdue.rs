@@ -75,7 +75,7 @@ impl Client {
                 ask.has_hung = ask.kind.is_query();
                 let address = &self.links[&sent.link].address;
                 ask.refusal = Some(format!(
-                    "the state machine at {address} is still executing this request; it was sent to no other node, which it would \
+                    "the state machine at {address} is still executing this request; it was sent to no further node, which it would \
                      probably block, too"
                 ));
                 self.steer_away(id);

@@ -162,7 +162,11 @@ impl Client {
                 self.with_room.insert(attempt.group);
                 self.replied(server, attempt, Bytes::new())
             }
-            Answer::Failed(failure, why) => Err(Failed(failure, Cause::Refusal(why))),
+            Answer::Failed(failure, why) => {
+                // The cause may explain another request, whose outcome is known.
+                let cause = why.trim_start_matches("the outcome is not known: ");
+                Err(Failed(failure, Cause::Refusal(cause.to_string())))
+            }
             Answer::OtherCluster => {
                 if let Some(channel) = link
                     .channels

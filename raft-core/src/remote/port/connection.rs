@@ -11,6 +11,7 @@ use super::Shared;
 use super::budget::{FAREWELL, Use};
 use super::interface::{Backend, PortOutput};
 use super::replies::{Estimate, GroupLoad, Pending, QueryWindow, Turn};
+use super::throughput::Throughput;
 use crate::remote::format::frame::{FRAME_HEADER_BYTES, put_frame};
 use crate::remote::format::messages::{Answer, Intake, PING, Received, Refusal, Request};
 use crate::remote::format::send_buffer::SendBuffer;
@@ -34,6 +35,7 @@ pub(super) struct Connection {
     /// The request that was read, and waits for a limit.
     pub(super) next: Option<(u64, Request)>,
     pub(super) output: SendBuffer,
+    throughput: Throughput,
     /// The minor version that both ends know.
     pub(super) minor: u16,
     pub(super) password: Bytes,
@@ -93,6 +95,7 @@ impl Connection {
             intake: Intake::new(BytesMut::new(), shared.options.request_bytes_max),
             next: None,
             output: SendBuffer::default(),
+            throughput: Throughput::default(),
             minor: shared.options.minor,
             password: Bytes::new(),
             check_password_at: Time::NEVER,
@@ -140,6 +143,7 @@ impl Connection {
             return;
         }
         self.output.advance(count);
+        self.throughput.note(count, shared.now);
         self.active = shared.now;
         self.sent = shared.now;
         self.unread = None;
@@ -171,6 +175,11 @@ impl Connection {
             shared.outputs.push(PortOutput::Read(self.link));
         }
         self.count(shared);
+    }
+
+    /// Returns the output up to which further queries and polls are served.
+    pub(super) fn room(&self, shared: &Shared) -> usize {
+        shared.room().min(self.throughput.bytes_max())
     }
 
     pub(super) fn answer(&mut self, id: u64, answer: &Answer) {
@@ -228,10 +237,12 @@ impl Connection {
             .min(turn)
     }
 
-    /// Returns when to show the client that this port is alive. It would otherwise send a hanging request to the next node.
+    /// Returns when to show the client that this port is alive. It would otherwise send a hanging request to the next node, or give
+    /// up an upload that buffers on the way have taken.
     fn keepalive_at(&self) -> Time {
         let is_behind = self.next.is_some() || self.skipped > 0 || !self.intake.buffer.is_empty();
-        if is_behind && !self.pending.is_empty() && self.output.is_empty() {
+        let is_uploading = self.stage == Stage::Client && self.active > self.sent;
+        if is_behind && (is_uploading || !self.pending.is_empty()) && self.output.is_empty() {
             self.sent + KEEPALIVE
         } else {
             Time::NEVER

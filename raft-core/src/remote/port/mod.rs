@@ -14,6 +14,7 @@ pub(super) mod interface;
 mod polls;
 mod replies;
 mod requests;
+mod throughput;
 pub(super) mod work;
 
 use alloc::boxed::Box;

@@ -114,7 +114,7 @@ pub(super) struct QueryWindow {
     reply: Estimate,
     /// The expected size of the replies to running queries.
     reserved: usize,
-    /// The reservations that have expired in a row. Each halves the next ones, so that few rounds pass any number of stuck groups.
+    /// The reservations that have expired in a row. Each quarters the next ones, so that few rounds pass any number of stuck groups.
     expiries: u32,
     /// When the last of these queries began.
     begun: Time,
@@ -263,7 +263,7 @@ impl Connection {
     pub(super) fn has_room(&self, shared: &Shared) -> bool {
         let may_follow =
             self.window.repeated.is_none() || matches!(self.turns.front(), Some(Turn::Repeat(..)));
-        may_follow && self.output.len() + self.window.reserved <= shared.room()
+        may_follow && self.output.len() + self.window.reserved <= self.room(shared)
     }
 
     /// Runs queries and answers polls while there is room.
@@ -286,7 +286,7 @@ impl Connection {
                 Turn::Poll(poll) => self.look(poll, shared, backend),
             }
         }
-        if self.turns.is_empty() || self.output.len() > shared.room() {
+        if self.turns.is_empty() || self.output.len() > self.room(shared) {
             self.window.expiries = 0;
         }
         let is_blocked = !self.turns.is_empty() && self.output.len() > SMALL_BYTES;
@@ -435,10 +435,11 @@ impl Connection {
     }
 
     fn fill_window(&mut self, lane: LaneId, shared: &Shared) {
+        let size = self.window.size(self.room(shared));
         let Some(load) = lane.find(&mut self.loads) else {
             return;
         };
-        while load.in_window < self.window.size(shared.room())
+        while load.in_window < size
             && let Some(id) = load.queued.pop_front()
         {
             if let Some(Pending {
@@ -462,7 +463,7 @@ impl Connection {
                 .window
                 .reply
                 .bytes()
-                .unbounded_shr(self.window.expiries);
+                .unbounded_shr(self.window.expiries.saturating_mul(2));
             *stage = QueryStage::Running {
                 reserved,
                 since: shared.now,

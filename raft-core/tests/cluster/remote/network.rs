@@ -19,6 +19,9 @@ pub(super) struct Network {
     pub(super) hosts: Vec<Host>,
     /// The bytes that a link carries to the client in one step.
     pub(super) step_bytes: usize,
+    /// The same towards the port, if a proxy takes any number of bytes from the client.
+    pub(super) upload_bytes: Option<usize>,
+    uploads: BTreeMap<LinkId, Vec<u8>>,
     pub(super) results: BTreeMap<RequestId, Result<Reply, TaskError>>,
     /// The host and its end of each link.
     links: BTreeMap<LinkId, (usize, LinkId)>,
@@ -150,6 +153,8 @@ impl Network {
             now: Time(0),
             client: Client::new(ClientOptions::new(addresses), 0).unwrap(),
             hosts: hosts.collect(),
+            upload_bytes: None,
+            uploads: BTreeMap::new(),
             step_bytes: usize::MAX,
             results: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -192,13 +197,23 @@ impl Network {
         }
         for (&near, &(host, far)) in &self.links {
             let port = &mut self.hosts[host].port;
-            let count = self.client.unsent(near).len().min(port.readable(far));
+            let upload = self.uploads.entry(near).or_default();
+            let count = self
+                .client
+                .unsent(near)
+                .len()
+                .min(self.upload_bytes.map_or(port.readable(far), |_| usize::MAX));
+            upload.extend(&self.client.unsent(near)[..count]);
+            self.client.handle(now, ClientInput::Written(near, count));
+            let count = upload
+                .len()
+                .min(port.readable(far))
+                .min(self.upload_bytes.unwrap_or(usize::MAX));
             if count > 0 {
                 port.handle(
                     now,
-                    PortInput::Received(far, &self.client.unsent(near)[..count]),
+                    PortInput::Received(far, upload.drain(..count).as_slice()),
                 );
-                self.client.handle(now, ClientInput::Written(near, count));
             }
             let count = port.unsent(far).len().min(self.step_bytes);
             if count > 0 {

@@ -1,7 +1,7 @@
 //! Requests to replicas that hang, behind ports that answer.
 
 use raft_core::Span;
-use raft_core::remote::{Order, Task, Work};
+use raft_core::remote::{Order, Task, TaskError, Work};
 
 use super::network::{Network, query};
 
@@ -56,9 +56,12 @@ fn a_query_that_was_found_hanging_is_not_repeated_when_its_link_ends() {
     let hanging = std::mem::take(&mut network.hosts[0].unanswered);
     Work::while_executing(&hanging, || network.run_for(Span::from_millis(10_000)));
     network.reset_links();
-    let error = network.wait_for(request).unwrap_err().to_string();
+    let error = network.wait_for(request).unwrap_err();
     assert!(network.hosts.iter().all(|host| host.unanswered.is_empty()));
-    assert!(error.contains("executing this request"), "{error}");
+    assert!(
+        matches!(&error, TaskError::Refused(why) if why.contains("executing this request")),
+        "{error}"
+    );
 }
 
 /// A stale read waited behind a query that needed a leader, and then failed with it.
@@ -90,4 +93,36 @@ fn a_query_soon_passes_those_of_many_stuck_groups() {
     let healthy = network.ask(0, query(1));
     network.run_for(Span::from_millis(400));
     assert!(matches!(network.results.get(&healthy), Some(Ok(_))));
+}
+
+/// A small query waited until a slow link had carried all large replies of another group.
+#[test]
+fn the_replies_of_one_group_leave_a_slow_link_to_others() {
+    let mut network = Network::new(1, 256 << 20);
+    network.step_bytes = 2_000;
+    network.hosts[0]
+        .replies
+        .extend([(0, (Span(0), 200_000)), (1, (Span(0), 1))]);
+    for _ in 0..20 {
+        network.ask(0, query(1));
+    }
+    network.run_for(Span::from_millis(500));
+    let small = network.ask(1, query(1));
+    network.wait_for(small).unwrap();
+    assert!(
+        network.results.len() <= 7,
+        "{} replies",
+        network.results.len()
+    );
+}
+
+/// A proxy took the whole request at once. The client heard nothing while it arrived, and began again at the next node.
+#[test]
+fn a_slow_upload_behind_a_buffer_is_not_given_up() {
+    let mut network = Network::new(1, 256 << 20);
+    network.upload_bytes = Some(1_000);
+    network.hosts[0].replies.insert(0, (Span(0), 1));
+    let large = network.ask(0, query(1_000_000));
+    network.wait_for(large).unwrap();
+    assert_eq!(network.client.retries(), 0);
 }

@@ -24,7 +24,7 @@ use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
 use crate::base::threads::spawn;
 use crate::net::listener::{accept, listen};
-use crate::net::socket_options::prepare_client;
+use crate::net::socket_options::{limit_unsent, prepare_client};
 use crate::net::stream::Security;
 use crate::remote::options::ClientPort;
 use crate::remote::socket::{READ_BYTES, Socket, WAKER, link_of};
@@ -37,6 +37,8 @@ use crate::types::error::StartError;
 const LISTENER: Token = Token(WAKER.0 - 1);
 /// Pause after `accept` failed, usually because there are too many open files.
 const PAUSE: Span = Span::from_millis(200);
+/// The unsent output that the kernel takes. It would take megabytes, which the replies of other groups cannot pass.
+const UNSENT_BYTES: u32 = 128 << 10;
 
 /// Work that has ended, and a function that encodes its response.
 type Done = (WorkId, Box<dyn FnOnce() -> Response + Send>);
@@ -277,6 +279,8 @@ impl<S: Hosted<Query: Serialize + DeserializeOwned>> Driver<S> {
 
     fn set_up(&mut self, link: LinkId, socket: TcpStream, from: SocketAddr) -> io::Result<()> {
         prepare_client(&socket)?;
+        // The connection also works without the limit.
+        let _ = limit_unsent(&socket, UNSENT_BYTES);
         let socket = Socket::new(
             self.security.accept_client(socket)?,
             self.poll.registry(),

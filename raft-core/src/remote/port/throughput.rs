@@ -1,0 +1,38 @@
+//! The output that a connection has carried recently.
+//!
+//! Output leaves in order. So a slow link must not get more of it than it carries in about a second, or one group's replies keep
+//! all others waiting.
+
+use crate::{Span, Time};
+
+const PERIOD: Span = Span::from_millis(500);
+/// The output that any link may have.
+const BYTES_MIN: usize = 256 << 10;
+
+#[derive(Debug, Default)]
+pub(super) struct Throughput {
+    /// The bytes of the present period, and of the one before.
+    present: usize,
+    before: usize,
+    ends: Time,
+}
+
+impl Throughput {
+    pub(super) fn note(&mut self, bytes: usize, now: Time) {
+        if self.ends <= now {
+            self.before = if now < self.ends + PERIOD {
+                self.present
+            } else {
+                0
+            };
+            self.present = 0;
+            self.ends = now + PERIOD;
+        }
+        self.present = self.present.saturating_add(bytes);
+    }
+
+    /// Returns the output from which the link is busy. On a fast one, it doubles with each round of replies.
+    pub(super) fn bytes_max(&self) -> usize {
+        self.present.saturating_add(self.before).max(BYTES_MIN)
+    }
+}
