@@ -1,4 +1,6 @@
-//! Clients of hosts in other processes: `Host::serve_clients` and `RemoteOptions::group`.
+//! Clients of hosts in other processes: `Host::serve_clients`, `RemoteOptions::group` and `RemoteHosts`.
+//!
+//! `RAFT_REMOTE_GROUPS` sets the number of groups for the tests of `RemoteHosts`, whose names begin with `one_client_`.
 
 #![cfg(feature = "raft-kv")]
 
@@ -12,10 +14,10 @@ use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, Sender, unbounded};
 use raft_core::replica::{Applied, Described, Filter, Outbox, Simple, SimpleMachine};
-use raft_core::{ClusterId, GroupId, NodeId};
+use raft_core::{ClusterId, GroupId, NodeId, Span};
 use raft_threaded::{
-    ClientError, ClientPort, Force, Host, HostOptions, Network, NetworkOptions, Password,
-    RemoteAdmin, RemoteClient, RemoteError, RemoteOptions, WatchError, init_host,
+    ClientError, ClientPort, Force, Host, HostOptions, Network, NetworkOptions, Password, Pending,
+    RemoteAdmin, RemoteClient, RemoteError, RemoteHosts, RemoteOptions, WatchError, init_host,
 };
 use tempfile::TempDir;
 
@@ -80,31 +82,38 @@ pub(crate) struct Hosts {
     pub(crate) hosts: Vec<Host<Simple<List>>>,
     /// The options of a client of all hosts, without a group.
     options: RemoteOptions,
+    settings: Vec<(HostOptions, ClientPort)>,
     folder: TempDir,
 }
 
 impl Hosts {
     /// Starts hosts, with TLS and passwords if they are protected.
     pub(crate) fn start(count: u64, is_protected: bool) -> Self {
+        Self::start_with(count, is_protected, |_| {})
+    }
+
+    fn start_with(count: u64, is_protected: bool, adjust: impl Fn(&mut HostOptions)) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = is_protected.then(|| Authority::new(folder.path(), "authority"));
         let peer = |id| (NodeId(id), format!("127.0.0.1:{}", free_port()));
         let peers: Vec<_> = (1..=count).map(peer).collect();
         let password = Password::new("sesame").filter(|_| is_protected);
+        let mut settings = Vec::new();
         let (mut hosts, mut addresses) = (Vec::new(), Vec::new());
         for (node, address) in peers.clone() {
             let data = folder.path().join(format!("host-{node}"));
             init_host(node, ClusterId(7), &data).unwrap();
             let mut options = HostOptions::new(&data, address.parse().unwrap(), peers.clone());
             options.log.segment_bytes = 1 << 20;
+            adjust(&mut options);
             let name = format!("raft-node-{node}");
             options.tls = authority.as_ref().map(|it| it.certify(&data, &[&name]));
-            let host = Host::start(options, move |_| Some(List::at(node))).unwrap();
-            let mut port = ClientPort::new(any_port());
+            let mut port = ClientPort::new(([127, 0, 0, 1], free_port()).into());
             port.password.clone_from(&password);
             port.admin_password = Password::new("admin");
-            addresses.push(host.serve_clients(port).unwrap().to_string());
-            hosts.push(host);
+            addresses.push(port.listen.to_string());
+            hosts.push(start_host(node, &options, &port));
+            settings.push((options, port));
         }
         let mut options = RemoteOptions::new(addresses);
         (options.timeout, options.password) = (PATIENCE, password);
@@ -112,6 +121,7 @@ impl Hosts {
         Self {
             hosts,
             options,
+            settings,
             folder,
         }
     }
@@ -120,6 +130,37 @@ impl Hosts {
     pub(crate) fn create(&self, group: u64, nodes: &[u64]) {
         let nodes: Vec<_> = nodes.iter().copied().map(NodeId).collect();
         self.hosts[0].create(GroupId(group), &nodes).unwrap();
+    }
+
+    /// Creates [`many_groups`] on the hosts with these ids.
+    fn create_many(&self, nodes: &[u64]) {
+        let nodes = Vec::from_iter(nodes.iter().copied().map(NodeId));
+        self.hosts[0]
+            .create_all(many_groups().map(|group| (group, nodes.clone())))
+            .unwrap();
+    }
+
+    fn stop_last(&mut self) {
+        self.hosts.pop().unwrap().shutdown().unwrap();
+    }
+
+    fn start_last(&mut self) {
+        let place = self.hosts.len();
+        let (options, port) = &self.settings[place];
+        self.hosts
+            .push(start_host(NodeId(place as u64 + 1), options, port));
+    }
+
+    /// Returns how many messages and writes the groups of each host have caused.
+    fn work(&self) -> Vec<(u64, u64)> {
+        let all = self.hosts.iter().map(|host| host.status().unwrap());
+        Vec::from_iter(all.map(|status| (status.group_messages, status.log_writes)))
+    }
+
+    /// Returns whether the work has not grown after some time.
+    fn stays_at(&self, before: &[(u64, u64)], time: Duration) -> bool {
+        crossbeam_channel::after(time).recv().unwrap();
+        self.work() == before
     }
 
     fn options(&self, group: u64) -> RemoteOptions {
@@ -138,6 +179,12 @@ impl Hosts {
         options.nodes.truncate(1);
         RemoteClient::new(options).unwrap()
     }
+}
+
+fn start_host(node: NodeId, options: &HostOptions, port: &ClientPort) -> Host<Simple<List>> {
+    let host = Host::start(options.clone(), move |_| Some(List::at(node))).unwrap();
+    host.serve_clients(port.clone()).unwrap();
+    host
 }
 
 pub(crate) fn any_port() -> SocketAddr {
@@ -287,7 +334,7 @@ fn a_client_with_a_group_sends_no_request_to_an_older_server() {
         };
         let server = thread::Builder::new().spawn(serve).unwrap();
         check_refused(options, "unset `RemoteOptions::group`");
-        let hello = frame(b"raft-cli\x01\0\x03\0\0\0\x01\x05");
+        let hello = frame(b"raft-cli\x01\0\x04\0\0\0\x01\x05");
         assert_eq!(server.join().unwrap(), hello);
     }
 }
@@ -352,14 +399,10 @@ fn a_group_with_idle_clients_and_subscribers_becomes_silent() {
     let mut numbers = watch(&client);
     push(&client, 1);
     assert_eq!(next_number(&mut numbers), 1);
-    let work = || {
-        let all = hosts.hosts.iter().map(|host| host.status().unwrap());
-        Vec::from_iter(all.map(|it| (it.group_messages, it.log_writes)))
-    };
     eventually("two seconds of silence", || {
-        let before = work();
+        let before = hosts.work();
         assert_eq!(numbers.wait_timeout(Duration::from_secs(2)), Ok(None));
-        (work() == before).then_some(())
+        (hosts.work() == before).then_some(())
     });
     push(&client, 2);
     assert_eq!(next_number(&mut numbers), 2);
@@ -415,4 +458,267 @@ fn the_subscribers_of_all_groups_share_a_thread_that_ends_with_the_last() {
     local.propose(Described(4)).unwrap();
     let mut numbers: Numbers = hosts.client(1).watch(start, Filter::ALL);
     assert_eq!([(); 2].map(|()| next_number(&mut numbers)), [1, 4]);
+}
+
+/// The ids lie above [`POISON`], so they can serve as commands.
+fn many_groups() -> impl Iterator<Item = GroupId> {
+    let count = std::env::var("RAFT_REMOTE_GROUPS").map_or(30, |count| count.parse().unwrap());
+    (1_000..).map(GroupId).take(count)
+}
+
+/// Writes to all of [`many_groups`] at once, and then reads. Each must hold its own id once for each round so far.
+fn push_to_all(remote: &RemoteHosts, round: usize) {
+    let client = |group| remote.group::<Simple<List>>(group).to_async();
+    let check = |replies: Vec<Pending<Vec<u64>, RemoteError>>| {
+        for (group, reply) in many_groups().zip(replies) {
+            assert_eq!(reply.wait(), Ok(vec![group.0; round]));
+        }
+    };
+    check(
+        many_groups()
+            .map(|group| client(group).propose(&Described(group.0)))
+            .collect(),
+    );
+    check(
+        many_groups()
+            .map(|group| client(group).query(&Described(())))
+            .collect(),
+    );
+}
+
+/// Returns a subscriber for each of [`many_groups`], with a poll under way.
+fn watch_all(remote: &RemoteHosts) -> Vec<Numbers> {
+    let clients =
+        Vec::from_iter(many_groups().map(|group| remote.group::<Simple<List>>(group).to_async()));
+    let positions = Vec::from_iter(clients.iter().map(|client| client.position()));
+    let subscribers = clients
+        .iter()
+        .zip(positions)
+        .map(|(client, position)| client.watch(position.wait().unwrap(), Filter::ALL));
+    let mut subscribers = Vec::from_iter(subscribers);
+    poll_all(&mut subscribers);
+    subscribers
+}
+
+/// Renews the polls of subscribers that have no events.
+fn poll_all(subscribers: &mut [Numbers]) {
+    for numbers in subscribers {
+        let polled = numbers.poll_next(&mut Context::from_waker(Waker::noop()));
+        assert!(polled.is_pending(), "{polled:?}");
+    }
+}
+
+fn check_next_events(subscribers: &mut [Numbers]) {
+    for (group, numbers) in many_groups().zip(subscribers) {
+        assert_eq!(next_number(numbers), group.0);
+    }
+}
+
+/// Returns the numbers of threads, sockets and other descriptors of this process.
+#[cfg(target_os = "linux")]
+fn resources() -> [usize; 3] {
+    use std::fs::{read_dir, read_link};
+    let threads = read_dir("/proc/self/task").unwrap().count();
+    let descriptors = read_dir("/proc/self/fd").unwrap();
+    let targets =
+        Vec::from_iter(descriptors.filter_map(|entry| read_link(entry.ok()?.path()).ok()));
+    let sockets = targets
+        .iter()
+        .filter(|target| target.to_string_lossy().starts_with("socket:"))
+        .count();
+    [threads, sockets, targets.len() - sockets]
+}
+
+/// The client runs in a process of its own, in which nothing else starts a thread or opens a socket.
+#[cfg(target_os = "linux")]
+#[test]
+fn one_client_uses_all_groups_with_one_thread_and_three_connections() {
+    const ADDRESSES: &str = "RAFT_REMOTE_ADDRESSES";
+    const COUNTED: &str = "the resources were counted";
+    if let Ok(addresses) = std::env::var(ADDRESSES) {
+        let [threads, sockets, others] = resources();
+        let mut options = RemoteOptions::new(addresses.split(','));
+        options.timeout = PATIENCE;
+        let remote = RemoteHosts::new(options).unwrap();
+        let mut subscribers = watch_all(&remote);
+        push_to_all(&remote, 1);
+        check_next_events(&mut subscribers);
+        // The threads that have connected may still be ending. The other descriptors are the poller and its waker.
+        eventually("one thread", || {
+            (resources()[0] == threads + 1).then_some(())
+        });
+        assert_eq!(resources(), [threads + 1, sockets + 3, others + 2]);
+        drop((subscribers, remote));
+        eventually("the end of the client", || {
+            (resources() == [threads, sockets, others]).then_some(())
+        });
+        return println!("{COUNTED}");
+    }
+    let hosts = Hosts::start(3, false);
+    hosts.create_many(&[1, 2, 3]);
+    let output = std::process::Command::new(std::env::current_exe().unwrap())
+        .args(["--nocapture", "--exact", thread::current().name().unwrap()])
+        .env(ADDRESSES, hosts.options.nodes.join(","))
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success() && String::from_utf8_lossy(&output.stdout).contains(COUNTED),
+        "{output:?}"
+    );
+}
+
+#[test]
+fn one_client_serves_other_groups_while_it_retries_a_group_without_a_leader() {
+    const COMMANDS: u64 = 50;
+    const QUERIES: usize = 3_000;
+    let mut hosts = Hosts::start(2, false);
+    hosts.create(1, &[1, 2]);
+    hosts.create_many(&[1]);
+    let mut options = hosts.options.clone();
+    options.nodes.truncate(1);
+    options.requests_max = usize::try_from(COMMANDS).unwrap() + QUERIES;
+    let remote = RemoteHosts::new(options).unwrap();
+    let stuck: Lists = remote.group(GroupId(1)).with_timeout(10 * PATIENCE);
+    push(&stuck, 0);
+    push_to_all(&remote, 1);
+
+    hosts.stop_last();
+    let commands =
+        Vec::from_iter((1..=COMMANDS).map(|number| stuck.to_async().propose(&Described(number))));
+    let queries = Vec::from_iter((0..QUERIES).map(|_| stuck.to_async().query(&Described(()))));
+    eventually("the loss of the leader", || {
+        (hosts.hosts[0].status()?.leaderless == 1).then_some(())
+    });
+    let mut subscribers = watch_all(&remote);
+    for round in 2..=4 {
+        push_to_all(&remote, round);
+        check_next_events(&mut subscribers);
+    }
+    // None of the requests has ended, so the group still has no place for another.
+    let error = stuck.position().unwrap_err();
+    assert!(error.to_string().contains("wait already"), "{error}");
+
+    hosts.start_last();
+    for request in commands.into_iter().chain(queries) {
+        request.wait().unwrap();
+    }
+    let mut numbers = stuck.query(&Described(())).unwrap();
+    numbers.sort_unstable();
+    assert_eq!(numbers, Vec::from_iter(0..=COMMANDS));
+}
+
+/// No timeout ends an attempt, so a request that waited behind those of the stuck group would fail at any machine speed.
+#[test]
+fn one_client_serves_other_groups_while_a_host_holds_the_requests_of_one() {
+    let mut hosts = Hosts::start_with(2, false, |options| {
+        let long = Span::from_millis(600_000);
+        options.node.request_timeout = long;
+        options.node.election_timeout = long;
+        options.node.disk_stall_timeout = long;
+        options.node.catch_up_timeout = long;
+        options.groups.link_timeout = long;
+        options.groups.call_timeout = long;
+    });
+    hosts.options.patience = 10 * PATIENCE;
+    hosts.options.nodes.truncate(1);
+    hosts.create(1, &[1, 2]);
+    hosts.create(2, &[1]);
+    for group in [1, 2] {
+        let client = hosts.hosts[0].client(GroupId(group)).unwrap();
+        eventually("a leader", || client.campaign().ok());
+    }
+    let remote = RemoteHosts::new(hosts.options.clone()).unwrap();
+    let stuck: Lists = remote.group(GroupId(1)).with_timeout(10 * PATIENCE);
+    let other: Lists = remote.group(GroupId(2));
+    push(&stuck, 0);
+    push(&other, 0);
+
+    hosts.stop_last();
+    let retries = stuck.retries();
+    let queries = Vec::from_iter((0..3_000).map(|_| stuck.to_async().query(&Described(()))));
+    let mut numbers = watch(&other);
+    assert_eq!(push(&other, 1), [0, 1]);
+    assert_eq!(other.query(&Described(())).unwrap(), [0, 1]);
+    assert_eq!(next_number(&mut numbers), 1);
+    assert_eq!(stuck.retries(), retries, "no attempt has made room");
+
+    hosts.hosts[0].delete(GroupId(1), Force::Yes).unwrap();
+    for query in queries {
+        assert!(matches!(query.wait(), Err(RemoteError::Refused(_))));
+    }
+}
+
+#[test]
+fn one_client_keeps_no_group_awake_with_its_sessions_and_subscribers() {
+    let hosts = Hosts::start(3, false);
+    hosts.create_many(&[1, 2, 3]);
+    let remote = RemoteHosts::new(hosts.options.clone()).unwrap();
+    push_to_all(&remote, 1);
+    // A stalled machine causes elections, so the whole sequence may be repeated.
+    eventually("silence while subscribers leave", || {
+        let mut subscribers = watch_all(&remote);
+        eventually("silence while subscribers wait", || {
+            let before = hosts.work();
+            let is_silent = (0..4).all(|_| {
+                poll_all(&mut subscribers);
+                hosts.stays_at(&before, Duration::from_millis(500))
+            });
+            is_silent.then_some(())
+        });
+        let before = hosts.work();
+        drop(subscribers);
+        // In this time, the last polls end and the ports release the replicas.
+        hosts
+            .stays_at(&before, Duration::from_secs(5))
+            .then_some(())
+    });
+    push_to_all(&remote, 2);
+}
+
+#[test]
+fn one_client_goes_on_through_the_restart_of_a_host_and_returns_to_it() {
+    let mut hosts = Hosts::start(3, true);
+    hosts.create_many(&[1, 2, 3]);
+    hosts.create(1, &[3]);
+    let remote = RemoteHosts::new(hosts.options.clone()).unwrap();
+    let only_on_last: Lists = remote.group(GroupId(1)).with_timeout(3 * PATIENCE);
+    assert_eq!(push(&only_on_last, 1), [1]);
+    let mut subscribers = watch_all(&remote);
+    push_to_all(&remote, 1);
+    check_next_events(&mut subscribers);
+
+    thread::scope(|scope| {
+        scope.spawn(|| hosts.stop_last());
+        push_to_all(&remote, 2);
+    });
+    check_next_events(&mut subscribers);
+    push_to_all(&remote, 3);
+    check_next_events(&mut subscribers);
+
+    let waiting = only_on_last.to_async().propose(&Described(2));
+    hosts.start_last();
+    assert_eq!(waiting.wait().unwrap(), [1, 2]);
+    push_to_all(&remote, 4);
+    check_next_events(&mut subscribers);
+}
+
+#[test]
+fn one_client_is_refused_only_for_the_group_that_no_host_has() {
+    let hosts = Hosts::start(1, false);
+    hosts.create(1, &[1]);
+    let error = RemoteHosts::new(hosts.options(1)).unwrap_err();
+    assert!(error.to_string().contains("unset `RemoteOptions::group`"));
+
+    let remote = RemoteHosts::new(hosts.options.clone()).unwrap();
+    let later: Lists = remote.group(GroupId(9));
+    // This request opens the connection.
+    let refused = later.to_async().propose(&Described(1));
+    assert_eq!(push(&remote.group(GroupId(1)), 2), [2]);
+    let error = refused.wait().unwrap_err();
+    assert!(
+        matches!(&error, RemoteError::Refused(why) if why.contains("group 9")),
+        "{error}"
+    );
+    hosts.create(9, &[1]);
+    assert_eq!(push(&later, 3), [3]);
 }

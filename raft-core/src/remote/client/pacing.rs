@@ -10,7 +10,7 @@ use alloc::collections::BTreeMap;
 
 use crate::{RequestId, Span, Time};
 
-/// What each failing request adds to the longest pause.
+/// The longest pause grows by this time for each failing request.
 const PAUSE_EACH: Span = Span::from_millis(1);
 
 #[derive(Debug, Default)]
