@@ -9,10 +9,14 @@ mkdir -p "$OUT"
 coverage="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4"
 coverage+=" -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table"
 coverage+=" -Cllvm-args=-sanitizer-coverage-trace-compares"
+targets=()
+for corpus in corpus/*/; do
+    targets+=(--bin "$(basename "$corpus")")
+done
 # With an explicit target, build scripts and procedural macros are built without these flags.
 host=$(rustc -vV | sed -n 's/^host: //p')
 RUSTFLAGS="${RUSTFLAGS:-} --cfg fuzzing -Cdebug-assertions $coverage" \
-    cargo build --release --locked --features servers --target "$host" --target-dir "${CARGO_TARGET_DIR:-target}"
+    cargo build --release --locked --features servers "${targets[@]}" --target "$host" --target-dir "${CARGO_TARGET_DIR:-target}"
 
 for corpus in corpus/*/; do
     target=$(basename "$corpus")

@@ -54,6 +54,24 @@ impl<S: Machine> Answers<S> {
         }
     }
 
+    /// Returns the answered requests that another program can read.
+    pub(crate) fn converted<T: Machine>(
+        &self,
+        command: impl Fn(&Bytes) -> Bytes,
+        query: impl Fn(&S::Query) -> Option<T::Query>,
+        reply: impl Fn(&S::Reply) -> Option<T::Reply>,
+    ) -> Answers<T> {
+        let converted = self.replies.iter().filter_map(|(op, answer)| {
+            let request = match self.asked.get(op)? {
+                Request::Command(bytes) => Request::Command(command(bytes)),
+                Request::Query(own) => Request::Query(query(own)?),
+            };
+            Some(((*op, request), (*op, reply(answer)?)))
+        });
+        let (asked, replies) = converted.unzip();
+        Answers { asked, replies }
+    }
+
     /// Returns all requests in words.
     pub(crate) fn texts(&self) -> BTreeMap<OpId, String> {
         let requests = self.asked.keys().filter_map(|op| {

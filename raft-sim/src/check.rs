@@ -6,6 +6,7 @@ use raft_core::replica::{Applied, StateMachine};
 use raft_core::{EntryId, Index, Term};
 
 use crate::answers::Answers;
+use crate::coverage::Coverage;
 use crate::judge::OUTSIDE_THE_LOG;
 use crate::panics::{caught, quietly};
 use crate::simulation::{Report, Simulation, Verdict};
@@ -17,17 +18,20 @@ const REHEARSED: u64 = 200;
 type Reply<W> = <<W as Workload>::Machine as StateMachine>::Reply;
 
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
-    /// Executes the runs of several seeds, up to the first violation.
+    /// Executes the runs of several seeds, up to the first violation. Prints what they have [left untested](Coverage).
     ///
     /// # Panics
     ///
-    /// If an invariant is broken, with the seed and the story of a shrunk run; or if no run proved anything.
+    /// If an invariant is broken, with the seed and the story of a shrunk run; if no run proved anything; or if none reached one of
+    /// the workload's [situations](Workload::sometimes).
     #[track_caller]
     pub fn check(&self, seeds: Range<u64>) {
         let mut proved = false;
+        let mut coverage = Coverage::default();
         let before = self.rehearse();
         for seed in seeds.clone() {
-            let report = self.run(seed);
+            let (report, covered) = self.cover(seed);
+            coverage.merge(&covered);
             if report.verdict == Verdict::Violation {
                 panic!("{report}\n{}\n{}", self.explain(&report), report.advice());
             }
@@ -42,10 +46,12 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
                  requests: it {OUTSIDE_THE_LOG}"
             );
         }
+        print!("{coverage}");
         assert!(
             proved,
             "seeds {seeds:?} prove nothing: no run committed entries under faults"
         );
+        coverage.assert_reached(&seeds);
     }
 
     /// Executes the run that a fuzzer's input determines: see [`Simulation::with_input`]. This is a whole fuzz target:
@@ -61,10 +67,25 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// If an invariant is broken, with the story of a shrunk run.
     #[track_caller]
     pub fn fuzz(&self, input: &[u8]) {
-        let simulation = self.with_input(input);
-        let report = quietly(|| simulation.run(0));
+        self.with_input(input).check_input();
+    }
+
+    /// Does the same without nodes, which is much faster. It makes all direct checks of a seed: determinism, images, encodings, events,
+    /// deadlines, the model, the store and the old program. See [`Simulation::with_machine_input`].
+    ///
+    /// # Panics
+    ///
+    /// If an invariant is broken, with the story of a shrunk run.
+    #[track_caller]
+    pub fn fuzz_machine(&self, input: &[u8]) {
+        self.with_machine_input(input).check_input();
+    }
+
+    #[track_caller]
+    fn check_input(&self) {
+        let report = quietly(|| self.run(0));
         if let Some(violation) = &report.violation {
-            panic!("{violation}\n{}", simulation.explain(&report));
+            panic!("{violation}\n{}", self.explain(&report));
         }
     }
 

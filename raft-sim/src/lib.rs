@@ -8,9 +8,10 @@
 //! | --- | --- |
 //! | test a state machine under random faults | [`Simulation`], [`Workload`], [`Request`], [`Draw`], [`Profile`], [`Invariant`] |
 //! | test your client code, with its timeouts and retries | [`client`] |
+//! | test its store, and its upgrade | [`guide::programs`], [`NodeContext`], [`Upgrade`] |
 //! | test it in many groups on shared hosts | [`Simulation::groups`] |
 //! | check what sick nodes and overload cost with your options | [`degradation`] |
-//! | fuzz a state machine | [`Simulation::fuzz`] |
+//! | fuzz a state machine | [`Simulation::fuzz_machine`], [`Simulation::fuzz`] |
 //! | control faults yourself | [`Cluster`], [`Order`], [`scenario`] |
 //! | test your own runtime, or a recorded history | [`conformance`], [`history`] |
 //!
@@ -78,6 +79,7 @@
 //! | `workload` `answers` `machine` `registers` | client requests, their replies, and the state machines |
 //! | `schedule` `schedule_line` `schedule_file` `shrink` | runs as lists of steps: replaying, saving and shrinking |
 //! | `trace` `timeline/` `story` `check` | the events of a run, as text and as an HTML page; the reports of failures |
+//! | `coverage` [`upgrade`] | what runs have left untested; two programs in one cluster |
 //! | [`client`] | the user's client code in the simulation |
 //! | [`history`] | linearizability checker for histories from any source |
 //! | [`scenario`] | text scenarios with expected states |
@@ -98,6 +100,7 @@ mod answers;
 mod check;
 pub mod client;
 pub mod conformance;
+mod coverage;
 pub mod degradation;
 pub mod explore;
 pub mod graphs;
@@ -119,10 +122,12 @@ pub mod sweep;
 mod text;
 mod timeline;
 mod trace;
+pub mod upgrade;
 mod workload;
 mod world;
 
 pub use self::answers::Answers;
+pub use self::coverage::Coverage;
 pub use self::judge::{Invariant, Violation};
 pub use self::machine::{Machine, Methods};
 pub use self::order::{Order, OrderError};
@@ -138,8 +143,12 @@ pub use self::simulation::{
 };
 pub use self::timeline::Timeline;
 pub use self::trace::{Clock, Fate, Happening, Trace, TraceEvent};
-pub use self::workload::{Draw, Request, Workload};
+pub use self::upgrade::Upgrade;
+pub use self::workload::{Draw, NodeContext, Request, Workload};
 pub use self::world::{Cluster, Death, MemoryDisk, MemoryFile, Network, Repeat};
 
 #[doc = include_str!("../docs/testing.md")]
-pub mod guide {}
+pub mod guide {
+    #[doc = include_str!("../docs/programs.md")]
+    pub mod programs {}
+}

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::fmt;
+use std::sync::{Arc, OnceLock};
 
 use raft_core::replica::{
     Applied, Command, CommandError, Durable, Image, ImageError, Outbox, Sink, Source, StateMachine,
@@ -9,6 +10,7 @@ use raft_core::replica::{
 };
 use raft_core::{Bytes, EntryId, Index, NodeId, Span};
 
+use crate::judge::{mix, mix_bytes};
 use crate::panics::naming;
 use crate::world::{MachineStore, MemoryDisk};
 
@@ -87,6 +89,21 @@ pub(crate) fn image_bytes(image: &impl Image) -> Vec<u8> {
     }
     bytes.0
 }
+
+/// Reads an image, which has to use all the bytes.
+pub(crate) fn read_image<I: Image>(mut bytes: &[u8]) -> Result<I, String> {
+    let image = I::read(&mut bytes).map_err(|error| error.to_string())?;
+    if !bytes.is_empty() {
+        return Err(format!(
+            "`read` leaves {} of the bytes that `write` wrote",
+            bytes.len()
+        ));
+    }
+    Ok(image)
+}
+
+/// The mistake of a store that returns another entry or other sessions than it was given.
+pub(crate) const NOT_AS_SETTLED: &str = "`durable` must return the `applied` and the `sessions` of one call of `settle`, or their defaults";
 
 const TAG_BYTES: usize = 8;
 
@@ -196,8 +213,10 @@ pub(crate) struct Watched<S: StateMachine> {
     at: Index,
     /// Commands executed since the last check.
     pub(crate) executions: RefCell<Vec<Execution<S::Reply>>>,
-    /// Storage for machines whose state survives a restart.
+    /// A simulated store, for a machine that has none.
     store: Option<MachineStore>,
+    /// What the machine's own store had at the start, if it has one.
+    pub(crate) opened: Option<Durable>,
     /// The version of the commands on which the members have agreed.
     pub(crate) agreed: u32,
     /// The latest version of commands that the simulated program knows; `None` if the machine decides that.
@@ -213,6 +232,8 @@ pub(crate) struct Watched<S: StateMachine> {
     owed: Owed,
     /// Whether a simulated deadline waits for the time.
     needs_time: bool,
+    /// The latest deadline for which the replica is asked, once that is limited.
+    pub(crate) horizon: Arc<OnceLock<Span>>,
 }
 
 impl<S: Machine> Watched<S> {
@@ -222,6 +243,7 @@ impl<S: Machine> Watched<S> {
             at: Index(0),
             executions: RefCell::new(Vec::new()),
             store: None,
+            opened: None,
             agreed: 0,
             program: None,
             has_versions: false,
@@ -230,6 +252,7 @@ impl<S: Machine> Watched<S> {
             is_hosted: false,
             owed: Owed::default(),
             needs_time: false,
+            horizon: Arc::default(),
         }
     }
 
@@ -260,6 +283,57 @@ impl<S: Machine> Watched<S> {
             reply: reply.clone(),
         });
         Witnessed { at, clock, reply }
+    }
+
+    /// Hosts a machine with a store of its own. Returns `None` if that has something else than it was given.
+    pub(crate) fn opened(machine: S, mut durable: Durable) -> Option<Self> {
+        let mut watched = Self::new(machine);
+        if durable != Durable::default() {
+            let found = durable.clone();
+            let mut trailer = &durable
+                .sessions
+                .split_off(durable.sessions.len().checked_sub(TRAILER_BYTES)?)[..];
+            watched.take_header(Header::read(&mut trailer).ok()?);
+            if watched.with_trailer(&durable) != found {
+                return None;
+            }
+        }
+        watched.opened = Some(durable);
+        Some(watched)
+    }
+
+    /// Adds the state of this wrapper and a checksum to the bytes that the machine stores for its replica.
+    fn with_trailer(&self, durable: &Durable) -> Durable {
+        let mut trailer = image_bytes(&self.header());
+        let checksum = mix_bytes(
+            mix(durable.applied.term.0, durable.applied.index.0),
+            &durable.sessions,
+        );
+        trailer.extend(checksum.to_le_bytes());
+        trailer.resize(TRAILER_BYTES, 0);
+        Durable {
+            applied: durable.applied,
+            sessions: [&*durable.sessions, &trailer].concat(),
+        }
+    }
+
+    const fn header(&self) -> Header {
+        Header {
+            at: self.at,
+            agreed: self.agreed,
+            is_damaged: self.is_damaged.get(),
+        }
+    }
+
+    fn take_header(&mut self, header: Header) {
+        self.at = header.at;
+        self.agreed = header.agreed;
+        self.owed.version_agreed = header.agreed > 0;
+        self.is_damaged.set(header.is_damaged);
+    }
+
+    const fn has_store(&self) -> bool {
+        self.store.is_some() || self.opened.is_some()
     }
 
     /// Creates a machine that keeps its state on a disk, and restores the state found there.
@@ -325,8 +399,16 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn version_agreed(&mut self, id: EntryId, version: u32) {
-        (self.agreed, self.owed.version_agreed) = (version, false);
-        self.machine.version_agreed(id, version);
+        // A new version may change the state, so queries before and after it must be told apart.
+        if version != self.agreed {
+            self.at = id.index;
+        }
+        self.agreed = version;
+        self.owed.version_agreed = false;
+        naming(
+            || format!("`version_agreed` of entry {}", id.index),
+            || self.machine.version_agreed(id, version),
+        );
     }
 
     fn query(&self, query: &S::Query) -> Self::Reply {
@@ -334,13 +416,22 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn query_at(&self, query: &S::Query, clock: Span) -> Self::Reply {
-        let (at, reply) = (self.at, self.machine.query_at(query, clock));
-        Witnessed { at, clock, reply }
+        let reply = naming(
+            || query_name(query, clock),
+            || self.machine.query_at(query, clock),
+        );
+        Witnessed {
+            at: self.at,
+            clock,
+            reply,
+        }
     }
 
     fn next_deadline(&self) -> Option<Span> {
         let simulated = self.needs_time.then_some(Span(0));
-        simulated.or(self.machine.next_deadline())
+        let is_within =
+            |deadline: &Span| self.horizon.get().is_none_or(|horizon| deadline <= horizon);
+        simulated.or(self.machine.next_deadline().filter(is_within))
     }
 
     fn elapsed(&mut self, id: EntryId, clock: Span) {
@@ -369,13 +460,14 @@ impl<S: Machine> StateMachine for Watched<S> {
     type Image = WatchedImage<S::Image>;
 
     fn image(&self) -> Self::Image {
-        let is_settled = self.store.is_none() || !self.owed.settle;
+        let is_settled = !self.has_store() || !self.owed.settle;
         self.require(is_settled, "`image` before `settle`");
         WatchedImage {
-            at: self.at,
-            agreed: self.agreed,
-            is_damaged: self.is_damaged.get(),
-            image: self.machine.image(),
+            header: self.header(),
+            image: OwnImage {
+                image: self.machine.image(),
+                read_from: None,
+            },
         }
     }
 
@@ -384,11 +476,9 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn restore(&mut self, image: Self::Image) {
-        self.at = image.at;
-        self.agreed = image.agreed;
-        (self.owed.settle, self.owed.version_agreed) = (true, image.agreed > 0);
-        self.is_damaged.set(image.is_damaged);
-        self.machine.restore(image.image);
+        self.take_header(image.header);
+        self.owed.settle = true;
+        self.machine.restore(image.image.image);
     }
 
     fn fatal_error(&self) -> Option<String> {
@@ -396,18 +486,33 @@ impl<S: Machine> StateMachine for Watched<S> {
     }
 
     fn durable(&self) -> Option<Durable> {
-        self.store.as_ref().map(|store| store.durable.clone())
+        self.store
+            .as_ref()
+            .map(|store| store.durable.clone())
+            .or_else(|| self.opened.clone())
     }
 
     fn settle(&mut self, durable: &Durable) {
-        let is_due = self.store.is_some() && durable.applied.index >= self.at;
+        let is_due = self.has_store() && durable.applied.index >= self.at;
         self.require(is_due, "`settle` without a store, or for an earlier entry");
         self.owed.settle = false;
         let Some(mut store) = self.store.take() else {
-            return;
+            let durable = self.with_trailer(durable);
+            return naming(
+                || format!("`settle` of entry {}", durable.applied.index),
+                || self.machine.settle(&durable),
+            );
         };
         store.settle(durable, || image_bytes(&self.image()));
         self.store = Some(store);
+    }
+}
+
+/// Names a query in a message, with the clock if that runs.
+pub(crate) fn query_name(query: &impl fmt::Debug, clock: Span) -> String {
+    match clock.0 / 1_000_000 {
+        0 => format!("the query {query:?}"),
+        millis => format!("the query {query:?} at {millis} ms"),
     }
 }
 
@@ -416,20 +521,41 @@ fn call_name<S: Machine>(method: &str, id: EntryId, command: &[u8]) -> String {
     format!("`{method}` of entry {}: {command}", id.index)
 }
 
-/// A user's image, with the index of the last entry that it reflects, and the agreed version if there is one.
+/// A user's image, after the state of its wrapper.
 pub(crate) struct WatchedImage<I> {
+    header: Header,
+    pub(crate) image: OwnImage<I>,
+}
+
+/// A user's image. A replica never writes one that it has read, so the checker takes its bytes instead.
+pub(crate) struct OwnImage<I> {
+    image: I,
+    read_from: Option<Vec<u8>>,
+}
+
+/// The last entry that changed a state, and the agreed version if there is one.
+#[derive(Clone, Copy)]
+struct Header {
     at: Index,
     agreed: u32,
     is_damaged: bool,
-    pub(crate) image: I,
 }
+
+/// A source that keeps what is read from it.
+struct Copying<'a> {
+    source: &'a mut dyn Source,
+    bytes: Vec<u8>,
+}
+
+/// The size of the longest header and a checksum.
+const TRAILER_BYTES: usize = 20;
 
 /// Marks an image with an agreed version, in the highest bit of the index.
 const AGREED: u64 = 1 << 63;
 /// Marks the image of a wrong state.
 const DAMAGED: u64 = 1 << 62;
 
-impl<I: Image> Image for WatchedImage<I> {
+impl Image for Header {
     fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
         let marked = if self.agreed > 0 { AGREED } else { 0 };
         let damaged = if self.is_damaged { DAMAGED } else { 0 };
@@ -437,7 +563,7 @@ impl<I: Image> Image for WatchedImage<I> {
         if self.agreed > 0 {
             sink.write(&self.agreed.to_le_bytes())?;
         }
-        self.image.write(sink)
+        Ok(())
     }
 
     fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
@@ -452,7 +578,48 @@ impl<I: Image> Image for WatchedImage<I> {
             at: Index(at & !(AGREED | DAMAGED)),
             is_damaged: at & DAMAGED > 0,
             agreed: u32::from_le_bytes(agreed),
-            image: I::read(source)?,
         })
+    }
+}
+
+impl<I: Image> Image for WatchedImage<I> {
+    fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
+        self.header.write(sink)?;
+        self.image.write(sink)
+    }
+
+    fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
+        Ok(Self {
+            header: Header::read(source)?,
+            image: OwnImage::read(source)?,
+        })
+    }
+}
+
+impl<I: Image> Image for OwnImage<I> {
+    fn write(&self, sink: &mut dyn Sink) -> Result<(), ImageError> {
+        match &self.read_from {
+            Some(bytes) => sink.write(bytes),
+            None => self.image.write(sink),
+        }
+    }
+
+    fn read(source: &mut dyn Source) -> Result<Self, ImageError> {
+        let mut source = Copying {
+            source,
+            bytes: Vec::new(),
+        };
+        Ok(Self {
+            image: I::read(&mut source)?,
+            read_from: Some(source.bytes),
+        })
+    }
+}
+
+impl Source for Copying<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> Result<usize, ImageError> {
+        let count = self.source.read(buffer)?;
+        self.bytes.extend_from_slice(&buffer[..count]);
+        Ok(count)
     }
 }

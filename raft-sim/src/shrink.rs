@@ -9,18 +9,21 @@
 
 use std::collections::BTreeSet;
 
+use raft_core::replica::StateMachine as _;
 use raft_core::{NodeId, Options, Span, Time};
 
 use crate::judge::{Invariant, Violation};
+use crate::order::Order;
 use crate::panics::quietly;
 use crate::registers::RegisterWorkload;
 use crate::schedule::{Ask, Play, play, play_what_is_left};
 use crate::schedule_file::Schedule;
 use crate::schedule_line::{Line, Step};
 use crate::simulation::{
-    AGAIN, Asked, Course, Keep, Plan, READY, REPETITIONS, Report, Simulation, TURN, Target,
+    AGAIN, Asked, Course, Fault, FaultKind, Keep, Plan, READY, REPETITIONS, Report, Simulation,
+    TURN, Target,
 };
-use crate::trace::Happening;
+use crate::trace::{Happening, MEMBERS_AGREE};
 use crate::workload::Workload;
 use crate::world::{Network, World};
 
@@ -49,6 +52,8 @@ pub struct Shrunk {
 const PLAN_TRIES: u64 = 400;
 /// Limit of events in all attempts with a single node, and in those with the plan while a test waits. It takes seconds.
 const EVENTS_MAX: u64 = 1_000_000;
+/// The longest run of a single node. Without one, time costs nothing.
+const ALONE_MAX: Span = Span::from_millis(3_600_000);
 /// Limit of played lines. It applies twice, and each takes about ten seconds.
 const LINES_MAX: u64 = 10_000_000;
 
@@ -140,6 +145,10 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         }
         if !(shrunk.violation.invariant.concerns_machine() && self.shrink_alone(&mut shrunk)) {
             self.shrink_plan(&mut shrunk, events_max, progress);
+            // The timing of the smaller run may be easier to repeat.
+            if shrunk.violation.invariant.concerns_machine() {
+                self.shrink_alone(&mut shrunk);
+            }
         }
         Some(shrunk)
     }
@@ -157,7 +166,8 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         };
         let violation = (0..runs).find_map(|_| {
             let report = self.run_plan(&plan);
-            *events_left = events_left.saturating_sub(report.events + 1);
+            *events_left =
+                events_left.saturating_sub(report.events.max(plan.requests.len() as u64) + 1);
             shrunk.violation.again(report.violation)
         });
         let Some(violation) = violation else {
@@ -170,12 +180,19 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Sends the requests to a single node without faults, and minimizes them. Returns false if that shows no violation.
     fn shrink_alone(&self, shrunk: &mut Shrunk) -> bool {
         let course = self.course(&shrunk.plan, Keep::TRACE);
-        let planned = shrunk.plan.requests.clone();
+        let mut planned = shrunk.plan.requests.clone().into_iter();
         let mut left = EVENTS_MAX;
+        let version = self
+            .source(&shrunk.plan)
+            .workload
+            .machine()
+            .commands_version();
         // Only a machine with deadlines needs the pauses between the requests.
-        let mut plans = [false, true]
-            .map(|pauses| alone(&course, pauses))
-            .into_iter();
+        let [dense, paused] = [false, true].map(|pauses| alone(&course, version, pauses));
+        let direct = paused.clone().without_nodes();
+        let mut plans = [dense, direct, paused]
+            .into_iter()
+            .filter(|plan| plan.is_direct() || plan.time <= ALONE_MAX);
         if !plans.any(|plan| self.attempt(shrunk, plan, &mut left) == Some(true)) {
             return false;
         }
@@ -184,9 +201,18 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             plan.requests = requests.to_vec();
             self.attempt(shrunk, plan, &mut left)
         });
+        if !shrunk.plan.faults.is_empty() {
+            let plan = Plan {
+                faults: Vec::new(),
+                ..shrunk.plan.clone()
+            };
+            self.attempt(shrunk, plan, &mut left);
+        }
         let ops: BTreeSet<u64> = shrunk.plan.requests.iter().map(|it| it.op).collect();
         shrunk.faults.clear();
-        shrunk.requests.retain(|at| ops.contains(&planned[*at].op));
+        shrunk
+            .requests
+            .retain(|_| planned.next().is_some_and(|asked| ops.contains(&asked.op)));
         true
     }
 
@@ -338,12 +364,20 @@ impl Schedule {
 
 /// Returns a plan for a single node that gets the commands of a traced run in the order of its log, with the queries between
 /// them. Commands that were not applied come last: a node may have panicked at one of them.
-fn alone(course: &Course, pauses: bool) -> Plan {
+fn alone(course: &Course, version: u32, pauses: bool) -> Plan {
     let (mut ordered, mut rest) = (Vec::new(), Vec::new());
     let end = Time(course.report.time.0);
+    // The number of requests before the agreement on the program's version.
+    let mut agreement = None;
     for event in course.trace.iter().flat_map(|trace| &trace.events) {
         if let Happening::Applied { op: Some(op), .. } = event.what {
             ordered.push((event.at, op));
+        } else if let Happening::Applied { text, .. } = &event.what
+            && text.starts_with(MEMBERS_AGREE)
+        {
+            agreement = text
+                .ends_with(&format!(" {version}"))
+                .then_some(ordered.len());
         } else if let Some((op, _)) = event.what.query() {
             ordered.push((event.at, op));
         } else if let Happening::Ask { op, .. } = event.what {
@@ -353,13 +387,31 @@ fn alone(course: &Course, pauses: bool) -> Plan {
     let mut plan = Plan::plain(course.report.seed, 1);
     let earliest = |time: Time| READY + Span(if pauses { time.0 } else { 0 });
     let (mut at, mut sent, target) = (READY, BTreeSet::new(), Target::Leader);
-    for (time, op) in ordered.into_iter().chain(rest) {
+    let agree = |at| {
+        Fault::new(
+            at,
+            target,
+            FaultKind::Order {
+                order: Order::Agree { version: 1 },
+            },
+            Span(0),
+        )
+    };
+    for (number, (time, op)) in ordered.into_iter().chain(rest).enumerate() {
+        if agreement.take_if(|before| *before == number).is_some() {
+            at = at + TURN;
+            plan.faults.push(agree(at));
+        }
         let op = course.repeated.get(&op).copied().unwrap_or(op);
         // The other requests from that number on register sessions.
         if op < AGAIN && sent.insert(op) {
             at = earliest(time).max(at + TURN);
             plan.requests.push(Asked { at, target, op });
         }
+    }
+    if agreement.is_some() {
+        at = at + TURN;
+        plan.faults.push(agree(at));
     }
     plan.time = Span(earliest(end).max(at).0 + TURN.0);
     plan

@@ -14,6 +14,8 @@ use crate::machine::{OpId, Witnessed, op_of};
 
 /// The beginning of the text of an entry that advances the replicated clock.
 pub(crate) const CLOCK_READS: &str = "the replicated clock reads";
+/// The words before the version in the text of an agreement.
+pub(crate) const MEMBERS_AGREE: &str = "the members agree on version";
 
 /// The words between a reply and the last entry that it reflects.
 pub(crate) const AS_OF: &str = ", as of entry ";

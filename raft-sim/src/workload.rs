@@ -6,12 +6,13 @@ use std::sync::Arc;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
-use raft_core::Bytes;
 use raft_core::replica::StateMachine;
+use raft_core::{Bytes, NodeId};
 
 use crate::answers::{Answers, RequestOf};
 use crate::judge::Reference;
 use crate::machine::{Machine, OpId};
+use crate::world::MemoryDisk;
 
 /// A request of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,6 +52,13 @@ impl Draw {
         key[8..16].copy_from_slice(&stream.to_le_bytes());
         let (random, input) = (ChaCha8Rng::from_seed(key), Bytes::new());
         Self(Numbers { random, input })
+    }
+
+    /// Creates a generator whose numbers come from a fuzzer's input.
+    pub(crate) fn of_input(input: &[u8]) -> Self {
+        let mut draw = Self::new(0, 0);
+        *draw.input() = Bytes::copy_from_slice(input);
+        draw
     }
 
     /// Returns the rest of the fuzzer's input.
@@ -105,6 +113,19 @@ impl Draw {
     }
 }
 
+/// The surroundings in which a node creates its state machine.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeContext {
+    /// The node; 0 for a machine of the checker.
+    pub node: NodeId,
+    /// Whether the node runs the [old program](Workload::has_old_program).
+    pub is_old: bool,
+    /// A folder for the machine's own store, with what earlier starts have left there. It loses power with the node's log, and is emptied with
+    /// it. It never fails or fills up. In the profiles `Detected` and `Outside`, where logs lose entries, a node always finds it empty.
+    pub disk: MemoryDisk,
+}
+
 /// A state machine with the requests of its clients and its invariants.
 ///
 /// The simulator compares the machine on each node with a model. By default, the model is another instance of
@@ -114,10 +135,25 @@ pub trait Workload {
     /// The replicated state machine.
     type Machine: Machine + 'static;
 
-    /// Creates the machine in its initial state. Called at every start of a node, and for the machines of the checker.
+    /// Creates the machine in its initial state. Each call needs its own: one with a store opens that on a new disk.
     fn machine(&self) -> Self::Machine;
 
+    /// Creates the machine at the start of a node. One with a [durable store](StateMachine::durable) opens it on the disk of the context.
+    /// By default, this is [`Workload::machine`].
+    fn machine_on(&self, context: &NodeContext) -> Self::Machine {
+        let _ = context;
+        self.machine()
+    }
+
+    /// Returns whether [`Workload::machine_on`] can also start the previous version of the program. Each run is then a rolling upgrade.
+    /// [`Upgrade`](crate::Upgrade) implements both for two workloads.
+    fn has_old_program(&self) -> bool {
+        false
+    }
+
     /// Creates the model that replies are compared with. By default, this is the machine itself.
+    ///
+    /// If both have an outbox, they must emit the same events. While the model has a deadline, the machine needs the same or an earlier one.
     #[expect(
         clippy::type_complexity,
         reason = "an alias would hide that it is any machine"
@@ -162,6 +198,23 @@ pub trait Workload {
         Ok(())
     }
 
+    /// Names the situations that must occur in some run, each with whether it holds now. Called for the initial state and after each
+    /// change; after a command, with that and its reply. Always return the same names.
+    ///
+    /// [`Simulation::check`](crate::Simulation::check) fails if its seeds never reach one. A fuzzer keeps each input that reaches a new one.
+    #[expect(clippy::type_complexity, reason = "an alias would hide the types")]
+    fn sometimes(
+        &self,
+        machine: &Self::Machine,
+        last: Option<(
+            &<Self::Machine as StateMachine>::Command,
+            &<Self::Machine as StateMachine>::Reply,
+        )>,
+    ) -> Vec<(&'static str, bool)> {
+        let _ = (machine, last);
+        Vec::new()
+    }
+
     /// Describes a state for the report of a failure, for example with `format!("{machine:?}")`. Descriptions are never
     /// compared.
     fn describe(&self, machine: &Self::Machine) -> Option<String> {
@@ -173,6 +226,14 @@ pub trait Workload {
 /// The methods of a workload that concern its machine.
 pub(crate) trait MachineHooks<S: StateMachine> {
     fn fresh(&self) -> S;
+    fn on_node(&self, context: &NodeContext) -> S;
+    /// Returns the version of the old program's commands, if there is such a program.
+    fn old_version(&self) -> Option<u32>;
+    fn situations(
+        &self,
+        machine: &S,
+        last: Option<(&S::Command, &S::Reply)>,
+    ) -> Vec<(&'static str, bool)>;
     fn reference(&self) -> Reference<S>;
     fn invariant(&self, machine: &S) -> Result<(), String>;
     fn description(&self, machine: &S) -> Option<String>;
@@ -181,7 +242,30 @@ pub(crate) trait MachineHooks<S: StateMachine> {
 /// Creates, checks and describes the machines of a cluster.
 pub(crate) type Hooks<S> = Arc<dyn MachineHooks<S> + Send + Sync>;
 
-impl<W: Workload> MachineHooks<W::Machine> for W {
+impl<S: Machine, W: Workload<Machine = S>> MachineHooks<S> for W {
+    fn on_node(&self, context: &NodeContext) -> S {
+        self.machine_on(context)
+    }
+
+    fn old_version(&self) -> Option<u32> {
+        let old = || {
+            self.machine_on(&NodeContext {
+                node: NodeId(0),
+                is_old: true,
+                disk: MemoryDisk::new(),
+            })
+        };
+        self.has_old_program().then(|| old().commands_version())
+    }
+
+    fn situations(
+        &self,
+        machine: &S,
+        last: Option<(&S::Command, &S::Reply)>,
+    ) -> Vec<(&'static str, bool)> {
+        self.sometimes(machine, last)
+    }
+
     fn fresh(&self) -> W::Machine {
         self.machine()
     }

@@ -46,6 +46,13 @@ impl<S: Machine + 'static> Connection<S> {
         Self { environment, site }
     }
 
+    /// Allows a further mishap: a reply is lost, and all sessions expire before the client tries again.
+    #[must_use]
+    pub fn with_expiring_sessions(self) -> Self {
+        self.site.borrow_mut().allow_expiry();
+        self
+    }
+
     /// Proposes a command at a node, and waits for the reply.
     ///
     /// # Errors
@@ -121,7 +128,10 @@ impl<S: Machine + 'static> Connection<S> {
             (1..=NODES).contains(&node.0),
             "expected a node from 1 to {NODES}, found {node}"
         );
-        let (number, mishap) = self.environment.next_request(Mishap::draw);
+        let sessions_expire = self.site.borrow().sessions_expire;
+        let (number, mishap) = self.environment.next_request([5, 20, 40], |draw, percent| {
+            Mishap::draw(draw, percent, sessions_expire)
+        });
         self.site.borrow_mut().send(number, node, message, mishap);
         Ticket(number)
     }

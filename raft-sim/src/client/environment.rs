@@ -2,20 +2,23 @@
 //!
 //! Invariant: all clusters are at the client's time whenever the client runs.
 
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::resume_unwind;
 use std::rc::Rc;
 use std::thread::panicking;
 
-use raft_core::{Span, Time};
+use raft_core::{Bytes, Span, Time};
 
 use super::connection::Connection;
-use super::mishap::{Cause, Mishap, NODES};
+use super::mishap::{Cause, MISHAPS, Mishap, NODES, RequestKey};
 use super::site::{AnySite, Site, WAY};
+use super::tasks::{MAIN, Tasks};
+use crate::coverage::Coverage;
 use crate::judge::{Invariant, Violation};
 use crate::machine::Machine;
-use crate::simulation::{Asked, Keep, MILLI, Plan, READY, Simulation, Target};
+use crate::simulation::{Asked, Keep, MILLI, Plan, READY, Simulation, TURN, Target};
 use crate::text::joined;
 use crate::workload::{Draw, Idle, Workload};
 
@@ -29,6 +32,8 @@ const SETTLING: Span = Span::from_millis(10_000);
 const UNWINDING_MILLIS: u64 = 600_000;
 /// The most requests of a client. One that sends more is taken to be in an endless loop.
 const REQUESTS_MAX: usize = 20_000;
+/// The distance between the parts of a fuzzer's input from which tasks draw.
+const TASK_INPUT_BYTES: usize = 16;
 /// The most lines of a story.
 const STORY_LINES_MAX: usize = 60;
 
@@ -40,7 +45,14 @@ struct State {
     seed: u64,
     now: Time,
     time_max: Span,
-    draw: Draw,
+    /// A fuzzer's input, and the part of it that no mishap has used yet.
+    input: Option<(Bytes, Draw)>,
+    /// The random numbers of each task.
+    draws: BTreeMap<usize, Draw>,
+    /// The number of requests of each task.
+    requests: BTreeMap<usize, usize>,
+    tasks: Tasks,
+    coverage: Coverage,
     /// Whether the causes are given. Otherwise they are drawn, and collected.
     is_given: bool,
     causes: Vec<(Time, Cause)>,
@@ -98,7 +110,26 @@ impl Environment {
 
     /// Draws random values for the client, for example `environment.draw(|draw| draw.below(10))`.
     pub fn draw<T>(&self, draw: impl FnOnce(&mut Draw) -> T) -> T {
-        draw(&mut self.0.borrow_mut().draw)
+        let state = &mut *self.0.borrow_mut();
+        let task = state.tasks.running.unwrap_or(MAIN);
+        draw(state.draws.entry(task).or_insert_with(|| {
+            let mut own = Draw::new(state.seed, (task as u64) << 52);
+            // Mishaps take a fuzzer's input from its start, and tasks from its end.
+            *own.input() = state
+                .input
+                .iter()
+                .flat_map(|(input, _)| input.iter().rev().skip(task * TASK_INPUT_BYTES))
+                .copied()
+                .collect();
+            own
+        }))
+    }
+
+    /// Names a situation that must occur in some run, and says whether it holds now. See [`Workload::sometimes`].
+    ///
+    /// A name counts from its first call. So if this line may never be reached, also call it with `false` at the start.
+    pub fn sometimes(&self, name: &'static str, holds: bool) {
+        self.0.borrow_mut().coverage.sometimes(name, holds);
     }
 
     /// Adds a line to the story of the run.
@@ -107,13 +138,23 @@ impl Environment {
         state.notes.push((state.now, text));
     }
 
-    pub(super) fn new(seed: u64, time_max: Span, causes: Option<&[Cause]>, keep: Keep) -> Self {
+    pub(super) fn new(
+        seed: u64,
+        input: Option<&Bytes>,
+        time_max: Span,
+        causes: Option<&[Cause]>,
+        keep: Keep,
+    ) -> Self {
         let given = causes.into_iter().flatten();
         Self(Rc::new(RefCell::new(State {
             seed,
             now: READY,
             time_max,
-            draw: Draw::new(seed, 0),
+            input: input.map(|input| (input.clone(), Draw::of_input(input))),
+            draws: BTreeMap::new(),
+            requests: BTreeMap::new(),
+            tasks: Tasks::default(),
+            coverage: Coverage::default(),
             is_given: causes.is_some(),
             causes: given.map(|it| (READY, it.clone())).collect(),
             keep,
@@ -163,29 +204,50 @@ impl Environment {
         site
     }
 
-    /// Returns the number and the mishap of the client's next request.
+    /// Returns the number and the mishap of the next request. The seed picks one of the `percents` of requests that `draw` gives a mishap.
     pub(super) fn next_request(
         &self,
-        draw: fn(u64, usize) -> Option<Mishap>,
+        percents: [u64; 3],
+        draw: impl FnOnce(&mut Draw, u64) -> Option<Mishap>,
     ) -> (usize, Option<Mishap>) {
         let state = &mut *self.0.borrow_mut();
         let number = state.sent;
         state.sent += 1;
+        let task = state.tasks.running.unwrap_or(MAIN);
+        let requests = state.requests.entry(task).or_default();
+        let key = RequestKey {
+            task,
+            request: *requests,
+        };
+        *requests += 1;
         if state.is_given {
             let given = state.causes.iter().find_map(|(_, cause)| match cause {
-                Cause::Mishap(of, mishap) if *of == number => Some(mishap.clone()),
+                Cause::Mishap(of, mishap) if *of == key => Some(mishap.clone()),
                 Cause::Mishap(..) | Cause::Load(..) => None,
             });
             return (number, given);
         }
-        let mishap = draw(state.seed, number);
-        let cause = |it| (state.now, Cause::Mishap(number, it));
-        state.causes.extend(mishap.clone().map(cause));
+        let mishap = match &mut state.input {
+            // A request without a mishap takes one byte.
+            Some((_, rest)) => (!rest.input().is_empty() && rest.below(4) == 3)
+                .then(|| draw(rest, 100))
+                .flatten(),
+            None => draw(
+                &mut Draw::new(state.seed, key.stream()),
+                Draw::new(state.seed, MISHAPS).pick(&percents),
+            ),
+        };
+        state.causes.extend(
+            mishap
+                .clone()
+                .map(|mishap| (state.now, Cause::Mishap(key, mishap))),
+        );
         (number, mishap)
     }
 
     /// Returns the end of a wait. Even the shortest takes time, so that a client that polls reaches its time limit.
     pub(super) fn deadline(&self, span: Span) -> Time {
+        self.assert_may_block();
         let state = self.0.borrow();
         let left = (state.time_max.0).saturating_sub((state.now - READY).0);
         // A client that unwinds gets more time, for calls in `Drop`.
@@ -219,6 +281,44 @@ impl Environment {
             );
             resume_unwind(Box::new(()));
         }
+    }
+
+    /// Runs all clusters until a time, or until a call has woken a task.
+    pub(super) fn advance_until_woken(&self, end: Time) {
+        let sites = self.0.borrow().sites.clone();
+        let now = match &*sites {
+            [only] => only.borrow_mut().run_until_woken(end),
+            // No cluster may get ahead of another.
+            _ => end.min(self.deadline(TURN)),
+        };
+        self.advance(now);
+    }
+
+    /// Ends the run with the error of a task.
+    pub(super) fn fail(&self, text: String) {
+        self.0
+            .borrow_mut()
+            .violation
+            .get_or_insert(Violation::new(Invariant::Own, None, text));
+        resume_unwind(Box::new(()));
+    }
+
+    pub(super) fn tasks(&self) -> RefMut<'_, Tasks> {
+        RefMut::map(self.0.borrow_mut(), |state| &mut state.tasks)
+    }
+
+    pub(super) fn seed(&self) -> u64 {
+        self.0.borrow().seed
+    }
+
+    pub(super) fn coverage(&self) -> Coverage {
+        let state = self.0.borrow();
+        let mut coverage = state.coverage.clone();
+        state
+            .sites
+            .iter()
+            .for_each(|site| coverage.merge(&site.borrow().coverage()));
+        coverage
     }
 
     pub(super) fn sent(&self) -> usize {

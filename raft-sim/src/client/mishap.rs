@@ -14,10 +14,17 @@ pub(super) const NODES: u64 = 3;
 /// The random streams of mishaps: one for each request. Workloads use the streams from 1 on.
 pub(super) const MISHAPS: u64 = 1 << 49;
 
+/// The first requests to which shrinking moves a mishap.
+const MOVES_MAX: usize = 40;
+/// The most retries that shrinking attributes to one mishap.
+const RETRIES_MAX: usize = 8;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Mishap {
     LostRequest,
     LostReply,
+    /// The reply is lost, and all sessions end.
+    Expiry,
     LateRequest(Span),
     LateReply(Span),
     /// A fault strikes the leader or the node of the request, this long after its arrival.
@@ -31,28 +38,39 @@ pub(super) enum Mishap {
     Remote(RemoteMishap),
 }
 
+/// Names a request by its place in its task, so that the requests of other tasks do not move its mishap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RequestKey {
+    pub(super) task: usize,
+    pub(super) request: usize,
+}
+
+impl RequestKey {
+    pub(super) const fn stream(self) -> u64 {
+        MISHAPS + 1 + ((self.task as u64) << 24) + self.request as u64
+    }
+}
+
 /// A possible cause of a failure, which shrinking can remove.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// The mishap of the client's request with this number.
-    Mishap(usize, Mishap),
+    Mishap(RequestKey, Mishap),
     /// A request of the workload of the cluster with this number.
     Load(usize, u64),
 }
 
 impl Mishap {
-    /// Draws the mishap of a request. Their frequency depends on the seed.
-    pub(super) fn draw(seed: u64, number: usize) -> Option<Self> {
-        let percent = Draw::new(seed, MISHAPS).pick(&[5, 20, 40]);
-        let mut draw = Draw::new(seed, MISHAPS + 1 + number as u64);
+    /// Draws a mishap for this share of the requests.
+    pub(super) fn draw(draw: &mut Draw, percent: u64, sessions_expire: bool) -> Option<Self> {
         let delay = Span::from_millis(draw.pick(&[50, 300, 1_500, 6_000, 30_000]));
         let mishap = match draw.below(8) {
             0 => Self::LostRequest,
+            1 if sessions_expire => Self::Expiry,
             1 | 2 => Self::LostReply,
             3 => Self::LateRequest(delay),
             4 => Self::LateReply(delay),
             _ => Self::Fault {
-                kind: draw.pick(&TOLERATED)(&mut draw, NODES),
+                kind: draw.pick(&TOLERATED)(draw, NODES),
                 at_leader: draw.percent(70),
                 // Within the time that a command takes.
                 after: Span(draw.below(2_000_000)),
@@ -68,6 +86,7 @@ impl fmt::Display for Mishap {
         match self {
             Self::LostRequest => f.write_str("the request is lost"),
             Self::LostReply => f.write_str("the reply is lost"),
+            Self::Expiry => f.write_str("the reply is lost, and the sessions expire"),
             Self::LateRequest(by) => write!(f, "the request is {} ms late", by.0 / 1_000_000),
             Self::LateReply(by) => write!(f, "the reply is {} ms late", by.0 / 1_000_000),
             Self::Fault { kind, .. } => write!(f, "a fault follows ({})", kind.name()),
@@ -76,19 +95,47 @@ impl fmt::Display for Mishap {
     }
 }
 
-/// Returns the causes with one mishap moved to each earlier request that has none, the earliest first.
-pub(super) fn earlier(causes: &[Cause], place: usize) -> impl Iterator<Item = Vec<Cause>> + use<> {
-    let causes = causes.to_vec();
-    let moved = (0..).map_while(move |to| {
-        let mut moved = causes.clone();
-        let is_free = !moved
+/// Returns the causes with one mishap moved to each earlier request of its task that has none, the earliest first.
+pub(super) fn earlier(causes: &[Cause], place: usize) -> Vec<Vec<Cause>> {
+    let Cause::Mishap(key, mishap) = &causes[place] else {
+        return Vec::new();
+    };
+    let keys = (0..key.request.min(MOVES_MAX)).map(|request| RequestKey { request, ..*key });
+    let free = keys.filter(|key| {
+        !causes
             .iter()
-            .any(|cause| matches!(cause, Cause::Mishap(at, _) if *at == to));
-        match &mut moved[place] {
-            Cause::Mishap(at, _) if *at > to => *at = to,
-            Cause::Mishap(..) | Cause::Load(..) => return None,
-        }
-        Some(is_free.then_some(moved))
+            .any(|cause| matches!(cause, Cause::Mishap(taken, _) if taken == key))
     });
-    moved.flatten()
+    free.map(|key| {
+        [
+            &causes[..place],
+            &[Cause::Mishap(key, mishap.clone())],
+            &causes[place + 1..],
+        ]
+        .concat()
+    })
+    .collect()
+}
+
+/// Returns the causes without one mishap, and with the later ones of its task on earlier requests. It may have mattered only by the
+/// retries that it caused.
+pub(super) fn without_retries(causes: &[Cause], place: usize) -> Vec<Vec<Cause>> {
+    let Cause::Mishap(removed, _) = causes[place] else {
+        return Vec::new();
+    };
+    let shifted = |retries: usize| {
+        let mut rest = [&causes[..place], &causes[place + 1..]].concat();
+        for cause in &mut rest {
+            if let Cause::Mishap(key, _) = cause
+                && key.task == removed.task
+                && key.request > removed.request
+            {
+                key.request = key.request.saturating_sub(retries);
+            }
+        }
+        rest
+    };
+    let mut variants = Vec::from_iter((0..=RETRIES_MAX).map(shifted));
+    variants.dedup();
+    variants
 }

@@ -31,28 +31,31 @@
 //! assert_eq!(failure.violation.text, "1 additions took effect, expected 0");
 //! ```
 //!
-//! This is no general runtime: there are no threads and no futures. [`Connection::send`] lets requests overlap, and
-//! [`Environment::cluster_with`] adds other clients.
+//! [`Connection::send`] lets requests overlap, and [`Environment::cluster_with`] adds other clients.
 //!
 //! A [`Connection`] leaves retries to your code. If that uses `RemoteClient` of `raft-threaded`, take
 //! [`Environment::remote_cluster`] or [`Environment::remote_hosts`]: they run the same client and port on simulated links.
+//! [`RemoteCluster::spawn_client`] runs several clients at once, as async functions that crash and pause.
 
 mod connection;
 mod environment;
 mod mishap;
 mod remote;
 mod site;
+mod tasks;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::ops::Range;
 
-use raft_core::Span;
+use raft_core::{Bytes, Span};
 
 pub use self::connection::{CallError, Connection, Ticket};
 pub use self::environment::Environment;
 use self::mishap::Cause;
 pub use self::remote::{Pending, RemoteClient, RemoteCluster, RemoteMachine};
+pub use self::tasks::TaskHandle;
+use crate::coverage::Coverage;
 use crate::judge::{Invariant, Violation};
 use crate::panics::{self, quietly};
 use crate::shrink::minimize;
@@ -60,7 +63,7 @@ use crate::simulation::{Keep, REPETITIONS};
 use crate::story::title;
 
 /// The most runs in which a failure is shrunk.
-const TRIES_MAX: u32 = 300;
+const TRIES_MAX: u32 = 600;
 /// The number of letters by which failures are told apart. The rest of a message may list values.
 const KIND_CHARS: usize = 20;
 
@@ -72,6 +75,8 @@ const UNREPEATABLE: &str = "The run has another result when repeated: the client
 pub struct ClientSimulation<F> {
     client: F,
     time: Span,
+    /// The input of a fuzzer, if that determines the mishaps.
+    input: Option<Bytes>,
 }
 
 /// A failed run of a client.
@@ -100,7 +105,11 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     /// from the environment, so that a run can be repeated.
     pub const fn new(client: F) -> Self {
         let time = Span::from_millis(600_000);
-        Self { client, time }
+        Self {
+            client,
+            time,
+            input: None,
+        }
     }
 
     /// Sets the simulated time in which the client has to return. The default is ten minutes.
@@ -130,7 +139,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
         let (violation, first) = quietly(|| self.attempt(seed, None, Keep::default()))?;
         // Each run of a client that does not return is long.
         let mut tries = 0..if violation.invariant.is_liveness() {
-            TRIES_MAX / 20
+            TRIES_MAX / 40
         } else {
             TRIES_MAX
         };
@@ -140,10 +149,23 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
             Some(failed.is_some_and(|(found, _)| kind_of(&found) == kind_of(&violation)))
         };
         let mut causes = minimize(first.causes(), &mut fails);
-        for place in 0..causes.len() {
-            let mut earlier = mishap::earlier(&causes, place);
-            let found = earlier.find(|causes| fails(causes) == Some(true));
-            causes = found.unwrap_or(causes);
+        for variants in [
+            mishap::without_retries,
+            mishap::earlier,
+            mishap::without_retries,
+        ] {
+            let mut place = 0;
+            while place < causes.len() {
+                let found = variants(&causes, place)
+                    .into_iter()
+                    .find(|causes| fails(causes) == Some(true));
+                place += usize::from(
+                    found
+                        .as_ref()
+                        .is_none_or(|found| found.len() == causes.len()),
+                );
+                causes = found.unwrap_or(causes);
+            }
         }
         let causes = minimize(causes, &mut fails);
         Some(self.tell(seed, violation, &causes))
@@ -153,12 +175,18 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
     ///
     /// # Panics
     ///
-    /// If a run fails, with the seed and the story of the shrunk run; or if the client sends no request in any run.
+    /// If a run fails, with the seed and the story of the shrunk run; if the client sends no request in any run; or if no run
+    /// reaches one of the [situations](Environment::sometimes).
     #[track_caller]
     pub fn check(&self, seeds: Range<u64>) {
         let sent = Cell::new(0);
-        let client =
-            |at: &Environment| (self.client)(at).map(|()| sent.set(sent.get() + at.sent()));
+        let coverage = RefCell::new(Coverage::default());
+        let client = |at: &Environment| {
+            (self.client)(at).map(|()| {
+                sent.set(sent.get() + at.sent());
+                coverage.borrow_mut().merge(&at.coverage());
+            })
+        };
         let counting = ClientSimulation::new(client).time(self.time);
         if let Some(failure) = seeds.clone().find_map(|seed| counting.shrink(seed)) {
             panic!("{failure}");
@@ -167,12 +195,45 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
             sent.get() > 0,
             "seeds {seeds:?} prove nothing: the client sent no request"
         );
+        coverage.borrow().assert_reached(&seeds);
+    }
+
+    /// Executes the run that a fuzzer's input determines: its seed, the mishaps, and the numbers that the client draws. This is a whole
+    /// fuzz target. A test can call it with a saved input.
+    ///
+    /// # Panics
+    ///
+    /// If the run fails, with the story of the shrunk run.
+    #[track_caller]
+    pub fn fuzz(&self, input: &[u8]) {
+        let (seed, rest) = input.split_first().unwrap_or((&0, &[]));
+        let fuzzed = ClientSimulation {
+            client: &self.client,
+            time: self.time,
+            input: Some(Bytes::copy_from_slice(rest)),
+        };
+        if let Some(failure) = fuzzed.shrink(u64::from(*seed)) {
+            panic!(
+                "A smaller run that fails:\n{}{}",
+                title(&failure.violation),
+                failure.story
+            );
+        }
     }
 
     /// Runs the client with the mishaps of the seed, or with the given causes only. Returns the failure, if there is one.
     fn attempt(&self, seed: u64, causes: Option<&[Cause]>, keep: Keep) -> Option<Failed> {
-        let environment = Environment::new(seed, self.time, causes, keep);
-        let (invariant, text) = match panics::caught(|| (self.client)(&environment)) {
+        let environment = Environment::new(seed, self.input.as_ref(), self.time, causes, keep);
+        let result = panics::caught(|| (self.client)(&environment));
+        // Tasks that have not ended keep their environment alive.
+        let tasks = std::mem::take(&mut *environment.tasks());
+        let has_unstarted = tasks.has_unstarted();
+        let dropped = panics::caught(|| drop(tasks));
+        let (invariant, text) = match result.and_then(|result| dropped.map(|()| result)) {
+            Ok(Ok(())) if has_unstarted => (
+                Invariant::Own,
+                "a task has never run: call `Environment::block_on`".into(),
+            ),
             Ok(Ok(())) if environment.violation().is_none() => return None,
             Ok(result) => (Invariant::Own, result.err().unwrap_or_default()),
             Err(text) => (Invariant::NothingPanics, format!("the client {text}")),

@@ -10,8 +10,10 @@ use raft_core::{NodeId, RequestId, Span, Time};
 use super::connection::CallError;
 use super::mishap::Mishap;
 use crate::answers::RequestOf;
+use crate::coverage::Coverage;
 use crate::judge::Violation;
 use crate::machine::Machine;
+use crate::order::Order;
 use crate::simulation::{Fault, Run, Target};
 use crate::story;
 use crate::text::shortened;
@@ -61,6 +63,9 @@ pub(super) struct Site<S: Machine + 'static> {
     /// Requests that a running node has not answered yet.
     open: BTreeSet<usize>,
     calm_until: Time,
+    pub(super) sessions_expire: bool,
+    /// The requests after whose outcome the sessions expire.
+    expiring: BTreeSet<usize>,
 }
 
 /// The part of a site that does not depend on its state machine.
@@ -70,6 +75,11 @@ pub(super) trait AnySite {
     /// Returns the time by which all requests have arrived and all faults have ended.
     fn quiet_at(&self) -> Time;
     fn story(&self) -> Vec<(Time, String)>;
+    fn coverage(&self) -> Coverage;
+    /// Runs until a call has woken a task, if that happens before a time. Returns the time to which all clusters can advance.
+    fn run_until_woken(&mut self, end: Time) -> Time {
+        end
+    }
 }
 
 impl<S: Machine + 'static> Site<S> {
@@ -83,6 +93,8 @@ impl<S: Machine + 'static> Site<S> {
             travelling: BTreeMap::new(),
             open: BTreeSet::new(),
             calm_until: Time(0),
+            sessions_expire: false,
+            expiring: BTreeSet::new(),
         }
     }
 
@@ -118,6 +130,9 @@ impl<S: Machine + 'static> Site<S> {
             self.run.add_fault(Fault::new(at, target, kind, lasts));
             self.calm_until = at + lasts + CALM;
         }
+        if mishap == Some(Mishap::Expiry) {
+            self.expiring.insert(number);
+        }
         if mishap != Some(Mishap::LostRequest) {
             self.travelling.insert((arrival, number), message);
         }
@@ -147,6 +162,7 @@ impl<S: Machine + 'static> Site<S> {
                 self.arrive();
                 continue;
             }
+            self.expire_sessions();
             let (calls, open) = (&mut self.calls, &mut self.open);
             let until = arrival.map_or(end, |at| at.min(end));
             self.run.watch(|run| {
@@ -160,6 +176,36 @@ impl<S: Machine + 'static> Site<S> {
                     open.len() < before
                 });
             });
+        }
+    }
+
+    /// Lets the members agree on the kind of entry that ends a session. For its client, that is the same as an expiry.
+    pub(super) fn allow_expiry(&mut self) {
+        self.sessions_expire = true;
+        if let Some(leader) = self.run.cluster.leader() {
+            let version = self.run.early_version();
+            self.run.cluster.order(leader, Order::Agree { version });
+        }
+    }
+
+    /// Ends all sessions of the client, if a request with that mishap has had its outcome.
+    fn expire_sessions(&mut self) {
+        let before = self.expiring.len();
+        self.expiring
+            .retain(|number| self.calls[number].request.is_none() || self.open.contains(number));
+        let cluster = &mut self.run.cluster;
+        if self.expiring.len() < before
+            && let Some(leader) = cluster
+                .leader()
+                .filter(|leader| !cluster.is_paused(*leader))
+        {
+            for session in Vec::from_iter(
+                self.calls
+                    .values()
+                    .filter_map(|call| cluster.session(call.request?)),
+            ) {
+                cluster.end_session(leader, session);
+            }
         }
     }
 
@@ -209,7 +255,7 @@ impl<S: Machine + 'static> Call<S> {
 
     fn answer(&mut self, now: Time, outcome: Outcome<S::Reply>) {
         self.outcome = match self.mishap {
-            Some(Mishap::LostReply) => None,
+            Some(Mishap::LostReply | Mishap::Expiry) => None,
             Some(Mishap::LateReply(by)) => Some((now + WAY + by, outcome)),
             Some(_) | None => Some((now + WAY, outcome)),
         };
@@ -220,6 +266,10 @@ impl<S: Machine + 'static> AnySite for Site<S> {
     fn advance(&mut self, end: Time) -> Option<Violation> {
         self.run_until(end, None);
         self.run.cluster.violation().cloned()
+    }
+
+    fn coverage(&self) -> Coverage {
+        self.run.cluster.coverage()
     }
 
     fn quiet_at(&self) -> Time {

@@ -4,8 +4,8 @@
 
 use raft_core::replica::{Command as _, command_of};
 use raft_core::{
-    Bytes, Configuration, EntryId, Index, Member, Members, NodeId, Payload, RoleKind, Status, Term,
-    Time, Versions,
+    Bytes, Configuration, EntryId, Index, Member, Members, NodeId, Payload, RoleKind, Span, Status,
+    Term, Time, Versions,
 };
 
 use super::chain::Link;
@@ -163,7 +163,9 @@ impl<S: Machine> Judge<S> {
                 deed @ Deed::Tells(clock) => return (deed, Some(Change::Time(clock))),
                 deed @ (Deed::Agrees(_) | Deed::Repeats { .. }) => return (deed, None),
                 Deed::Nothing => {
-                    if let Some(Versions { commands, .. }) = Versions::of_command(&command) {
+                    if let Some(Versions { commands, .. }) = Versions::of_command(&command)
+                        && commands != self.state.agreed()
+                    {
                         return (Deed::Agrees(commands), Some(Change::Agreed(commands)));
                     }
                 }
@@ -177,6 +179,7 @@ impl<S: Machine> Judge<S> {
     fn change(&mut self, node: NodeId, id: EntryId, change: Change) -> Option<S::Reply> {
         let result = self.machines.change(node, id, &change);
         self.state.happens(id, change);
+        self.requests.expect(id.index, self.machines.effects.take());
         let (op, reply) = self.reported(result)??;
         let result = self.requests.executed(id.index, op, &reply);
         self.check(node, result);
@@ -203,9 +206,23 @@ impl<S: Machine> Judge<S> {
     pub(crate) fn pretend(&mut self, node: NodeId, tagged: Tagged<S::Command>) -> Option<S::Reply> {
         let (op, change) = (tagged.op, Change::Command(tagged.encode()));
         let command = Some(tagged.command).filter(|it| self.machines.accepts(it))?;
-        let term = self.committed.last_id().term.max(Term(1));
         self.requests.proposed(op, node, Time(0), command);
-        let result = self.requests.committed(term, Deed::Executes(op));
+        self.pretend_entry(node, Deed::Executes(op), change)
+    }
+
+    pub(crate) fn pretend_time(&mut self, clock: Span) {
+        self.pretend_entry(NodeId(1), Deed::Tells(clock), Change::Time(clock));
+    }
+
+    pub(crate) fn pretend_agreement(&mut self, version: u32) {
+        if version > self.state.agreed() {
+            self.pretend_entry(NodeId(1), Deed::Agrees(version), Change::Agreed(version));
+        }
+    }
+
+    fn pretend_entry(&mut self, node: NodeId, deed: Deed, change: Change) -> Option<S::Reply> {
+        let term = self.committed.last_id().term.max(Term(1));
+        let result = self.requests.committed(term, deed);
         let index = self.requests.last_index();
         let reply = self.change(node, EntryId { term, index }, change);
         let result = result.and_then(|()| self.requests.advance());

@@ -143,6 +143,10 @@ rules! {
     C5 PortKeepsBudget
     /// Each call of a remote client makes progress, or ends with a true error.
     C6 CallsProgress
+    /// A state machine's own store has the state of the entry that it names, after any power failure.
+    M1 StoreMatchesLog
+    /// The old and the new program behave alike, until the members agree on the new version.
+    M2 ProgramsAgree
 }
 
 impl Invariant {
@@ -155,6 +159,8 @@ impl Invariant {
                 | Self::Linearizability
                 | Self::EqualLogsEqualStates
                 | Self::NothingPanics
+                | Self::StoreMatchesLog
+                | Self::ProgramsAgree
         )
     }
 

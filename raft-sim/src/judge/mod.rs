@@ -12,6 +12,7 @@ mod ghost;
 mod invariant;
 mod log;
 mod machines;
+mod own_store;
 mod promises;
 mod remote;
 mod requests;
@@ -27,8 +28,8 @@ use raft_core::{
     Restored, RoleKind, Span, Status, Term, Time,
 };
 
-pub(crate) use self::chain::mix;
 use self::chain::{Chain, Link};
+pub(crate) use self::chain::{mix, mix_bytes};
 use self::ghost::Ghost;
 pub use self::invariant::{Invariant, Violation};
 pub(crate) use self::invariant::{OUTSIDE_THE_LOG, PART};
@@ -39,6 +40,7 @@ use self::sessions::GhostSessions;
 use self::snapshot::ImageHasher;
 pub(crate) use self::snapshot::ImageOf;
 use self::state::GhostState;
+use crate::coverage::{Coverage, Fact};
 use crate::machine::{Execution, Machine, OpId, place};
 use crate::workload::Hooks;
 
@@ -408,6 +410,7 @@ impl<S: Machine> Judge<S> {
         if self.is_stranger(node) {
             return;
         }
+        self.machines.coverage.note(Fact::AppliedOnNode, true);
         let ghost = self.ghost_mut(node);
         let before = ghost.applied;
         ghost.applied = execution.at;
@@ -437,7 +440,7 @@ impl<S: Machine> Judge<S> {
         if self.is_stranger(node) {
             return;
         }
-        let result = self.machines.query(&query);
+        let result = self.machines.query(&query, self.machines.clock);
         self.reported(result);
         self.requests.queried(op, node, at, query);
         if consistency == Consistency::Lease {
@@ -446,8 +449,16 @@ impl<S: Machine> Judge<S> {
     }
 
     /// Answers a query after all committed entries, and compares the answer with the model's. No node may run any more.
-    pub(crate) fn pretend_read(&mut self, op: OpId, query: &S::Query) -> Option<S::Reply> {
-        let result = self.requests.advance().and(self.machines.query(query));
+    pub(crate) fn pretend_read(
+        &mut self,
+        op: OpId,
+        query: &S::Query,
+        clock: Span,
+    ) -> Option<S::Reply> {
+        let result = self
+            .requests
+            .advance()
+            .and(self.machines.query(query, clock));
         let answer = self.reported(result)??;
         self.reported(self.requests.compare(op, query, &answer))?;
         Some(answer.reply)
@@ -494,6 +505,12 @@ impl<S: Machine> Judge<S> {
     /// Whether events are checked. An excused violation would change the course of a run.
     const fn knows_events(&self) -> bool {
         !self.lenient && !self.machines.is_stopped
+    }
+
+    pub(crate) fn coverage(&self) -> Coverage {
+        let mut coverage = self.requests.coverage.clone();
+        coverage.merge(&self.machines.coverage);
+        coverage
     }
 
     /// Whether all committed entries are durable on a node.

@@ -15,7 +15,7 @@ impl<S: Machine> Judge<S> {
         match request {
             Request::Command(command) => self.requests.proposed(op, REMOTE, at, command),
             Request::Query(query) => {
-                let result = self.machines.query(&query);
+                let result = self.machines.query(&query, self.machines.clock);
                 self.reported(result);
                 self.requests.queried(op, REMOTE, at, query);
             }

@@ -10,13 +10,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raft_core::replica::{Applied, Outbox, RequestError, StateMachine};
-use raft_core::{EntryId, Index, NodeId, Term, Time};
+use raft_core::{Bytes, EntryId, Index, NodeId, Span, Term, Time};
 
 use super::invariant::Invariant;
 use super::remote::REMOTE;
 use super::sessions::Deed;
-use crate::machine::{Machine, OpId, Witnessed};
+use crate::coverage::{self, Coverage};
+use crate::machine::{Machine, OpId, Witnessed, query_name};
 use crate::panics::naming;
+use crate::text::contrasted;
 
 /// A state machine that only the checker uses.
 pub(crate) type Reference<S> = Box<
@@ -74,6 +76,15 @@ struct Fact<R> {
     deed: Deed,
     /// The reply of the first state machine that executed the entry.
     reply: Option<R>,
+    /// The other effects on the machine, until they are compared with those on the model.
+    effects: Option<Effects>,
+}
+
+/// What an entry does to a state machine, besides its reply.
+pub(super) struct Effects {
+    /// The keys and values of its events, if it has an outbox.
+    pub(super) events: Option<Vec<(Bytes, Bytes)>>,
+    pub(super) deadline: Option<Span>,
 }
 
 /// Answered reads of one index, with their replies.
@@ -92,6 +103,8 @@ pub(crate) struct Requests<S: Machine> {
     /// The last committed operation that is not a repetition.
     effective: Index,
     reference: Reference<S>,
+    /// Whether it has executed every command so far.
+    is_model_whole: bool,
     /// The last entry that the reference machine executed.
     executed: Index,
     /// The last of these entries that changed the state. Reads are answered from its index.
@@ -102,6 +115,7 @@ pub(crate) struct Requests<S: Machine> {
     answers: BTreeMap<Index, Answers<S::Reply>>,
     /// Refused requests and those with an unknown outcome, oldest first.
     watched: VecDeque<OpId>,
+    pub(super) coverage: Coverage,
     pub(crate) acknowledged: u64,
     /// The number of acknowledged requests that changed the state.
     pub(crate) written: u64,
@@ -122,11 +136,13 @@ impl<S: Machine> Requests<S> {
             floor: Index(0),
             effective: Index(0),
             reference,
+            is_model_whole: true,
             executed: Index(0),
             commanded: Index(0),
             open_reads: BTreeSet::new(),
             answers: BTreeMap::new(),
             watched: VecDeque::new(),
+            coverage: Coverage::default(),
             acknowledged: 0,
             written: 0,
             read: 0,
@@ -169,7 +185,12 @@ impl<S: Machine> Requests<S> {
     /// Records the effect of the next committed entry.
     pub(super) fn committed(&mut self, term: Term, deed: Deed) -> Checked {
         let reply = None;
-        self.facts.push_back(Fact { term, deed, reply });
+        self.facts.push_back(Fact {
+            term,
+            deed,
+            reply,
+            effects: None,
+        });
         let op = match deed {
             Deed::Executes(op) => op,
             Deed::Repeats { op, first, at } => return self.repeated(op, first, at),
@@ -452,7 +473,10 @@ impl<S: Machine> Requests<S> {
         answer: &Witnessed<S::Reply>,
     ) -> Checked {
         let Witnessed { at, clock, reply } = answer;
-        let expected = self.reference.query_at(query, *clock);
+        let expected = naming(
+            || format!("{} to the model", query_name(query, *clock)),
+            || self.reference.query_at(query, *clock),
+        );
         if *at == self.commanded && expected != *reply {
             let text = format!(
                 "read {op} ({query:?}) is answered from entry {at} with {reply:?}; after \
@@ -470,16 +494,65 @@ impl<S: Machine> Requests<S> {
             return Ok(());
         };
         let id = EntryId { term, index };
+        // Events of a constructor belong to no entry.
+        self.reference.outbox().map(Outbox::take);
         match deed {
-            Deed::Executes(op) => return self.execute(id, op),
-            Deed::Agrees(version) => self.reference.version_agreed(id, version),
+            Deed::Executes(op) => self.execute(id, op)?,
+            Deed::Agrees(version) => {
+                self.reference.version_agreed(id, version);
+                self.commanded = index;
+            }
             Deed::Tells(clock) => {
                 self.reference.elapsed(id, clock);
                 self.commanded = index;
             }
-            Deed::Nothing | Deed::Repeats { .. } => {}
+            Deed::Nothing | Deed::Repeats { .. } => return Ok(()),
         }
-        Ok(())
+        // The model lacks the commands of clients that are not checked.
+        self.is_model_whole &= self.commanded == index;
+        self.compare_effects(index)
+    }
+
+    /// Records the effects of the last committed entry on the machine.
+    pub(super) fn expect(&mut self, index: Index, effects: Option<Effects>) {
+        if let Some(fact) = self.fact_mut(index) {
+            fact.effects = effects;
+        }
+    }
+
+    fn compare_effects(&mut self, index: Index) -> Checked {
+        let events = self.reference.outbox().map(Outbox::take);
+        let deadline = self.reference.next_deadline();
+        self.coverage
+            .note(coverage::Fact::ModelHasOutbox, events.is_some());
+        self.coverage
+            .note(coverage::Fact::ModelHasDeadline, deadline.is_some());
+        let Some(found) = self
+            .fact_mut(index)
+            .and_then(|fact| fact.effects.take())
+            .filter(|_| self.is_model_whole)
+        else {
+            return Ok(());
+        };
+        let text = match (found.events.zip(events), deadline) {
+            (Some((found, expected)), _) if found != expected => {
+                let [found, expected] =
+                    contrasted([found, expected].map(|events| format!("{events:?}")));
+                format!("the machine emits the events {found}, and the model {expected}")
+            }
+            // An earlier deadline only costs an entry.
+            (_, Some(expected)) if found.deadline.is_none_or(|found| found > expected) => {
+                format!(
+                    "`next_deadline` of the machine is {:?}, and the model needs the time at {expected:?}",
+                    found.deadline
+                )
+            }
+            _ => return Ok(()),
+        };
+        Err((
+            Invariant::EqualLogsEqualStates,
+            format!("the machine and its model diverge at entry {index}: {text}"),
+        ))
     }
 
     fn execute(&mut self, id: EntryId, op: OpId) -> Checked {
@@ -506,7 +579,6 @@ impl<S: Machine> Requests<S> {
 
     /// Forgets the entries at or below an index that no request can refer to.
     pub(super) fn forget_below(&mut self, index: Index) {
-        self.reference.outbox().map(Outbox::take);
         let index = index.min(self.executed);
         while self.base < index
             && let Some(fact) = self.facts.pop_front()

@@ -8,12 +8,13 @@ use std::sync::Arc;
 use raft_core::replica::{Applied, Command, StateMachine};
 use raft_core::{Bytes, Configuration, EntryId, Index, Span};
 
+use super::own_store::settle;
 use super::snapshot::ImageHasher;
-use crate::machine::{Machine, Tagged, Watched};
+use crate::machine::{Machine, Tagged, Watched, image_bytes, read_image};
 use crate::workload::Hooks;
 
 /// A change of the state machine.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Change {
     /// A command is executed.
     Command(Bytes),
@@ -86,17 +87,21 @@ impl<S: Machine> GhostState<S> {
         (!self.has_gap).then(|| found.map_or(0, |(_, version)| version))
     }
 
+    /// Returns the version of the commands after all changes.
+    pub(super) fn agreed(&self) -> u32 {
+        self.agreements.back().map_or(0, |(_, version)| *version)
+    }
+
     /// Returns the latest agreement at or below an index, if there is one.
     fn agreement_at(&self, index: Index) -> Option<(EntryId, u32)> {
         let mut known = self.agreements.iter().rev();
         known.find(|(id, _)| id.index <= index).copied()
     }
 
-    /// Returns the last entry up to an index that was a command or told the time; `None` if there is none, or it is forgotten.
+    /// Returns the last entry up to an index that changed the state; `None` if there is none, or it is forgotten.
     pub(super) fn changed_at(&self, index: Index) -> Option<Index> {
         let end = self.changes.partition_point(|(id, _)| id.index <= index);
-        let mut changes = self.changes.range(..end);
-        let (id, _) = changes.rfind(|(_, change)| !matches!(change, Change::Agreed(_)))?;
+        let (id, _) = self.changes.range(..end).next_back()?;
         Some(id.index)
     }
 
@@ -127,7 +132,10 @@ impl<S: Machine> GhostState<S> {
                 return false;
             };
             from = *at;
-            state.restore(before.image());
+            let Ok(image) = read_image(&image_bytes(&before.image())) else {
+                return false;
+            };
+            state.restore(image);
             // As replicas do after a snapshot: the machine may behave differently after an agreement.
             if let Some((id, version)) = self.agreement_at(from) {
                 state.version_agreed(id, version);
@@ -149,6 +157,13 @@ impl<S: Machine> GhostState<S> {
                 Change::Agreed(version) => state.version_agreed(*id, *version),
             }
         }
+        settle(
+            &mut state.machine,
+            EntryId {
+                index,
+                ..EntryId::default()
+            },
+        );
         state.executions.get_mut().clear();
         self.states.insert(index, state);
         true

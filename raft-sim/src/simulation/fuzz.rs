@@ -7,29 +7,54 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raft_core::{Bytes, NodeId, Span, Time};
+use raft_core::{NodeId, Span, Time};
 
 use super::Simulation;
+use super::direct::{FUZZED_REQUESTS, PAUSE_MAX};
 use super::fault::{Fault, FaultKind, TOLERATED};
 use super::plan::{Asked, MILLI, Plan, READY, TURN, Target};
 use crate::order::Order;
 use crate::workload::{Draw, Workload};
 use crate::world::Network;
 
+const UPGRADE_STEPS: [Order; 4] = [
+    Order::Install { version: 1 },
+    Order::Install { version: 1 },
+    Order::Install { version: 0 },
+    Order::Agree { version: 1 },
+];
+
 impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Returns a simulation with a single run, which every seed stands for. It can be run, traced and shrunk like any other.
     ///
     /// The input determines the requests, the pauses between them, and faults of the profile `Tolerated`. It also provides
     /// the numbers that the workload draws. The run ends with the input or at
-    /// [`Simulation::time`], and does not check that the cluster recovers.
+    /// [`Simulation::time`], and does not check that the cluster recovers. As for a seed, further requests then go straight to the
+    /// state machine.
     #[must_use]
     pub fn with_input(&self, input: &[u8]) -> Self {
-        let mut draw = Draw::new(0, 0);
-        *draw.input() = Bytes::copy_from_slice(input);
-        let mut plan = self.first_plan(draw.below(256));
+        let mut draw = Draw::of_input(input);
+        self.with_steps(self.first_plan(draw.below(256)), draw)
+    }
+
+    /// Does the same for [`Simulation::fuzz_machine`]: the input determines the requests, the pauses and the time of the agreement, and no
+    /// node runs.
+    #[must_use]
+    pub fn with_machine_input(&self, input: &[u8]) -> Self {
+        self.with_steps(Plan::plain(0, 1).without_nodes(), Draw::of_input(input))
+    }
+
+    fn with_steps(&self, mut plan: Plan, mut draw: Draw) -> Self {
+        let is_direct = plan.is_direct();
+        let upgrades = self.workload.has_old_program() && self.groups.is_none();
+        let time = if is_direct {
+            PAUSE_MAX
+        } else {
+            self.scope.time
+        };
         let mut inputs = BTreeMap::new();
         let mut at = READY;
-        while !draw.input().is_empty() && at - READY < self.scope.time {
+        while !draw.input().is_empty() && at - READY < time {
             let byte = draw.below(256);
             let target = match byte / 16 % (plan.nodes + 1) {
                 0 => Target::Leader,
@@ -44,8 +69,20 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
                     plan.requests.push(Asked { at, target, op });
                 }
                 12 | 13 => at = at + span(&mut draw),
+                // Pauses cost nothing here, and a deadline may be days away.
+                14 if is_direct => at = at + Span(MILLI << draw.below(32)),
+                15 if is_direct => plan.push_order(at.0, target, Order::Agree { version: 1 }),
+                15 if upgrades => plan.push_order(at.0, target, draw.pick(&UPGRADE_STEPS)),
                 _ => plan.faults.push(fault(&mut draw, at, target, plan.nodes)),
             }
+            at = at + TURN;
+        }
+        for op in FUZZED_REQUESTS.filter(|_| is_direct) {
+            plan.requests.push(Asked {
+                at,
+                target: Target::Leader,
+                op,
+            });
             at = at + TURN;
         }
         // Nodes that return at the end restore their state and catch up.

@@ -181,10 +181,13 @@ impl<S: Machine + 'static> Run<S> {
         })
     }
 
-    /// Whether a request is a command within the size limit of this run.
+    /// Whether a request is a command that a leader accepts now, within the size limit of this run.
     fn is_acceptable(&self, request: &RequestOf<S>) -> bool {
         let limit = self.plan.options.command_bytes_max - COMMAND_OVERHEAD_BYTES;
-        matches!(request, Request::Command(command) if command.encode().len() as u64 <= limit)
+        let Request::Command(command) = request else {
+            return false;
+        };
+        command.encode().len() as u64 <= limit && self.cluster.world.judge.machines.accepts(command)
     }
 
     pub(super) fn find_request(&self, fits: impl Fn(&Self, &RequestOf<S>) -> bool) -> Option<u64> {

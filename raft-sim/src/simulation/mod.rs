@@ -2,7 +2,7 @@
 
 mod agenda;
 mod aim;
-mod extension;
+mod direct;
 mod fault;
 mod full_disks;
 mod fuzz;
@@ -38,10 +38,11 @@ pub use self::profile::Profile;
 pub use self::report::{Report, Verdict};
 pub(crate) use self::run::{Course, GROUP, Keep, Run, SHARED_LOG};
 pub(crate) use self::sessions::AGAIN;
+use crate::coverage::Coverage;
 use crate::judge::Violation;
 use crate::panics::quietly;
 use crate::trace::Trace;
-use crate::workload::{RequestSource, Workload};
+use crate::workload::{MachineHooks, RequestSource, Workload};
 use crate::world::{CLUSTER, Setup};
 
 /// How often a run that a state machine may have broken is repeated. The order of a small hash map often stays the same.
@@ -167,6 +168,9 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             Some(groups) => Plan::draw_on_hosts(seed, &self.scope, groups),
             None => Plan::draw(seed, &self.scope),
         });
+        if self.workload.has_old_program() && self.fixed.is_none() {
+            plan.draw_rolling_upgrade(self.groups.map(|groups| plan.hosting(groups, false).groups));
+        }
         if self.shares_log {
             plan.share_logs();
         }
@@ -183,7 +187,9 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
 
     /// Returns a run that has not begun.
     pub(crate) fn prepare(&self, plan: &Plan, keep: Keep) -> Run<W::Machine> {
-        Run::new(self.source(plan), self.setup(plan), plan.clone(), keep)
+        let mut run = Run::new(self.source(plan), self.setup(plan), plan.clone(), keep);
+        run.is_fuzzed = self.fixed.as_ref() == Some(plan);
+        run
     }
 
     pub(crate) fn course(&self, plan: &Plan, keep: Keep) -> Course {
@@ -195,7 +201,15 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         // Shrinking tries a single node without faults first, which needs no host.
         let is_plain = plan.nodes == 1 && plan.profile == Profile::Reference;
         let groups = self.groups.filter(|_| !is_plain);
+        let old_version = MachineHooks::old_version(&*self.workload);
+        // An old node alone would refuse the commands of new clients.
+        let program = match old_version {
+            Some(old) => (!is_plain).then_some(old),
+            None => plan.has_upgrades().then_some(latest - 1),
+        };
         Setup {
+            old_version,
+            damages_logs: matches!(plan.profile, Profile::Detected | Profile::Outside),
             cluster: CLUSTER,
             hosting: groups.map(|groups| plan.hosting(groups, self.shares_log)),
             nodes: plan.nodes,
@@ -208,7 +222,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             slow_calls: plan.slow_calls(),
             methods: plan.methods(),
             compare_interval: plan.compare_interval(self.compare_interval),
-            program: (plan.has_upgrades() && groups.is_none()).then_some(latest - 1),
+            program: program.filter(|_| groups.is_none()),
             disk_traits: plan.disk_traits(),
             checks_images: true,
         }
@@ -225,8 +239,18 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// If the state machine may have caused a violation, the run is repeated. The violation says so if the results differ.
     #[must_use]
     pub fn run(&self, seed: u64) -> Report {
+        self.cover(seed).0
+    }
+
+    /// Executes the run of a seed like [`Simulation::run`], and also returns what it has left untested.
+    #[must_use]
+    pub fn cover(&self, seed: u64) -> (Report, Coverage) {
         let plan = self.plan(seed);
-        let mut report = self.run_plan(&plan);
+        let Course {
+            mut report,
+            coverage,
+            ..
+        } = self.course(&plan, Keep::default());
         let ending = |report: &Report| {
             let kind = report.violation.as_ref().map(Violation::kind);
             (kind, report.events)
@@ -236,7 +260,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         if first.0.is_some_and(|(it, _)| it.concerns_machine()) && (0..REPETITIONS).any(differs) {
             report.violation = report.violation.map(Violation::unrepeatable);
         }
-        report
+        (report, coverage)
     }
 
     /// Executes the run of a seed, and records a trace of all events.

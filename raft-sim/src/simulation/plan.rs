@@ -59,7 +59,8 @@ pub struct Plan {
     pub clients: u64,
     /// The requests of clients, in order.
     pub requests: Vec<Asked>,
-    /// The nodes that heal first. Others are added if membership changes make them necessary.
+    /// The nodes that heal first. Others are added if membership changes make them necessary. If a plan of the
+    /// profile `Reference` has one node and none here, its requests go straight to the state machine.
     pub core: Vec<NodeId>,
     /// Links that stay cut while only the core is healed, in these directions.
     pub cut: Vec<(NodeId, NodeId)>,

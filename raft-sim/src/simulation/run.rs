@@ -11,12 +11,13 @@ use raft_core::wal::RecoveryError;
 use raft_core::{Alert, Bytes, GroupId, HaltReason, Member, NodeId, Span, Time};
 
 use crate::answers::RequestOf;
+use crate::coverage::{Coverage, Fact};
 use crate::judge::{Invariant, Judge};
 use crate::machine::Machine;
 use crate::schedule::Recorder;
 use crate::trace::{Happening, Trace};
 use crate::workload::{Draw, Request, RequestSource};
-use crate::world::{Cluster, MemoryDisk, Setup};
+use crate::world::{Cluster, MemoryDisk, Setup, World};
 
 use super::agenda::{Act, Agenda};
 use super::aim::Aim;
@@ -59,6 +60,7 @@ impl Keep {
 /// The report of a run, with the requested records.
 pub(crate) struct Course {
     pub(crate) report: Report,
+    pub(crate) coverage: Coverage,
     pub(crate) trace: Option<Trace>,
     pub(crate) recorder: Option<Recorder>,
     pub(crate) recordings: Vec<(NodeId, Bytes)>,
@@ -95,6 +97,11 @@ pub(crate) struct Run<S: Machine + 'static> {
     pub(super) last_op: u64,
     pub(super) aim: Aim,
     pub(super) clients: Clients,
+    /// Whether the plan is the input of a fuzzer.
+    pub(super) is_fuzzed: bool,
+    /// The replicated clock once no node runs, and its value at the last request.
+    pub(super) clock: Span,
+    pub(super) asked_at: Span,
 }
 
 impl<S: Machine + 'static> Run<S> {
@@ -133,6 +140,9 @@ impl<S: Machine + 'static> Run<S> {
             doomed: BTreeMap::new(),
             last_op: plan.requests.iter().map(|it| it.op).max().unwrap_or(0),
             aim: Aim::default(),
+            is_fuzzed: false,
+            clock: Span(0),
+            asked_at: Span(0),
             clients: Clients::new(plan.seed, plan.clients),
             plan,
         }
@@ -186,16 +196,29 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn all(&mut self) {
+        if self.plan.is_direct() {
+            return self.run_directly();
+        }
         self.launch();
         self.run_until(Time(self.plan.time.0), |_| false);
+        if self.is_fuzzed {
+            return self.extend();
+        }
         if self.is_over() || self.plan.profile == Profile::Reference {
             return;
         }
+        self.cluster.worlds().for_each(World::defer_deadlines);
         // After a fault that breaks the protocol's assumptions, progress is not guaranteed.
         let is_hosted = self.cluster.world.is_hosted();
         if self.plan.profile != Profile::Outside {
             let mut heals = true;
             self.in_each_group(|run| heals &= !run.transfers_take_too_long());
+            self.cluster
+                .world
+                .judge
+                .machines
+                .coverage
+                .note(Fact::Healed, heals);
             if heals && is_hosted {
                 self.heal_groups();
             } else if heals {
@@ -543,6 +566,7 @@ impl<S: Machine + 'static> Run<S> {
         let requests = recorder.as_ref().map(|_| cluster.world.answers.texts());
         Course {
             report,
+            coverage: cluster.coverage(),
             repeated: clients.repeated,
             requests: requests.unwrap_or_default(),
             trace: cluster.world.trace.take(),

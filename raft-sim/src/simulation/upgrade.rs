@@ -10,11 +10,15 @@ use raft_core::replica::Replica;
 use raft_core::{NodeId, Span};
 
 use super::agenda::Act;
+use super::fault::FaultKind;
 use super::plan::{MILLI, Plan, SECOND, Target, UPGRADE};
 use super::run::{OPERATOR_DELAY, Run};
 use crate::machine::{Machine, Methods, uses};
 use crate::order::Order;
 use crate::workload::Draw;
+
+/// The time that a node is down for the user's other program. A run has many such restarts.
+const INSTALLATION: Span = Span::from_millis(50);
 
 impl Plan {
     /// Whether the programs of the nodes change during the run: in every eleventh one.
@@ -44,17 +48,88 @@ impl Plan {
         }
         self.end_orders();
     }
+
+    /// Replaces those orders by a whole upgrade: each node gets the new program, some go back and forth, and the members agree. Hosts
+    /// have the new program from the start, and each of their groups agrees.
+    pub(super) fn draw_rolling_upgrade(&mut self, groups: Option<u64>) {
+        self.faults.retain(|fault| {
+            !matches!(
+                fault.kind,
+                FaultKind::Order {
+                    order: Order::Install { .. } | Order::Agree { .. }
+                }
+            )
+        });
+        let mut draw = Draw::new(self.seed, UPGRADE);
+        let nodes = (1..=self.servers()).filter(|_| groups.is_none());
+        let returning = Vec::from_iter(nodes.clone().filter(|node| *node == 1 || draw.percent(40)));
+        let mut steps = Vec::from_iter(nodes.map(|node| (node, 1)));
+        for version in [0, 1] {
+            steps.extend(returning.iter().map(|node| (*node, version)));
+        }
+        let end = self.time.0 / 4 * 3;
+        let gap = end / (steps.len() as u64 + 2);
+        for ((node, version), number) in steps.into_iter().zip(1..) {
+            self.push_order(
+                number * gap + draw.below(gap / 2),
+                Target::Node(NodeId(node)),
+                Order::Install { version },
+            );
+        }
+        // The group of an order follows from its time.
+        for at in [end, end.midpoint(self.time.0)] {
+            (0..groups.unwrap_or(1)).for_each(|group| {
+                self.push_order(at + group, Target::Leader, Order::Agree { version: 1 })
+            });
+        }
+        self.end_orders();
+    }
 }
 
 impl<S: Machine + 'static> Run<S> {
-    /// Returns the latest version of the workload's commands, which is 1 if versions are only simulated.
+    pub(super) fn own_version(&self) -> u32 {
+        self.cluster
+            .world
+            .judge
+            .machines
+            .original()
+            .commands_version()
+    }
+
+    /// Returns the version on which the members agree as soon as they can.
+    pub(crate) fn early_version(&self) -> u32 {
+        self.cluster
+            .world
+            .setup
+            .old_version
+            .unwrap_or(u32::MAX)
+            .min(self.own_version())
+    }
+
+    /// Returns the version that stands for the latest program. It is above that of the earlier one, even if the commands have no new version.
     fn latest_version(&self) -> u32 {
-        self.source.workload.machine().commands_version().max(1)
+        self.own_version()
+            .max(self.cluster.world.setup.old_version.unwrap_or(0) + 1)
+    }
+
+    /// Returns the version on which the members can agree when all have the latest program.
+    fn agreeable_version(&self) -> u32 {
+        self.cluster
+            .world
+            .setup
+            .old_version
+            .map_or(self.latest_version(), |_| self.own_version())
     }
 
     /// Returns the version that a plan means.
     fn version_of(&self, planned: u32) -> u32 {
-        (self.latest_version() + planned).saturating_sub(1)
+        let old = self
+            .cluster
+            .world
+            .setup
+            .old_version
+            .filter(|_| planned == 0);
+        old.unwrap_or((self.latest_version() + planned).saturating_sub(1))
     }
 
     /// Replaces a node's program, and schedules its start.
@@ -70,14 +145,20 @@ impl<S: Machine + 'static> Run<S> {
     /// Replaces the program of a node that does not know the version on which the members have agreed.
     pub(super) fn install_version(&mut self, node: NodeId, version: u32) {
         self.cluster.order(node, Order::Install { version });
-        self.after(OPERATOR_DELAY, Act::Restart(node));
+        let takes = self
+            .cluster
+            .world
+            .setup
+            .old_version
+            .map_or(OPERATOR_DELAY, |_| INSTALLATION);
+        self.after(takes, Act::Restart(node));
     }
 
     /// Asks for an agreement on a version.
     pub(super) fn agree(&mut self, node: NodeId, planned: u32) -> bool {
         let takes = self.cluster.is_running(node) && !self.is_stranger(node);
         if takes {
-            let version = self.version_of(planned);
+            let version = self.version_of(planned).min(self.agreeable_version());
             self.cluster.order(node, Order::Agree { version });
         }
         takes
@@ -86,10 +167,12 @@ impl<S: Machine + 'static> Run<S> {
     /// If the state machine has versions of its own, lets the members agree on the latest one that all programs know, so
     /// that its commands are accepted.
     pub(super) fn agree_early(&mut self) {
-        let own = self.source.workload.machine().commands_version();
+        let own = self.early_version();
         let world = &self.cluster.world;
         let versions = world.nodes().map(|node| world.server(node).program.version);
-        let known = versions.map(|version| version.unwrap_or(own)).min();
+        let known = versions
+            .map(|version| version.unwrap_or(own).min(own))
+            .min();
         let Some(version) = known.filter(|_| own > 0 && !self.is_agreed(own)) else {
             return;
         };
@@ -126,7 +209,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Checks that an upgrade can be completed in a healed cluster: all nodes get the latest program, one after another, and
     /// the members agree on its commands.
     pub(super) fn complete_upgrade(&mut self) {
-        if !self.plan.has_upgrades() || self.is_over() {
+        if self.cluster.world.setup.program.is_none() || self.is_over() {
             return;
         }
         let latest = self.latest_version();
@@ -142,7 +225,9 @@ impl<S: Machine + 'static> Run<S> {
             members.all(|member| self.takes_part(member))
         });
         if whole {
-            self.carry_out(Order::Agree { version: latest });
+            self.carry_out(Order::Agree {
+                version: self.agreeable_version(),
+            });
         }
     }
 }

@@ -76,6 +76,9 @@ struct Contents {
     operations: u64,
     /// The number of operations after which the machine turns off, so that all later ones fail.
     operations_max: Option<u64>,
+    /// The number of operations after which the disk is copied, and that copy.
+    copy_at: Option<u64>,
+    copy: Option<Box<Self>>,
     syncs: u64,
     failed_reads: u64,
     /// Syncs report success, but make nothing durable.
@@ -91,6 +94,9 @@ impl Contents {
         }
         if self.read_only {
             return Err(on.failed(operation, "the simulated file system is read-only"));
+        }
+        if self.copy_at.take_if(|at| *at <= self.operations).is_some() {
+            self.copy = Some(Box::new(self.clone()));
         }
         self.operations += 1;
         Ok(())
@@ -402,6 +408,45 @@ impl MemoryDisk {
     /// in the middle of an operation.
     pub fn turn_off_after(&self, operations: u64) {
         self.contents().operations_max = Some(operations);
+    }
+
+    /// Copies the disk as it is after so many further operations, if another one follows.
+    pub(crate) fn copy_after(&self, operations: u64) {
+        let mut contents = self.contents();
+        contents.copy_at = Some(contents.operations + operations);
+    }
+
+    /// Returns that copy, or cancels it.
+    pub(crate) fn take_copy(&self) -> Option<Self> {
+        let mut contents = self.contents();
+        contents.copy_at = None;
+        Some(Self {
+            contents: Arc::new(Mutex::new(*contents.copy.take()?)),
+        })
+    }
+
+    /// Shortens a file or extends it with zeros, as databases do. The new length is durable at once.
+    ///
+    /// # Errors
+    ///
+    /// If the disk is full, or accepts no writes.
+    pub fn set_length(&self, file: &MemoryFile, length: u64) -> Result<(), DiskError> {
+        let mut contents = self.contents();
+        contents.operate("resizing", On::File(file.0))?;
+        if !contents.has_room(length.saturating_sub(contents.files[&file.0].bytes.len() as u64)) {
+            return Err(DiskError::Full {
+                name: On::File(file.0).to_string(),
+            });
+        }
+        if let Some(open) = contents.files.get_mut(&file.0) {
+            open.bytes.resize(index(length), 0);
+            open.synced.resize(index(length), 0);
+            open.unsynced.retain_mut(|(offset, bytes)| {
+                *bytes = length.saturating_sub(*offset).min(*bytes);
+                *bytes > 0
+            });
+        }
+        Ok(())
     }
 
     /// Makes the next sync fail. The data that it should have synced may be lost, as after a crash.

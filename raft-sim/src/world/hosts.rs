@@ -18,6 +18,7 @@ use super::lifecycle::group_of_order;
 use super::mechanism::World;
 use super::server::Owner;
 use super::shared_log::SharedLane;
+use crate::coverage::Coverage;
 use crate::judge::{ImageOf, Invariant};
 use crate::machine::{Machine, Watched, place};
 
@@ -122,6 +123,14 @@ impl<S: Machine> Cluster<S> {
             .into_iter()
             .chain(&self.others)
             .map(|it| &**it)
+    }
+
+    /// Returns what all groups together have tested.
+    pub(crate) fn coverage(&self) -> Coverage {
+        let mut coverage = Coverage::default();
+        self.worlds()
+            .for_each(|world| coverage.merge(&world.judge.coverage()));
+        coverage
     }
 
     /// Selects a group, and returns the one that was selected.

@@ -64,6 +64,7 @@ impl<S: Machine> World<S> {
     pub(crate) fn discard_store(&mut self, node: NodeId) {
         let (server, none) = (self.server_mut(node), member(node, 0));
         server.disk.become_image(&MemoryDisk::new());
+        server.machine_disk = MemoryDisk::new();
         (server.halted, server.presence) = (None, Presence::Absent);
         let former = server.member;
         self.deleted.extend((former != none).then_some(former));
@@ -170,9 +171,17 @@ impl<S: Machine> Cluster<S> {
         new.take_over(&mut self.world);
         let mut old = replace(&mut *self.world, new);
         (self.world.deleted, self.world.last_order) = (take(&mut old.deleted), old.last_order);
+        self.world
+            .judge
+            .machines
+            .coverage
+            .merge(&old.judge.coverage());
         self.world.host_requests = take(&mut old.host_requests);
         for node in self.nodes() {
             self.share_space(node, old.server_mut(node).disk.free_bytes());
+        }
+        if old.horizon.get().is_some() {
+            self.world.defer_deadlines();
         }
         if old.trace.is_some() {
             self.world.start_trace();

@@ -7,16 +7,16 @@
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock};
 
-use raft_core::groups::GroupsError;
 use raft_core::replica::{
-    Admin, Output, Replica, RequestError, Serial, SessionId, SnapshotRefusal, StateMachine,
+    Output, Replica, RequestError, Serial, SessionId, SnapshotRefusal, StateMachine,
 };
 use raft_core::wal::{DiskError, LaneEvent, RecoveryError, Wal};
 use raft_core::{
-    Alert, Boot, ClusterId, Configuration, Consistency, Entry, EntryId, Envelope, Event, GroupId,
-    HaltReason, HardState, Identity, Index, Input, Member, NodeId, Options, Outcome, Payload,
-    Persist, PersistId, RequestId, RestoreError, Restored, RoleKind, Span, Status, Term, Time,
+    Alert, ClusterId, Configuration, Consistency, Entry, EntryId, Envelope, Event, GroupId,
+    HardState, Identity, Index, Input, Member, NodeId, Outcome, Payload, Persist, PersistId,
+    RequestId, RoleKind, Span, Status, Term, Time,
 };
 
 use super::alone::{AloneCounts, Leaving};
@@ -24,14 +24,12 @@ use super::disk::{DiskTraits, MemoryDisk};
 use super::host_requests::HostRequests;
 use super::hosts::Host;
 use super::lifecycle::ORDERS_OF_GROUP;
-use super::machine_store::MachineStore;
 use super::port_work::PortWork;
 use super::programs::Agreements;
 use super::recordings::Recordings;
 use super::server::{Owner, Process, Server};
 use super::setup::Setup;
 use super::shared_log::SharedCounts;
-use super::snapshot_lane::SnapshotLane;
 use super::subscribers::{BUDGETS, Subscriber};
 use crate::answers::Answers;
 use crate::judge::{Invariant, Judge, Violation};
@@ -120,9 +118,11 @@ pub(crate) struct World<S: Machine> {
     pub(crate) judge: Judge<S>,
     pub(crate) setup: Setup<S>,
     /// Whether some commands need a version that the state machine does not declare.
-    has_versions: bool,
+    pub(super) has_versions: bool,
     /// Whether the nodes store that their state is wrong, as servers do. A custom driver need not.
     pub(crate) stores_verdicts: bool,
+    /// The latest deadline for which nodes tell the time, once that is limited.
+    pub(super) horizon: Arc<OnceLock<Span>>,
     pub(super) agreements: Agreements,
     pub(crate) effects: Effects<S::Reply>,
     pub(crate) port_work: PortWork<S::Reply>,
@@ -148,15 +148,6 @@ pub(crate) struct World<S: Machine> {
 
 /// Commands of operators are numbered above the requests of clients.
 pub(super) const ORDERS: u64 = 1 << 62;
-
-/// The number of unneeded log files that are kept for reuse, in every other run.
-const FILES_KEPT: usize = 2;
-
-/// The election timeouts for which an attachment waits for a leader, as in servers with the default options.
-const LEADER_TIMEOUTS: u64 = 120;
-
-/// The messages that nodes have forwarded before they start, in every eighth run: almost those of a whole boot.
-const NUMBERS_USED: u64 = (1 << 32) - 20;
 
 /// Creates a store for a member of a cluster, or for a node without one.
 pub(super) fn create(
@@ -232,7 +223,9 @@ impl<S: Machine> World<S> {
         let reference = setup.hooks.reference();
         let own = setup.hooks.fresh().commands_version();
         let mut judge = Judge::new(&members, &setup.options, reference, setup.hooks.clone());
-        judge.machines.checks_images = setup.checks_images;
+        if setup.checks_images {
+            judge.machines.check_everything();
+        }
         Self {
             now: Time(1),
             servers,
@@ -252,8 +245,9 @@ impl<S: Machine> World<S> {
             carried_out: None,
             given_up: None,
             removed: BTreeSet::new(),
-            has_versions: setup.program.is_some() && own == 0,
+            has_versions: setup.program.is_some() && own == 0 && setup.old_version.is_none(),
             stores_verdicts: true,
+            horizon: Arc::default(),
             subscribers: Default::default(),
             event_bytes_max: BUDGETS[(setup.options.seed % 3) as usize],
             drains: 0,
@@ -308,6 +302,14 @@ impl<S: Machine> World<S> {
         self.judge.violation()
     }
 
+    /// Lets the deadlines of the state machine wait from now on, unless they are due. A late call of `elapsed` is legal.
+    ///
+    /// The checks of recovery need a log that only grows on request. A periodic deadline would be a load without end, which the smallest
+    /// limits and the slowest transfers of some runs cannot carry.
+    pub(crate) fn defer_deadlines(&self) {
+        self.horizon.get_or_init(|| self.judge.machines.clock);
+    }
+
     /// Starts to record a trace.
     pub(crate) fn start_trace(&mut self) {
         self.trace.get_or_insert_default();
@@ -336,173 +338,6 @@ impl<S: Machine> World<S> {
     pub(crate) fn note(&mut self, what: impl FnOnce() -> Happening) {
         if let Some(trace) = &mut self.trace {
             trace.note(self.now, what());
-        }
-    }
-
-    /// Starts a node from the contents of its disk.
-    pub(crate) fn start(&mut self, at: Time, node: NodeId) -> Result<(), RecoveryError> {
-        let (server, setup) = (self.server(node), &self.setup);
-        assert!(server.process.is_none(), "node {node} is already running");
-        let disk = server.disk.clone();
-        let recover = || Wal::recover(disk.clone(), setup.wal_options);
-        let (mut wal, restored) = refusing_once(&disk, setup.disk_traits, recover)?;
-        if setup.options.seed.is_multiple_of(2) {
-            wal.keep_files(FILES_KEPT);
-        }
-        self.start_replica(at, node, restored, Some(wal))
-    }
-
-    /// Starts the replica of a store that is open, in its own log or in the shared one.
-    pub(super) fn start_replica(
-        &mut self,
-        at: Time,
-        node: NodeId,
-        mut restored: Restored,
-        wal: Option<Wal<MemoryDisk>>,
-    ) -> Result<(), RecoveryError> {
-        let disk = self.server(node).disk.clone();
-        let mut snapshots = SnapshotLane::new(disk.clone(), &self.setup.options)?;
-        let verdict = if self.setup.compare_interval > Span(0) {
-            snapshots.stored_verdict(restored.identity.member.store)?
-        } else {
-            None
-        };
-        self.recovered(node, &restored);
-        if wal.is_none() {
-            // A shared log returns no entries. These were read only for the checker.
-            restored.tail.clear();
-        }
-        self.counts.starts += 1;
-        self.note(|| Happening::up(node, &restored));
-        if restored.boot > Boot(1) {
-            self.note(|| Happening::recovered(node, &restored));
-        }
-        let boot = restored.boot;
-        let mut machine = self.machine(&restored, disk);
-        machine.program = self.server(node).program.version;
-        machine.has_versions = self.has_versions;
-        (machine.methods, machine.is_hosted) = (self.setup.methods, true);
-        let priority = self.setup.priorities.get(place(node)).copied();
-        let options = Options {
-            priority: priority.unwrap_or(self.setup.options.priority),
-            seed: self.server(node).seed.unwrap_or(self.setup.options.seed),
-            ..self.setup.options
-        };
-        match Replica::new(at, options, restored, machine) {
-            Ok(mut replica) => {
-                if self.setup.slow_calls > Span(0) {
-                    replica.defer_calls();
-                }
-                if self.setup.options.seed % 8 == 5 {
-                    replica.skip_numbers(NUMBERS_USED);
-                }
-                replica.apply_from_memory();
-                replica.keep_events(self.event_bytes_max);
-                replica.record(self.recordings.bytes_max);
-                replica.compare_states(self.setup.compare_interval);
-                if let Some(index) = verdict {
-                    replica.recall_verdict(index);
-                }
-                let admin =
-                    Admin::new(&options, Span(LEADER_TIMEOUTS * options.election_timeout.0));
-                let stored = replica.machine().durable();
-                let begun = (boot, stored.map_or(Index(0), |it| it.applied.index));
-                let owner = match self.host_mut(node) {
-                    Some(host) => host.insert(at, replica).map(Owner::Host),
-                    None => Ok(Owner::Process(Box::new(replica))),
-                };
-                let owner = match owner {
-                    Ok(owner) => owner,
-                    // A host refuses a store that it is deleting.
-                    Err(GroupsError::Occupied(_)) => return Ok(()),
-                    Err(error) => panic!("a host accepts the replica of its own store: {error}"),
-                };
-                let server = self.server_mut(node);
-                server.halted = None;
-                server.process = Some(Process::new(owner, admin, wal, snapshots, begun));
-                self.drain(node);
-            }
-            Err(RestoreError::ProgramOutdated { agreed, known }) => {
-                self.halt(node, HaltReason::ProgramOutdated { agreed, known });
-            }
-            Err(error) => {
-                let text = format!("the recovered state contradicts itself: {error}");
-                self.report(node, Invariant::DamageIsReported, text);
-            }
-        }
-        Ok(())
-    }
-
-    /// Creates a node's state machine, with its saved state if it keeps one.
-    fn machine(&self, restored: &Restored, disk: MemoryDisk) -> Watched<S> {
-        if !self.setup.keeps_state {
-            return Watched::new(self.setup.hooks.fresh());
-        }
-        // An operator who empties a node's store also empties that of its state machine.
-        if restored.identity.cluster == ClusterId::NONE {
-            MachineStore::empty(&disk, restored, self.setup.hooks.fresh());
-        }
-        let machine = Watched::stored(self.setup.hooks.fresh(), disk);
-        machine.unwrap_or_else(|error| unreachable!("a machine cannot read what it wrote: {error}"))
-    }
-
-    /// Records the state that a node recovered from its disk.
-    pub(super) fn recovered(&mut self, node: NodeId, restored: &Restored) {
-        self.settle_restored(node, restored);
-        // A node with a copy of another node's disk uses the other node's identity.
-        if restored.identity.member.node == node {
-            self.is_now(node, restored.identity.member);
-        }
-        if restored.identity.cluster == ClusterId::NONE && self.judge.is_stranger(node) {
-            // The identity that made it a member of another cluster was lost in a power failure.
-            self.judge.replaced(restored.identity.member);
-        }
-        self.judge.started(node, restored);
-    }
-
-    /// Kills the process. Its writes stay in the page cache.
-    pub(crate) fn kill(&mut self, node: NodeId) {
-        self.effects.died |= self.server(node).process.is_some();
-        self.end(node, "killed");
-    }
-
-    /// Turns the machine's power off. The pattern determines which unsynced data is lost.
-    pub(crate) fn lose_power(&mut self, node: NodeId, pattern: u64) {
-        self.end(node, "lost power");
-        self.server(node).disk.lose_power(pattern);
-    }
-
-    pub(super) fn end(&mut self, node: NodeId, why: &str) {
-        self.remember_removal(node);
-        self.keep_recording(node, why);
-        let server = self.server_mut(node);
-        server.death = None;
-        server.late.clear();
-        let ran = server.process.take().is_some();
-        self.judge.ended(node);
-        self.orders.retain(|_, (taker, ..)| *taker != node);
-        if ran || why != "killed" {
-            self.note(|| Happening::down(node, why));
-        }
-    }
-
-    /// Tells the checker that a stopped node was removed as a voter, if nothing was left to write.
-    fn remember_removal(&mut self, node: NodeId) {
-        if self.shared_lane(node).is_some_and(|lane| !lane.is_done()) {
-            return;
-        }
-        let server = self.server(node);
-        let process = server.process.as_ref();
-        let is_at_rest = |process: &&Process<S>| {
-            server.death.is_none() && process.inputs == 0 && process.lane_is_done()
-        };
-        let Some(status) = process.filter(is_at_rest).and_then(|_| self.status(node)) else {
-            return;
-        };
-        let votes = status.configuration.is_voter(status.identity.member);
-        if !votes && status.configured.index <= status.commit_index {
-            let since = status.configured.index;
-            self.judge.votes_no_more(node, since);
         }
     }
 

@@ -17,6 +17,7 @@ mod network;
 mod operator;
 mod outputs;
 mod port_work;
+mod processes;
 mod programs;
 mod recordings;
 mod requests;

@@ -10,7 +10,7 @@ use raft_core::{
 };
 
 use super::mechanism::{ORDERS, World, replica_of};
-use crate::judge::{Answer, mix};
+use crate::judge::{Answer, Invariant, mix};
 use crate::machine::{Machine, OpId, Watched, place};
 use crate::trace::Happening;
 
@@ -250,6 +250,17 @@ impl<S: Machine> World<S> {
     }
 
     pub(super) fn halt(&mut self, node: NodeId, reason: HaltReason) {
+        if self.judge.machines.is_thorough
+            && let Some(failure) = self
+                .replica(node)
+                .and_then(|replica| replica.machine_failure())
+        {
+            let text = format!(
+                "`fatal_error` returns \"{}\" after `{}`",
+                failure.message, failure.method
+            );
+            self.report(node, Invariant::Own, text);
+        }
         self.end(node, &format!("halted: {reason}"));
         self.server_mut(node).halted = Some(reason);
         self.counts.halts += 1;

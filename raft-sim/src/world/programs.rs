@@ -26,12 +26,24 @@ pub(super) type Agreements = BTreeMap<u32, Time>;
 impl<S: Machine> World<S> {
     /// Stops a server, and installs a program that knows the commands up to a version.
     pub(super) fn install(&mut self, node: NodeId, version: u32) {
-        self.end(node, "stopped for another program");
+        self.end(
+            node,
+            match self.setup.old_version {
+                Some(old) if old == version => "stopped for the old program",
+                Some(_) => "stopped for the new program",
+                None => "stopped for another program",
+            },
+        );
         let since = self.now;
         let server = self.server_mut(node);
         server.halted = None;
         let version = Some(version);
         server.program = Program { version, since };
+    }
+
+    pub(super) fn runs_old_program(&self, node: NodeId) -> bool {
+        self.setup.old_version.is_some()
+            && self.server(node).program.version == self.setup.old_version
     }
 
     /// Asks for an agreement on a version, like an operator.
@@ -46,7 +58,10 @@ impl<S: Machine> World<S> {
     /// Tells a node which versions the program of a new member knows.
     pub(super) fn introduce(&mut self, node: NodeId, joiner: NodeId) {
         let server = self.server(joiner);
-        let version = server.program.version;
+        let version = server
+            .program
+            .version
+            .filter(|_| self.setup.old_version.is_none() || self.runs_old_program(joiner));
         let version = version.unwrap_or_else(|| self.setup.hooks.fresh().commands_version());
         let member = server.member;
         if let Some(replica) = self.given(node) {
@@ -82,7 +97,7 @@ impl<S: Machine> World<S> {
             return;
         };
         // A machine with its own store starts with a later state than its node. One that is being called may be ahead.
-        if self.setup.keeps_state || replica.is_calling() {
+        if self.setup.keeps_state || replica.is_calling() || replica.machine().opened.is_some() {
             return;
         }
         let applied = replica.status().last_applied;

@@ -24,6 +24,8 @@ use crate::machine::{Machine, Watched};
 pub(crate) struct Server<S: Machine> {
     pub(crate) member: Member,
     pub(crate) disk: MemoryDisk,
+    /// The folder of the state machine's own store.
+    pub(super) machine_disk: MemoryDisk,
     /// Whether the shared log of its host has its store.
     pub(super) presence: Presence,
     pub(crate) process: Option<Process<S>>,
@@ -110,11 +112,12 @@ fn prepare(lane: &mut LogLane<MemoryDisk>, events: &mut Vec<LaneEvent>) -> Resul
 }
 
 impl<S: Machine> Server<S> {
-    pub(crate) const fn new(member: Member, disk: MemoryDisk, version: Option<u32>) -> Self {
+    pub(crate) fn new(member: Member, disk: MemoryDisk, version: Option<u32>) -> Self {
         let since = Time(0);
         Self {
             member,
             disk,
+            machine_disk: MemoryDisk::new(),
             presence: Presence::Absent,
             process: None,
             halted: None,

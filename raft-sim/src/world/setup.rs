@@ -41,6 +41,10 @@ pub(crate) struct Setup<S: Machine> {
     pub(crate) compare_interval: Span,
     /// The version of commands that all programs know at first, if it is simulated. Some commands then need version 1.
     pub(crate) program: Option<u32>,
+    /// The version of the commands of the workload's old program, if it has one. Any other version stands for the new program.
+    pub(crate) old_version: Option<u32>,
+    /// Whether logs may lose entries that a machine's own store has.
+    pub(crate) damages_logs: bool,
     pub(crate) disk_traits: DiskTraits,
     /// Whether images are checked from the start. Otherwise that begins with the first snapshot, so that a machine without
     /// proper images can be tested in a cluster that takes none.
@@ -80,6 +84,8 @@ impl<S: Machine> Setup<S> {
             slow_calls: Span(0),
             compare_interval: Span(0),
             program: None,
+            old_version: None,
+            damages_logs: false,
             disk_traits: DiskTraits::default(),
             wal_options: WAL_OPTIONS,
             hooks,

@@ -132,7 +132,7 @@ impl<S: Machine> World<S> {
                     WatchRefusal::OtherCluster { .. } => !is_own && cluster != ClusterId::NONE,
                     WatchRefusal::CutOff => selected(applied).count() == 0,
                     WatchRefusal::WrongState => replica.is_wrong(),
-                    WatchRefusal::NoEvents => known.count() == 0,
+                    WatchRefusal::NoEvents => known.count() == 0 || self.runs_old_program(node),
                 };
                 let text = || format!("is refused without a cause: {refusal}");
                 return (!is_true).then(|| (Invariant::FollowersCatchUp, text()));

@@ -1,6 +1,7 @@
 //! A call of a remote client, and the bytes by which the checks recognize its request and its reply.
 
 use std::fmt;
+use std::task::Waker;
 
 use raft_core::remote::{Backup, Subscriber, Task, TaskError};
 use raft_core::replica::{Batch, Filter, Position, StateMachine, WatchRefusal};
@@ -56,6 +57,7 @@ pub(super) struct Call<S: Machine> {
     pub(super) applied: Option<Index>,
     /// The last time at which it had a reason to make no progress.
     pub(super) hindered: Time,
+    pub(super) waker: Option<Waker>,
     pub(super) outcome: Option<(Time, Outcome<S::Reply>)>,
 }
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::task::Waker;
 
 use raft_core::remote::{
     Backup, Client, ClientInput, ClientOptions, ClientOutput, LinkError, LinkId, Reply, Subscriber,
@@ -40,9 +41,18 @@ pub(super) struct ClientProcess {
     pub(super) disconnected: Time,
     /// The last time at which a call of it had a reason to fail before its timeout.
     pub(super) refused: Time,
+    /// The task that runs its process, if that may crash.
+    pub(super) task: Option<Waker>,
+    pub(super) has_crashed: bool,
+    /// The end of its pause, or the start of its successor.
+    pub(super) stopped_until: Time,
 }
 
 impl ClientProcess {
+    pub(super) fn next_deadline(&self) -> Option<Time> {
+        self.client.next_deadline().filter(|_| !self.has_crashed)
+    }
+
     pub(super) fn rate(&self, now: Time) -> u64 {
         if now < self.slow_until {
             SLOW_RATE
@@ -73,6 +83,9 @@ impl<S: RemoteMachine> RemoteSite<S> {
             blocked_until: BTreeMap::new(),
             disconnected: Time(0),
             refused: Time(0),
+            task: None,
+            has_crashed: false,
+            stopped_until: Time(0),
         });
         self.clients.len() - 1
     }
@@ -103,6 +116,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
             floor: Index(0),
             applied: None,
             hindered: began,
+            waker: None,
             outcome: None,
         };
         call.mishap = mishap.filter(|mishap| self.mishaps.schedule(mishap, &call));
@@ -110,6 +124,33 @@ impl<S: RemoteMachine> RemoteSite<S> {
         self.open.insert(number);
         self.paused.insert((began, number));
         self.announce(number);
+        // A destructor or another task may still have the client.
+        if self.clients[client].has_crashed {
+            self.abandon_calls(client);
+        }
+    }
+
+    /// Ends the calls of a client that has crashed.
+    pub(super) fn abandon_calls(&mut self, client: usize) {
+        self.clients[client].refused = NEVER;
+        self.paused
+            .retain(|(_, number)| self.calls[number].client != client);
+        for number in Vec::from_iter(
+            self.open
+                .iter()
+                .copied()
+                .filter(|number| self.calls[number].client == client),
+        ) {
+            self.request_ended(
+                number,
+                Err(TaskError::Unknown("the client has crashed".into())),
+            );
+        }
+    }
+
+    pub(super) fn wake(&mut self, waker: Waker) {
+        self.has_woken = true;
+        waker.wake();
     }
 
     /// Starts the requests of the calls whose time has come.
@@ -135,7 +176,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
         let now = self.now();
         let has_input = self.move_client_bytes(client);
         let process = &mut self.clients[client];
-        if !has_input && process.client.next_deadline().is_none_or(|due| due > now) {
+        if !has_input && process.next_deadline().is_none_or(|due| due > now) {
             return false;
         }
         let mut outputs = Vec::new();
@@ -244,6 +285,10 @@ impl<S: RemoteMachine> RemoteSite<S> {
             Err(error) => Err(error),
         };
         call.outcome = Some((now, result.clone()));
+        call.waker
+            .take()
+            .into_iter()
+            .for_each(|waker| self.wake(waker));
         self.open.remove(&number);
         self.check_result(number, &result);
         // A reply that the program cannot read is a cause.

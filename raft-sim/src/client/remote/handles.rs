@@ -2,11 +2,14 @@
 
 use std::cell::RefCell;
 use std::fmt;
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::task::{Context, Poll};
 
 use raft_core::remote::TaskError;
 use raft_core::replica::{Batch, Command, Filter, Position, WatchRefusal};
-use raft_core::{EntryId, GroupId, NodeId, Span};
+use raft_core::{EntryId, GroupId, NodeId, Span, Time};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -15,9 +18,10 @@ use super::mishaps::RemoteMishap;
 use super::site::RemoteSite;
 use crate::client::environment::Environment;
 use crate::client::mishap::Mishap;
+use crate::client::tasks::TaskHandle;
 use crate::machine::Machine;
-use crate::simulation::{Simulation, TURN};
-use crate::workload::Idle;
+use crate::simulation::{READY, Simulation, TURN};
+use crate::workload::{Idle, Workload};
 
 /// A state machine whose queries can be sent to another process. It also needs
 /// [`encode_reply`](raft_core::replica::StateMachine::encode_reply) and `decode_reply`, which a `SimpleMachine` has.
@@ -81,7 +85,7 @@ pub struct RemoteCluster<S: RemoteMachine> {
 
 /// The [`Client`](raft_core::remote::Client) that `raft_threaded::RemoteClient` runs. Clones share its connections and sessions.
 ///
-/// Each call begins at once, so calls overlap until you [wait](Pending::wait) for them.
+/// Each call begins at once, so calls overlap until you wait for them.
 pub struct RemoteClient<S: RemoteMachine> {
     cluster: RemoteCluster<S>,
     client: usize,
@@ -89,8 +93,8 @@ pub struct RemoteClient<S: RemoteMachine> {
     timeout: Span,
 }
 
-/// A call that has begun. It goes on if this is dropped.
-#[must_use = "only `wait` tells whether the call has succeeded"]
+/// A call that has begun. A task awaits it, and other code [waits](Pending::wait). It goes on if this is dropped.
+#[must_use = "only its result tells whether the call has succeeded"]
 pub struct Pending<S: RemoteMachine, T> {
     cluster: RemoteCluster<S>,
     number: usize,
@@ -104,6 +108,14 @@ impl Environment {
         machine: impl Fn() -> S + Send + Sync + 'static,
     ) -> RemoteCluster<S> {
         self.start_remote(Simulation::new(Idle(machine)))
+    }
+
+    /// Does the same with the machine, the store, the model and the checks of a workload. It sends none of its requests.
+    pub fn remote_cluster_of<W: Workload<Machine: RemoteMachine> + Send + Sync + 'static>(
+        &self,
+        workload: W,
+    ) -> RemoteCluster<W::Machine> {
+        self.start_remote(Simulation::new(workload))
     }
 
     /// Starts three hosts with ports for remote clients, and creates the groups from 0 on. Each has one to three replicas.
@@ -121,7 +133,7 @@ impl Environment {
 
     fn start_remote<S: RemoteMachine>(
         &self,
-        simulation: Simulation<Idle<impl Fn() -> S + Send + Sync + 'static>>,
+        simulation: Simulation<impl Workload<Machine = S> + Send + Sync + 'static>,
     ) -> RemoteCluster<S> {
         let site = self.add_site(|seed, keep| RemoteSite::new(seed, keep, simulation));
         while !site.borrow().is_created() {
@@ -140,6 +152,60 @@ impl<S: RemoteMachine> RemoteCluster<S> {
     pub fn replaceable(self) -> Self {
         self.site.borrow_mut().mishaps.allows_replacement = true;
         self
+    }
+
+    /// Adds a [task](Environment::spawn) that stands for a process with its own client.
+    ///
+    /// During any call, the process may pause, or lose its session. It may also crash: its future is dropped, and `process` is called again
+    /// later, with a new client. So what the closure captures survives a crash, like a file.
+    pub fn spawn_client<T: 'static>(
+        &self,
+        mut process: impl AsyncFnMut(RemoteClient<S>) -> Result<T, String> + 'static,
+    ) -> TaskHandle<T> {
+        let cluster = self.clone();
+        self.environment.spawn(async move {
+            let mut client = cluster.client();
+            loop {
+                let number = client.client;
+                if let Some(result) = cluster.until_crash(number, process(client)).await {
+                    return result;
+                }
+                poll_fn(|context| cluster.poll_resumed(number, context)).await;
+                client = cluster.client();
+                cluster.environment.note(format_args!(
+                    "client {} starts again as {client:?}",
+                    number + 1
+                ));
+            }
+        })
+    }
+
+    /// Runs the code of a client, except while that is paused. Returns `None` if it crashes.
+    async fn until_crash<T>(&self, client: usize, code: impl Future<Output = T>) -> Option<T> {
+        let mut code = pin!(code);
+        let result = poll_fn(|context| {
+            if self.site.borrow().clients[client].has_crashed {
+                return Poll::Ready(None);
+            }
+            self.site.borrow_mut().clients[client].task = Some(context.waker().clone());
+            std::task::ready!(self.poll_resumed(client, context));
+            code.as_mut().poll(context).map(Some)
+        })
+        .await;
+        self.site.borrow_mut().clients[client].task = None;
+        result
+    }
+
+    fn poll_resumed(&self, client: usize, context: &Context<'_>) -> Poll<()> {
+        let site = self.site.borrow();
+        let until = site.clients[client].stopped_until;
+        if until <= site.now() {
+            return Poll::Ready(());
+        }
+        self.environment
+            .tasks()
+            .wake_at(Time((until - READY).0), context.waker());
+        Poll::Pending
     }
 
     /// Starts another client, with a timeout of 30 s. On hosts, its calls go to group 0.
@@ -268,8 +334,14 @@ impl<S: RemoteMachine> RemoteClient<S> {
         kind: Kind<S::Query>,
         select: fn(Value<S::Reply>) -> Option<T>,
     ) -> Pending<S, T> {
-        let draw = |seed, number| RemoteMishap::draw(seed, number).map(Mishap::Remote);
-        let (number, mishap) = self.cluster.environment.next_request(draw);
+        let may_crash = self.cluster.site.borrow().clients[self.client]
+            .task
+            .is_some();
+        let percents = if may_crash { [10, 25, 50] } else { [3, 10, 30] };
+        let draw = |draw: &mut _, percent| {
+            RemoteMishap::draw(draw, percent, may_crash).map(Mishap::Remote)
+        };
+        let (number, mishap) = self.cluster.environment.next_request(percents, draw);
         let mishap = if let Some(Mishap::Remote(mishap)) = mishap {
             Some(mishap)
         } else {
@@ -301,11 +373,12 @@ impl<S: RemoteMachine, T> Pending<S, T> {
         let RemoteCluster { environment, site } = &self.cluster;
         loop {
             let end = environment.deadline(Span(u64::MAX));
-            let now = site.borrow_mut().run_until(end, Some(self.number));
+            let now = site
+                .borrow_mut()
+                .run_until(end, |site| !site.open.contains(&self.number));
             environment.advance(now);
-            if let Some((_, result)) = site.borrow().calls[&self.number].outcome.clone() {
-                return result
-                    .map(|value| (self.select)(value).expect("a result has the kind of its call"));
+            if let Some(result) = self.result() {
+                return result;
             }
             if environment.violation().is_some() {
                 // The client is unwinding, and has made this call in `Drop`.
@@ -317,9 +390,28 @@ impl<S: RemoteMachine, T> Pending<S, T> {
     /// Returns whether the call has ended.
     #[must_use]
     pub fn is_done(&self) -> bool {
-        self.cluster.site.borrow().calls[&self.number]
+        self.result().is_some()
+    }
+
+    fn result(&self) -> Option<Result<T, TaskError>> {
+        let (_, result) = self.cluster.site.borrow().calls[&self.number]
             .outcome
-            .is_some()
+            .clone()?;
+        Some(result.map(|value| (self.select)(value).expect("a result has the kind of its call")))
+    }
+}
+
+impl<S: RemoteMachine, T> Future for Pending<S, T> {
+    type Output = Result<T, TaskError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.cluster
+            .site
+            .borrow_mut()
+            .calls
+            .entry(self.number)
+            .and_modify(|call| call.waker = Some(context.waker().clone()));
+        self.result().map_or(Poll::Pending, Poll::Ready)
     }
 }
 

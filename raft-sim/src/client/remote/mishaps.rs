@@ -11,7 +11,7 @@ use super::call::{Call, Kind};
 use super::handles::RemoteMachine;
 use super::link::{FarEnd, Stream};
 use super::site::RemoteSite;
-use crate::client::mishap::{MISHAPS, NODES};
+use crate::client::mishap::NODES;
 use crate::client::site::CALM;
 use crate::machine::place;
 use crate::simulation::{Fault, FaultKind, MILLI, TOLERATED, Target};
@@ -24,6 +24,8 @@ pub(super) const SESSIONS_MAX: u32 = 32;
 pub(in crate::client) enum RemoteMishap {
     /// The command has so many more bytes.
     LargeCommand(u64),
+    /// Once the command is applied, its reply is lost, and its session expires before the client is back.
+    Expiry,
     /// The query takes this long on each node.
     SlowQuery(Span),
     /// Something happens a little after the call has begun.
@@ -54,6 +56,10 @@ pub(in crate::client) enum Disturbance {
         at_leader: bool,
     },
     Replacement,
+    /// The client's process dies, and starts again later.
+    Crash,
+    /// The client's own code stands still.
+    Pause,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +68,7 @@ enum Class {
     Query,
     Link,
     Node,
+    Process,
 }
 
 /// The mishaps of a run.
@@ -80,15 +87,16 @@ pub(super) struct Mishaps {
 }
 
 impl RemoteMishap {
-    /// Draws the mishap of a call. Their frequency depends on the seed.
-    pub(super) fn draw(seed: u64, number: usize) -> Option<Self> {
-        let percent = Draw::new(seed, MISHAPS).pick(&[3, 10, 30]);
-        let mut draw = Draw::new(seed, MISHAPS + 1 + number as u64);
+    /// Draws a mishap for this share of the calls.
+    pub(super) fn draw(draw: &mut Draw, percent: u64, may_crash: bool) -> Option<Self> {
         if !draw.percent(percent) {
             return None;
         }
         let mut lasts = Span::from_millis(draw.pick(&[100, 1_500, 3_000, 8_000, 20_000]));
-        let kind = match draw.below(14) {
+        let kind = match draw.below(if may_crash { 26 } else { 14 }) {
+            14..=18 => Disturbance::Crash,
+            19..=21 => Disturbance::Pause,
+            22.. => return Some(Self::Expiry),
             0 => return Some(Self::LargeCommand(draw.pick(&[10_000, 140_000]))),
             1 | 2 => return Some(Self::SlowQuery(lasts)),
             3 | 4 => Disturbance::Load {
@@ -114,7 +122,7 @@ impl RemoteMishap {
                 }
             }
             _ => Disturbance::Fault {
-                kind: draw.pick(&TOLERATED)(&mut draw, NODES),
+                kind: draw.pick(&TOLERATED)(draw, NODES),
                 at_leader: draw.percent(50),
             },
         };
@@ -136,7 +144,9 @@ impl Mishaps {
         call: &Call<S>,
     ) -> bool {
         match mishap {
-            RemoteMishap::LargeCommand(_) => matches!(call.kind, Kind::Command(_)),
+            RemoteMishap::LargeCommand(_) | RemoteMishap::Expiry => {
+                matches!(call.kind, Kind::Command(_))
+            }
             RemoteMishap::SlowQuery(takes) => {
                 matches!(call.kind, Kind::Query(..))
                     && self.reserve(Class::Query, call.began, *takes)
@@ -144,6 +154,7 @@ impl Mishaps {
             RemoteMishap::Disturbance { kind, after, lasts } => {
                 let class = match kind {
                     Disturbance::Replacement if !self.allows_replacement => return false,
+                    Disturbance::Crash | Disturbance::Pause => Class::Process,
                     Disturbance::Load { .. } => Class::Load,
                     Disturbance::Stall { .. } | Disturbance::Reset { .. } => Class::Link,
                     Disturbance::Fault { .. } | Disturbance::Replacement => Class::Node,
@@ -223,7 +234,52 @@ impl<S: RemoteMachine> RemoteSite<S> {
                 self.fault(if at_leader { leader } else { node }, group, kind, lasts)
             }
             Disturbance::Replacement => self.replace(),
+            Disturbance::Crash => self.crash(client, lasts),
+            Disturbance::Pause => {
+                self.note(format!(
+                    "client {} pauses for {} ms",
+                    client + 1,
+                    lasts.0 / MILLI
+                ));
+                self.clients[client].stopped_until = self.now() + lasts;
+            }
         }
+    }
+
+    /// Keeps the client of a command away from all nodes, until its session has ended.
+    pub(super) fn expire(&mut self, number: usize) {
+        let client = self.calls[&number].client;
+        let until = self.now() + Span::from_millis(100);
+        for node in self.run.cluster.nodes() {
+            self.reset(client, node);
+            let blocked_until = self.clients[client].blocked_until.entry(node).or_default();
+            *blocked_until = until.max(*blocked_until);
+        }
+        self.strike(
+            number,
+            Disturbance::Reset {
+                ends_sessions: true,
+            },
+            Span(0),
+        );
+    }
+
+    /// Ends a client. Its bytes that are on their way still arrive, and its calls have no result.
+    fn crash(&mut self, client: usize, lasts: Span) {
+        let now = self.now();
+        let process = &mut self.clients[client];
+        let Some(waker) = process.task.take() else {
+            return;
+        };
+        process.has_crashed = true;
+        process.stopped_until = now + lasts;
+        self.wake(waker);
+        self.note(format!("client {} crashes", client + 1));
+        self.links
+            .iter_mut()
+            .filter(|link| link.client == client)
+            .for_each(|link| link.near = None);
+        self.abandon_calls(client);
     }
 
     fn load(&mut self, client: usize, reply_bytes: usize, is_slow: bool, lasts: Span) {

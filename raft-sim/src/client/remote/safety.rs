@@ -9,6 +9,7 @@ use raft_core::{Bytes, GroupId, Index, NodeId, Span, Time};
 use super::call::{Call, Kind, Read, Value};
 use super::handles::RemoteMachine;
 use super::link::FarEnd;
+use super::mishaps::RemoteMishap;
 use super::site::RemoteSite;
 use crate::judge::Invariant;
 use crate::machine::{number_of, place, tag_of};
@@ -196,7 +197,17 @@ impl<S: RemoteMachine> RemoteSite<S> {
                 format!("{call} is applied twice: as entries {first} and {index}"),
             ));
         }
-        call.check_effect()
+        let checked = call.check_effect();
+        if let Call {
+            number,
+            mishap: Some(RemoteMishap::Expiry),
+            outcome: None,
+            ..
+        } = *call
+        {
+            self.expire(number);
+        }
+        checked
     }
 
     fn check_value(

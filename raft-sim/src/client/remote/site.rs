@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft_core::{ClusterId, GroupId, Index, Span, Time};
 
-use super::call::Call;
+use super::call::{Call, Value};
 use super::clients::ClientProcess;
 use super::handles::RemoteMachine;
 use super::link::{FarEnd, Link};
@@ -15,6 +15,7 @@ use super::ports::Server;
 use super::safety::History;
 use crate::client::mishap::NODES;
 use crate::client::site::AnySite;
+use crate::coverage::Coverage;
 use crate::judge::{Invariant, Violation, mix};
 use crate::simulation::{Keep, Plan, Run, Simulation};
 use crate::story;
@@ -44,6 +45,8 @@ pub(super) struct RemoteSite<S: RemoteMachine> {
     pub(super) paused: BTreeSet<(Time, usize)>,
     pub(super) mishaps: Mishaps,
     pub(super) histories: BTreeMap<Option<GroupId>, History>,
+    /// Whether a task was woken since time began to pass.
+    pub(super) has_woken: bool,
     /// When to look at the calls without a result again.
     pub(super) progress_due: Time,
     pub(super) settings: Draw,
@@ -81,6 +84,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
             paused: BTreeSet::new(),
             mishaps: Mishaps::default(),
             histories: BTreeMap::new(),
+            has_woken: false,
             progress_due: Time(0),
             settings,
             old_percent,
@@ -120,11 +124,11 @@ impl<S: RemoteMachine> RemoteSite<S> {
         self.run.cluster.world.judge.report(None, invariant, text);
     }
 
-    /// Runs until a time, or until a call has ended. Returns the time then.
-    pub(super) fn run_until(&mut self, end: Time, awaited: Option<usize>) -> Time {
+    /// Runs until a time, or until a condition holds or a check fails. Returns the time then.
+    pub(super) fn run_until(&mut self, end: Time, holds: impl Fn(&Self) -> bool) -> Time {
         while self.run.cluster.violation().is_none() {
             self.exchange();
-            if self.now() >= end || awaited.is_some_and(|number| !self.open.contains(&number)) {
+            if self.now() >= end || holds(self) {
                 return self.now();
             }
             let until = self.next_event().min(end);
@@ -135,7 +139,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
                 });
             });
         }
-        if awaited.is_some() { self.now() } else { end }
+        self.now()
     }
 
     /// Returns the lines of the present cluster's story. Groups repeat what happens to their hosts.
@@ -183,10 +187,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
             .servers
             .iter()
             .map(|server| server.next_event(&self.run.cluster));
-        let clients = self
-            .clients
-            .iter()
-            .filter_map(|process| process.client.next_deadline());
+        let clients = self.clients.iter().filter_map(ClientProcess::next_deadline);
         let calls = [self.paused.first(), self.mishaps.due.first()]
             .into_iter()
             .flatten()
@@ -202,7 +203,7 @@ impl<S: RemoteMachine> RemoteSite<S> {
 
 impl<S: RemoteMachine> AnySite for RemoteSite<S> {
     fn advance(&mut self, end: Time) -> Option<Violation> {
-        self.run_until(end, None);
+        self.run_until(end, |_| false);
         let mut violation = self.run.cluster.violation()?.clone();
         for call in self.calls.values() {
             violation.text = violation
@@ -210,6 +211,15 @@ impl<S: RemoteMachine> AnySite for RemoteSite<S> {
                 .replace(&call.op().to_string(), &call.number.to_string());
         }
         Some(violation)
+    }
+
+    fn run_until_woken(&mut self, end: Time) -> Time {
+        self.has_woken = false;
+        self.run_until(end, |site| site.has_woken)
+    }
+
+    fn coverage(&self) -> Coverage {
+        self.run.cluster.coverage()
     }
 
     fn quiet_at(&self) -> Time {
@@ -234,6 +244,7 @@ impl<S: RemoteMachine> AnySite for RemoteSite<S> {
             calls.retain(|call| call.number == named.number || has_failed(call));
             calls.dedup_by_key(|call| (call.began, call.number == named.number));
         }
+        calls.retain(|call| !matches!(&call.outcome, Some((_, Ok(Value::Events(Ok(batch))))) if batch.events.is_empty()));
         let calls = calls.into_iter().map(|call| (call.began, call.story()));
         calls
             .chain(self.notes.clone())

@@ -6,11 +6,13 @@ mod clients;
 mod events;
 mod false_alarms;
 mod fuzzing;
+mod hotel;
 mod machines;
 mod shop;
 mod simple_machine;
 mod snapshots;
 mod unusual_machines;
+mod whole_program;
 
 /// The seeds within which every planted bug is found.
 const SEEDS_TO_FIND: u64 = 20;

@@ -13,8 +13,8 @@ use raft_core::{Bytes, EntryId, Span};
 use raft_sim::{Draw, Request, Simulation, Workload};
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Bug {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub(crate) enum Bug {
     ImageLacksField,
     ImageLacksFieldOfQuery,
     ImageLacksDeadlines,
@@ -38,7 +38,7 @@ pub(super) enum Bug {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum Order {
+pub(crate) enum Order {
     Stock {
         item: u8,
         amount: u32,
@@ -66,14 +66,14 @@ pub(super) enum Order {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Question {
+pub(crate) enum Question {
     Amount(u8),
     Total,
     Visits,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Shop {
+pub(crate) struct Shop {
     bug: Option<Bug>,
     stock: HashMap<u8, u64>,
     /// The sum of the stock.
@@ -83,7 +83,7 @@ pub(super) struct Shop {
     spoiling: Deadlines<u8>,
 }
 
-pub(super) struct ShopImage {
+pub(crate) struct ShopImage {
     parts: (HashMap<u8, u64>, u64, Deadlines<u8>),
     visits: Arc<AtomicU64>,
     is_cut: bool,
@@ -264,9 +264,9 @@ impl StateMachine for Shop {
 /// The reply that `encode_reply` truncates. Only the shop with that bug counts its receipts so far.
 const TRUNCATED: u64 = 1_000_000_000_000;
 
-pub(super) struct Customers(Option<Bug>);
+pub(crate) struct Customers(Option<Bug>);
 
-pub(super) fn simulation(bug: Option<Bug>) -> Simulation<Customers> {
+pub(crate) fn simulation(bug: Option<Bug>) -> Simulation<Customers> {
     Simulation::new(Customers(bug)).time(Span::from_millis(10_000))
 }
 

@@ -1,0 +1,199 @@
+//! Simulates a state machine that keeps its state in `redb`, on disks that lose power.
+//!
+//! `cargo run -p raft-sim --example redb_store`
+
+use std::collections::BTreeMap;
+use std::io;
+
+use raft_core::replica::{Applied, Durable, Serde, StateMachine};
+use raft_core::wal::Disk;
+use raft_core::{EntryId, Index, Span, Term};
+use raft_sim::{Draw, MemoryDisk, MemoryFile, NodeContext, Request, Simulation, Workload};
+use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
+
+const BALANCES: TableDefinition<'_, u64, u64> = TableDefinition::new("balances");
+/// The term and the index of the last applied entry, and the replica's sessions.
+const APPLIED: TableDefinition<'_, (), (u64, u64, &[u8])> = TableDefinition::new("applied");
+/// The entries between two commits. After a power failure, the later ones are applied again from the log.
+const COMMIT_EVERY: u64 = 16;
+const FAILED: &str = "the database works";
+
+/// A file of a simulated disk, in the place of redb's `FileBackend`.
+#[derive(Debug)]
+struct SimulatedFile {
+    disk: MemoryDisk,
+    file: MemoryFile,
+}
+
+impl StorageBackend for SimulatedFile {
+    fn len(&self) -> io::Result<u64> {
+        self.disk
+            .clone()
+            .length(&self.file)
+            .map_err(io::Error::other)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        let count = self
+            .disk
+            .clone()
+            .read_at(&self.file, offset, out)
+            .map_err(io::Error::other)?;
+        if count == out.len() {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::UnexpectedEof.into())
+        }
+    }
+
+    fn set_len(&self, length: u64) -> io::Result<()> {
+        self.disk
+            .set_length(&self.file, length)
+            .map_err(io::Error::other)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.disk.clone().sync(&self.file).map_err(io::Error::other)
+    }
+
+    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.disk
+            .clone()
+            .write_at(&self.file, offset, data)
+            .map_err(io::Error::other)
+    }
+}
+
+/// Balances in memory, and in a database as of the last commit.
+#[derive(Default)]
+struct Accounts {
+    balances: BTreeMap<u64, u64>,
+    store: Option<(Database, Durable)>,
+}
+
+impl Accounts {
+    fn open(backend: impl StorageBackend) -> Result<Self, redb::Error> {
+        let database = Database::builder().create_with_backend(backend)?;
+        let mut balances = BTreeMap::new();
+        let mut durable = Durable::default();
+        let stored = database.begin_read()?;
+        if stored.list_tables()?.next().is_some()
+            && let Some(row) = stored.open_table(APPLIED)?.get(())?
+        {
+            let (term, index, sessions) = row.value();
+            durable.applied = EntryId {
+                term: Term(term),
+                index: Index(index),
+            };
+            durable.sessions = sessions.to_vec();
+            for row in stored.open_table(BALANCES)?.iter()? {
+                let (account, balance) = row?;
+                balances.insert(account.value(), balance.value());
+            }
+        }
+        Ok(Self {
+            balances,
+            store: Some((database, durable)),
+        })
+    }
+}
+
+/// Stores the balances together with their entry. With two transactions, the simulation fails.
+fn commit(
+    database: &Database,
+    balances: &BTreeMap<u64, u64>,
+    durable: &Durable,
+) -> Result<(), redb::Error> {
+    let transaction = database.begin_write()?;
+    let mut table = transaction.open_table(BALANCES)?;
+    for (account, balance) in balances {
+        table.insert(account, balance)?;
+    }
+    drop(table);
+    let EntryId { term, index } = durable.applied;
+    transaction
+        .open_table(APPLIED)?
+        .insert((), (term.0, index.0, &*durable.sessions))?;
+    Ok(transaction.commit()?)
+}
+
+impl StateMachine for Accounts {
+    /// An account, and an amount to add.
+    type Command = Serde<(u64, u64)>;
+    type Query = u64;
+    type Reply = u64;
+    type Image = Serde<BTreeMap<u64, u64>>;
+
+    fn apply(&mut self, entry: Applied<Self::Command>) -> u64 {
+        let Serde((account, amount)) = entry.command;
+        *self.balances.entry(account).or_default() += amount;
+        self.query(&account)
+    }
+
+    fn query(&self, account: &u64) -> u64 {
+        self.balances.get(account).copied().unwrap_or(0)
+    }
+
+    fn image(&self) -> Self::Image {
+        Serde(self.balances.clone())
+    }
+
+    fn canonical_image(&self) -> Option<u32> {
+        Some(1)
+    }
+
+    fn restore(&mut self, image: Self::Image) {
+        self.balances = image.0;
+    }
+
+    fn durable(&self) -> Option<Durable> {
+        self.store.as_ref().map(|(_, committed)| committed.clone())
+    }
+
+    fn settle(&mut self, durable: &Durable) {
+        if let Some((database, committed)) = &mut self.store
+            && durable.applied.index.0 >= committed.applied.index.0 + COMMIT_EVERY
+        {
+            commit(database, &self.balances, durable).expect(FAILED);
+            *committed = durable.clone();
+        }
+    }
+}
+
+struct Deposits;
+
+impl Workload for Deposits {
+    type Machine = Accounts;
+
+    /// The checker creates hundreds of these, so a run is much faster if they need no database.
+    fn machine(&self) -> Accounts {
+        Accounts::default()
+    }
+
+    fn machine_on(&self, context: &NodeContext) -> Accounts {
+        let mut disk = context.disk.clone();
+        let file = disk
+            .open("accounts.redb")
+            .or_else(|_| disk.create("accounts.redb"))
+            .expect(FAILED);
+        disk.sync_directory().expect(FAILED);
+        Accounts::open(SimulatedFile { disk, file }).expect(FAILED)
+    }
+
+    fn request(&self, draw: &mut Draw) -> Request<Serde<(u64, u64)>, u64> {
+        let account = draw.below(8);
+        if draw.percent(20) {
+            Request::Query(account)
+        } else {
+            Request::Command(Serde((account, draw.between(1, 9))))
+        }
+    }
+}
+
+fn main() {
+    Simulation::new(Deposits)
+        .nodes(3)
+        .time(Span::from_millis(3_000))
+        .check(0..3);
+    println!("the store has survived all power failures");
+}

@@ -1,0 +1,169 @@
+//! The checker's machines that start again: from their own store, or with the other program.
+
+use raft_core::replica::{Applied, Command};
+use raft_core::{EntryId, Index, NodeId};
+
+use super::{Kind, MachineCheck, restore};
+use crate::coverage::Fact;
+use crate::judge::invariant::Invariant;
+use crate::judge::own_store::{OwnStore, Restart, durable_at, settle};
+use crate::judge::requests::Checked;
+use crate::judge::state::Change;
+use crate::machine::{Machine, NOT_AS_SETTLED, Tagged, image_bytes};
+use crate::panics::naming;
+use crate::workload::NodeContext;
+use crate::world::MemoryDisk;
+
+impl<S: Machine> MachineCheck<S> {
+    /// Adds the checks that need a workload. In a cluster under manual control, a machine may fail on purpose.
+    pub(crate) fn check_everything(&mut self) {
+        self.checks_images = true;
+        self.is_thorough = true;
+        self.old_version = self.hooks.old_version();
+        let store = OwnStore::default();
+        let stored = self.open(self.old_version.is_some(), store.disk.clone());
+        if stored.durable().is_some() || self.original().durable().is_some() {
+            self.coverage.note(Fact::HasStore, true);
+            self.store = Some(store);
+        }
+        if self.old_version.is_some() {
+            self.coverage.note(Fact::HasOldProgram, true);
+            for kind in [Kind::Old, Kind::Switched] {
+                self.machines
+                    .push((kind, self.open(true, MemoryDisk::new())));
+            }
+        }
+        if self.store.is_some() {
+            self.machines.push((Kind::Stored, stored));
+        }
+    }
+
+    /// Lets a machine of the other program restore an image: one of the old program, while it is allowed, in every other call.
+    pub(super) fn switch_program(&mut self) -> Checked {
+        let Some(place) = self.place(Kind::Switched) else {
+            return Ok(());
+        };
+        self.is_switched_to_new = !self.is_switched_to_new || self.old_version.is_none();
+        let mut next = self.open(!self.is_switched_to_new, MemoryDisk::new());
+        self.pass_image(&self.machines[place].1, &mut next)?;
+        self.machines[place].1 = next;
+        Ok(())
+    }
+
+    /// Ends the old program before an agreement that it does not know.
+    pub(super) fn complete_upgrade(&mut self, version: u32) -> Checked {
+        if self.old_version.take_if(|old| *old < version).is_none() {
+            return Ok(());
+        }
+        self.machines.retain(|(kind, _)| *kind != Kind::Old);
+        let last = self.last;
+        self.each(|| "`settle`".into(), |_, machine| settle(machine, last))?;
+        self.switch_program()?;
+        if let Some(store) = &mut self.store {
+            store.disk = store.disk.image();
+            self.reopen("was upgraded after".into(), false, false)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn restart(&mut self, restart: Restart) -> Checked {
+        let Some(store) = &mut self.store else {
+            return Ok(());
+        };
+        let cause = format!("lost power {}", store.lose_power(restart));
+        self.reopen(
+            cause,
+            restart.prefers_old_program && self.old_version.is_some(),
+            restart.needs_image,
+        )
+    }
+
+    /// Opens the store again, and brings it up to date as a replica does.
+    fn reopen(&mut self, cause: String, is_old: bool, needs_image: bool) -> Checked {
+        let (Some(place), Some(store)) = (self.place(Kind::Stored), &self.store) else {
+            return Ok(());
+        };
+        let program = if is_old { " by the old program" } else { "" };
+        let story = format!("{cause} entry {}, and was opened{program}", self.last.index);
+        let name = || format!("the start of a machine whose store {story}");
+        let mut machine = naming(name, || self.open(is_old, store.disk.clone()));
+        let durable = naming(name, || machine.durable()).unwrap_or_default();
+        let applied = durable.applied;
+        let story = format!("{story} with entry {}", applied.index);
+        if durable != durable_at(applied) || applied.index > self.last.index {
+            return Err((
+                Invariant::StoreMatchesLog,
+                format!("{NOT_AS_SETTLED}: the store {story}"),
+            ));
+        }
+        if let Some((_, version)) = self
+            .agreements
+            .iter()
+            .rfind(|(id, _)| id.index <= applied.index)
+        {
+            machine.version_agreed(applied, *version);
+        }
+        let story = match store
+            .changes_after(applied.index)
+            .filter(|_| !needs_image || applied == self.last)
+        {
+            Some(changes) => {
+                naming(
+                    || format!("a machine whose store {story}"),
+                    || replay(&mut machine, changes),
+                );
+                story
+            }
+            None => {
+                self.pass_image(self.original(), &mut machine)?;
+                story + "; it then restored an image"
+            }
+        };
+        self.coverage.note(Fact::Reopened, applied.index > Index(0));
+        self.note(NodeId(1), None, || format!("the store {story}"));
+        self.machines[place].1 = machine;
+        self.store
+            .iter_mut()
+            .for_each(|store| store.story = Some(story.clone()));
+        Ok(())
+    }
+
+    fn open(&self, is_old: bool, disk: MemoryDisk) -> S {
+        self.hooks.on_node(&NodeContext {
+            node: NodeId(0),
+            is_old,
+            disk,
+        })
+    }
+
+    fn pass_image(&self, from: &S, to: &mut S) -> Checked {
+        let bytes = naming(|| "`image`".into(), || image_bytes(&from.image()));
+        restore(to, &bytes, self.last, self.agreed_version()).map_err(|error| {
+            (
+                Invariant::SnapshotsMatchLog,
+                format!(
+                    "the image of entry {} cannot be restored: {error}",
+                    self.last.index
+                ),
+            )
+        })
+    }
+}
+
+/// Applies changes again, as one batch.
+fn replay<'a, S: Machine>(machine: &mut S, changes: impl Iterator<Item = &'a (EntryId, Change)>) {
+    let mut last = EntryId::default();
+    for (id, change) in changes {
+        last = *id;
+        match change {
+            Change::Command(bytes) => {
+                if let Ok(Tagged { command, .. }) = Tagged::decode(bytes) {
+                    machine.apply(Applied { id: *id, command });
+                }
+            }
+            Change::Time(clock) => machine.elapsed(*id, *clock),
+            Change::Agreed(version) => machine.version_agreed(*id, *version),
+        }
+    }
+    settle(machine, last);
+}

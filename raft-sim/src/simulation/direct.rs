@@ -1,0 +1,179 @@
+//! Requests and time that go straight to the checker's machines, without nodes.
+//!
+//! Many runs have slow clients or no leader for most of the time, and would say little about the state machine. So each is
+//! extended by such requests. Fuzzing and shrinking also use plans that consist of them alone.
+//!
+//! Invariant: a cluster could make the same calls in the same order.
+
+use raft_core::{NodeId, Span, Time};
+
+use super::fault::FaultKind;
+use super::plan::{MILLI, Plan, TURN};
+use super::profile::Profile;
+use super::run::Run;
+use crate::judge::mix;
+use crate::machine::{Machine, Tagged};
+use crate::order::Order;
+use crate::trace::Happening;
+use crate::workload::Request;
+
+/// The number of commands and further requests that the machines get in every run with nodes.
+pub(super) const REQUESTS_MIN: u64 = 200;
+/// The requests that follow a fuzzer's input without nodes. They are always the same, so they show it nothing new by chance.
+pub(super) const FUZZED_REQUESTS: std::ops::Range<u64> = 1 << 30..(1 << 30) + 8;
+/// The deadlines in one pause that get their calls in time. The next call comes at the end of the pause.
+const CALLS_MAX: u64 = 4;
+/// The longest pause that an extension makes for a deadline.
+pub(super) const PAUSE_MAX: Span = Span::from_millis(400 * 86_400_000);
+
+impl Plan {
+    /// Returns a plan whose requests go straight to the state machine.
+    pub(crate) fn without_nodes(mut self) -> Self {
+        self.core.clear();
+        self
+    }
+
+    pub(crate) fn is_direct(&self) -> bool {
+        self.profile == Profile::Reference && self.nodes == 1 && self.core.is_empty()
+    }
+}
+
+impl<S: Machine + 'static> Run<S> {
+    /// Executes a plan without nodes. Of its faults, only the first agreement counts.
+    pub(super) fn run_directly(&mut self) {
+        let agrees = |kind: &FaultKind| {
+            matches!(
+                kind,
+                FaultKind::Order {
+                    order: Order::Agree { .. }
+                }
+            )
+        };
+        let mut agreement = self
+            .plan
+            .faults
+            .iter()
+            .find(|fault| agrees(&fault.kind))
+            .map(|fault| fault.at);
+        if agreement.is_none() || self.cluster.world.setup.old_version.is_some() {
+            self.agree_directly(self.early_version());
+        }
+        for asked in self.plan.requests.clone() {
+            if agreement.take_if(|at| *at <= asked.at).is_some() {
+                self.agree_directly(self.own_version());
+            }
+            self.cluster.world.judge.machines.coverage.is_unguided =
+                FUZZED_REQUESTS.contains(&asked.op);
+            self.ask_directly(asked.at, asked.op);
+        }
+        if agreement.is_some() {
+            self.agree_directly(self.own_version());
+        }
+        self.wait_directly(Time(self.plan.time.0));
+        self.tell_time();
+    }
+
+    pub(super) fn extend(&mut self) {
+        let missing = self.cluster.world.judge.machines.commands..REQUESTS_MIN;
+        if missing.is_empty() || self.is_over() {
+            return;
+        }
+        self.note("the cluster stops, and further requests go straight to the state machine");
+        for node in self.cluster.nodes() {
+            self.cluster.world.judge.ended(node);
+        }
+        self.clock = self.cluster.world.judge.machines.clock;
+        self.cluster.world.judge.machines.coverage.is_unguided = true;
+        for number in missing.clone() {
+            if number == missing.start.midpoint(missing.end) {
+                self.agree_directly(self.own_version());
+            }
+            let op = self.last_op + 1 + number;
+            let left = self
+                .deadline()
+                .map(|deadline| Span(deadline.0.saturating_sub(self.clock.0) + MILLI));
+            let pause = match (left, mix(mix(self.plan.seed, op), 0) % 16) {
+                (None, _) => Span(0),
+                (Some(left), 0) if left <= PAUSE_MAX => left,
+                (Some(left), 1) if left <= PAUSE_MAX => Span(left.0 / 2),
+                (Some(_), _) => TURN,
+            };
+            self.ask_directly(self.cluster.now() + pause, op);
+        }
+    }
+
+    fn deadline(&self) -> Option<Span> {
+        self.cluster.world.judge.machines.original().next_deadline()
+    }
+
+    fn agree_directly(&mut self, version: u32) {
+        if !self.is_over() {
+            self.cluster.world.judge.pretend_agreement(version);
+            self.cluster.world.note_applied();
+        }
+    }
+
+    fn wait_directly(&mut self, until: Time) {
+        self.clock.0 += until.0.saturating_sub(self.cluster.now().0);
+        self.cluster.world.now = until.max(self.cluster.now());
+    }
+
+    /// Calls `elapsed` for the deadlines that have passed, and again while one stays the same.
+    fn tell_time(&mut self) {
+        let mut before = None;
+        for calls in 0.. {
+            let due = self.deadline().filter(|deadline| {
+                *deadline <= self.clock && (calls <= CALLS_MAX || before == Some(*deadline))
+            });
+            let Some(due) = due.filter(|_| !self.is_over()) else {
+                return;
+            };
+            before = Some(due);
+            let judge = &mut self.cluster.world.judge;
+            let wanted = if calls < CALLS_MAX {
+                due.max(self.asked_at)
+            } else {
+                self.clock
+            };
+            let clock = wanted.max(Span(judge.machines.clock.0 + MILLI));
+            self.clock = self.clock.max(clock);
+            judge.pretend_time(clock);
+            self.cluster.world.note_applied();
+        }
+    }
+
+    fn ask_directly(&mut self, at: Time, op: u64) {
+        self.wait_directly(at);
+        // Some requests come before the entry with the time.
+        if !mix(mix(1, op), 0).is_multiple_of(4) {
+            self.tell_time();
+        }
+        if self.is_over() {
+            return;
+        }
+        self.asked_at = self.clock;
+        let node = self.cluster.leader().unwrap_or(NodeId(1));
+        let request = self.request(op);
+        let world = &mut self.cluster.world;
+        let reply = match request {
+            Request::Query(query) => {
+                world.note(|| Happening::ask(node, op, format!("{query:?}?")));
+                world.answers.queried(op, &query);
+                world.judge.pretend_read(op, &query, self.clock)
+            }
+            Request::Command(command) => {
+                world.note(|| Happening::ask(node, op, format!("{command:?}")));
+                let tagged = Tagged::new(op, command);
+                world.answers.proposed(op, &tagged.encoded);
+                world
+                    .judge
+                    .check_acceptable(&tagged.command, &tagged.encoded);
+                world.judge.pretend(node, tagged)
+            }
+        };
+        if let Some(reply) = reply {
+            world.answers.answered(op, &reply);
+        }
+        world.note_applied();
+    }
+}

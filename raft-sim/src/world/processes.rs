@@ -1,0 +1,232 @@
+//! The start and the end of a node's process.
+
+use raft_core::groups::GroupsError;
+use raft_core::replica::{Admin, Replica, StateMachine};
+use raft_core::wal::{RecoveryError, Wal};
+use raft_core::{
+    Boot, ClusterId, HaltReason, Index, NodeId, Options, RestoreError, Restored, Span, Time,
+};
+
+use super::disk::MemoryDisk;
+use super::machine_store::MachineStore;
+use super::mechanism::{World, refusing_once};
+use super::server::{Owner, Process};
+use super::snapshot_lane::SnapshotLane;
+use crate::coverage::Fact;
+use crate::judge::Invariant;
+use crate::machine::{Machine, NOT_AS_SETTLED, Watched, place};
+use crate::panics::naming;
+use crate::trace::Happening;
+use crate::workload::NodeContext;
+
+/// The number of unneeded log files that are kept for reuse, in every other run.
+const FILES_KEPT: usize = 2;
+
+/// The election timeouts for which an attachment waits for a leader, as in servers with the default options.
+const LEADER_TIMEOUTS: u64 = 120;
+
+/// The messages that nodes have forwarded before they start, in every eighth run: almost those of a whole boot.
+const NUMBERS_USED: u64 = (1 << 32) - 20;
+
+impl<S: Machine> World<S> {
+    /// Starts a node from the contents of its disk.
+    pub(crate) fn start(&mut self, at: Time, node: NodeId) -> Result<(), RecoveryError> {
+        let (server, setup) = (self.server(node), &self.setup);
+        assert!(server.process.is_none(), "node {node} is already running");
+        let disk = server.disk.clone();
+        let recover = || Wal::recover(disk.clone(), setup.wal_options);
+        let (mut wal, restored) = refusing_once(&disk, setup.disk_traits, recover)?;
+        if setup.options.seed.is_multiple_of(2) {
+            wal.keep_files(FILES_KEPT);
+        }
+        self.start_replica(at, node, restored, Some(wal))
+    }
+
+    /// Starts the replica of a store that is open, in its own log or in the shared one.
+    pub(super) fn start_replica(
+        &mut self,
+        at: Time,
+        node: NodeId,
+        mut restored: Restored,
+        wal: Option<Wal<MemoryDisk>>,
+    ) -> Result<(), RecoveryError> {
+        let disk = self.server(node).disk.clone();
+        let mut snapshots = SnapshotLane::new(disk, &self.setup.options)?;
+        let verdict = if self.setup.compare_interval > Span(0) {
+            snapshots.stored_verdict(restored.identity.member.store)?
+        } else {
+            None
+        };
+        self.recovered(node, &restored);
+        if wal.is_none() {
+            // A shared log returns no entries. These were read only for the checker.
+            restored.tail.clear();
+        }
+        self.counts.starts += 1;
+        self.note(|| Happening::up(node, &restored));
+        if restored.boot > Boot(1) {
+            self.note(|| Happening::recovered(node, &restored));
+        }
+        let boot = restored.boot;
+        let Some(mut machine) = self.machine(node, &restored) else {
+            self.report(node, Invariant::StoreMatchesLog, NOT_AS_SETTLED.into());
+            return Ok(());
+        };
+        machine.program = self
+            .server(node)
+            .program
+            .version
+            .filter(|_| self.setup.old_version.is_none());
+        machine.horizon = self.horizon.clone();
+        machine.has_versions = self.has_versions;
+        (machine.methods, machine.is_hosted) = (self.setup.methods, true);
+        let priority = self.setup.priorities.get(place(node)).copied();
+        let options = Options {
+            priority: priority.unwrap_or(self.setup.options.priority),
+            seed: self.server(node).seed.unwrap_or(self.setup.options.seed),
+            ..self.setup.options
+        };
+        match Replica::new(at, options, restored, machine) {
+            Ok(mut replica) => {
+                if self.setup.slow_calls > Span(0) {
+                    replica.defer_calls();
+                }
+                if self.setup.options.seed % 8 == 5 {
+                    replica.skip_numbers(NUMBERS_USED);
+                }
+                replica.apply_from_memory();
+                replica.keep_events(self.event_bytes_max);
+                replica.record(self.recordings.bytes_max);
+                replica.compare_states(self.setup.compare_interval);
+                if let Some(index) = verdict {
+                    replica.recall_verdict(index);
+                }
+                let admin =
+                    Admin::new(&options, Span(LEADER_TIMEOUTS * options.election_timeout.0));
+                let stored = replica.machine().durable();
+                let begun = (boot, stored.map_or(Index(0), |it| it.applied.index));
+                let owner = match self.host_mut(node) {
+                    Some(host) => host.insert(at, replica).map(Owner::Host),
+                    None => Ok(Owner::Process(Box::new(replica))),
+                };
+                let owner = match owner {
+                    Ok(owner) => owner,
+                    // A host refuses a store that it is deleting.
+                    Err(GroupsError::Occupied(_)) => return Ok(()),
+                    Err(error) => panic!("a host accepts the replica of its own store: {error}"),
+                };
+                let server = self.server_mut(node);
+                server.halted = None;
+                server.process = Some(Process::new(owner, admin, wal, snapshots, begun));
+                self.drain(node);
+            }
+            Err(RestoreError::ProgramOutdated { agreed, known }) => {
+                self.halt(node, HaltReason::ProgramOutdated { agreed, known });
+            }
+            Err(error) => {
+                let text = format!("the recovered state contradicts itself: {error}");
+                self.report(node, Invariant::DamageIsReported, text);
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates a node's state machine, with its saved state if it keeps one. Returns `None` if its own store is invalid.
+    fn machine(&mut self, node: NodeId, restored: &Restored) -> Option<Watched<S>> {
+        // An operator who empties a node's store also empties that of its state machine.
+        let is_emptied = restored.identity.cluster == ClusterId::NONE;
+        if is_emptied || self.setup.damages_logs {
+            self.server_mut(node).machine_disk = MemoryDisk::new();
+        }
+        let context = NodeContext {
+            node,
+            is_old: self.runs_old_program(node),
+            disk: self.server(node).machine_disk.clone(),
+        };
+        let machine = naming(
+            || format!("the start of node {node}"),
+            || self.setup.hooks.on_node(&context),
+        );
+        let coverage = &mut self.judge.machines.coverage;
+        coverage.note(Fact::OldNodeStarted, context.is_old);
+        if let Some(durable) = machine.durable() {
+            coverage.note(Fact::ReopenedOnNode, durable.applied.index > Index(0));
+            return Watched::opened(machine, durable);
+        }
+        if !self.setup.keeps_state || coverage.has(Fact::HasStore) {
+            return Some(Watched::new(machine));
+        }
+        let disk = self.server(node).disk.clone();
+        if is_emptied {
+            MachineStore::empty(&disk, restored, self.setup.hooks.fresh());
+        }
+        Some(
+            Watched::stored(machine, disk).unwrap_or_else(|error| {
+                unreachable!("a machine cannot read what it wrote: {error}")
+            }),
+        )
+    }
+
+    /// Records the state that a node recovered from its disk.
+    pub(super) fn recovered(&mut self, node: NodeId, restored: &Restored) {
+        self.settle_restored(node, restored);
+        // A node with a copy of another node's disk uses the other node's identity.
+        if restored.identity.member.node == node {
+            self.is_now(node, restored.identity.member);
+        }
+        if restored.identity.cluster == ClusterId::NONE && self.judge.is_stranger(node) {
+            // The identity that made it a member of another cluster was lost in a power failure.
+            self.judge.replaced(restored.identity.member);
+        }
+        self.judge.started(node, restored);
+    }
+
+    /// Kills the process. Its writes stay in the page cache.
+    pub(crate) fn kill(&mut self, node: NodeId) {
+        self.effects.died |= self.server(node).process.is_some();
+        self.end(node, "killed");
+    }
+
+    /// Turns the machine's power off. The pattern determines which unsynced data is lost.
+    pub(crate) fn lose_power(&mut self, node: NodeId, pattern: u64) {
+        self.end(node, "lost power");
+        self.server(node).disk.lose_power(pattern);
+        self.server(node).machine_disk.lose_power(pattern);
+    }
+
+    pub(super) fn end(&mut self, node: NodeId, why: &str) {
+        self.remember_removal(node);
+        self.keep_recording(node, why);
+        let server = self.server_mut(node);
+        server.death = None;
+        server.late.clear();
+        // A process that dies runs no destructors, so their writes must not count.
+        server.machine_disk = server.machine_disk.image();
+        let ran = server.process.take().is_some();
+        self.judge.ended(node);
+        self.orders.retain(|_, (taker, ..)| *taker != node);
+        if ran || why != "killed" {
+            self.note(|| Happening::down(node, why));
+        }
+    }
+
+    /// Tells the checker that a stopped node was removed as a voter, if nothing was left to write.
+    fn remember_removal(&mut self, node: NodeId) {
+        if self.shared_lane(node).is_some_and(|lane| !lane.is_done()) {
+            return;
+        }
+        let server = self.server(node);
+        let process = server.process.as_ref();
+        let is_at_rest = |process: &&Process<S>| {
+            server.death.is_none() && process.inputs == 0 && process.lane_is_done()
+        };
+        let Some(status) = process.filter(is_at_rest).and_then(|_| self.status(node)) else {
+            return;
+        };
+        let votes = status.configuration.is_voter(status.identity.member);
+        if !votes && status.configured.index <= status.commit_index {
+            let since = status.configured.index;
+            self.judge.votes_no_more(node, since);
+        }
+    }
+}

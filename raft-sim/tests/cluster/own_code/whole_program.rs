@@ -1,0 +1,225 @@
+//! Stores, upgrades, events, time and concurrent clients: correct ones pass, and each bug is found and told on one screen.
+
+use raft_core::Span;
+use raft_core::replica::Serde;
+use raft_sim::client::{ClientSimulation, Environment};
+use raft_sim::{Coverage, Simulation, Workload};
+
+use super::hotel::guests::checkout;
+use super::hotel::old::upgrade_to;
+use super::hotel::uses::{CANONICAL, ENCODED, EVENTS, HOLDS, ONLY_NEW, STORE, TICKS, VERSIONS};
+use super::hotel::{Bug, Order, Reception};
+use super::{SEEDS_TO_FIND, panic_of, seeds_to_pass};
+
+const SCREEN_LINES: usize = 40;
+
+fn simulation<W: Workload + Send + Sync + 'static>(workload: W) -> Simulation<W> {
+    Simulation::new(workload).time(Span::from_millis(3_000))
+}
+
+const fn correct(uses: u8) -> Reception {
+    Reception { uses, bug: None }
+}
+
+#[track_caller]
+fn assert_told(bug: Bug, says: &str, check: impl FnOnce()) {
+    let story = panic_of(check);
+    assert!(
+        story.contains(says) && story.lines().count() <= SCREEN_LINES,
+        "{bug:?}: {story}"
+    );
+}
+
+fn assert_passes<W: Workload + Send + Sync + 'static>(workload: impl Fn(u64) -> W) {
+    for seed in seeds_to_pass(1) {
+        simulation(workload(seed)).run(seed).assert_clean();
+        simulation(workload(seed))
+            .groups(2..=3)
+            .run(seed)
+            .assert_clean();
+    }
+}
+
+#[test]
+fn a_periodic_deadline_passes() {
+    assert_passes(|_| correct(TICKS));
+}
+
+#[test]
+fn a_conversion_at_the_agreement_passes() {
+    assert_passes(|_| correct(VERSIONS));
+}
+
+#[test]
+fn commands_that_all_need_an_agreement_pass() {
+    assert_passes(|_| correct(ONLY_NEW));
+}
+
+/// The first seed has all optional methods, and 256 seeds have each combination.
+#[test]
+fn all_combinations_of_optional_methods_pass() {
+    assert_passes(|seed| correct(!seed.to_le_bytes()[0].wrapping_mul(157)));
+}
+
+#[test]
+fn a_correct_upgrade_passes() {
+    assert_passes(|seed| {
+        upgrade_to(correct(
+            !seed.to_le_bytes()[0].wrapping_mul(157) & !ONLY_NEW,
+        ))
+    });
+}
+
+#[test]
+fn correct_clients_pass() {
+    ClientSimulation::new(|environment: &Environment| checkout(environment, None))
+        .check(seeds_to_pass(10));
+}
+
+#[test]
+fn bugs_of_stores_events_and_time_are_found() {
+    for (bug, uses, says) in [
+        (Bug::RenamesBeforeSync, STORE, "in the middle of its writes"),
+        (Bug::StoresEntryApart, STORE, "M1"),
+        (Bug::RestoreKeepsRows, STORE, "it then restored an image"),
+        (Bug::ForgetsSessions, STORE, "`durable` must return"),
+        (
+            Bug::ExpiresSilently,
+            EVENTS | HOLDS,
+            "emits the events [], and the model",
+        ),
+        (
+            Bug::ForgetsDeadline,
+            HOLDS,
+            "`next_deadline` of the machine is None",
+        ),
+        (Bug::QueryAfterDeadline, HOLDS, "the query TimeLeft"),
+    ] {
+        assert_told(bug, says, || {
+            simulation(Reception {
+                uses,
+                bug: Some(bug),
+            })
+            .check(0..SEEDS_TO_FIND)
+        });
+    }
+}
+
+#[test]
+fn bugs_of_upgrades_are_found() {
+    for (bug, uses, says) in [
+        (Bug::UnguardedPrice, VERSIONS, "no version guards a change"),
+        (Bug::UnguardedPrice, 0, "no version guards a change"),
+        (
+            Bug::UnguardedCommand,
+            VERSIONS,
+            "cannot apply Serde(Evacuate)",
+        ),
+        (Bug::ImageSwapsFields, VERSIONS, "misreads an image"),
+        (Bug::VariantIsReused, VERSIONS, "program reads as"),
+    ] {
+        assert_told(bug, says, || {
+            simulation(upgrade_to(Reception {
+                uses,
+                bug: Some(bug),
+            }))
+            .check(0..SEEDS_TO_FIND)
+        });
+    }
+}
+
+#[test]
+fn bugs_of_concurrent_clients_are_found() {
+    for (bug, says) in [
+        (Bug::PaysAgainInDoubt, "the outcome is not known"),
+        (Bug::PaysAgainAfterCrash, "crashes"),
+        (Bug::WatchesFromLater, "the accountant has counted"),
+        (Bug::TrustsStaleRead, "the stale query"),
+    ] {
+        assert_told(bug, says, || {
+            ClientSimulation::new(|environment: &Environment| checkout(environment, Some(bug)))
+                .check(0..SEEDS_TO_FIND)
+        });
+    }
+}
+
+#[test]
+fn a_run_names_what_it_has_not_tested() {
+    let (_, plain) = simulation(correct(0)).cover(0);
+    assert!(
+        ["version_agreed", "settle"]
+            .iter()
+            .all(|method| plain.uncalled_methods().contains(method)),
+        "{plain}"
+    );
+    assert!(
+        plain.to_string().contains("no `canonical_image`"),
+        "{plain}"
+    );
+    let mut whole = Coverage::default();
+    let all = simulation(upgrade_to(correct(
+        STORE | EVENTS | HOLDS | VERSIONS | CANONICAL | ENCODED,
+    )));
+    (0..2).for_each(|seed| whole.merge(&all.cover(seed).1));
+    assert_eq!(
+        whole.to_string(),
+        "the bytes of images were not compared: there is no `canonical_image`\n"
+    );
+}
+
+/// Only a fuzzer finds the combination: see `.ci/fuzz-bugs`.
+#[test]
+fn a_situation_that_no_seed_reaches_fails_the_check() {
+    let seeds = 0..if cfg!(debug_assertions) { 1 } else { 10_000 };
+    let message = panic_of(|| {
+        simulation(Reception {
+            uses: 0,
+            bug: Some(Bug::Combination),
+        })
+        .check(seeds)
+    });
+    assert!(
+        message.contains("never reach")
+            && message.contains("five digits")
+            && !message.contains("refused"),
+        "{message}"
+    );
+}
+
+#[test]
+fn a_fuzzer_without_nodes_determines_the_commands() {
+    let input = [17, 3, 29, 8, 21, 12].map(|digit| [0, 0, digit]);
+    let safe = simulation(Reception {
+        uses: 0,
+        bug: Some(Bug::Combination),
+    });
+    safe.fuzz_machine(input[1..].as_flattened());
+    assert_told(Bug::Combination, "the safe is open", || {
+        safe.fuzz_machine(input.as_flattened())
+    });
+}
+
+#[test]
+fn mistakes_with_tasks_are_named() {
+    let failure = |client: fn(&Environment)| {
+        let simulation = ClientSimulation::new(|environment: &Environment| {
+            client(environment);
+            Ok(())
+        });
+        simulation
+            .time(Span::from_millis(1_000))
+            .shrink(0)
+            .unwrap()
+            .violation
+            .text
+    };
+    let blocks = failure(|environment| {
+        let client = environment.remote_cluster_of(correct(STORE)).client();
+        environment.block_on(async { drop(client.propose(&Serde(Order::Book(1))).wait()) });
+    });
+    assert!(blocks.contains("a task must not block"), "{blocks}");
+    let forgets = failure(|environment| drop(environment.spawn(async { Ok(()) })));
+    assert!(forgets.contains("a task has never run"), "{forgets}");
+    let hangs = failure(|environment| environment.block_on(std::future::pending()));
+    assert!(hangs.contains("does not return"), "{hangs}");
+}
