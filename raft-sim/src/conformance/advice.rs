@@ -8,6 +8,8 @@ pub(super) const UNCHANGED: &str =
     "store and return entries unchanged: a command is any bytes, of any length, even none";
 pub(super) const SYNC: &str =
     "sync all writes, in the order of their ids, before `Input::Persisted`";
+pub(super) const NEVER_SYNCS: &str = "sync the storage before a write is reported, and check that the sync reaches the disk, \
+    also for the folder of a new file";
 pub(super) const IDENTITY: &str = "store `Persist::identity` with the rest of its write, and restore it; `Action::Wipe` erases \
     everything and stores the new id, in one atomic step after all earlier writes";
 pub(super) const CONFIGURATIONS: &str = "restore in `Restored::configurations` exactly those of the log, and in `configuration` and \
@@ -44,6 +46,16 @@ pub(super) fn explained(text: &str) -> String {
     let cause = CAUSES.iter().find(|(words, _)| text.contains(words));
     let advice = cause.map_or("debug this seed to find the cause", |(_, advice)| advice);
     format!("{text}; {advice}")
+}
+
+/// Describes a start that has returned an error.
+pub(super) fn failed_start(error: &str, has_lost_power: bool) -> String {
+    let text = format!("cannot start: {}", explained(error));
+    if has_lost_power {
+        format!("{text}. If the loss of power has damaged the store, {NEVER_SYNCS}")
+    } else {
+        text
+    }
 }
 
 pub(super) fn halted(reason: HaltReason) -> String {

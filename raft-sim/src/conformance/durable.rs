@@ -6,7 +6,7 @@ use raft_core::{
     Boot, ClusterId, EntryId, HardState, Identity, Index, PendingAction, Status, TermRuns,
 };
 
-use super::advice::{IDENTITY, MARK, SYNC, TRUNCATE};
+use super::advice::{IDENTITY, MARK, NEVER_SYNCS, SYNC, TRUNCATE};
 
 /// The latest identity and hard state that were reported as durable.
 pub(super) type Durable = (Identity, HardState);
@@ -51,13 +51,23 @@ impl Crash {
     /// Compares the status of a node that has started with its state before, and with its `durable` values.
     pub(super) fn compare(&self, durable: Durable, start: &Status<'_>) -> Result<(), String> {
         let (identity, hard_state) = durable;
+        // A store that loses the number of its start along with other writes has one cause for both. A wipe erases both, too.
+        let has_lost_writes = start.last.index < self.durable || start.term < hard_state.term;
+        if has_lost_writes && start.boot <= self.boot && self.during.is_empty() {
+            let text =
+                "has lost the writes since its previous start, which were reported as durable";
+            return Err(format!("{text}: {NEVER_SYNCS}"));
+        }
         let (had, has) = (identity, start.identity);
         if has != had && has != self.identity {
-            return Err(format!("starts with {has:?} after {had:?}: {IDENTITY}"));
+            return Err(format!(
+                "starts with {has:?} after {had:?}: {IDENTITY}; {SYNC}"
+            ));
         }
         let (had, has) = (self.boot.0, start.boot.0);
         if has <= had {
-            let advice = "store the number of each start before it sends a message";
+            let advice =
+                "store the number of each start, and sync it before the node sends a message";
             let text = format!("starts with boot number {has} after {had}: {advice}");
             return Err(text);
         }

@@ -120,7 +120,7 @@ impl<R: Runtime> Seat<R> {
     pub(super) fn start(&mut self, at: Time, history: &mut History) -> Result<(), String> {
         self.ask("start");
         let started = self.runtime.start(at, &self.new);
-        started.map_err(|error| format!("cannot start: {}", advice::explained(&error)))?;
+        started.map_err(|error| advice::failed_start(&error, self.crash.is_some()))?;
         (self.down_until, self.compared, self.busy) = (None, None, 1);
         self.ask("status");
         let status = self.runtime.status();

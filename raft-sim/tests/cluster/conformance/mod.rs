@@ -182,6 +182,18 @@ fn mistakes_in_writes_are_named() {
     ]);
 }
 
+/// The advice named boot numbers or identities, which such a driver stores correctly.
+#[test]
+fn the_advice_for_a_disk_that_never_syncs_is_to_sync() {
+    for seed in 0..3 * SEEDS {
+        for parts in [Part::ALL, &[]] {
+            let found = conformance::run(seed, |_| on_wal::Driver::without_syncs(parts));
+            let mistake = found.unwrap_err();
+            assert!(mistake.text.contains("sync "), "{mistake}");
+        }
+    }
+}
+
 #[test]
 fn mistakes_in_the_restored_state_are_named() {
     check(&[

@@ -35,6 +35,7 @@ impl StateMachine for Commands {
 
 pub(super) struct Driver {
     parts: &'static [Part],
+    never_syncs: bool,
     options: Options,
     disk: MemoryDisk,
     running: Option<Running>,
@@ -52,9 +53,18 @@ impl Driver {
     pub(super) fn new(parts: &'static [Part]) -> Self {
         Self {
             parts,
+            never_syncs: false,
             options: Options::default(),
             disk: MemoryDisk::new(),
             running: None,
+        }
+    }
+
+    /// Returns a driver whose disk ignores all syncs after the creation of the log.
+    pub(super) fn without_syncs(parts: &'static [Part]) -> Self {
+        Self {
+            never_syncs: true,
+            ..Self::new(parts)
         }
     }
 
@@ -62,6 +72,7 @@ impl Driver {
         if self.disk.names().is_empty() {
             Wal::create(&mut self.disk, new.identity, &new.configuration)?;
         }
+        self.disk.set_lying(self.never_syncs);
         let options = WalOptions {
             segment_bytes: 64 << 10,
             ..WalOptions::default()
