@@ -15,8 +15,8 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use raft_core::{
-    Action, Boot, Bytes, Event, Index, Input, Node, Options, Outcome, Payload, Persist, Restored,
-    Status, Time,
+    Action, Boot, Bytes, Event, Index, Input, Node, Options, Outcome, Payload, Persist, RequestId,
+    Restored, Status, Time,
 };
 use raft_sim::conformance::{self, Out, Part, Runtime};
 
@@ -86,6 +86,8 @@ struct Driver {
     written: Option<Input>,
     /// The state machine.
     applied: Vec<Bytes>,
+    /// The reads that the node has confirmed, each with the entry that has to be applied first.
+    reads: VecDeque<(RequestId, Index)>,
 }
 
 impl Driver {
@@ -117,14 +119,28 @@ impl Driver {
                 request,
                 outcome: Outcome::Committed(_),
             } => out.acknowledge(request),
+            Action::Resolve {
+                request,
+                outcome: Outcome::ReadReady(index),
+            } => self.reads.push_back((request, index)),
             _ => {}
+        }
+    }
+
+    /// Answers the reads whose entries are applied. An earlier answer could miss an acknowledged command.
+    fn answer_reads(&mut self, out: &mut Out) {
+        while let Some(&(request, index)) = self.reads.front()
+            && index <= self.status().last_applied
+        {
+            out.answer(request, self.applied.len());
+            self.reads.pop_front();
         }
     }
 }
 
 impl Runtime for Driver {
     fn parts(&self) -> &[Part] {
-        &[Part::Membership, Part::LeasePromises]
+        &[Part::Membership, Part::LeasePromises, Part::Reads]
     }
 
     fn configure(&mut self, options: Options) {
@@ -155,6 +171,7 @@ impl Runtime for Driver {
     fn step(&mut self, at: Time, out: &mut Out) -> bool {
         if let Some(action) = self.actions.pop_front() {
             self.carry_out(at, action, out);
+            self.answer_reads(out);
             return true;
         }
         // One sync covers all writes of this round. Report them as durable only afterwards.

@@ -1,5 +1,6 @@
 //! The conformance test of the driver and its storage, on a file that loses unsynced writes with the power.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -67,6 +68,8 @@ pub(crate) struct Tested {
     file: File,
     options: Options,
     driver: Option<Driver>,
+    /// The requests that are reads.
+    reads: BTreeSet<RequestId>,
 }
 
 impl Tested {
@@ -92,7 +95,7 @@ impl Tested {
 
 impl Runtime for Tested {
     fn parts(&self) -> &[Part] {
-        Part::ALL
+        Part::ALL_WITH_READS
     }
 
     fn configure(&mut self, options: Options) {
@@ -121,6 +124,11 @@ impl Runtime for Tested {
         self.driver_mut().replica.propose(at, request, &command);
     }
 
+    fn begin_client_read(&mut self, at: Time, request: RequestId) {
+        self.reads.insert(request);
+        self.driver_mut().replica.query(at, request, ());
+    }
+
     fn take_snapshot(&mut self, at: Time) {
         self.driver_mut().replica.snapshot(at, RequestId(0));
     }
@@ -129,6 +137,9 @@ impl Runtime for Tested {
         match self.driver_mut().step(at).expect("the database works") {
             Step::Idle => return false,
             Step::Send(envelope) => out.send(envelope),
+            Step::Answer(request, Some(length)) if self.reads.contains(&request) => {
+                out.answer(request, length)
+            }
             Step::Answer(request, Some(_)) => out.acknowledge(request),
             Step::Worked | Step::Answer(_, None) | Step::Halted(_) => {}
         }

@@ -130,7 +130,7 @@ fn main() -> Result<()> {
     let seeds = std::env::args()
         .nth(1)
         .map_or(Ok(1), |seeds| seeds.parse())?;
-    let untested = conformance::cover(0..seeds, |_| check::Tested::default())?;
+    let untested = conformance::untested(0..seeds, |_| check::Tested::default())?;
     assert_eq!(untested, []);
     println!("seeds 0..{seeds} have tested all parts of the contract without a mistake");
     Ok(())

@@ -232,7 +232,7 @@ fn options(parts: &[Part], draw: &mut Draw) -> Options {
             Part::LogReads => options.tail_bytes_max = draw.pick(&[0, 0, 300]),
             // A storage that rounds the promise changes this value.
             Part::LeasePromises => options.lease_promise = Span(200_000_123),
-            Part::Membership | Part::Joining | Part::Wipe => {}
+            Part::Membership | Part::Joining | Part::Wipe | Part::Reads => {}
         }
     }
     options

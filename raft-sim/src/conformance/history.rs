@@ -13,6 +13,7 @@ use raft_core::{
 
 use super::Part;
 use super::advice::{CONFIGURATIONS, TRUNCATE, UNCHANGED};
+use super::reads::Reads;
 
 pub(super) const APPLY: &str = "apply each command of `Action::Apply` once and in order, even an empty one. A snapshot has to \
     contain exactly the commands up to its entry, and `RestoreSnapshot` has to replace the whole state";
@@ -29,6 +30,7 @@ pub(super) struct History {
     pub(super) proposed: BTreeMap<RequestId, Bytes>,
     /// The latest request that a node has acknowledged.
     pub(super) acknowledged: Option<RequestId>,
+    pub(super) reads: Reads,
     pub(super) tested: BTreeSet<Part>,
     /// The metadata of the snapshots that nodes have reported.
     snapshots: Vec<SnapshotMeta>,
@@ -106,6 +108,11 @@ impl History {
         }
         self.snapshots.push(meta.clone());
         Ok(())
+    }
+
+    /// Checks the answer to a read.
+    pub(super) fn answered(&mut self, request: RequestId, found: usize) -> Result<(), String> {
+        self.reads.check(request, found, self.proposed.len())
     }
 
     /// Compares the commands of a state machine with those of the other nodes.

@@ -9,21 +9,36 @@
 //! - a term, vote, promise, boot number, identity, configuration, snapshot or entry that a start forgets;
 //! - a storage that changes binary, empty or long commands, cuts terms or ids, or sorts its keys as text;
 //! - an entry that is applied twice or not at all, or that stays after it was replaced;
+//! - a read that is answered without asking the node, or before the index of `ReadReady` is applied;
 //! - an action that is not carried out, or whose completion is not reported;
 //! - a panic, and a [`Runtime::step`] that never runs out of work.
 //!
-//! Snapshots, membership and the other [`Part`]s are tested if [`Runtime::parts`] lists them, and [`cover`] returns those
+//! Snapshots, membership and the other [`Part`]s are tested if [`Runtime::parts`] lists them, and [`untested`] returns those
 //! that were not. `raft-sim/examples/own_runtime.rs` is a small driver under test, and `raft-sim/examples/tokio_redb` a
 //! complete one.
 //!
 //! Virtual time cannot test how you read the clock: [`check_clock`] does. Disks do not fail, fill up or roll back, and a
 //! call that never returns blocks the test.
+//!
+//! # Reads
+//!
+//! List [`Part::Reads`], or [`Part::ALL_WITH_READS`]. A read asks for the number of applied commands.
+//!
+//! | driver of a | in [`Runtime::begin_client_read`] | call [`Out::answer`] |
+//! | --- | --- | --- |
+//! | `Node` | the default passes `Input::Read` to `handle` | once the index of `Outcome::ReadReady` is applied |
+//! | `Replica` | call `Replica::query` | with the `Output::Reply` of the query |
+//!
+//! Do not answer a read that fails. The test reads at leaders and followers that are cut off, are behind, or have just
+//! started. An answer has to count every command that any node had applied when the read began, and a node that is cut off
+//! must not answer. Reads with a lease are not tested.
 
 mod advice;
 mod cluster;
 mod durable;
 mod history;
 mod plan;
+mod reads;
 mod seat;
 
 use std::fmt;
@@ -32,7 +47,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use raft_core::{
-    Bytes, Envelope, Event, Input, NodeId, Options, RequestId, Restored, SnapshotMeta, Status, Time,
+    Bytes, Consistency, Envelope, Event, Input, NodeId, Options, RequestId, Restored, SnapshotMeta,
+    Status, Time,
 };
 
 use self::cluster::Cluster;
@@ -65,6 +81,17 @@ pub trait Runtime {
         self.handle(Event { at, input });
     }
 
+    /// Begins a linearizable read, which ends with [`Out::answer`] unless it fails. By default, this is an input of the node.
+    /// With a replica, call its `query`. [`Part::Reads`] needs it.
+    fn begin_client_read(&mut self, at: Time, request: RequestId) {
+        let consistency = Consistency::Linearizable;
+        let input = Input::Read {
+            request,
+            consistency,
+        };
+        self.handle(Event { at, input });
+    }
+
     /// Does the next step of the pending work, for example one action, one write or one sync. Returns false if there was
     /// nothing to do. The power can fail after each step.
     fn step(&mut self, at: Time, out: &mut Out) -> bool;
@@ -76,7 +103,8 @@ pub trait Runtime {
     /// select the part. The next call is [`Runtime::start`].
     fn lose_power(&mut self, pattern: u64);
 
-    /// Returns the optional parts of the contract that the runtime implements, such as [`Part::ALL`]. By default, none.
+    /// Returns the optional parts of the contract that the runtime implements, such as [`Part::ALL_WITH_READS`]. By
+    /// default, none.
     fn parts(&self) -> &[Part] {
         &[]
     }
@@ -115,10 +143,13 @@ pub enum Part {
     LogReads,
     /// A start restores the lease promise.
     LeasePromises,
+    /// Every node answers linearizable [reads](self#reads).
+    Reads,
 }
 
 impl Part {
-    /// All parts.
+    /// All parts but [`Part::Reads`]. A runtime that lists them gets a few reads at the end of a run: its answers are checked,
+    /// but it need not give any.
     pub const ALL: &[Self] = &[
         Self::Snapshots,
         Self::Compaction,
@@ -128,13 +159,26 @@ impl Part {
         Self::LogReads,
         Self::LeasePromises,
     ];
+
+    /// The parts of [`Part::ALL`], and [`Part::Reads`].
+    pub const ALL_WITH_READS: &[Self] = &[
+        Self::Snapshots,
+        Self::Compaction,
+        Self::Membership,
+        Self::Joining,
+        Self::Wipe,
+        Self::LogReads,
+        Self::LeasePromises,
+        Self::Reads,
+    ];
 }
 
-/// The messages and acknowledgements that a runtime sends in a step.
+/// The messages, acknowledgements and answers that a runtime sends in a step.
 #[derive(Debug, Default)]
 pub struct Out {
     sent: Vec<Envelope>,
     acknowledged: Vec<RequestId>,
+    answered: Vec<(RequestId, usize)>,
 }
 
 impl Out {
@@ -146,6 +190,11 @@ impl Out {
     /// Tells a client that its command is committed.
     pub fn acknowledge(&mut self, request: RequestId) {
         self.acknowledged.push(request);
+    }
+
+    /// Answers a read with the number of commands in the state that it has seen.
+    pub fn answer(&mut self, request: RequestId, commands: usize) {
+        self.answered.push((request, commands));
     }
 }
 
@@ -179,7 +228,7 @@ impl std::error::Error for Mistake {}
 ///
 /// If a runtime makes a mistake, with its description and the seed.
 pub fn check<R: Runtime>(seeds: Range<u64>, new: impl FnMut(NodeId) -> R) {
-    let untested = cover(seeds, new).unwrap_or_else(|mistake| panic!("{mistake}"));
+    let untested = untested(seeds, new).unwrap_or_else(|mistake| panic!("{mistake}"));
     if !untested.is_empty() {
         let text = format!("these parts were not tested: {untested:?}");
         let advice = "List them in `Runtime::parts`, and use the options of `Runtime::configure`";
@@ -189,18 +238,33 @@ pub fn check<R: Runtime>(seeds: Range<u64>, new: impl FnMut(NodeId) -> R) {
 }
 
 /// Runs a cluster for each seed, and returns the parts that no run has reached, whether the runtime lists them or not.
+/// Later versions may add parts.
+///
+/// # Errors
+///
+/// The first mistake of a runtime.
+pub fn untested<R: Runtime>(
+    seeds: Range<u64>,
+    mut new: impl FnMut(NodeId) -> R,
+) -> Result<Vec<Part>, Mistake> {
+    let mut untested = Part::ALL_WITH_READS.to_vec();
+    for seed in seeds {
+        run_caught(seed, &mut new, &mut untested)?;
+    }
+    Ok(untested)
+}
+
+/// As [`untested`], but returns only parts of [`Part::ALL`]. So it does not tell whether reads were tested.
 ///
 /// # Errors
 ///
 /// The first mistake of a runtime.
 pub fn cover<R: Runtime>(
     seeds: Range<u64>,
-    mut new: impl FnMut(NodeId) -> R,
+    new: impl FnMut(NodeId) -> R,
 ) -> Result<Vec<Part>, Mistake> {
-    let mut untested = Part::ALL.to_vec();
-    for seed in seeds {
-        run_caught(seed, &mut new, &mut untested)?;
-    }
+    let mut untested = untested(seeds, new)?;
+    untested.retain(|part| Part::ALL.contains(part));
     Ok(untested)
 }
 

@@ -34,6 +34,9 @@ impl<R: Runtime> Cluster<R> {
         if self.has(Part::Compaction) {
             (0..3).try_for_each(|_| self.isolate_leader(true))?;
         }
+        if self.has(Part::Reads) {
+            self.test_reads()?;
+        }
         self.restart(0..=2)?;
         self.commit_more()?;
         let (joins, wipes) = (self.has(Part::Joining), self.has(Part::Wipe));
@@ -41,6 +44,9 @@ impl<R: Runtime> Cluster<R> {
             (1..=3).try_for_each(|round| self.wipe(StorageId(u128::MAX - round)))?;
         }
         self.fill()?;
+        if self.answers_unlisted_reads()? {
+            self.test_reads()?;
+        }
         match (joins, wipes) {
             (true, _) => self.leave(),
             (false, true) => self.wipe(StorageId(u128::MAX)),
@@ -54,6 +60,9 @@ impl<R: Runtime> Cluster<R> {
             self.allow_faults();
             let [proposer, other] = [self.pick(), self.pick()];
             self.propose(proposer);
+            if self.has(Part::Reads) {
+                self.read(other);
+            }
             match self.draw.below(10) {
                 0 => self.lose_power(other),
                 1 => self.light_fuse(other, 100),
@@ -88,9 +97,68 @@ impl<R: Runtime> Cluster<R> {
             self.reach(goal, has_passed, take)?;
         }
         self.reach("a new leader", has_passed, |_| {})?;
-        self.cut_off = None;
+        self.reconnect();
         self.allow_faults();
+        if self.has(Part::Reads) {
+            self.read_until_answered(old)?;
+        }
         self.restart(old..=old)
+    }
+
+    /// Reads at each node, the leader first: while it is cut off, while it catches up, and after a start.
+    fn test_reads(&mut self) -> Result<(), String> {
+        self.agree()?;
+        let (leader, _) = self.end_of_log();
+        for place in (leader..3).chain(0..leader) {
+            self.cut_off = Some(place);
+            self.read(place);
+            let before = self.history.journal.len();
+            let is_behind = |it: &Self| it.history.journal.len() > before;
+            let write = |it: &mut Self| (0..6).for_each(|_| it.propose((place + 1) % 3));
+            self.reach("two nodes to commit a command", is_behind, write)?;
+            self.reconnect();
+            self.read_until_answered(place)?;
+            self.lose_power(place);
+            self.reach("a start", |it| it.seats[place].down_until.is_none(), |_| {})?;
+            self.read_until_answered(place)?;
+            self.agree()?;
+        }
+        self.history.tested.insert(Part::Reads);
+        Ok(())
+    }
+
+    /// Tries reads on a runtime that lists [`Part::ALL`]. It accepts every request, but has not promised to answer these.
+    fn answers_unlisted_reads(&mut self) -> Result<bool, String> {
+        if self.has(Part::Reads) || !Part::ALL.iter().all(|part| self.has(*part)) {
+            return Ok(false);
+        }
+        (0..3).for_each(|place| self.read(place));
+        let end = self.now + self.timeout;
+        self.reach("time to pass", |it| it.now >= end, |_| {})?;
+        Ok(self.history.reads.answered.is_some())
+    }
+
+    fn read_until_answered(&mut self, place: usize) -> Result<(), String> {
+        let first = RequestId(self.history.requests + 1);
+        let is_done = |it: &Self| it.history.reads.answered >= Some(first);
+        let goal = "a call of `Out::answer` for a read. With a replica, implement `Runtime::begin_client_read`";
+        self.reach(goal, is_done, |it| it.read(place))
+    }
+
+    fn read(&mut self, place: usize) {
+        self.history.requests += 1;
+        let request = RequestId(self.history.requests);
+        let is_cut_off = self.cut_off == Some(place);
+        let applied = self.history.journal.len();
+        self.history.reads.begin(request, applied, is_cut_off);
+        self.seats[place].tell("begin_client_read", |it| {
+            it.begin_client_read(self.now, request)
+        });
+    }
+
+    fn reconnect(&mut self) {
+        self.cut_off = None;
+        self.history.reads.reconnect();
     }
 
     /// Restarts with an empty command, one above 64 KiB, and a log beyond index 256. This comes after the last snapshot,

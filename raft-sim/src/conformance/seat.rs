@@ -175,6 +175,9 @@ impl<R: Runtime> Seat<R> {
             self.acknowledged.extend(command.cloned());
             history.acknowledged = history.acknowledged.max(Some(*request));
         }
+        for (request, found) in &out.answered {
+            history.answered(*request, *found)?;
+        }
         Ok(out)
     }
 

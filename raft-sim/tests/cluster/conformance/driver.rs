@@ -6,8 +6,8 @@ use std::sync::Arc;
 use raft_core::replica::{decode_reply, encode_reply};
 use raft_core::{
     Action, Body, Boot, Bytes, Entry, EntryId, Envelope, Event, Index, Input, LogReadOutcome,
-    Member, Node, Options, Outcome, Payload, Persist, ReadLog, Restored, Session, SnapshotMeta,
-    SnapshotTicket, Status, Term, Time,
+    Member, Node, Options, Outcome, Payload, Persist, ReadLog, RequestId, Restored, RoleKind,
+    Session, SnapshotMeta, SnapshotTicket, Status, Term, Time,
 };
 use raft_sim::conformance::{Out, Part, Runtime};
 
@@ -30,6 +30,10 @@ pub(super) struct Driver {
     reported_snapshot: Option<SnapshotMeta>,
     applied: Vec<Bytes>,
     last_applied: Index,
+    /// Whether it lists `Part::Reads`.
+    lists_reads: bool,
+    /// The reads that wait for an entry.
+    reads: Vec<(RequestId, Index)>,
 }
 
 impl Driver {
@@ -38,6 +42,33 @@ impl Driver {
             bug,
             ..Self::default()
         }
+    }
+
+    pub(super) fn with_reads(bug: Bug) -> Self {
+        Self {
+            lists_reads: true,
+            ..Self::new(bug)
+        }
+    }
+
+    fn answer_reads(&mut self, out: &mut Out) {
+        if self.reads.is_empty() {
+            return;
+        }
+        let reached = match self.bug {
+            Bug::AnswersNoReads => return,
+            Bug::AnswersAtReadReady => Index(u64::MAX),
+            Bug::AnswersAtCommit => self.status().commit_index,
+            _ => self.last_applied,
+        };
+        for (request, _) in self.reads.extract_if(.., |(_, index)| *index <= reached) {
+            out.answer(request, self.applied.len());
+        }
+    }
+
+    fn reads_locally(&self) -> bool {
+        let leads = self.status().role == RoleKind::Leader;
+        self.bug == Bug::ReadsLocally || (self.bug == Bug::LeaderReadsLocally && leads)
     }
 
     fn node(&mut self) -> &mut Node {
@@ -94,6 +125,10 @@ impl Driver {
                     },
                 );
             }
+            Action::Resolve {
+                request,
+                outcome: Outcome::ReadReady(index),
+            } => self.reads.push((request, index)),
             Action::Resolve { request, outcome } => {
                 let is_committed = matches!(outcome, Outcome::Committed(_))
                     || (bug == Bug::AcknowledgesUnknown && matches!(outcome, Outcome::Unknown));
@@ -244,7 +279,11 @@ fn skips_sync(bug: Bug, write: &Persist) -> bool {
 
 impl Runtime for Driver {
     fn parts(&self) -> &[Part] {
-        Part::ALL
+        if self.lists_reads {
+            Part::ALL_WITH_READS
+        } else {
+            Part::ALL
+        }
     }
 
     fn configure(&mut self, options: Options) {
@@ -278,6 +317,10 @@ impl Runtime for Driver {
             Input::Receive(envelope) if envelope.body.is_between_replicas() => {
                 self.transfer(&envelope)
             }
+            Input::Read { request, .. } if self.reads_locally() => {
+                self.reads.push((request, Index(0)));
+                None
+            }
             Input::Tick if self.bug == Bug::DropsTicks => None,
             Input::Propose { .. } if self.bug == Bug::Panics => panic!("the queue is closed"),
             other => Some(other),
@@ -301,6 +344,7 @@ impl Runtime for Driver {
     }
 
     fn step(&mut self, at: Time, out: &mut Out) -> bool {
+        self.answer_reads(out);
         let action = match self.bug {
             Bug::ReversesActions => self.actions.pop_back(),
             _ => self.actions.pop_front(),
@@ -334,6 +378,7 @@ impl Runtime for Driver {
         *self = Self {
             options,
             store,
+            lists_reads: self.lists_reads,
             ..Self::new(self.bug)
         };
     }

@@ -86,6 +86,11 @@ enum Bug {
     AcknowledgesAll,
     AcknowledgesUnknown,
     AcknowledgesNothing,
+    AnswersAtReadReady,
+    AnswersAtCommit,
+    AnswersNoReads,
+    ReadsLocally,
+    LeaderReadsLocally,
     DropsTicks,
     IsAlwaysBusy,
     Panics,
@@ -108,13 +113,13 @@ fn check(bugs: &[(Bug, &str)]) {
 
 #[test]
 fn a_correct_driver_of_a_node_passes_all_parts() {
-    let untested = conformance::cover(0..SEEDS, |_| Driver::new(Bug::None));
+    let untested = conformance::untested(0..SEEDS, |_| Driver::with_reads(Bug::None));
     assert_eq!(untested, Ok(vec![]));
 }
 
 #[test]
 fn a_correct_driver_of_a_replica_passes_all_parts() {
-    let untested = conformance::cover(0..SEEDS, |_| on_wal::Driver::new(Part::ALL));
+    let untested = conformance::untested(0..SEEDS, |_| on_wal::Driver::new(Part::ALL_WITH_READS));
     assert_eq!(untested, Ok(vec![]));
 }
 
@@ -273,6 +278,33 @@ fn mistakes_in_compactions_reads_and_wipes_are_named() {
         ),
         (Bug::ReportsWipedBeforeSync, "after a wipe"),
     ]);
+}
+
+#[test]
+fn mistakes_in_linearizable_reads_are_named() {
+    let wait = "until the index of `Outcome::ReadReady` is applied";
+    for (bug, expected) in [
+        (Bug::AnswersAtReadReady, wait),
+        (Bug::AnswersAtCommit, wait),
+        (Bug::ReadsLocally, "pass every read to the node"),
+        (Bug::LeaderReadsLocally, "even on a leader"),
+        (Bug::AnswersNoReads, "`Out::answer`"),
+    ] {
+        let mistake = conformance::untested(0..3, |_| Driver::with_reads(bug)).unwrap_err();
+        assert!(mistake.text.contains(expected), "{bug:?}: {mistake}");
+    }
+}
+
+#[test]
+fn a_driver_without_reads_passes_and_is_told_that_they_are_untested() {
+    let new = |_| Driver::new(Bug::AnswersNoReads);
+    assert_eq!(conformance::untested(0..2, new), Ok(vec![Part::Reads]));
+    assert_eq!(conformance::cover(0..2, new), Ok(vec![]));
+}
+
+#[test]
+fn the_answers_of_a_driver_with_all_other_parts_are_checked() {
+    check(&[(Bug::AnswersAtReadReady, "`Outcome::ReadReady`")]);
 }
 
 #[test]

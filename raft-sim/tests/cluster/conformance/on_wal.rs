@@ -10,19 +10,23 @@ use raft_sim::MemoryDisk;
 use raft_sim::conformance::{Out, Part, Runtime};
 
 #[derive(Default)]
-struct Commands(Vec<Bytes>);
+pub(super) struct Commands(pub(super) Vec<Bytes>);
 
 impl StateMachine for Commands {
     type Command = Bytes;
     type Query = ();
-    type Reply = ();
+    /// The number of commands, for a query.
+    type Reply = Option<usize>;
     type Image = Serde<Vec<Vec<u8>>>;
 
-    fn apply(&mut self, entry: Applied<Bytes>) {
+    fn apply(&mut self, entry: Applied<Bytes>) -> Self::Reply {
         self.0.push(entry.command);
+        None
     }
 
-    fn query(&self, (): &()) {}
+    fn query(&self, (): &()) -> Self::Reply {
+        Some(self.0.len())
+    }
 
     fn image(&self) -> Self::Image {
         Serde(self.0.iter().map(|command| command.to_vec()).collect())
@@ -119,8 +123,12 @@ impl Running {
             }
             Output::Reply {
                 request,
-                result: Ok(()),
+                result: Ok(None),
             } => out.acknowledge(request),
+            Output::Reply {
+                request,
+                result: Ok(Some(commands)),
+            } => out.answer(request, commands),
             other => {
                 if let Some(job) = other.into_snapshot_job() {
                     self.replica.snapshot_done(at, job.run(&mut self.snapshots));
@@ -158,6 +166,10 @@ impl Runtime for Driver {
 
     fn propose(&mut self, at: Time, request: RequestId, command: Bytes) {
         self.running().replica.propose(at, request, &command);
+    }
+
+    fn begin_client_read(&mut self, at: Time, request: RequestId) {
+        self.running().replica.query(at, request, ());
     }
 
     fn take_snapshot(&mut self, at: Time) {
