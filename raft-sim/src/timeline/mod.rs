@@ -33,7 +33,8 @@ impl Timeline<'_> {
         self.page(false)
     }
 
-    /// Returns the page. It opens with the whole run, or with the violation or the first seconds.
+    /// Returns the page. It opens with the violation or the first seconds. With `opens_whole`, which is for shrunk runs, it
+    /// labels the applied commands, and opens with these as well.
     pub(crate) fn page(&self, opens_whole: bool) -> String {
         let end = self.trace.events.last().map_or(Time(0), |event| event.at);
         let events = self.trace.events.iter();
