@@ -15,6 +15,8 @@ pub(super) const IDENTITY: &str = "store `Persist::identity` with the rest of it
 pub(super) const CONFIGURATIONS: &str = "restore in `Restored::configurations` exactly those of the log, and in `configuration` and \
     `configured` those of the latest `CompactLog` or installed snapshot";
 pub(super) const MARK: &str = "store the mark in `Persist::snapshot` with the rest of its write, and restore it with all metadata";
+pub(super) const ALWAYS_BUSY: &str =
+    "is always busy: `step` has to return false once it has nothing to do";
 const GAP: &str = "the stored entries have a gap: sort their keys as numbers, do writes atomically and in the order of their ids, \
     let `CompactLog` remove exactly the entries up to its base, and begin `Restored::terms` at the latest base or installed snapshot";
 const TERM: &str = "store `Persist::hard_state` with the rest of its write, and restore it";
@@ -24,9 +26,13 @@ const READ: &str = "answer `Action::ReadLog` with the entries from `from` on, as
     the log begins later. Do writes in the order of their ids, and let `CompactLog` remove no entry above its base";
 const KEEP: &str =
     "sync a snapshot before it is reported, and keep it until the mark of a newer one is durable";
+const ONE_STORE: &str = "give a new store the identity of `CreateStore`, and report `StoreDeleted` only once the old one is \
+    durably gone";
 
 /// Words in the errors and panics of `raft_core`, with the advice for each.
 const CAUSES: &[(&str, &str)] = &[
+    ("already has a replica", ONE_STORE),
+    ("Occupied(", ONE_STORE),
     ("terms never decrease", TRUNCATE),
     ("has term", TRUNCATE),
     ("appended directly after", GAP),
@@ -46,6 +52,10 @@ pub(super) fn explained(text: &str) -> String {
     let cause = CAUSES.iter().find(|(words, _)| text.contains(words));
     let advice = cause.map_or("debug this seed to find the cause", |(_, advice)| advice);
     format!("{text}; {advice}")
+}
+
+pub(super) fn panicked(method: &str, text: &str) -> String {
+    format!("in `{method}` {}", explained(text))
 }
 
 /// Describes a start that has returned an error.

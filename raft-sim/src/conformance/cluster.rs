@@ -2,23 +2,22 @@
 //!
 //! Invariant: every wait ends. Faults stop after a while, and time, steps and ticks have limits.
 
-use std::collections::VecDeque;
-
 use raft_core::{
     Body, Configuration, Envelope, Input, Member, NodeId, Options, Span, StorageId, Term, Time,
 };
 
 use super::history::{APPLY, History};
+use super::network::Network;
 use super::seat::{LastCall, RARE_WRITE, Seat};
-use super::{Part, Runtime};
+use super::{Part, Runtime, advice};
 use crate::workload::Draw;
 
 /// The number of election timeouts in which a cluster has to reach a goal.
-const PATIENCE: u64 = 120;
+pub(super) const PATIENCE: u64 = 120;
 /// The number of steps in a row after which time stands still while a node works.
-const STEPS_SHARED_MAX: u64 = 200;
+pub(super) const STEPS_SHARED_MAX: u64 = 200;
 /// The number of steps without an input, or of ticks at one time, that count as an endless loop.
-const ENDLESS: u64 = 10_000;
+pub(super) const ENDLESS: u64 = 10_000;
 
 pub(super) struct Cluster<R> {
     pub(super) draw: Draw,
@@ -32,8 +31,7 @@ pub(super) struct Cluster<R> {
     pub(super) lossy_until: Time,
     /// The number of losses of power that may still happen in the middle of some work.
     pub(super) fuses: u64,
-    /// Messages on their way, with their time of arrival.
-    messages: VecDeque<(Time, Envelope)>,
+    network: Network<Envelope>,
     /// The number of ticks since the time has advanced.
     ticks: u64,
 }
@@ -67,7 +65,7 @@ impl<R: Runtime> Cluster<R> {
             cut_off: None,
             lossy_until: Time(0),
             fuses: 0,
-            messages: VecDeque::new(),
+            network: Network::new(),
             ticks: 0,
         }
     }
@@ -78,8 +76,7 @@ impl<R: Runtime> Cluster<R> {
 
     pub(super) fn lose_power(&mut self, place: usize) {
         let until = self.now + Span(self.draw.below(3 * self.timeout.0));
-        let any = self.draw.number();
-        let pattern = self.draw.pick(&[0, 1, u64::MAX, any]);
+        let pattern = loss_pattern(&mut self.draw);
         self.seats[place].lose_power(pattern, until);
     }
 
@@ -152,8 +149,7 @@ impl<R: Runtime> Cluster<R> {
         let sent = seat.step(self.now, &mut self.history)?.sent;
         let chance = seat.observe(&mut self.history)?;
         if seat.busy > ENDLESS {
-            let advice = "`step` has to return false once it has nothing to do";
-            return Err(format!("is always busy: {advice}"));
+            return Err(advice::ALWAYS_BUSY.into());
         }
         let fails = seat.fuse == Some(0);
         seat.fuse = seat.fuse.and_then(|steps| steps.checked_sub(1));
@@ -175,13 +171,8 @@ impl<R: Runtime> Cluster<R> {
         if envelope.session.term == Term(1) && matches!(envelope.body, Body::PreVoteReply { .. }) {
             (envelope.term, envelope.body) = (Term(1 << 32), Body::PreVoteReply { granted: false });
         }
-        let repeats = u64::from(self.draw.percent(10));
-        for _ in 0..=repeats {
-            let longest = self.timeout.0 / if self.draw.percent(5) { 1 } else { 50 };
-            let at = self.now + Span(1 + self.draw.below(longest));
-            let place = self.messages.partition_point(|(other, _)| *other <= at);
-            self.messages.insert(place, (at, envelope.clone()));
-        }
+        self.network
+            .send(self.now, self.timeout, &envelope, &mut self.draw);
     }
 
     /// Continues with the next message, tick or start.
@@ -192,9 +183,8 @@ impl<R: Runtime> Cluster<R> {
             Some((seat.down_until.or_else(deadline)?, place))
         });
         let due = due.min();
-        let arrives = |(at, _): &(Time, Envelope)| due.is_none_or(|(due, _)| *at <= due);
-        let arrives = self.messages.front().is_some_and(arrives);
-        if arrives && let Some((at, envelope)) = self.messages.pop_front() {
+        let until = due.map_or(Time(u64::MAX), |(at, _)| at);
+        if let Some((at, envelope)) = self.network.next_until(until) {
             self.now = self.now.max(at);
             let place = (0..3).find(|place| self.seats[*place].node() == envelope.to.node);
             if let Some(place) = place.filter(|place| self.cut_off != Some(*place)) {
@@ -220,8 +210,14 @@ impl<R: Runtime> Cluster<R> {
     }
 }
 
+/// Draws the pattern of a loss of power, which is often an extreme one.
+pub(super) fn loss_pattern(draw: &mut Draw) -> u64 {
+    let any = draw.number();
+    draw.pick(&[0, 1, u64::MAX, any])
+}
+
 /// Returns options with which a short run reaches the parts.
-fn options(parts: &[Part], draw: &mut Draw) -> Options {
+pub(super) fn options(parts: &[Part], draw: &mut Draw) -> Options {
     let mut options = Options::default();
     options.append_bytes_max = draw.pick(&[300, options.append_bytes_max]);
     options.apply_bytes_max = draw.pick(&[300, options.apply_bytes_max]);

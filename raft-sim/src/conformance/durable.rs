@@ -48,6 +48,15 @@ impl Crash {
         }
     }
 
+    /// Returns the state of a node that may write more before it ends, which the test cannot see.
+    pub(super) fn at_least(status: &Status<'_>) -> Self {
+        Self {
+            commit_index: Index(u64::MAX),
+            is_persisted: false,
+            ..Self::of(status)
+        }
+    }
+
     /// Compares the status of a node that has started with its state before, and with its `durable` values.
     pub(super) fn compare(&self, durable: Durable, start: &Status<'_>) -> Result<(), String> {
         let (identity, hard_state) = durable;

@@ -60,6 +60,15 @@ impl History {
         Ok(())
     }
 
+    /// Records the first entry of a created group. Each of its voters writes that itself, so no leader need send it.
+    pub(super) fn created(&mut self, status: &Status<'_>) {
+        let mut configurations = status.configurations().iter();
+        if let Some((id, voters)) = configurations.find(|(id, _)| id.index == Index(1)) {
+            let payload = Payload::Configuration(voters.clone());
+            self.entries.entry(id).or_insert((EntryId::ZERO, payload));
+        }
+    }
+
     /// Compares the terms and configurations of a log with those that lead to its last entry.
     pub(super) fn compare_log(&self, status: &Status<'_>) -> Result<(), String> {
         let (terms, base) = (status.terms(), status.terms().base().index);
@@ -136,6 +145,12 @@ impl History {
         }
         Ok(())
     }
+}
+
+/// Returns the command for a request. It is not valid text.
+pub(super) fn command_of(request: RequestId) -> Bytes {
+    let name = format!("command {}", request.0);
+    [name.as_bytes(), b"\0\xff\n"].concat().into()
 }
 
 /// Describes a value that may contain a long command.

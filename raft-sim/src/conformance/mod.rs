@@ -1,5 +1,5 @@
 //! A conformance test for runtimes: your own driver of a [`Node`](raft_core::Node) or
-//! [`Replica`](raft_core::replica::Replica), with your own storage.
+//! [`Replica`](raft_core::replica::Replica), with your own storage. [`groups`] tests the driver of a host with many groups.
 //!
 //! [`check`] runs clusters of three of your nodes in virtual time. It delays, loses, repeats and reorders messages, cuts
 //! nodes off, and cuts the power between any two steps of a driver. Each start is compared with the state that the node
@@ -36,7 +36,9 @@
 mod advice;
 mod cluster;
 mod durable;
+pub mod groups;
 mod history;
+mod network;
 mod plan;
 mod reads;
 mod seat;
@@ -298,22 +300,36 @@ pub fn check_clock(mut clock: impl FnMut() -> Time) {
     );
 }
 
-/// Runs the cluster of one seed, and removes the parts that it has tested. A panic of a runtime is a mistake.
+/// Runs the cluster of one seed, and removes the parts that it has tested.
 fn run_caught<R: Runtime>(
     seed: u64,
     new: impl FnMut(NodeId) -> R,
     untested: &mut Vec<Part>,
 ) -> Result<(), Mistake> {
+    let create = |last_call: &LastCall| Cluster::new(seed, new, last_call);
+    attributed(seed, advice::panicked, create, |cluster| {
+        cluster.run()?;
+        untested.retain(|part| !cluster.history.tested.contains(part));
+        Ok(())
+    })
+}
+
+/// Creates a cluster and runs it. An error or a panic is a mistake of the runtime that was called last.
+/// `panicked` describes a panic, given the method and the message.
+fn attributed<C>(
+    seed: u64,
+    panicked: fn(&str, &str) -> String,
+    create: impl FnOnce(&LastCall) -> C,
+    run: impl FnOnce(&mut C) -> Result<(), String>,
+) -> Result<(), Mistake> {
     let last_call = LastCall::new((NodeId(1), "new").into());
     let mut cluster = None;
-    let result = panics::caught(|| cluster.insert(Cluster::new(seed, new, &last_call)).run());
+    let result = panics::caught(|| run(cluster.insert(create(&last_call))));
     let (node, method) = last_call.get();
-    untested.retain(|part| !cluster.iter().any(|it| it.history.tested.contains(part)));
     // Runtimes are dropped apart from the run, because a second panic during the first would abort the process.
     let dropped = panics::caught(|| drop(cluster));
-    let panicked = |method, text: String| format!("in `{method}` {}", advice::explained(&text));
-    let result = result.unwrap_or_else(|text| Err(panicked(method, text)));
-    let result = result.and(dropped.map_err(|text| panicked("drop", text)));
+    let result = result.unwrap_or_else(|text| Err(panicked(method, &text)));
+    let result = result.and(dropped.map_err(|text| panicked("drop", &text)));
     let node = Some(node);
     result.map_err(|text| Mistake { seed, node, text })
 }

@@ -8,6 +8,7 @@ use raft_core::{
 };
 
 use super::cluster::Cluster;
+use super::history::command_of;
 use super::seat::{CLUSTER, RARE_WRITE, Seat};
 use super::{Part, Runtime};
 
@@ -298,8 +299,7 @@ impl<R: Runtime> Cluster<R> {
 
     /// Proposes a new command, which is not valid text.
     fn propose(&mut self, place: usize) {
-        let name = format!("command {}", self.history.requests + 1);
-        self.propose_command(place, [name.as_bytes(), b"\0\xff\n"].concat().into());
+        self.propose_command(place, command_of(RequestId(self.history.requests + 1)));
     }
 
     fn propose_command(&mut self, place: usize, command: Bytes) {

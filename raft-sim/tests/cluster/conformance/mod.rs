@@ -6,6 +6,7 @@
 )]
 
 mod driver;
+mod groups;
 mod on_wal;
 mod store;
 
@@ -190,7 +191,7 @@ fn mistakes_in_writes_are_named() {
 /// The advice named boot numbers or identities, which such a driver stores correctly.
 #[test]
 fn the_advice_for_a_disk_that_never_syncs_is_to_sync() {
-    for seed in 0..3 * SEEDS {
+    for seed in 0..SEEDS.max(20) {
         for parts in [Part::ALL, &[]] {
             let found = conformance::run(seed, |_| on_wal::Driver::without_syncs(parts));
             let mistake = found.unwrap_err();
