@@ -4,12 +4,14 @@
 //! File names are those of the last sync of the directory, or the latest ones. With blocks larger than a sector,
 //! each block with an unsynced write is destroyed.
 
+mod operations;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use raft_core::wal::{Disk, DiskError};
+use raft_core::wal::DiskError;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
@@ -568,169 +570,4 @@ impl MemoryDisk {
 
 fn index(offset: u64) -> usize {
     usize::try_from(offset).expect("files in memory are smaller than memory")
-}
-
-impl Disk for MemoryDisk {
-    type File = MemoryFile;
-
-    fn open(&mut self, name: &str) -> Result<MemoryFile, DiskError> {
-        let mut contents = self.contents();
-        contents.attempt("opening", On::Name(name))?;
-        let id = contents.names.get(name).ok_or_else(|| not_found(name))?;
-        Ok(MemoryFile(*id))
-    }
-
-    fn create(&mut self, name: &str) -> Result<MemoryFile, DiskError> {
-        let mut contents = self.contents();
-        contents.attempt("creating", On::Name(name))?;
-        contents.operate("creating", On::Name(name))?;
-        let id = contents.next_file;
-        contents.next_file += 1;
-        contents.give_name(name, id);
-        contents.files.insert(id, File::default());
-        Ok(MemoryFile(id))
-    }
-
-    fn length(&mut self, file: &MemoryFile) -> Result<u64, DiskError> {
-        Ok(self.contents().files[&file.0].bytes.len() as u64)
-    }
-
-    fn read_at(
-        &mut self,
-        file: &MemoryFile,
-        offset: u64,
-        buffer: &mut [u8],
-    ) -> Result<usize, DiskError> {
-        let mut contents = self.contents();
-        contents.attempt("reading", On::File(file.0))?;
-        if !contents.files[&file.0]
-            .is_readable(index(offset)..index(offset).saturating_add(buffer.len()))
-        {
-            contents.failed_reads += 1;
-            return Err(On::File(file.0).failed("reading", BAD_SECTOR));
-        }
-        let bytes = &contents.files[&file.0].bytes;
-        let from = index(offset).min(bytes.len());
-        let count = buffer.len().min(bytes.len() - from);
-        buffer[..count].copy_from_slice(&bytes[from..from + count]);
-        Ok(count)
-    }
-
-    fn is_unreadable(&self, error: &DiskError) -> bool {
-        matches!(error, DiskError::Failed { message, .. } if message == BAD_SECTOR)
-    }
-
-    fn write_at(&mut self, file: &MemoryFile, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let syncs = self
-            .contents()
-            .syncs_itself(*file, offset, bytes.len() as u64);
-        self.write_marker(file, offset, bytes)?;
-        // These are two operations, so that the power can fail in the middle of the write.
-        if syncs { self.sync(file) } else { Ok(()) }
-    }
-
-    fn write_marker(
-        &mut self,
-        file: &MemoryFile,
-        offset: u64,
-        bytes: &[u8],
-    ) -> Result<(), DiskError> {
-        let mut contents = self.contents();
-        contents.operate("writing", On::File(file.0))?;
-        let end = index(offset) + bytes.len();
-        let growth = end.saturating_sub(contents.files[&file.0].bytes.len()) as u64;
-        let has_room = contents.late || contents.has_room(growth);
-        let open = contents.files.get_mut(&file.0);
-        let open = open.expect("open files are not removed");
-        if !has_room {
-            // The part that overwrites existing bytes needs no space, and is written.
-            let existing = open.bytes.len().saturating_sub(index(offset));
-            let part = existing.min(bytes.len());
-            if part > 0 {
-                open.bytes[index(offset)..][..part].copy_from_slice(&bytes[..part]);
-                open.unsynced.push((offset, part as u64));
-            }
-            let name = On::File(file.0).to_string();
-            return Err(DiskError::Full { name });
-        }
-        open.bytes.resize(open.bytes.len().max(index(offset)), 0);
-        let (inside, beyond) = bytes.split_at(end.min(open.bytes.len()) - index(offset));
-        open.bytes[index(offset)..][..inside.len()].copy_from_slice(inside);
-        open.bytes.extend_from_slice(beyond);
-        open.make_readable(index(offset)..end);
-        open.unsynced.push((offset, bytes.len() as u64));
-        Ok(())
-    }
-
-    fn sync(&mut self, file: &MemoryFile) -> Result<(), DiskError> {
-        let mut contents = self.contents();
-        contents.operate("syncing", On::File(file.0))?;
-        if core::mem::take(&mut contents.failing_sync) {
-            // The kernel marks the pages as clean after the error, so they are never written to the device.
-            contents.drop_unsynced(file.0);
-            contents.read_only = contents.guarded;
-            return Err(On::File(file.0).failed("syncing", "the simulated device failed"));
-        }
-        let open = &contents.files[&file.0];
-        let grew = open.bytes.len() > open.synced.len();
-        if contents.late && grew && !contents.has_room(1) {
-            contents.drop_unsynced(file.0);
-            let name = On::File(file.0).to_string();
-            return Err(DiskError::Full { name });
-        }
-        contents.syncs += 1;
-        if contents.lying {
-            return Ok(());
-        }
-        if let Some(open) = contents.files.get_mut(&file.0) {
-            let (bytes, synced) = (&open.bytes, &mut open.synced);
-            synced.resize(bytes.len(), 0);
-            for (offset, length) in open.unsynced.drain(..) {
-                let range = index(offset)..index(offset + length);
-                synced[range.clone()].copy_from_slice(&bytes[range]);
-            }
-        }
-        Ok(())
-    }
-
-    fn block_bytes(&self) -> u64 {
-        self.contents().block_bytes()
-    }
-
-    fn free_bytes(&mut self) -> Option<u64> {
-        let contents = self.contents();
-        if contents.hides_capacity {
-            return contents.reported_free;
-        }
-        contents.free()
-    }
-
-    fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        let mut contents = self.contents();
-        contents.operate("renaming", On::Name(from))?;
-        let id = contents.take_name(from)?;
-        contents.give_name(to, id);
-        Ok(())
-    }
-
-    fn remove(&mut self, name: &str) -> Result<(), DiskError> {
-        let mut contents = self.contents();
-        contents.operate("removing", On::Name(name))?;
-        let id = contents.take_name(name)?;
-        contents.unlink(id);
-        Ok(())
-    }
-
-    fn list(&mut self) -> Result<Vec<String>, DiskError> {
-        Ok(self.names())
-    }
-
-    fn sync_directory(&mut self) -> Result<(), DiskError> {
-        let mut contents = self.contents();
-        contents.operate("syncing", On::Name("the directory"))?;
-        if !contents.lying {
-            contents.sync_names();
-        }
-        Ok(())
-    }
 }
