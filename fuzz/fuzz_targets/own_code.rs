@@ -63,3 +63,8 @@ fn target<W: Workload + Send + Sync + 'static>(simulation: Simulation<W>) -> Tar
 }
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| TARGET(bytes));
+
+libfuzzer_sys::fuzz_mutator!(|bytes: &mut [u8], length: usize, limit: usize, seed: u32| {
+    raft_sim::mutate_input(&mut bytes[..limit], seed)
+        .unwrap_or_else(|| libfuzzer_sys::fuzzer_mutate(bytes, length, limit))
+});

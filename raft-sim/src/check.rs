@@ -7,6 +7,7 @@ use raft_core::{EntryId, Index, Term};
 
 use crate::answers::Answers;
 use crate::coverage::Coverage;
+use crate::guidance;
 use crate::judge::OUTSIDE_THE_LOG;
 use crate::panics::{caught, quietly};
 use crate::simulation::{Report, Simulation, Verdict};
@@ -67,7 +68,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// If an invariant is broken, with the story of a shrunk run.
     #[track_caller]
     pub fn fuzz(&self, input: &[u8]) {
-        self.with_input(input).check_input();
+        self.with_input(input).check_input(input);
     }
 
     /// Does the same without nodes, which is much faster. It makes all direct checks of a seed: determinism, images, encodings, events,
@@ -78,12 +79,12 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// If an invariant is broken, with the story of a shrunk run.
     #[track_caller]
     pub fn fuzz_machine(&self, input: &[u8]) {
-        self.with_machine_input(input).check_input();
+        self.with_machine_input(input).check_input(input);
     }
 
     #[track_caller]
-    fn check_input(&self) {
-        let report = quietly(|| self.run(0));
+    fn check_input(&self, input: &[u8]) {
+        let report = guidance::running(input, || quietly(|| self.run(0)));
         if let Some(violation) = &report.violation {
             panic!("{violation}\n{}", self.explain(&report));
         }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::hint::black_box;
+
+use crate::guidance::guide;
 
 /// What some runs have left untested. Its text has one line for each gap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -197,30 +198,5 @@ impl fmt::Display for Coverage {
         self.unreached()
             .iter()
             .try_for_each(|name| writeln!(f, "never reached: {name}"))
-    }
-}
-
-/// Executes code that belongs to a situation. A fuzzer keeps the inputs that execute new code.
-///
-/// Each name has three of 256 functions, so that it rarely shares all with other names.
-fn guide(name: &str) {
-    #[inline(never)]
-    fn mark<const ROW: u8, const COLUMN: u8>() {
-        black_box([ROW, COLUMN]);
-    }
-    macro_rules! marks {
-        ($($row:literal)*) => { [$(marks!($row: 0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15)),*] };
-        ($row:literal: $($column:literal)*) => { [$(mark::<$row, $column>),*] };
-    }
-    const MARKS: [[fn(); 16]; 16] = marks!(0 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15);
-    // FNV-1a, with a last round that spreads the last byte.
-    let hash = name
-        .bytes()
-        .chain([0; 4])
-        .fold(0x811c_9dc5_u32, |hash, byte| {
-            (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193)
-        });
-    for byte in &hash.to_le_bytes()[1..] {
-        MARKS.as_flattened()[usize::from(*byte)]();
     }
 }

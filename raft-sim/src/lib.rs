@@ -79,7 +79,7 @@
 //! | `workload` `answers` `machine` `registers` | client requests, their replies, and the state machines |
 //! | `schedule` `schedule_line` `schedule_file` `shrink` | runs as lists of steps: replaying, saving and shrinking |
 //! | `trace` `timeline/` `story` `check` | the events of a run, as text and as an HTML page; the reports of failures |
-//! | `coverage` [`upgrade`] | what runs have left untested; two programs in one cluster |
+//! | `coverage` `guidance` [`upgrade`] | what runs have left untested; hints for a fuzzer; two programs in one cluster |
 //! | [`client`] | the user's client code in the simulation |
 //! | [`history`] | linearizability checker for histories from any source |
 //! | [`scenario`] | text scenarios with expected states |
@@ -104,6 +104,7 @@ mod coverage;
 pub mod degradation;
 pub mod explore;
 pub mod graphs;
+mod guidance;
 pub mod history;
 pub mod incident;
 mod judge;
@@ -128,6 +129,7 @@ mod world;
 
 pub use self::answers::Answers;
 pub use self::coverage::Coverage;
+pub use self::guidance::mutate_input;
 pub use self::judge::{Invariant, Violation};
 pub use self::machine::{Machine, Methods};
 pub use self::order::{Order, OrderError};

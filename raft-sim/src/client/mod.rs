@@ -56,6 +56,7 @@ use self::mishap::Cause;
 pub use self::remote::{Pending, RemoteClient, RemoteCluster, RemoteMachine};
 pub use self::tasks::TaskHandle;
 use crate::coverage::Coverage;
+use crate::guidance;
 use crate::judge::{Invariant, Violation};
 use crate::panics::{self, quietly};
 use crate::shrink::minimize;
@@ -212,7 +213,7 @@ impl<F: Fn(&Environment) -> Result<(), String>> ClientSimulation<F> {
             time: self.time,
             input: Some(Bytes::copy_from_slice(rest)),
         };
-        if let Some(failure) = fuzzed.shrink(u64::from(*seed)) {
+        if let Some(failure) = guidance::running(input, || fuzzed.shrink(u64::from(*seed))) {
             panic!(
                 "A smaller run that fails:\n{}{}",
                 title(&failure.violation),

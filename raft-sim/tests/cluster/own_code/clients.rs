@@ -490,3 +490,39 @@ fn a_bar_in_an_error_does_not_split_the_title() {
     let failure = find(|_| Err("READ | WRITE".into()));
     assert!(failure.to_string().contains("READ | WRITE"), "{failure}");
 }
+
+#[test]
+fn a_repetition_in_a_new_session_is_found_if_sessions_expire() {
+    let simulation = ClientSimulation::new(|environment: &Environment| {
+        let account = environment
+            .cluster(Account::default)
+            .with_expiring_sessions();
+        let register =
+            || ClientSession::new(retry(environment, |node| account.register(node, TIMEOUT)));
+        let mut session = register();
+        deposit(environment, &account, |_| {
+            let mut serial = session.begin().unwrap();
+            retry(environment, |node| {
+                let outcome = account.propose_in(node, serial, Serde(Change::Add(1)), TIMEOUT);
+                match outcome {
+                    Err(CallError::Failed(RequestError::ReplyLost(_))) => return Ok(0),
+                    // The bug: the command may have taken effect in the old session.
+                    Err(CallError::Failed(RequestError::SessionExpired)) => {
+                        session = register();
+                        serial = session.begin().unwrap();
+                    }
+                    _ => {}
+                }
+                outcome
+            });
+            session.answered(serial.sequence);
+        })
+    });
+    let failure = (0..SEEDS_TO_FIND)
+        .find_map(|seed| simulation.shrink(seed))
+        .unwrap();
+    assert!(
+        failure.violation.text.starts_with("the balance is"),
+        "{failure}"
+    );
+}

@@ -3,7 +3,7 @@
 use raft_core::Span;
 use raft_core::replica::Serde;
 use raft_sim::client::{ClientSimulation, Environment};
-use raft_sim::{Coverage, Simulation, Workload};
+use raft_sim::{Coverage, Simulation, Workload, mutate_input};
 
 use super::hotel::guests::checkout;
 use super::hotel::old::upgrade_to;
@@ -94,6 +94,7 @@ fn bugs_of_stores_events_and_time_are_found() {
             "`next_deadline` of the machine is None",
         ),
         (Bug::QueryAfterDeadline, HOLDS, "the query TimeLeft"),
+        (Bug::HaltsAtThirdBooking, 0, "the register is full"),
     ] {
         assert_told(bug, says, || {
             simulation(Reception {
@@ -167,6 +168,22 @@ fn a_run_names_what_it_has_not_tested() {
     );
 }
 
+#[test]
+fn a_model_without_events_is_reported_and_passes() {
+    let (report, coverage) = simulation(Reception {
+        uses: EVENTS,
+        bug: Some(Bug::ModelIsSilent),
+    })
+    .cover(0);
+    report.assert_clean();
+    assert!(
+        coverage
+            .to_string()
+            .contains("events were not compared with the model: it has no `outbox`"),
+        "{coverage}"
+    );
+}
+
 /// Only a fuzzer finds the combination: see `.ci/fuzz-bugs`.
 #[test]
 fn a_situation_that_no_seed_reaches_fails_the_check() {
@@ -196,6 +213,25 @@ fn a_fuzzer_without_nodes_determines_the_commands() {
     safe.fuzz_machine(input[1..].as_flattened());
     assert_told(Bug::Combination, "the safe is open", || {
         safe.fuzz_machine(input.as_flattened())
+    });
+}
+
+#[test]
+fn the_mutator_finds_the_other_digits_after_the_first() {
+    let safe = simulation(Reception {
+        uses: 0,
+        bug: Some(Bug::Combination),
+    });
+    let mut buffer = [0; 300];
+    assert!((0..20).all(|seed| mutate_input(&mut buffer, seed).is_none()));
+    safe.fuzz_machine(&[0, 0, 17]);
+    assert!((0..20).all(|seed| mutate_input(&mut [], seed).is_none()));
+    assert_told(Bug::Combination, "the safe is open", || {
+        for seed in 0..50_000 {
+            if let Some(length) = mutate_input(&mut buffer, seed) {
+                safe.fuzz_machine(&buffer[..length]);
+            }
+        }
     });
 }
 

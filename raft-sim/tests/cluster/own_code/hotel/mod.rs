@@ -32,6 +32,9 @@ pub(crate) enum Bug {
     PaysAgainAfterCrash,
     WatchesFromLater,
     TrustsStaleRead,
+    HaltsAtThirdBooking,
+    /// The model has no events. This is a gap of the test, and no failure.
+    ModelIsSilent,
     /// Six particular commands in a row open the safe.
     Combination,
 }
@@ -331,6 +334,11 @@ impl StateMachine for Hotel {
         self.state = self.arranged(image.0);
     }
 
+    fn fatal_error(&self) -> Option<String> {
+        (self.kind.has(Bug::HaltsAtThirdBooking) && self.state.bookings >= 3)
+            .then(|| "the register is full".into())
+    }
+
     fn durable(&self) -> Option<Durable> {
         self.store.as_ref().map(|store| store.durable.clone())
     }
@@ -357,9 +365,14 @@ impl Workload for Reception {
     fn model(
         &self,
     ) -> Box<dyn StateMachine<Command = Serde<Order>, Query = Question, Reply = u64>> {
+        let omitted = if self.has(Bug::ModelIsSilent) {
+            uses::STORE | uses::EVENTS
+        } else {
+            uses::STORE
+        };
         Box::new(
             Self {
-                uses: self.uses & !uses::STORE,
+                uses: self.uses & !omitted,
                 bug: None,
             }
             .machine(),
