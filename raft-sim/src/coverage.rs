@@ -1,11 +1,11 @@
-//! What runs have tested of a state machine, and what they have not.
+//! The parts of a state machine that runs have tested, and those that they have not.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::guidance::guide;
 
-/// What some runs have left untested. Its text has one line for each gap.
+/// The methods, checks and situations that some runs have left untested. Its text has one line for each gap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     /// One bit for each fact.

@@ -12,7 +12,7 @@ use crate::workload::Draw;
 const INPUTS_MAX: usize = 4;
 /// A situation gets half of all mutations until it has had this many.
 const EAGER_MUTATIONS: u64 = 10_000;
-/// The bytes that one mutation appends or removes: enough for a few requests.
+/// The bytes that a mutation appends or removes: enough for a few requests.
 const CHANGED_BYTES_MAX: usize = 24;
 
 thread_local! {

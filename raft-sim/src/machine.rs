@@ -215,7 +215,7 @@ pub(crate) struct Watched<S: StateMachine> {
     pub(crate) executions: RefCell<Vec<Execution<S::Reply>>>,
     /// A simulated store, for a machine that has none.
     store: Option<MachineStore>,
-    /// What the machine's own store had at the start, if it has one.
+    /// The position of the machine's own store at the start, if it has one.
     pub(crate) opened: Option<Durable>,
     /// The version of the commands on which the members have agreed.
     pub(crate) agreed: u32,

@@ -80,7 +80,7 @@ struct Fact<R> {
     effects: Option<Effects>,
 }
 
-/// What an entry does to a state machine, besides its reply.
+/// The effects of an entry on a state machine, besides its reply.
 pub(super) struct Effects {
     /// The keys and values of its events, if it has an outbox.
     pub(super) events: Option<Vec<(Bytes, Bytes)>>,

@@ -9,7 +9,7 @@ use crate::{GroupId, Span, Time};
 /// The time after which commands are tried again.
 const REFUSAL: Span = Span::from_millis(10_000);
 
-/// What the replies so far say about `encode_reply`.
+/// The behavior of `encode_reply` in the replies so far.
 #[derive(Debug)]
 pub(super) enum Encoding {
     /// No reply was encoded yet. The commands of these groups are refused until these times.

@@ -329,7 +329,7 @@ impl<S: Machine> MachineCheck<S> {
         Ok(Some((op, replies.swap_remove(0))))
     }
 
-    /// Checks that both programs can apply a command that one of them has accepted.
+    /// Checks that both programs can apply a command that either has accepted.
     fn check_known(&self, command: &S::Command) -> Checked {
         let Some((_, old)) = self.place(Kind::Old).map(|place| &self.machines[place]) else {
             return Ok(());

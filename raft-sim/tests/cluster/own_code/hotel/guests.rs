@@ -10,7 +10,7 @@ use super::{Bug, Hotel, Order, Question, Reception, uses};
 const INVOICES: u64 = 4;
 const GUESTS: u64 = 2;
 
-/// What a guest has written down, and still knows after a crash.
+/// The notes of a guest, which survive a crash.
 struct Notebook {
     paid: u64,
     invoice: u64,
