@@ -7,6 +7,7 @@
 //!
 //! Invariant: machines are compared by their replies and events, and by the bytes of their images only if those are canonical.
 
+mod deadlines;
 mod restarts;
 
 use raft_core::replica::{Applied, Command, Outbox, StateMachine};
@@ -29,11 +30,6 @@ use crate::workload::Hooks;
 /// Images are restored after each of this many changes, then after every second of as many, and so on. So the work does not
 /// grow with the square of a large state.
 const DENSE_CHANGES: u64 = 100;
-
-/// The most calls of `elapsed` that a machine may need for one deadline: one for each earlier entry, within these bounds. After
-/// that a leader slows the calls down, and a run would end before there are many more.
-const OVERDUE_CALLS_MIN: u64 = 128;
-const OVERDUE_CALLS_MAX: u64 = 1_000;
 
 /// The time by which the checker's queries are late for a deadline, and the latest deadline that a clock can reach.
 const LATENESS: Span = Span::from_millis(1_000);
@@ -506,43 +502,6 @@ impl<S: Machine> MachineCheck<S> {
             }
         }
         self.check_deadline(&bytes[0])
-    }
-
-    /// Checks that `elapsed` moves a deadline that has passed. Otherwise the leader appends entries without end.
-    fn check_overdue(&mut self) -> Checked {
-        let deadline = self.original().next_deadline();
-        let due = deadline.filter(|it| *it <= self.clock);
-        let (before, calls) = self.overdue;
-        self.overdue = (due, if due == before { calls + 1 } else { 0 });
-        let calls = self.overdue.1;
-        let entries = self.last.index.0.saturating_sub(calls);
-        if due.is_none() || calls < entries.clamp(OVERDUE_CALLS_MIN, OVERDUE_CALLS_MAX) {
-            return Ok(());
-        }
-        let text = format!(
-            "`next_deadline` still returns {due:?} after {calls} calls of `elapsed` with that time or a later one"
-        );
-        Err((Invariant::Own, text + &self.states(Kind::Original)))
-    }
-
-    /// Checks that a restored machine does not miss a deadline. A later one than the original's is no proof, because that
-    /// may be out of date. It is a proof if a call of `elapsed` without any passing of time brings the earlier one back.
-    fn check_deadline(&self, image: &[u8]) -> Checked {
-        let deadline = |machine: &S| machine.next_deadline().unwrap_or(Span(u64::MAX));
-        let restored = &self.machines[Kind::RestoredNew as usize].1;
-        if deadline(restored) <= deadline(self.original()) {
-            return Ok(());
-        }
-        let mut probe = self.hooks.fresh();
-        let _ = restore(&mut probe, image, self.last, self.agreed_version());
-        probe.elapsed(self.last, self.clock);
-        if deadline(&probe) >= deadline(restored) {
-            return Ok(());
-        }
-        let (found, expected) = (restored.next_deadline(), self.original().next_deadline());
-        let finding =
-            format!("returns {found:?} from `next_deadline`, and the original {expected:?}");
-        Err(self.blame(Kind::RestoredNew, &finding))
     }
 
     /// Explains why a machine differs from the original.

@@ -1,0 +1,52 @@
+//! Checks of `next_deadline`: a deadline that has passed moves, and none is lost.
+
+use raft_core::Span;
+
+use super::{Kind, MachineCheck, restore};
+use crate::judge::invariant::Invariant;
+use crate::judge::requests::Checked;
+use crate::machine::Machine;
+
+/// The most calls of `elapsed` that a machine may need for one deadline: one for each earlier entry, within these bounds. After
+/// that a leader slows the calls down, and a run would end before there are many more.
+const OVERDUE_CALLS_MIN: u64 = 128;
+const OVERDUE_CALLS_MAX: u64 = 1_000;
+
+impl<S: Machine> MachineCheck<S> {
+    /// Checks that `elapsed` moves a deadline that has passed. Otherwise the leader appends entries without end.
+    pub(super) fn check_overdue(&mut self) -> Checked {
+        let deadline = self.original().next_deadline();
+        let due = deadline.filter(|it| *it <= self.clock);
+        let (before, calls) = self.overdue;
+        self.overdue = (due, if due == before { calls + 1 } else { 0 });
+        let calls = self.overdue.1;
+        let entries = self.last.index.0.saturating_sub(calls);
+        if due.is_none() || calls < entries.clamp(OVERDUE_CALLS_MIN, OVERDUE_CALLS_MAX) {
+            return Ok(());
+        }
+        let text = format!(
+            "`next_deadline` still returns {due:?} after {calls} calls of `elapsed` with that time or a later one"
+        );
+        Err((Invariant::Own, text + &self.states(Kind::Original)))
+    }
+
+    /// Checks that a restored machine does not miss a deadline. A later one than the original's is no proof, because that
+    /// may be out of date. It is a proof if a call of `elapsed` without any passing of time brings the earlier one back.
+    pub(super) fn check_deadline(&self, image: &[u8]) -> Checked {
+        let deadline = |machine: &S| machine.next_deadline().unwrap_or(Span(u64::MAX));
+        let restored = &self.machines[Kind::RestoredNew as usize].1;
+        if deadline(restored) <= deadline(self.original()) {
+            return Ok(());
+        }
+        let mut probe = self.hooks.fresh();
+        let _ = restore(&mut probe, image, self.last, self.agreed_version());
+        probe.elapsed(self.last, self.clock);
+        if deadline(&probe) >= deadline(restored) {
+            return Ok(());
+        }
+        let (found, expected) = (restored.next_deadline(), self.original().next_deadline());
+        let finding =
+            format!("returns {found:?} from `next_deadline`, and the original {expected:?}");
+        Err(self.blame(Kind::RestoredNew, &finding))
+    }
+}
