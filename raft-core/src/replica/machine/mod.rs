@@ -247,6 +247,8 @@ pub trait StateMachine {
     ///
     /// A machine with a durable store must make both durable together, in this call or a later one;
     /// [`StateMachine::durable`] then returns them.
+    ///
+    /// Queries and `next_deadline` can come before this call, and must see all applied entries. `image` comes only after it.
     fn settle(&mut self, durable: &Durable) {
         let _ = durable;
     }

@@ -12,6 +12,7 @@ mod shop;
 mod simple_machine;
 mod snapshots;
 mod unusual_machines;
+mod unusual_programs;
 mod whole_program;
 
 /// The seeds within which every planted bug is found.

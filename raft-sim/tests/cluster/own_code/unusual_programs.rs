@@ -1,0 +1,230 @@
+//! Stores, models, upgrades and clients that failed although they were correct, or passed although they were wrong.
+
+use raft_core::replica::{Applied, Durable, Serde, StateMachine, decode_reply, encode_reply};
+use raft_core::wal::Disk;
+use raft_core::{Bytes, EntryId, Span};
+use raft_sim::client::{ClientSimulation, Environment};
+use raft_sim::{Draw, MemoryDisk, NodeContext, Request, Simulation, Upgrade, Workload};
+use serde::{Deserialize, Serialize};
+
+use super::{SEEDS_TO_FIND, panic_of};
+
+const HOUR: u64 = Span::from_millis(3_600_000).0;
+const TICK: u64 = Span::from_millis(100).0;
+
+/// The variants of a parking meter. A coin starts its period, unless one runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Program {
+    Plain,
+    Stored,
+    /// A bug: reads see only the transactions that `settle` has committed.
+    ReadsCommitted,
+    /// Asks for an immediate `elapsed` with its last clock value. Its model does so with zero.
+    AsksWithClock,
+    /// Also works off each tick that has passed.
+    Ticks,
+    /// A bug: it has no deadline between the opening of its store and the next `elapsed`.
+    OpensWithoutDeadline,
+    /// A bug after `Plain`: a known coin needs version 1.
+    GuardsOldCommand,
+    /// A bug after `Plain`: the period is longer, whatever the members have agreed on.
+    LongerPeriod,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct State {
+    coins: u64,
+    is_starting: bool,
+    end: Option<u64>,
+    clock: u64,
+    next_tick: u64,
+}
+
+struct Meter {
+    program: Program,
+    state: State,
+    committed: State,
+    knows_end: bool,
+    disk: MemoryDisk,
+    durable: Durable,
+}
+
+impl Meter {
+    fn open(program: Program, disk: MemoryDisk) -> Self {
+        let (state, applied, sessions) = disk
+            .file("meter")
+            .filter(|_| program != Program::Plain)
+            .map(|bytes| decode_reply(&bytes.into()).unwrap())
+            .unwrap_or_default();
+        Self {
+            program,
+            state,
+            committed: state,
+            knows_end: program != Program::OpensWithoutDeadline,
+            disk,
+            durable: Durable { applied, sessions },
+        }
+    }
+
+    fn visible(&self) -> State {
+        if self.program == Program::ReadsCommitted {
+            self.committed
+        } else {
+            self.state
+        }
+    }
+}
+
+impl StateMachine for Meter {
+    type Command = Serde<u64>;
+    type Query = ();
+    type Reply = u64;
+    type Image = Serde<State>;
+
+    fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+        self.state.coins += entry.command.0;
+        self.state.is_starting = self.state.end.is_none();
+        self.state.coins
+    }
+
+    fn query(&self, (): &()) -> u64 {
+        self.visible().coins
+    }
+
+    fn commands_version(&self) -> u32 {
+        matches!(
+            self.program,
+            Program::GuardsOldCommand | Program::LongerPeriod
+        )
+        .into()
+    }
+
+    fn version_of(&self, command: &Serde<u64>) -> u32 {
+        (self.program == Program::GuardsOldCommand && command.0 == 2).into()
+    }
+
+    fn next_deadline(&self) -> Option<Span> {
+        let state = self.state;
+        match self.program {
+            Program::AsksWithClock if state.is_starting => Some(Span(state.clock)),
+            _ if state.is_starting => Some(Span(0)),
+            Program::Ticks => Some(Span(state.next_tick)),
+            _ => state.end.filter(|_| self.knows_end).map(Span),
+        }
+    }
+
+    fn elapsed(&mut self, _: EntryId, Span(clock): Span) {
+        let state = &mut self.state;
+        self.knows_end = true;
+        state.clock = clock;
+        if state.end.take_if(|end| *end <= clock).is_some() {
+            state.coins = 0;
+        }
+        if std::mem::take(&mut state.is_starting) {
+            let hours = if self.program == Program::LongerPeriod {
+                2
+            } else {
+                1
+            };
+            state.end = Some(clock + hours * HOUR);
+        }
+        let mut ticks = 0;
+        while self.program == Program::Ticks && state.next_tick <= clock {
+            state.next_tick += TICK;
+            ticks += 1;
+        }
+        // This stands for the limits of a fuzzer on time and memory.
+        assert!(ticks < 100_000, "one call works off {ticks} ticks");
+    }
+
+    fn encode_reply(reply: &u64) -> Option<Bytes> {
+        Some(encode_reply(reply))
+    }
+
+    fn decode_reply(bytes: &Bytes) -> Option<u64> {
+        decode_reply(bytes)
+    }
+
+    fn image(&self) -> Serde<State> {
+        Serde(self.visible())
+    }
+
+    fn restore(&mut self, image: Serde<State>) {
+        self.state = image.0;
+        self.knows_end = true;
+    }
+
+    fn durable(&self) -> Option<Durable> {
+        matches!(
+            self.program,
+            Program::Stored | Program::ReadsCommitted | Program::OpensWithoutDeadline
+        )
+        .then(|| self.durable.clone())
+    }
+
+    fn settle(&mut self, durable: &Durable) {
+        let bytes = encode_reply(&(self.state, durable.applied, &durable.sessions));
+        let file = self.disk.create("next").unwrap();
+        self.disk.write_at(&file, 0, &bytes).unwrap();
+        self.disk.sync(&file).unwrap();
+        self.disk.rename("next", "meter").unwrap();
+        self.disk.sync_directory().unwrap();
+        self.committed = self.state;
+        self.durable = durable.clone();
+    }
+}
+
+impl Workload for Program {
+    type Machine = Meter;
+
+    fn machine(&self) -> Meter {
+        Meter::open(*self, MemoryDisk::new())
+    }
+
+    fn machine_on(&self, context: &NodeContext) -> Meter {
+        Meter::open(*self, context.disk.clone())
+    }
+
+    fn model(&self) -> Box<dyn StateMachine<Command = Serde<u64>, Query = (), Reply = u64>> {
+        let program = if *self == Self::AsksWithClock {
+            Self::Plain
+        } else {
+            *self
+        };
+        Box::new(program.machine())
+    }
+
+    fn request(&self, draw: &mut Draw) -> Request<Serde<u64>, ()> {
+        match draw.below(3) {
+            0 => Request::Query(()),
+            coin => Request::Command(Serde(coin)),
+        }
+    }
+}
+
+fn simulation<W: Workload + Send + Sync + 'static>(workload: W) -> Simulation<W> {
+    Simulation::new(workload).time(Span::from_millis(2_000))
+}
+
+#[track_caller]
+fn assert_passes<W: Workload + Send + Sync + 'static>(workload: W) {
+    let simulation = simulation(workload);
+    (0..4).for_each(|seed| simulation.run(seed).assert_clean());
+}
+
+#[track_caller]
+fn assert_found<W: Workload + Send + Sync + 'static>(workload: W, says: &str) {
+    let story = panic_of(|| simulation(workload).check(0..SEEDS_TO_FIND));
+    assert!(story.contains(says), "{story}");
+}
+
+/// A replica answers queries in the middle of a batch, so such a store returns stale data.
+#[test]
+fn a_store_whose_reads_see_only_settled_entries_is_found() {
+    assert_found(Program::ReadsCommitted, "the model answers");
+}
+
+#[test]
+fn an_upgrade_that_adds_a_store_passes() {
+    assert_passes(Upgrade::new(Program::Plain, Program::Stored));
+}
