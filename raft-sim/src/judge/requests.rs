@@ -85,6 +85,8 @@ pub(super) struct Effects {
     /// The keys and values of its events, if it has an outbox.
     pub(super) events: Option<Vec<(Bytes, Bytes)>>,
     pub(super) deadline: Option<Span>,
+    /// The last time that the machine was told. All deadlines up to it ask for a call at once.
+    pub(super) clock: Span,
 }
 
 /// Answered reads of one index, with their replies.
@@ -541,7 +543,11 @@ impl<S: Machine> Requests<S> {
                 format!("the machine emits the events {found}, and the model {expected}")
             }
             // An earlier deadline only costs an entry.
-            (_, Some(expected)) if found.deadline.is_none_or(|found| found > expected) => {
+            (_, Some(expected))
+                if found
+                    .deadline
+                    .is_none_or(|own| own > expected.max(found.clock)) =>
+            {
                 format!(
                     "`next_deadline` of the machine is {:?}, and the model needs the time at {expected:?}",
                     found.deadline

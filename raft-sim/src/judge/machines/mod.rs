@@ -431,6 +431,7 @@ impl<S: Machine> MachineCheck<S> {
         self.effects = Some(Effects {
             events: has_outbox.then(|| events.clone()),
             deadline,
+            clock: self.clock,
         });
         self.coverage.note(Fact::HasOutbox, has_outbox);
         self.coverage.note(Fact::Emitted, !events.is_empty());

@@ -228,3 +228,9 @@ fn a_store_whose_reads_see_only_settled_entries_is_found() {
 fn an_upgrade_that_adds_a_store_passes() {
     assert_passes(Upgrade::new(Program::Plain, Program::Stored));
 }
+
+/// Both asked for a call at once, but the machine was reported as late.
+#[test]
+fn a_deadline_that_is_due_is_not_later_than_that_of_the_model() {
+    assert_passes(Program::AsksWithClock);
+}
