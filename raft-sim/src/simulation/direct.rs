@@ -23,6 +23,10 @@ pub(super) const REQUESTS_MIN: u64 = 200;
 pub(super) const FUZZED_REQUESTS: std::ops::Range<u64> = 1 << 30..(1 << 30) + 8;
 /// The deadlines in one pause that get their calls in time. The next call comes at the end of the pause.
 const CALLS_MAX: u64 = 4;
+/// A pause ends after so many times the span of those deadlines, because a machine may work off every period that it has missed.
+const SKIPPED_SPANS_MAX: u64 = 250;
+/// The lateness of a call that is possible however close the deadlines are.
+const LATENESS: Span = Span::from_millis(10_000);
 /// The longest pause that an extension makes for a deadline.
 pub(super) const PAUSE_MAX: Span = Span::from_millis(400 * 86_400_000);
 
@@ -121,6 +125,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Calls `elapsed` for the deadlines that have passed, and again while one stays the same.
     fn tell_time(&mut self) {
         let mut before = None;
+        let began = self.asked_at.max(self.cluster.world.judge.machines.clock);
         for calls in 0.. {
             let due = self.deadline().filter(|deadline| {
                 *deadline <= self.clock && (calls <= CALLS_MAX || before == Some(*deadline))
@@ -133,6 +138,10 @@ impl<S: Machine + 'static> Run<S> {
             let wanted = if calls < CALLS_MAX {
                 due.max(self.asked_at)
             } else {
+                // The replicated clock stands still for the rest of the pause, as it does without a leader.
+                let span = due.0.saturating_sub(began.0);
+                let skipped = span.saturating_mul(SKIPPED_SPANS_MAX).max(LATENESS.0);
+                self.clock = self.clock.min(Span(began.0.saturating_add(skipped)));
                 self.clock
             };
             let clock = wanted.max(Span(judge.machines.clock.0 + MILLI));

@@ -234,3 +234,9 @@ fn an_upgrade_that_adds_a_store_passes() {
 fn a_deadline_that_is_due_is_not_later_than_that_of_the_model() {
     assert_passes(Program::AsksWithClock);
 }
+
+/// Two bytes of a fuzzer's input made each machine work off 21 million ticks in one call.
+#[test]
+fn a_long_pause_skips_a_limited_number_of_periods() {
+    simulation(Program::Ticks).fuzz_machine(&[14, 31]);
+}
