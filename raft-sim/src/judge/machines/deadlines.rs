@@ -5,7 +5,7 @@ use raft_core::Span;
 use super::{Kind, MachineCheck, restore};
 use crate::judge::invariant::Invariant;
 use crate::judge::requests::Checked;
-use crate::machine::Machine;
+use crate::machine::{Machine, image_bytes};
 
 /// The most calls of `elapsed` that a machine may need for one deadline: one for each earlier entry, within these bounds. After
 /// that a leader slows the calls down, and a run would end before there are many more.
@@ -30,16 +30,16 @@ impl<S: Machine> MachineCheck<S> {
         Err((Invariant::Own, text + &self.states(Kind::Original)))
     }
 
-    /// Checks that a restored machine does not miss a deadline. A later one than the original's is no proof, because that
+    /// Checks that a restored or reopened machine does not miss a deadline. A later one than the original's is no proof, because that
     /// may be out of date. It is a proof if a call of `elapsed` without any passing of time brings the earlier one back.
-    pub(super) fn check_deadline(&self, image: &[u8]) -> Checked {
+    pub(super) fn check_deadline(&self, kind: Kind, restored: &S) -> Checked {
         let deadline = |machine: &S| machine.next_deadline().unwrap_or(Span(u64::MAX));
-        let restored = &self.machines[Kind::RestoredNew as usize].1;
-        if deadline(restored) <= deadline(self.original()) {
+        if deadline(restored) <= deadline(self.original()).max(self.clock) {
             return Ok(());
         }
+        let image = image_bytes(&self.original().image());
         let mut probe = self.hooks.fresh();
-        let _ = restore(&mut probe, image, self.last, self.agreed_version());
+        let _ = restore(&mut probe, &image, self.last, self.agreed_version());
         probe.elapsed(self.last, self.clock);
         if deadline(&probe) >= deadline(restored) {
             return Ok(());
@@ -47,6 +47,6 @@ impl<S: Machine> MachineCheck<S> {
         let (found, expected) = (restored.next_deadline(), self.original().next_deadline());
         let finding =
             format!("returns {found:?} from `next_deadline`, and the original {expected:?}");
-        Err(self.blame(Kind::RestoredNew, &finding))
+        Err(self.blame(kind, &finding))
     }
 }

@@ -502,7 +502,10 @@ impl<S: Machine> MachineCheck<S> {
                 return Err(broken(text + &state));
             }
         }
-        self.check_deadline(&bytes[0])
+        self.check_deadline(
+            Kind::RestoredNew,
+            &self.machines[Kind::RestoredNew as usize].1,
+        )
     }
 
     /// Explains why a machine differs from the original.

@@ -125,7 +125,11 @@ impl<S: Machine> MachineCheck<S> {
         self.store
             .iter_mut()
             .for_each(|store| store.story = Some(story.clone()));
-        Ok(())
+        if is_old {
+            // The new program may ask for the time more often.
+            return Ok(());
+        }
+        self.check_deadline(Kind::Stored, &self.machines[place].1)
     }
 
     fn open(&self, is_old: bool, disk: MemoryDisk) -> S {

@@ -240,3 +240,9 @@ fn a_deadline_that_is_due_is_not_later_than_that_of_the_model() {
 fn a_long_pause_skips_a_limited_number_of_periods() {
     simulation(Program::Ticks).fuzz_machine(&[14, 31]);
 }
+
+/// The checker told it the time whenever the original asked. As a leader, it would never have ended the period.
+#[test]
+fn a_store_that_opens_without_its_deadline_is_found() {
+    assert_found(Program::OpensWithoutDeadline, "None from `next_deadline`");
+}
