@@ -197,7 +197,10 @@ impl<S: Machine> Judge<S> {
             Ok(_) if needed > known => format!(
                 "`version_of` {command:?} is {needed}, above the `commands_version` {known}"
             ),
-            Ok(_) => return,
+            Ok(_) => {
+                self.reported(self.machines.check_still_accepted(command));
+                return;
+            }
         };
         self.report(None, Invariant::Own, text);
     }

@@ -259,6 +259,10 @@ impl<S: Machine> MachineCheck<S> {
         self.machines.iter().position(|(known, _)| *known == kind)
     }
 
+    fn old(&self) -> Option<&S> {
+        self.place(Kind::Old).map(|place| &self.machines[place].1)
+    }
+
     fn execute(&mut self, node: NodeId, id: EntryId, change: &Change) -> Replied<S> {
         match *change {
             Change::Command(ref command) => return self.apply(node, id, command),
@@ -325,9 +329,22 @@ impl<S: Machine> MachineCheck<S> {
         Ok(Some((op, replies.swap_remove(0))))
     }
 
+    /// Checks that the new program accepts a command if the old one does.
+    pub(super) fn check_still_accepted(&self, command: &S::Command) -> Checked {
+        let is_accepted =
+            |old: &S| old.knows(command) && old.version_of(command) <= self.agreed_version();
+        if !self.old().is_some_and(is_accepted) || self.accepts(command) {
+            return Ok(());
+        }
+        let text = format!(
+            "the new program refuses {command:?}, which the old one accepts: compare their `knows` and `version_of`"
+        );
+        Err((Invariant::ProgramsAgree, text))
+    }
+
     /// Checks that both programs can apply a command that either has accepted.
     fn check_known(&self, command: &S::Command) -> Checked {
-        let Some((_, old)) = self.place(Kind::Old).map(|place| &self.machines[place]) else {
+        let Some(old) = self.old() else {
             return Ok(());
         };
         let text = if !old.knows(command) {

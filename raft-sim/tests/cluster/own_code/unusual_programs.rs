@@ -246,3 +246,12 @@ fn a_long_pause_skips_a_limited_number_of_periods() {
 fn a_store_that_opens_without_its_deadline_is_found() {
     assert_found(Program::OpensWithoutDeadline, "None from `next_deadline`");
 }
+
+/// Old clients were refused by every upgraded node until the agreement, and all runs passed.
+#[test]
+fn a_new_program_that_refuses_an_old_command_is_found() {
+    assert_found(
+        Upgrade::new(Program::Plain, Program::GuardsOldCommand),
+        "the new program refuses Serde(2)",
+    );
+}
