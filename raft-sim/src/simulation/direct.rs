@@ -78,7 +78,11 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     pub(super) fn extend(&mut self) {
-        let missing = self.cluster.world.judge.machines.commands..REQUESTS_MIN;
+        let missing = if self.defers_agreement() {
+            0..REQUESTS_MIN
+        } else {
+            self.cluster.world.judge.machines.commands..REQUESTS_MIN
+        };
         if missing.is_empty() || self.is_over() {
             return;
         }
@@ -107,7 +111,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn deadline(&self) -> Option<Span> {
-        self.cluster.world.judge.machines.original().next_deadline()
+        self.cluster.world.judge.machines.next_deadline()
     }
 
     fn agree_directly(&mut self, version: u32) {

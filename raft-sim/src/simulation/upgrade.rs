@@ -12,6 +12,7 @@ use raft_core::{NodeId, Span};
 use super::agenda::Act;
 use super::fault::FaultKind;
 use super::plan::{MILLI, Plan, SECOND, Target, UPGRADE};
+use super::profile::Profile;
 use super::run::{OPERATOR_DELAY, Run};
 use crate::machine::{Machine, Methods, uses};
 use crate::order::Order;
@@ -25,6 +26,11 @@ impl Plan {
     pub(crate) fn has_upgrades(&self) -> bool {
         let drawn = self.profile.is_swarm() && self.options.seed % 11 == 7;
         uses(self.methods(), Methods::VERSIONS).unwrap_or(drawn)
+    }
+
+    /// Whether a rolling upgrade agrees only after the nodes have stopped, so that both programs reach distant deadlines.
+    fn agrees_late(&self) -> bool {
+        self.seed % 4 == 3 && !matches!(self.profile, Profile::Reference | Profile::Outside)
     }
 
     /// Draws new programs for the nodes, and attempts to agree on the new commands. Version 1 stands for the latest one of
@@ -76,6 +82,9 @@ impl Plan {
                 Order::Install { version },
             );
         }
+        if self.agrees_late() {
+            return self.end_orders();
+        }
         // The group of an order follows from its time.
         for at in [end, end.midpoint(self.time.0)] {
             (0..groups.unwrap_or(1)).for_each(|group| {
@@ -94,6 +103,11 @@ impl<S: Machine + 'static> Run<S> {
             .machines
             .original()
             .commands_version()
+    }
+
+    /// Whether the agreement on the new program is left to the requests that go straight to the state machine.
+    pub(super) fn defers_agreement(&self) -> bool {
+        self.cluster.world.setup.old_version.is_some() && self.plan.agrees_late()
     }
 
     /// Returns the version on which the members agree as soon as they can.
@@ -224,7 +238,7 @@ impl<S: Machine + 'static> Run<S> {
             let mut members = status.configuration.members().into_iter();
             members.all(|member| self.takes_part(member))
         });
-        if whole {
+        if whole && !self.defers_agreement() {
             self.carry_out(Order::Agree {
                 version: self.agreeable_version(),
             });

@@ -13,6 +13,17 @@ const OVERDUE_CALLS_MIN: u64 = 128;
 const OVERDUE_CALLS_MAX: u64 = 1_000;
 
 impl<S: Machine> MachineCheck<S> {
+    /// Returns when a leader with either program would tell the time next.
+    pub(crate) fn next_deadline(&self) -> Option<Span> {
+        // Only the original is checked for a deadline that stays due, and only until the checks stop.
+        let old = self
+            .old()
+            .and_then(S::next_deadline)
+            .filter(|deadline| *deadline > self.clock);
+        let deadlines = self.original().next_deadline().into_iter().chain(old);
+        deadlines.min().filter(|_| !self.is_stopped)
+    }
+
     /// Checks that `elapsed` moves a deadline that has passed. Otherwise the leader appends entries without end.
     pub(super) fn check_overdue(&mut self) -> Checked {
         let deadline = self.original().next_deadline();

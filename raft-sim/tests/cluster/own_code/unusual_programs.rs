@@ -255,3 +255,12 @@ fn a_new_program_that_refuses_an_old_command_is_found() {
         "the new program refuses Serde(2)",
     );
 }
+
+/// Time jumped only after the agreement, and only to the deadlines of the new program, at which both periods had ended.
+#[test]
+fn an_unguarded_change_of_a_long_period_is_found() {
+    assert_found(
+        Upgrade::new(Program::Plain, Program::LongerPeriod),
+        "no version guards a change",
+    );
+}
