@@ -157,7 +157,8 @@ impl<S: RemoteMachine> RemoteCluster<S> {
     /// Adds a [task](Environment::spawn) that stands for a process with its own client.
     ///
     /// During any call, the process may pause, or lose its session. It may also crash: its future is dropped, and `process` is called again
-    /// later, with a new client. So what the closure captures survives a crash, like a file.
+    /// later, with a new client. So what the closure captures survives a crash, like a file. Any other task that awaits a call of the
+    /// crashed client stops there for good.
     pub fn spawn_client<T: 'static>(
         &self,
         mut process: impl AsyncFnMut(RemoteClient<S>) -> Result<T, String> + 'static,
@@ -405,12 +406,15 @@ impl<S: RemoteMachine, T> Future for Pending<S, T> {
     type Output = Result<T, TaskError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.cluster
-            .site
-            .borrow_mut()
-            .calls
+        let mut site = self.cluster.site.borrow_mut();
+        if site.clients[site.calls[&self.number].client].has_crashed {
+            // The task belongs to the process that has crashed, so it must not see an error and go on.
+            return Poll::Pending;
+        }
+        site.calls
             .entry(self.number)
             .and_modify(|call| call.waker = Some(context.waker().clone()));
+        drop(site);
         self.result().map_or(Poll::Pending, Poll::Ready)
     }
 }

@@ -264,3 +264,31 @@ fn an_unguarded_change_of_a_long_period_is_found() {
         "no version guards a change",
     );
 }
+
+/// The calls of a crashed client failed at once. A task of that process repeated them without end, while time stood still.
+#[test]
+fn a_task_stops_with_the_process_whose_client_it_uses() {
+    let clients = |environment: &Environment| {
+        let cluster = environment.remote_cluster_of(Program::Plain);
+        let spawner = environment.clone();
+        let mut starts = 0;
+        environment.block_on(cluster.spawn_client(async move |client| {
+            starts += 1;
+            spawner.sometimes("a crash", starts > 1);
+            let reader = spawner.spawn(async move {
+                let mut failures = 0;
+                for _ in 0..5 {
+                    while client.query(&()).await.is_err() {
+                        failures += 1;
+                        assert!(failures < 100, "the task spins");
+                    }
+                }
+                Ok(())
+            });
+            reader.await;
+            Ok(())
+        }));
+        Ok(())
+    };
+    ClientSimulation::new(clients).check(0..10);
+}
