@@ -33,11 +33,13 @@ pub(crate) enum Fact {
     Emitted,
     ModelHasOutbox,
     HasDeadline,
+    DeadlinesEnded,
     ModelHasDeadline,
     HasStore,
     Reopened,
     ReopenedOnNode,
     HasVersions,
+    HasOneProgram,
     HasOldProgram,
     OldNodeStarted,
     NewCommandApplied,
@@ -66,9 +68,9 @@ const METHODS: [(Fact, &[&str]); 8] = [
 ];
 
 /// Checks that apply if the first fact holds, and were made only if the second one does.
-const CHECKS: [(Fact, Fact, &str); 11] = [
+const CHECKS: [(Fact, Fact, &str); 13] = [
     (
-        Fact::Started,
+        Fact::HasOneProgram,
         Fact::Canonical,
         "the bytes of images were not compared: there is no `canonical_image`",
     ),
@@ -96,6 +98,16 @@ const CHECKS: [(Fact, Fact, &str); 11] = [
         Fact::HasDeadline,
         Fact::ModelHasDeadline,
         "deadlines were not compared with the model: it has had no `next_deadline`",
+    ),
+    (
+        Fact::Elapsed,
+        Fact::DeadlinesEnded,
+        "a deadline was always pending: if it is periodic, runs reach no deadline beyond some thousand periods",
+    ),
+    (
+        Fact::HasOldProgram,
+        Fact::HasOneProgram,
+        "an upgrade uses no `model` and no `canonical_image`: simulate each workload alone for these",
     ),
     (
         Fact::HasStore,

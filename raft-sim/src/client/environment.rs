@@ -311,14 +311,9 @@ impl Environment {
         self.0.borrow().seed
     }
 
+    /// Returns the situations of the clients. Those of a workload are meant for its own requests.
     pub(super) fn coverage(&self) -> Coverage {
-        let state = self.0.borrow();
-        let mut coverage = state.coverage.clone();
-        state
-            .sites
-            .iter()
-            .for_each(|site| coverage.merge(&site.borrow().coverage()));
-        coverage
+        self.0.borrow().coverage.clone()
     }
 
     pub(super) fn sent(&self) -> usize {

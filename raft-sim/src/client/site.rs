@@ -10,7 +10,6 @@ use raft_core::{NodeId, RequestId, Span, Time};
 use super::connection::CallError;
 use super::mishap::Mishap;
 use crate::answers::RequestOf;
-use crate::coverage::Coverage;
 use crate::judge::Violation;
 use crate::machine::Machine;
 use crate::order::Order;
@@ -75,7 +74,6 @@ pub(super) trait AnySite {
     /// Returns the time by which all requests have arrived and all faults have ended.
     fn quiet_at(&self) -> Time;
     fn story(&self) -> Vec<(Time, String)>;
-    fn coverage(&self) -> Coverage;
     /// Runs until a call has woken a task, if that happens before a time. Returns the time to which all clusters can advance.
     fn run_until_woken(&mut self, end: Time) -> Time {
         end
@@ -266,10 +264,6 @@ impl<S: Machine + 'static> AnySite for Site<S> {
     fn advance(&mut self, end: Time) -> Option<Violation> {
         self.run_until(end, None);
         self.run.cluster.violation().cloned()
-    }
-
-    fn coverage(&self) -> Coverage {
-        self.run.cluster.coverage()
     }
 
     fn quiet_at(&self) -> Time {

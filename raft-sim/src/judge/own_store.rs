@@ -7,9 +7,10 @@
 use std::collections::VecDeque;
 
 use raft_core::replica::{Durable, StateMachine};
-use raft_core::{EntryId, Index};
+use raft_core::{Bytes, EntryId, Index};
 
 use super::chain::{mix, mix_bytes};
+use super::invariant::PART;
 use super::state::Change;
 use crate::workload::Draw;
 use crate::world::MemoryDisk;
@@ -18,21 +19,32 @@ use crate::world::MemoryDisk;
 const LOG_MAX: usize = 64;
 /// Restarts become rarer after each of so many changes, so that a store which seldom syncs has entries, too.
 const DENSE_CHANGES: u64 = 40;
+/// The starts that a violation lists.
+const STARTS_TOLD: usize = 6;
+
+/// A change, and its results on the machine that never stops.
+pub(super) struct Logged<R> {
+    pub(super) id: EntryId,
+    pub(super) change: Change,
+    pub(super) reply: Option<R>,
+    pub(super) events: Option<Vec<(Bytes, Bytes)>>,
+}
 
 /// The disk of the checker's machine with a store, and the log beside it.
-#[derive(Default)]
-pub(super) struct OwnStore {
+pub(super) struct OwnStore<R> {
     pub(super) disk: MemoryDisk,
     /// The disk as it was found at the last start.
     earlier: MemoryDisk,
-    log: VecDeque<(EntryId, Change)>,
-    /// The last entry that has left the log.
-    compacted: Index,
+    log: VecDeque<Logged<R>>,
+    /// The last entry that has left the log, or that a restored image includes.
+    pub(super) compacted: Index,
     /// The operations of the disk before the last change, and the most that any change has taken.
     operations: u64,
     operations_max: u64,
-    /// The last start, in words.
-    pub(super) story: Option<String>,
+    /// The most operations that a start has taken until it was up to date.
+    start_operations_max: u64,
+    /// The starts, in words.
+    pub(super) starts: Vec<String>,
 }
 
 /// A power failure during the next change.
@@ -47,14 +59,32 @@ pub(super) struct Restart {
     pub(super) prefers_old_program: bool,
 }
 
-impl OwnStore {
+impl<R> OwnStore<R> {
+    pub(super) fn new() -> Self {
+        Self {
+            disk: MemoryDisk::new(),
+            earlier: MemoryDisk::new(),
+            log: VecDeque::new(),
+            compacted: Index(0),
+            operations: 0,
+            operations_max: 0,
+            start_operations_max: 0,
+            starts: Vec::new(),
+        }
+    }
+
     /// Logs a change, and decides whether the power fails while it is made.
     pub(super) fn begin(&mut self, id: EntryId, change: &Change, changes: u64) -> Option<Restart> {
-        self.log.push_back((id, change.clone()));
+        self.log.push_back(Logged {
+            id,
+            change: change.clone(),
+            reply: None,
+            events: None,
+        });
         if self.log.len() > LOG_MAX
-            && let Some((oldest, _)) = self.log.pop_front()
+            && let Some(oldest) = self.log.pop_front()
         {
-            self.compacted = oldest.index;
+            self.compacted = self.compacted.max(oldest.id.index);
         }
         let key = match change {
             Change::Command(bytes) => mix_bytes(0, bytes),
@@ -73,6 +103,13 @@ impl OwnStore {
             needs_image: draw.percent(25),
             prefers_old_program: draw.percent(50),
         })
+    }
+
+    pub(super) fn keep_result(&mut self, reply: Option<R>, events: Option<Vec<(Bytes, Bytes)>>) {
+        if let Some(last) = self.log.back_mut() {
+            last.reply = reply;
+            last.events = events;
+        }
     }
 
     /// Notes that a change was made. Returns the planned restart, if it happens.
@@ -99,22 +136,57 @@ impl OwnStore {
             return "before";
         }
         self.disk = copy.unwrap_or_else(|| self.disk.image());
-        let mut draw = Draw::new(restart.key, 1);
+        self.drop_unsynced(Draw::new(restart.key, 1));
+        moment
+    }
+
+    /// Decides whether the power fails again during a start. The creation of a store is spared: many databases do not survive that, and it has no data to lose.
+    pub(super) fn begin_start(&mut self, restart: Restart) {
+        let mut draw = Draw::new(restart.key, 2);
+        self.operations = self.disk.operations();
+        if draw.percent(40) && !self.disk.names().is_empty() {
+            self.disk
+                .copy_after(draw.below(self.start_operations_max.max(self.operations_max)));
+        }
+    }
+
+    /// Returns whether the power has failed during the start, and replaces the disk if so.
+    pub(super) fn end_start(&mut self, restart: Restart) -> bool {
+        self.start_operations_max = self
+            .start_operations_max
+            .max(self.disk.operations() - self.operations);
+        let Some(copy) = self.disk.take_copy() else {
+            return false;
+        };
+        self.disk = copy;
+        self.drop_unsynced(Draw::new(restart.key, 3));
+        true
+    }
+
+    /// Returns the last starts as parts of a violation.
+    pub(super) fn story(&self) -> String {
+        let last = &self.starts[self.starts.len().saturating_sub(STARTS_TOLD)..];
+        last.iter()
+            .flat_map(|start| [PART, "the checker's store ", start])
+            .collect()
+    }
+
+    fn drop_unsynced(&mut self, mut draw: Draw) {
         // The first choice is about the names of the files, and the others about sectors.
         let mut names = Some(draw.percent(70));
         let percent = draw.pick(&[0, 0, 50, 100]);
         self.disk
             .lose_power_where(|| names.take().unwrap_or_else(|| draw.percent(percent)));
         self.earlier = self.disk.image();
-        moment
     }
 
     /// Returns the changes after an entry, unless some have left the log.
-    pub(super) fn changes_after(
-        &self,
-        index: Index,
-    ) -> Option<impl Iterator<Item = &(EntryId, Change)>> {
-        (index >= self.compacted).then(|| self.log.iter().filter(move |(id, _)| id.index > index))
+    pub(super) fn changes_after(&self, index: Index) -> Option<impl Iterator<Item = &Logged<R>>> {
+        (index >= self.compacted).then(|| {
+            self.log
+                .iter()
+                .filter(move |logged| logged.id.index > index)
+        })
     }
 }
 

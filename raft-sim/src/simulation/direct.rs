@@ -29,6 +29,9 @@ const SKIPPED_SPANS_MAX: u64 = 250;
 const LATENESS: Span = Span::from_millis(10_000);
 /// The longest pause that an extension makes for a deadline.
 pub(super) const PAUSE_MAX: Span = Span::from_millis(400 * 86_400_000);
+/// The pause before some of the last requests of an extension, and their number.
+const LONG_PAUSE: Span = Span::from_millis(86_400_000);
+const LAST_REQUESTS: u64 = 30;
 
 impl Plan {
     /// Returns a plan whose requests go straight to the state machine.
@@ -104,6 +107,8 @@ impl<S: Machine + 'static> Run<S> {
                 (None, _) => Span(0),
                 (Some(left), 0) if left <= PAUSE_MAX => left,
                 (Some(left), 1) if left <= PAUSE_MAX => Span(left.0 / 2),
+                // A periodic deadline hides later ones. These pauses end whatever can expire, so they come last.
+                (Some(_), 2..=7) if missing.end - number <= LAST_REQUESTS => LONG_PAUSE,
                 (Some(_), _) => TURN,
             };
             self.ask_directly(self.cluster.now() + pause, op);
@@ -156,11 +161,18 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     fn ask_directly(&mut self, at: Time, op: u64) {
-        self.wait_directly(at);
         // Some requests come before the entry with the time.
-        if !mix(mix(1, op), 0).is_multiple_of(4) {
+        let is_early = mix(mix(1, op), 0).is_multiple_of(4);
+        let told = if is_early {
+            Time(at.0.saturating_sub(LATENESS.0))
+        } else {
+            at
+        };
+        if !is_early || told > self.cluster.now() {
+            self.wait_directly(told);
             self.tell_time();
         }
+        self.wait_directly(at);
         if self.is_over() {
             return;
         }

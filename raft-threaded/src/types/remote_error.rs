@@ -19,6 +19,7 @@ pub enum RemoteError {
         error: InvalidAddress,
     },
     /// The cluster refuses the request, and a retry would not help. The request had no effect.
+    /// A query that was seen to occupy a server also ends so: it could occupy the next one.
     #[error("{0}")]
     Refused(String),
     /// No node executed the request in time. It had no effect, and will have none.

@@ -11,7 +11,7 @@ use crate::{ClusterId, NodeId, Span};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TaskError {
-    /// It had no effect, and a retry would not help.
+    /// It had no effect, and a retry would not help. A query that was seen to occupy a node also ends so: it could occupy the next one.
     #[error("{0}")]
     Refused(String),
     /// No node executed it in time. It had no effect, and will have none.

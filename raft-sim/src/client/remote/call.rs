@@ -111,7 +111,7 @@ impl<S: RemoteMachine> Call<S> {
                     Ok(Value::Position(position)) => format!("entry {}", position.index),
                     Ok(Value::Snapshot(last)) => format!("a snapshot of entry {}", last.index),
                     Ok(Value::Events(Ok(batch))) => format!(
-                        "{} events up to entry {}",
+                        "{} event(s) up to entry {}",
                         batch.events.len(),
                         batch.end.index
                     ),

@@ -104,6 +104,9 @@ impl<S: RemoteMachine> RemoteSite<S> {
         timeout: Span,
         mishap: Option<RemoteMishap>,
     ) {
+        if matches!(kind, Kind::Query(Read::Stale, _)) {
+            self.divert(client);
+        }
         let began = self.now();
         let mut call = Call {
             number,

@@ -60,6 +60,8 @@ pub(in crate::client) enum Disturbance {
     Crash,
     /// The client's own code stands still.
     Pause,
+    /// Another node than the client's is cut off from its peers, and stale queries reach only that node.
+    Lag,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +86,8 @@ pub(super) struct Mishaps {
     pub(super) impaired_until: BTreeMap<NodeId, Time>,
     /// The last time at which a new cluster was starting.
     pub(super) replaced: Time,
+    /// The node of the last lag, and its end.
+    lag: Option<(NodeId, Time)>,
 }
 
 impl RemoteMishap {
@@ -93,10 +97,15 @@ impl RemoteMishap {
             return None;
         }
         let mut lasts = Span::from_millis(draw.pick(&[100, 1_500, 3_000, 8_000, 20_000]));
-        let kind = match draw.below(if may_crash { 26 } else { 14 }) {
+        let kind = match draw.below(if may_crash { 28 } else { 14 }) {
             14..=18 => Disturbance::Crash,
             19..=21 => Disturbance::Pause,
-            22.. => return Some(Self::Expiry),
+            22..=25 => return Some(Self::Expiry),
+            26.. => {
+                // A client needs some seconds to give up on two nodes.
+                lasts = Span::from_millis(8_000);
+                Disturbance::Lag
+            }
             0 => return Some(Self::LargeCommand(draw.pick(&[10_000, 140_000]))),
             1 | 2 => return Some(Self::SlowQuery(lasts)),
             3 | 4 => Disturbance::Load {
@@ -157,7 +166,9 @@ impl Mishaps {
                     Disturbance::Crash | Disturbance::Pause => Class::Process,
                     Disturbance::Load { .. } => Class::Load,
                     Disturbance::Stall { .. } | Disturbance::Reset { .. } => Class::Link,
-                    Disturbance::Fault { .. } | Disturbance::Replacement => Class::Node,
+                    Disturbance::Fault { .. } | Disturbance::Replacement | Disturbance::Lag => {
+                        Class::Node
+                    }
                 };
                 let at = if class == Class::Load {
                     call.began
@@ -234,6 +245,25 @@ impl<S: RemoteMachine> RemoteSite<S> {
                 self.fault(if at_leader { leader } else { node }, group, kind, lasts)
             }
             Disturbance::Replacement => self.replace(),
+            Disturbance::Lag => {
+                let other = self
+                    .run
+                    .cluster
+                    .nodes()
+                    .into_iter()
+                    .find(|other| ![node, leader].contains(other))
+                    .unwrap_or(node);
+                self.mishaps.lag = Some((other, self.now() + lasts));
+                self.fault(
+                    other,
+                    group,
+                    FaultKind::Isolate {
+                        inbound: true,
+                        outbound: true,
+                    },
+                    lasts,
+                );
+            }
             Disturbance::Crash => self.crash(client, lasts),
             Disturbance::Pause => {
                 self.note(format!(
@@ -242,6 +272,23 @@ impl<S: RemoteMachine> RemoteSite<S> {
                     lasts.0 / MILLI
                 ));
                 self.clients[client].stopped_until = self.now() + lasts;
+            }
+        }
+    }
+
+    /// Lets a client reach only the node that lags, if there is one. Otherwise a stale query would almost always see the client's own writes.
+    pub(super) fn divert(&mut self, client: usize) {
+        let now = self.now();
+        let Some((lagging, until)) = self.mishaps.lag.filter(|(_, until)| now < *until) else {
+            return;
+        };
+        self.hinder_all();
+        for node in self.run.cluster.nodes() {
+            let blocked_until = self.clients[client].blocked_until.entry(node).or_default();
+            if node != lagging && *blocked_until < until {
+                *blocked_until = until;
+                self.stall(client, node, false, until - now);
+                self.reset(client, node);
             }
         }
     }

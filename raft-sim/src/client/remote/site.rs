@@ -15,7 +15,6 @@ use super::ports::Server;
 use super::safety::History;
 use crate::client::mishap::NODES;
 use crate::client::site::AnySite;
-use crate::coverage::Coverage;
 use crate::judge::{Invariant, Violation, mix};
 use crate::simulation::{Keep, Plan, Run, Simulation};
 use crate::story;
@@ -216,10 +215,6 @@ impl<S: RemoteMachine> AnySite for RemoteSite<S> {
     fn run_until_woken(&mut self, end: Time) -> Time {
         self.has_woken = false;
         self.run_until(end, |site| site.has_woken)
-    }
-
-    fn coverage(&self) -> Coverage {
-        self.run.cluster.coverage()
     }
 
     fn quiet_at(&self) -> Time {

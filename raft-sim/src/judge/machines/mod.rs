@@ -82,7 +82,7 @@ pub(crate) struct MachineCheck<S: Machine> {
     hooks: Hooks<S>,
     /// At most one of each kind, in their order.
     machines: Vec<(Kind, S)>,
-    store: Option<OwnStore>,
+    store: Option<OwnStore<S::Reply>>,
     /// The version of the old program, while it may run.
     old_version: Option<u32>,
     is_switched_to_new: bool,
@@ -182,6 +182,12 @@ impl<S: Machine> MachineCheck<S> {
         self.take_events();
         let answered = self.execute(node, id, change)?;
         self.keep_effects()?;
+        if let (Some(store), Some(effects)) = (&mut self.store, &self.effects) {
+            store.keep_result(
+                answered.as_ref().map(|(_, reply)| reply.clone()),
+                effects.events.clone(),
+            );
+        }
         self.check_invariant()?;
         self.changes += 1;
         let takes_images = self.checks_images
@@ -237,7 +243,7 @@ impl<S: Machine> MachineCheck<S> {
             .next_deadline()
             .filter(|deadline| self.is_thorough && (clock..LATEST).contains(deadline));
         if let Some(late) = deadline.map(|deadline| Span(deadline.0 + LATENESS.0)) {
-            let name = || format!("{}, before a late `elapsed`,", query_name(query, late));
+            let name = || format!("{} (before a late `elapsed`)", query_name(query, late));
             let replies = self.each(name, |_, machine| machine.query_at(query, late))?;
             self.compare(&replies, name)?;
         }
@@ -453,6 +459,10 @@ impl<S: Machine> MachineCheck<S> {
         self.coverage.note(Fact::HasOutbox, has_outbox);
         self.coverage.note(Fact::Emitted, !events.is_empty());
         self.coverage.note(Fact::HasDeadline, deadline.is_some());
+        self.coverage.note(
+            Fact::DeadlinesEnded,
+            deadline.is_none() && self.coverage.has(Fact::Elapsed),
+        );
         let numbers = (1..).take(events.len().saturating_sub(1)).chain([u32::MAX]);
         let places = numbers.map(|number| (self.last.index, number));
         self.events.extend(places.zip(events));
@@ -551,15 +561,11 @@ impl<S: Machine> MachineCheck<S> {
                 );
             }
             Kind::Stored => {
-                let story = self
-                    .store
-                    .as_ref()
-                    .and_then(|store| store.story.as_deref())
-                    .unwrap_or("is on the simulated disk");
+                let story = self.store.as_ref().map(OwnStore::story).unwrap_or_default();
                 return (
                     Invariant::StoreMatchesLog,
                     format!(
-                        "the store does not have the state of the entry that `durable` names: its machine {finding}{PART}the store {story}{states}"
+                        "the store does not have the state of the entry that `durable` names: its machine {finding}{story}{states}"
                     ),
                 );
             }

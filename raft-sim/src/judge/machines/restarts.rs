@@ -1,16 +1,17 @@
 //! The checker's machines that start again: from their own store, or with the other program.
 
-use raft_core::replica::{Applied, Command};
+use raft_core::replica::{Applied, Command, Outbox};
 use raft_core::{EntryId, Index, NodeId};
 
 use super::{Kind, MachineCheck, restore};
 use crate::coverage::Fact;
 use crate::judge::invariant::Invariant;
-use crate::judge::own_store::{OwnStore, Restart, durable_at, settle};
+use crate::judge::own_store::{Logged, OwnStore, Restart, durable_at, settle};
 use crate::judge::requests::Checked;
 use crate::judge::state::Change;
-use crate::machine::{Machine, NOT_AS_SETTLED, Tagged, image_bytes};
+use crate::machine::{Machine, NOT_AS_SETTLED, Tagged, command_text, image_bytes};
 use crate::panics::naming;
+use crate::text::{contrasted, shortened};
 use crate::workload::NodeContext;
 use crate::world::MemoryDisk;
 
@@ -20,9 +21,13 @@ impl<S: Machine> MachineCheck<S> {
         self.checks_images = true;
         self.is_thorough = true;
         self.old_version = self.hooks.old_version();
-        let store = OwnStore::default();
+        let store = OwnStore::new();
         let stored = self.open(self.old_version.is_some(), store.disk.clone());
-        if stored.durable().is_some() || self.original().durable().is_some() {
+        self.coverage
+            .note(Fact::HasOneProgram, self.old_version.is_none());
+        let gets_store =
+            self.old_version.is_some() && self.open(false, MemoryDisk::new()).durable().is_some();
+        if gets_store || stored.durable().is_some() || self.original().durable().is_some() {
             self.coverage.note(Fact::HasStore, true);
             self.store = Some(store);
         }
@@ -71,11 +76,21 @@ impl<S: Machine> MachineCheck<S> {
             return Ok(());
         };
         let cause = format!("lost power {}", store.lose_power(restart));
-        self.reopen(
-            cause,
-            restart.prefers_old_program && self.old_version.is_some(),
-            restart.needs_image,
-        )
+        let is_old = restart.prefers_old_program && self.old_version.is_some();
+        store.begin_start(restart);
+        self.reopen(cause, is_old, restart.needs_image)?;
+        if self
+            .store
+            .as_mut()
+            .is_some_and(|store| store.end_start(restart))
+        {
+            self.reopen(
+                "lost power again while it started and caught up to".into(),
+                is_old,
+                false,
+            )?;
+        }
+        Ok(())
     }
 
     /// Opens the store again, and brings it up to date as a replica does.
@@ -87,13 +102,22 @@ impl<S: Machine> MachineCheck<S> {
         let story = format!("{cause} entry {}, and was opened{program}", self.last.index);
         let name = || format!("the start of a machine whose store {story}");
         let mut machine = naming(name, || self.open(is_old, store.disk.clone()));
+        if let Some(error) = machine.fatal_error() {
+            return Err((
+                Invariant::StoreMatchesLog,
+                format!("`fatal_error` returns \"{error}\" after {}", name()),
+            ));
+        }
         let durable = naming(name, || machine.durable()).unwrap_or_default();
         let applied = durable.applied;
         let story = format!("{story} with entry {}", applied.index);
         if durable != durable_at(applied) || applied.index > self.last.index {
             return Err((
                 Invariant::StoreMatchesLog,
-                format!("{NOT_AS_SETTLED}: the store {story}"),
+                format!(
+                    "{NOT_AS_SETTLED}: the store {story}, and {} bytes of `sessions`",
+                    durable.sessions.len()
+                ),
             ));
         }
         if let Some((_, version)) = self
@@ -103,28 +127,31 @@ impl<S: Machine> MachineCheck<S> {
         {
             machine.version_agreed(applied, *version);
         }
-        let story = match store
+        let replayed = store
             .changes_after(applied.index)
             .filter(|_| !needs_image || applied == self.last)
-        {
-            Some(changes) => {
+            .map(|changes| {
                 naming(
                     || format!("a machine whose store {story}"),
                     || replay(&mut machine, changes),
-                );
-                story
-            }
-            None => {
-                self.pass_image(self.original(), &mut machine)?;
-                story + "; it then restored an image"
-            }
-        };
+                )
+            });
+        if replayed.is_none() {
+            self.pass_image(self.original(), &mut machine)?;
+        }
         self.coverage.note(Fact::Reopened, applied.index > Index(0));
-        self.note(NodeId(1), None, || format!("the store {story}"));
         self.machines[place].1 = machine;
-        self.store
-            .iter_mut()
-            .for_each(|store| store.story = Some(story.clone()));
+        if let Some(store) = &mut self.store {
+            if replayed.is_some() {
+                store.starts.push(story);
+            } else {
+                store.compacted = self.last.index;
+                store.starts.push(story + "; it then restored an image");
+            }
+        }
+        if let Some(Err(finding)) = replayed {
+            return Err(self.blame(Kind::Stored, &finding));
+        }
         if is_old {
             // The new program may ask for the time more often.
             return Ok(());
@@ -154,20 +181,49 @@ impl<S: Machine> MachineCheck<S> {
     }
 }
 
-/// Applies changes again, as one batch.
-fn replay<'a, S: Machine>(machine: &mut S, changes: impl Iterator<Item = &'a (EntryId, Change)>) {
+/// Applies changes again, as one batch. Their results must be the same, because sessions and subscribers get them.
+fn replay<'a, S: Machine<Reply: 'a>>(
+    machine: &mut S,
+    changes: impl Iterator<Item = &'a Logged<S::Reply>>,
+) -> Result<(), String> {
     let mut last = EntryId::default();
-    for (id, change) in changes {
-        last = *id;
-        match change {
+    // Events of a constructor belong to no entry.
+    machine.outbox().map(Outbox::take);
+    for logged in changes {
+        last = logged.id;
+        match &logged.change {
             Change::Command(bytes) => {
-                if let Ok(Tagged { command, .. }) = Tagged::decode(bytes) {
-                    machine.apply(Applied { id: *id, command });
+                if let (
+                    Ok(Tagged {
+                        command, encoded, ..
+                    }),
+                    Some(expected),
+                ) = (Tagged::decode(bytes), &logged.reply)
+                {
+                    let found = machine.apply(Applied { id: last, command });
+                    if found != *expected {
+                        let [expected, found] =
+                            contrasted([expected, &found].map(|reply| format!("{reply:?}")));
+                        return Err(format!(
+                            "replies {found} to {}, and the original {expected}",
+                            shortened(&command_text::<S>(&encoded))
+                        ));
+                    }
                 }
             }
-            Change::Time(clock) => machine.elapsed(*id, *clock),
-            Change::Agreed(version) => machine.version_agreed(*id, *version),
+            Change::Time(clock) => machine.elapsed(last, *clock),
+            Change::Agreed(version) => machine.version_agreed(last, *version),
+        }
+        if let (Some(found), Some(expected)) = (machine.outbox().map(Outbox::take), &logged.events)
+            && found != *expected
+        {
+            let [expected, found] =
+                contrasted([expected, &found].map(|events| format!("{events:?}")));
+            return Err(format!(
+                "emits the events {found}, and the original {expected}"
+            ));
         }
     }
     settle(machine, last);
+    Ok(())
 }

@@ -7,7 +7,7 @@ use raft_sim::client::{ClientSimulation, Environment};
 use raft_sim::{Draw, MemoryDisk, NodeContext, Request, Simulation, Upgrade, Workload};
 use serde::{Deserialize, Serialize};
 
-use super::{SEEDS_TO_FIND, panic_of};
+use super::{SEEDS_TO_FIND, panic_of, seeds_to_pass};
 
 const HOUR: u64 = Span::from_millis(3_600_000).0;
 const TICK: u64 = Span::from_millis(100).0;
@@ -25,6 +25,12 @@ enum Program {
     Ticks,
     /// A bug: it has no deadline between the opening of its store and the next `elapsed`.
     OpensWithoutDeadline,
+    /// A bug: it writes its file again in place whenever it is opened.
+    RewritesAtStart,
+    /// A bug: its position lags behind its state. A coin replaces the one before, so only the replies of a replay differ.
+    StoresEarlierPosition,
+    /// A bug: it asks for the time every second, and the end of the period keeps the coins.
+    TicksAndKeepsCoins,
     /// A bug after `Plain`: a known coin needs version 1.
     GuardsOldCommand,
     /// A bug after `Plain`: the period is longer, whatever the members have agreed on.
@@ -50,7 +56,16 @@ struct Meter {
 }
 
 impl Meter {
-    fn open(program: Program, disk: MemoryDisk) -> Self {
+    fn open(program: Program, mut disk: MemoryDisk) -> Self {
+        if let Some(bytes) = disk
+            .file("meter")
+            .filter(|_| program == Program::RewritesAtStart)
+        {
+            let file = disk.create("meter").unwrap();
+            disk.write_at(&file, 0, &bytes).unwrap();
+            disk.sync(&file).unwrap();
+            disk.sync_directory().unwrap();
+        }
         let (state, applied, sessions) = disk
             .file("meter")
             .filter(|_| program != Program::Plain)
@@ -82,6 +97,9 @@ impl StateMachine for Meter {
     type Image = Serde<State>;
 
     fn apply(&mut self, entry: Applied<Serde<u64>>) -> u64 {
+        if self.program == Program::StoresEarlierPosition {
+            return std::mem::replace(&mut self.state.coins, entry.command.0);
+        }
         self.state.coins += entry.command.0;
         self.state.is_starting = self.state.end.is_none();
         self.state.coins
@@ -105,19 +123,33 @@ impl StateMachine for Meter {
 
     fn next_deadline(&self) -> Option<Span> {
         let state = self.state;
-        match self.program {
-            Program::AsksWithClock if state.is_starting => Some(Span(state.clock)),
-            _ if state.is_starting => Some(Span(0)),
-            Program::Ticks => Some(Span(state.next_tick)),
-            _ => state.end.filter(|_| self.knows_end).map(Span),
+        if state.is_starting {
+            return Some(Span(if self.program == Program::AsksWithClock {
+                state.clock
+            } else {
+                0
+            }));
         }
+        if self.program == Program::Ticks {
+            return Some(Span(state.next_tick));
+        }
+        let tick = (self.program == Program::TicksAndKeepsCoins).then_some(state.clock + 10 * TICK);
+        state
+            .end
+            .filter(|_| self.knows_end)
+            .into_iter()
+            .chain(tick)
+            .min()
+            .map(Span)
     }
 
     fn elapsed(&mut self, _: EntryId, Span(clock): Span) {
         let state = &mut self.state;
         self.knows_end = true;
         state.clock = clock;
-        if state.end.take_if(|end| *end <= clock).is_some() {
+        if state.end.take_if(|end| *end <= clock).is_some()
+            && self.program != Program::TicksAndKeepsCoins
+        {
             state.coins = 0;
         }
         if std::mem::take(&mut state.is_starting) {
@@ -157,13 +189,22 @@ impl StateMachine for Meter {
     fn durable(&self) -> Option<Durable> {
         matches!(
             self.program,
-            Program::Stored | Program::ReadsCommitted | Program::OpensWithoutDeadline
+            Program::Stored
+                | Program::ReadsCommitted
+                | Program::OpensWithoutDeadline
+                | Program::RewritesAtStart
+                | Program::StoresEarlierPosition
         )
         .then(|| self.durable.clone())
     }
 
     fn settle(&mut self, durable: &Durable) {
-        let bytes = encode_reply(&(self.state, durable.applied, &durable.sessions));
+        let position = if self.program == Program::StoresEarlierPosition {
+            &self.durable
+        } else {
+            durable
+        };
+        let bytes = encode_reply(&(self.state, position.applied, &position.sessions));
         let file = self.disk.create("next").unwrap();
         self.disk.write_at(&file, 0, &bytes).unwrap();
         self.disk.sync(&file).unwrap();
@@ -178,7 +219,13 @@ impl Workload for Program {
     type Machine = Meter;
 
     fn machine(&self) -> Meter {
-        Meter::open(*self, MemoryDisk::new())
+        // A program may have its store only on nodes.
+        let program = if *self == Self::Stored {
+            Self::Plain
+        } else {
+            *self
+        };
+        Meter::open(program, MemoryDisk::new())
     }
 
     fn machine_on(&self, context: &NodeContext) -> Meter {
@@ -186,7 +233,7 @@ impl Workload for Program {
     }
 
     fn model(&self) -> Box<dyn StateMachine<Command = Serde<u64>, Query = (), Reply = u64>> {
-        let program = if *self == Self::AsksWithClock {
+        let program = if matches!(self, Self::AsksWithClock | Self::TicksAndKeepsCoins) {
             Self::Plain
         } else {
             *self
@@ -227,6 +274,32 @@ fn a_store_whose_reads_see_only_settled_entries_is_found() {
 #[test]
 fn an_upgrade_that_adds_a_store_passes() {
     assert_passes(Upgrade::new(Program::Plain, Program::Stored));
+    let (_, coverage) = simulation(Upgrade::new(Program::Plain, Program::Stored)).cover(0);
+    assert!(!coverage.uncalled_methods().contains(&"settle"));
+}
+
+#[test]
+fn a_start_that_does_not_survive_a_power_failure_is_found() {
+    assert_found(
+        Program::RewritesAtStart,
+        "lost power again while it started",
+    );
+}
+
+#[test]
+fn a_replay_with_other_replies_and_the_same_state_is_found() {
+    assert_found(Program::StoresEarlierPosition, "M1");
+}
+
+#[test]
+fn a_deadline_behind_thousands_of_periods_is_reached() {
+    assert_found(Program::TicksAndKeepsCoins, "model");
+    let (report, coverage) = simulation(Program::Ticks).cover(0);
+    report.assert_clean();
+    assert!(
+        coverage.to_string().contains("some thousand periods"),
+        "{coverage}"
+    );
 }
 
 /// Both asked for a call at once, but the machine was reported as late.
@@ -238,7 +311,8 @@ fn a_deadline_that_is_due_is_not_later_than_that_of_the_model() {
 /// Two bytes of a fuzzer's input made each machine work off 21 million ticks in one call.
 #[test]
 fn a_long_pause_skips_a_limited_number_of_periods() {
-    simulation(Program::Ticks).fuzz_machine(&[14, 31]);
+    // Some requests come before the entry with the time.
+    simulation(Program::Ticks).fuzz_machine([[14, 31, 0, 1]; 16].as_flattened());
 }
 
 /// The checker told it the time whenever the original asked. As a leader, it would never have ended the period.
@@ -291,4 +365,26 @@ fn a_task_stops_with_the_process_whose_client_it_uses() {
         Ok(())
     };
     ClientSimulation::new(clients).check(0..10);
+}
+
+#[test]
+fn a_stale_query_can_miss_the_write_of_its_own_client() {
+    let clients = |environment: &Environment| {
+        let cluster = environment.remote_cluster_of(Program::Plain);
+        let own = environment.clone();
+        let mut rounds = 0..10;
+        environment.block_on(cluster.spawn_client(async move |client| {
+            for _ in &mut rounds {
+                if let Ok(written) = client.propose(&Serde(1)).await
+                    && let Ok(read) = client.query_stale(&()).await
+                {
+                    own.sometimes("a write is missed", read < written);
+                }
+            }
+            Ok(())
+        }));
+        environment.sometimes("a write is missed", false);
+        Ok(())
+    };
+    ClientSimulation::new(clients).check(seeds_to_pass(SEEDS_TO_FIND));
 }

@@ -164,7 +164,7 @@ fn a_run_names_what_it_has_not_tested() {
     (0..2).for_each(|seed| whole.merge(&all.cover(seed).1));
     assert_eq!(
         whole.to_string(),
-        "the bytes of images were not compared: there is no `canonical_image`\n"
+        "an upgrade uses no `model` and no `canonical_image`: simulate each workload alone for these\n"
     );
 }
 
