@@ -140,7 +140,8 @@ impl<R> OwnStore<R> {
         moment
     }
 
-    /// Decides whether the power fails again during a start. The creation of a store is spared: many databases do not survive that, and it has no data to lose.
+    /// Decides whether the power fails again during a start. A start on an empty disk is spared: many databases do not survive an interrupted
+    /// creation, and it has no data to lose.
     pub(super) fn begin_start(&mut self, restart: Restart) {
         let mut draw = Draw::new(restart.key, 2);
         self.operations = self.disk.operations();

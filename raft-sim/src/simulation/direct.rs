@@ -23,8 +23,8 @@ pub(super) const REQUESTS_MIN: u64 = 200;
 pub(super) const FUZZED_REQUESTS: std::ops::Range<u64> = 1 << 30..(1 << 30) + 8;
 /// The deadlines in one pause that get their calls in time. The next call comes at the end of the pause.
 const CALLS_MAX: u64 = 4;
-/// A pause ends after so many times the span of those deadlines, because a machine may work off every period that it has missed.
-const SKIPPED_SPANS_MAX: u64 = 250;
+/// A pause ends so many periods after those deadlines, because a machine may work off every period that it has missed.
+const SKIPPED_PERIODS_MAX: u64 = 1_000;
 /// The lateness of a call that is possible however close the deadlines are.
 const LATENESS: Span = Span::from_millis(10_000);
 /// The longest pause that an extension makes for a deadline.
@@ -134,7 +134,7 @@ impl<S: Machine + 'static> Run<S> {
     /// Calls `elapsed` for the deadlines that have passed, and again while one stays the same.
     fn tell_time(&mut self) {
         let mut before = None;
-        let began = self.asked_at.max(self.cluster.world.judge.machines.clock);
+        let mut last_gap = 0;
         for calls in 0.. {
             let due = self.deadline().filter(|deadline| {
                 *deadline <= self.clock && (calls <= CALLS_MAX || before == Some(*deadline))
@@ -144,13 +144,18 @@ impl<S: Machine + 'static> Run<S> {
             };
             before = Some(due);
             let judge = &mut self.cluster.world.judge;
+            let told = judge.machines.clock.max(self.asked_at);
+            let gap = due.0.saturating_sub(told.0);
+            // A single long gap is the wait for a deadline, after which a short period may begin.
+            let period = gap.min(std::mem::replace(&mut last_gap, gap));
             let wanted = if calls < CALLS_MAX {
                 due.max(self.asked_at)
             } else {
                 // The replicated clock stands still for the rest of the pause, as it does without a leader.
-                let span = due.0.saturating_sub(began.0);
-                let skipped = span.saturating_mul(SKIPPED_SPANS_MAX).max(LATENESS.0);
-                self.clock = self.clock.min(Span(began.0.saturating_add(skipped)));
+                let skipped = period.saturating_mul(SKIPPED_PERIODS_MAX).max(LATENESS.0);
+                self.clock = self
+                    .clock
+                    .min(Span(due.max(told).0.saturating_add(skipped)));
                 self.clock
             };
             let clock = wanted.max(Span(judge.machines.clock.0 + MILLI));

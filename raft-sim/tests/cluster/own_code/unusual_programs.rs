@@ -23,6 +23,8 @@ enum Program {
     AsksWithClock,
     /// Also works off each tick that has passed.
     Ticks,
+    /// The same, but its first tick comes after an hour.
+    TicksLater,
     /// A bug: it has no deadline between the opening of its store and the next `elapsed`.
     OpensWithoutDeadline,
     /// A bug: it writes its file again in place whenever it is opened.
@@ -35,6 +37,14 @@ enum Program {
     GuardsOldCommand,
     /// A bug after `Plain`: the period is longer, whatever the members have agreed on.
     LongerPeriod,
+}
+
+impl Program {
+    fn first_tick(self) -> Option<u64> {
+        (self == Self::Ticks)
+            .then_some(0)
+            .or((self == Self::TicksLater).then_some(HOUR))
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -130,8 +140,8 @@ impl StateMachine for Meter {
                 0
             }));
         }
-        if self.program == Program::Ticks {
-            return Some(Span(state.next_tick));
+        if let Some(first) = self.program.first_tick() {
+            return Some(Span(first + state.next_tick));
         }
         let tick = (self.program == Program::TicksAndKeepsCoins).then_some(state.clock + 10 * TICK);
         state
@@ -161,7 +171,11 @@ impl StateMachine for Meter {
             state.end = Some(clock + hours * HOUR);
         }
         let mut ticks = 0;
-        while self.program == Program::Ticks && state.next_tick <= clock {
+        while self
+            .program
+            .first_tick()
+            .is_some_and(|first| first + state.next_tick <= clock)
+        {
             state.next_tick += TICK;
             ticks += 1;
         }
@@ -312,7 +326,9 @@ fn a_deadline_that_is_due_is_not_later_than_that_of_the_model() {
 #[test]
 fn a_long_pause_skips_a_limited_number_of_periods() {
     // Some requests come before the entry with the time.
-    simulation(Program::Ticks).fuzz_machine([[14, 31, 0, 1]; 16].as_flattened());
+    for program in [Program::Ticks, Program::TicksLater] {
+        simulation(program).fuzz_machine([[14, 31, 0, 1]; 16].as_flattened());
+    }
 }
 
 /// The checker told it the time whenever the original asked. As a leader, it would never have ended the period.
