@@ -41,6 +41,10 @@ impl Cluster {
         for node in &mut self.nodes {
             node.start();
         }
+        // A majority may elect a leader before the last node listens.
+        for node in &self.nodes {
+            eventually("a node to answer", || node.status("id"));
+        }
         self.wait_for_leader();
     }
 
