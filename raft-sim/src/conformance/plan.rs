@@ -18,7 +18,7 @@ const COMMANDS: u64 = 40;
 impl<R: Runtime> Cluster<R> {
     /// Runs all episodes that the runtime supports.
     pub(super) fn run(&mut self) -> Result<(), String> {
-        self.reach("a leader", |it| it.leader().is_some(), |_| {})?;
+        self.reach("a leader", |cluster| cluster.leader().is_some(), |_| {})?;
         if self.has(Part::Joining) {
             self.add_voter(2)?;
         }
@@ -88,13 +88,15 @@ impl<R: Runtime> Cluster<R> {
         self.cut_off = Some(old);
         (0..8).for_each(|_| self.propose(old));
         self.allow_faults();
-        let has_passed = |it: &Self| {
-            let new = it.leader().filter(|(place, _)| *place != old);
+        let has_passed = |cluster: &Self| {
+            let new = cluster.leader().filter(|(place, _)| *place != old);
             new.is_some_and(|(_, status)| !compacts || status.first > shared.next())
         };
         if compacts {
             let goal = "a compaction. Implement `Runtime::take_snapshot` and `Runtime::configure`";
-            let take = |it: &mut Self| (1..3).for_each(|next| it.take_snapshot((old + next) % 3));
+            let take = |cluster: &mut Self| {
+                (1..3).for_each(|next| cluster.take_snapshot((old + next) % 3))
+            };
             self.reach(goal, has_passed, take)?;
         }
         self.reach("a new leader", has_passed, |_| {})?;
@@ -114,13 +116,17 @@ impl<R: Runtime> Cluster<R> {
             self.cut_off = Some(place);
             self.read(place);
             let before = self.history.journal.len();
-            let is_behind = |it: &Self| it.history.journal.len() > before;
-            let write = |it: &mut Self| (0..6).for_each(|_| it.propose((place + 1) % 3));
+            let is_behind = |cluster: &Self| cluster.history.journal.len() > before;
+            let write = |cluster: &mut Self| (0..6).for_each(|_| cluster.propose((place + 1) % 3));
             self.reach("two nodes to commit a command", is_behind, write)?;
             self.reconnect();
             self.read_until_answered(place)?;
             self.lose_power(place);
-            self.reach("a start", |it| it.seats[place].down_until.is_none(), |_| {})?;
+            self.reach(
+                "a start",
+                |cluster| cluster.seats[place].down_until.is_none(),
+                |_| {},
+            )?;
             self.read_until_answered(place)?;
             self.agree()?;
         }
@@ -135,15 +141,15 @@ impl<R: Runtime> Cluster<R> {
         }
         (0..3).for_each(|place| self.read(place));
         let end = self.now + self.timeout;
-        self.reach("time to pass", |it| it.now >= end, |_| {})?;
+        self.reach("time to pass", |cluster| cluster.now >= end, |_| {})?;
         Ok(self.history.reads.answered.is_some())
     }
 
     fn read_until_answered(&mut self, place: usize) -> Result<(), String> {
         let first = RequestId(self.history.requests + 1);
-        let is_done = |it: &Self| it.history.reads.answered >= Some(first);
+        let is_done = |cluster: &Self| cluster.history.reads.answered >= Some(first);
         let goal = "a call of `Out::answer` for a read. With a replica, implement `Runtime::begin_client_read`";
-        self.reach(goal, is_done, |it| it.read(place))
+        self.reach(goal, is_done, |cluster| cluster.read(place))
     }
 
     fn read(&mut self, place: usize) {
@@ -152,8 +158,8 @@ impl<R: Runtime> Cluster<R> {
         let is_cut_off = self.cut_off == Some(place);
         let applied = self.history.journal.len();
         self.history.reads.begin(request, applied, is_cut_off);
-        self.seats[place].tell("begin_client_read", |it| {
-            it.begin_client_read(self.now, request)
+        self.seats[place].tell("begin_client_read", |runtime| {
+            runtime.begin_client_read(self.now, request)
         });
     }
 
@@ -178,9 +184,9 @@ impl<R: Runtime> Cluster<R> {
     fn commit_more(&mut self) -> Result<(), String> {
         let first = RequestId(self.history.requests + 1);
         let goal = "a call of `Out::acknowledge` for a committed command";
-        let is_done = |it: &Self| it.history.acknowledged >= Some(first);
+        let is_done = |cluster: &Self| cluster.history.acknowledged >= Some(first);
         let place = self.pick();
-        self.reach(goal, is_done, |it| it.propose(place))?;
+        self.reach(goal, is_done, |cluster| cluster.propose(place))?;
         self.agree()?;
         self.seats.iter().try_for_each(Seat::find_acknowledged)
     }
@@ -195,12 +201,12 @@ impl<R: Runtime> Cluster<R> {
             self.happen()?;
         }
         self.allow_faults();
-        let is_done = |it: &Self| it.seats[place].wiped_to.is_none();
-        self.reach("a reset", is_done, |it| {
-            let status = it.seats[place].status();
+        let is_done = |cluster: &Self| cluster.seats[place].wiped_to.is_none();
+        self.reach("a reset", is_done, |cluster| {
+            let status = cluster.seats[place].status();
             if status.is_some_and(|status| !status.waits_for(PendingAction::Wipe)) {
-                it.light_fuse(place, RARE_WRITE);
-                it.request(place, |request| Input::Reset { request, store });
+                cluster.light_fuse(place, RARE_WRITE);
+                cluster.request(place, |request| Input::Reset { request, store });
             }
         })?;
         if self.has(Part::Joining) {
@@ -221,10 +227,14 @@ impl<R: Runtime> Cluster<R> {
             cluster,
             store,
         };
-        let is_done = |it: &Self| it.seats[place].durable.0.cluster == cluster;
-        self.reach("a cluster of one", is_done, |it| it.request(place, solo))?;
+        let is_done = |run: &Self| run.seats[place].durable.0.cluster == cluster;
+        self.reach("a cluster of one", is_done, |run| run.request(place, solo))?;
         self.lose_power(place);
-        self.reach("a start", |it| it.seats[place].down_until.is_none(), |_| {})
+        self.reach(
+            "a start",
+            |cluster| cluster.seats[place].down_until.is_none(),
+            |_| {},
+        )
     }
 
     fn add_voter(&mut self, place: usize) -> Result<(), String> {
@@ -241,13 +251,15 @@ impl<R: Runtime> Cluster<R> {
         holds: impl Fn(&Configuration) -> bool,
     ) -> Result<(), String> {
         self.allow_faults();
-        let is_done = |it: &Self| {
-            let leader = it.leader().map(|(_, status)| status);
+        let is_done = |cluster: &Self| {
+            let leader = cluster.leader().map(|(_, status)| status);
             let committed = leader.filter(|it| it.configured.index <= it.commit_index);
             let configuration = committed.map(|it| it.configuration);
             configuration.is_some_and(|it| it.outgoing.is_empty() && holds(it))
         };
-        self.reach("new members", is_done, |it| it.request_change(change))
+        self.reach("new members", is_done, |cluster| {
+            cluster.request_change(change)
+        })
     }
 
     /// Cuts the power of nodes once all nodes agree, and waits until they agree again.
@@ -259,14 +271,14 @@ impl<R: Runtime> Cluster<R> {
 
     /// Waits until there is a leader, all nodes have applied the same commands, and none has more to do.
     fn agree(&mut self) -> Result<(), String> {
-        let agrees = |it: &Self| {
-            let Some((_, leader)) = it.is_idle().then(|| it.leader()).flatten() else {
+        let agrees = |cluster: &Self| {
+            let Some((_, leader)) = cluster.is_idle().then(|| cluster.leader()).flatten() else {
                 return false;
             };
-            it.seats.iter().all(|seat| {
+            cluster.seats.iter().all(|seat| {
                 let own = seat.status().map(|own| (own.last, own.last_applied));
                 own == Some((leader.last, leader.last.index))
-                    && seat.ask("applied").applied() == it.history.journal
+                    && seat.ask("applied").applied() == cluster.history.journal
             })
         };
         self.reach("all nodes to apply the same commands", agrees, |_| {})
@@ -284,7 +296,9 @@ impl<R: Runtime> Cluster<R> {
 
     /// Returns the leader and its last index.
     fn end_of_log(&self) -> (usize, Index) {
-        let leader = self.leader().map(|(place, it)| (place, it.last.index));
+        let leader = self
+            .leader()
+            .map(|(place, status)| (place, status.last.index));
         leader.unwrap_or_default()
     }
 
@@ -306,12 +320,12 @@ impl<R: Runtime> Cluster<R> {
         self.history.requests += 1;
         let (at, request) = (self.now, RequestId(self.history.requests));
         self.history.proposed.insert(request, command.clone());
-        self.seats[place].tell("propose", |it| it.propose(at, request, command));
+        self.seats[place].tell("propose", |runtime| runtime.propose(at, request, command));
     }
 
     fn take_snapshot(&mut self, place: usize) {
         if self.has(Part::Snapshots) {
-            self.seats[place].tell("take_snapshot", |it| it.take_snapshot(self.now));
+            self.seats[place].tell("take_snapshot", |runtime| runtime.take_snapshot(self.now));
             self.light_fuse(place, 20);
         }
     }

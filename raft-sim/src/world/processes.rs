@@ -104,7 +104,10 @@ impl<S: Machine> World<S> {
                 let admin =
                     Admin::new(&options, Span(LEADER_TIMEOUTS * options.election_timeout.0));
                 let stored = replica.machine().durable();
-                let begun = (boot, stored.map_or(Index(0), |it| it.applied.index));
+                let begun = (
+                    boot,
+                    stored.map_or(Index(0), |durable| durable.applied.index),
+                );
                 let owner = match self.host_mut(node) {
                     Some(host) => host.insert(at, replica).map(Owner::Host),
                     None => Ok(Owner::Process(Box::new(replica))),

@@ -132,14 +132,15 @@ impl<R: Runtime> Cluster<R> {
     /// Waits until the hosts send nothing but pulses.
     fn rest(&mut self) -> Result<(), String> {
         self.end_faults();
-        let is_silent = |it: &Self| it.now >= it.last_message + Span(3 * it.timeout.0);
+        let is_silent =
+            |cluster: &Self| cluster.now >= cluster.last_message + Span(3 * cluster.timeout.0);
         let goal = "idle groups to be silent: give their replicas no requests at intervals, and use the options of `Setup`";
         self.reach(goal, is_silent, |_| {})
     }
 
     fn wait(&mut self, timeouts: u64) -> Result<(), String> {
         let end = self.after(timeouts);
-        self.reach("time to pass", |it| it.now >= end, |_| {})
+        self.reach("time to pass", |cluster| cluster.now >= end, |_| {})
     }
 
     /// Takes snapshots until a host has none of its present applied entries.
@@ -149,16 +150,16 @@ impl<R: Runtime> Cluster<R> {
             let applied = self.hosts[place]
                 .replica(group)
                 .map(|(_, status)| status.last_applied);
-            let is_done = |it: &Self| {
-                it.hosts[place]
+            let is_done = |cluster: &Self| {
+                cluster.hosts[place]
                     .replica(group)
                     .map(|(_, status)| status.first)
                     > applied
             };
-            self.reach(goal, is_done, |it| {
-                it.take_snapshot(place, group);
+            self.reach(goal, is_done, |cluster| {
+                cluster.take_snapshot(place, group);
                 // An idle leader notices only at its next input that it need not wait for a silent peer any longer.
-                it.read(place, group);
+                cluster.read(place, group);
             })?;
         }
         Ok(())
@@ -166,15 +167,15 @@ impl<R: Runtime> Cluster<R> {
 
     fn write_to_all(&mut self, place: usize) -> Result<(), String> {
         let before = self.ledger.new_request();
-        let is_done = |it: &Self| {
+        let is_done = |cluster: &Self| {
             GROUPS
                 .iter()
-                .all(|group| it.ledger.acknowledged.get(group) > Some(&before))
+                .all(|group| cluster.ledger.acknowledged.get(group) > Some(&before))
         };
-        let write = |it: &mut Self| {
+        let write = |cluster: &mut Self| {
             GROUPS
                 .into_iter()
-                .for_each(|group| it.propose(place, group))
+                .for_each(|group| cluster.propose(place, group))
         };
         self.reach(
             "a call of `Out::acknowledge` for a command of each group",
@@ -185,12 +186,16 @@ impl<R: Runtime> Cluster<R> {
 
     fn read_from_all(&mut self, place: usize) -> Result<(), String> {
         let before = self.ledger.new_request();
-        let is_done = |it: &Self| {
+        let is_done = |cluster: &Self| {
             GROUPS
                 .iter()
-                .all(|group| it.ledger.answered.get(group) > Some(&before))
+                .all(|group| cluster.ledger.answered.get(group) > Some(&before))
         };
-        let read = |it: &mut Self| GROUPS.into_iter().for_each(|group| it.read(place, group));
+        let read = |cluster: &mut Self| {
+            GROUPS
+                .into_iter()
+                .for_each(|group| cluster.read(place, group))
+        };
         self.reach(
             "a call of `Out::answer` for a read of each group",
             is_done,
@@ -200,7 +205,7 @@ impl<R: Runtime> Cluster<R> {
 
     /// Waits until all groups agree, and checks that they have applied all acknowledged commands.
     fn agree(&mut self) -> Result<(), String> {
-        let agrees = |it: &Self| GROUPS.into_iter().all(|group| it.agrees(group));
+        let agrees = |cluster: &Self| GROUPS.into_iter().all(|group| cluster.agrees(group));
         let goal = "all replicas of a group to apply the same commands: carry out every output, and pass on all packets unchanged";
         self.reach(goal, agrees, |_| {})?;
         self.hosts

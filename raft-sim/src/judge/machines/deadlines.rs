@@ -27,7 +27,7 @@ impl<S: Machine> MachineCheck<S> {
     /// Checks that `elapsed` moves a deadline that has passed. Otherwise the leader appends entries without end.
     pub(super) fn check_overdue(&mut self) -> Checked {
         let deadline = self.original().next_deadline();
-        let due = deadline.filter(|it| *it <= self.clock);
+        let due = deadline.filter(|deadline| *deadline <= self.clock);
         let (before, calls) = self.overdue;
         self.overdue = (due, if due == before { calls + 1 } else { 0 });
         let calls = self.overdue.1;

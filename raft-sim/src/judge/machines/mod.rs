@@ -609,7 +609,7 @@ impl<S: Machine> MachineCheck<S> {
             return format!("{PART}the state: {}", shortened(&one_line(&state)));
         }
         let name = other.name();
-        let [original, state] = contrasted([original, state].map(|it| one_line(&it)));
+        let [original, state] = contrasted([original, state].map(|text| one_line(&text)));
         format!("{PART}the original: {original}{PART}{name}: {state}")
     }
 }
