@@ -51,7 +51,7 @@ impl Node {
             return;
         }
         self.now = self.now.max(at);
-        self.checked(|node| node.take_any(input));
+        self.checked(|node| node.take_in(input));
     }
 
     /// Returns whether a node that has halted or is being wiped ignores an input, and rejects its request if so.
@@ -70,7 +70,7 @@ impl Node {
     #[inline(always)]
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "`take_any` names all inputs"
+        reason = "`take_other` names all inputs"
     )]
     fn take_in(&mut self, input: Input) {
         match input {
@@ -84,7 +84,7 @@ impl Node {
                 self.on_applied(index);
             }
             Input::Propose { request, command } => self.on_propose(request, command),
-            other => self.take_any(other),
+            other => self.take_other(other),
         }
     }
 
@@ -97,12 +97,12 @@ impl Node {
     }
 
     #[inline(never)]
-    fn take_any(&mut self, input: Input) {
+    fn take_other(&mut self, input: Input) {
         match input {
-            Input::Receive(envelope) => self.take_message(envelope),
-            Input::Persisted { store, boot, id } => self.on_persisted(store, boot, id),
-            Input::Applied { index } => self.on_applied(index),
-            Input::Propose { request, command } => self.on_propose(request, command),
+            Input::Receive(_)
+            | Input::Persisted { .. }
+            | Input::Applied { .. }
+            | Input::Propose { .. } => unreachable!("`take_in` takes the frequent inputs"),
             Input::ProposeInTerm {
                 request,
                 term,
