@@ -242,13 +242,16 @@ fn case_for(bug: Bug) -> Option<&'static str> {
         (Bug::K10, "sick follower: disk full, active, 3 hosts"),
         (Bug::K11, "overload: network outage for 4 T, 3 hosts"),
         (Bug::K12, "overload: fivefold load for 4 T, 3 hosts"),
-        (Bug::K13, "sick follower: disk stalls, active, 3 hosts"),
+        (
+            Bug::K13,
+            "sick follower: state machine hangs, active, 3 hosts",
+        ),
         (
             Bug::K14,
             "sick follower: receives no large packets, active, 3 servers",
         ),
         (Bug::K15, "sick leader: records unreadable, active, 3 hosts"),
-        (Bug::K16, "overload: large commands for 40 T, 3 servers"),
+        (Bug::K16, "overload: large commands for 40 T, 5 servers"),
     ];
     let found = cases.into_iter().find(|(known, _)| *known == bug);
     found.map(|(_, name)| name)
