@@ -2,7 +2,7 @@
 //!
 //! One thread takes a whole batch of quick jobs, so a batch costs one wake-up. If a job has to wait, the pool grows.
 //!
-//! Invariant: no job waits for long behind another one, unless the pool has reached its limit.
+//! Invariant: no job waits for ever behind others. The limit of the threads holds only while jobs end.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,6 +18,9 @@ use super::threads::spawn;
 
 /// The time for which a job waits before another thread takes part.
 const PATIENCE: Span = Span::from_millis(5);
+/// The time without the end of any job after which all threads count as blocked. Jobs that are merely slow must not get more and
+/// more threads, which would take the processor from the owner.
+const BLOCKED_AFTER: Span = Span::from_millis(1_000);
 
 /// A job, and the time since which it waits.
 type Job<T> = (Time, Box<dyn FnOnce() -> T + Send>);
@@ -25,8 +28,10 @@ type Job<T> = (Time, Box<dyn FnOnce() -> T + Send>);
 /// The owner's side of a pool. When it is dropped, so are the jobs that wait, and each thread ends after its present job.
 pub(crate) struct Pool<T> {
     name: &'static str,
-    threads: usize,
-    threads_max: usize,
+    /// The number of threads that were last found blocked. They do not count for the limit.
+    blocked: usize,
+    /// The last time at which a job was found to have ended, or a thread was free.
+    progress_at: Time,
     /// Jobs that the threads do not know yet.
     batch: VecDeque<Job<T>>,
     /// When to look whether jobs still wait.
@@ -37,6 +42,7 @@ pub(crate) struct Pool<T> {
 struct Shared<T> {
     queue: Mutex<Queue<T>>,
     changed: Condvar,
+    threads_max: usize,
     results: Outlet<T>,
     /// Returns the result of a job that has panicked.
     panicked: fn() -> T,
@@ -46,8 +52,11 @@ struct Shared<T> {
 
 struct Queue<T> {
     jobs: VecDeque<Job<T>>,
+    threads: usize,
     /// The number of threads that wait for a job.
     idle: usize,
+    /// Whether a job has ended since the owner last looked.
+    has_progress: bool,
     is_closed: bool,
 }
 
@@ -60,20 +69,23 @@ impl<T: Send + 'static> Pool<T> {
     ) -> Self {
         let queue = Queue {
             jobs: VecDeque::new(),
+            threads: 0,
             idle: 0,
+            has_progress: false,
             is_closed: false,
         };
         let shared = Shared {
             queue: Mutex::new(queue),
             changed: Condvar::new(),
+            threads_max,
             results,
             panicked,
             _presence: presence,
         };
         Self {
             name,
-            threads: 0,
-            threads_max,
+            blocked: 0,
+            progress_at: Time(0),
             batch: VecDeque::new(),
             check_at: None,
             shared: Arc::new(shared),
@@ -102,26 +114,34 @@ impl<T: Send + 'static> Pool<T> {
             return;
         };
         let has_idle = queue.idle > 0;
+        let threads = queue.threads;
+        if core::mem::take(&mut queue.has_progress) || has_idle || threads == 0 {
+            self.progress_at = now;
+        }
+        // Threads that have returned are idle, or have ended.
+        self.blocked = self.blocked.min(threads - queue.idle);
         drop(queue);
+        if self.progress_at + BLOCKED_AFTER <= now {
+            self.progress_at = now;
+            self.blocked = threads;
+        }
         self.check_at.get_or_insert(now + PATIENCE);
         if has_idle {
             self.shared.changed.notify_one();
-        } else if self.threads == 0 || is_due && since + PATIENCE <= now {
+        } else if threads < self.blocked + self.shared.threads_max
+            && (threads == 0 || is_due && since + PATIENCE <= now)
+        {
             self.grow();
         }
     }
 
     fn grow(&mut self) {
-        if self.threads == self.threads_max {
-            return;
-        }
+        lock(&self.shared.queue).threads += 1;
         let shared = Arc::clone(&self.shared);
-        match spawn(self.name, move || shared.work()) {
-            Ok(_) => self.threads += 1,
-            Err(error) => {
-                warn!(%error, name = self.name, "cannot start a thread; trying again");
-                self.check_at = self.check_at.map(|at| at + Span::from_millis(1_000));
-            }
+        if let Err(error) = spawn(self.name, move || shared.work()) {
+            lock(&self.shared.queue).threads -= 1;
+            warn!(%error, name = self.name, "cannot start a thread; trying again");
+            self.check_at = self.check_at.map(|at| at + Span::from_millis(1_000));
         }
     }
 }
@@ -129,7 +149,9 @@ impl<T: Send + 'static> Pool<T> {
 impl<T> Shared<T> {
     fn work(&self) {
         let _serving = self.results.service().serve();
-        while let Some(job) = self.next_job() {
+        let mut has_worked = false;
+        while let Some(job) = self.next_job(has_worked) {
+            has_worked = true;
             let result = catch_unwind(AssertUnwindSafe(job)).unwrap_or_else(|_| (self.panicked)());
             if let Err(TrySendError::Full(result)) = self.results.put(result) {
                 self.results.notify();
@@ -139,11 +161,16 @@ impl<T> Shared<T> {
     }
 
     /// Waits for a job. It announces the results of a batch around its last job, which may block. Before that, the owner looks
-    /// by itself, because jobs wait.
-    fn next_job(&self) -> Option<Box<dyn FnOnce() -> T + Send>> {
+    /// by itself, because jobs wait. Returns `None` if the thread is no longer needed.
+    fn next_job(&self, has_worked: bool) -> Option<Box<dyn FnOnce() -> T + Send>> {
         let mut queue = lock(&self.queue);
         if queue.jobs.len() <= 1 {
             self.results.notify();
+        }
+        queue.has_progress |= has_worked;
+        if queue.idle >= self.threads_max {
+            queue.threads -= 1;
+            return None;
         }
         queue.idle += 1;
         let waited = (self.changed).wait_while(queue, |it| it.jobs.is_empty() && !it.is_closed);
@@ -164,5 +191,98 @@ impl<T> Drop for Pool<T> {
         for job in jobs.into_iter().chain(self.batch.drain(..)) {
             let _ = catch_unwind(AssertUnwindSafe(|| drop(job)));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::RwLock;
+    use std::thread::yield_now;
+
+    use super::*;
+    use crate::base::inbox::{Inbox, silent};
+
+    const THREADS_MAX: usize = 2;
+
+    /// A pool whose clock the test moves.
+    struct Subject {
+        pool: Pool<u64>,
+        results: Inbox<u64>,
+        gate: Arc<RwLock<()>>,
+        now: Time,
+    }
+
+    impl Subject {
+        fn new(gate: &Arc<RwLock<()>>) -> Self {
+            let (outlet, results) = silent(64);
+            Self {
+                pool: Pool::new(("test", THREADS_MAX), (outlet, || 0), Box::new(())),
+                results,
+                gate: Arc::clone(gate),
+                now: Time(0),
+            }
+        }
+
+        fn push_blocked(&mut self) {
+            let gate = Arc::clone(&self.gate);
+            self.pool.push(self.now, move || {
+                drop(gate.read());
+                0
+            });
+        }
+
+        fn threads(&self) -> usize {
+            lock(&self.pool.shared.queue).threads
+        }
+
+        fn wait_until(&self, holds: impl Fn(&Queue<u64>) -> bool) {
+            while !holds(&lock(&self.pool.shared.queue)) {
+                yield_now();
+            }
+        }
+
+        fn pass(&mut self, span: Span) {
+            let end = self.now + span;
+            while self.now < end {
+                self.pool.flush(self.now);
+                self.now = self.now + PATIENCE;
+            }
+        }
+    }
+
+    /// Regression: with 64 state machines that hung, no other group of the host got a snapshot, a stale read or a new replica.
+    #[test]
+    fn blocked_threads_are_replaced_and_the_surplus_ends_when_they_return() {
+        let gate = Arc::new(RwLock::new(()));
+        let closed = gate.write().unwrap();
+        let mut subject = Subject::new(&gate);
+        (0..THREADS_MAX).for_each(|_| subject.push_blocked());
+        subject.pool.push(subject.now, || 7);
+        subject.pass(BLOCKED_AFTER);
+        subject.wait_until(|queue| queue.jobs.len() == 1);
+        assert_eq!(subject.threads(), THREADS_MAX);
+        subject.pass(BLOCKED_AFTER.times(2));
+        subject.wait_until(|queue| queue.jobs.is_empty() && queue.idle > 0);
+        assert_eq!(subject.results.take(), Some(7));
+        drop(closed);
+        subject.wait_until(|queue| queue.idle == queue.threads);
+        assert_eq!(subject.threads(), THREADS_MAX);
+    }
+
+    #[test]
+    fn slow_jobs_get_no_threads_beyond_the_limit() {
+        let mut subject = Subject::new(&Arc::default());
+        let (permits, permitted) = crossbeam_channel::bounded(0);
+        for _ in 0..20 {
+            let permitted = permitted.clone();
+            let job = move || permitted.recv().unwrap_or(0);
+            subject.pool.push(subject.now, job);
+        }
+        for _ in 0..10 {
+            subject.pass(Span(BLOCKED_AFTER.0 / 2));
+            permits.send(1).unwrap();
+            subject.wait_until(|queue| queue.has_progress);
+        }
+        assert_eq!(subject.threads(), THREADS_MAX);
     }
 }

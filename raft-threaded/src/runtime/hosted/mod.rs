@@ -55,7 +55,7 @@ use crate::types::host_error::HostError;
 
 /// Capacity of the queues of calls and of steps.
 const WAITING: usize = 16_384;
-/// The limit of each pool. So many state machines can hang before others have to wait.
+/// The limit of each pool, apart from threads that are blocked.
 const THREADS_MAX: usize = 64;
 const FULL: &str = "the disk is full, or the log has reached `log_bytes_max`";
 
