@@ -141,6 +141,12 @@ impl Driver {
                         .handle(at, GroupsInput::SnapshotDone(id, job.run(store)));
                 }
             }
+            GroupsOutput::Drained(id) => {
+                let replica = self.groups.replica_after_drain(id);
+                if let Some(notice) = replica.and_then(Replica::take_log_notice) {
+                    self.log.push(id, notice);
+                }
+            }
             GroupsOutput::CreateStore(identity) => {
                 let id = ReplicaId {
                     group: identity.group,

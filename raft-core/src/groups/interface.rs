@@ -102,7 +102,8 @@ pub enum GroupsOutput<S: StateMachine> {
     /// Run these calls of a replica that [defers](crate::replica::Replica::defer_calls) them, on any thread. Report
     /// [`GroupsInput::TaskDone`].
     Task(ReplicaId, Box<Task<S>>),
-    /// The end of the outputs of a replica in this drain. Its status and its events may have changed. No work is needed.
+    /// The end of the outputs of a replica in this drain. Its status and its events may have changed. With a shared log, pass on
+    /// [`Replica::take_log_notice`](crate::replica::Replica::take_log_notice).
     Drained(ReplicaId),
     /// Durably create a store with this identity and an empty configuration, open it, and pass its replica to
     /// [`Groups::insert`]. Otherwise report [`GroupsInput::StoreRefused`] or [`GroupsInput::NoSpaceForStore`].

@@ -1,12 +1,13 @@
 //! Calls of the state machine that the driver makes while the replica keeps running.
 
 use raft_core::replica::{Done, Output, RequestError};
+use raft_core::wal::SharedTask;
 use raft_core::{
     Body, Bytes, ForwardOutcome, Input, Options, Quota, Rejection, RequestId, Session, Span,
 };
 
 use super::journal::Journal;
-use super::subject::{LEADS, Subject, replies, sent};
+use super::subject::{LEADS, Subject, replies, sent, taken};
 
 type Replies = Vec<(u64, Result<usize, RequestError>)>;
 
@@ -48,6 +49,55 @@ fn a_leader_sends_heartbeats_while_its_state_machine_is_called() {
         assert!(sent.iter().any(beats), "{sent:?}");
     }
     assert_eq!(replies(&end(&mut subject, done)), [(3, Ok(1))]);
+}
+
+/// Returns what the replica has to tell a shared log: whether it can compact.
+fn notice(subject: &mut Subject<Journal>) -> Option<bool> {
+    let task = subject.replica.take_log_notice()?;
+    Some(matches!(task, SharedTask::CanCompact(true)))
+}
+
+fn pass(subject: &mut Subject<Journal>, span: Span) {
+    subject.now = subject.now + span;
+    subject.tell(Input::Tick);
+}
+
+#[test]
+fn a_shared_log_is_told_of_a_call_that_lasts_for_an_election_timeout() {
+    let mut subject = leader();
+    subject.write(3);
+    let done = call(&mut subject);
+    assert_eq!(notice(&mut subject), None);
+    pass(&mut subject, Options::default().election_timeout);
+    assert_eq!(notice(&mut subject), Some(false));
+    pass(&mut subject, Options::default().request_timeout);
+    assert_eq!(notice(&mut subject), None);
+    end(&mut subject, done);
+    assert_eq!(notice(&mut subject), Some(true));
+}
+
+#[test]
+fn a_slow_image_counts_for_a_shared_log_only_if_it_hangs_or_fails() {
+    let mut subject = leader();
+    subject.write(3);
+    let done = call(&mut subject);
+    end(&mut subject, done);
+    subject.act(|replica, at| replica.make_room(at));
+    let done = call(&mut subject);
+    pass(&mut subject, Options::default().election_timeout);
+    assert_eq!(notice(&mut subject), None);
+    pass(&mut subject, Options::default().request_timeout);
+    assert_eq!(notice(&mut subject), Some(false));
+    let snapshot = taken(&end(&mut subject, done)).remove(0);
+    assert_eq!(notice(&mut subject), Some(true));
+    subject.act(|replica, at| replica.snapshot_failed(at, snapshot.id));
+    assert_eq!(notice(&mut subject), Some(false));
+    subject.act(|replica, at| replica.snapshot(at, RequestId(9)));
+    let done = call(&mut subject);
+    let snapshot = taken(&end(&mut subject, done)).remove(0);
+    assert_eq!(notice(&mut subject), None);
+    subject.tell(Input::SnapshotTaken { snapshot });
+    assert_eq!(notice(&mut subject), Some(true));
 }
 
 #[test]

@@ -175,6 +175,7 @@ impl<S: Machine> World<S> {
             .into_iter()
             .for_each(|job| self.add_job(node, job));
         self.carry_out_all(node, turn.outputs);
+        self.pass_log_notice(node);
         for input in take(&mut self.server_mut(node).late) {
             self.tell_in_vain(at, node, input);
         }

@@ -184,6 +184,17 @@ impl<S: Machine> World<S> {
         }
     }
 
+    /// Tells the shared log whether a node's replica can take a snapshot, if that has changed.
+    pub(super) fn pass_log_notice(&mut self, node: NodeId) {
+        if let Some(id) = self.id(node)
+            && let Some(groups) = self.host_mut(node)
+            && let Some(replica) = groups.replica_after_drain(id)
+            && let Some(notice) = replica.take_log_notice()
+        {
+            self.push_shared(node, notice);
+        }
+    }
+
     /// Begins to create a blank store in the shared log.
     pub(super) fn open_shared(&mut self, identity: Identity) {
         let restored = Restored::new(identity, Configuration::default());

@@ -22,8 +22,10 @@ use crate::action::Rejection;
 use crate::event::{Event, Input};
 use crate::snapshot::SnapshotMeta;
 use crate::types::{EntryId, Index, Member, NodeId, RequestId, Span, Time};
+use crate::wal::SharedTask;
 
 use self::image::ReplicaImage;
+use super::apply::watchdog::Watchdog;
 use super::requests::encoding::ReplicatedRequest;
 use super::{Output, Replica, StateMachine};
 
@@ -61,6 +63,10 @@ pub(super) struct Snapshots {
     /// Whether the host allows no snapshot now, and whether one was due at the last drain nevertheless.
     is_barred: bool,
     is_postponed: bool,
+    /// Whether an attempt has failed since the latest snapshot.
+    has_failed: bool,
+    /// Whether the shared log was told that no snapshot can be taken.
+    is_reported_stuck: bool,
     /// The snapshot that is being written.
     taking: Option<Taking>,
     /// The latest snapshot, if its file is damaged. Another one has to replace it.
@@ -116,6 +122,8 @@ impl Snapshots {
             is_barred: _,
             is_postponed,
             is_overdue: _,
+            has_failed: _,
+            is_reported_stuck: _,
             damaged: _,
             retry,
             callers,
@@ -156,6 +164,7 @@ impl Snapshots {
 
     fn failed(&mut self, at: Time) {
         self.taking = None;
+        self.has_failed = true;
         self.retry = Some(at);
         self.refuse_callers(SnapshotRefusal::Failed);
     }
@@ -216,6 +225,30 @@ impl<S: StateMachine> Replica<S> {
         self.now = self.now.max(at);
         self.snapshots.wanted = true;
         self.node.make_room();
+    }
+
+    /// Returns a task for a [`SharedWal`](crate::wal::SharedWal) if this replica has become unable to take a snapshot, or able
+    /// again. Call it after each drain. Otherwise, many state machines that hang can fill the log for all groups.
+    #[inline]
+    pub fn take_log_notice(&mut self) -> Option<SharedTask> {
+        let is_stuck = self.is_stuck();
+        let was_stuck = core::mem::replace(&mut self.snapshots.is_reported_stuck, is_stuck);
+        (is_stuck != was_stuck).then_some(SharedTask::CanCompact(!is_stuck))
+    }
+
+    /// Returns whether a request to make room would have no effect for some time.
+    #[inline]
+    fn is_stuck(&self) -> bool {
+        let snapshots = &self.snapshots;
+        let waits_for_call = match self.watchdog {
+            Watchdog::Off | Watchdog::Armed(_) => false,
+            // The image of a large state may take that long, and leads to a snapshot.
+            Watchdog::Running(_) => snapshots.taking.is_none(),
+            Watchdog::Expired => true,
+        };
+        // Each start restores, so that counts only once it holds up a snapshot.
+        let waits_for_restore = snapshots.wanted && snapshots.restoring.is_some();
+        waits_for_call || waits_for_restore || snapshots.has_failed || self.is_wrong
     }
 
     /// Lets this replica answer queries on a full disk while the other voters go on: it keeps entries without space in memory,
@@ -324,6 +357,7 @@ impl<S: StateMachine> Replica<S> {
         if self.node.latest_snapshot() == Some(id) && !snapshots.unmarked.contains(&id) {
             snapshots.unmarked.push(id);
         }
+        snapshots.has_failed = false;
         snapshots.storing(id);
         self.ask_for_size(id);
     }

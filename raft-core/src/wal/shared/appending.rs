@@ -153,9 +153,9 @@ impl<D: Disk> SharedWal<D> {
             let Some(store) = self.stores.get_mut(group) else {
                 unreachable!("no store was deleted meanwhile");
             };
-            self.files.retained -= store.places.bytes;
+            let before = store.places.bytes;
             store.places.push(place, &mut self.usage);
-            self.files.retained += store.places.bytes;
+            self.files.note_resized(store, before);
         }
         Ok(true)
     }

@@ -349,10 +349,11 @@ impl<D: Disk> SharedWal<D> {
             unreachable!("only a store that exists is copied");
         };
         copy.places.trim(&store.terms, &mut self.usage);
-        self.files.retained = self.files.retained - store.places.bytes + copy.places.bytes;
+        let before = store.places.bytes;
         store.places.truncate(Index(0), &mut self.usage);
         store.places = core::mem::take(&mut copy.places);
         store.slot = copy.slot;
+        self.files.note_resized(store, before);
         Ok(())
     }
 }

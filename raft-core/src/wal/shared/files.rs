@@ -23,6 +23,7 @@ use crate::wal::walk::read_range;
 use crate::wal::{Disk, DiskError, REST_BYTES, WalStats, block_of, no_retry, unless_full};
 
 use super::format::{PLACE_BYTES, Place, Write};
+use super::store::Store;
 use super::unreadable::Unreadable;
 
 /// Upper limit for the end of a segment that only urgent records may use.
@@ -61,6 +62,8 @@ pub(super) struct Files<D: Disk> {
     pub(super) reserve_file_bytes: u64,
     /// Size of the records in the places of all stores.
     pub(super) retained: u64,
+    /// The part of it in stores whose replicas cannot take snapshots.
+    pub(super) retained_by_stuck: u64,
     /// Whether there was no space for the reserve and a whole spare at the last attempt.
     pub(super) is_starved: bool,
     /// Whether commands wait until there is, because the last segment for them is used up.
@@ -137,12 +140,22 @@ impl<D: Disk> Files<D> {
             reserve,
             reserve_file_bytes: 0,
             retained: 0,
+            retained_by_stuck: 0,
             is_starved: is_small,
             is_closed: is_small,
             is_small,
             is_stalled: false,
             failed: None,
             stats: WalStats::default(),
+        }
+    }
+
+    /// Updates the retained bytes for a store whose records had this size before.
+    #[inline]
+    pub(super) const fn note_resized(&mut self, store: &Store, before: u64) {
+        self.retained = self.retained - before + store.places.bytes;
+        if store.is_stuck {
+            self.retained_by_stuck = self.retained_by_stuck - before + store.places.bytes;
         }
     }
 

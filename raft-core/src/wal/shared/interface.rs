@@ -76,6 +76,9 @@ pub enum SharedTask {
     Read(ReadLog),
     /// Delete the store. Its tasks that wait for space are dropped, and later ones are ignored.
     Delete,
+    /// Note whether the replica can take a snapshot, which all can at first. Those that cannot share one limit, so that they
+    /// leave space for the others. [`Replica::take_log_notice`](crate::replica::Replica::take_log_notice) returns this task.
+    CanCompact(bool),
 }
 
 /// A result for the driver.

@@ -28,6 +28,8 @@ pub(super) struct Store {
     pub(super) persisted: usize,
     /// Whether the replica was asked to make room, and has not compacted since.
     pub(super) is_asked: bool,
+    /// Whether the replica has said that it cannot take a snapshot.
+    pub(super) is_stuck: bool,
     pub(super) places: Places,
     pub(super) terms: TermRuns,
     pub(super) identity: Identity,
@@ -53,6 +55,7 @@ impl Store {
             places: Places::default(),
             persisted: 0,
             is_asked: false,
+            is_stuck: false,
         })
     }
 

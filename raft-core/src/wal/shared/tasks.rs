@@ -35,8 +35,11 @@ impl Waiting {
             (Self::Backlog(backlog), SharedTask::Persist(persist)) => backlog.push(persist.clone()),
             (Self::Backlog(backlog), SharedTask::Compact(log)) => backlog.compact(log.clone()),
             (Self::Backlog(_), SharedTask::Delete) => *self = Self::Deletion,
-            (Self::Backlog(_), SharedTask::Open(_) | SharedTask::Read(_)) | (Self::Deletion, _) => {
-            }
+            (
+                Self::Backlog(_),
+                SharedTask::Open(_) | SharedTask::Read(_) | SharedTask::CanCompact(_),
+            )
+            | (Self::Deletion, _) => {}
         }
     }
 
@@ -83,6 +86,8 @@ impl<D: Disk> SharedWal<D> {
         }
         if let SharedTask::Read(request) = task {
             self.reads.push_back((id, *request));
+        } else if let SharedTask::CanCompact(can_compact) = task {
+            self.set_stuck(id, !can_compact);
         } else if let Some(waiting) = self.waiting.get_mut(&id) {
             waiting.push(task);
         } else if unless_full(self.perform(id, task))?.is_none() {
@@ -160,18 +165,41 @@ impl<D: Disk> SharedWal<D> {
             }
             SharedTask::Compact(log) => self.compact(id, log),
             SharedTask::Delete => self.delete(id),
-            SharedTask::Open(_) | SharedTask::Read(_) => Ok(()),
+            SharedTask::Open(_) | SharedTask::Read(_) | SharedTask::CanCompact(_) => Ok(()),
         }
     }
 
-    /// Returns whether a store may retain more. Its limit is what all together leave unused, so those that cannot compact
-    /// never take it all.
+    fn set_stuck(&mut self, id: ReplicaId, is_stuck: bool) {
+        if self
+            .store(id)
+            .is_some_and(|store| store.is_stuck != is_stuck)
+            && let Some(store) = self.stores.get_mut(id.group)
+        {
+            store.is_stuck = is_stuck;
+            if is_stuck {
+                self.files.retained_by_stuck += store.places.bytes;
+            } else {
+                self.files.retained_by_stuck -= store.places.bytes;
+            }
+        }
+    }
+
+    /// Returns whether a store may retain more. Its limit is what all together leave unused, so one that does not compact
+    /// takes at most half.
+    ///
+    /// Twenty such stores would leave the others a twenty-first. So all that are known to be stuck share the limit of two.
+    /// With that of one, two large states could refuse each other's commands during any slow call.
     #[inline]
     fn is_within_limit(&self, store: &Store, room: Room) -> bool {
+        let bytes = if store.is_stuck {
+            store.places.bytes.max(self.files.retained_by_stuck / 2)
+        } else {
+            store.places.bytes
+        };
         match room {
-            Room::Whole => store.places.bytes <= self.unretained(),
+            Room::Whole => bytes <= self.unretained(),
             // After a restart, nothing can be applied or compacted before a leader's first entry is committed.
-            Room::Scarce | Room::Carried => store.places.bytes <= 2 * self.unretained(),
+            Room::Scarce | Room::Carried => bytes <= 2 * self.unretained(),
             Room::Urgent | Room::Last => true,
         }
     }
@@ -265,8 +293,9 @@ impl<D: Disk> SharedWal<D> {
         };
         self.record(&Write::of(store.slot, Operation::Delete), &[], Room::Last)?;
         if let Some(mut store) = self.stores.remove(id.group) {
-            self.files.retained -= store.places.bytes;
+            let before = store.places.bytes;
             store.places.truncate(Index(0), &mut self.usage);
+            self.files.note_resized(&store, before);
         }
         self.cleaner.abandon(id, &mut self.usage);
         self.is_freed = true;
@@ -301,7 +330,7 @@ impl<D: Disk> SharedWal<D> {
             self.unmeasured += 1;
             store.places.trim(&store.terms, &mut self.usage);
         }
-        self.files.retained = self.files.retained - before + store.places.bytes;
+        self.files.note_resized(store, before);
         if store.places.bytes < before {
             (self.is_freed, store.is_asked) = (true, false);
         } else if store.is_large(unretained) && !store.is_asked {

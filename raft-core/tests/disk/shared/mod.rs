@@ -13,6 +13,8 @@ mod golden;
 mod model;
 mod read_errors;
 
+use std::ops::Range;
+
 use raft_core::wal::{
     InspectedFile, InspectedHostFile, RecoveryError, SharedEvent, SharedTask, SharedWal, Wal,
     WalOptions,
@@ -148,6 +150,53 @@ fn many_replicas_of_one_size_have_time_to_compact() {
         }
     }
     assert!((GROUPS..20 * GROUPS).contains(&snapshots), "{snapshots}");
+}
+
+/// Regression: twenty replicas whose state machines hung took nearly the whole log, and the healthy ones refused half of their writes.
+#[test]
+fn replicas_that_cannot_compact_leave_a_third_to_the_others() {
+    const HEALTHY: Range<u64> = 0..4;
+    const STUCK: Range<u64> = 4..44;
+    // They fill the log together, or one after the other.
+    for rounds_apart in [0, 15] {
+        let disk = new_disk();
+        let mut host = host_of(&disk, 256, STUCK.end);
+        let tell = |host: &mut Host, group, can_compact| {
+            let task = SharedTask::CanCompact(can_compact);
+            host.wal.push(host.id(group), task);
+        };
+        STUCK.for_each(|group| tell(&mut host, group, false));
+        for round in 0..600 {
+            let stuck = STUCK.filter(|group| (group - STUCK.start) * rounds_apart <= round);
+            for group in HEALTHY.chain(stuck) {
+                if !host.full.contains(&group) {
+                    host.append(group, 0, 1, 1_000);
+                }
+            }
+            host.settle();
+            assert_eq!(host.full.range(HEALTHY).next(), None, "round {round}");
+            // A snapshot takes up to ten rounds.
+            if round % 10 == 0 {
+                let asked = std::mem::take(&mut host.asked);
+                asked
+                    .range(HEALTHY)
+                    .for_each(|group| host.compact(*group, 0));
+            }
+        }
+        assert_eq!(host.full, STUCK.collect());
+        let sizes = host.wal.store_sizes().skip(STUCK.start as usize);
+        let taken: u64 = sizes.map(|(_, bytes)| bytes).sum();
+        assert!(taken <= 256 * SEGMENT / 3, "{taken}");
+
+        // A replica that recovers has its own limit again, and deletions free that of the others.
+        tell(&mut host, STUCK.end - 1, true);
+        host.settle();
+        assert!(!host.full.contains(&(STUCK.end - 1)));
+        (STUCK.start..STUCK.end - 2).for_each(|group| host.delete(group));
+        host.settle();
+        assert!(!host.wal.is_full());
+        host.check(&Host::start(&disk, 256).unwrap());
+    }
 }
 
 #[test]

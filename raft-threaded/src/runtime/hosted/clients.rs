@@ -1,7 +1,7 @@
 //! The clients of a host's replicas. A replica has the state for them only while it is in use.
 
 use raft_core::groups::{Groups, GroupsError, GroupsInput, ReplicaId};
-use raft_core::replica::{Output, StateMachine};
+use raft_core::replica::{Output, Replica, StateMachine};
 use raft_core::{Input, NodeId, Outcome, Span, Time};
 use tracing::info_span;
 
@@ -149,6 +149,10 @@ impl<S: Hosted> Replicas<S> {
     #[inline]
     pub(super) fn on_drained(&mut self, io: &mut Io, id: ReplicaId) {
         self.store_verdict(io, id);
+        let replica = self.groups.replica_after_drain(id);
+        if let Some(notice) = replica.and_then(Replica::take_log_notice) {
+            self.log_tasks.push((id, notice));
+        }
         let Some(entry) = self.entries.get(&id.group) else {
             return;
         };

@@ -6,7 +6,7 @@ use super::*;
 const UNREADABLE: u64 = 1 << 40;
 static READING: Mutex<()> = Mutex::new(());
 
-/// A sum with large commands. If the probe is faulty, its image fails. If it refuses, its drop panics.
+/// A sum with large commands. If the probe is faulty, its image fails. [`HANG`] waits for the gate. If it refuses, its drop panics.
 struct Bulky(u64, Arc<Probe>);
 
 struct Picture(u64, Arc<Probe>);
@@ -35,6 +35,7 @@ impl SimpleMachine for Bulky {
     type Image = Picture;
 
     fn apply(&mut self, entry: Applied<(u64, String)>) -> u64 {
+        drop((entry.command.0 == HANG).then(|| self.1.gate.lock()));
         self.0 += entry.command.0;
         self.0
     }
@@ -118,6 +119,70 @@ fn a_full_group_writes_again_after_a_restart(count: u64) {
     set_faulty(false);
     let running = Vec::from_iter((1..=count).map(|id| hosts.start_bulky(id)));
     add_bulky(&running[0], 0, 1).unwrap();
+}
+
+/// Regression: replicas whose state machines hung filled the log, and their host refused half of the writes of healthy groups. From
+/// 64 of them on, the healthy ones got no thread for a snapshot.
+#[test]
+fn state_machines_that_hang_leave_log_and_threads_to_the_other_groups() {
+    const HEALTHY: u64 = 70;
+    const LOG_BYTES: u64 = 4 << 20;
+    let mut hosts = Hosts::new(3);
+    // Only the first host has a small log.
+    let log = &mut hosts.options.get_mut(&1).unwrap().log;
+    (log.segment_bytes, log.log_bytes_max) = (256 << 10, LOG_BYTES);
+    let running = [1, 2, 3].map(|id| hosts.start_bulky(id));
+    let groups = (0..HEALTHY).map(|group| (GroupId(group), ALL.to_vec()));
+    running[1].create_all(groups).unwrap();
+    running[0].create(GroupId(HEALTHY), &ALL[..1]).unwrap();
+    let gate = hosts.probes[&1].gate.lock().unwrap();
+    for group in 0..HEALTHY {
+        let client = running[1].client(GroupId(group)).unwrap();
+        eventually("a leader that does not hang", || {
+            client.campaign().ok()?;
+            let status = running[1].groups().find(|status| status.group.0 == group)?;
+            (status.role == RoleKind::Leader).then_some(())
+        });
+        add_bulky(&running[1], group, HANG).unwrap();
+    }
+    eventually("the reports", || {
+        let hangs = |status: &GroupStatus| status.trouble == Some(Trouble::MachineHangs);
+        (running[0].groups().filter(hangs).count() as u64 == HEALTHY).then_some(())
+    });
+    for group in 0..HEALTHY {
+        let mut session = running[1].client(GroupId(group)).unwrap().session(PATIENCE);
+        for _ in 0..4 {
+            session
+                .propose(&Described((1, "x".repeat(10_000))))
+                .unwrap();
+        }
+    }
+    // These commands fit only after snapshots.
+    let mut session = running[0]
+        .client(GroupId(HEALTHY))
+        .unwrap()
+        .session(PATIENCE);
+    for _ in 0..20 {
+        session
+            .propose(&Described((1, "x".repeat(50_000))))
+            .unwrap();
+    }
+    running[0]
+        .client(GroupId(HEALTHY))
+        .unwrap()
+        .snapshot()
+        .unwrap();
+    let others = running[0]
+        .groups()
+        .filter(|status| status.group.0 < HEALTHY);
+    let taken: u64 = others.filter_map(|status| status.log_bytes).sum();
+    assert!(taken <= LOG_BYTES / 3, "{taken}");
+    drop(gate);
+    for group in 0..HEALTHY {
+        let client = running[0].client(GroupId(group)).unwrap();
+        let sum = eventually("a sum", || client.query(Described(())).ok());
+        assert_eq!(sum, HANG + 4);
+    }
 }
 
 #[test]
