@@ -374,26 +374,45 @@ impl<S: StateMachine> Groups<S> {
 
     /// Tells a host that has no store to create one, if a call still waits for that.
     pub(super) fn on_confirm(&mut self, host: NodeId, number: u64, ticket: u64) {
+        let group = self.procedures.wanted_store(host, number);
+        if let Some(group) = group.or_else(|| self.wanted_store(host, number)) {
+            let call = number;
+            self.send(
+                host,
+                Content::Confirmed {
+                    call,
+                    group,
+                    ticket,
+                },
+            );
+        }
+    }
+
+    /// Returns the group for which a call still needs a new store on a host. Ends the call if that store could not help it.
+    fn wanted_store(&mut self, host: NodeId, number: u64) -> Option<GroupId> {
         let call = self.calls.open.get(&number);
-        let Some(call) = call.filter(|call| call.hosts.get(&host) == Some(&None)) else {
-            return;
+        let call = call.filter(|call| call.hosts.get(&host) == Some(&None))?;
+        let error = match call.purpose {
+            Purpose::Explain(error) => Some(error),
+            // The group may have been removed from all hosts, and the store would be left over.
+            Purpose::Attach(id) if self.slots.of(id).is_none() => {
+                Some(GroupsError::NoReplica(id.group))
+            }
+            // With a new store, the cluster would be another one than any that the survey has found before.
+            Purpose::Create | Purpose::CheckUnused | Purpose::Attach(_) => {
+                call.check_survey(ClusterId::NONE).err()
+            }
         };
-        if let Purpose::Explain(error) = call.purpose {
-            return self.end_call(number, Err(error));
-        }
-        // With a new store, the cluster would be another one than any that the survey has found before.
-        if let Err(error) = call.check_survey(ClusterId::NONE) {
-            return self.end_call(number, Err(error));
-        }
-        let confirmed = Content::Confirmed {
-            call: number,
-            group: call.group,
-            ticket,
+        let Some(error) = error else {
+            return Some(call.group);
         };
-        self.send(host, confirmed);
+        self.end_call(number, Err(error));
+        None
     }
 
     pub(super) fn on_prepared(&mut self, host: NodeId, number: u64, store: Result<Store, NoStore>) {
+        self.procedures
+            .on_prepared(self.now, host, number, store.map(drop));
         let call = self.calls.open.get_mut(&number);
         let Some(call) = call.filter(|call| call.hosts.contains_key(&host)) else {
             return;

@@ -53,7 +53,11 @@ impl<S: StateMachine> Groups<S> {
         for host in over.map(|(host, _)| *host).collect::<Vec<_>>() {
             self.take_down(host);
         }
+        let links = self.links.len();
         self.links.retain(|_, link| now < link.ends);
+        if self.links.len() < links {
+            self.report_addresses();
+        }
         if now >= self.pulse_due {
             self.pulse_due = now + self.options.pulse_interval;
             self.campaigns.granted = 0;
@@ -63,6 +67,8 @@ impl<S: StateMachine> Groups<S> {
             }
             self.tickets.retain(|_, ticket| now < ticket.until);
             self.look_for_twins();
+            self.repeat_address();
+            self.balance_if_due();
         }
         let deadlines = self.links.values().map(|link| link.deadline(timeout));
         self.links_due = deadlines.fold(self.pulse_due, Time::min);

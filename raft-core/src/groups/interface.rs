@@ -7,11 +7,12 @@ use crate::error::OptionsError;
 use crate::event::Input;
 use crate::membership::change::MEMBERS_MAX;
 use crate::replica::{Done, Output, RequestError, SnapshotDone, SnapshotJob, StateMachine, Task};
-use crate::types::{ClusterId, GroupId, Identity, NodeId, ReplicaId, RequestId};
+use crate::types::{ClusterId, GroupId, Identity, NodeId, ReplicaId, RequestId, StorageId};
 
 #[cfg(doc)]
 use super::Groups;
 use super::packet::Packet;
+use super::procedures::interface::{Obstacle, Procedure, Report};
 
 /// An event or a request for a host.
 ///
@@ -86,6 +87,19 @@ pub enum GroupsInput<S: StateMachine> {
     StoreWithoutReplica(Identity),
     /// As [`GroupsInput::StoreRefused`], if the cause is a full disk. The request then fails with [`GroupsError::NoSpace`].
     NoSpaceForStore(Identity),
+    /// Run a procedure on the groups of all hosts. It ends in [`GroupsOutput::Ended`] instead of `Done`, and [`Groups::progress`]
+    /// shows how far it is. The drivers of all hosts have to carry out [`GroupsOutput::Discard`].
+    Run {
+        /// The caller's id for the request.
+        request: RequestId,
+        /// The procedure.
+        procedure: Box<Procedure>,
+    },
+    /// End a procedure with [`Obstacle::Cancelled`]. Changes that leaders have begun go on.
+    Cancel {
+        /// The id with which it was begun.
+        request: RequestId,
+    },
 }
 
 /// Work for the driver of a host.
@@ -119,6 +133,24 @@ pub enum GroupsOutput<S: StateMachine> {
         /// The result.
         result: Result<(), GroupsError>,
     },
+    /// A procedure has ended. It has succeeded only if the report [is complete](Report::is_complete).
+    Ended {
+        /// The request.
+        request: RequestId,
+        /// The result.
+        result: Box<Result<Report, Obstacle>>,
+    },
+    /// A procedure, perhaps of another host, has found that this store is no longer needed. Pass [`GroupsInput::Delete`] with `force`
+    /// before the next drain, unless the store is gone. For a store without a replica, delete it and report
+    /// [`GroupsInput::StoreDeleted`].
+    Discard {
+        /// The group.
+        group: GroupId,
+        /// The present id of the store, as in the replica's identity.
+        store: StorageId,
+    },
+    /// [`Groups::client_addresses`] may have changed. It comes only after [`Groups::advertise`].
+    AddressesChanged,
 }
 
 /// The reason why a request to a host has failed. The program has to act.

@@ -7,6 +7,7 @@
 //! Invariant: once a pulse is echoed, the other end has applied its changes and all earlier ones of this session.
 
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,9 @@ const CHANGES_MAX: usize = 900;
 const CLAIMS_MAX: u64 = 2 * REPLICAS_MAX;
 
 /// The version of the messages between hosts.
-const VERSION: u64 = 1;
+const VERSION: u64 = 2;
+/// The version from which hosts carry out the orders of procedures, and tell each other their client ports.
+const PROCEDURES_VERSION: u64 = 2;
 /// The last change of each pulse withdraws a claim on this store, with the version in place of a group. Pulses have no field
 /// for it, and hosts of version 0 find no such claim.
 const VERSION_STORE: StorageId = StorageId(u128::MAX);
@@ -77,6 +80,11 @@ pub(super) enum Peer {
 pub(super) struct Link {
     pub(super) created: Time,
     pub(super) peer: Peer,
+    /// The version in the other end's last pulse.
+    version: u64,
+    /// The address of the other end's client port, and whether that end has confirmed the address of this one.
+    pub(super) address: Option<String>,
+    pub(super) knows_address: bool,
     /// The stamp of the last pulse sent.
     sent: Stamp,
     /// The stamp to echo. While the link is up, its session does not change.
@@ -108,6 +116,9 @@ impl Link {
         Self {
             created,
             peer: Peer::Unheard,
+            version: 0,
+            address: None,
+            knows_address: false,
             sent: Stamp { session, number: 0 },
             echo: None,
             heard: Time(0),
@@ -125,6 +136,10 @@ impl Link {
         self.is_up() && self.peer == Peer::Current
     }
 
+    pub(super) const fn has_procedures(&self) -> bool {
+        self.version >= PROCEDURES_VERSION
+    }
+
     /// Returns when the link goes down or ends, unless pulses arrive.
     pub(super) fn deadline(&self, timeout: Span) -> Time {
         let down = self.is_up().then(|| self.heard + timeout);
@@ -135,6 +150,7 @@ impl Link {
     pub(super) fn reset(&mut self, session: u64) {
         self.sent = Stamp { session, number: 0 };
         self.up = None;
+        self.knows_address = false;
     }
 
     pub(super) fn claim_on(&self, receiver: Receiver) -> Option<Claim> {
@@ -184,7 +200,8 @@ impl Link {
             }
         }
         self.echo = Some(pulse.stamp);
-        self.peer = match pulse.version() {
+        self.version = pulse.version();
+        self.peer = match self.version {
             0 => Peer::Older,
             _ => Peer::Current,
         };

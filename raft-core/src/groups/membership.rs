@@ -1,4 +1,5 @@
-//! Adding and removing the hosts of a group, with an [`Admin`] for each replica that has such a request.
+//! Adding and removing the hosts of a group, with an [`Admin`] for each replica that has such a request. The changes and
+//! transfers of procedures take the same way.
 //!
 //! Invariant: each of these requests ends in one `Done`, and its outcome is not also returned as an output of the replica. The
 //! replica knows it by a random id, because the program may use the request's own id for another request to the replica.
@@ -13,10 +14,11 @@ use crate::action::{Action, Observation, Rejection};
 use crate::event::Input;
 use crate::membership::change::{ChangeRefusal, MemberChange, MembershipChange};
 use crate::replica::{Admin, AdminStep, Output, RequestError, StateMachine};
-use crate::types::{ClusterId, Member, NodeId, RequestId, Time};
+use crate::types::{ClusterId, GroupId, Member, NodeId, RequestId, Time};
 
 use super::packet::Store;
 use super::slot::Place;
+use super::stores::Caller;
 use super::{Groups, GroupsError, ReplicaId};
 
 /// The pending changes of membership that were requested at one replica.
@@ -27,10 +29,23 @@ pub(super) struct Changes {
 }
 
 struct Change {
-    /// The request to the host.
-    request: RequestId,
+    asker: Asker,
     /// The input that the replica gets in its next turn.
-    next: Option<MembershipChange>,
+    next: Option<Next>,
+}
+
+/// The receiver of the outcome of a change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Asker {
+    /// The driver, with its request to the host.
+    Driver(RequestId),
+    /// A host that runs a procedure.
+    Host(Caller),
+}
+
+pub(super) enum Next {
+    Change(MembershipChange),
+    Transfer(Option<NodeId>),
 }
 
 impl Changes {
@@ -66,6 +81,11 @@ impl<S: StateMachine> Groups<S> {
         let Some(place) = self.slots.of(id) else {
             return self.finish(request, Err(GroupsError::NoReplica(id.group)));
         };
+        let change = MembershipChange::new([change]);
+        self.begin_control(place, Asker::Driver(request), Next::Change(change));
+    }
+
+    pub(super) fn begin_control(&mut self, place: Place, asker: Asker, next: Next) {
         let slot = &mut self.slots[place];
         let admin = Admin::new(slot.replica.node().options(), self.options.call_timeout);
         let open = BTreeMap::new();
@@ -73,21 +93,25 @@ impl<S: StateMachine> Groups<S> {
         let changes = slot
             .changes
             .get_or_insert(Box::new(Changes { admin, open }));
-        if changes.open.values().any(|open| open.request == request) {
-            return self.finish(request, Err(GroupsError::RequestInUse));
+        if changes.open.values().any(|open| open.asker == asker) {
+            // The order of a procedure may be a repetition.
+            if let Asker::Driver(request) = asker {
+                self.finish(request, Err(GroupsError::RequestInUse));
+            }
+            return;
         }
-        let status = slot.replica.status();
-        let change = MembershipChange::new([change]);
         let inner = RequestId(self.random.next_u64());
-        changes.open.insert(
-            inner,
-            Change {
-                request,
-                next: None,
-            },
-        );
-        let step = changes.admin.attach(self.now, &status, inner, change);
-        self.take_step(place, inner, step);
+        if let Next::Change(change) = next {
+            changes.open.insert(inner, Change { asker, next: None });
+            let step = changes
+                .admin
+                .attach(self.now, &slot.replica.status(), inner, change);
+            self.take_step(place, inner, step);
+        } else {
+            let next = Some(next);
+            changes.open.insert(inner, Change { asker, next });
+            self.schedule.mark_ready(place);
+        }
     }
 
     fn take_step(&mut self, place: Place, inner: RequestId, step: AdminStep) {
@@ -101,25 +125,31 @@ impl<S: StateMachine> Groups<S> {
         match step {
             // Members have no addresses to verify.
             AdminStep::Change(change) | AdminStep::Verify { change, .. } => {
-                open.next = Some(change);
+                open.next = Some(Next::Change(change));
                 self.schedule.mark_ready(place);
             }
             AdminStep::Answer(result) => {
-                let request = open.request;
+                let asker = open.asker;
                 changes.open.remove(&inner);
                 slot.changes.take_if(|changes| changes.open.is_empty());
                 let group = slot.id.group;
-                match result {
-                    Err(
-                        error @ RequestError::Rejected(Rejection::Change(
-                            ChangeRefusal::NotCaughtUp(host),
-                        )),
-                    ) => {
-                        self.explain(request, group, host, error.into());
-                    }
-                    result => self.finish(request, result.map(drop).map_err(GroupsError::Change)),
-                }
+                self.tell_asker(asker, group, result.map(drop));
             }
+        }
+    }
+
+    fn tell_asker(&mut self, asker: Asker, group: GroupId, result: Result<(), RequestError>) {
+        let request = match asker {
+            Asker::Driver(request) => request,
+            Asker::Host(caller) => return self.answer_order(caller, result),
+        };
+        match result {
+            Err(
+                error @ RequestError::Rejected(Rejection::Change(ChangeRefusal::NotCaughtUp(host))),
+            ) => {
+                self.explain(request, group, host, error.into());
+            }
+            result => self.finish(request, result.map_err(GroupsError::Change)),
         }
     }
 
@@ -131,8 +161,12 @@ impl<S: StateMachine> Groups<S> {
         {
             let mut open = changes.open.iter_mut();
             let due = open.find_map(|(inner, change)| Some((*inner, change.next.take()?)));
-            if let Some((request, change)) = due {
-                slot.give(self.now, Input::ChangeMembership { request, change });
+            if let Some((request, next)) = due {
+                let input = match next {
+                    Next::Change(change) => Input::ChangeMembership { request, change },
+                    Next::Transfer(to) => Input::TransferLeadership { request, to },
+                };
+                slot.give(self.now, input);
             } else if let Some((request, step)) =
                 changes.admin.poll(self.now, &slot.replica.status())
             {
@@ -179,7 +213,8 @@ impl<S: StateMachine> Groups<S> {
     pub(super) fn abandon_changes(&mut self, place: Place) {
         let changes = self.slots[place].changes.take();
         for change in changes.into_iter().flat_map(|it| it.open.into_values()) {
-            self.finish(change.request, Err(RequestError::Unknown.into()));
+            let group = self.slots[place].id.group;
+            self.tell_asker(change.asker, group, Err(RequestError::Unknown));
         }
     }
 }

@@ -4,6 +4,7 @@
 //!
 //! Invariant: an input reaches only the replica that it was meant for, and its cost does not depend on idle replicas.
 
+mod addresses;
 mod batch;
 mod budget;
 mod calls;
@@ -18,6 +19,7 @@ mod membership;
 mod options;
 mod packet;
 mod permits;
+mod procedures;
 mod schedule;
 mod serve;
 mod slot;
@@ -27,6 +29,7 @@ mod twins;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -51,6 +54,8 @@ pub use self::options::GroupsOptions;
 use self::packet::{Content, NoStore};
 pub use self::packet::{HostMessage, Packet};
 use self::permits::Permits;
+use self::procedures::Procedures;
+pub use self::procedures::interface::{GroupHosts, GroupInfo, Obstacle, Procedure, Report};
 use self::schedule::Schedule;
 use self::serve::Scratch;
 use self::slot::{Place, Slots};
@@ -93,6 +98,9 @@ pub struct Groups<S: StateMachine> {
     tickets: BTreeMap<GroupId, Ticket>,
     calls: Calls,
     twins: Twins,
+    procedures: Procedures,
+    /// The address of this host's client port.
+    address: Option<String>,
     /// Messages of this host to itself.
     loopback: Vec<HostMessage>,
     outbox: Vec<GroupsOutput<S>>,
@@ -138,6 +146,8 @@ impl<S: StateMachine> Groups<S> {
             tickets: BTreeMap::new(),
             calls: Calls::default(),
             twins: Twins::default(),
+            procedures: Procedures::default(),
+            address: None,
             loopback: Vec::new(),
             outbox: Vec::new(),
             scratch: Default::default(),
@@ -207,7 +217,8 @@ impl<S: StateMachine> Groups<S> {
             return self.now;
         }
         let timers = self.schedule.next_deadline();
-        timers.min(self.links_due).min(self.calls.next_deadline())
+        let requests = self.calls.next_deadline().min(self.procedures.due);
+        timers.min(self.links_due).min(requests)
     }
 
     /// Handles an input. A later [`Groups::drain`] returns the resulting outputs.
@@ -253,6 +264,10 @@ impl<S: StateMachine> Groups<S> {
             GroupsInput::NoSpaceForStore(identity) => self.on_no_store(identity, NoStore::NoSpace),
             GroupsInput::StoreWithoutReplica(identity) => self.on_store_without_replica(identity),
             GroupsInput::StoreDeleted(id) => self.on_store_deleted(id),
+            GroupsInput::Run { request, procedure } => {
+                self.begin_procedure(Some(request), *procedure)
+            }
+            GroupsInput::Cancel { request } => self.cancel_procedure(request),
         }
     }
 
@@ -263,6 +278,9 @@ impl<S: StateMachine> Groups<S> {
         }
         for message in core::mem::take(&mut self.loopback) {
             self.on_message(message);
+        }
+        if self.now >= self.procedures.due {
+            self.continue_procedures();
         }
         self.account_last();
         let most = self.options.drain_replicas_max as usize;
@@ -391,6 +409,10 @@ impl<S: StateMachine> Groups<S> {
                 self.note_survey(from, call, &groups);
                 self.note_twins(from, call, &groups);
             }
+            Content::Order(order) => self.on_order(from, *order),
+            Content::Answer(answer) => self.procedures.on_answer(self.now, from, *answer),
+            Content::Advertise(address) => self.on_advertise(from, address),
+            Content::Advertised(address) => self.on_advertised(from, address),
         }
     }
 

@@ -6,7 +6,7 @@ use crate::types::Span;
 
 /// Options of a host with many groups. Each replica also has its own [`Options`].
 ///
-/// Spans are in the unit of the driver's clock, and the defaults assume nanoseconds. Every number is at least 1.
+/// Spans are in the unit of the driver's clock, and the defaults assume nanoseconds. Every number but `balance_interval` is at least 1.
 ///
 /// ```
 /// let mut options = raft_core::groups::GroupsOptions::default();
@@ -26,7 +26,7 @@ pub struct GroupsOptions {
     /// Default 250 ms.
     pub link_timeout: Span,
     /// The time for which `Create` and `Attach` wait for other hosts, and `Attach` for each new leader. A host works on 512
-    /// new requests at once, and the time of the others runs from their turn.
+    /// new requests at once, and the time of the others runs from their turn. A procedure gives up a group after this time without progress.
     ///
     /// Default 30 s; at least `link_timeout`.
     pub call_timeout: Span,
@@ -71,6 +71,11 @@ pub struct GroupsOptions {
     ///
     /// Default false.
     pub requires_all_answers: bool,
+    /// The interval at which the host compares its leaders with its share of the groups. If they differ by more than one group and
+    /// 2 %, it runs [`Procedure::Balance`](super::Procedure::Balance). Each such attempt in a row doubles the interval, up to 32 times.
+    ///
+    /// Default 0, which means never.
+    pub balance_interval: Span,
 }
 
 /// The highest legal value of `replicas_max`.
@@ -91,6 +96,7 @@ impl Default for GroupsOptions {
             undurable_bytes_max: 64 << 20,
             requests_max: 65_536,
             requires_all_answers: false,
+            balance_interval: Span(0),
         }
     }
 }

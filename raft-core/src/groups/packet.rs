@@ -2,6 +2,7 @@
 
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use crate::types::{ClusterId, GroupId, Member, NodeId, StorageId};
 use crate::versions::Versions;
 
 use super::link::Pulse;
+use super::procedures::messages::{Answer, Order};
 
 const GROUP: u8 = 0;
 const HOST: u8 = 1;
@@ -26,7 +28,8 @@ pub enum Packet {
     Host(Box<HostMessage>),
 }
 
-/// A pulse, a step in the creation of a store or a group, or a comparison of the clusters of groups.
+/// A pulse, a step in the creation of a store or a group, a comparison of the clusters of groups, a step of a procedure, or the
+/// address of a client port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostMessage {
     pub(super) from: NodeId,
@@ -36,7 +39,8 @@ pub struct HostMessage {
 
 /// The content of a [`HostMessage`]. A `call` is a random number that the reply repeats.
 ///
-/// The kinds from `Confirm` on exist since version 1, and are sent only to hosts whose pulses have that version.
+/// The kinds from `Confirm` on exist since version 1, and those from `Order` on since version 2. They are sent only to hosts whose
+/// pulses have that version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Content {
     Pulse(Pulse),
@@ -77,6 +81,13 @@ pub(super) enum Content {
         call: u64,
         groups: Vec<(GroupId, ClusterId)>,
     },
+    /// A step of a procedure.
+    Order(Box<Order>),
+    Answer(Box<Answer>),
+    /// The address of the sender's client port.
+    Advertise(String),
+    /// The reply, which repeats it.
+    Advertised(String),
 }
 
 /// A durable store on a host.

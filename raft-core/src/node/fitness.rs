@@ -34,7 +34,7 @@ use crate::message::{Body, DiskHealth, Envelope};
 use crate::node::parts::backoff::Backoff;
 use crate::node::parts::progress::{Progress, ProgressState};
 use crate::quorum::Tally;
-use crate::types::{Boot, Index, Member, Span, Time};
+use crate::types::{Boot, EntryId, Index, Member, Span, Time};
 
 use super::leader_change::TransferCause;
 use super::{Node, Role};
@@ -133,6 +133,29 @@ impl Node {
     pub(super) fn fit_target(&self) -> Option<Member> {
         let best = self.ranks().max().filter(|rank| rank.is_fit);
         best.map(|rank| rank.member.0)
+    }
+
+    /// Returns the other voters that are healthy and up to date, each with its priority as far as this leader knows it.
+    pub(crate) fn successors(&self) -> impl Iterator<Item = (Member, u32)> {
+        let able = self.ranks().filter(|rank| self.keeps_pace(rank));
+        able.map(|rank| (rank.member.0, rank.priority))
+    }
+
+    fn keeps_pace(&self, rank: &Rank) -> bool {
+        let peer = self.peer(rank.member.0);
+        rank.is_fit
+            && rank.is_caught_up
+            && peer.is_some_and(|peer| peer.state == ProgressState::Replicate)
+    }
+
+    /// Returns the last committed entry if it is of the current term. Only then does a leader know what is committed (S26).
+    pub(crate) fn committed_in_own_term(&self) -> Option<EntryId> {
+        let index = self.commit_index;
+        let term = self
+            .log
+            .term(index)
+            .filter(|term| *term == self.hard_state.term)?;
+        Some(EntryId { term, index })
     }
 
     fn ranks(&self) -> impl Iterator<Item = Rank> {
@@ -269,7 +292,7 @@ impl Node {
 
     /// Returns whether the state machine is neither known to be wrong nor to hang.
     #[inline]
-    pub(super) fn is_machine_sound(&self) -> bool {
+    pub(crate) fn is_machine_sound(&self) -> bool {
         !self.rare().is_wrong && !self.rare().machine_hangs
     }
 
@@ -351,13 +374,10 @@ impl Node {
 
     /// Returns whether a voter could take over immediately, and may be asked to.
     fn can_take_over(&self, rank: &Rank) -> bool {
-        let peer = self.peer(rank.member.0);
-        rank.is_fit
+        self.keeps_pace(rank)
             && rank.is_rested
-            && rank.is_caught_up
-            && peer.is_some_and(|peer| peer.state == ProgressState::Replicate)
             && !self.configuration().is_joint()
-            && self.log.term(self.commit_index) == Some(self.hard_state.term)
+            && self.committed_in_own_term().is_some()
     }
 
     /// Records that this node leads badly, cannot win an election, or does not hear its leader.

@@ -17,18 +17,18 @@ pub(super) fn check_round_trip(packet: &Packet) {
     assert_eq!(decode(&encoded(packet)).as_ref(), Ok(packet));
 }
 
-/// The end of each pulse: the withdrawal of a claim of group 1 on the highest store.
-fn version_1() -> Vec<u8> {
-    [&[1, 254][..], &[255; 16], &[0]].concat()
+/// The end of each pulse: the withdrawal of a claim on the highest store, with the version in place of a group.
+fn version() -> Vec<u8> {
+    [&[2, 254][..], &[255; 16], &[0]].concat()
 }
 
 /// Returns a packet from or to a host of version 0: a pulse loses its version, and later kinds must not occur.
 pub(super) fn as_of_version_0(packet: &Packet) -> Packet {
     let mut bytes = encoded(packet);
     if packet.is_pulse() {
-        assert!(bytes.ends_with(&version_1()));
-        let version = bytes.len() - version_1().len();
-        bytes[version] = 0;
+        assert!(bytes.ends_with(&version()));
+        let position = bytes.len() - version().len();
+        bytes[position] = 0;
     } else if let Packet::Host(_) = packet {
         assert!(bytes[3] <= 3, "version 0 does not know {packet:?}");
     }

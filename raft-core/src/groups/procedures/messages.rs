@@ -1,0 +1,133 @@
+//! The messages of procedures. Each may be late or repeated, so each order names the state for which it was decided.
+
+use alloc::vec::Vec;
+
+use serde::{Deserialize, Serialize};
+
+use crate::membership::change::{ChangeRefusal, MembershipChange};
+use crate::membership::configuration::Configuration;
+use crate::types::{ClusterId, EntryId, GroupId, Member, NodeId, StorageId, Term};
+use crate::versions::Versions;
+
+/// A message from the host that runs a procedure. A `call` is a random number that the answer repeats.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Order {
+    /// Asks for a [`Page`] of the stores of the groups from `first` to `last`.
+    Inspect {
+        call: u64,
+        first: GroupId,
+        last: GroupId,
+    },
+    /// Asks a leader for a change. `expect` in it names the configuration.
+    Reconfigure {
+        call: u64,
+        group: GroupId,
+        leader: StorageId,
+        change: MembershipChange,
+        newcomers: Vec<(Member, Versions)>,
+    },
+    /// Asks the leader of a term to transfer its leadership.
+    Transfer {
+        call: u64,
+        group: GroupId,
+        leader: StorageId,
+        term: Term,
+        to: Option<NodeId>,
+    },
+    /// Deletes a store if it is still in this state.
+    Discard { group: GroupId, store: StoreState },
+}
+
+/// The answer to an [`Order`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Answer {
+    Page(Page),
+    /// A change or a transfer has ended. Without a refusal, an error may pass by itself.
+    Ended {
+        call: u64,
+        result: Result<(), Option<ChangeRefusal>>,
+    },
+}
+
+/// Some of the stores of one host.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Page {
+    pub(super) call: u64,
+    pub(super) first: GroupId,
+    pub(super) views: Vec<(GroupId, View)>,
+    /// The first group of the next page.
+    pub(super) next: Option<GroupId>,
+    /// The hosts to which its links are up.
+    pub(super) linked: Vec<NodeId>,
+}
+
+/// What a host has of one group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct View {
+    /// `None` while a store is being created or deleted, or may still be created with a ticket.
+    pub(super) store: Option<StoreState>,
+    pub(super) configuration: Configuration,
+    pub(super) versions: Versions,
+    /// The host of the leader that it knows.
+    pub(super) leader: Option<NodeId>,
+    pub(super) leading: Option<Leading>,
+    pub(super) priority: u32,
+    /// Whether it could lead, as far as it knows itself.
+    pub(super) is_fit: bool,
+    pub(super) is_disk_full: bool,
+}
+
+/// The state of a store that decides whether it may be deleted.
+///
+/// A store becomes a voter only after it has stored the configuration that made it a learner. So while this state is unchanged, a
+/// store that was no member has not become a voter, however late the order to delete it arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StoreState {
+    pub(super) id: StorageId,
+    pub(super) cluster: ClusterId,
+    /// The entry with its latest configuration.
+    pub(super) configured: EntryId,
+    /// False if its replica has halted, or could not be started.
+    pub(super) is_running: bool,
+}
+
+/// What only a leader knows.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Leading {
+    pub(super) term: Term,
+    pub(super) members: Membership,
+    /// The other voters that are healthy and up to date, each with its priority as far as the leader knows it.
+    pub(super) successors: Vec<(Member, u32)>,
+}
+
+/// The state of a leader's configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Membership {
+    /// It is final and committed, and was in force at this entry of the leader's term.
+    Settled(EntryId),
+    /// New voters catch up. The leader limits the time for that.
+    CatchingUp,
+    /// It waits for a commit, or for the leader to leave.
+    Changing,
+}
+
+impl View {
+    /// Returns the cluster of its store, unless that is blank.
+    pub(super) fn cluster(&self) -> Option<ClusterId> {
+        Some(self.store?.cluster).filter(|cluster| *cluster != ClusterId::NONE)
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.store.is_some_and(|store| store.is_running)
+    }
+
+    pub(super) fn configured(&self) -> EntryId {
+        self.store.map_or(EntryId::ZERO, |store| store.configured)
+    }
+
+    /// Returns its store as a member on this host.
+    pub(super) fn member(&self, node: NodeId) -> Option<Member> {
+        let store = self.store?.id;
+        Some(Member { node, store })
+    }
+}

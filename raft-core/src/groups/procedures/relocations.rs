@@ -1,0 +1,126 @@
+//! Relocates many groups, a few at a time, and finds those that a drain or a replacement concerns.
+//!
+//! Invariant: the groups follow from the stores that exist, so a repetition also finds what an interrupted call has left over.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+use crate::types::{GroupId, NodeId};
+
+use super::context::Context;
+use super::interface::Report;
+use super::inventory::{Inventory, Stores};
+use super::placement::Goal;
+use super::relocation::Relocation;
+
+/// The fewest and the most open relocations, as multiples of the snapshots that a host receives at once. One that waits too long
+/// for its turn fails, so there are many only while they are quick.
+const WINDOW_FACTOR_MIN: usize = 2;
+const WINDOW_FACTOR_MAX: usize = 8;
+/// Link timeouts within which a relocation counts as quick.
+const QUICK_TIMEOUTS: u64 = 8;
+
+#[derive(Debug)]
+pub(super) struct Relocations {
+    waiting: BTreeMap<GroupId, Goal>,
+    open: Vec<Relocation>,
+    /// The number by which quick relocations have raised the limit of open ones.
+    raised_by: usize,
+    /// A host whose silence leaves nothing to do, because its disk is lost.
+    lost: Option<NodeId>,
+}
+
+impl Relocations {
+    pub(super) const fn new(goals: BTreeMap<GroupId, Goal>, lost: Option<NodeId>) -> Self {
+        Self {
+            waiting: goals,
+            open: Vec::new(),
+            raised_by: 0,
+            lost,
+        }
+    }
+
+    pub(super) fn owner_of(&mut self, call: u64) -> Option<&mut Relocation> {
+        self.open.iter_mut().find(|open| open.owns(call))
+    }
+
+    /// Goes on as far as possible, and returns whether all have ended.
+    pub(super) fn poll(&mut self, context: &mut Context<'_>, report: &mut Report) -> bool {
+        let receivers = context.options.snapshots_received_max as usize;
+        let window_min = receivers.saturating_mul(WINDOW_FACTOR_MIN);
+        let window_max = receivers.saturating_mul(WINDOW_FACTOR_MAX);
+        let quick = context.timeouts(QUICK_TIMEOUTS);
+        let mut position = 0;
+        loop {
+            while self.open.len() < window_min + self.raised_by
+                && let Some((group, goal)) = self.waiting.pop_first()
+            {
+                self.open.push(Relocation::new(context, group, goal));
+            }
+            let Some(relocation) = self.open.get_mut(position) else {
+                return self.open.is_empty();
+            };
+            let result = relocation.poll(context);
+            let is_quick = context.now <= relocation.begun + quick;
+            if !is_quick {
+                self.raised_by = 0;
+            }
+            match result {
+                Ok(None) => {
+                    position += 1;
+                    continue;
+                }
+                Ok(Some(mut silent)) => {
+                    silent.retain(|host| Some(*host) != self.lost);
+                    report.silent.append(&mut silent);
+                    report.finished += 1;
+                    self.raised_by =
+                        (window_max - window_min).min(self.raised_by + usize::from(is_quick));
+                }
+                Err(obstacle) => report.unfinished.push((relocation.group, obstacle)),
+            }
+            self.open.swap_remove(position);
+        }
+    }
+}
+
+/// Returns a goal for each group that has to give up `from`, or in which an earlier attempt has left a store on one of `to`.
+pub(super) fn exchanges(
+    inventory: &Inventory,
+    from: NodeId,
+    to: &[NodeId],
+) -> BTreeMap<GroupId, Goal> {
+    let mut replicas: BTreeMap<NodeId, usize> = BTreeMap::new();
+    for (host, _) in inventory.groups.values().flat_map(Stores::iter) {
+        *replicas.entry(host).or_default() += 1;
+    }
+    let mut goals = BTreeMap::new();
+    for (group, stores) in &inventory.groups {
+        let is_member = |host| {
+            let latest = stores.latest();
+            latest.is_some_and(|view| view.configuration.member_of(host).is_some())
+        };
+        // A replica may have an old configuration, or one that is lost. The relocation finds out from the leader.
+        let mut configurations = stores.iter().map(|(_, view)| &view.configuration);
+        let names_host = configurations.any(|known| known.member_of(from).is_some());
+        // A group that has only blank stores is being created.
+        let exists = stores.iter().any(|(_, view)| view.cluster().is_some());
+        let is_left_over = |host: &NodeId| stores.at(*host).is_some() && !is_member(*host);
+        let has_leftover = exists && to.iter().any(is_left_over);
+        if !names_host && stores.at(from).is_none() && !has_leftover {
+            continue;
+        }
+        let mut to = to.to_vec();
+        to.sort_by_key(|host| {
+            let is_silent = !inventory.has_answered(*host);
+            let lacks_store = stores.at(*host).is_none();
+            (is_silent, lacks_store, replicas.get(host).copied())
+        });
+        let successor = to.iter().find(|host| !is_member(**host));
+        if let Some(host) = successor.filter(|host| names_host && stores.at(**host).is_none()) {
+            *replicas.entry(*host).or_default() += 1;
+        }
+        goals.insert(*group, Goal::Exchange { from, to });
+    }
+    goals
+}
