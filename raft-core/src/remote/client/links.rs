@@ -21,7 +21,7 @@ use crate::remote::format::messages::{
     HELLO_BYTES_MAX, Hello, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
 };
 use crate::remote::{Failure, LinkId};
-use crate::{GroupId, RequestId, Span, Time};
+use crate::{GroupId, NodeId, RequestId, Span, Time};
 
 /// The number of silent links of a group to one server that are kept for late replies.
 const SILENT_MAX: usize = 4;
@@ -31,20 +31,42 @@ const AVOIDED_FOR: u64 = 15;
 /// The state of one host, which all groups share.
 #[derive(Debug, Default)]
 pub(super) struct Host {
+    pub(super) address: String,
+    /// The id in its last welcome.
+    pub(super) id: Option<NodeId>,
+    /// The addresses that it has last named, apart from those in the options.
+    pub(super) named: Vec<String>,
+    /// Whether it was learned, and no host names it any more.
+    pub(super) is_forgotten: bool,
     shared: Option<LinkId>,
     /// Whether its last answer to a hello had a format before 1.4.
     is_old: bool,
     avoided_until: Time,
 }
 
+impl Host {
+    pub(super) fn at(address: String) -> Self {
+        Self {
+            address,
+            ..Self::default()
+        }
+    }
+
+    pub(super) const fn has_link(&self) -> bool {
+        self.shared.is_some()
+    }
+}
+
 impl Client {
-    /// Skips the hosts that any group has found dead.
+    /// Skips the hosts that any group has found dead, and those that have left.
     pub(super) fn avoid_dead_host(&mut self, key: Option<GroupId>) {
         if key.is_some() {
             let group = group_of(&mut self.groups, key);
             let mut hosts = (group.server..self.hosts.len()).chain(0..group.server);
             group.server = hosts
-                .find(|host| self.hosts[*host].avoided_until <= self.now)
+                .find(|host| {
+                    !self.hosts[*host].is_forgotten && self.hosts[*host].avoided_until <= self.now
+                })
                 .unwrap_or(group.server);
         }
     }
@@ -241,6 +263,9 @@ impl Client {
             servers.note_attempt(link.server, false);
             servers[link.server].id = terms.node();
             channel.cluster = cluster;
+        }
+        if link.group.is_some() {
+            self.hosts[link.server].id = terms.node();
         }
         let follows = link.channels.contains_key(&None) && self.options.follows_members;
         let member = terms.member.clone().filter(|_| follows);

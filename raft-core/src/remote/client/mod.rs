@@ -7,6 +7,7 @@
 //! that is bound to a cluster is sent to no server that names another one.
 
 mod attempts;
+mod discovery;
 pub(super) mod error;
 pub(super) mod interface;
 mod link;
@@ -58,7 +59,7 @@ pub struct Client {
     /// The state of each group; under `None` that of a cluster of servers.
     groups: BTreeMap<Option<GroupId>, Group>,
     forget_at: Time,
-    /// The host at each address in the options.
+    /// The host at each address in the options, and then those that were learned.
     hosts: Vec<Host>,
     links: BTreeMap<LinkId, Box<Link>>,
     /// The deadlines of the links without a welcome.
@@ -180,7 +181,7 @@ impl Client {
             return Err(TaskError::Refused("`patience` must be above zero".into()));
         }
         Ok(Self {
-            hosts: options.nodes.iter().map(|_| Host::default()).collect(),
+            hosts: options.nodes.iter().cloned().map(Host::at).collect(),
             options,
             now: Time(0),
             random: ChaCha8Rng::seed_from_u64(seed),
@@ -321,9 +322,14 @@ impl Client {
         let number = key
             .filter(|_| self.options.spreads_groups)
             .map_or(0, |group| group.0);
+        let mut servers = Servers::new(&self.options.nodes);
+        let learned = self.hosts.iter().enumerate().skip(servers.len());
+        for (index, host) in learned.filter(|_| key.is_some()) {
+            servers.set_host(index, &host.address, host.is_forgotten);
+        }
         let group = Group {
-            servers: Servers::new(&self.options.nodes),
-            server: usize::try_from(number % self.hosts.len() as u64).unwrap_or(0),
+            server: usize::try_from(number % servers.len() as u64).unwrap_or(0),
+            servers,
             sessions: Sessions::default(),
             without_session: VecDeque::new(),
             is_following: false,

@@ -28,6 +28,8 @@ pub(super) struct Server {
     pub(super) link: Option<LinkId>,
     /// The latest failure of the server, unless it has replied since.
     pub(super) failed: Option<Failed>,
+    /// Whether it is a host that other hosts name.
+    is_named_host: bool,
 }
 
 impl Server {
@@ -175,6 +177,16 @@ impl Servers {
         }
     }
 
+    /// Sets a host that the client has learned. Its index is that of an earlier one, or the next.
+    pub(super) fn set_host(&mut self, index: usize, address: &str, is_forgotten: bool) {
+        match self.nodes.get_mut(index) {
+            Some(known) if known.address == address => {}
+            Some(former) => *former = Server::at(address),
+            None => self.nodes.push(Server::at(address)),
+        }
+        self[index].is_named_host = !is_forgotten;
+    }
+
     /// Adds a server, in the place of a former member if there is one.
     fn add(&mut self, address: &str) {
         if self.iter().any(|node| node.address == address) {
@@ -189,11 +201,13 @@ impl Servers {
 
     fn is_in_use(&self, server: usize) -> bool {
         let (address, members) = (Some(&self[server].address), &self.roster.members);
-        server < self.given || members.iter().any(|member| member.1.as_ref() == address)
+        server < self.given
+            || self[server].is_named_host
+            || members.iter().any(|member| member.1.as_ref() == address)
     }
 }
 
-fn is_loopback(address: &str) -> bool {
+pub(super) fn is_loopback(address: &str) -> bool {
     match address.parse::<SocketAddr>() {
         Ok(address) => address.ip().to_canonical().is_loopback(),
         Err(_) => address.to_ascii_lowercase().starts_with("localhost:"),

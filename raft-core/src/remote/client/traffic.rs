@@ -12,9 +12,11 @@ use super::link::Attempt;
 use super::sessions::Sessions;
 use super::task::{Kind, invalid_reply};
 use super::{Ask, Client, Sent, Stage, group_of};
-use crate::remote::format::calls::{Call, encode, take};
+use crate::remote::format::calls::{Call, Order, encode, take};
 use crate::remote::format::frame::take_frame;
-use crate::remote::format::messages::{ANSWER_BYTES_MAX, Answer, Refusal, Request, Terms, Welcome};
+use crate::remote::format::messages::{
+    ANSWER_BYTES_MAX, Answer, PING, Refusal, Request, Terms, Welcome,
+};
 use crate::remote::{Failure, LinkId};
 use crate::replica::Position;
 use crate::{ClusterId, RequestId};
@@ -147,6 +149,12 @@ impl Client {
             return;
         }
         let server = link.server;
+        if number == PING
+            && link.group.is_some()
+            && let Answer::Reply(list) = answer
+        {
+            return self.learn_hosts(server, list);
+        }
         let Some(attempt) = link.end_attempt(number, &answer, self.now) else {
             return;
         };
@@ -233,7 +241,9 @@ impl Ask {
             Kind::Register => Request::Register,
             Kind::End(session) => Request::End(*session),
             Kind::Query(consistency, query) => Request::Query(*consistency, query.clone()),
-            Kind::Call(call, rest) => Request::Call(encode(call, rest)),
+            Kind::Call(call @ Call::Order(_, Order::Host(rest)), _) | Kind::Call(call, rest) => {
+                Request::Call(encode(call, rest))
+            }
             Kind::Command(command) => {
                 let serial = self
                     .serial

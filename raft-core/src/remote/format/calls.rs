@@ -10,7 +10,7 @@
 //! | `Position` | | position | |
 //! | `Events` | key or prefix, at most 4 KiB | the end of the batch, or a refusal | for each event: index (`u64`); number, length of key and of value (`u32` each); key, value |
 //! | `Roster` | | roster | |
-//! | `Order` | | see [`Order`] | |
+//! | `Order` | those of `Order::Host` | see [`Order`] | |
 //!
 //! `Events` and `Roster` are *polls*: the server keeps them until it has news, or until their time is over. A client that
 //! does not poll again costs it nothing.
@@ -76,6 +76,9 @@ pub enum Order {
     ReadSnapshot(EntryId, u64),
     /// The reply has no value. Its bytes are the recording, or the attachment with this number; none after the last one.
     Record(Option<u32>),
+    /// A request to a host itself, whichever group it names. The bytes and the reply are the driver's own. It has to answer at
+    /// once, and to accept repetitions. The bytes follow the call.
+    Host(#[serde(skip)] Bytes),
 }
 
 /// A node that [`Order::Attach`] adds.
@@ -128,7 +131,8 @@ impl Order {
             | Self::Members
             | Self::Snapshot
             | Self::ReadSnapshot(..)
-            | Self::Record(_) => false,
+            | Self::Record(_)
+            | Self::Host(_) => false,
         }
     }
 }
@@ -141,7 +145,7 @@ impl Call {
             Self::Stale
             | Self::Read
             | Self::Position
-            | Self::Order(_, Order::Status | Order::Members) => Span(0),
+            | Self::Order(_, Order::Status | Order::Members | Order::Host(_)) => Span(0),
             // It may take minutes, and another server would refuse it meanwhile.
             Self::Order(..) => Span(u64::MAX),
         }

@@ -10,7 +10,9 @@ use super::Shared;
 use super::connection::{Connection, Stage};
 use super::interface::{Access, Backend, PortOutput};
 use crate::remote::format::frame::put_frame;
-use crate::remote::format::messages::{Hello, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for};
+use crate::remote::format::messages::{
+    Answer, Hello, PING, Refusal, Terms, WITHDRAW_MINOR, Welcome, minor_for,
+};
 use crate::remote::{Failure, Roster};
 use crate::{Span, Time};
 
@@ -59,7 +61,17 @@ impl Connection {
             member: Some((options.node, roster, self.group)),
         });
         put_frame(&mut self.output.bytes, |out| welcome.put(out));
+        self.tell_hosts(shared);
         Ok(())
+    }
+
+    /// Sends the client ports of all hosts if they are news. The client then knows them before any refusal for a group that has moved.
+    pub(super) fn tell_hosts(&mut self, shared: &Shared) {
+        let can_learn = self.stage == Stage::Client && self.minor >= WITHDRAW_MINOR;
+        if can_learn && !shared.hosts.is_empty() && !core::mem::replace(&mut self.knows_hosts, true)
+        {
+            self.answer(PING, &Answer::Reply(shared.hosts.clone()));
+        }
     }
 
     pub(super) fn check_password_again(&mut self, shared: &mut Shared, backend: &impl Backend) {

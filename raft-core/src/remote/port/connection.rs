@@ -40,6 +40,8 @@ pub(super) struct Connection {
     pub(super) minor: u16,
     pub(super) password: Bytes,
     pub(super) check_password_at: Time,
+    /// Whether the client was sent the present list of hosts.
+    pub(super) knows_hosts: bool,
     /// The group of the requests that name none.
     pub(super) group: Option<GroupId>,
     /// The cluster that the client was told, in the welcome or in its first position. No other cluster gets these requests.
@@ -99,6 +101,7 @@ impl Connection {
             minor: shared.options.minor,
             password: Bytes::new(),
             check_password_at: Time::NEVER,
+            knows_hosts: false,
             group: None,
             cluster: ClusterId::NONE,
             pending: BTreeMap::new(),
@@ -155,6 +158,7 @@ impl Connection {
 
     /// Takes the client's messages, starts what has room, and tells the driver what to read and write.
     pub(super) fn serve(&mut self, shared: &mut Shared, backend: &mut impl Backend) {
+        self.tell_hosts(shared);
         // Input comes first, or queries that keep the output full would keep all commands out.
         match self.take_messages(shared, backend) {
             Ok(lack) => shared.set_lack(self.link, lack),

@@ -19,16 +19,20 @@ pub(super) mod work;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
 use alloc::vec::Vec;
+
+use bytes::Bytes;
 
 use self::budget::Budget;
 use self::connection::{Connection, INPUT_BYTES, Stage};
 use self::encoding::Encoding;
 use self::interface::{Backend, PortInput, PortOptions, PortOutput};
 use self::polls::Topics;
-use crate::Time;
 use crate::remote::LinkId;
+use crate::remote::format::calls::encode;
 use crate::remote::format::messages::Refusal;
+use crate::{NodeId, Time};
 
 /// The number of connections of strangers beside those of clients. The oldest of them makes room for another.
 const STRANGERS_MAX: usize = 256;
@@ -61,6 +65,8 @@ struct Shared {
     has_freed: bool,
     topics: Topics,
     encoding: Encoding,
+    /// The encoded list of the client ports of all hosts; empty on a server.
+    hosts: Bytes,
     clients: usize,
     requests: u64,
     outputs: Vec<PortOutput>,
@@ -91,10 +97,23 @@ impl Port {
                 has_freed: false,
                 topics: Topics::default(),
                 encoding: Encoding::Unproven(BTreeMap::new()),
+                hosts: Bytes::new(),
                 clients: 0,
                 requests: 0,
                 outputs: Vec::new(),
             },
+        }
+    }
+
+    /// Sets the client ports of all hosts, as [`Groups::client_addresses`](crate::groups::Groups::client_addresses) returns them. The
+    /// clients of this host learn them with the next drain.
+    pub fn set_hosts(&mut self, hosts: &[(NodeId, String)]) {
+        let hosts = encode(&hosts, &[]);
+        if core::mem::replace(&mut self.shared.hosts, hosts) != self.shared.hosts {
+            for (link, connection) in &mut self.connections {
+                connection.knows_hosts = false;
+                self.ready.insert(*link);
+            }
         }
     }
 

@@ -165,6 +165,7 @@ fn parse_call(mut bytes: Bytes, minor: u16) -> Result<Parsed, Answer> {
         Call::Stale => Parsed::Work(Operation::Query(Read::Stale, bytes)),
         Call::Read => Parsed::Work(Operation::Query(Read::WithPosition, bytes)),
         Call::Position => Parsed::Work(Operation::Position),
+        Call::Order(_, Order::Host(_)) => Parsed::Work(Operation::Order(Order::Host(bytes))),
         Call::Order(_, order) => Parsed::Work(Operation::Order(order)),
         Call::Roster { known, wait } => Parsed::Poll(Wanted::Roster(known), wait),
         Call::Events { .. } if bytes.len() > FILTER_BYTES_MAX => {
