@@ -172,6 +172,7 @@ pub use self::custom_transport::{
     Courier, FrameError, Hello, HelloError, Introduction, Mailbox, Opening,
 };
 pub use self::host::Host;
+pub use self::host::admin::HostAdmin;
 pub use self::host::options::HostOptions;
 pub use self::host::start::init_host;
 pub use self::net::password::{Password, PasswordError};
@@ -212,6 +213,7 @@ pub use self::types::address::{
     AddressError, InvalidAddress, InvalidNode, ListenAddressError, NodeIdError, check_address,
     parse_address, parse_listen_address, parse_node_id, parse_nodes,
 };
+pub use self::types::admin_error::AdminError;
 pub use self::types::error::{ClientError, JoinerError, SalvageError, StartError, StopError};
 pub use self::types::host_error::HostError;
 pub use self::types::host_status::{GroupStatus, HostStatus, LinkStatus, Trouble};

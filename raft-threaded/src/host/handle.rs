@@ -1,11 +1,12 @@
 //! The access of other threads to the replicas of a host.
 
 use std::ops::Bound;
+use std::path::Path;
 use std::sync::Arc;
 
 use raft_core::groups::ReplicaId;
 use raft_core::replica::StateMachine;
-use raft_core::{GroupId, RoleKind};
+use raft_core::{Boot, GroupId, NodeId, RoleKind};
 
 use crate::base::inbox::Outlet;
 use crate::base::mutex::lock;
@@ -20,12 +21,17 @@ use crate::server::client::pending::Pending;
 use crate::server::feed::{Feed, Feeds};
 use crate::server::ports::Counts;
 use crate::server::start::ServerHandle;
+use crate::transport::Introduction;
 use crate::types::error::ClientError;
 use crate::types::host_error::HostError;
 use crate::types::host_status::{GroupStatus, HostStatus, Trouble};
 
 /// The client's side of a host.
 pub(crate) struct HostHandle<S: StateMachine> {
+    pub(super) node: NodeId,
+    pub(crate) boot: Boot,
+    /// The data folder.
+    pub(crate) data: Arc<Path>,
     pub(super) steps: Outlet<Step<S>>,
     calls: Outlet<Addressed<S>>,
     directory: Directory,
@@ -37,6 +43,9 @@ pub(crate) struct HostHandle<S: StateMachine> {
 impl<S: StateMachine> Clone for HostHandle<S> {
     fn clone(&self) -> Self {
         Self {
+            node: self.node,
+            boot: self.boot,
+            data: Arc::clone(&self.data),
             steps: self.steps.clone(),
             calls: self.calls.clone(),
             directory: Arc::clone(&self.directory),
@@ -46,9 +55,18 @@ impl<S: StateMachine> Clone for HostHandle<S> {
     }
 }
 
+impl<S: StateMachine> HostHandle<S> {
+    pub(super) fn stop(&self) {
+        self.steps.send(Box::new(|_, io| io.stop(Ok(()))));
+    }
+}
+
 impl<S: Hosted> HostHandle<S> {
-    pub(super) fn new(replicas: &Replicas<S>) -> Self {
+    pub(super) fn new(replicas: &Replicas<S>, own: &Introduction, data: &Path) -> Self {
         Self {
+            node: own.identity.member.node,
+            boot: own.boot,
+            data: data.into(),
             steps: replicas.steps.0.clone(),
             calls: replicas.calls.0.clone(),
             directory: Arc::clone(&replicas.directory),

@@ -1,46 +1,43 @@
 //! Many groups in one process, with one set of threads, one connection for each peer, and one log.
 
+pub(crate) mod admin;
 pub(crate) mod handle;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod operations;
 pub(crate) mod options;
 pub(crate) mod start;
 
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 use raft_core::groups::GroupsInput;
 use raft_core::replica::StateMachine;
-use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, StorageId};
+use raft_core::{ClusterId, GroupId, NodeId};
 
+use self::admin::HostAdmin;
 use self::handle::HostHandle;
-use self::start::parse_hosts;
 use crate::base::random::random;
 use crate::runtime::leadership::LeadershipEvents;
 use crate::runtime::main_loop::StopFlag;
 use crate::runtime::main_loop::threads::Threads;
 use crate::server::client::Client;
 use crate::server::ports::Ports;
-use crate::storage::folder::backup::restore_snapshot;
 use crate::storage::folder::recordings::save_recording;
 use crate::types::error::{ClientError, StopError};
 use crate::types::host_error::HostError;
 use crate::types::host_status::{GroupStatus, HostStatus};
 use crate::types::membership::Force;
 
-/// The number of groups that [`Host::create_all`] creates at the same time.
-const CREATED_AT_ONCE: usize = 512;
-
 /// A process with replicas of many groups. [The guide](crate::guide::hosts) shows how to use and operate it.
 ///
 /// Threads can share it. Dropping it shuts it down cleanly, like [`Host::shutdown`].
 pub struct Host<S: StateMachine> {
-    id: NodeId,
     pub(crate) handle: HostHandle<S>,
     pub(crate) ports: Ports,
     running: Option<Running>,
@@ -65,7 +62,13 @@ where
     /// Returns the id in the data folder, which all replicas of this host have.
     #[must_use]
     pub const fn id(&self) -> NodeId {
-        self.id
+        self.handle.node
+    }
+
+    /// Returns an administrator of the groups of all hosts, whose procedures run on this host.
+    #[must_use]
+    pub fn admin(&self) -> HostAdmin {
+        HostAdmin(Arc::new(self.handle.clone()))
     }
 
     /// Replaces the list of hosts until the next start, see [`HostOptions::hosts`](options::HostOptions::hosts).
@@ -77,12 +80,7 @@ where
         &self,
         hosts: impl IntoIterator<Item = (NodeId, String)>,
     ) -> Result<(), HostError> {
-        let (hosts, repeated) = options::collect_hosts(hosts);
-        let hosts = parse_hosts(&hosts, repeated);
-        let hosts = hosts.map_err(|error| HostError::Hosts(error.to_string()))?;
-        Ok(self
-            .handle
-            .call(|replicas, io| replicas.set_hosts(io, hosts))?)
+        self.handle.set_hosts(hosts)
     }
 
     /// Creates a group with a voter on each of these hosts, which need not include this one. It returns once the group is
@@ -107,27 +105,11 @@ where
         &self,
         groups: impl IntoIterator<Item = (GroupId, Vec<NodeId>)>,
     ) -> Result<(), HostError> {
-        let mut pending = VecDeque::new();
-        for (group, hosts) in groups {
-            let create = move |request| GroupsInput::Create {
-                request,
-                group,
-                hosts,
-            };
-            pending.push_back(
-                self.handle
-                    .request(|replicas, io, done| replicas.ask(io, done, create)),
-            );
-            if pending.len() == CREATED_AT_ONCE
-                && let Some(oldest) = pending.pop_front()
-            {
-                oldest.wait()??;
-            }
-        }
-        pending.into_iter().try_for_each(|request| request.wait()?)
+        self.handle.create_groups(groups)
     }
 
     /// Adds a voter on another host to a group of which this host is a member. It returns once the new replica has caught up.
+    /// [`HostAdmin::set_group_hosts`] makes all steps of a move in one call.
     ///
     /// # Errors
     ///
@@ -178,21 +160,8 @@ where
     /// If this or a linked host has a replica of the group, as for [`Host::create`]; if the backup is damaged, the disk is full, or the program refuses. If other
     /// stores have reached `replicas_max` meanwhile, a halted replica is left: delete it.
     pub fn restore(&self, group: GroupId, backup: &Path) -> Result<(), HostError> {
-        self.handle
-            .request(move |replicas, io, done| replicas.check_unused(io, group, done))
-            .wait()??;
-        let draw = || random().map_err(|_| ClientError::NoRandomness);
-        let (node, store, cluster) = (self.id, StorageId(draw()?), ClusterId(draw()?));
-        let (member, backup) = (Member { node, store }, backup.to_path_buf());
-        let identity = Identity {
-            group,
-            cluster,
-            member,
-        };
-        let fill = move |folder| Ok(restore_snapshot(&backup, identity, folder)?);
-        self.handle
-            .request(move |replicas, io, done| replicas.restore(io, (identity, done), fill))
-            .wait()?
+        let cluster = ClusterId(random().map_err(|_| ClientError::NoRandomness)?);
+        self.handle.restore(group, cluster, backup)
     }
 
     /// Returns a client of this host's replica of a group. The call is cheap, and allowed in callbacks.
@@ -265,18 +234,33 @@ where
             .is_none_or(|running| running.stopped.is_set())
     }
 
+    /// Returns a function that stops the host from any thread, for example on a signal, while another thread waits in
+    /// [`Host::wait`]. It first transfers the leadership of its groups, for at most `limit`, so that their clients need not wait
+    /// for elections. This also works beside hosts of earlier releases.
+    #[must_use]
+    pub fn stopper(&self, limit: Duration) -> Box<dyn Fn() + Send> {
+        let handle = self.handle.clone();
+        Box::new(move || {
+            // The log has the result. After an error, the host has stopped, or this is one of its own threads.
+            match handle.hand_over(limit) {
+                Ok(_) => handle.stop_soon(),
+                Err(_) => handle.stop(),
+            }
+        })
+    }
+
     /// Shuts down cleanly: acknowledged commands are durable, and the log is closed. The groups that this host leads hold
-    /// elections, unless their leadership was transferred before.
+    /// elections; [`Host::stopper`] transfers their leadership first.
     ///
     /// # Errors
     ///
     /// As [`Server::shutdown`](crate::Server::shutdown).
     pub fn shutdown(mut self) -> Result<(), StopError> {
-        self.stop();
+        self.handle.stop();
         self.join()
     }
 
-    /// Waits until the host stops, which only a failure of its log causes.
+    /// Waits until the host stops, which a [stopper](Host::stopper), an administrator or a failure of its log causes.
     ///
     /// # Errors
     ///
@@ -287,10 +271,6 @@ where
 }
 
 impl<S: StateMachine> Host<S> {
-    fn stop(&self) {
-        self.handle.steps.send(Box::new(|_, io| io.stop(Ok(()))));
-    }
-
     fn join(&mut self) -> Result<(), StopError> {
         let Some(running) = self.running.take() else {
             return Ok(());
@@ -318,14 +298,14 @@ impl<S: StateMachine> Host<S> {
 impl<S: StateMachine> fmt::Debug for Host<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Host")
-            .field("id", &self.id)
+            .field("id", &self.handle.node)
             .finish_non_exhaustive()
     }
 }
 
 impl<S: StateMachine> Drop for Host<S> {
     fn drop(&mut self) {
-        self.stop();
+        self.handle.stop();
         // There is no caller to report an error to.
         let _ = self.join();
     }

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use raft_core::groups::GroupsOptions;
 use raft_core::wal::SharedWalOptions;
-use raft_core::{NodeId, Options};
+use raft_core::{GroupId, NodeId, Options};
 
 #[cfg(feature = "tls")]
 use crate::net::tls::TlsOptions;
+use crate::runtime::hosted::DeletionHook;
 
 /// The data folder, addresses and tunables of a [`Host`](crate::Host).
 #[derive(Clone, Debug)]
@@ -42,6 +43,7 @@ pub struct HostOptions {
     ///
     /// Default 256 KiB.
     pub event_bytes_max: usize,
+    pub(super) on_deleted: DeletionHook,
     /// A host that was given to [`HostOptions::new`] with two addresses.
     pub(super) repeated: Option<NodeId>,
 }
@@ -66,7 +68,15 @@ impl HostOptions {
             log: SharedWalOptions::default(),
             compare_interval: Duration::ZERO,
             event_bytes_max: 256 << 10,
+            on_deleted: DeletionHook::default(),
         }
+    }
+
+    /// Sets a function that removes the files of a group's state machine, if it has any. A procedure on any host can delete a replica
+    /// here. The function runs on a thread of the host after each deletion, and the group gets no new replica before it has returned.
+    /// A crash can come between the two, so also remove the files of unknown groups after a start.
+    pub fn on_deleted(&mut self, remove_files: impl Fn(GroupId) + Send + Sync + 'static) {
+        self.on_deleted = DeletionHook::new(remove_files);
     }
 }
 

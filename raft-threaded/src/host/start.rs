@@ -110,6 +110,7 @@ where
             host: own.identity,
             boot: own.boot,
             machine: Box::new(machine),
+            on_deleted: options.on_deleted.clone(),
             options: Arc::new(options.node),
             compare_interval: clock::span(options.compare_interval),
             event_bytes_max: options.event_bytes_max,
@@ -136,7 +137,7 @@ where
         let resources = watch(&options, changes, security, log_outlet.clone());
         let mut io = Io::new(registry, Box::new(tcp), resources);
         replicas.set_hosts(&mut io, hosts);
-        let handle = HostHandle::new(&replicas);
+        let handle = HostHandle::new(&replicas, &own, &options.data);
         let (jobs, taken) = writer::queue();
         let replicas = Box::new(replicas);
         let main_loop = MainLoop::new(io, (Box::new(jobs), log_events), replicas, &wakeup);
@@ -158,7 +159,6 @@ where
             patience,
         });
         Ok(Self {
-            id: node,
             handle,
             ports,
             running,

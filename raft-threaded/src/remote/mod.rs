@@ -3,6 +3,7 @@
 //! [`raft_core::remote`] makes the decisions. [`port`] and [`client`] add sockets, TLS, passwords and a thread each.
 
 mod client;
+mod jobs;
 mod options;
 mod port;
 mod socket;

@@ -171,14 +171,14 @@ pub struct RemoteOptions {
     /// The addresses of the client ports, preferably all. Any server accepts any request; the client stays with one
     /// until it fails.
     pub nodes: Vec<String>,
-    /// The group to use, if the addresses are those of hosts. The client then knows only the hosts in `nodes`, so name all
-    /// to which a replica may move. A host refuses a client without a group, and a server refuses one with a group.
+    /// The group to use, if the addresses are those of hosts. A host refuses a client without a group, and a server refuses one with a group.
     /// For many groups, use [`RemoteHosts`](crate::RemoteHosts) instead.
     ///
     /// Default: none.
     pub group: Option<GroupId>,
     /// Whether the client learns the addresses of all members, and of new ones, once it has connected. It then keeps a
-    /// connection even while it is idle, and survives the replacement of all servers in `nodes`. It has no effect with a `group`.
+    /// connection even while it is idle, and survives the replacement of all servers in `nodes`. With a `group`, it
+    /// learns the addresses of all hosts from those that it uses, and keeps no connection for that.
     ///
     /// Default: true.
     pub follows_members: bool,

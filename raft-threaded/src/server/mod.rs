@@ -60,7 +60,7 @@ use crate::types::error::{ClientError, StartError, StopError};
 use crate::types::status::ServerStatus;
 
 /// How long a leader that stops keeps running after it transferred leadership: a few heartbeats.
-const GOODBYE: Duration = Duration::from_millis(150);
+pub(crate) const GOODBYE: Duration = Duration::from_millis(150);
 const NOBODY_ELSE: RequestError =
     RequestError::Rejected(Rejection::Transfer(TransferRefusal::NobodyElse));
 /// Number of unused log files kept for reuse. By default, two segments are written between two snapshots.

@@ -1,6 +1,7 @@
 //! Errors, the status, addresses and the rules for retries. Data only: no sockets, files or threads.
 
 pub(crate) mod address;
+pub(crate) mod admin_error;
 pub(crate) mod error;
 pub(crate) mod host_error;
 pub(crate) mod host_status;

@@ -64,7 +64,7 @@ pub struct RemoteMember {
 /// The calls block, and mean the same as those of [`Client`](crate::Client). They find a server like those of a
 /// [`RemoteClient`]. Raise the timeout for changes that take longer: after [`RemoteError::Unknown`], look at the members.
 #[derive(Clone, Debug)]
-pub struct RemoteAdmin(RemoteClient<()>);
+pub struct RemoteAdmin(pub(super) RemoteClient<()>);
 
 #[expect(
     clippy::missing_errors_doc,

@@ -1,13 +1,24 @@
 //! One client for all groups of a cluster of hosts.
 
-use raft_core::GroupId;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_core::groups::Report;
+use raft_core::{GroupId, NodeId};
 
 use super::RemoteClient;
+use super::jobs::{JobClient, unexpected};
+use crate::host::admin::HostAdmin;
+use crate::remote::jobs::{Job, Outcome};
 use crate::remote::options::RemoteOptions;
+use crate::types::admin_error::AdminError;
 use crate::types::remote_error::RemoteError;
 
 /// A client of all groups of some hosts, with one thread and one connection to each host. A host that runs 951e40cc needs one
 /// connection for each group.
+///
+/// All calls but [`RemoteHosts::group`] need the [password for administration](crate::ClientPort::admin_password) in the options.
+/// [`RemoteOptions::timeout`] limits the time in which no host answers, and not that of a whole call.
 #[derive(Clone, Debug)]
 pub struct RemoteHosts(RemoteClient<()>);
 
@@ -35,5 +46,59 @@ impl RemoteHosts {
             waiting: Default::default(),
             ..self.0.share(self.0.timeout)
         }
+    }
+
+    /// Returns an administrator of all groups. Its procedures run on any of the hosts, and begin again on another one if that
+    /// fails. A host gives a procedure up ten seconds after this process has ended.
+    #[must_use]
+    pub fn admin(&self) -> HostAdmin {
+        HostAdmin(Arc::new(self.jobs()))
+    }
+
+    /// Returns the [status](crate::HostStatus) of a host in JSON.
+    ///
+    /// # Errors
+    ///
+    /// If that host does not answer, or this client has not learned its address.
+    pub fn status(&self, host: NodeId) -> Result<String, AdminError> {
+        Ok(self.boot_and_status(host)?.1)
+    }
+
+    /// Replaces a host's list of hosts until its next start, as [`Host::set_hosts`](crate::Host::set_hosts) does.
+    ///
+    /// # Errors
+    ///
+    /// As [`RemoteHosts::status`], or if the list is invalid.
+    pub fn set_hosts(
+        &self,
+        host: NodeId,
+        hosts: impl IntoIterator<Item = (NodeId, String)>,
+    ) -> Result<(), AdminError> {
+        let job = Job::SetHosts(hosts.into_iter().collect());
+        self.jobs().run_on(Some(host), &job).map(drop)
+    }
+
+    /// Makes a host transfer its leadership for at most `limit` and then stop, as [`Host::stopper`](crate::Host::stopper) does.
+    /// It returns a moment before the stop. The report names the groups that the host still leads, which will hold elections.
+    ///
+    /// # Errors
+    ///
+    /// As [`RemoteHosts::status`]. The host may have stopped all the same.
+    pub fn stop(&self, host: NodeId, limit: Duration) -> Result<Report, AdminError> {
+        let (boot, _) = self.boot_and_status(host)?;
+        self.jobs()
+            .run_on(Some(host), &Job::Stop { boot, limit })?
+            .into_report()
+    }
+
+    fn boot_and_status(&self, host: NodeId) -> Result<(u64, String), AdminError> {
+        match self.jobs().run_on(Some(host), &Job::Status)? {
+            Outcome::Status { boot, json } => Ok((boot, json)),
+            Outcome::Done | Outcome::Report(_) => Err(unexpected("a status")),
+        }
+    }
+
+    pub(super) fn jobs(&self) -> JobClient {
+        JobClient::new(&self.0)
     }
 }

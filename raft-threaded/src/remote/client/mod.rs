@@ -1,9 +1,11 @@
 //! Clients of a replicated state machine in other processes: [`RemoteClient`] blocks, [`AsyncRemoteClient`] is awaited.
 
 pub(super) mod admin;
+mod backups;
 mod event_loop;
 mod handle;
 pub(super) mod hosts;
+mod jobs;
 mod watch;
 
 use std::fmt;

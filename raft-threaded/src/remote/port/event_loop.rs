@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 use tracing::warn;
 
 use super::backend::{Owner, Replicas};
+use super::jobs::Jobs;
 use crate::base::clock;
 use crate::base::inbox::Wakeup;
 use crate::base::log_limit::LogLimit;
@@ -63,6 +64,9 @@ pub(super) struct Driver<S: StateMachine> {
     results: Receiver<Done>,
     pub(super) to_results: Sender<Done>,
     changes: Receiver<Option<GroupId>>,
+    /// On a host: each new list of the client ports of all hosts, and the jobs of administrators.
+    hosts: Receiver<Vec<(NodeId, String)>>,
+    pub(super) jobs: Jobs,
     /// A client whose server has to be woken for requests. One wake-up serves all replicas of a host.
     pub(super) to_wake: Option<AsyncClient<S>>,
     warnings: LogLimit,
@@ -107,11 +111,24 @@ impl<S: Hosted<Query: Serialize + DeserializeOwned>> Driver<S> {
             wakeup: Arc::clone(&wakeup),
         };
         let system = StartError::system("cannot start the threads of the client port");
-        if let Owner::Server(client) = &replicas.owner {
-            client.advertise(replicas.options.advertised(address));
-            let _running = client.subscribe().map_err(system)?;
-            // The first client already needs the roster.
-            let _ = replicas.roster(None);
+        let advertised = replicas.options.advertised(address);
+        let (to_hosts, hosts) = unbounded();
+        match &replicas.owner {
+            Owner::Server(client) => {
+                client.advertise(advertised);
+                let _running = client.subscribe().map_err(system)?;
+                // The first client already needs the roster.
+                let _ = replicas.roster(None);
+            }
+            Owner::Host(host) => {
+                let wakeup = Arc::clone(&wakeup);
+                let listener = move |list| {
+                    // The port may be closed.
+                    let _ = to_hosts.send(list);
+                    wakeup.notify();
+                };
+                host.advertise(advertised, Box::new(listener));
+            }
         }
         let driver = Self {
             port: Port::new(limits),
@@ -125,6 +142,8 @@ impl<S: Hosted<Query: Serialize + DeserializeOwned>> Driver<S> {
             results,
             to_results,
             changes,
+            hosts,
+            jobs: Jobs::default(),
             to_wake: None,
             warnings: LogLimit::default(),
             counts,
@@ -187,6 +206,9 @@ impl<S: Hosted<Query: Serialize + DeserializeOwned>> Driver<S> {
                 peer.socket.on_ready(event);
                 self.ready.insert(link_of(event));
             }
+        }
+        if let Some(hosts) = self.hosts.try_iter().last() {
+            self.port.set_hosts(&hosts);
         }
         self.accept();
         for link in core::mem::take(&mut self.ready) {

@@ -2,6 +2,7 @@
 
 mod backend;
 mod event_loop;
+mod jobs;
 mod orders;
 mod requests;
 
@@ -74,7 +75,7 @@ where
 
 impl<S: StateMachine<Command: Send, Query: Send, Reply: Send> + Send + 'static> Host<S> {
     /// Opens one port for the clients of all groups, as [`Server::serve_clients`] does for one. Each client names its
-    /// [group](crate::RemoteOptions::group). The limits apply to all groups together, and the port is not advertised.
+    /// [group](crate::RemoteOptions::group). The limits apply to all groups together. Clients learn the ports of the other hosts from it.
     ///
     /// # Errors
     ///

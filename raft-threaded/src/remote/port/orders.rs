@@ -26,7 +26,7 @@ pub(super) fn operation(order: Order) -> Result<Option<AdminOp>, Response> {
         Order::Record(attachment) => AdminOp::Local(
             attachment.map_or(LocalOp::Record, |number| LocalOp::History(number as usize)),
         ),
-        _ => {
+        Order::Host(_) | _ => {
             return Err(Response::failed(
                 Failure::NotHere,
                 "this server does not know the order: upgrade it",

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use raft_core::remote::{Absence, Failure, Order, Response, Work};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tracing::info;
 
+use super::backend::Owner;
 use super::event_loop::Driver;
-use super::orders;
+use super::{jobs, orders};
 use crate::runtime::group::Hosted;
 use crate::runtime::group::calls::Call;
 use crate::runtime::group::replies::{Completion, Waiter};
@@ -16,8 +18,11 @@ use crate::runtime::request::Request;
 use crate::types::error::ClientError;
 
 impl<S: Hosted<Query: Serialize + DeserializeOwned>> Driver<S> {
-    /// Passes work on, or returns its response if that is impossible.
+    /// Passes work on, or returns its response if that is impossible or needs no replica.
     pub(super) fn pass_on(&mut self, work: Work) -> Result<(), Response> {
+        if let Some(Order::Host(request)) = work.order() {
+            return Err(self.answer_for_host(&work, request));
+        }
         let absent = |absence: Absence| Response::failed(absence.failure(), absence);
         let client = self.replicas.owner.client(work.group()).map_err(absent)?;
         let call = if let Some(order) = work.order() {
@@ -33,6 +38,34 @@ impl<S: Hosted<Query: Serialize + DeserializeOwned>> Driver<S> {
             .map_err(|error| Response::failed(Failure::NotDone, error))?;
         self.to_wake = Some(client);
         Ok(())
+    }
+
+    fn answer_for_host(&mut self, work: &Work, request: &Bytes) -> Response {
+        let Owner::Host(host) = &self.replicas.owner else {
+            return Response::failed(
+                Failure::NotHere,
+                "this order is for a host of many groups, not for a server",
+            );
+        };
+        let (request, part) = match crate::remote::jobs::Request::decode(request) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                let why = format!(
+                    "the host cannot read the order: {error}; run the same version on both"
+                );
+                return Response::failed(Failure::NotHere, why);
+            }
+        };
+        if let Some(job) = &request.job
+            && let Some(peer) = self.peers.get(&work.id().link())
+        {
+            jobs::log(job, peer.from);
+        }
+        let state = self.jobs.answer(host, request, part);
+        Response::value(
+            &(),
+            &serde_json::to_vec(&state).expect("a state has an encoding"),
+        )
     }
 
     fn order(&self, work: &Work, order: &Order) -> Result<Call<S>, Response> {

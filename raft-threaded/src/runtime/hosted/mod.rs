@@ -5,12 +5,15 @@
 //! Invariant: the driving thread never waits for the disk, and only for a bounded time for a state machine. A turn does no work
 //! for idle replicas.
 
+pub(crate) mod addresses;
 mod call_budget;
 mod clients;
+mod deletion_hook;
 mod direct_job;
 mod group_table;
 mod input_queue;
 mod machines;
+mod procedures;
 mod round;
 mod snapshots;
 mod status;
@@ -30,11 +33,14 @@ use raft_core::{
 };
 use tracing::{Level, error};
 
+use self::addresses::Addresses;
 use self::call_budget::CallDebt;
 pub(crate) use self::call_budget::call_limits;
 use self::clients::Active;
+pub(crate) use self::deletion_hook::DeletionHook;
 use self::group_table::GroupTable;
 use self::machines::DirectCalls;
+use self::procedures::Procedures;
 use self::round::Round;
 pub(crate) use self::stores::Setup;
 use self::stores::{Deletion, NotCreated, Opening};
@@ -118,6 +124,8 @@ pub(crate) struct Replicas<S: StateMachine> {
     removals: Pool<Step<S>>,
     /// The pending requests to the host, and the last id of one.
     requests: (BTreeMap<RequestId, Done>, RequestId),
+    procedures: Procedures,
+    addresses: Addresses,
     log_tasks: Vec<(ReplicaId, SharedTask)>,
     pub(crate) space: SharedSpace,
     summary: Summary,
@@ -164,6 +172,8 @@ impl<S: Hosted> Replicas<S> {
             removals: pool("raft-removals"),
             steps,
             requests: (BTreeMap::new(), RequestId(0)),
+            procedures: Procedures::default(),
+            addresses: Addresses::default(),
             log_tasks: Vec::new(),
             space: SharedSpace::default(),
             summary: Summary::default(),
@@ -178,6 +188,8 @@ impl<S: Hosted> Replicas<S> {
     pub(crate) fn set_hosts(&mut self, io: &mut Io, hosts: BTreeMap<NodeId, String>) {
         self.groups
             .set_hosts(&Vec::from_iter(hosts.keys().copied()));
+        self.addresses.of_peers.clone_from(&hosts);
+        self.publish_addresses();
         let addresses: BTreeMap<_, _> = hosts
             .into_iter()
             .map(|(node, address)| (host_member(node), address))
@@ -276,6 +288,9 @@ impl<S: Hosted> Replicas<S> {
             GroupsOutput::Done { request, result } => {
                 self.finish(request, result.map_err(Into::into))
             }
+            GroupsOutput::Ended { request, result } => self.procedures.end(request, *result),
+            GroupsOutput::Discard { group, store } => self.discard_store(io, group, store),
+            GroupsOutput::AddressesChanged => self.publish_addresses(),
             other => unreachable!("unknown output: {:?}", core::mem::discriminant(&other)),
         }
     }

@@ -15,7 +15,7 @@ use raft_core::{
 };
 
 use super::call_budget::CallDebt;
-use super::{Done, Entry, Listed, Replicas, Step};
+use super::{DeletionHook, Done, Entry, Listed, Replicas, Step};
 use crate::base::clock;
 use crate::base::mutex::lock;
 use crate::runtime::group::requests::discard;
@@ -36,6 +36,7 @@ pub(crate) struct Setup<S> {
     pub(crate) host: Identity,
     pub(crate) boot: Boot,
     pub(crate) machine: Box<dyn Fn(GroupId) -> Option<S> + Send + Sync>,
+    pub(crate) on_deleted: DeletionHook,
     pub(crate) options: Arc<Options>,
     pub(crate) compare_interval: Span,
     pub(crate) event_bytes_max: usize,
@@ -436,6 +437,7 @@ impl<S: Hosted> Replicas<S> {
             drop(job);
             // The program may remove the machine's files next. One that hangs must not prevent the deletion.
             let _ = dropped.recv_timeout(Duration::from_nanos(setup.options.request_timeout.0));
+            setup.on_deleted.call(id.group);
             Box::new(move |replicas, io| {
                 replicas.deleting.remove(&id.group);
                 replicas

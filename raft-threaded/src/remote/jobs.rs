@@ -1,0 +1,85 @@
+//! The messages with which an administrator runs jobs on a host in another process.
+//!
+//! The bytes of `Order::Host` are a [`Request`] in JSON, a zero byte, and a part of an upload. The reply is a [`State`] in JSON.
+//! The client names each job by a random ticket, and asks for its state until it has ended.
+//!
+//! Invariant: a host answers each request at once, and each may be repeated, also at another host.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::groups::{Obstacle, Procedure, Report};
+use raft_core::{ClusterId, GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) ticket: u128,
+    /// The job to begin, unless the host knows the ticket.
+    pub(super) job: Option<Job>,
+    /// The position of the bytes after this request in the upload of the job.
+    pub(super) offset: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Job {
+    Run(Procedure),
+    Create(Vec<(GroupId, Vec<NodeId>)>),
+    SetHosts(Vec<(NodeId, String)>),
+    Status,
+    /// Hands over and stops. A repetition must not stop the next process of the host, so it names the boot.
+    Stop {
+        boot: u64,
+        limit: Duration,
+    },
+    /// Restores a group from the backup that is uploaded.
+    Restore {
+        group: GroupId,
+        cluster: ClusterId,
+        bytes: u64,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum State {
+    /// The host does not know the ticket: it is another host, has restarted, or has given the job up.
+    Unknown,
+    Running {
+        progress: Option<Report>,
+        /// The bytes of the upload that the host has taken.
+        received: u64,
+    },
+    Ended(Result<Outcome, JobError>),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Outcome {
+    Done,
+    Report(Report),
+    Status { boot: u64, json: String },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum JobError {
+    Obstacle(Obstacle),
+    Other(String),
+}
+
+impl Request {
+    pub(super) fn encode(&self, upload: &[u8]) -> Bytes {
+        let mut bytes = serde_json::to_vec(self).expect("a request has an encoding");
+        bytes.push(0);
+        bytes.extend_from_slice(upload);
+        bytes.into()
+    }
+
+    /// Returns the request, and the part of the upload.
+    pub(super) fn decode(bytes: &Bytes) -> Result<(Self, Bytes), serde_json::Error> {
+        let end = bytes.iter().position(|byte| *byte == 0);
+        let request = serde_json::from_slice(&bytes[..end.unwrap_or(bytes.len())])?;
+        Ok((
+            request,
+            end.map_or_else(Bytes::new, |end| bytes.slice(end + 1..)),
+        ))
+    }
+}

@@ -1,0 +1,44 @@
+//! Tells the client ports of this host the addresses of those of all hosts.
+
+use std::collections::BTreeMap;
+
+use raft_core::NodeId;
+
+use super::Replicas;
+use crate::runtime::group::Hosted;
+
+/// Gets each new list of addresses.
+pub(crate) type Listener = Box<dyn Fn(Vec<(NodeId, String)>) + Send>;
+
+#[derive(Default)]
+pub(super) struct Addresses {
+    /// The addresses at which hosts reach each other.
+    pub(super) of_peers: BTreeMap<NodeId, String>,
+    listeners: Vec<Listener>,
+}
+
+impl<S: Hosted> Replicas<S> {
+    /// Advertises a client port. If its address is `:port`, the others add the name at which they reach this host.
+    pub(crate) fn advertise(&mut self, address: String, listener: Listener) {
+        self.addresses.listeners.push(listener);
+        self.groups.advertise(address);
+    }
+
+    pub(super) fn publish_addresses(&self) {
+        let complete = |(host, address): (NodeId, &str)| {
+            if !address.starts_with(':') {
+                return Some((host, address.to_string()));
+            }
+            let (name, _) = self.addresses.of_peers.get(&host)?.rsplit_once(':')?;
+            Some((host, format!("{name}{address}")))
+        };
+        for listener in &self.addresses.listeners {
+            listener(
+                self.groups
+                    .client_addresses()
+                    .filter_map(complete)
+                    .collect(),
+            );
+        }
+    }
+}

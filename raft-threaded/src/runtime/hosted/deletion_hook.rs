@@ -1,0 +1,44 @@
+//! The program's function that runs after the deletion of a replica.
+
+use std::fmt;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use raft_core::GroupId;
+use raft_core::replica::MachineFailure;
+use tracing::error;
+
+type Function = dyn Fn(GroupId) + Send + Sync;
+
+/// It is unwind safe, because the public options that contain it are.
+#[derive(Default)]
+pub(crate) struct DeletionHook(AssertUnwindSafe<Option<Arc<Function>>>);
+
+impl DeletionHook {
+    pub(crate) fn new(function: impl Fn(GroupId) + Send + Sync + 'static) -> Self {
+        Self(AssertUnwindSafe(Some(Arc::new(function))))
+    }
+
+    pub(super) fn call(&self, group: GroupId) {
+        if let Some(function) = &*self.0
+            && let Err(panic) = MachineFailure::catch("HostOptions::on_deleted", || function(group))
+        {
+            error!(
+                group = group.0,
+                "files of a deleted replica may remain: {panic}"
+            );
+        }
+    }
+}
+
+impl Clone for DeletionHook {
+    fn clone(&self) -> Self {
+        Self(AssertUnwindSafe(self.0.0.clone()))
+    }
+}
+
+impl fmt::Debug for DeletionHook {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0.is_some() { "Some(..)" } else { "None" })
+    }
+}
