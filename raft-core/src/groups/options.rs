@@ -44,7 +44,8 @@ pub struct GroupsOptions {
     /// Default 512.
     pub campaigns_max: u32,
     /// The maximum number of snapshots that are taken at the same time. Further replicas wait in order. One whose state
-    /// machine is in a task loses its turn after its `request_timeout`.
+    /// machine is in a task loses its turn after its `request_timeout`. Those with calls of more than an election timeout leave one
+    /// permit to the others.
     ///
     /// Default 2.
     pub snapshots_taken_max: u32,

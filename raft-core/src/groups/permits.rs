@@ -1,6 +1,7 @@
 //! The permits to take and to receive snapshots.
 //!
-//! Invariant: a hanging state machine or a silent source keeps a permit only for a bounded time.
+//! Invariant: a hanging state machine or a silent source keeps a permit only for a bounded time. Slow state machines leave one
+//! permit to the others, unless there is only one.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -27,6 +28,8 @@ struct Request {
     place: Place,
     /// The host that the snapshot comes from.
     source: NodeId,
+    /// Whether the state machine has slow calls, for which the snapshot may have to wait.
+    is_slow: bool,
 }
 
 impl Permits {
@@ -47,22 +50,36 @@ impl Permits {
     }
 
     /// Adds the request of a replica, or ends it if there is no source. Returns the replica that gets a permit because of that.
-    fn set_wanted(&mut self, place: Place, source: Option<NodeId>) -> Option<Place> {
+    fn set_wanted(&mut self, place: Place, source: Option<NodeId>, is_slow: bool) -> Option<Place> {
         match source {
-            Some(source) => self.waiting.push_back(Request { place, source }),
+            Some(source) => self.waiting.push_back(Request {
+                place,
+                source,
+                is_slow,
+            }),
             None if self.is_held(place) => self.held.retain(|other| other.place != place),
             None => self.waiting.retain(|other| other.place != place),
         }
         if self.held.len() >= self.most {
             return None;
         }
+        let slow = self.held.iter().filter(|held| held.is_slow).count();
+        let is_allowed = |request: &Request| !request.is_slow || slow == 0 || slow + 1 < self.most;
         // The fetches from a slow source last longest, so it would soon have all permits.
-        let is_unserved =
-            |request: &Request| self.held.iter().all(|held| held.source != request.source);
+        let is_unserved = |request: &Request| {
+            is_allowed(request) && self.held.iter().all(|held| held.source != request.source)
+        };
         let position = self.waiting.iter().position(is_unserved);
-        let next = self.waiting.remove(position.unwrap_or(0))?;
+        let position = position.or_else(|| self.waiting.iter().position(is_allowed))?;
+        let next = self.waiting.remove(position)?;
         self.held.push(next);
         Some(next.place)
+    }
+
+    fn is_held_as_quick(&self, place: Place) -> bool {
+        self.held
+            .iter()
+            .any(|held| held.place == place && !held.is_slow)
     }
 }
 
@@ -109,11 +126,22 @@ impl<S: StateMachine> Groups<S> {
             self.set_taking(place, takes);
         }
         if received != source.is_some()
-            && let Some(next) = self
-                .receiving
-                .set_wanted(place, source.map(|source| source.node))
+            && let Some(next) =
+                self.receiving
+                    .set_wanted(place, source.map(|source| source.node), false)
         {
             self.schedule.mark_ready(next);
+        }
+    }
+
+    /// Notes that a call of a state machine is slow. If its replica has a permit, it waits again, among the slow ones.
+    #[cold]
+    pub(super) fn note_slow_call(&mut self, place: Place) {
+        let slot = &mut self.slots[place];
+        slot.slow_until = self.now + slot.replica.node().options().request_timeout;
+        if self.taking.is_held_as_quick(place) {
+            self.set_taking(place, false);
+            self.set_taking(place, true);
         }
     }
 
@@ -122,7 +150,11 @@ impl<S: StateMachine> Groups<S> {
         let slot = &mut self.slots[place];
         slot.replica.bar_snapshots(true);
         slot.permit_ends = Time::NEVER;
-        if let Some(next) = self.taking.set_wanted(place, takes.then_some(self.node)) {
+        let is_slow = self.now < slot.slow_until;
+        if let Some(next) = self
+            .taking
+            .set_wanted(place, takes.then_some(self.node), is_slow)
+        {
             let slot = &mut self.slots[next];
             slot.replica.bar_snapshots(false);
             slot.permit_ends = self.now + slot.replica.node().options().request_timeout;

@@ -46,6 +46,8 @@ pub(super) struct Slot<S: StateMachine> {
     pub(super) partners: Vec<Partner>,
     /// When it has to return the permit to take a snapshot, unless it has an image. Its state machine may hang.
     pub(super) permit_ends: Time,
+    /// Until when its state machine counts as slow for that permit.
+    pub(super) slow_until: Time,
     /// The job with an image that waits for a new permit.
     pub(super) late_image: Option<Box<SnapshotJob<S::Image>>>,
     /// The latest offer of a snapshot, while it waits for a permit.
@@ -75,6 +77,7 @@ impl<S: StateMachine> Slot<S> {
             wants_to_receive: false,
             late_image: None,
             permit_ends: Time::NEVER,
+            slow_until: Time(0),
             offer: None,
             deadline: Time::NEVER,
             campaigner: Campaigner::default(),
@@ -120,6 +123,7 @@ impl<S: StateMachine> Slot<S> {
             usage: _,
             replica: _,
             partners: _,
+            slow_until: _,
             has_news,
             is_throttled,
             is_uncommitted_limited,

@@ -1,7 +1,7 @@
 //! Calls of the state machine that the driver makes while the replica keeps running.
 
-use raft_core::replica::{Done, Output, RequestError};
-use raft_core::wal::SharedTask;
+use raft_core::replica::{Done, Output, RequestError, SnapshotDone};
+use raft_core::wal::{SharedTask, SnapshotError};
 use raft_core::{
     Body, Bytes, ForwardOutcome, Input, Options, Quota, Rejection, RequestId, Session, Span,
 };
@@ -89,15 +89,34 @@ fn a_slow_image_counts_for_a_shared_log_only_if_it_hangs_or_fails() {
     pass(&mut subject, Options::default().request_timeout);
     assert_eq!(notice(&mut subject), Some(false));
     let snapshot = taken(&end(&mut subject, done)).remove(0);
-    assert_eq!(notice(&mut subject), Some(true));
+    assert_eq!(notice(&mut subject), None, "it has not made room yet");
     subject.act(|replica, at| replica.snapshot_failed(at, snapshot.id));
-    assert_eq!(notice(&mut subject), Some(false));
     subject.act(|replica, at| replica.snapshot(at, RequestId(9)));
     let done = call(&mut subject);
     let snapshot = taken(&end(&mut subject, done)).remove(0);
     assert_eq!(notice(&mut subject), None);
     subject.tell(Input::SnapshotTaken { snapshot });
     assert_eq!(notice(&mut subject), Some(true));
+}
+
+#[test]
+fn a_failed_snapshot_counts_for_a_shared_log_unless_the_disk_was_full() {
+    let full = SnapshotError::Full {
+        name: "snapshot".into(),
+    };
+    let missing = SnapshotError::Missing {
+        name: "snapshot".into(),
+    };
+    for (error, expected) in [(full, None), (missing, Some(false))] {
+        let mut subject = leader();
+        subject.act(|replica, at| replica.snapshot(at, RequestId(9)));
+        let done = call(&mut subject);
+        let snapshot = taken(&end(&mut subject, done)).remove(0);
+        subject.act(|replica, at| {
+            replica.snapshot_done(at, SnapshotDone::Taken(snapshot, Err(error)))
+        });
+        assert_eq!(notice(&mut subject), expected);
+    }
 }
 
 #[test]

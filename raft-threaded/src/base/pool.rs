@@ -2,11 +2,12 @@
 //!
 //! One thread takes a whole batch of quick jobs, so a batch costs one wake-up. If a job has to wait, the pool grows.
 //!
-//! Invariant: no job waits for ever behind others. The limit of the threads holds only while jobs end.
+//! Invariant: no job waits for ever behind others. Threads that are blocked do not count for the limit.
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread::{self, ThreadId};
 
 use crossbeam_channel::TrySendError;
 use raft_core::{Span, Time};
@@ -18,9 +19,11 @@ use super::threads::spawn;
 
 /// The time for which a job waits before another thread takes part.
 const PATIENCE: Span = Span::from_millis(5);
-/// The time without the end of any job after which all threads count as blocked. Jobs that are merely slow must not get more and
+/// The duration of a job from which its thread counts as blocked. Jobs that merely share too few processors must not get more and
 /// more threads, which would take the processor from the owner.
-const BLOCKED_AFTER: Span = Span::from_millis(1_000);
+const BLOCKED_AFTER: Span = Span::from_millis(5_000);
+/// The same for all threads while no job ends, which rules that out.
+const ALL_BLOCKED_AFTER: Span = Span::from_millis(1_000);
 
 /// A job, and the time since which it waits.
 type Job<T> = (Time, Box<dyn FnOnce() -> T + Send>);
@@ -28,8 +31,6 @@ type Job<T> = (Time, Box<dyn FnOnce() -> T + Send>);
 /// The owner's side of a pool. When it is dropped, so are the jobs that wait, and each thread ends after its present job.
 pub(crate) struct Pool<T> {
     name: &'static str,
-    /// The number of threads that were last found blocked. They do not count for the limit.
-    blocked: usize,
     /// The last time at which a job was found to have ended, or a thread was free.
     progress_at: Time,
     /// Jobs that the threads do not know yet.
@@ -57,7 +58,19 @@ struct Queue<T> {
     idle: usize,
     /// Whether a job has ended since the owner last looked.
     has_progress: bool,
+    /// The threads that have a job, each with the time from which it counts as blocked.
+    working: Vec<(ThreadId, Time)>,
+    /// The owner's time when it last looked. It looks at short intervals while jobs wait.
+    now: Time,
     is_closed: bool,
+}
+
+impl<T> Queue<T> {
+    /// Returns the number of threads that count for the limit.
+    fn unblocked(&self) -> usize {
+        let blocked = self.working.iter().filter(|(_, from)| *from <= self.now);
+        self.threads - blocked.count()
+    }
 }
 
 impl<T: Send + 'static> Pool<T> {
@@ -72,6 +85,8 @@ impl<T: Send + 'static> Pool<T> {
             threads: 0,
             idle: 0,
             has_progress: false,
+            working: Vec::new(),
+            now: Time(0),
             is_closed: false,
         };
         let shared = Shared {
@@ -84,7 +99,6 @@ impl<T: Send + 'static> Pool<T> {
         };
         Self {
             name,
-            blocked: 0,
             progress_at: Time(0),
             batch: VecDeque::new(),
             check_at: None,
@@ -118,19 +132,18 @@ impl<T: Send + 'static> Pool<T> {
         if core::mem::take(&mut queue.has_progress) || has_idle || threads == 0 {
             self.progress_at = now;
         }
-        // Threads that have returned are idle, or have ended.
-        self.blocked = self.blocked.min(threads - queue.idle);
-        drop(queue);
-        if self.progress_at + BLOCKED_AFTER <= now {
+        queue.now = now;
+        if self.progress_at + ALL_BLOCKED_AFTER <= now {
             self.progress_at = now;
-            self.blocked = threads;
+            queue.working.iter_mut().for_each(|(_, from)| *from = now);
         }
+        let is_late = threads == 0 || is_due && since + PATIENCE <= now;
+        let may_grow = !has_idle && is_late && queue.unblocked() < self.shared.threads_max;
+        drop(queue);
         self.check_at.get_or_insert(now + PATIENCE);
         if has_idle {
             self.shared.changed.notify_one();
-        } else if threads < self.blocked + self.shared.threads_max
-            && (threads == 0 || is_due && since + PATIENCE <= now)
-        {
+        } else if may_grow {
             self.grow();
         }
     }
@@ -149,9 +162,8 @@ impl<T: Send + 'static> Pool<T> {
 impl<T> Shared<T> {
     fn work(&self) {
         let _serving = self.results.service().serve();
-        let mut has_worked = false;
-        while let Some(job) = self.next_job(has_worked) {
-            has_worked = true;
+        let thread = thread::current().id();
+        while let Some(job) = self.next_job(thread) {
             let result = catch_unwind(AssertUnwindSafe(job)).unwrap_or_else(|_| (self.panicked)());
             if let Err(TrySendError::Full(result)) = self.results.put(result) {
                 self.results.notify();
@@ -162,13 +174,16 @@ impl<T> Shared<T> {
 
     /// Waits for a job. It announces the results of a batch around its last job, which may block. Before that, the owner looks
     /// by itself, because jobs wait. Returns `None` if the thread is no longer needed.
-    fn next_job(&self, has_worked: bool) -> Option<Box<dyn FnOnce() -> T + Send>> {
+    fn next_job(&self, thread: ThreadId) -> Option<Box<dyn FnOnce() -> T + Send>> {
         let mut queue = lock(&self.queue);
         if queue.jobs.len() <= 1 {
             self.results.notify();
         }
-        queue.has_progress |= has_worked;
-        if queue.idle >= self.threads_max {
+        if let Some(position) = queue.working.iter().position(|(other, _)| *other == thread) {
+            queue.working.swap_remove(position);
+            queue.has_progress = true;
+        }
+        if queue.threads > self.threads_max && queue.unblocked() > self.threads_max {
             queue.threads -= 1;
             return None;
         }
@@ -176,7 +191,10 @@ impl<T> Shared<T> {
         let waited = (self.changed).wait_while(queue, |it| it.jobs.is_empty() && !it.is_closed);
         let mut queue = waited.unwrap_or_else(PoisonError::into_inner);
         queue.idle -= 1;
-        queue.jobs.pop_front().map(|(_, job)| job)
+        let (_, job) = queue.jobs.pop_front()?;
+        let blocked_from = queue.now + BLOCKED_AFTER;
+        queue.working.push((thread, blocked_from));
+        Some(job)
     }
 }
 
@@ -258,15 +276,37 @@ mod tests {
         let mut subject = Subject::new(&gate);
         (0..THREADS_MAX).for_each(|_| subject.push_blocked());
         subject.pool.push(subject.now, || 7);
-        subject.pass(BLOCKED_AFTER);
+        subject.pass(ALL_BLOCKED_AFTER);
         subject.wait_until(|queue| queue.jobs.len() == 1);
         assert_eq!(subject.threads(), THREADS_MAX);
-        subject.pass(BLOCKED_AFTER.times(2));
+        subject.pass(ALL_BLOCKED_AFTER.times(2));
         subject.wait_until(|queue| queue.jobs.is_empty() && queue.idle > 0);
         assert_eq!(subject.results.take(), Some(7));
         drop(closed);
         subject.wait_until(|queue| queue.idle == queue.threads);
         assert_eq!(subject.threads(), THREADS_MAX);
+    }
+
+    /// Regression: 62 state machines that hung left two threads to all other groups, for ever.
+    #[test]
+    fn a_blocked_thread_is_replaced_while_other_jobs_end() {
+        let gate = Arc::new(RwLock::new(()));
+        let _closed = gate.write().unwrap();
+        let mut subject = Subject::new(&gate);
+        subject.push_blocked();
+        let (permits, permitted) = crossbeam_channel::bounded(0);
+        for _ in 0..20 {
+            let permitted = permitted.clone();
+            subject
+                .pool
+                .push(subject.now, move || permitted.recv().unwrap_or(0));
+        }
+        for _ in 0..12 {
+            subject.pass(Span(BLOCKED_AFTER.0 / 10));
+            permits.send(1).unwrap();
+            subject.wait_until(|queue| queue.has_progress);
+        }
+        assert_eq!(subject.threads(), THREADS_MAX + 1);
     }
 
     #[test]
@@ -278,8 +318,8 @@ mod tests {
             let job = move || permitted.recv().unwrap_or(0);
             subject.pool.push(subject.now, job);
         }
-        for _ in 0..10 {
-            subject.pass(Span(BLOCKED_AFTER.0 / 2));
+        for _ in 0..8 {
+            subject.pass(Span(ALL_BLOCKED_AFTER.0 / 2));
             permits.send(1).unwrap();
             subject.wait_until(|queue| queue.has_progress);
         }

@@ -128,7 +128,10 @@ impl<S: StateMachine> Replica<S> {
                 let input = Input::SnapshotTaken { snapshot };
                 self.handle(Event { at, input });
             }
-            SnapshotDone::Taken(snapshot, Err(_)) => self.snapshot_failed(at, snapshot.id),
+            SnapshotDone::Taken(snapshot, Err(error)) => {
+                self.snapshot_failed(at, snapshot.id);
+                self.snapshots.lacked_space = matches!(error, SnapshotError::Full { .. });
+            }
             SnapshotDone::Restored(id, Ok(image)) => self.restored(at, id, image),
             SnapshotDone::Restored(id, Err(SnapshotError::Image(_)))
                 if self.snapshots.restoring == Some(id) =>

@@ -65,6 +65,8 @@ pub(super) struct Snapshots {
     is_postponed: bool,
     /// Whether an attempt has failed since the latest snapshot.
     has_failed: bool,
+    /// Whether a full disk was the cause, which the log knows by itself.
+    pub(super) lacked_space: bool,
     /// Whether the shared log was told that no snapshot can be taken.
     is_reported_stuck: bool,
     /// The snapshot that is being written.
@@ -91,6 +93,8 @@ struct Taking {
     bytes: u64,
     /// Whether the state has been found to be wrong since.
     is_wrong: bool,
+    /// Whether the driver has reported that the image does not write itself.
+    hangs: bool,
 }
 
 impl Snapshots {
@@ -123,6 +127,7 @@ impl Snapshots {
             is_postponed,
             is_overdue: _,
             has_failed: _,
+            lacked_space: _,
             is_reported_stuck: _,
             damaged: _,
             retry,
@@ -165,6 +170,7 @@ impl Snapshots {
     fn failed(&mut self, at: Time) {
         self.taking = None;
         self.has_failed = true;
+        self.lacked_space = false;
         self.retry = Some(at);
         self.refuse_callers(SnapshotRefusal::Failed);
     }
@@ -240,15 +246,37 @@ impl<S: StateMachine> Replica<S> {
     #[inline]
     fn is_stuck(&self) -> bool {
         let snapshots = &self.snapshots;
-        let waits_for_call = match self.watchdog {
-            Watchdog::Off | Watchdog::Armed(_) => false,
-            // The image of a large state may take that long, and leads to a snapshot.
-            Watchdog::Running(_) => snapshots.taking.is_none(),
-            Watchdog::Expired => true,
-        };
         // Each start restores, so that counts only once it holds up a snapshot.
         let waits_for_restore = snapshots.wanted && snapshots.restoring.is_some();
-        waits_for_call || waits_for_restore || snapshots.has_failed || self.is_wrong
+        // After a hang, it would otherwise store its whole backlog before it has compacted.
+        let still_needs_room = snapshots.is_reported_stuck && snapshots.wanted;
+        let image_fails = snapshots.has_failed && !snapshots.lacked_space;
+        self.is_in_slow_call()
+            || self.is_hanging()
+            || self.is_wrong
+            || waits_for_restore
+            || still_needs_room
+            || image_fails
+            || self.image_hangs()
+    }
+
+    /// Returns whether a call has lasted for an election timeout. One that takes the image does not count: that of a large state may
+    /// take so long, and leads to a snapshot.
+    #[inline]
+    pub(crate) const fn is_in_slow_call(&self) -> bool {
+        matches!(self.watchdog, Watchdog::Running(_)) && self.snapshots.taking.is_none()
+    }
+
+    /// Reports that the image of the snapshot in progress has written nothing for the request timeout, although the disk is ready. Its
+    /// host then gives its permit to another replica. No driver has to report this, and the snapshot may still succeed.
+    pub fn snapshot_hangs(&mut self) {
+        if let Some(taking) = &mut self.snapshots.taking {
+            taking.hangs = true;
+        }
+    }
+
+    pub(crate) const fn image_hangs(&self) -> bool {
+        matches!(self.snapshots.taking, Some(Taking { hangs: true, .. }))
     }
 
     /// Lets this replica answer queries on a full disk while the other voters go on: it keeps entries without space in memory,
@@ -284,7 +312,7 @@ impl<S: StateMachine> Replica<S> {
 
     /// Returns whether a snapshot is being taken, or waits until that is allowed.
     pub(crate) const fn is_taking(&self) -> bool {
-        (self.snapshots.taking.is_some() && !self.snapshots.is_overdue)
+        (self.snapshots.taking.is_some() && !self.snapshots.is_overdue && !self.image_hangs())
             || self.snapshots.is_postponed
     }
 
@@ -462,6 +490,7 @@ impl<S: StateMachine> Replica<S> {
             id: snapshot.id,
             bytes: self.snapshots.bytes,
             is_wrong: false,
+            hangs: false,
         });
         self.snapshots.storing(snapshot.id);
         if let Some(executor) = self.at_hand() {

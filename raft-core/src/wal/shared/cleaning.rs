@@ -132,11 +132,13 @@ impl<D: Disk> SharedWal<D> {
         let is_starved = self.files.is_starved;
         let current = self.position().0;
         let count = self.stores.len() as u64;
+        // Stuck stores would raise the average above all that can compact.
+        let compactable = self.files.retained - self.files.retained_by_stuck;
         for place in Vec::from_iter(self.stores.places()) {
             let store = &mut self.stores[place];
             let is_in_sealed = store.places.first().is_some_and(|it| it.segment < current);
             // Among many replicas of one size, none is large until almost no space is left for any of them.
-            let crowds = is_crowded && store.places.bytes >= self.files.retained / count;
+            let crowds = is_crowded && store.places.bytes >= compactable / count;
             store.is_asked = store.is_large(limit) || crowds || (is_starved && is_in_sealed);
             if store.is_asked {
                 self.notices

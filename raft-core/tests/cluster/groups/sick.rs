@@ -139,6 +139,32 @@ fn a_hanging_task_loses_its_permit_and_its_late_image_waits_for_a_new_one() {
     world.reply(late).unwrap();
 }
 
+/// Regression: replicas that waited for their slow state machines had all permits, and the log refused the writes of the others.
+#[test]
+fn slow_state_machines_leave_a_permit_to_the_others() {
+    const SLOW: u64 = 10;
+    let world = World::with(1, |_, program| program.defers_calls = true);
+    let mut world = world.with_groups(SLOW + 1, &[1]);
+    // They ask for their permits while others write, and their calls begin before their turn.
+    world.hold(writes_image);
+    let mut requests = Vec::from_iter((1..=SLOW).map(|group| snapshot(&mut world, 1, group)));
+    world.run(10);
+    let writes = std::mem::take(&mut world.held);
+    world.hold(|work| (1..=SLOW).any(|group| is_task(work, 1, group)));
+    for group in 1..=SLOW {
+        world.propose(1, group, 7);
+    }
+    world.run(10);
+    writes.into_iter().for_each(|work| world.perform(work));
+    let healthy = snapshot(&mut world, 1, SLOW + 1);
+    assert!(world.run_until(500, |world| world.replies.contains_key(&healthy)));
+    world.release();
+    requests.push(healthy);
+    for request in requests {
+        world.reply(request).unwrap();
+    }
+}
+
 /// Regression: the check before the removal gave up after four election timeouts, every time.
 #[test]
 fn a_group_with_a_slow_disk_can_remove_a_dead_voter() {

@@ -238,7 +238,14 @@ impl<S: Hosted> Replicas<S> {
             let Some(active) = entry.active.as_mut().filter(|it| it.timer == due) else {
                 continue;
             };
-            let (id, replica) = (entry.id, self.groups.replica(entry.id));
+            let id = entry.id;
+            if let Some(lane) = &mut active.lane
+                && lane.hangs(io.now, self.setup.options.request_timeout)
+                && let Some(replica) = self.groups.replica_mut(id)
+            {
+                replica.snapshot_hangs();
+            }
+            let replica = self.groups.replica(id);
             let is_busy = replica.is_some_and(|it| it.is_calling() || it.receiving().is_some())
                 || active
                     .lane

@@ -6,17 +6,17 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use raft_core::Time;
 use raft_core::groups::{GroupsInput, ReplicaId};
 use raft_core::replica::SnapshotDone;
 use raft_core::wal::{DiskError, SnapshotError, SnapshotStore};
+use raft_core::{Span, Time};
 
 use super::{Replicas, Step};
 use crate::base::clock;
 use crate::runtime::group::Hosted;
 use crate::runtime::group::requests::discard;
 use crate::runtime::main_loop::io::Io;
-use crate::storage::disk::abortable::AbortableDisk;
+use crate::storage::disk::abortable::{AbortableDisk, Activity};
 use crate::storage::disk::file::FileDisk;
 use crate::storage::log::writer::{RETRY_PAUSE, may_retry};
 use crate::storage::snapshots::{Copied, ImageUse, SnapshotEvent, Work, perform};
@@ -34,6 +34,9 @@ pub(super) struct Lane<I> {
     store: Option<Store>,
     copied: Copied,
     ending: Arc<AtomicBool>,
+    activity: Activity,
+    /// The activity of the job that runs, and since when it has been that.
+    resting: Option<(u64, Time)>,
 }
 
 impl<I> Lane<I> {
@@ -44,7 +47,19 @@ impl<I> Lane<I> {
             store: None,
             copied: Copied::default(),
             ending: Arc::default(),
+            activity: Activity::default(),
+            resting: None,
         }
+    }
+
+    /// Returns whether the job that runs has not used its disk for this time, so that it waits for the program's code. Call it at
+    /// intervals.
+    pub(super) fn hangs(&mut self, now: Time, patience: Span) -> bool {
+        let count = self.activity.at_rest().filter(|_| self.is_running);
+        let unchanged = self.resting.filter(|(before, _)| Some(*before) == count);
+        self.resting = unchanged.or(count.map(|count| (count, now)));
+        self.resting
+            .is_some_and(|(_, since)| since + patience <= now)
     }
 
     pub(super) fn is_busy(&mut self, now: Time) -> bool {
@@ -98,10 +113,13 @@ impl<S: Hosted> Replicas<S> {
             lane.store = store;
             return;
         };
+        lane.resting = None;
+        let activity = lane.activity.clone();
         let (ending, setup) = (Arc::clone(&lane.ending), Arc::clone(&self.setup));
         self.snapshots.push(io.now, move || -> Step<S> {
             let _job = setup.changes.begin_job(id.group);
-            let disk = || AbortableDisk::new(setup.folder(id.group), Arc::clone(&ending));
+            let disk =
+                || AbortableDisk::watched(setup.folder(id.group), Arc::clone(&ending), activity);
             match store.map_or_else(|| open(&disk(), &ending), Ok) {
                 Ok(mut store) => {
                     let event = perform(&mut store, work, &ending);

@@ -4,6 +4,8 @@ use super::*;
 
 /// The state from which the image of a [`Bulky`] cannot be read while `READING` is locked.
 const UNREADABLE: u64 = 1 << 40;
+/// The state whose image waits for the gate when it is written.
+const UNWRITABLE: u64 = 1 << 41;
 static READING: Mutex<()> = Mutex::new(());
 
 /// A sum with large commands. If the probe is faulty, its image fails. [`HANG`] waits for the gate. If it refuses, its drop panics.
@@ -16,6 +18,7 @@ impl serde::Serialize for Picture {
         if self.1.is_faulty.load(Ordering::SeqCst) {
             return Err(serde::ser::Error::custom("a planned failure"));
         }
+        drop((self.0 == UNWRITABLE).then(|| self.1.gate.lock()));
         to.serialize_u64(self.0)
     }
 }
@@ -294,6 +297,35 @@ fn images_that_hang_while_they_are_read_stop_no_other_group_and_can_be_deleted()
     let trouble = host.groups().next().unwrap().trouble;
     let deleted = soon(reading, || host.delete(GroupId(0), Force::Yes));
     assert_eq!((other, deleted), (Some(2), Some(Ok(()))), "{trouble:?}");
+}
+
+/// Regression: two of them kept all permits, so no group took a snapshot, and the log refused the writes of all.
+#[test]
+fn images_that_hang_while_they_are_written_lose_their_permits() {
+    let hosts = Hosts::new(1);
+    let host = hosts.start_bulky(1);
+    host.create_all((0..3).map(|group| (GroupId(group), ALL[..1].to_vec())))
+        .unwrap();
+    let gate = hosts.probes[&1].gate.lock().unwrap();
+    let hanging = [0, 1].map(|group| {
+        add_bulky(&host, group, UNWRITABLE).unwrap();
+        host.client(GroupId(group)).unwrap()
+    });
+    add_bulky(&host, 2, 1).unwrap();
+    std::thread::scope(|scope| {
+        let late = hanging
+            .each_ref()
+            .map(|client| scope.spawn(|| client.snapshot()));
+        eventually("the reports", || {
+            let hangs = |status: &GroupStatus| status.trouble == Some(Trouble::MachineHangs);
+            (host.groups().filter(hangs).count() == 2).then_some(())
+        });
+        let healthy = soon(gate, || host.client(GroupId(2)).unwrap().snapshot());
+        assert!(matches!(healthy, Some(Ok(_))), "{healthy:?}");
+        for snapshot in late {
+            snapshot.join().unwrap().unwrap();
+        }
+    });
 }
 
 #[test]
