@@ -57,8 +57,30 @@ struct Outage {
     /// The latest trouble that the driver knew of. It may end shortly before the outage does.
     trouble: Option<String>,
     cause: String,
-    /// The cause that was reported, and the time before which no other one is.
-    told: (String, Time),
+    /// The cause that was reported, if any.
+    told: Option<String>,
+    /// No other cause is reported before this time.
+    quiet_until: Time,
+}
+
+/// The way in which a member fails its clients.
+#[derive(Clone, Copy, Debug)]
+enum Failure {
+    NoLeader,
+    /// The driver knows why writes fail.
+    WritesFail,
+    /// Entries are not committed, and the driver knows no reason.
+    Uncommitted,
+}
+
+impl Failure {
+    const fn as_str(self) -> &'static str {
+        match self {
+            Self::NoLeader => "no leader",
+            Self::WritesFail => "writes fail",
+            Self::Uncommitted => "writes fail: entries are not committed",
+        }
+    }
 }
 
 impl Journal {
@@ -120,14 +142,18 @@ impl Journal {
         self.uncommitted = waits.then(|| before.unwrap_or((commit, now)));
         let waits_since = self.uncommitted.map(|(_, since)| since);
         let stuck = waits_since.filter(|since| now >= *since + SECOND);
-        let failure = match (status.leader, trouble) {
-            _ if !status.configuration.contains(own) => None,
-            (None, _) => Some(("no leader", now)),
-            (Some(_), Some(_)) => Some(("writes fail", stuck.unwrap_or(now))),
-            (Some(_), None) => stuck.map(|since| ("writes fail: entries are not committed", since)),
+        let failure = if !status.configuration.contains(own) {
+            // It has no clients to fail.
+            None
+        } else if status.leader.is_none() {
+            Some((Failure::NoLeader, now))
+        } else if trouble.is_some() {
+            Some((Failure::WritesFail, stuck.unwrap_or(now)))
+        } else {
+            stuck.map(|since| (Failure::Uncommitted, since))
         };
         match failure {
-            Some((state, since)) => self.go_on_failing(state, since, trouble, now),
+            Some((failure, since)) => self.go_on_failing(failure, since, trouble, now),
             None => self.recover(now),
         }
     }
@@ -168,20 +194,25 @@ impl Journal {
 
     fn outage_since(&mut self, since: Time, noticed: Time) -> &mut Outage {
         let since = since.max(self.served_at);
-        let (loss, cause, told) = (None, String::new(), (String::new(), since + SECOND));
         self.outage.get_or_insert(Outage {
             since,
             noticed,
-            loss,
+            loss: None,
             trouble: None,
-            cause,
-            told,
+            cause: String::new(),
+            told: None,
+            quiet_until: since + SECOND,
         })
     }
 
     /// Reports an outage once it lasts, so that it is known even if the process is killed, and again with each new cause.
-    fn go_on_failing(&mut self, state: &str, since: Time, trouble: Option<&str>, now: Time) {
-        let is_start = self.change.is_none() && state == "no leader";
+    fn go_on_failing(&mut self, failure: Failure, since: Time, trouble: Option<&str>, now: Time) {
+        let is_start = match failure {
+            // Each node starts without a leader, which is no incident.
+            Failure::NoLeader => self.change.is_none(),
+            Failure::WritesFail | Failure::Uncommitted => false,
+        };
+        let state = failure.as_str();
         let outage = self.outage_since(since, now);
         // During an election, the driver has nothing to add to the loss of the leader.
         let trouble = trouble.filter(|_| outage.loss.is_none() || now >= outage.noticed + SECOND);
@@ -193,13 +224,15 @@ impl Journal {
         } else {
             format!("{state}: {}", reasons.join("; "))
         };
-        if now < outage.told.1 || outage.told.0 == outage.cause {
+        if now < outage.quiet_until || outage.told.as_ref() == Some(&outage.cause) {
             return;
         }
-        let (is_first, since, cause) =
-            (outage.told.0.is_empty(), outage.since, outage.cause.clone());
+        let is_first = outage.told.is_none();
+        let since = outage.since;
+        let cause = outage.cause.clone();
         let pause = Span((now - since).0 / 2).min(INTERVAL_MAX);
-        outage.told = (cause.clone(), now + pause);
+        outage.told = Some(cause.clone());
+        outage.quiet_until = now + pause;
         if is_first && !is_start {
             self.incident.get_or_insert_with(|| (since, cause.clone()));
         }
@@ -211,12 +244,11 @@ impl Journal {
             return;
         };
         self.served_at = now;
-        let (told, _) = outage.told;
         let recovered = |text| Note {
             length: now - outage.since,
             ..Note::new(outage.since, Kind::Recovered, text)
         };
-        if !told.is_empty() {
+        if let Some(told) = outage.told {
             // The cause shortly before the end may only describe the recovery.
             self.notes.push(recovered(told));
         } else if outage.loss.is_some() || self.change.is_some() {
