@@ -26,6 +26,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 pub use self::admin::standing::{LeaveRefusal, Standing};
+pub use self::admin::troubles::Trouble;
 pub use self::admin::{Admin, AdminStep};
 use self::apply::agreed_version::Agreed;
 use self::apply::executor::Executor;

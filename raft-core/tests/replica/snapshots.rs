@@ -1,10 +1,10 @@
 //! When snapshots are taken, and which are kept.
 
-use raft_core::replica::{Output, ReadChunk, SnapshotRefusal};
+use raft_core::replica::{Output, ReadChunk, SnapshotRefusal, Trouble};
 use raft_core::wal::Chunk;
 use raft_core::{
     AppendOutcome, Body, Bytes, EntryId, Index, Input, Options, RequestId, Session, SnapshotMeta,
-    Span,
+    Span, Time,
 };
 
 use super::journal::Journal;
@@ -48,6 +48,21 @@ fn a_failed_snapshot_is_reported_and_can_be_taken_again() {
         [(1, Err(SnapshotRefusal::Failed))]
     );
     assert_eq!(take(&mut subject).0, first);
+}
+
+#[test]
+fn a_failed_snapshot_is_a_trouble_until_one_is_taken() {
+    let snapshots_fail = |subject: &Subject<Journal>| {
+        let troubles = subject.replica.troubles(Time(0), Span(0));
+        troubles.contains(&Trouble::SnapshotsFail)
+    };
+    let mut subject = leader(Options::default());
+    let first = taken(&wants(&mut subject, 1)).remove(0).id;
+    assert!(!snapshots_fail(&subject));
+    subject.act(|replica, at| replica.snapshot_failed(at, first));
+    assert!(snapshots_fail(&subject));
+    take(&mut subject);
+    assert!(!snapshots_fail(&subject));
 }
 
 /// Writes until a snapshot is due; returns the number of commands and the snapshot.

@@ -5,6 +5,7 @@
 mod attach;
 mod move_member;
 pub(crate) mod standing;
+pub(crate) mod troubles;
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;

@@ -110,6 +110,10 @@ impl Snapshots {
         self.refused.shrink_to_fit();
     }
 
+    pub(super) const fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
     /// Counts the bytes of applied entries, and returns their sum since the latest snapshot.
     pub(super) const fn applied(&mut self, bytes: u64) -> u64 {
         self.bytes = self.bytes.saturating_add(bytes);

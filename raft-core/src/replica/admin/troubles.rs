@@ -1,0 +1,100 @@
+//! The reasons why a replica needs attention, as far as it can tell by itself.
+//!
+//! Invariant: the list is computed from the present state. Nothing is stored for it, and asking changes nothing.
+
+use alloc::vec::Vec;
+
+use super::standing::Standing;
+use crate::action::HaltReason;
+use crate::message::DiskHealth;
+use crate::node::Status;
+use crate::node::parts::progress::ProgressState;
+use crate::replica::{Replica, StateMachine};
+use crate::types::{Index, NodeId, Span, Time};
+
+/// A reason why a replica needs attention: see [`Replica::troubles`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Trouble {
+    /// It has halted. It then has no other trouble.
+    Halted(HaltReason),
+    /// Its state [differs from that of the majority](Replica::is_wrong).
+    WrongState,
+    /// A call of its state machine [does not return](Replica::is_hanging).
+    MachineHangs,
+    /// Its writes wait for space.
+    DiskFull,
+    /// A write to its log takes too long.
+    DiskStalled,
+    /// It is no member yet: it belongs to no cluster, or has not received the entry that adds it.
+    Joining,
+    /// It is not in the latest configuration.
+    Removed,
+    /// It is a member, and knows no leader.
+    NoLeader,
+    /// Its disk has lost acknowledged entries up to this index, which the leader has to send again.
+    Recovering(Index),
+    /// It is [receiving a snapshot](Replica::receiving).
+    ReceivingSnapshot,
+    /// The states of some members [differ](Replica::divergence).
+    StatesDiffer,
+    /// An attempt to take a snapshot has failed, and none was taken or received since. Only the driver knows the cause.
+    SnapshotsFail,
+    /// It leads, and this member has not answered for an election timeout, lacks entries that it has to get again, or cannot
+    /// store them.
+    Lagging(NodeId),
+}
+
+impl<S: StateMachine> Replica<S> {
+    /// Returns all reasons why this replica needs attention, the most serious first. A driver adds what only it knows, such
+    /// as the state of its connections. `silence_max` is that of [`Standing::of`].
+    #[must_use]
+    pub fn troubles(&self, now: Time, silence_max: Span) -> Vec<Trouble> {
+        let status = self.status();
+        if let Some(reason) = status.halted {
+            // The rest of its state no longer changes, so it says nothing about the present.
+            return Vec::from([Trouble::Halted(reason)]);
+        }
+        let disk = match status.disk {
+            DiskHealth::Full => Some(Trouble::DiskFull),
+            DiskHealth::Stalled => Some(Trouble::DiskStalled),
+            DiskHealth::Healthy => None,
+        };
+        let standing = match Standing::of(&status, now, silence_max) {
+            Standing::Waiting | Standing::Joining => Some(Trouble::Joining),
+            Standing::Outside | Standing::RemovedBy(_) => Some(Trouble::Removed),
+            Standing::Member => status.leader.is_none().then_some(Trouble::NoLeader),
+        };
+        let found = [
+            self.is_wrong().then_some(Trouble::WrongState),
+            self.is_hanging().then_some(Trouble::MachineHangs),
+            disk,
+            standing,
+            status.recovering.map(Trouble::Recovering),
+            self.receiving().map(|_| Trouble::ReceivingSnapshot),
+            self.divergence().map(|_| Trouble::StatesDiffer),
+            self.snapshots
+                .has_failed()
+                .then_some(Trouble::SnapshotsFail),
+        ];
+        let mut troubles: Vec<Trouble> = found.into_iter().flatten().collect();
+        for node in lagging(&status, self.options.election_timeout) {
+            // A node that is being replaced is a member twice.
+            if !troubles.contains(&Trouble::Lagging(node)) {
+                troubles.push(Trouble::Lagging(node));
+            }
+        }
+        troubles
+    }
+}
+
+/// Returns the peers of a leader that do not keep up.
+fn lagging(status: &Status<'_>, election_timeout: Span) -> impl Iterator<Item = NodeId> {
+    let peers = status.contacts().zip(status.replication());
+    peers.filter_map(move |((peer, contact, disk), (_, state))| {
+        // An idle leader gets no inputs, so its contacts are measured against the time of the last one.
+        let is_silent = contact + election_timeout <= status.at();
+        let keeps_up = disk == DiskHealth::Healthy && state == ProgressState::Replicate;
+        (is_silent || !keeps_up).then_some(peer.node)
+    })
+}
