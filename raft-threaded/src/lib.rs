@@ -216,7 +216,7 @@ pub use self::types::address::{
 pub use self::types::admin_error::AdminError;
 pub use self::types::error::{ClientError, JoinerError, SalvageError, StartError, StopError};
 pub use self::types::host_error::HostError;
-pub use self::types::host_status::{GroupStatus, HostStatus, LinkStatus, Trouble};
+pub use self::types::host_status::{GroupStatus, HostStatus, LinkStatus};
 pub use self::types::log_stats::SyncTimes;
 pub use self::types::membership::MoveError;
 pub use self::types::membership::{Alone, Force, Joiner, Part};
@@ -225,3 +225,4 @@ pub use self::types::status::{
     CertificateStatus, DivergenceStatus, FormatsStatus, LeaderChangeStatus, MachineCallsStatus,
     MemberStatus, NodeStatus, ReceivingStatus, ReplicationStatus, ServerStatus, SpaceStatus,
 };
+pub use self::types::trouble::Trouble;

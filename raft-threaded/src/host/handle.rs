@@ -24,7 +24,7 @@ use crate::server::start::ServerHandle;
 use crate::transport::Introduction;
 use crate::types::error::ClientError;
 use crate::types::host_error::HostError;
-use crate::types::host_status::{GroupStatus, HostStatus, Trouble};
+use crate::types::host_status::{GroupStatus, HostStatus};
 
 /// The client's side of a host.
 pub(crate) struct HostHandle<S: StateMachine> {
@@ -158,22 +158,10 @@ impl<S: Hosted> HostHandle<S> {
 
     pub(crate) fn status(&self) -> Option<HostStatus> {
         let groups = self.groups()?;
-        let troubles = || groups.iter().filter_map(|it| it.trouble.as_ref());
-        Some(HostStatus {
-            replicas: groups.len(),
-            leaders: groups
-                .iter()
-                .filter(|it| it.role == RoleKind::Leader)
-                .count(),
-            troubled: troubles().count(),
-            leaderless: troubles().filter(|it| **it == Trouble::NoLeader).count(),
-            lagging: troubles()
-                .filter(|it| matches!(it, Trouble::Lagging(_)))
-                .count(),
-            halted: troubles()
-                .filter(|it| matches!(it, Trouble::Halted(_)))
-                .count(),
-            ..self.call(|replicas, io| replicas.status(io)).ok()?
-        })
+        let mut status = self.call(|replicas, io| replicas.status(io)).ok()?;
+        for group in &groups {
+            status.count(group);
+        }
+        Some(status)
     }
 }

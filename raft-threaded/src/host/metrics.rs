@@ -35,14 +35,24 @@ impl Report for Metrics {
     const ABSENT: (&str, bool) = ("the host has stopped\n", false);
 
     fn readiness(&self, _: Option<&mut Reads>) -> Poll<Result<String, String>> {
-        let (all, leaderless, halted) = (self.0.replicas, self.0.leaderless, self.0.halted);
-        Poll::Ready(match self.0.troubled {
-            // A leader whose member lags still serves.
-            some if all > 0 && some - self.0.lagging == all => Err(format!(
-                "all {all} replicas are in trouble: {leaderless} without a leader, {halted} halted"
-            )),
-            0 => Ok("ok".to_string()),
-            some => Ok(format!("ok, but {some} of {all} replicas are in trouble")),
+        let HostStatus {
+            replicas,
+            troubled,
+            unavailable,
+            leaderless,
+            halted,
+            ..
+        } = self.0;
+        Poll::Ready(if troubled == 0 {
+            Ok("ok".to_string())
+        } else if unavailable < replicas {
+            Ok(format!(
+                "ok, but {troubled} of {replicas} replicas are in trouble"
+            ))
+        } else {
+            Err(format!(
+                "all {replicas} replicas are in trouble: {leaderless} without a leader, {halted} halted"
+            ))
         })
     }
 }
@@ -57,6 +67,8 @@ impl Collector for Metrics {
             ("leaderless_replicas", "Replicas that know no leader", Some(status.leaderless as u64)),
             ("lagging_replicas", "Leaders with a member that does not keep up", Some(status.lagging as u64)),
             ("halted_replicas", "Replicas that have halted", Some(status.halted as u64)),
+            ("failing_snapshot_replicas", "Replicas that could not take their latest snapshot", Some(status.failing_snapshots as u64)),
+            ("unavailable_replicas", "Replicas with a trouble that prevents service", Some(status.unavailable as u64)),
             ("troubled_replicas", "Replicas with any trouble", Some(status.troubled as u64)),
             ("pending_requests", "Requests without an outcome", Some(status.pending_requests)),
             ("tail_bytes", "Size of the entries in memory", Some(status.tail_bytes)),

@@ -27,13 +27,10 @@ use crate::storage::usage::Usage;
 use crate::storage::usage::disk::DiskGauge;
 use crate::transport::tcp::tls_probe::Reconnection;
 use crate::types::status::{CertificateStatus, SpaceStatus};
+use crate::types::trouble::Trouble;
 
 /// Interval of the measurements.
 const INTERVAL: Duration = Duration::from_secs(1);
-
-/// The consequence of changed TLS files that do not match those of the other nodes.
-pub(crate) const ISOLATED: &str =
-    "no other node accepts a new connection since the TLS files of this node have changed";
 
 /// The results of one measurement; `None` for what a server does not have or the system does not report.
 #[derive(Clone, Debug, Default)]
@@ -100,7 +97,7 @@ impl Watch {
             if self.isolation != certificates.isolation {
                 self.isolation.clone_from(&certificates.isolation);
                 if let Some(why) = &self.isolation {
-                    warn!("{ISOLATED}: {why}");
+                    warn!("{}", Trouble::Isolated(why.clone()));
                 }
             }
         }

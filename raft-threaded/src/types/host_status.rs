@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use crate::types::log_stats::SyncTimes;
 use crate::types::status::{CertificateStatus, SpaceStatus};
+use crate::types::trouble::Trouble;
 
 /// The status of a [`Host`](crate::Host). Counters begin at its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -30,6 +31,10 @@ pub struct HostStatus {
     pub lagging: usize,
     /// The number of those with [`Trouble::Halted`].
     pub halted: usize,
+    /// The number of those with [`Trouble::SnapshotsFail`].
+    pub failing_snapshots: usize,
+    /// The number of those with a trouble that [prevents service](Trouble::prevents_service).
+    pub unavailable: usize,
     /// The links to other hosts.
     pub links: Vec<LinkStatus>,
     /// The size of all entries in memory.
@@ -107,42 +112,43 @@ pub struct GroupStatus {
     pub snapshot_bytes: Option<u64>,
     /// The most serious reason why it needs attention.
     pub trouble: Option<Trouble>,
+    /// All reasons why it needs attention, the most serious first.
+    pub troubles: Vec<Trouble>,
 }
 
-/// A reason why a replica needs attention, the most serious first.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
-#[non_exhaustive]
-pub enum Trouble {
-    /// It has stopped for this reason. Restart the host once the cause is gone, or replace the replica.
-    #[error("it has halted: {0}")]
-    Halted(String),
-    /// Its state differs from that of the majority. Replace it.
-    #[error("its state is wrong")]
-    WrongState,
-    /// A call of its state machine has lasted for longer than the request timeout.
-    #[error("its state machine hangs")]
-    MachineHangs,
-    /// Its writes wait for space: on the disk, or within `log_bytes_max`.
-    #[error("there is no space for its entries")]
-    DiskFull,
-    /// A write to the log takes too long.
-    #[error("the disk stalls")]
-    DiskStalled,
-    /// It is being created or attached, or is left from a request that failed.
-    #[error("it is no member yet")]
-    Joining,
-    /// It was removed from its group. Delete it.
-    #[error("it was removed from its group")]
-    Removed,
-    /// It knows no leader.
-    #[error("it knows no leader")]
-    NoLeader,
-    /// It leads, and the member on this host has not answered for an election timeout, lacks entries that it has to
-    /// get again, or cannot store them.
-    #[error("the member on host {0} does not keep up")]
-    Lagging(NodeId),
-    /// This host has another group with the same id, so clients may reach either. Delete one of the two. Only `Halted` and
-    /// `WrongState` are more serious.
-    #[error("host {0} has another group with the same id")]
-    Twin(NodeId),
+impl HostStatus {
+    /// Adds a replica to the counts.
+    pub(crate) fn count(&mut self, replica: &GroupStatus) {
+        let troubles = &replica.troubles;
+        self.replicas += 1;
+        self.leaders += usize::from(replica.role == RoleKind::Leader);
+        self.troubled += usize::from(!troubles.is_empty());
+        self.unavailable += usize::from(troubles.iter().any(Trouble::prevents_service));
+        // A leader counts once, however many of its members lag.
+        let mut has_lagging_member = false;
+        for trouble in troubles {
+            match trouble {
+                Trouble::Halted(_) => self.halted += 1,
+                Trouble::NoLeader => self.leaderless += 1,
+                Trouble::SnapshotsFail(_) => self.failing_snapshots += 1,
+                Trouble::Lagging(_) => has_lagging_member = true,
+                Trouble::WrongState
+                | Trouble::Twin(_)
+                | Trouble::MachineHangs
+                | Trouble::DiskFull
+                | Trouble::DiskStalled
+                | Trouble::Joining
+                | Trouble::Removed
+                | Trouble::Isolated(_)
+                | Trouble::CertificateRefused(_)
+                | Trouble::Recovering(_)
+                | Trouble::ReceivingSnapshot
+                | Trouble::RefusesClients
+                | Trouble::WritesFail(_)
+                | Trouble::StatesDiffer(_)
+                | Trouble::DiskAlmostFull => {}
+            }
+        }
+        self.lagging += usize::from(has_lagging_member);
+    }
 }

@@ -11,3 +11,4 @@ pub(crate) mod remote_error;
 pub(crate) mod retry;
 pub(crate) mod standing;
 pub(crate) mod status;
+pub(crate) mod trouble;

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::replica::Receiving;
 #[cfg(doc)]
 use raft_core::replica::StateMachine;
+use raft_core::replica::{self, Receiving};
 use raft_core::{
     Configuration, DiskHealth, EntryId, HaltReason, Identity, Leadership, NodeId, RoleKind,
 };
@@ -172,6 +172,8 @@ pub struct NodeStatus {
     pub commands_version: u32,
     /// The version of the commands on which the members have agreed.
     pub agreed_version: u32,
+    /// The troubles that the replica has found by itself. [`ServerStatus::troubles`] has all, with their causes.
+    pub troubles: Vec<replica::Trouble>,
 }
 
 impl NodeStatus {

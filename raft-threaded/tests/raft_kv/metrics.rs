@@ -11,7 +11,8 @@ use crate::support::{
     Client, Cluster, Counter, Node, RAFT_KV, Value, asked, done, eventually, free_port, get,
     metrics_as, set,
 };
-use raft_core::NodeId;
+use raft_core::replica::Trouble;
+use raft_core::{Index, NodeId};
 use raft_threaded::{
     ClientError, Network, NetworkOptions, ReceivingStatus, ServerStatus, serve_metrics,
     serve_metrics_with_reads,
@@ -35,6 +36,13 @@ fn healthy() -> ServerStatus {
     eventually("a leader", || {
         server.status().filter(ServerStatus::is_leader)
     })
+}
+
+/// Returns a status in which the replica has found these troubles.
+fn with(status: &ServerStatus, troubles: &[Trouble]) -> ServerStatus {
+    let mut status = status.clone();
+    status.node.troubles = troubles.to_vec();
+    status
 }
 
 #[test]
@@ -91,25 +99,33 @@ fn a_node_that_cannot_serve_its_clients_is_not_ready() {
         ready(&read_only),
         ("HTTP/1.1 200 OK".into(), expected.into())
     );
-    let mut lagging = well.clone();
+    let serving = with(
+        &well,
+        &[Trouble::SnapshotsFail, Trouble::Lagging(NodeId(2))],
+    );
+    assert_eq!(ready(&serving), ready(&well));
+    let mut lagging = with(&well, &[Trouble::ReceivingSnapshot]);
     lagging.receiving = Some(ReceivingStatus {
         snapshot_id: "2.9".to_string(),
         received_bytes: 1,
         total_bytes: 3,
     });
-    let [mut full, mut stalled, mut forgetful, mut joining] = [(); 4].map(|()| well.clone());
-    (full.disk, stalled.disk, forgetful.recovering) = ("full", "stalled", Some(7));
+    let full = with(&well, &[Trouble::DiskFull]);
+    let stalled = with(&well, &[Trouble::DiskStalled]);
+    let forgetful = with(&well, &[Trouble::Recovering(Index(7))]);
+    let hanging = with(&well, &[Trouble::MachineHangs]);
     // Regression: an operator who followed the advice for a removed node would have deleted what it had received.
-    (joining.standing, joining.applied_index) = ("joining", 5);
+    let mut joining = with(&well, &[Trouble::Joining]);
+    joining.applied_index = 5;
     joining.awaited_index = Some(9);
-    let mut cramped = joining.clone();
-    cramped.disk = "full";
+    let cramped = with(&joining, &[Trouble::DiskFull, Trouble::Joining]);
     for (status, reason) in [
         (cramped, "the disk is full"),
         (lagging, "receiving a snapshot: 1 of 3 bytes"),
         (full, "the disk is full"),
         (stalled, "takes too long"),
         (forgetful, "entries up to 7 again"),
+        (hanging, "its state machine hangs"),
         (joining, "receives the log: entry 5 of 9"),
     ] {
         let (answer, why) = ready(&status);
@@ -124,15 +140,16 @@ fn a_node_that_cannot_serve_its_clients_is_not_ready() {
 #[test]
 fn writes_fail_through_a_node_whose_own_disk_is_unusable() {
     let well = healthy();
-    for (disk, expected) in [("healthy", 0), ("full", 1), ("stalled", 1)] {
-        let status = ServerStatus {
-            disk,
-            ..well.clone()
-        };
+    for (disk, expected) in [
+        (None, 0),
+        (Some(Trouble::DiskFull), 1),
+        (Some(Trouble::DiskStalled), 1),
+    ] {
+        let status = with(&well, disk.as_slice());
         let listening = serve_metrics(([127, 0, 0, 1], 0).into(), move || Some(status.clone()));
         let (_, metrics) = get(listening.unwrap().port(), "/metrics").unwrap();
         let line = format!("\nraft_writes_fail {expected}\n");
-        assert!(metrics.contains(&line), "{disk}: {metrics}");
+        assert!(metrics.contains(&line), "{disk:?}: {metrics}");
     }
 }
 
@@ -168,8 +185,7 @@ fn a_node_that_refuses_all_new_clients_is_not_ready() {
 /// Regression: the disks of a majority were full. A load balancer sent no clients to these nodes, although they answered reads.
 #[test]
 fn a_read_only_node_is_ready_while_all_writes_fail() {
-    let mut full = healthy();
-    full.disk = "full";
+    let mut full = with(&healthy(), &[Trouble::DiskFull]);
     let ready = |status: &ServerStatus, read: Result<(), ClientError>| {
         let status = status.clone();
         let ask = move || Some(status.clone());
@@ -178,8 +194,8 @@ fn a_read_only_node_is_ready_while_all_writes_fail() {
         get(listening.unwrap().port(), "/ready").unwrap().1
     };
     assert_eq!(ready(&full, Ok(())), "the disk is full\n");
-    let mut behind = full.clone();
-    (behind.disk, behind.applied_index, behind.awaited_index) = ("healthy", 5, Some(9));
+    let mut behind = with(&full, &[]);
+    (behind.applied_index, behind.awaited_index) = (5, Some(9));
     let refused = ready(&behind, Err(ClientError::Overloaded));
     assert!(refused.ends_with("applied entry 5 of 9\n"), "{refused}");
     full.writes_fail = Some("node 1 has a full disk, node 2 has a full disk".to_string());

@@ -14,6 +14,7 @@ use crate::runtime::report::recorder::Job;
 use crate::runtime::request::AdminOutcome;
 use crate::storage::folder::history::{self, INCIDENT, STOP};
 use crate::types::error::{ClientError, StopError};
+use crate::types::standing::ABANDONED_AFTER;
 
 /// The time before the beginning of an incident that its recording has at least, and that after it was noticed.
 const AROUND: Span = Span::from_millis(2_000);
@@ -35,9 +36,11 @@ impl<S: Hosted, F: Front<S>> Group<'_, S, F> {
     #[cold]
     pub(crate) fn keep_history(&mut self, io: &mut Io) {
         let (now, view) = (io.now, io.view(self.replica.status()));
+        let troubles = self.replica.troubles(now, ABANDONED_AFTER);
+        let no_room = self.state.front.served().no_room;
         self.state
             .reporter
-            .update_journal(&view, self.state.front.served().no_room);
+            .update_journal(&view, &troubles, no_room);
         for error in self.state.front.take_failed() {
             self.state.reporter.journal.note(now, Kind::Failed, error);
         }

@@ -52,6 +52,7 @@ impl<S: Hosted> Replicas<S> {
             let mut state =
                 GroupState::new(&self.setup.options, NoFront, Reporter::default(), outlet);
             state.ids = entry.ids;
+            state.reporter.snapshot_failure = self.snapshot_failures.remove(&id.group);
             self.timers.insert((timer, id.group));
             Box::new(Active {
                 state,
@@ -252,6 +253,9 @@ impl<S: Hosted> Replicas<S> {
                     .as_mut()
                     .is_some_and(|lane| lane.is_busy(io.now));
             if active.used + IDLE <= io.now && active.state.is_unused(io.now) && !is_busy {
+                if let Some(failure) = active.state.reporter.snapshot_failure.take() {
+                    self.snapshot_failures.insert(group, failure);
+                }
                 (entry.ids, entry.active) = (active.state.ids, None);
             } else {
                 active.timer = Time(u64::MAX);

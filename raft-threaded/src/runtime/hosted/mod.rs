@@ -50,6 +50,7 @@ use crate::runtime::group::calls::Addressed;
 use crate::runtime::group::requests::discard;
 use crate::runtime::group::{CALLS, Hosted};
 use crate::runtime::main_loop::io::{AnyGroup, Io, Job};
+use crate::runtime::report::SnapshotFailure;
 use crate::runtime::report::alerts::urgency;
 use crate::runtime::report::summary::Summary;
 use crate::runtime::request::RequestIds;
@@ -116,6 +117,8 @@ pub(crate) struct Replicas<S: StateMachine> {
     pub(crate) directory: Directory,
     /// When to look at active replicas.
     timers: BTreeSet<(Time, GroupId)>,
+    /// Why snapshots fail, for replicas that are not active. It is no part of an [`Entry`], because few have a failure.
+    snapshot_failures: BTreeMap<GroupId, SnapshotFailure>,
     pub(crate) calls: (Outlet<Addressed<S>>, Inbox<Addressed<S>>),
     pub(crate) steps: (Outlet<Step<S>>, Inbox<Step<S>>),
     machines: Pool<Step<S>>,
@@ -166,6 +169,7 @@ impl<S: Hosted> Replicas<S> {
             deleting: BTreeMap::new(),
             directory: Directory::default(),
             timers: BTreeSet::new(),
+            snapshot_failures: BTreeMap::new(),
             calls: inbox(WAITING, wakeup),
             machines: pool("raft-machines"),
             snapshots: pool("raft-snapshots"),

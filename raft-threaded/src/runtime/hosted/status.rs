@@ -5,7 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use raft_core::groups::ReplicaId;
 use raft_core::replica::{Replica, Standing};
-use raft_core::{DiskHealth, GroupId, Members, NodeId, ProgressState, RoleKind, Term, Time};
+use raft_core::{GroupId, Members, NodeId, RoleKind, Term, Time};
 
 use super::{Entry, Replicas};
 use crate::base::mutex::lock;
@@ -15,8 +15,9 @@ use crate::runtime::report::incidents::occasion;
 use crate::storage::usage::Usage;
 use crate::transport::Contact;
 use crate::transport::handshake::host_member;
-use crate::types::host_status::{GroupStatus, HostStatus, LinkStatus, Trouble};
+use crate::types::host_status::{GroupStatus, HostStatus, LinkStatus};
 use crate::types::standing::ABANDONED_AFTER;
+use crate::types::trouble::{Causes, Trouble, Troubles};
 
 /// The number of replicas that are looked at in one step, so that a list of all does not delay the groups.
 const PAGE: usize = 1_024;
@@ -100,14 +101,8 @@ impl<S: Hosted> Replicas<S> {
         let replica = self.groups.replica(entry.id);
         let status = replica.map(Replica::status);
         let hosts = |members: &Members| members.iter().map(|member| member.node).collect();
-        let halted = entry
-            .failure
-            .as_deref()
-            .map(|it| Trouble::Halted(it.to_string()));
-        let running = status.filter(|_| halted.is_none());
-        let hangs = entry
-            .calling_since
-            .is_some_and(|since| since + self.setup.options.request_timeout <= now);
+        let running = status.filter(|_| entry.failure.is_none());
+        let troubles = self.troubles(now, entry, down);
         GroupStatus {
             group: entry.id.group,
             role: running.map_or(RoleKind::Follower, |it| it.role),
@@ -119,45 +114,52 @@ impl<S: Hosted> Replicas<S> {
             applied_index: status.map_or(0, |it| it.last_applied.0),
             log_bytes: usage.and_then(|usage| usage.log_bytes_of(entry.id)),
             snapshot_bytes: usage.and_then(|usage| usage.snapshot_bytes_of(entry.id)),
-            trouble: halted.or_else(|| self.trouble(replica?, now, hangs, down)),
+            trouble: troubles.first().cloned(),
+            troubles,
         }
     }
 
-    /// Returns the trouble of a replica that runs. `down` are the hosts whose links are down.
-    fn trouble(
-        &self,
-        replica: &Replica<S>,
-        now: Time,
-        hangs: bool,
-        down: &[NodeId],
-    ) -> Option<Trouble> {
-        let (status, silence_max) = (replica.status(), self.setup.options.election_timeout);
-        if replica.is_wrong() {
-            return Some(Trouble::WrongState);
+    /// Returns the troubles of a replica, with those that only its host knows. `down` are the hosts whose links are down.
+    fn troubles(&self, now: Time, entry: &Entry<S>, down: &[NodeId]) -> Vec<Trouble> {
+        if let Some(failure) = &entry.failure {
+            // The host knows the cause better than the replica, and some stores have no replica.
+            return vec![Trouble::Halted(failure.to_string())];
         }
+        let group = entry.id.group;
+        let Some(replica) = self.groups.replica(entry.id) else {
+            return Vec::new();
+        };
+        let snapshot_failure = match &entry.active {
+            Some(active) => active.state.reporter.snapshot_failure.as_ref(),
+            None => self.snapshot_failures.get(&group),
+        };
+        let causes = Causes {
+            // The entry learns of a halt only with the next drain.
+            machine_failure: replica.machine_failure().map(ToString::to_string),
+            divergence: replica.divergence().map(ToString::to_string),
+            snapshot_failure: snapshot_failure.map(ToString::to_string),
+        };
+        let mut troubles = Troubles::of_replica(&replica.troubles(now, ABANDONED_AFTER), &causes);
+        let status = replica.status();
         // A removed replica has no part in any group, and its own trouble says what to do.
-        let standing = Standing::of(&status, now, ABANDONED_AFTER);
-        let twin = self.groups.twin(status.identity.group);
-        if let Some(host) = twin.filter(|_| standing == Standing::Member) {
-            return Some(Trouble::Twin(host));
+        if let Some(host) = self.groups.twin(group)
+            && Standing::of(&status, now, ABANDONED_AFTER) == Standing::Member
+        {
+            troubles.add(Trouble::Twin(host));
         }
-        Some(match (status.disk, standing) {
-            _ if hangs => Trouble::MachineHangs,
-            (DiskHealth::Full, _) => Trouble::DiskFull,
-            (DiskHealth::Stalled, _) => Trouble::DiskStalled,
-            (_, Standing::Waiting | Standing::Joining) => Trouble::Joining,
-            (_, Standing::Outside | Standing::RemovedBy(_)) => Trouble::Removed,
-            _ if status.leader.is_none() => Trouble::NoLeader,
-            (DiskHealth::Healthy, Standing::Member) => {
-                let mut peers = status.contacts().zip(status.replication());
-                let ((lagging, ..), _) = peers.find(|((peer, contact, disk), (_, state))| {
-                    let is_silent =
-                        down.contains(&peer.node) || *contact + silence_max <= status.at();
-                    is_silent || *disk != DiskHealth::Healthy || *state != ProgressState::Replicate
-                })?;
-                Trouble::Lagging(lagging.node)
+        // The replica notices a call that hangs only with its next tick.
+        if let Some(since) = entry.calling_since
+            && since + self.setup.options.request_timeout <= now
+        {
+            troubles.add(Trouble::MachineHangs);
+        }
+        // An idle leader expects no messages, so only the link shows that a member is gone.
+        for (peer, ..) in status.contacts() {
+            if down.contains(&peer.node) {
+                troubles.add(Trouble::Lagging(peer.node));
             }
-        })
+        }
+        troubles.into_vec()
     }
 }
 

@@ -365,6 +365,7 @@ impl<S: Hosted> Replicas<S> {
         }
         if self.groups.replica(id).is_none() {
             lock(&self.directory).remove(&id.group);
+            self.snapshot_failures.remove(&id.group);
             let entry = self.entries.remove(&id.group);
             let is_dropping = entry.as_ref().is_some_and(|it| it.is_dropping);
             let is_calling = entry

@@ -13,7 +13,7 @@ use crate::types::error::names;
 use crate::types::standing;
 
 /// Why there is no leader, if this node sees no fault.
-pub(super) const NO_KNOWN_CAUSE: &str = "this node hears from none; the status of the other nodes shows whether they have one, or why they cannot vote";
+const NO_KNOWN_CAUSE: &str = "this node hears from none; the status of the other nodes shows whether they have one, or why they cannot vote";
 
 /// The silence after which a connected member is reported. Heartbeats and requests for votes are answered more often.
 const SILENCE_MAX: Span = Span::from_millis(5_000);
@@ -112,6 +112,15 @@ pub(crate) fn why_no_leader(
     if status.leader.is_some() || standing::refusal(status, clock::now()).is_some() {
         return None;
     }
+    let cause = cause_of_no_leader(status, troubles);
+    Some(cause.unwrap_or_else(|| NO_KNOWN_CAUSE.to_string()))
+}
+
+/// Returns the faults that may keep a member from having a leader; `None` if it sees none.
+pub(super) fn cause_of_no_leader(
+    status: &Status<'_>,
+    troubles: &BTreeMap<Member, String>,
+) -> Option<String> {
     let mut found = full_disks(status);
     found.extend(troubles.iter().map(|(member, why)| (*member, &**why)));
     found.retain(|member, _| status.configuration.is_voter(*member));
@@ -123,10 +132,7 @@ pub(crate) fn why_no_leader(
         DiskHealth::Healthy => None,
     };
     let found: Vec<String> = own.map(str::to_string).into_iter().chain(listed).collect();
-    if found.is_empty() {
-        return Some(NO_KNOWN_CAUSE.to_string());
-    }
-    Some(found.join("; "))
+    (!found.is_empty()).then(|| found.join("; "))
 }
 
 /// Joins the troubles of several nodes in a sentence; `None` if there are none.

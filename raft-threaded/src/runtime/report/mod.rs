@@ -13,21 +13,22 @@ mod status;
 pub(crate) mod summary;
 
 use raft_core::record::{Journal, Kind};
-use raft_core::replica::RequestError;
+use raft_core::replica::{self, RequestError};
 use raft_core::{ClusterId, RequestId, RoleKind, Span, Status, Time};
 use tracing::{info, warn};
 
 use self::alerts::Stall;
 use self::audit::Audit;
-use self::diagnosis::{NO_KNOWN_CAUSE, troubles, why_no_leader};
+use self::diagnosis::cause_of_no_leader;
 use self::leader_changes::{Flapping, LeaderChanges, Outage};
 use self::slow_calls::Busy;
-use self::status::SnapshotFailure;
+pub(crate) use self::status::SnapshotFailure;
 use crate::base::advice::Advised;
 use crate::base::clock;
 use crate::transport::Transport;
 use crate::types::error::ClientError;
 use crate::types::retry::Failure;
+use crate::types::trouble::{Causes, Trouble, Troubles};
 
 /// A node and its connections at one time.
 pub(crate) struct View<'a> {
@@ -57,7 +58,7 @@ pub(crate) struct Reporter {
     /// How often the disk had lost acknowledged entries.
     disk_losses: u64,
     /// Why the latest attempt to take a snapshot failed, if it did.
-    snapshot_failure: Option<SnapshotFailure>,
+    pub(crate) snapshot_failure: Option<SnapshotFailure>,
     /// When an alert last caused a recording.
     recorded: Option<Time>,
 }
@@ -92,20 +93,23 @@ impl Reporter {
         (has_incident || self.journal.is_pending()).then_some(self.outage.check_at)
     }
 
-    /// Shows the node to the journal, with what this server knows about it.
-    pub(crate) fn update_journal(&mut self, view: &View<'_>, no_room: Option<&str>) {
+    /// Shows the node to the journal, with the troubles that its replica has `found` and what this server knows about them.
+    pub(crate) fn update_journal(
+        &mut self,
+        view: &View<'_>,
+        found: &[replica::Trouble],
+        no_room: Option<&str>,
+    ) {
         let status = &view.status;
-        let why;
-        let trouble = if status.leader.is_none() {
-            why = why_no_leader(status, &troubles(status, view.transport, view.now));
-            why.as_deref()
-        } else {
-            self.outage.writes_fail().or(no_room)
-        };
-        let trouble = trouble.filter(|trouble| *trouble != NO_KNOWN_CAUSE);
+        let mut troubles = Troubles::of_replica(found, &Causes::default());
+        if let Some(why) = self.why_writes_fail(status, no_room) {
+            troubles.add(Trouble::WritesFail(why));
+        }
+        let cause = cause_of_outage(troubles.into_vec(), view);
         let change = status.leader_change;
         let reason = change.and_then(|change| self.leader_changes.reason_of(change));
-        self.journal.observe(status, view.now, reason, trouble);
+        self.journal
+            .observe(status, view.now, reason, cause.as_deref());
     }
 
     pub(crate) fn note_order(&mut self, now: Time, text: Option<String>) {
@@ -136,4 +140,36 @@ impl Reporter {
         self.note_outage(view);
         self.note_stall(view);
     }
+}
+
+/// Returns why a member has no leader or its writes fail, if this server knows a reason.
+fn cause_of_outage(troubles: Vec<Trouble>, view: &View<'_>) -> Option<String> {
+    for trouble in troubles {
+        match trouble {
+            Trouble::NoLeader => {
+                let members = diagnosis::troubles(&view.status, view.transport, view.now);
+                return cause_of_no_leader(&view.status, &members);
+            }
+            Trouble::WritesFail(why) => return Some(why),
+            // It serves no clients, whatever else is the matter.
+            Trouble::Halted(_) | Trouble::Joining | Trouble::Removed => return None,
+            // Other nodes may serve meanwhile. If none does, one of the two outages follows in the list.
+            Trouble::WrongState
+            | Trouble::Twin(_)
+            | Trouble::MachineHangs
+            | Trouble::DiskFull
+            | Trouble::DiskStalled
+            | Trouble::Isolated(_)
+            | Trouble::CertificateRefused(_)
+            | Trouble::Recovering(_)
+            | Trouble::ReceivingSnapshot
+            | Trouble::RefusesClients => {}
+            // Clients are served.
+            Trouble::StatesDiffer(_)
+            | Trouble::SnapshotsFail(_)
+            | Trouble::DiskAlmostFull
+            | Trouble::Lagging(_) => {}
+        }
+    }
+    None
 }

@@ -49,6 +49,7 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
             halted: status.halted,
             commands_version: replica.known_versions().commands,
             agreed_version: replica.agreed_version(),
+            troubles: replica.troubles(clock::now(), standing::ABANDONED_AFTER),
         };
         Self {
             status,
@@ -63,7 +64,7 @@ impl<'a, S: StateMachine> From<&'a Replica<S>> for ReplicaStatus<'a> {
 
 /// The reason why a snapshot could not be taken.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum SnapshotFailure {
+pub(crate) enum SnapshotFailure {
     #[error(transparent)]
     Error(SnapshotError),
     #[error(transparent)]
@@ -99,6 +100,17 @@ impl Reporter {
         self.snapshot_failure = Some(SnapshotFailure::Panic(panic));
     }
 
+    /// Returns why writes through this node fail, if they do. `no_room` is the reason why its port refuses more data.
+    pub(super) fn why_writes_fail(
+        &self,
+        status: &Status<'_>,
+        no_room: Option<&str>,
+    ) -> Option<String> {
+        // A full disk is a trouble of its own, and other nodes may have room.
+        let no_room = no_room.filter(|_| status.disk != DiskHealth::Full);
+        self.outage.writes_fail().or(no_room).map(str::to_string)
+    }
+
     /// Returns the status. `needed_bytes` must be free before a full disk accepts writes.
     pub(crate) fn status(
         &self,
@@ -110,7 +122,6 @@ impl Reporter {
         let (status, now) = (&replica.status, clock::now());
         let (log, measured) = (io.log_stats, io.resources.latest(needed_bytes));
         let troubles = troubles(status, &*io.transport, now);
-        let no_room = served.no_room.filter(|_| status.disk != DiskHealth::Full);
         let data_limit = served.data.map(|[_, limit]| limit);
         ServerStatus {
             node: replica.node,
@@ -120,7 +131,7 @@ impl Reporter {
             term: status.term.0,
             leader: status.leader.map(|leader| leader.node.0),
             no_leader: why_no_leader(status, &troubles),
-            writes_fail: self.outage.writes_fail().or(no_room).map(str::to_string),
+            writes_fail: self.why_writes_fail(status, served.no_room),
             leader_change: leader_change(status, &self.leader_changes),
             leader_changes: self.leader_changes.counts.clone(),
             commit_index: status.commit_index.0,

@@ -16,7 +16,7 @@ use crate::base::threads::spawn;
 use crate::net::listener::listen;
 use crate::server::metrics::connections::Connections;
 use crate::server::metrics::prometheus::{Format, Metrics};
-use crate::server::metrics::readiness::{Reads, why_no_read, why_not_ready};
+use crate::server::metrics::readiness::{Reads, caveat, why_no_read, why_not_ready};
 use crate::types::error::{ClientError, StartError};
 use crate::types::status::ServerStatus;
 
@@ -31,9 +31,9 @@ const TEXT: &str = "text/plain; charset=utf-8";
 /// - `GET /metrics` returns metrics in the text format of Prometheus, or in that of OpenMetrics if the request's
 ///   `Accept` header prefers it.
 /// - `GET /health` returns 200, unless the server hangs.
-/// - `GET /ready` returns 200 while the node can serve clients, as far as its status shows: it is a member of a cluster
-///   with a leader, has all entries that it acknowledged, needs no snapshot, its disk works, and other nodes accept its
-///   certificate. Otherwise it returns 503 with the reason. [`serve_metrics_with_reads`] also proves it.
+/// - `GET /ready` returns 200 while none of the node's [troubles](ServerStatus::troubles)
+///   [prevents service](crate::Trouble::prevents_service). Otherwise it returns 503 with the reason.
+///   [`serve_metrics_with_reads`] also proves it.
 ///
 /// `ask` returns the status, for example from [`crate::Server::status`], or `None` before the server has started.
 ///
@@ -193,17 +193,17 @@ impl Report for Metrics {
 
     fn readiness(&self, reads: Option<&mut Reads>) -> Poll<Result<String, String>> {
         let status = &self.0;
-        let mut why = why_not_ready(status, reads.is_some());
+        let troubles = status.troubles();
+        let mut why = why_not_ready(status, &troubles, reads.is_some());
         if let (None, Some(reads)) = (&why, reads) {
             let failure = ready!(reads.why_not(clock::now()));
-            why = failure.map(|failure| why_no_read(failure, status));
+            why = failure.map(|failure| why_no_read(failure, status, &troubles));
         }
         // A node that only answers reads stays ready, because no other node is better for its clients.
-        Poll::Ready(match (why, &status.writes_fail, &status.divergence) {
-            (Some(why), ..) => Err(why),
-            (None, Some(why), _) => Ok(format!("ok, but writes fail: {why}")),
-            (None, None, Some(it)) => Ok(format!("ok, but states differ: {}", it.text)),
-            (None, None, None) => Ok("ok".to_string()),
+        Poll::Ready(match (why, caveat(&troubles)) {
+            (Some(why), _) => Err(why),
+            (None, Some(trouble)) => Ok(format!("ok, but {trouble}")),
+            (None, None) => Ok("ok".to_string()),
         })
     }
 }

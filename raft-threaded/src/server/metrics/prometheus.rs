@@ -9,9 +9,11 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
+use raft_core::ClusterId;
 
 use crate::types::log_stats::SyncTimes;
 use crate::types::status::{CertificateStatus, MemberStatus, ServerStatus};
+use crate::types::trouble::Trouble;
 
 /// A format for metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,13 +100,57 @@ fn text_of(open_metrics: &str) -> String {
 /// A metric without labels: its name, its description, and its value if the server has one.
 pub(crate) type Plain = (&'static str, &'static str, Option<u64>);
 
+/// The troubles of a server on which gauges depend.
+#[derive(Default)]
+struct Flags {
+    /// Whether the node is no member.
+    is_outside: bool,
+    disk_full: bool,
+    disk_stalled: bool,
+    recovering: bool,
+    writes_fail: bool,
+    states_differ: bool,
+    snapshots_fail: bool,
+}
+
+impl Flags {
+    fn of(status: &ServerStatus) -> Self {
+        let mut flags = Self::default();
+        for trouble in status.troubles() {
+            match trouble {
+                Trouble::Joining | Trouble::Removed => flags.is_outside = true,
+                Trouble::DiskFull => flags.disk_full = true,
+                Trouble::DiskStalled => flags.disk_stalled = true,
+                Trouble::Recovering(_) => flags.recovering = true,
+                Trouble::WritesFail(_) => flags.writes_fail = true,
+                Trouble::StatesDiffer(_) | Trouble::WrongState => flags.states_differ = true,
+                Trouble::SnapshotsFail(_) => flags.snapshots_fail = true,
+                // Other metrics show these, also for nodes that are no members or have no peers.
+                Trouble::Isolated(_)
+                | Trouble::CertificateRefused(_)
+                | Trouble::NoLeader
+                | Trouble::ReceivingSnapshot
+                | Trouble::RefusesClients
+                | Trouble::DiskAlmostFull
+                | Trouble::Lagging(_) => {}
+                // Only `/ready` shows these.
+                Trouble::Halted(_) | Trouble::MachineHangs => {}
+                // Only hosts have twins.
+                Trouble::Twin(_) => {}
+            }
+        }
+        // A node answers a write only when the entry is on its own disk.
+        flags.writes_fail |= status.leader.is_some() && (flags.disk_full || flags.disk_stalled);
+        flags
+    }
+}
+
 #[rustfmt::skip]
 fn gauges(status: &ServerStatus) -> [Plain; 39] {
     let flag = |holds: bool| Some(u64::from(holds));
     let (space, certificates) = (status.space.as_ref(), status.certificates.as_ref());
     let (received, expected) = status.receiving.as_ref().map_or((0, 0), |it| (it.received_bytes, it.total_bytes));
-    // A node answers a write only when the entry is on its own disk.
-    let writes_fail = status.writes_fail.is_some() || (status.leader.is_some() && status.disk != "healthy");
+    let troubles = Flags::of(status);
     [
         ("term", "Current term", Some(status.term)),
         ("commit_index", "Last entry known to be committed", Some(status.commit_index)),
@@ -119,7 +165,7 @@ fn gauges(status: &ServerStatus) -> [Plain; 39] {
         ("failures_tolerated", "Further voters that may fail before writes do; on the leader only", status.failures_tolerated),
         ("commands_version", "Latest version of commands that this program knows", Some(status.node.commands_version.into())),
         ("agreed_version", "Version of commands on which the members have agreed",
-            (status.standing == "member").then_some(status.node.agreed_version.into())),
+            (!troubles.is_outside).then_some(status.node.agreed_version.into())),
         ("snapshot_received_bytes", "Bytes received of the snapshot that the leader is sending", Some(received)),
         ("snapshot_expected_bytes", "Length of that snapshot; 0 if none is being received", Some(expected)),
         ("boot", "Number of times that the store was opened", Some(status.boot)),
@@ -127,13 +173,13 @@ fn gauges(status: &ServerStatus) -> [Plain; 39] {
         ("has_leader", "Whether this node knows a leader", flag(status.leader.is_some())),
         ("password_file_unused", "Whether the changed password file cannot be used, and the previous passwords stay valid",
             flag(status.unused_passwords.is_some())),
-        ("writes_fail", "Whether writes through this node fail although there is a leader, as far as it knows", flag(writes_fail)),
+        ("writes_fail", "Whether writes through this node fail although there is a leader, as far as it knows", flag(troubles.writes_fail)),
         ("states_differ", "Whether members have different states although they applied the same entries",
-            flag(status.divergence.is_some())),
-        ("disk_full", "Whether the log's disk is full", flag(status.disk == "full")),
-        ("disk_stalled", "Whether a write of the log exceeds the disk stall timeout", flag(status.disk == "stalled")),
-        ("snapshots_fail", "Whether this node could not take its latest snapshot", flag(status.snapshot_failure.is_some())),
-        ("recovering", "Whether this node lacks entries that it had acknowledged", flag(status.recovering.is_some())),
+            flag(troubles.states_differ)),
+        ("disk_full", "Whether the log's disk is full", flag(troubles.disk_full)),
+        ("disk_stalled", "Whether a write of the log exceeds the disk stall timeout", flag(troubles.disk_stalled)),
+        ("snapshots_fail", "Whether this node could not take its latest snapshot", flag(troubles.snapshots_fail)),
+        ("recovering", "Whether this node lacks entries that it had acknowledged", flag(troubles.recovering)),
         ("disk_free_bytes", "Free space on the disk of the data folder", space.map(|space| space.free_bytes)),
         ("disk_total_bytes", "Size of the disk of the data folder", space.map(|space| space.total_bytes)),
         ("log_disk_bytes", "Disk space that the log takes", space.map(|space| space.log_bytes)),
@@ -192,7 +238,7 @@ impl Collector for Metrics {
             ("snapshot_format", formats.snapshot.to_string()),
         ];
         to.encode_family(&labels)?.encode_gauge(&1_u64)?;
-        if status.standing != "waiting" {
+        if status.node.identity.cluster != ClusterId::NONE {
             let help = "Always 1; the label is the id of the cluster";
             let mut to =
                 encoder.encode_descriptor("cluster_info", help, None, MetricType::Gauge)?;

@@ -1,6 +1,6 @@
 //! Whether clients should use a node: it serves reads now, and has caught up.
 //!
-//! The status shows most reasons against it. A linearizable read proves the rest: the node answers it from its own state,
+//! Its troubles are most reasons against it. A linearizable read proves the rest: the node answers it from its own state,
 //! after it has applied all entries that were committed when the read began. So a node that answers within [`READ_MAX`]
 //! is behind by no more than that. The limit is a time, not a number of entries: a busy node may lag by many entries,
 //! which it applies in milliseconds.
@@ -10,46 +10,97 @@
 use std::task::Poll;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use raft_core::{NodeId, Span, Time};
+use raft_core::{ClusterId, NodeId, Span, Time};
 
 use crate::base::threads::spawn;
 use crate::runtime::report::diagnosis::list;
-use crate::runtime::resources::ISOLATED;
 use crate::types::error::{ClientError, StartError};
 use crate::types::status::ServerStatus;
+use crate::types::trouble::Trouble;
 
 /// The minimum time between two reads. A result is valid for as long.
 const READ_INTERVAL: Span = Span::from_millis(1_000);
 /// The maximum duration of a read. It usually takes a few milliseconds.
 const READ_MAX: Span = Span::from_millis(1_000);
 
-/// Returns the reason why clients should use another node, as far as the status shows it. `reads` tells whether a read will
+const REFUSES_CLIENTS: &str = "the node refuses new clients, because all places are taken: close unused connections, or allow \
+                               the process more open files";
+
+/// Returns the reason why clients should use another node, as far as its troubles show it. `reads` tells whether a read will
 /// prove the rest.
-pub(crate) fn why_not_ready(status: &ServerStatus, reads: bool) -> Option<String> {
-    match (status.standing, &status.halted) {
-        (_, Some(why)) => return Some(why.clone()),
-        ("waiting" | "joining", None) => {
-            let why = why_disk(status).or_else(|| why_receiving(status));
-            return Some(why.unwrap_or_else(|| why_new(status)));
-        }
-        ("removed", None) => return Some("the node is not a member of its cluster".to_string()),
-        (_, None) => {}
-    }
+pub(crate) fn why_not_ready(
+    status: &ServerStatus,
+    troubles: &[Trouble],
+    reads: bool,
+) -> Option<String> {
     // While writes fail everywhere, a node with a full disk is as good as the others if it answers reads.
-    let may_read = reads && status.disk == "full" && status.writes_fail.is_some();
-    let why_disk = |status: &ServerStatus| why_disk(status).filter(|_| !may_read);
-    // While the disk is full, a snapshot makes no progress.
-    why_distrusted(status)
-        .or_else(|| why_without_leader(status))
-        .or_else(|| why_recovering(status))
-        .or_else(|| why_disk(status))
-        .or_else(|| why_receiving(status))
-        .or_else(|| why_wrong(status))
-        .or_else(|| why_refusing(status))
+    let may_be_full = reads && status.writes_fail.is_some();
+    let is_excused = |trouble: &Trouble| may_be_full && *trouble == Trouble::DiskFull;
+    let mut reasons = troubles.iter().filter(|trouble| trouble.prevents_service());
+    let reason = reasons.find(|trouble| !is_excused(trouble))?;
+    Some(explain(reason, status))
+}
+
+/// Returns the most serious trouble that the clients of a ready node notice.
+pub(crate) fn caveat(troubles: &[Trouble]) -> Option<&Trouble> {
+    troubles.iter().find(|trouble| match trouble {
+        Trouble::WritesFail(_) | Trouble::StatesDiffer(_) => true,
+        // Scripts wait for a plain `ok`, and these are a matter for metrics.
+        Trouble::SnapshotsFail(_) | Trouble::DiskAlmostFull | Trouble::Lagging(_) => false,
+        // It is ready with a full disk only while writes fail, which says more.
+        Trouble::DiskFull => false,
+        // It is not ready with these.
+        Trouble::Halted(_)
+        | Trouble::WrongState
+        | Trouble::Twin(_)
+        | Trouble::MachineHangs
+        | Trouble::DiskStalled
+        | Trouble::Joining
+        | Trouble::Removed
+        | Trouble::Isolated(_)
+        | Trouble::CertificateRefused(_)
+        | Trouble::NoLeader
+        | Trouble::Recovering(_)
+        | Trouble::ReceivingSnapshot
+        | Trouble::RefusesClients => false,
+    })
+}
+
+/// Describes a trouble with the details that the status has.
+fn explain(trouble: &Trouble, status: &ServerStatus) -> String {
+    match trouble {
+        Trouble::Halted(why) => why.clone(),
+        Trouble::WrongState => match &status.divergence {
+            Some(divergence) => format!("the node returns wrong data: {}", divergence.text),
+            None => "the node returns wrong data".to_string(),
+        },
+        Trouble::DiskFull => why_full(status),
+        Trouble::DiskStalled => "a write to the disk takes too long".to_string(),
+        Trouble::Joining => why_receiving(status).unwrap_or_else(|| why_new(status)),
+        Trouble::Removed => "the node is not a member of its cluster".to_string(),
+        Trouble::NoLeader => match &status.no_leader {
+            Some(why) => format!("no leader: {why}"),
+            None => "no leader".to_string(),
+        },
+        Trouble::Recovering(index) => format!(
+            "the disk lost acknowledged entries; the leader is sending entries up to {index} again"
+        ),
+        Trouble::ReceivingSnapshot => why_receiving(status).unwrap_or_else(|| trouble.to_string()),
+        Trouble::RefusesClients => REFUSES_CLIENTS.to_string(),
+        Trouble::Twin(_)
+        | Trouble::MachineHangs
+        | Trouble::Isolated(_)
+        | Trouble::CertificateRefused(_)
+        | Trouble::WritesFail(_)
+        | Trouble::StatesDiffer(_)
+        | Trouble::SnapshotsFail(_)
+        | Trouble::DiskAlmostFull
+        | Trouble::Lagging(_) => trouble.to_string(),
+    }
 }
 
 fn why_new(status: &ServerStatus) -> String {
-    if status.standing == "waiting" {
+    if status.node.identity.cluster == ClusterId::NONE {
         return "the node waits to be attached to a cluster".to_string();
     }
     let (applied, awaited) = (status.applied_index, status.awaited_index);
@@ -57,35 +108,16 @@ fn why_new(status: &ServerStatus) -> String {
     format!("the node is being attached, and receives the log: entry {applied} of {awaited}")
 }
 
-fn why_refusing(status: &ServerStatus) -> Option<String> {
-    let why = "the node refuses new clients, because all places are taken: close unused connections, or allow the process \
-               more open files";
-    status.refuses_clients.then(|| why.to_string())
-}
-
-fn why_distrusted(status: &ServerStatus) -> Option<String> {
-    let certificates = status.certificates.as_ref()?;
-    // The only node of a cluster needs a certificate for its clients alone.
-    let has_peers = status.members.len() > 1;
-    if let Some(why) = certificates.isolation.as_ref().filter(|_| has_peers) {
-        return Some(format!("{ISOLATED}: {why}"));
-    }
-    let refusal = certificates.refusal.as_ref()?;
-    let matters = certificates.expired || has_peers;
-    matters.then(|| format!("the certificate of this node is refused: {refusal}"))
-}
-
-fn why_without_leader(status: &ServerStatus) -> Option<String> {
-    let why = status.no_leader.as_ref()?;
-    Some(format!("no leader: {why}"))
-}
-
 /// Returns the reason why reads fail, after the state of the disk if that may be the cause. The likely cause follows: why
 /// writes fail, because a leader that cannot write may answer no reads; the members that this node cannot exchange messages
 /// with, because the leader is often among them; or how far the node is behind.
-pub(crate) fn why_no_read(failure: String, status: &ServerStatus) -> String {
+pub(crate) fn why_no_read(failure: String, status: &ServerStatus, troubles: &[Trouble]) -> String {
+    // A node with a stalled disk performs no read.
+    let disk = troubles
+        .contains(&Trouble::DiskFull)
+        .then(|| why_full(status));
     let members = status.members.iter();
-    let troubles =
+    let unreachable =
         members.filter_map(|member| Some((NodeId(member.id), member.trouble.as_deref()?)));
     let writes = status.writes_fail.as_ref();
     let writes = writes.map(|why| format!("writes fail: {why}"));
@@ -93,16 +125,9 @@ pub(crate) fn why_no_read(failure: String, status: &ServerStatus) -> String {
         let applied = status.applied_index;
         format!("the node has applied entry {applied} of {index}")
     });
-    let trouble = writes.or_else(|| list(troubles)).or(behind);
-    let parts = [why_disk(status), Some(failure), trouble];
+    let trouble = writes.or_else(|| list(unreachable)).or(behind);
+    let parts = [disk, Some(failure), trouble];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
-}
-
-fn why_recovering(status: &ServerStatus) -> Option<String> {
-    let index = status.recovering?;
-    Some(format!(
-        "the disk lost acknowledged entries; the leader is sending entries up to {index} again"
-    ))
 }
 
 fn why_receiving(status: &ServerStatus) -> Option<String> {
@@ -113,24 +138,11 @@ fn why_receiving(status: &ServerStatus) -> Option<String> {
     ))
 }
 
-/// Returns the difference if the majority of the members has another state than this node.
-fn why_wrong(status: &ServerStatus) -> Option<String> {
-    let divergence = status.divergence.as_ref()?;
-    let is_wrong = divergence.is_wrong(status.id);
-    is_wrong.then(|| format!("the node returns wrong data: {}", divergence.text))
-}
-
-fn why_disk(status: &ServerStatus) -> Option<String> {
-    match status.disk {
-        "full" => {
-            let missing = status.space.map_or(0, |space| space.missing_bytes);
-            Some(match missing.div_ceil(1 << 20) {
-                0 => "the disk is full".to_string(),
-                missing => format!("the disk is full: free up to {missing} MiB"),
-            })
-        }
-        "stalled" => Some("a write to the disk takes too long".to_string()),
-        _ => None,
+fn why_full(status: &ServerStatus) -> String {
+    let missing = status.space.map_or(0, |space| space.missing_bytes);
+    match missing.div_ceil(1 << 20) {
+        0 => "the disk is full".to_string(),
+        missing => format!("the disk is full: free up to {missing} MiB"),
     }
 }
 

@@ -8,6 +8,7 @@ mod limits;
 mod read_errors;
 #[cfg(feature = "raft-kv")]
 mod space;
+mod troubles;
 mod twins;
 mod verdicts;
 
@@ -41,6 +42,7 @@ struct Probe {
     gate: Mutex<()>,
     is_faulty: AtomicBool,
     refuses: AtomicBool,
+    has_no_image: AtomicBool,
     dropped: AtomicU64,
 }
 
@@ -72,6 +74,10 @@ impl SimpleMachine for Sum {
     }
 
     fn image(&self) -> u64 {
+        assert!(
+            !self.2.has_no_image.load(Ordering::SeqCst),
+            "no image today"
+        );
         self.0
     }
 

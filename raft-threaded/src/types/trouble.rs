@@ -1,0 +1,256 @@
+//! The list of a replica's troubles, from which probes, metrics, `raft-kv check` and the journal select.
+//!
+//! Read first: [`Replica::troubles`](raft_core::replica::Replica::troubles), with which each list begins.
+//!
+//! Invariant: each selection names all kinds, so a new kind does not compile until all have decided on it.
+
+use raft_core::NodeId;
+use raft_core::replica::Trouble as ReplicaTrouble;
+use serde::Serialize;
+
+use crate::types::status::ServerStatus;
+
+/// A reason why a replica needs attention. [The guide](crate::guide::monitoring#troubles) lists them by seriousness.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
+#[non_exhaustive]
+pub enum Trouble {
+    /// It has stopped for this reason. Restart the host once the cause is gone, or replace the replica.
+    #[error("it has halted: {0}")]
+    Halted(String),
+    /// Its state differs from that of the majority. Replace it.
+    #[error("its state is wrong")]
+    WrongState,
+    /// A call of its state machine has lasted for longer than the request timeout.
+    #[error("its state machine hangs")]
+    MachineHangs,
+    /// Its writes wait for space: on the disk, or within `log_bytes_max`.
+    #[error("there is no space for its entries")]
+    DiskFull,
+    /// A write to the log takes too long.
+    #[error("the disk stalls")]
+    DiskStalled,
+    /// It is being created or attached, or is left from a request that failed.
+    #[error("it is no member yet")]
+    Joining,
+    /// It was removed from its group. Delete it.
+    #[error("it was removed from its group")]
+    Removed,
+    /// It knows no leader.
+    #[error("it knows no leader")]
+    NoLeader,
+    /// It leads, and the member on this host has not answered for an election timeout, lacks entries that it has to
+    /// get again, or cannot store them.
+    #[error("the member on host {0} does not keep up")]
+    Lagging(NodeId),
+    /// This host has another group with the same id, so clients may reach either. Delete one of the two. Only `Halted` and
+    /// `WrongState` are more serious.
+    #[error("host {0} has another group with the same id")]
+    Twin(NodeId),
+    /// Its disk has lost acknowledged entries up to this index. Wait until the leader has sent them again.
+    #[error("its disk lost entries, up to {0}")]
+    Recovering(u64),
+    /// It is too far behind for the leader's log. Wait until the snapshot has arrived.
+    #[error("it is receiving a snapshot")]
+    ReceivingSnapshot,
+    /// Members have different states although they applied the same entries. The text names them.
+    #[error("states differ: {0}")]
+    StatesDiffer(String),
+    /// It could not take a snapshot for this reason, and has not taken or received one since. Meanwhile, its log grows.
+    #[error("snapshots fail: {0}")]
+    SnapshotsFail(String),
+    /// Servers only: since its TLS files have changed, no other node accepts a new connection, for this reason.
+    #[error(
+        "no other node accepts a new connection since the TLS files of this node have changed: {0}"
+    )]
+    Isolated(String),
+    /// Servers only: its certificate is refused for this reason.
+    #[error("the certificate of this node is refused: {0}")]
+    CertificateRefused(String),
+    /// Servers only: all places for clients are taken.
+    #[error("it refuses new clients")]
+    RefusesClients,
+    /// Servers only: writes through it fail for this reason, which may lie with other members.
+    #[error("writes fail: {0}")]
+    WritesFail(String),
+    /// Servers only: the next file of the log or the next snapshot may not fit.
+    #[error("its disk is almost full")]
+    DiskAlmostFull,
+}
+
+/// The texts for those troubles of a replica that come without one.
+#[derive(Debug, Default)]
+pub(crate) struct Causes {
+    /// The failure of the state machine, for which the replica halts as if its log had failed.
+    pub(crate) machine_failure: Option<String>,
+    pub(crate) divergence: Option<String>,
+    pub(crate) snapshot_failure: Option<String>,
+}
+
+/// The troubles of one replica: each once, the most serious first.
+#[derive(Debug, Default)]
+pub(crate) struct Troubles(Vec<Trouble>);
+
+impl Trouble {
+    /// Returns whether clients should use another replica.
+    #[must_use]
+    pub const fn prevents_service(&self) -> bool {
+        match self {
+            Self::Halted(_)
+            | Self::WrongState
+            | Self::Twin(_)
+            | Self::MachineHangs
+            | Self::DiskFull
+            | Self::DiskStalled
+            | Self::Joining
+            | Self::Removed
+            | Self::Isolated(_)
+            | Self::CertificateRefused(_)
+            | Self::NoLeader
+            | Self::Recovering(_)
+            | Self::ReceivingSnapshot
+            | Self::RefusesClients => true,
+            // It answers reads, and no other replica is known to be better.
+            Self::WritesFail(_) | Self::StatesDiffer(_) => false,
+            // Clients notice nothing yet.
+            Self::SnapshotsFail(_) | Self::DiskAlmostFull | Self::Lagging(_) => false,
+        }
+    }
+
+    /// Returns its place in a list. A cause comes before its effects.
+    const fn rank(&self) -> u8 {
+        match self {
+            Self::Halted(_) => 0,
+            Self::WrongState => 1,
+            Self::Twin(_) => 2,
+            Self::MachineHangs => 3,
+            Self::DiskFull => 4,
+            Self::DiskStalled => 5,
+            Self::Joining => 6,
+            Self::Removed => 7,
+            Self::Isolated(_) => 8,
+            Self::CertificateRefused(_) => 9,
+            Self::NoLeader => 10,
+            Self::Recovering(_) => 11,
+            Self::ReceivingSnapshot => 12,
+            Self::RefusesClients => 13,
+            Self::WritesFail(_) => 14,
+            Self::StatesDiffer(_) => 15,
+            Self::SnapshotsFail(_) => 16,
+            Self::DiskAlmostFull => 17,
+            Self::Lagging(_) => 18,
+        }
+    }
+}
+
+impl Troubles {
+    /// Begins a list with the troubles that the replica has found.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(crate) fn of_replica(found: &[ReplicaTrouble], causes: &Causes) -> Self {
+        let text = |cause: Option<&str>| cause.unwrap_or("the cause is not known").to_string();
+        let mut troubles = Self::default();
+        for trouble in found {
+            troubles.add(match *trouble {
+                ReplicaTrouble::Halted(reason) => {
+                    let failure = causes.machine_failure.clone();
+                    Trouble::Halted(failure.unwrap_or_else(|| reason.to_string()))
+                }
+                ReplicaTrouble::WrongState => Trouble::WrongState,
+                ReplicaTrouble::MachineHangs => Trouble::MachineHangs,
+                ReplicaTrouble::DiskFull => Trouble::DiskFull,
+                ReplicaTrouble::DiskStalled => Trouble::DiskStalled,
+                ReplicaTrouble::Joining => Trouble::Joining,
+                ReplicaTrouble::Removed => Trouble::Removed,
+                ReplicaTrouble::NoLeader => Trouble::NoLeader,
+                ReplicaTrouble::Recovering(index) => Trouble::Recovering(index.0),
+                ReplicaTrouble::ReceivingSnapshot => Trouble::ReceivingSnapshot,
+                ReplicaTrouble::StatesDiffer => {
+                    Trouble::StatesDiffer(text(causes.divergence.as_deref()))
+                }
+                ReplicaTrouble::SnapshotsFail => {
+                    Trouble::SnapshotsFail(text(causes.snapshot_failure.as_deref()))
+                }
+                ReplicaTrouble::Lagging(node) => Trouble::Lagging(node),
+                // Only for a later release of raft-core. Clippy rejects this arm as soon as it covers a kind that exists.
+                _ => continue,
+            });
+        }
+        troubles
+    }
+
+    pub(crate) fn add(&mut self, trouble: Trouble) {
+        if !self.0.contains(&trouble) {
+            let rank = trouble.rank();
+            let place = self.0.partition_point(|listed| listed.rank() <= rank);
+            self.0.insert(place, trouble);
+        }
+    }
+
+    pub(crate) fn into_vec(self) -> Vec<Trouble> {
+        self.0
+    }
+}
+
+impl ServerStatus {
+    /// Returns all reasons why this server needs attention, the most serious first: [those of its
+    /// replica](crate::NodeStatus::troubles), and those that only the server knows.
+    #[must_use]
+    pub fn troubles(&self) -> Vec<Trouble> {
+        let divergence = self.divergence.as_ref();
+        let causes = Causes {
+            // A server stops with that failure as its error.
+            machine_failure: None,
+            divergence: divergence.map(|divergence| divergence.text.clone()),
+            snapshot_failure: self.snapshot_failure.clone(),
+        };
+        let mut troubles = Troubles::of_replica(&self.node.troubles, &causes);
+        if let Some(certificates) = &self.certificates {
+            // The only node of a cluster needs a certificate for its clients alone.
+            let has_peers = self.members.len() > 1;
+            if let Some(why) = &certificates.isolation
+                && has_peers
+            {
+                troubles.add(Trouble::Isolated(why.clone()));
+            }
+            if let Some(why) = &certificates.refusal
+                && (has_peers || certificates.expired)
+            {
+                troubles.add(Trouble::CertificateRefused(why.clone()));
+            }
+        }
+        if self.refuses_clients {
+            troubles.add(Trouble::RefusesClients);
+        }
+        if let Some(why) = &self.writes_fail {
+            troubles.add(Trouble::WritesFail(why.clone()));
+        }
+        let is_almost_full = self.space.is_some_and(|space| space.almost_full);
+        if is_almost_full && !self.node.troubles.contains(&ReplicaTrouble::DiskFull) {
+            troubles.add(Trouble::DiskAlmostFull);
+        }
+        troubles.into_vec()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_has_each_trouble_once_and_the_most_serious_first() {
+        let found = [
+            ReplicaTrouble::MachineHangs,
+            ReplicaTrouble::Lagging(NodeId(2)),
+        ];
+        let mut troubles = Troubles::of_replica(&found, &Causes::default());
+        troubles.add(Trouble::Lagging(NodeId(3)));
+        troubles.add(Trouble::MachineHangs);
+        troubles.add(Trouble::Twin(NodeId(4)));
+        let expected = [
+            Trouble::Twin(NodeId(4)),
+            Trouble::MachineHangs,
+            Trouble::Lagging(NodeId(2)),
+            Trouble::Lagging(NodeId(3)),
+        ];
+        assert_eq!(troubles.into_vec(), expected);
+    }
+}
