@@ -26,6 +26,7 @@ fn a_cluster_is_healthy_only_with_all_its_voters() {
     eventually("a healthy cluster", || check(voters).success.then_some(()));
     expect_problem(&check(&nodes[..2]), "voter 3 answers at none");
     expect_problem(&check(&nodes), "is in no cluster");
+    expect_problem(&check(&nodes), "it is no member yet");
 
     cluster.nodes[2].kill();
     expect_problem(&check(voters), "voter 3 answers at none");
@@ -89,6 +90,17 @@ fn each_problem_of_one_node_fails_the_check() {
     ] {
         expect_problem(&check_with(":0", &changes), problem);
     }
+}
+
+#[test]
+fn a_server_with_a_list_of_troubles_decides_which_fail_the_check() {
+    let with = |trouble: Value| check_with(":0", &json!({"troubles": [trouble]}));
+    assert!(with(json!({"kind": "later", "text": "x", "fails_check": false})).success);
+    let unknown = json!({"kind": "later", "text": "it is on fire", "fails_check": true});
+    expect_problem(&with(unknown), "it is on fire");
+    expect_problem(&with(json!({"kind": "without_verdict"})), "without_verdict");
+    let changing = json!({"troubles": [], "membership_change": "x"});
+    expect_problem(&check_with(":0", &changing), "in progress: x");
 }
 
 /// Regression: the second address became the name of the file, and the command succeeded.

@@ -11,7 +11,8 @@ use crate::request::{STATUS_TIMEOUT, ask_status, call, confirming_read};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 The exit code is 0 only if the nodes follow one leader and include all voters, each has applied all acknowledged writes,
-has a healthy disk and room for data and clients, no states were found to differ, and no membership change is in progress.
+has a healthy disk, an accepted certificate and room for data and clients, no states were found to differ, and no
+membership change is in progress.
 
 Example:
   raft-kv check db1:6379 db2:6379 db3:6379")]
@@ -21,13 +22,12 @@ pub(crate) struct Arguments {
     nodes: Vec<String>,
 }
 
-/// The fields of a status that are null on a healthy node, and what they mean otherwise.
-const TROUBLES: [(&str, &str); 7] = [
+/// For servers without a list of troubles: the fields that are null on a healthy node, and what they mean otherwise.
+const TROUBLE_FIELDS: [(&str, &str); 6] = [
     ("/halted", "halted"),
     ("/no_leader", "no leader"),
     ("/writes_fail", "writes fail"),
     ("/divergence/text", "states differ"),
-    ("/membership_change", "a membership change is in progress"),
     ("/snapshot_failure", "snapshots fail"),
     ("/recovering", "its disk lost entries, up to"),
 ];
@@ -41,7 +41,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
             Ok(json) => {
                 let status = serde_json::from_str(&json)?;
                 let read = read.err().map(|error| format!("a read fails: {error}"));
-                let found = of_node(&status).chain(read);
+                let found = of_node(&status).into_iter().chain(read);
                 problems.extend(found.map(|problem| format!("{node}: {problem}")));
                 statuses.push(status);
             }
@@ -56,9 +56,29 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the problems that a node reports. Older servers do not send all fields.
-fn of_node(status: &Value) -> impl Iterator<Item = String> {
-    let troubles = TROUBLES.iter().filter_map(|(field, meaning)| {
+/// Returns the problems that a node reports.
+fn of_node(status: &Value) -> Vec<String> {
+    let mut problems: Vec<String> = match status["troubles"].as_array() {
+        Some(troubles) => troubles.iter().filter_map(of_trouble).collect(),
+        None => of_fields(status).collect(),
+    };
+    // This is no trouble of the node, but the next procedure has to wait for its end.
+    if let Some(change) = status["membership_change"].as_str() {
+        problems.push(format!("a membership change is in progress: {change}"));
+    }
+    problems
+}
+
+/// Returns the text of a trouble, unless it is harmless. The server decides that, because it may know more kinds than this
+/// program.
+fn of_trouble(trouble: &Value) -> Option<String> {
+    let fails_check = trouble["fails_check"].as_bool().unwrap_or(true);
+    fails_check.then(|| shown(&trouble["text"], &trouble.to_string()))
+}
+
+/// Returns the problems of an older server, which sends no list of troubles, and perhaps not all of these fields.
+fn of_fields(status: &Value) -> impl Iterator<Item = String> {
+    let troubles = TROUBLE_FIELDS.iter().filter_map(|(field, meaning)| {
         let detail = status.pointer(field).filter(|detail| !detail.is_null())?;
         Some(format!("{meaning}: {}", shown(detail, "")))
     });

@@ -6,6 +6,7 @@ pub(crate) mod info;
 mod introspection;
 pub(crate) mod multi;
 pub(crate) mod slowlog;
+mod troubles;
 pub(crate) mod wait;
 
 use bytes::Bytes;
@@ -71,7 +72,7 @@ pub(crate) fn answer(local: &Local, connection: &mut Connection, node: &NodeView
         Local::Info(sections) => info::info(sections, node),
         Local::Role => info::role_reply(&(node.status)()),
         Local::RaftMembers => admin::members(&(node.status)()),
-        Local::RaftStatus => match serde_json::to_string(&(node.status)()) {
+        Local::RaftStatus => match troubles::status_json(&(node.status)()) {
             Ok(json) => Reply::text(json),
             Err(error) => Reply::Error(format!("ERR {error}")),
         },

@@ -1,0 +1,68 @@
+//! The status in JSON, with the list of troubles that `raft-kv check` reads.
+//!
+//! Invariant: each trouble carries its text and its verdict, so a program also handles the kinds of later servers.
+
+use serde::Serialize;
+
+use crate::types::status::ServerStatus;
+use crate::types::trouble::Trouble;
+
+/// [`ServerStatus`] cannot get another field, because programs may construct it.
+#[derive(Serialize)]
+struct StatusWithTroubles<'a> {
+    #[serde(flatten)]
+    status: &'a ServerStatus,
+    troubles: Vec<Listed>,
+}
+
+#[derive(Serialize)]
+struct Listed {
+    kind: &'static str,
+    text: String,
+    fails_check: bool,
+}
+
+pub(super) fn status_json(status: &ServerStatus) -> serde_json::Result<String> {
+    let troubles = status.troubles();
+    let troubles = troubles.iter().map(|trouble| listed(trouble, status));
+    let troubles = troubles.collect();
+    serde_json::to_string(&StatusWithTroubles { status, troubles })
+}
+
+fn listed(trouble: &Trouble, status: &ServerStatus) -> Listed {
+    let (kind, fails_check) = match trouble {
+        Trouble::Halted(_) => ("halted", true),
+        Trouble::WrongState => ("wrong_state", true),
+        Trouble::Twin(_) => ("twin", true),
+        Trouble::MachineHangs => ("machine_hangs", true),
+        Trouble::DiskFull => ("disk_full", true),
+        Trouble::DiskStalled => ("disk_stalled", true),
+        Trouble::Joining => ("joining", true),
+        Trouble::Removed => ("removed", true),
+        Trouble::Isolated(_) => ("isolated", true),
+        Trouble::CertificateRefused(_) => ("certificate_refused", true),
+        Trouble::NoLeader => ("no_leader", true),
+        Trouble::Recovering(_) => ("recovering", true),
+        Trouble::ReceivingSnapshot => ("receiving_snapshot", true),
+        Trouble::RefusesClients => ("refuses_clients", true),
+        Trouble::WritesFail(_) => ("writes_fail", true),
+        Trouble::StatesDiffer(_) => ("states_differ", true),
+        Trouble::SnapshotsFail(_) => ("snapshots_fail", true),
+        Trouble::DiskAlmostFull => ("disk_almost_full", true),
+        // `check` asks each voter itself, and a learner counts only if the operator names it.
+        Trouble::Lagging(_) => ("lagging", false),
+    };
+    let text = if let (Trouble::NoLeader, Some(why)) = (trouble, &status.no_leader) {
+        format!("{trouble}: {why}")
+    } else if let Trouble::Lagging(node) = trouble {
+        // The usual text speaks of a host.
+        format!("node {node} does not keep up")
+    } else {
+        trouble.to_string()
+    };
+    Listed {
+        kind,
+        text,
+        fails_check,
+    }
+}
