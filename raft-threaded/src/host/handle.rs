@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raft_core::groups::ReplicaId;
 use raft_core::replica::StateMachine;
-use raft_core::{Boot, GroupId, NodeId, RoleKind};
+use raft_core::{Boot, GroupId, NodeId};
 
 use crate::base::inbox::Outlet;
 use crate::base::mutex::lock;

@@ -20,7 +20,7 @@ pub enum Trouble {
     Halted(HaltReason),
     /// Its state [differs from that of the majority](Replica::is_wrong).
     WrongState,
-    /// A call of its state machine [does not return](Replica::is_hanging).
+    /// A call of its state machine [does not return](Replica::is_hanging), or [its image](Replica::snapshot_hangs) writes nothing.
     MachineHangs,
     /// Its writes wait for space.
     DiskFull,
@@ -67,7 +67,7 @@ impl<S: StateMachine> Replica<S> {
         };
         let found = [
             self.is_wrong().then_some(Trouble::WrongState),
-            self.is_hanging().then_some(Trouble::MachineHangs),
+            (self.is_hanging() || self.image_hangs()).then_some(Trouble::MachineHangs),
             disk,
             standing,
             status.recovering.map(Trouble::Recovering),
