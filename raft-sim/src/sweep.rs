@@ -10,7 +10,7 @@ use raft_core::Span;
 use serde::{Deserialize, Serialize};
 
 use crate::judge::{Violation, mix};
-use crate::simulation::{GROUP, Profile, Report, SHARED_LOG, Scope, Verdict};
+use crate::simulation::{GROUP, OPERATOR, Profile, Report, SHARED_LOG, Scope, Verdict};
 
 /// The result of one run, written as a line of JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,6 +135,7 @@ impl Record {
             && self.time_ns == other.time_ns
             && self.hits.contains_key(GROUP) == other.hits.contains_key(GROUP)
             && self.hits.contains_key(SHARED_LOG) == other.hits.contains_key(SHARED_LOG)
+            && self.hits.contains_key(OPERATOR) == other.hits.contains_key(OPERATOR)
             && (self.from, self.to) == (other.from, other.to)
     }
 }
@@ -349,6 +350,9 @@ impl Sweep {
             }
             if record.hits.contains_key(SHARED_LOG) {
                 flags += " --shared-log";
+            }
+            if record.hits.contains_key(OPERATOR) {
+                flags += " --procedures";
             }
             flags += &format!(" --time {}ms", record.time_ns / 1_000_000);
             if let Some(bug) = &record.planted {

@@ -79,6 +79,9 @@ fn simulation(bug: Bug) -> Simulation<RegisterWorkload> {
     let simulation = Simulation::new(RegisterWorkload).profile(profile(bug));
     if is_of_hosts(bug) {
         let simulation = simulation.groups(2..=30).time(Span::from_millis(20_000));
+        if is_of_procedures(bug) {
+            return simulation.procedures();
+        }
         let is_shared = matches!(bug, Bug::H15 | Bug::H16 | Bug::H17 | Bug::H18);
         return if is_shared {
             simulation.shared_log()
@@ -91,7 +94,12 @@ fn simulation(bug: Bug) -> Simulation<RegisterWorkload> {
 
 /// Whether a bug shows only on hosts with many groups.
 fn is_of_hosts(bug: Bug) -> bool {
-    bug.id().starts_with('H')
+    bug.id().starts_with('H') || is_of_procedures(bug)
+}
+
+/// Whether a bug is in the procedures that operate hosts.
+fn is_of_procedures(bug: Bug) -> bool {
+    bug.id().starts_with('O')
 }
 
 /// A row of the table.

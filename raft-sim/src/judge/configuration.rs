@@ -2,6 +2,7 @@
 //!
 //! Read first: chapter 4 of the dissertation.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raft_core::{Configuration, EntryId, Index, Input, Member, NodeId, RoleKind, Status, Time};
@@ -144,6 +145,20 @@ impl<S: Machine> Judge<S> {
                 .any(|voter| voter.node == host);
             votes && (since..=self.commit_index()).contains(&known.index)
         })
+    }
+
+    /// Returns the committed configurations that the present stores have written, by their indexes.
+    pub(crate) fn committed_configurations(&self) -> BTreeMap<Index, &Configuration> {
+        let ghosts = self.ghosts.iter().filter(|ghost| !ghost.stranger);
+        let committed = ghosts.flat_map(Ghost::configurations).filter(|known| {
+            let found = self.committed.get(known.index);
+            found.map_or(known.index < self.committed.base(), |link| {
+                link == known.link
+            })
+        });
+        committed
+            .map(|known| (known.index, &*known.configuration))
+            .collect()
     }
 
     pub(crate) fn has_durable_entries(&self, node: NodeId) -> bool {

@@ -129,6 +129,8 @@ rules! {
     G5 SettledGroupsAreSilent
     /// One stuck replica stops no other.
     G6 StuckReplicaIsAlone
+    /// A procedure deletes no voter, never weakens a group on the way, and reports only what is true.
+    G7 ProceduresKeepTheirWord
     /// On full disks, nodes start, elect a leader and answer queries, and hosts delete replicas. Commands go on once there is space.
     D3 FullDisksHaveAWayOut
     /// A remote client's results are true: an acknowledged command was applied once, and a failed one never.

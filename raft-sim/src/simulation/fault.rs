@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use raft_core::groups::Procedure;
 use raft_core::{NodeId, Span, Time};
 
 use super::plan::Target;
@@ -59,6 +60,8 @@ pub enum FaultKind {
     Order { order: Order },
     /// An operator deletes one of many groups on all hosts, and creates it again with the same id.
     Recreate,
+    /// An operator runs a procedure on the groups of all hosts. A removed group is created again.
+    Procedure { procedure: Procedure },
 }
 
 /// A fault with its time, place and duration.
@@ -111,6 +114,7 @@ impl FaultKind {
             Self::Clone => "clone",
             Self::Order { order } => order.name(),
             Self::Recreate => "recreate",
+            Self::Procedure { .. } => "procedure",
         }
     }
 
@@ -186,6 +190,9 @@ impl fmt::Display for Fault {
             FaultKind::Clone => write!(f, "a server starts with a copy of the disk of node {node}"),
             FaultKind::Order { order } => return write!(f, "command to node {node}: {order}"),
             FaultKind::Recreate => return write!(f, "a group is deleted and created again"),
+            FaultKind::Procedure { procedure } => {
+                return write!(f, "host {node} runs {procedure:?}");
+            }
             FaultKind::Lies { .. } => {
                 write!(
                     f,

@@ -193,7 +193,7 @@ impl<S: Machine + 'static> Run<S> {
         hosting.map_or(Span(0), |it| it.options.call_timeout)
     }
 
-    fn is_awake(&self, node: NodeId) -> bool {
+    pub(super) fn is_awake(&self, node: NodeId) -> bool {
         self.cluster.is_up(node) && !self.cluster.is_paused(node)
     }
 
@@ -221,10 +221,12 @@ impl<S: Machine + 'static> Run<S> {
         let (group, nodes) = (self.cluster.world.group, self.cluster.nodes());
         self.agenda
             .retain(|(_, act)| *act != Act::Create(group) && *act != Act::Recreate(group));
-        for node in &nodes {
+        // A removal that still runs would also remove the successor.
+        let is_removing = self.cluster.world.runs_removal();
+        for node in nodes.iter().filter(|_| !is_removing) {
             self.delete(*node, true);
         }
-        if nodes.iter().any(|node| self.cluster.world.has_store(*node)) {
+        if is_removing || nodes.iter().any(|node| self.cluster.world.has_store(*node)) {
             return self.after(self.plan.options.election_timeout, Act::Recreate(group));
         }
         self.hit("recreated");

@@ -24,11 +24,15 @@ impl<S: Machine + 'static> Run<S> {
         self.agenda.retain(|(_, act)| act.creates());
         self.cluster.links.mend_all();
         self.in_each_group(|run| run.heal(&run.cluster.nodes()));
+        self.end_procedures();
         self.in_each_group(Self::recover_group);
         // A creation that is still pending would replace the stores that are deleted next.
         let end = self.cluster.now() + self.call_timeout();
         self.run_until(end, |_| false);
         self.in_each_group(Self::tidy_group);
+        if self.has_operator && !self.is_over() {
+            self.operate();
+        }
         // No request is pending, so these copies must bring no deleted store back (G2).
         self.cluster.repeat_calls();
         self.fall_silent(None);
@@ -131,7 +135,7 @@ impl<S: Machine + 'static> Run<S> {
     }
 
     /// Whether the selected group has exactly one leader, and all of its members have caught up, apart from one host.
-    fn is_led_without(&self, host: Option<NodeId>) -> bool {
+    pub(super) fn is_led_without(&self, host: Option<NodeId>) -> bool {
         self.leaders() == 1 && self.cluster.leader() != host && self.has_converged_without(host)
     }
 
@@ -141,7 +145,7 @@ impl<S: Machine + 'static> Run<S> {
         statuses.filter(|it| it.role == RoleKind::Leader).count()
     }
 
-    fn hosts_but(&self, host: Option<NodeId>) -> Vec<NodeId> {
+    pub(super) fn hosts_but(&self, host: Option<NodeId>) -> Vec<NodeId> {
         let nodes = self.cluster.world.nodes();
         nodes.filter(|node| Some(*node) != host).collect()
     }

@@ -15,6 +15,9 @@ mod heal_times;
 mod majority;
 mod plan;
 mod plan_operator;
+mod plan_procedures;
+mod procedures;
+mod procedures_leading;
 mod profile;
 mod report;
 mod run;
@@ -36,7 +39,7 @@ pub use self::plan::{Asked, Plan, Scope, Target};
 pub(crate) use self::plan::{MILLI, READY, TURN};
 pub use self::profile::Profile;
 pub use self::report::{Report, Verdict};
-pub(crate) use self::run::{Course, GROUP, Keep, Run, SHARED_LOG};
+pub(crate) use self::run::{Course, GROUP, Keep, OPERATOR, Run, SHARED_LOG};
 pub(crate) use self::sessions::AGAIN;
 use crate::coverage::Coverage;
 use crate::judge::Violation;
@@ -58,6 +61,7 @@ pub struct Simulation<W> {
     groups: Option<(u64, u64)>,
     /// Whether the replicas of a host share one log.
     shares_log: bool,
+    runs_procedures: bool,
     /// The plan of every seed, if a fuzzer's input determines it.
     fixed: Option<Plan>,
     /// The bytes of that input for each request.
@@ -78,6 +82,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
             compare_interval: Span(0),
             groups: None,
             shares_log: false,
+            runs_procedures: false,
             fixed: None,
             inputs: Arc::default(),
         }
@@ -140,6 +145,22 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         self
     }
 
+    /// Lets an operator run [procedures](raft_core::groups::Procedure) on the hosts: several at once among the faults, and one at
+    /// a time afterwards, where crashes interrupt them and their results are checked.
+    ///
+    /// # Panics
+    ///
+    /// If [`Simulation::groups`] was not called before.
+    #[must_use]
+    pub fn procedures(mut self) -> Self {
+        assert!(
+            self.groups.is_some(),
+            "procedures need hosts: call `groups` first"
+        );
+        self.runs_procedures = true;
+        self
+    }
+
     /// Sets the simulated time during which faults happen. The default is a minute.
     #[must_use]
     pub const fn time(mut self, time: Span) -> Self {
@@ -171,6 +192,9 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
         if self.workload.has_old_program() && self.fixed.is_none() {
             plan.draw_rolling_upgrade(self.groups.map(|groups| plan.hosting(groups, false).groups));
         }
+        if let Some(groups) = self.groups.filter(|_| self.runs_procedures) {
+            plan.draw_procedures(plan.hosting(groups, false).groups);
+        }
         if self.shares_log {
             plan.share_logs();
         }
@@ -188,6 +212,7 @@ impl<W: Workload + Send + Sync + 'static> Simulation<W> {
     /// Returns a run that has not begun.
     pub(crate) fn prepare(&self, plan: &Plan, keep: Keep) -> Run<W::Machine> {
         let mut run = Run::new(self.source(plan), self.setup(plan), plan.clone(), keep);
+        run.has_operator = self.runs_procedures;
         run.is_fuzzed = self.fixed.as_ref() == Some(plan);
         run
     }

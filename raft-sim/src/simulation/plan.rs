@@ -104,6 +104,8 @@ pub(super) const HOSTS: u64 = u64::MAX - 21;
 pub(super) const GROUPS: u64 = u64::MAX - 22;
 pub(super) const OUTAGE: u64 = u64::MAX - 23;
 pub(super) const FULL_DISKS: u64 = u64::MAX - 24;
+pub(super) const PROCEDURES: u64 = u64::MAX - 25;
+pub(super) const OPERATION: u64 = u64::MAX - 26;
 
 /// The time by which the cluster of a plain plan has a leader, and has agreed on the version of its commands.
 pub(crate) const READY: Time = Time(1_100 * MILLI);

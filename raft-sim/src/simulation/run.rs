@@ -34,6 +34,8 @@ pub(super) const OPERATOR_DELAY: Span = Span(1_000_000_000);
 pub(crate) const GROUP: &str = "group";
 /// The name under which a report counts the hosts with a shared log.
 pub(crate) const SHARED_LOG: &str = "shared-log";
+/// The name under which a report counts that the run has procedures.
+pub(crate) const OPERATOR: &str = "operator";
 
 /// Records to keep in addition to the report.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -99,6 +101,8 @@ pub(crate) struct Run<S: Machine + 'static> {
     pub(super) clients: Clients,
     /// Whether the plan is the input of a fuzzer.
     pub(super) is_fuzzed: bool,
+    /// Whether procedures are run and checked after the healing.
+    pub(super) has_operator: bool,
     /// The replicated clock once no node runs, and its value at the last request.
     pub(super) clock: Span,
     pub(super) asked_at: Span,
@@ -141,6 +145,7 @@ impl<S: Machine + 'static> Run<S> {
             last_op: plan.requests.iter().map(|it| it.op).max().unwrap_or(0),
             aim: Aim::default(),
             is_fuzzed: false,
+            has_operator: false,
             clock: Span(0),
             asked_at: Span(0),
             clients: Clients::new(plan.seed, plan.clients),
@@ -509,6 +514,7 @@ impl<S: Machine + 'static> Run<S> {
                 SHARED_LOG,
                 cluster.world.shared_options().map_or(0, |_| plan.nodes),
             ),
+            (OPERATOR, u64::from(self.has_operator)),
             ("log-copy", counts.shared.copies),
             ("interrupted-copy", counts.shared.interrupted),
             ("deleted-store", counts.shared.deletions),

@@ -92,6 +92,7 @@ impl<S: Machine + 'static> Run<S> {
             // The sessions of clients would go on in the successor of group 0.
             FaultKind::Recreate if self.cluster.world.group.0 == 0 => return false,
             FaultKind::Recreate => self.recreate(),
+            FaultKind::Procedure { procedure } => return self.begin_procedure(node, procedure),
         }
         true
     }
@@ -216,6 +217,7 @@ impl<S: Machine + 'static> Run<S> {
             FaultKind::Pause
             | FaultKind::Clone
             | FaultKind::Recreate
+            | FaultKind::Procedure { .. }
             | FaultKind::Order { .. }
             | FaultKind::ClockJump { .. }
             | FaultKind::Crash { actions: Some(_) }

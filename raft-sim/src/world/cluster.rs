@@ -22,6 +22,7 @@ use super::disk::MemoryDisk;
 use super::events::{Scheduled, Seat};
 use super::mechanism::World;
 use super::network::{Links, Network};
+use super::procedures::Ending;
 use super::sessions::Heard;
 use super::setup::Setup;
 use super::shared_log::new_disk;
@@ -65,6 +66,8 @@ pub struct Cluster<S: Machine> {
     pub(crate) last_op: OpId,
     pub(super) replies: BTreeMap<RequestId, Result<S::Reply, RequestError>>,
     pub(super) ordered: BTreeMap<RequestId, Result<Outcome, RequestError>>,
+    /// The results of procedures.
+    pub(crate) endings: BTreeMap<RequestId, Ending>,
     pub(super) snapshots: BTreeMap<RequestId, Result<EntryId, SnapshotRefusal>>,
     /// Registered sessions, by the request that registered each.
     pub(super) session_of: BTreeMap<RequestId, SessionId>,
@@ -168,6 +171,7 @@ impl<S: Machine> Cluster<S> {
             shared_disks: disks.collect(),
             others: others.collect(),
             broken: None,
+            endings: BTreeMap::new(),
             rng: ChaCha8Rng::seed_from_u64(setup.options.seed),
             world: Box::new(World::new(setup)),
             network,

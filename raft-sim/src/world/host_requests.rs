@@ -28,13 +28,17 @@ pub(super) enum HostRequest {
         store: Member,
         force: bool,
     },
+    Procedure {
+        hosts: Vec<NodeId>,
+        removes: bool,
+    },
 }
 
 impl HostRequest {
     /// Returns the hosts on which it needs a store.
     fn hosts(&self) -> &[NodeId] {
         match self {
-            Self::Create(hosts) => hosts,
+            Self::Create(hosts) | Self::Procedure { hosts, .. } => hosts,
             Self::Attach { host, .. } => std::slice::from_ref(host),
             Self::Detach | Self::Delete { .. } => &[],
         }
@@ -75,6 +79,16 @@ impl<S: Machine> World<S> {
     ) -> RequestId {
         self.host_requests.open.insert(order, (node, request));
         RequestId(order.0 + 1)
+    }
+
+    pub(crate) fn runs_procedures(&self) -> bool {
+        let mut open = self.host_requests.open.values();
+        open.any(|(_, request)| matches!(request, HostRequest::Procedure { .. }))
+    }
+
+    pub(crate) fn runs_removal(&self) -> bool {
+        let mut open = self.host_requests.open.values();
+        open.any(|(_, request)| matches!(request, HostRequest::Procedure { removes: true, .. }))
     }
 
     /// Ends the requests to a host whose process has ended.
@@ -124,7 +138,7 @@ impl<S: Machine> World<S> {
                 !force && matches!(error, GroupsError::StillAMember(_))
             }
             (HostRequest::Create(_) | HostRequest::Attach { .. }, Err(_))
-            | (HostRequest::Detach, _) => true,
+            | (HostRequest::Detach | HostRequest::Procedure { .. }, _) => true,
         };
         if !is_true {
             let text = format!("reports {result:?} for {request:?}, which is not true");

@@ -274,6 +274,7 @@ impl<S: Machine> Cluster<S> {
         self.check_new_stores(node, &outputs);
         let selected = self.world.group;
         let mut death = None;
+        let mut discarded = Vec::new();
         let mut turns: BTreeMap<GroupId, Turn<S>> = BTreeMap::new();
         for output in &outputs {
             if let GroupsOutput::Drained(id) = output {
@@ -325,10 +326,17 @@ impl<S: Machine> Cluster<S> {
                     self.select(group_of_order(request));
                     self.world.end_order(request, result);
                 }
+                GroupsOutput::Ended { request, result } => {
+                    self.end_procedure(node, request, *result)
+                }
+                GroupsOutput::Discard { group, store } => discarded.push((group, store)),
                 chore => self.do_chore(node, chore),
             }
         }
         self.select(selected);
+        for (group, store) in discarded.into_iter().filter(|_| death.is_none()) {
+            self.discard(node, group, store);
+        }
         self.check_budgets(node);
         self.schedule_shared(node);
         match death {

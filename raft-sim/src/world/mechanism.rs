@@ -104,6 +104,8 @@ pub(crate) struct World<S: Machine> {
     pub(crate) deleted: BTreeSet<Member>,
     /// The stores with entries that a host agreed to delete without force. The group has to do without them.
     pub(crate) released: BTreeSet<Member>,
+    /// Whether a procedure was asked to remove the group.
+    pub(super) is_removed: bool,
     pub(super) host_requests: HostRequests,
     /// The cluster that is checked.
     pub(super) cluster: ClusterId,
@@ -232,6 +234,7 @@ impl<S: Machine> World<S> {
             group,
             hosts: members.iter().map(|_| None).collect(),
             deleted: BTreeSet::new(),
+            is_removed: false,
             released: BTreeSet::new(),
             host_requests: HostRequests::default(),
             cluster,

@@ -38,6 +38,9 @@ pub(crate) struct Arguments {
     /// Keep the replicas of each host in one shared log; no disk is then damaged, emptied or rolled back.
     #[arg(long, requires = "groups")]
     pub(crate) shared_log: bool,
+    /// Let an operator move and remove groups, drain and replace hosts, and balance leaders; crashes interrupt the calls.
+    #[arg(long, requires = "groups")]
+    pub(crate) procedures: bool,
     #[command(flatten)]
     pub(crate) planting: Planting,
 }
@@ -59,6 +62,9 @@ impl Arguments {
         }
         if self.shared_log {
             simulation = simulation.shared_log();
+        }
+        if self.procedures {
+            simulation = simulation.procedures();
         }
         Ok(simulation)
     }

@@ -123,6 +123,9 @@ fn test(arguments: &Arguments, shrunk: &Shrunk, schedule: &Schedule) -> String {
         if arguments.scope.shared_log {
             body += "\n        .shared_log()";
         }
+        if arguments.scope.procedures {
+            body += "\n        .procedures()";
+        }
         if let Some(interval) = arguments.scope.compare_interval() {
             body += &format!("\n        .comparing(raft_core::Span({}))", interval.0);
         }

@@ -1,0 +1,123 @@
+//! Checks the procedures that move leaders or only look, on settled groups (G7).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_core::groups::Procedure;
+use raft_core::{GroupId, NodeId};
+
+use super::procedures::hosts_of;
+use super::run::Run;
+use crate::machine::Machine;
+use crate::workload::Draw;
+
+impl<S: Machine + 'static> Run<S> {
+    fn leaders_of_groups(&mut self) -> BTreeMap<GroupId, NodeId> {
+        let groups = self.cluster.groups();
+        let leaders = groups
+            .filter_map(|group| Some((group, self.in_group(group, |run| run.cluster.leader())?)));
+        leaders.collect()
+    }
+
+    /// Checks that afterwards no transfer between two willing voters would make the numbers of leaders more even.
+    pub(super) fn balance(&mut self, draw: &mut Draw) {
+        let before = self.leaders_of_groups();
+        let report = self.call(self.plan.draw_host(draw), &Procedure::Balance);
+        self.require_true(
+            report.is_complete(),
+            &format!("a balancing fails: {report}"),
+        );
+        let leaders = self.leaders_of_groups();
+        let led_by = |host| leaders.values().filter(|leader| **leader == host).count();
+        for (group, (_, configuration)) in self.configurations() {
+            let (Some(&old), Some(&leader)) = (before.get(&group), leaders.get(&group)) else {
+                return self.require_true(false, "a group has no leader after a balancing");
+            };
+            let priority = self.priority_of(leader);
+            let text = format!("a balancing has given group {group} to a host of lower priority");
+            self.require_true(priority >= self.priority_of(old), &text);
+            for host in hosts_of(&configuration).voters {
+                let is_willing = self.priority_of(host) >= priority.max(1);
+                let text = format!(
+                    "host {host} could relieve host {leader} of group {group}: {leaders:?}"
+                );
+                self.require_true(!is_willing || led_by(leader) <= led_by(host) + 1, &text);
+            }
+        }
+    }
+
+    /// Checks that a host then leads only the groups that have no other voter.
+    pub(super) fn hand_over(&mut self, draw: &mut Draw) {
+        let host = self.plan.draw_host(draw);
+        let report = self.call(host, &Procedure::HandOver(self.call_timeout()));
+        self.require_true(
+            report.is_complete(),
+            &format!("a hand-over fails: {report}"),
+        );
+        let leaders = self.leaders_of_groups();
+        for (group, (_, configuration)) in self.configurations() {
+            let leads = leaders.get(&group) == Some(&host);
+            let text = format!("host {host} still leads group {group} after its hand-over");
+            self.require_true(!leads || configuration.voters.len() == 1, &text);
+        }
+        self.cluster.kill(host);
+        self.start(host);
+    }
+
+    /// Stops a host in half of the runs, and returns the ones that run.
+    fn stop_some_host(&mut self, draw: &mut Draw) -> Vec<NodeId> {
+        let is_stopped = self.plan.nodes > 1 && draw.percent(50);
+        let stopped = is_stopped.then(|| self.plan.draw_host(draw));
+        if let Some(host) = stopped {
+            self.cluster.kill(host);
+        }
+        self.hosts_but(stopped)
+    }
+
+    fn start_all_hosts(&mut self) {
+        for host in self.cluster.nodes() {
+            self.start(host);
+        }
+    }
+
+    /// Checks that a host is needed for exactly the groups in which it votes, and which have no majority without it.
+    pub(super) fn ask_to_stop(&mut self, draw: &mut Draw) {
+        let running = self.stop_some_host(draw);
+        let host = draw.pick(&running);
+        let report = self.call(draw.pick(&running), &Procedure::CheckStop(host));
+        let named: BTreeSet<GroupId> = report.unfinished.iter().map(|(group, _)| *group).collect();
+        for (group, (_, configuration)) in self.configurations() {
+            let voters = hosts_of(&configuration).voters;
+            let left = voters
+                .iter()
+                .filter(|voter| **voter != host && running.contains(voter));
+            let is_needed = voters.contains(&host) && 2 * left.count() <= voters.len();
+            let text = format!(
+                "with the hosts {running:?}, group {group} of {configuration} may lose host {host}: {report}"
+            );
+            self.require_true(is_needed == named.contains(&group), &text);
+        }
+        self.start_all_hosts();
+    }
+
+    /// Checks that a list names the silent hosts, and the members of each group of which a host runs.
+    pub(super) fn list_groups(&mut self, draw: &mut Draw) {
+        let running = self.stop_some_host(draw);
+        let report = self.call(
+            draw.pick(&running),
+            &Procedure::List(GroupId(0)..=GroupId(u64::MAX)),
+        );
+        let mut stopped = self.cluster.nodes();
+        stopped.retain(|host| !running.contains(host));
+        let configurations = self.configurations().into_iter();
+        let expected = configurations
+            .map(|(group, (_, configuration))| (group, hosts_of(&configuration)))
+            .filter(|(_, hosts)| hosts.iter().any(|host| running.contains(&host)));
+        let listed = report
+            .groups
+            .iter()
+            .map(|info| (info.group, info.hosts.clone()));
+        let is_true = listed.eq(expected) && report.silent.iter().eq(&stopped);
+        self.require_true(is_true, &format!("a list is not true: {report:?}"));
+        self.start_all_hosts();
+    }
+}
