@@ -5,7 +5,8 @@
 //! | How do I replicate my own state machine? | [`embedding`] |
 //! | How do programs learn of changes at once? | [`watching`] |
 //! | What happens if my code panics, fails or hangs? | [`failures`] |
-//! | How do I run and operate thousands of groups in one process? | [`hosts`] |
+//! | How do I run thousands of groups in one process? | [`hosts`] |
+//! | How do I move groups, and drain, replace, restart or back up hosts? | [`operating_hosts`] |
 //! | What do nodes need, and what to do after a failure? | [`operations`] |
 //! | What do the health checks, metrics and log messages mean? | [`monitoring`] |
 //! | How do I restart, upgrade, repair, back up or change a cluster, step by step? | [`procedures`] |
@@ -32,9 +33,16 @@ pub mod watching {}
 pub mod failures {}
 
 /// [monitoring]: monitoring#hosts
+/// [troubles]: monitoring#troubles
+/// [operating]: operating_hosts
 #[doc = ""]
 #[doc = include_str!("../docs/hosts.md")]
 pub mod hosts {}
+
+/// [hosts]: hosts
+#[doc = ""]
+#[doc = include_str!("../docs/operating-hosts.md")]
+pub mod operating_hosts {}
 
 /// [administration]: embedding#administration
 /// [monitoring]: monitoring
