@@ -17,6 +17,8 @@ use crate::world::Ending;
 
 /// The calls without faults within which a procedure has to succeed. A leader gives up a catch-up that is slower than its limit.
 const ATTEMPTS: u64 = 4;
+/// The changes of other procedures that one waits for, before it gives a group up.
+const RIVALS: u64 = 16;
 /// The fewest voters that survive the loss of a host.
 const TOLERANT: u64 = 3;
 
@@ -46,11 +48,11 @@ impl<S: Machine + 'static> Run<S> {
         );
     }
 
-    /// Returns the time in which a procedure can handle all groups, one after the other.
+    /// Returns the time in which a procedure can handle all groups one after the other, each behind the changes of other procedures.
     fn procedure_timeout(&self) -> Span {
         let options = &self.plan.options;
         let catch_up = u64::from(options.catch_up_rounds) * options.catch_up_timeout.0;
-        let each = catch_up + 2 * self.call_timeout().0;
+        let each = RIVALS * (catch_up + self.patience().0) + 2 * self.call_timeout().0;
         Span(each * self.cluster.groups().count() as u64)
     }
 

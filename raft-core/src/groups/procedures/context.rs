@@ -18,6 +18,8 @@ use super::messages::Order;
 pub(super) struct Context<'a> {
     pub(super) node: NodeId,
     pub(super) now: Time,
+    /// When the procedure that is being continued has begun.
+    pub(super) begun: Time,
     pub(super) options: &'a GroupsOptions,
     pub(super) links: &'a BTreeMap<NodeId, Link>,
     pub(super) random: &'a mut ChaCha8Rng,

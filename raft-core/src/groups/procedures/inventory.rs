@@ -16,6 +16,8 @@ use super::messages::{Leading, Order, Page, View};
 /// Link timeouts for which an inventory waits for a page, and for a link that is new or has just gone down. That allows for a few
 /// lost messages, and for the restart of a host.
 const PATIENCE_TIMEOUTS: u64 = 8;
+/// Link timeouts for which a new procedure waits for a host that has long been silent. An operator may just have started it.
+const GRACE_TIMEOUTS: u64 = 4;
 
 pub(super) const ALL_GROUPS: RangeInclusive<GroupId> = GroupId(0)..=GroupId(u64::MAX);
 
@@ -124,7 +126,8 @@ impl Collector {
                 return Err(Obstacle::Outdated(host));
             }
             let alive_at = link.map_or(context.now, |link| link.heard.max(link.created));
-            if context.has_reached(cursor.since.min(alive_at) + patience) {
+            let grace_ends = context.begun + context.timeouts(GRACE_TIMEOUTS);
+            if context.has_reached(grace_ends.max(cursor.since.min(alive_at) + patience)) {
                 self.found.silent.insert(host);
             } else if context.has_reached(cursor.ask_at) {
                 cursor.ask_at = context.now + context.timeouts(1);

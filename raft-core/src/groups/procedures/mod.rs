@@ -56,6 +56,7 @@ pub(super) struct Procedures {
 struct Running {
     /// `None` for an automatic balancing.
     request: Option<RequestId>,
+    begun: Time,
     report: Report,
     stage: Stage,
 }
@@ -162,6 +163,7 @@ impl Running {
     /// Goes on as far as possible, and returns whether it has ended.
     fn poll(&mut self, context: &mut Context<'_>) -> Result<bool, Obstacle> {
         let report = &mut self.report;
+        context.begun = self.begun;
         loop {
             self.stage = match &mut self.stage {
                 Stage::New(procedure) => first_stage(context, procedure, report)?,
@@ -305,6 +307,7 @@ impl<S: StateMachine> Groups<S> {
         }
         self.procedures.running.push(Running {
             request,
+            begun: self.now,
             report: Report::default(),
             stage: Stage::New(procedure),
         });
@@ -331,6 +334,7 @@ impl<S: StateMachine> Groups<S> {
         let mut context = Context {
             node: self.node,
             now: self.now,
+            begun: self.now,
             options: &self.options,
             links: &self.links,
             random: &mut self.random,

@@ -15,6 +15,7 @@ mod links;
 mod membership;
 mod nodes;
 mod packets;
+mod procedures;
 mod random;
 mod scenarios;
 mod sick;

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use raft_core::groups::{Groups, GroupsError, GroupsInput, GroupsOutput, Packet, ReplicaId};
+use raft_core::groups::{
+    Groups, GroupsError, GroupsInput, GroupsOutput, Obstacle, Packet, ReplicaId, Report,
+};
 use raft_core::replica::{Output, Replica, RequestError, Serde};
 use raft_core::{
     Action, Body, Event, GroupId, Input, NodeId, RequestId, RoleKind, Span, Status, Time,
@@ -70,6 +72,7 @@ pub(super) struct World {
     /// The host and the group of each turn.
     pub(super) turns: Vec<(u64, u64)>,
     pub(super) done: BTreeMap<RequestId, Result<(), GroupsError>>,
+    pub(super) ended: BTreeMap<RequestId, Result<Report, Obstacle>>,
     /// The results of requests to replicas. One without a reply of the state machine counts as 0.
     pub(super) replies: BTreeMap<RequestId, Result<usize, RequestError>>,
     /// The source of request ids and seeds.
@@ -111,6 +114,7 @@ impl World {
             noise: 0,
             turns: Vec::new(),
             done: BTreeMap::new(),
+            ended: BTreeMap::new(),
             replies: BTreeMap::new(),
             counter: 0,
         };
@@ -235,6 +239,17 @@ impl World {
             GroupsOutput::Replica(_, Output::Done { request, .. }) => reply(request, Ok(0)),
             GroupsOutput::Replica(_, Output::Snapshot { request, result }) => {
                 reply(request, result.map(|_| 0).or(Err(RequestError::Unknown)));
+            }
+            GroupsOutput::Ended { request, result } => {
+                assert!(self.ended.insert(request, *result).is_none());
+            }
+            GroupsOutput::Discard { group, .. } => {
+                let id = self.id(work.host, group.0);
+                self.ask(work.host, |request| GroupsInput::Delete {
+                    request,
+                    id,
+                    force: true,
+                });
             }
             GroupsOutput::Drained(id) => self.turns.push((work.host, id.group.0)),
             _ => self.enqueue(work),

@@ -9,6 +9,7 @@
 
 mod faults;
 mod history;
+mod procedures;
 mod process;
 mod program;
 mod work;
@@ -42,6 +43,8 @@ struct Scale {
     burst: u64,
     /// The number of replicas that are moved at the same time.
     operators: u64,
+    /// The number of kills during each procedure.
+    kills: u64,
     /// The time for which faults are repeated.
     seconds: u64,
 }
@@ -56,6 +59,7 @@ impl Scale {
                 election_millis: 1_000,
                 burst: 12,
                 operators: 20,
+                kills: 12,
                 seconds: seconds.parse().expect("a number of seconds"),
             },
             Err(_) => Self {
@@ -65,6 +69,7 @@ impl Scale {
                 election_millis: 400,
                 burst: 2,
                 operators: 5,
+                kills: 2,
                 seconds: 0,
             },
         }
@@ -105,6 +110,7 @@ impl Stage {
             let settings = Settings {
                 data: folder.path().join(format!("host-{node}")),
                 port,
+                client_port: free_port(),
                 hosts: hosts.to_vec(),
                 segment_bytes: scale.segment_bytes,
                 log_bytes_max: scale.log_bytes_max,

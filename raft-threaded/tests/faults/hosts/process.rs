@@ -8,6 +8,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
@@ -105,6 +106,14 @@ impl Process {
     pub(super) fn kill(&self) {
         let signal = self.end().and_then(|status| status.signal());
         assert_eq!(signal, Some(Signal::KILL.as_raw()), "host {}", self.node);
+    }
+
+    pub(super) fn data(&self) -> &Path {
+        &self.settings.data
+    }
+
+    pub(super) fn client_port(&self) -> String {
+        format!("127.0.0.1:{}", self.settings.client_port)
     }
 
     pub(super) fn id(&self) -> u32 {

@@ -14,11 +14,14 @@ use std::sync::{Arc, Mutex};
 use raft_core::groups::GroupsError;
 use raft_core::replica::{Applied, Described, RequestError, Simple, SimpleMachine};
 use raft_core::{ChangeRefusal, GroupId, NodeId, Rejection, RoleKind, Span};
-use raft_threaded::{ClientError, Force, Host, HostError, HostOptions, Retry, Trouble};
+use raft_threaded::{
+    ClientError, ClientPort, Force, Host, HostError, HostOptions, Password, Retry, Trouble,
+};
 use serde::{Deserialize, Serialize};
 
 /// The variable with the [`Settings`].
 pub(super) const SETTINGS: &str = "RAFT_HOST_SETTINGS";
+pub(super) const ADMIN_PASSWORD: &str = "admin";
 /// The bytes that each command has besides its text, so that the log fills quickly.
 const PADDING: usize = 600;
 
@@ -32,6 +35,7 @@ pub(super) type Texts = BTreeMap<u64, String>;
 pub(super) struct Settings {
     pub(super) data: PathBuf,
     pub(super) port: u16,
+    pub(super) client_port: u16,
     pub(super) hosts: Vec<(NodeId, String)>,
     pub(super) segment_bytes: u64,
     pub(super) log_bytes_max: u64,
@@ -137,9 +141,12 @@ pub(super) fn serve() -> bool {
         .with_ansi(false)
         .with_writer(io::stderr)
         .init();
-    let options = options(serde_json::from_str(&settings).unwrap());
-    let host = Host::start(options, |_| Some(Simple(Appender::default())));
+    let settings: Settings = serde_json::from_str(&settings).unwrap();
+    let mut port = ClientPort::new((Ipv4Addr::LOCALHOST, settings.client_port).into());
+    port.admin_password = Password::new(ADMIN_PASSWORD);
+    let host = Host::start(options(settings), |_| Some(Simple(Appender::default())));
     let host = Arc::new(host.unwrap());
+    host.serve_clients(port).unwrap();
     let socket = UnixStream::from(io::stdin().as_fd().try_clone_to_owned().unwrap());
     let answers = Arc::new(Mutex::new(socket.try_clone().unwrap()));
     let mut runtime = tokio::runtime::Builder::new_multi_thread();

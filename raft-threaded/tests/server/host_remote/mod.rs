@@ -5,6 +5,7 @@
 #![cfg(feature = "raft-kv")]
 
 mod all_groups;
+mod operating;
 
 use std::cell::RefCell;
 use std::io::{Read, Write};

@@ -317,7 +317,7 @@ fn a_replica_moves_to_a_new_host_and_its_old_client_stops() {
 }
 
 #[test]
-fn a_lost_host_is_replaced_as_the_guide_says() {
+fn a_lost_host_is_replaced_step_by_step() {
     let mut hosts = Hosts::new(3).with_groups(4);
     (0..4).for_each(|group| assert_eq!(hosts.add(1, group, 9), 9));
     hosts.stop(3);

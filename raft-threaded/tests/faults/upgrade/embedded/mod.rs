@@ -3,6 +3,7 @@
 //! Read first: [`program`], which every process runs. Its clients write, read, watch and administer, and no call may fail.
 
 mod all_groups;
+mod procedures;
 mod process;
 mod program;
 
@@ -259,6 +260,9 @@ fn upgrade_and_downgrade(kind: Kind) {
     let mut cluster = Cluster::start(kind, &old);
     for version in &sequence(old, Version::Current)[1..] {
         cluster.replace(0, version);
+        if kind == Kind::Hosts {
+            procedures::check(&cluster.machines, BUSY, released().is_some());
+        }
         cluster.work_together(0, 1);
         cluster.work_together(1, 0);
         cluster.replace(1, version);

@@ -1,0 +1,339 @@
+//! Procedures on the groups of all hosts. The simulator runs them under random faults.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft_core::groups::{GroupHosts, GroupsInput, Obstacle, Packet, Procedure, Report};
+use raft_core::{GroupId, NodeId, RequestId, Span};
+
+use super::world::{World, nodes};
+
+const LIST: Procedure = Procedure::List(GroupId(0)..=GroupId(u64::MAX));
+
+fn set_hosts(group: u64, voters: &[u64]) -> Procedure {
+    Procedure::SetHosts(BTreeMap::from([(
+        GroupId(group),
+        GroupHosts::of_voters(nodes(voters)),
+    )]))
+}
+
+fn drain(from: u64, to: &[u64]) -> Procedure {
+    Procedure::Drain {
+        from: NodeId(from),
+        to: nodes(to),
+    }
+}
+
+fn replace(old: u64, new: u64) -> Procedure {
+    Procedure::Replace {
+        old: NodeId(old),
+        new: NodeId(new),
+        wanted: BTreeMap::new(),
+    }
+}
+
+fn remove(group: u64) -> Procedure {
+    Procedure::Remove(BTreeSet::from([GroupId(group)]))
+}
+
+impl World {
+    fn begin(&mut self, at: u64, procedure: Procedure) -> RequestId {
+        let procedure = Box::new(procedure);
+        self.ask(at, |request| GroupsInput::Run { request, procedure })
+    }
+
+    #[track_caller]
+    fn ending(&mut self, request: RequestId) -> Result<Report, Obstacle> {
+        assert!(self.run_until(200_000, |world| world.ended.contains_key(&request)));
+        self.ended[&request].clone()
+    }
+
+    #[track_caller]
+    fn call(&mut self, at: u64, procedure: Procedure) -> Result<Report, Obstacle> {
+        let request = self.begin(at, procedure);
+        self.ending(request)
+    }
+
+    #[track_caller]
+    fn complete(&mut self, at: u64, procedure: Procedure) -> Report {
+        let report = self.call(at, procedure).unwrap();
+        assert!(report.is_complete(), "{report}");
+        report
+    }
+
+    fn hosts_with(&self, group: u64) -> Vec<u64> {
+        let hosts = self
+            .hosts
+            .iter()
+            .filter(|(_, host)| host.stores.contains_key(&GroupId(group)));
+        hosts.map(|(number, _)| *number).collect()
+    }
+
+    fn lose_disk(&mut self, host: u64) {
+        self.crash(host);
+        self.host(host).stores.clear();
+    }
+
+    fn leaders_by_host(&self, groups: u64) -> Vec<usize> {
+        let led = |host| {
+            (1..=groups)
+                .filter(|group| self.leaders(*group) == [host])
+                .count()
+        };
+        self.hosts.keys().map(|host| led(*host)).collect()
+    }
+}
+
+#[test]
+fn a_move_is_finished_after_a_crash_of_any_host_at_any_moment() {
+    let mut interrupted = 0;
+    for (millis, victim) in (0..60)
+        .step_by(2)
+        .flat_map(|millis| [1, 4, 5].map(|victim| (millis, victim)))
+    {
+        let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
+        world.write(1, 1, 7).unwrap();
+        let first = world.begin(5, set_hosts(1, &[3, 4, 5]));
+        interrupted +=
+            u32::from(!world.run_until(millis, |world| world.ended.contains_key(&first)));
+        world.restart(victim);
+        world.complete(2, set_hosts(1, &[3, 4, 5]));
+        world.settle();
+        assert_eq!(
+            (world.hosts_with(1), world.voters(4, 1)),
+            (vec![3, 4, 5], vec![3, 4, 5]),
+            "host {victim} at {millis} ms"
+        );
+        assert_eq!(world.values(5, 1), [7]);
+    }
+    assert!(interrupted > 30, "{interrupted}");
+}
+
+#[test]
+fn a_late_order_deletes_no_store_that_has_become_a_member_again() {
+    let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
+    world.detach(1, 1, 3).unwrap();
+    world.settle();
+    world.hold(|work| {
+        work.host == 4 && work.touches(3) && format!("{:?}", work.packet()).contains("Discard")
+    });
+    let request = world.begin(4, set_hosts(1, &[1, 2]));
+    assert!(world.run_until(1_000, |world| !world.held.is_empty()));
+    world.handle(4, GroupsInput::Cancel { request });
+    assert_eq!(world.ending(request), Err(Obstacle::Cancelled));
+    let store = world.id(3, 1);
+    world.complete(1, set_hosts(1, &[1, 2, 3]));
+    world.release();
+    world.settle();
+    assert_eq!(world.id(3, 1), store);
+}
+
+#[test]
+fn a_drain_spreads_the_replicas_and_names_the_groups_without_a_successor() {
+    let mut world = World::new(5).with_groups(10, &[1, 2, 3]);
+    world.create(1, 11, &[1, 4, 5]).unwrap();
+    let report = world.call(1, drain(1, &[4, 5])).unwrap();
+    assert_eq!((report.total, report.finished), (11, 10));
+    assert_eq!(report.unfinished, [(GroupId(11), Obstacle::NoSuccessor)]);
+    let stores = Vec::from_iter(world.hosts.values().map(|host| host.stores.len()));
+    assert_eq!(stores, [1, 10, 10, 6, 6]);
+}
+
+#[test]
+fn a_replacement_names_the_groups_that_have_lost_their_majority() {
+    let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+    world.create(1, 2, &[1, 3]).unwrap();
+    world.create(1, 3, &[3]).unwrap();
+    world.settle();
+    world.lose_disk(3);
+    world.restart(3);
+    world.run(5_000);
+    let wanted = BTreeMap::from([(GroupId(3), GroupHosts::of_voters(nodes(&[3])))]);
+    let report = world
+        .call(
+            2,
+            Procedure::Replace {
+                old: NodeId(3),
+                new: NodeId(3),
+                wanted,
+            },
+        )
+        .unwrap();
+    assert_eq!(
+        report.unfinished,
+        [
+            (GroupId(2), Obstacle::NoMajority),
+            (GroupId(3), Obstacle::NoGroup)
+        ]
+    );
+    assert_eq!(world.voters(3, 1), [1, 2, 3]);
+}
+
+#[test]
+fn a_host_that_is_down_keeps_a_call_from_succeeding_unless_it_is_the_lost_one() {
+    let mut world = World::new(4).with_groups(2, &[1, 2, 3]);
+    world.crash(3);
+    let report = world.call(1, remove(1)).unwrap();
+    assert_eq!(
+        (report.is_complete(), Vec::from_iter(report.silent)),
+        (false, nodes(&[3]))
+    );
+    world.restart(3);
+    world.complete(1, remove(1));
+    assert!(world.hosts_with(1).is_empty());
+
+    world.lose_disk(3);
+    world.complete(1, replace(3, 4));
+    assert_eq!(world.voters(4, 2), [1, 2, 4]);
+}
+
+#[test]
+fn wrong_arguments_are_refused_with_the_cause() {
+    let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+    let unknown = Obstacle::UnknownHost(NodeId(9));
+    let cases = [
+        (set_hosts(1, &[]), Obstacle::InvalidHosts),
+        (set_hosts(1, &[1, 1]), Obstacle::InvalidHosts),
+        (drain(1, &[1]), Obstacle::InvalidHosts),
+        (set_hosts(1, &[1, 9]), unknown),
+        (drain(9, &[1]), unknown),
+        (replace(1, 9), unknown),
+        (Procedure::CheckStop(NodeId(9)), unknown),
+    ];
+    for (procedure, obstacle) in cases {
+        assert_eq!(world.call(1, procedure), Err(obstacle));
+    }
+    let report = world.call(1, set_hosts(2, &[1])).unwrap();
+    assert_eq!(report.unfinished, [(GroupId(2), Obstacle::NoGroup)]);
+}
+
+#[test]
+fn a_host_that_has_no_space_is_named_and_the_group_stays_as_it_is() {
+    let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
+    world.host(4).program.lacks_space = true;
+    let report = world.call(1, drain(1, &[4])).unwrap();
+    assert_eq!(
+        report.unfinished,
+        [(GroupId(1), Obstacle::NoSpace(NodeId(4)))]
+    );
+    assert_eq!(
+        (world.hosts_with(1), world.voters(1, 1)),
+        (vec![1, 2, 3], vec![1, 2, 3])
+    );
+}
+
+#[test]
+fn a_list_has_the_groups_of_several_pages() {
+    let mut world = World::new(2);
+    for group in 0..300 {
+        world.begin_create(1, group, &[1]);
+    }
+    world.settle();
+    let listed = world.complete(2, LIST).groups;
+    assert!(listed.iter().map(|info| info.group.0).eq(0..300));
+    assert!(listed.iter().all(|info| info.leader == Some(NodeId(1))));
+}
+
+#[test]
+fn beside_an_earlier_release_only_the_hand_over_works() {
+    let mut world = World::new(4);
+    world.older = Some(3);
+    let mut world = world.with_groups(4, &[1, 2, 3]);
+    let procedures = [
+        LIST,
+        set_hosts(1, &[1, 2, 4]),
+        remove(1),
+        drain(1, &[4]),
+        replace(1, 4),
+        Procedure::Balance,
+        Procedure::CheckStop(NodeId(1)),
+    ];
+    for procedure in procedures {
+        assert_eq!(world.call(1, procedure), Err(Obstacle::Outdated(NodeId(3))));
+    }
+    assert_eq!(world.hosts_with(1), [1, 2, 3]);
+    world.complete(1, Procedure::HandOver(Span::from_millis(5_000)));
+    world.run(10);
+    assert_eq!(world.leaders_by_host(4), [0, 2, 2, 0]);
+}
+
+#[test]
+fn a_balancing_passes_leadership_along_hosts_that_share_no_group() {
+    let mut world = World::new(3).with_groups(4, &[1, 2]);
+    for group in 5..=6 {
+        world.create(2, group, &[2, 3]).unwrap();
+        world.tell(2, group, raft_core::Input::Campaign);
+    }
+    world.settle();
+    assert_eq!(world.leaders_by_host(6), [4, 2, 0]);
+    world.complete(3, Procedure::Balance);
+    assert_eq!(world.leaders_by_host(6), [2, 2, 2]);
+}
+
+fn balancing_hosts(priority_of_first: u32) -> World {
+    let world = World::with(3, |number, program| {
+        program.host.balance_interval = Span::from_millis(2_000);
+        if number == 1 {
+            program.replica.priority = priority_of_first;
+        }
+    });
+    world.with_groups(30, &[1, 2, 3])
+}
+
+/// Returns the number of packets in a minute, apart from pulses.
+fn packets_in_a_minute(world: &mut World) -> usize {
+    world.sent.clear();
+    world.run(60_000);
+    world
+        .sent
+        .iter()
+        .filter(|packet| !Packet::is_pulse(packet))
+        .count()
+}
+
+#[test]
+fn the_option_balances_after_a_restart_and_then_sends_nothing() {
+    let mut world = balancing_hosts(1);
+    world.run(20_000);
+    assert_eq!(world.leaders_by_host(30), [10, 10, 10]);
+    assert_eq!(packets_in_a_minute(&mut world), 0);
+    world.crash(2);
+    world.run(20_000);
+    world.restart(2);
+    world.run(70_000);
+    assert_eq!(world.leaders_by_host(30), [10, 10, 10]);
+    assert_eq!(packets_in_a_minute(&mut world), 0);
+}
+
+#[test]
+fn the_option_accepts_what_the_priorities_demand() {
+    let mut world = balancing_hosts(2);
+    world.run(20_000);
+    assert_eq!(packets_in_a_minute(&mut world), 0);
+    assert_eq!(world.leaders_by_host(30), [30, 0, 0]);
+}
+
+#[test]
+fn a_host_may_not_stop_until_the_one_before_it_has_caught_up() {
+    let mut world = World::new(3).with_groups(2, &[1, 2, 3]);
+    world.complete(1, Procedure::CheckStop(NodeId(2)));
+    world.crash(3);
+    world.write(1, 2, 7).unwrap();
+    world.hold(|work| work.host == 3 && work.writes() == Some(2));
+    world.restart(3);
+    let report = world.call(1, Procedure::CheckStop(NodeId(2))).unwrap();
+    assert_eq!(
+        report.unfinished,
+        [(GroupId(2), Obstacle::Needed(NodeId(2)))]
+    );
+    world.release();
+    world.complete(1, Procedure::CheckStop(NodeId(2)));
+}
+
+#[test]
+fn a_call_waits_for_a_host_that_has_just_started_after_a_long_silence() {
+    let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
+    world.lose_disk(3);
+    world.run(60_000);
+    world.restart(3);
+    world.complete(1, replace(3, 3));
+}

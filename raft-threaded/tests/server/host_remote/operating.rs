@@ -1,0 +1,282 @@
+//! The procedures of an administrator in another process: `HostAdmin`, and the backup of all groups.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+
+use crossbeam_channel::unbounded;
+use raft_core::groups::{GroupHosts, GroupInfo, Obstacle};
+use raft_core::replica::{Described, Simple};
+use raft_core::{ClusterId, GroupId, NodeId, Span};
+use raft_threaded::{AdminError, HostAdmin, Password, RemoteError, RemoteHosts, init_host};
+
+use super::{Hosts, List, PATIENCE, push, start_host};
+use crate::support::eventually;
+
+fn ids<const N: usize>(hosts: [u64; N]) -> Vec<NodeId> {
+    hosts.map(NodeId).to_vec()
+}
+
+fn numbers(remote: &RemoteHosts, group: u64) -> Vec<u64> {
+    remote
+        .group::<Simple<List>>(GroupId(group))
+        .query(&Described(()))
+        .unwrap()
+}
+
+fn list(admin: &HostAdmin) -> Vec<GroupInfo> {
+    eventually("a leader in each group", || {
+        let groups = admin.list().unwrap().groups;
+        groups
+            .iter()
+            .all(|info| info.leader.is_some())
+            .then_some(groups)
+    })
+}
+
+impl Hosts {
+    /// Returns an administrator who is given the ports of so many hosts.
+    fn administrator(&self, known: usize) -> RemoteHosts {
+        let mut options = self.options.clone();
+        options.nodes.truncate(known);
+        options.password = Password::new("admin");
+        RemoteHosts::new(options).unwrap()
+    }
+
+    /// Creates groups on the first three hosts, each with its id as its first number.
+    fn fill(&self, groups: u64) -> RemoteHosts {
+        let remote = self.administrator(self.hosts.len());
+        let placed = (0..groups).map(|group| (GroupId(group), ids([1, 2, 3])));
+        remote.admin().create_all(placed).unwrap();
+        for group in 0..groups {
+            push(&remote.group(GroupId(group)), group);
+        }
+        remote
+    }
+}
+
+#[test]
+fn a_client_of_a_drained_host_follows_its_groups() {
+    let (deletions, deleted) = unbounded();
+    let hosts = Hosts::start_with(4, true, |options| {
+        let (deletions, data) = (deletions.clone(), options.data.clone());
+        options.on_deleted(move |group| deletions.send((data.clone(), group.0)).unwrap());
+    });
+    hosts.fill(4);
+    let remote = hosts.administrator(1);
+    let admin = remote.admin();
+    let report = admin.drain(NodeId(1), &ids([4]), |_| {}).unwrap();
+    assert_eq!((report.total, report.finished), (4, 4));
+    for info in list(&admin) {
+        assert_eq!(
+            (info.hosts.voters, info.stores),
+            (ids([2, 3, 4]), ids([2, 3, 4]))
+        );
+        assert_eq!(numbers(&remote, info.group.0), [info.group.0]);
+    }
+    let mut deleted = Vec::from_iter(deleted.try_iter());
+    deleted.sort();
+    assert_eq!(
+        deleted,
+        [0, 1, 2, 3].map(|group| (hosts.settings[0].0.data.clone(), group))
+    );
+
+    admin.set_group_hosts(GroupId(1), &ids([1])).unwrap();
+    let info = admin.group(GroupId(1)).unwrap().unwrap();
+    assert_eq!((info.stores, info.leader), (ids([1]), Some(NodeId(1))));
+    admin.remove_group(GroupId(1)).unwrap();
+    assert_eq!(admin.group(GroupId(1)), Ok(None));
+}
+
+#[test]
+fn procedures_need_the_password_of_the_administrator() {
+    let hosts = Hosts::start(1, true);
+    hosts.create(1, &[1]);
+    let refused = RemoteHosts::new(hosts.options.clone())
+        .unwrap()
+        .admin()
+        .remove_group(GroupId(1));
+    assert!(
+        matches!(refused, Err(AdminError::Remote(RemoteError::Refused(_)))),
+        "{refused:?}"
+    );
+    assert!(hosts.hosts[0].admin().group(GroupId(1)).unwrap().is_some());
+}
+
+#[test]
+fn an_interrupted_replacement_is_noticed() {
+    let mut hosts = Hosts::start(4, false);
+    hosts.fill(3);
+    hosts.hosts.remove(2).shutdown().unwrap();
+    let admin = hosts.hosts[0].admin();
+    // A program has crashed between these steps of a replacement by hand.
+    eventually("two voters", || {
+        let _ = hosts.hosts[0].detach(GroupId(1), NodeId(3));
+        (admin.group(GroupId(1)).unwrap()?.hosts.voters == ids([1, 2])).then_some(())
+    });
+    let wanted = (0..3).map(|group| (GroupId(group), ids([1, 2, 4])));
+    admin.replace(NodeId(3), NodeId(4), wanted, |_| {}).unwrap();
+    let voters = list(&admin).into_iter().map(|info| info.hosts.voters);
+    assert_eq!(Vec::from_iter(voters), vec![ids([1, 2, 4]); 3]);
+}
+
+#[test]
+fn a_host_is_replaced_under_its_own_id() {
+    let mut hosts = Hosts::start(3, false);
+    let remote = hosts.fill(3);
+    let admin = remote.admin();
+    hosts.stop_last();
+    let data = &hosts.settings[2].0.data;
+    fs::remove_dir_all(data).unwrap();
+    init_host(NodeId(3), ClusterId(7), data).unwrap();
+    hosts.start_last();
+    let Err(AdminError::Incomplete(report)) = admin.check_stop(NodeId(1)) else {
+        panic!("host 1 may stop, although host 3 has no replicas");
+    };
+    assert_eq!(
+        report.unfinished,
+        [0, 1, 2].map(|group| (GroupId(group), Obstacle::Needed(NodeId(1))))
+    );
+
+    assert_eq!(
+        admin
+            .replace(NodeId(3), NodeId(3), [], |_| {})
+            .unwrap()
+            .finished,
+        3
+    );
+    admin.check_stop(NodeId(1)).unwrap();
+    hosts.hosts.remove(0).shutdown().unwrap();
+    assert_eq!(push(&remote.group(GroupId(2)), 9), [2, 9]);
+}
+
+/// Returns the term of each group, and whether a host leads it.
+fn terms(hosts: &Hosts, place: usize) -> BTreeMap<GroupId, (u64, bool)> {
+    let host = &hosts.hosts[place];
+    let own = Some(NodeId(place as u64 + 1));
+    host.groups()
+        .map(|status| (status.group, (status.term.0, status.leader == own)))
+        .collect()
+}
+
+/// Stops the load also if a check fails.
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
+#[test]
+fn a_rolling_restart_fails_no_request_and_causes_no_election_by_timeout() {
+    // `RAFT_ROLLING_GROUPS` sets another number.
+    let groups = std::env::var("RAFT_ROLLING_GROUPS").map_or(30, |text| text.parse().unwrap());
+    // A busy machine must not cause elections of its own.
+    let mut hosts = Hosts::start_with(3, false, |options| {
+        options.node.election_timeout = Span::from_millis(2_000)
+    });
+    let remote = hosts.fill(groups);
+    let admin = remote.admin();
+    let (is_over, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_over.load(Ordering::SeqCst) {
+                let client = |group| remote.group::<Simple<List>>(GroupId(group)).to_async();
+                let replies =
+                    Vec::from_iter((0..groups).map(|group| client(group).propose(&Described(0))));
+                let length = rounds.load(Ordering::SeqCst) + 2;
+                for reply in replies {
+                    assert_eq!(
+                        reply.wait().unwrap().len() as u64,
+                        length,
+                        "each command is applied once"
+                    );
+                }
+                rounds.fetch_add(1, Ordering::SeqCst);
+                thread::park_timeout(PATIENCE / 1_000);
+            }
+        });
+        let _stop_load = SetOnDrop(&is_over);
+        for (place, node) in ids([1, 2, 3]).into_iter().enumerate() {
+            eventually("a host that may stop", || admin.check_stop(node).ok());
+            let before = terms(&hosts, place);
+            let report = remote.stop(node, PATIENCE).unwrap();
+            assert!(report.is_complete(), "{report}");
+            hosts.hosts.remove(place).wait().unwrap();
+
+            let since = rounds.load(Ordering::SeqCst);
+            eventually("writes without the host", || {
+                (rounds.load(Ordering::SeqCst) >= since + 2).then_some(())
+            });
+            // The host led nothing when it stopped, so a transfer has begun each new term.
+            let expected = before
+                .iter()
+                .map(|(group, (term, led))| (*group, term + u64::from(*led)));
+            let found = terms(&hosts, 0)
+                .into_iter()
+                .map(|(group, (term, _))| (group, term));
+            assert_eq!(Vec::from_iter(found), Vec::from_iter(expected));
+            let (options, port) = &hosts.settings[place];
+            hosts.hosts.insert(place, start_host(node, options, port));
+        }
+        admin.balance_leaders().unwrap();
+    });
+    let listed = list(&admin);
+    let led = ids([1, 2, 3]).into_iter().map(|host| {
+        listed
+            .iter()
+            .filter(|info| info.leader == Some(host))
+            .count() as u64
+    });
+    let led = Vec::from_iter(led);
+    assert!(
+        led.iter()
+            .all(|count| (groups / 3..=groups.div_ceil(3)).contains(count)),
+        "{led:?}"
+    );
+    println!("{groups} groups, {rounds:?} writes in each, leaders: {led:?}");
+}
+
+#[test]
+fn all_groups_are_restored_from_a_backup_that_was_interrupted() {
+    let hosts = Hosts::start(4, false);
+    let remote = hosts.fill(3);
+    let (admin, folder) = (remote.admin(), hosts.folder.path().join("backup"));
+    assert_eq!(remote.backup_all(&folder, |_| {}).unwrap().finished, 3);
+    let again = remote.backup_all(&folder, |_| {});
+    assert!(matches!(again, Err(AdminError::Folder { .. })), "{again:?}");
+    fs::remove_file(folder.join("1.backup")).unwrap();
+    remote.backup_all(&folder, |_| {}).unwrap();
+    push(&remote.group(GroupId(0)), 9);
+
+    let restore = || {
+        remote.restore_all(
+            &folder,
+            |_, _| GroupHosts::of_voters(ids([2, 3, 4])),
+            |_| {},
+        )
+    };
+    (1..3).for_each(|group| admin.remove_group(GroupId(group)).unwrap());
+    let Err(AdminError::Groups(failed)) = restore() else {
+        panic!("a live group was restored");
+    };
+    assert!(
+        matches!(&failed[..], [(GroupId(0), cause)] if cause.contains("exists")),
+        "{failed:?}"
+    );
+    let fresh = hosts.administrator(4);
+    push(&fresh.group(GroupId(1)), 9);
+    admin.remove_group(GroupId(0)).unwrap();
+    restore().unwrap();
+    assert_eq!(
+        [0, 1, 2].map(|group| numbers(&fresh, group)),
+        [vec![0], vec![1, 9], vec![2]]
+    );
+    assert!(
+        list(&admin)
+            .iter()
+            .all(|info| info.stores == ids([2, 3, 4]))
+    );
+}
