@@ -52,7 +52,7 @@ impl<S: StateMachine> Groups<S> {
                 self.end_turn(place);
             }
         }
-        core::mem::swap(outputs, &mut self.outbox);
+        self.return_outbox(outputs);
     }
 
     /// Takes a state machine back, as [`GroupsInput::TaskDone`](super::GroupsInput::TaskDone) does.

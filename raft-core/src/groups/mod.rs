@@ -302,7 +302,7 @@ impl<S: StateMachine> Groups<S> {
             self.end_turn(place);
         }
         self.grant_campaigns();
-        core::mem::swap(outputs, &mut self.outbox);
+        self.return_outbox(outputs);
     }
 
     /// Collects the outputs in the driver's memory, which is reused, until the two are swapped back.
@@ -310,6 +310,13 @@ impl<S: StateMachine> Groups<S> {
         outputs.append(&mut core::mem::take(&mut self.outbox));
         core::mem::swap(outputs, &mut self.outbox);
         self.send_prepared_replies();
+    }
+
+    fn return_outbox(&mut self, outputs: &mut Vec<GroupsOutput<S>>) {
+        if self.is_leaving() {
+            self.drop_requests_for_leadership();
+        }
+        core::mem::swap(outputs, &mut self.outbox);
     }
 
     /// Returns the place of the replica with this id. The input of any other replica is dropped.

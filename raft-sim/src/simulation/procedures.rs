@@ -115,7 +115,11 @@ impl<S: Machine + 'static> Run<S> {
             return;
         }
         let before = self.configurations();
-        let is_everywhere = |known: &Configuration| known.voters.len() > to.len();
+        // A learner may succeed a voter, but no member may succeed a learner.
+        let is_everywhere = |known: &Configuration| {
+            let is_learner = known.learners.iter().any(|learner| learner.node == from);
+            known.voters.len() > to.len() || (is_learner && known.members().len() > to.len())
+        };
         let stuck = before.iter().filter(|(_, (_, known))| is_everywhere(known));
         let stuck: BTreeSet<GroupId> = stuck.map(|(group, _)| *group).collect();
         self.repeat(draw, &Procedure::Drain { from, to }, None, &stuck);

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request {
     pub(super) ticket: u128,
-    /// The job to begin, unless the host knows the ticket.
+    /// The job, in the first request. It begins with the second.
     pub(super) job: Option<Job>,
     /// The position of the bytes after this request in the upload of the job.
     pub(super) offset: u64,

@@ -42,6 +42,13 @@ impl Context<'_> {
         }
     }
 
+    pub(super) fn check_version(&self, host: NodeId) -> Result<(), Obstacle> {
+        match self.links.get(&host) {
+            Some(link) if link.is_up() && !link.has_procedures() => Err(Obstacle::Outdated(host)),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     pub(super) const fn timeouts(&self, count: u64) -> Span {
         self.options.link_timeout.times(count)
     }

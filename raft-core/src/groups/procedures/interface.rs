@@ -124,15 +124,15 @@ pub enum Obstacle {
     Twins(NodeId, NodeId),
     /// Too few voters run.
     #[error(
-        "no majority of its voters answers; start their hosts, or, if their stores are lost for good, call `solo` at the most recent replica"
+        "no majority of its voters answers; start their hosts, or, if their stores are lost for good, call `solo` at the most recent replica or remove the group"
     )]
     NoMajority,
     /// The group has no leader, or one that commits nothing.
     #[error("the group has no leader that commits; look at the troubles of its replicas")]
     NoLeader,
-    /// All hosts that may take a replica are voters of the group.
+    /// All hosts that may take a replica are members of the group.
     #[error(
-        "each host that could take the replica is a voter of the group; name another one, or give the group's hosts"
+        "each host that could take the replica is a member of the group; name another one, or give the group's hosts"
     )]
     NoSuccessor,
     /// A member that should stay has halted.
@@ -158,6 +158,14 @@ pub enum Obstacle {
     /// The members have changed again and again.
     #[error("the members keep changing; another call may want other hosts for the group")]
     Contended,
+    /// A later procedure sets the hosts of the group, or removes it.
+    #[error("a later call has taken the group over")]
+    Superseded,
+    /// The state machines of too many of the wanted voters hang or are wrong.
+    #[error(
+        "the state machine on host {0} hangs or is wrong, and the group would depend on it; delete that replica with force, or choose other hosts"
+    )]
+    Unsound(NodeId),
     /// The leadership could not be given to this host, or not be taken from it.
     #[error(
         "the leadership did not move as planned for host {0}; a replica may lag or be in trouble"

@@ -26,6 +26,8 @@ pub(super) const ALL_GROUPS: RangeInclusive<GroupId> = GroupId(0)..=GroupId(u64:
 pub(super) struct Collector {
     call: u64,
     last: GroupId,
+    /// Whether it takes its only group from older procedures.
+    claims: bool,
     awaited: BTreeMap<NodeId, Cursor>,
     found: Inventory,
 }
@@ -66,6 +68,14 @@ impl Collector {
         Self::new(context, &hosts, groups)
     }
 
+    /// Begins an inventory of one group on all linked hosts.
+    pub(super) fn of_group(context: &mut Context<'_>, group: GroupId, claims: bool) -> Self {
+        Self {
+            claims,
+            ..Self::of_all_hosts(context, group..=group)
+        }
+    }
+
     pub(super) fn new(
         context: &mut Context<'_>,
         hosts: &[NodeId],
@@ -80,6 +90,7 @@ impl Collector {
             awaited: hosts.iter().map(|host| (*host, cursor())).collect(),
             call: context.new_call(),
             last: *groups.end(),
+            claims: false,
             found: Inventory::default(),
         }
     }
@@ -121,10 +132,8 @@ impl Collector {
     ) -> Result<Option<Inventory>, Obstacle> {
         let patience = context.timeouts(PATIENCE_TIMEOUTS);
         for (&host, cursor) in &mut self.awaited {
+            context.check_version(host)?;
             let link = context.links.get(&host);
-            if link.is_some_and(|link| link.is_up() && !link.has_procedures()) {
-                return Err(Obstacle::Outdated(host));
-            }
             let alive_at = link.map_or(context.now, |link| link.heard.max(link.created));
             let grace_ends = context.begun + context.timeouts(GRACE_TIMEOUTS);
             if context.has_reached(grace_ends.max(cursor.since.min(alive_at) + patience)) {
@@ -136,6 +145,7 @@ impl Collector {
                     call: self.call,
                     first: cursor.first,
                     last: self.last,
+                    claim: self.claims.then(|| context.now - context.begun),
                 };
                 context.send(host, order);
             }

@@ -114,7 +114,13 @@ impl Passes {
                     let Some(inventory) = collector.poll(context)? else {
                         return Ok(false);
                     };
-                    if self.end_pass(context, &inventory, report)? {
+                    if matches!(self.purpose, Purpose::CheckStop { .. })
+                        && !inventory.silent.is_empty()
+                    {
+                        // The answers have aged while it waited for the silent hosts.
+                        let answering = Vec::from_iter(inventory.answered.into_keys());
+                        *collector = Collector::new(context, &answering, ALL_GROUPS);
+                    } else if self.end_pass(context, &inventory, report)? {
                         report.unfinished = core::mem::take(&mut self.remaining);
                         return Ok(true);
                     }

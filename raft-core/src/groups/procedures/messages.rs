@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::membership::change::{ChangeRefusal, MembershipChange};
 use crate::membership::configuration::Configuration;
-use crate::types::{ClusterId, EntryId, GroupId, Member, NodeId, StorageId, Term};
+use crate::types::{ClusterId, EntryId, GroupId, Member, NodeId, Span, StorageId, Term};
 use crate::versions::Versions;
 
 /// A message from the host that runs a procedure. A `call` is a random number that the answer repeats.
@@ -17,6 +17,8 @@ pub(crate) enum Order {
         call: u64,
         first: GroupId,
         last: GroupId,
+        /// The age of the procedure, if it sets the hosts of the group `first` or removes it. Older ones then give that group up.
+        claim: Option<Span>,
     },
     /// Asks a leader for a change. `expect` in it names the configuration.
     Reconfigure {
@@ -74,6 +76,8 @@ pub(crate) struct View {
     pub(super) priority: u32,
     /// Whether it could lead, as far as it knows itself.
     pub(super) is_fit: bool,
+    /// False if its state machine hangs, or its state is wrong.
+    pub(super) is_machine_sound: bool,
     pub(super) is_disk_full: bool,
 }
 

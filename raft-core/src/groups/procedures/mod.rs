@@ -22,8 +22,9 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
+use crate::message::Body;
 use crate::replica::StateMachine;
-use crate::types::{GroupId, NodeId, RequestId, Time};
+use crate::types::{GroupId, NodeId, RequestId, Span, Time};
 
 use self::automatic::Automatic;
 use self::context::Context;
@@ -34,12 +35,12 @@ use self::messages::{Answer, Page};
 use self::placement::Goal;
 use self::relocation::Relocation;
 use self::relocations::{Relocations, exchanges};
-use super::packet::NoStore;
+use super::packet::{NoStore, Packet};
 use super::{Groups, GroupsOutput};
 
 /// The most procedures at one host. Each answer is offered to all of them.
 const RUNNING_MAX: usize = 64;
-/// Link timeouts after a hand-over in which the host takes no leadership from a balancing, because it is about to stop.
+/// Link timeouts after a hand-over in which the host takes no leadership, because it is about to stop.
 const LEAVING_TIMEOUTS: u64 = 8;
 
 #[derive(Debug)]
@@ -57,6 +58,7 @@ struct Running {
     /// `None` for an automatic balancing.
     request: Option<RequestId>,
     begun: Time,
+    hands_over: bool,
     report: Report,
     stage: Stage,
 }
@@ -103,6 +105,32 @@ impl Procedures {
     pub(super) fn wanted_store(&mut self, host: NodeId, call: u64) -> Option<GroupId> {
         let relocation = self.relocation(call)?;
         relocation.wants_store_on(host).then_some(relocation.group)
+    }
+
+    /// Takes a group from the procedures that are older than one which claims it.
+    ///
+    /// A call succeeds only if all hosts have answered its inventory. So no copy of it, which a crashed caller may have left
+    /// running, outlives its success and undoes the caller's next step. A late claim looks younger than it is, which costs only a repetition.
+    fn supersede(&mut self, now: Time, call: u64, group: GroupId, age: Span) {
+        for running in &mut self.running {
+            if running.begun + age >= now {
+                continue;
+            }
+            let had_group = match &mut running.stage {
+                Stage::Planning(_, exchange) => exchange.wanted.remove(&group).is_some(),
+                Stage::Relocating(relocations) => {
+                    relocations.owner_of(call).is_none() && relocations.give_up(group)
+                }
+                Stage::New(_) | Stage::Listing(_) | Stage::Passes(_) => false,
+            };
+            if had_group {
+                running
+                    .report
+                    .unfinished
+                    .push((group, Obstacle::Superseded));
+                self.due = now;
+            }
+        }
     }
 
     pub(super) fn on_prepared(
@@ -179,6 +207,9 @@ impl Running {
                     };
                     let mut goals = exchanges(&inventory, exchange.from, &exchange.to);
                     goals.append(&mut exchange.wanted);
+                    for (superseded, _) in &report.unfinished {
+                        goals.remove(superseded);
+                    }
                     report.silent = inventory.silent;
                     report.silent.retain(|host| Some(*host) != exchange.lost);
                     relocate(goals, exchange.lost, report)
@@ -196,6 +227,11 @@ fn first_stage(
     procedure: &Procedure,
     report: &mut Report,
 ) -> Result<Stage, Obstacle> {
+    if !matches!(procedure, Procedure::HandOver(_)) {
+        context
+            .hosts()
+            .try_for_each(|host| context.check_version(host))?;
+    }
     let now = context.now;
     let passes = |purpose| Stage::Passes(Passes::new(now, purpose));
     let plan = |context: &mut Context<'_>, exchange: Exchange| {
@@ -273,7 +309,7 @@ fn goals_of(
 }
 
 fn relocate(goals: BTreeMap<GroupId, Goal>, lost: Option<NodeId>, report: &mut Report) -> Stage {
-    report.total = goals.len();
+    report.total = goals.len() + report.unfinished.len();
     Stage::Relocating(Relocations::new(goals, lost))
 }
 
@@ -298,20 +334,32 @@ impl<S: StateMachine> Groups<S> {
     }
 
     pub(super) fn begin_procedure(&mut self, request: Option<RequestId>, procedure: Procedure) {
-        if let Procedure::HandOver(limit) = procedure {
-            // A full table must not keep a host from stopping.
-            let linger = self.options.link_timeout.times(LEAVING_TIMEOUTS);
-            self.procedures.leaves_until = self.now + limit + linger;
-        } else if self.procedures.running.len() >= RUNNING_MAX {
+        // A full table must not keep a host from stopping.
+        let hands_over = matches!(procedure, Procedure::HandOver(_));
+        if !hands_over && self.procedures.running.len() >= RUNNING_MAX {
             return self.end_procedure(request, Err(Obstacle::Busy));
         }
         self.procedures.running.push(Running {
             request,
             begun: self.now,
+            hands_over,
             report: Report::default(),
             stage: Stage::New(procedure),
         });
         self.procedures.due = self.now;
+    }
+
+    /// Returns whether this host hands its leadership over, or has just done so.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.now < self.procedures.leaves_until
+    }
+
+    /// Keeps replicas of a high priority from taking their leadership back before the host stops.
+    #[cold]
+    pub(super) fn drop_requests_for_leadership(&mut self) {
+        self.outbox.retain(|output| {
+            !matches!(output, GroupsOutput::Send(Packet::Group(envelope)) if matches!(envelope.body, Body::RequestLeadership { .. }))
+        });
     }
 
     pub(super) fn cancel_procedure(&mut self, request: RequestId) {
@@ -343,6 +391,10 @@ impl<S: StateMachine> Groups<S> {
         };
         let mut ended = Vec::new();
         self.procedures.running.retain_mut(|running| {
+            if running.hands_over {
+                // It is continued several times within this span.
+                self.procedures.leaves_until = context.now + context.timeouts(LEAVING_TIMEOUTS);
+            }
             let result = match running.poll(&mut context) {
                 Ok(false) => return true,
                 Ok(true) => Ok(core::mem::take(&mut running.report)),

@@ -26,7 +26,15 @@ const PAGE_MEMBERS_MAX: usize = 1_024;
 impl<S: StateMachine> Groups<S> {
     pub(in crate::groups) fn on_order(&mut self, from: NodeId, order: Order) {
         match order {
-            Order::Inspect { call, first, last } => {
+            Order::Inspect {
+                call,
+                first,
+                last,
+                claim,
+            } => {
+                if let Some(age) = claim {
+                    self.procedures.supersede(self.now, call, first, age);
+                }
                 let page = self.page(call, first, last);
                 self.send(from, Content::Answer(Box::new(Answer::Page(page))));
             }
@@ -147,7 +155,6 @@ impl<S: StateMachine> Groups<S> {
         let is_running = status.halted.is_none();
         let has_its_state = status.recovering.is_none() && status.restoring.is_none();
         let is_healthy = status.disk == DiskHealth::Healthy && node.is_machine_sound();
-        let stays = self.now >= self.procedures.leaves_until;
         View {
             store: Some(StoreState {
                 id: status.identity.member.store,
@@ -163,7 +170,8 @@ impl<S: StateMachine> Groups<S> {
                 .map(|leader| leader.node),
             leading: (is_running && status.role == RoleKind::Leader).then(|| leading(node)),
             priority: node.options().priority,
-            is_fit: is_running && has_its_state && is_healthy && stays,
+            is_fit: is_running && has_its_state && is_healthy && !self.is_leaving(),
+            is_machine_sound: node.is_machine_sound(),
             is_disk_full: status.disk == DiskHealth::Full,
         }
     }

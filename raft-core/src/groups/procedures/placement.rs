@@ -80,7 +80,7 @@ fn exchange(mut hosts: GroupHosts, from: NodeId, to: &[NodeId]) -> Result<GroupH
         hosts.learners.retain(|host| *host != successor);
     } else if hosts.learners.contains(&from) {
         hosts.learners.retain(|host| *host != from);
-        hosts.learners.extend(outsider);
+        hosts.learners.push(outsider.ok_or(Obstacle::NoSuccessor)?);
     }
     Ok(hosts)
 }
@@ -137,13 +137,27 @@ fn place(
     if !missing.is_empty() {
         return Ok(Step::CreateStores(missing));
     }
-    if (&target.voters, &target.learners) != (&present.voters, &present.learners) {
-        return Ok(reconfigure(stores, leader, &target));
+    let step = if (&target.voters, &target.learners) == (&present.voters, &present.learners) {
+        discard(stores, |host| !is_member(host))
+    } else {
+        Some(reconfigure(stores, leader, &target))
+    };
+    match (step, unsound_majority(stores, &target)) {
+        (None, _) => check_members(stores),
+        (Some(_), Some(host)) => Ok(Step::Wait(Obstacle::Unsound(host))),
+        (Some(step), None) => Ok(step),
     }
-    if let Some(step) = discard(stores, |host| !is_member(host)) {
-        return Ok(step);
-    }
-    check_members(stores)
+}
+
+/// Returns one of the voters whose state machines hang or are wrong, if the others are no majority. The replicas that a step
+/// would give up may then be the only usable ones.
+fn unsound_majority(stores: &Stores, target: &Configuration) -> Option<NodeId> {
+    let is_unsound = |voter: &Member| {
+        let view = stores.at(voter.node).filter(|view| view.is_running());
+        view.is_some_and(|view| !view.is_machine_sound)
+    };
+    let unsound = target.voters.iter().find(|voter| is_unsound(voter))?;
+    (target.tally(|voter| Some(!is_unsound(&voter))) != Tally::Won).then_some(unsound.node)
 }
 
 /// Checks that a group without a known leader can get one that this host reaches.

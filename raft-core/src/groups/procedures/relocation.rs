@@ -25,7 +25,7 @@ const FIRST_PAUSE_DIVISOR: u64 = 4;
 #[derive(Debug)]
 pub(super) struct Relocation {
     pub(super) group: GroupId,
-    goal: Goal,
+    pub(super) goal: Goal,
     /// The number in its orders, apart from those of inventories.
     call: u64,
     pub(super) begun: Time,
@@ -42,6 +42,8 @@ pub(super) struct Relocation {
     configured: EntryId,
     configurations: u32,
     refusal: Option<Obstacle>,
+    /// The reason why an exchange has last passed over one of its hosts.
+    passed_over: Option<Obstacle>,
 }
 
 /// The hosts that were silent in the last inventory of a relocation that has succeeded.
@@ -63,6 +65,7 @@ impl Relocation {
             configured: EntryId::ZERO,
             configurations: 0,
             refusal: None,
+            passed_over: None,
         }
     }
 
@@ -88,9 +91,9 @@ impl Relocation {
         match result {
             Ok(()) if self.creating.is_empty() => self.resume(now),
             Ok(()) => {}
-            Err(NoStore::Refused) => self.refusal = Some(Obstacle::Refused(host)),
-            Err(NoStore::Full) => self.refusal = Some(Obstacle::Full(host)),
-            Err(NoStore::NoSpace) => self.refusal = Some(Obstacle::NoSpace(host)),
+            Err(NoStore::Refused) => self.on_no_room(now, host, Obstacle::Refused(host)),
+            Err(NoStore::Full) => self.on_no_room(now, host, Obstacle::Full(host)),
+            Err(NoStore::NoSpace) => self.on_no_room(now, host, Obstacle::NoSpace(host)),
         }
     }
 
@@ -107,9 +110,21 @@ impl Relocation {
                 ),
             ) => {}
             Err(Some(ChangeRefusal::NotCaughtUp(host))) if self.full_disks.contains(&host) => {
-                self.refusal = Some(Obstacle::NoSpace(host));
+                self.on_no_room(now, host, Obstacle::NoSpace(host));
             }
             Err(Some(refusal)) => self.refusal = Some(Obstacle::Change(refusal)),
+        }
+    }
+
+    /// Lets an exchange try its next host. Any other goal needs this one.
+    fn on_no_room(&mut self, now: Time, host: NodeId, obstacle: Obstacle) {
+        match &mut self.goal {
+            Goal::Exchange { to, .. } if to.len() > 1 && to.contains(&host) => {
+                to.retain(|other| *other != host);
+                self.passed_over = Some(obstacle);
+                self.resume(now);
+            }
+            Goal::Exchange { .. } | Goal::Hosts(_) | Goal::Removed => self.refusal = Some(obstacle),
         }
     }
 
@@ -119,7 +134,9 @@ impl Relocation {
             return Err(refusal);
         }
         if self.collector.is_none() && context.has_reached(self.resume_at) {
-            self.collector = Some(Collector::of_all_hosts(context, self.group..=self.group));
+            // Exchanges do not undo each other's work.
+            let claims = !matches!(self.goal, Goal::Exchange { .. });
+            self.collector = Some(Collector::of_group(context, self.group, claims));
         }
         let Some(collector) = &mut self.collector else {
             return Ok(None);
@@ -180,6 +197,9 @@ impl Relocation {
         self.creating.clear();
         Ok(match step {
             Step::Done => None,
+            Step::Fail(Obstacle::NoSuccessor) => {
+                return Err(self.passed_over.unwrap_or(Obstacle::NoSuccessor));
+            }
             Step::Fail(obstacle) => return Err(obstacle),
             Step::Wait(obstacle) => Some(obstacle),
             Step::WaitForCatchUp => {

@@ -5,10 +5,11 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
+use crate::membership::change::ChangeRefusal;
 use crate::types::{GroupId, NodeId};
 
 use super::context::Context;
-use super::interface::Report;
+use super::interface::{Obstacle, Report};
 use super::inventory::{Inventory, Stores};
 use super::placement::Goal;
 use super::relocation::Relocation;
@@ -26,6 +27,10 @@ pub(super) struct Relocations {
     open: Vec<Relocation>,
     /// The number by which quick relocations have raised the limit of open ones.
     raised_by: usize,
+    /// The groups whose new replicas have not caught up beside others. They may only have waited for their turn, so each is tried
+    /// again alone, until one fails that way too.
+    crowded_out: Vec<(GroupId, Goal, Obstacle)>,
+    is_retrying: bool,
     /// A host whose silence leaves nothing to do, because its disk is lost.
     lost: Option<NodeId>,
 }
@@ -36,12 +41,22 @@ impl Relocations {
             waiting: goals,
             open: Vec::new(),
             raised_by: 0,
+            crowded_out: Vec::new(),
+            is_retrying: false,
             lost,
         }
     }
 
     pub(super) fn owner_of(&mut self, call: u64) -> Option<&mut Relocation> {
         self.open.iter_mut().find(|open| open.owns(call))
+    }
+
+    /// Stops the work on a group, and returns whether there was any.
+    pub(super) fn give_up(&mut self, group: GroupId) -> bool {
+        let before = self.open.len() + self.crowded_out.len();
+        self.open.retain(|open| open.group != group);
+        self.crowded_out.retain(|(other, ..)| *other != group);
+        self.waiting.remove(&group).is_some() || self.open.len() + self.crowded_out.len() < before
     }
 
     /// Goes on as far as possible, and returns whether all have ended.
@@ -55,6 +70,12 @@ impl Relocations {
             while self.open.len() < window_min + self.raised_by
                 && let Some((group, goal)) = self.waiting.pop_first()
             {
+                self.open.push(Relocation::new(context, group, goal));
+            }
+            if self.open.is_empty()
+                && let Some((group, goal, _)) = self.crowded_out.pop()
+            {
+                self.is_retrying = true;
                 self.open.push(Relocation::new(context, group, goal));
             }
             let Some(relocation) = self.open.get_mut(position) else {
@@ -76,6 +97,18 @@ impl Relocations {
                     report.finished += 1;
                     self.raised_by =
                         (window_max - window_min).min(self.raised_by + usize::from(is_quick));
+                }
+                Err(obstacle @ Obstacle::Change(ChangeRefusal::NotCaughtUp(_)))
+                    if report.total > 1 =>
+                {
+                    self.crowded_out
+                        .push((relocation.group, relocation.goal.clone(), obstacle));
+                    if self.is_retrying {
+                        let failed = self.crowded_out.drain(..);
+                        report
+                            .unfinished
+                            .extend(failed.map(|(group, _, obstacle)| (group, obstacle)));
+                    }
                 }
                 Err(obstacle) => report.unfinished.push((relocation.group, obstacle)),
             }

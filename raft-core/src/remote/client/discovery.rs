@@ -26,18 +26,10 @@ impl Client {
         let given = self.options.nodes.len();
         // The loopback address of another machine would lead to some program on this one, which would get the password.
         let allows_loopback = self.options.nodes.iter().any(|given| is_loopback(given));
-        // A host in the options may advertise another spelling of its address.
-        let is_given = |node: NodeId, address: &String| {
-            let mut hosts = self.hosts[..given].iter();
-            hosts.any(|host| host.id == Some(node) || host.address == *address)
-        };
-        list.retain(|(node, address)| {
-            (allows_loopback || !is_loopback(address)) && !is_given(*node, address)
-        });
-        self.hosts[teller].named = list.into_iter().map(|(_, address)| address).collect();
+        list.retain(|(_, address)| allows_loopback || !is_loopback(address));
+        self.hosts[teller].named = list;
 
-        let tellers = self.hosts.iter().filter(|host| host.has_link());
-        let mut named = BTreeSet::from_iter(tellers.flat_map(|host| &host.named).cloned());
+        let mut named = self.named_addresses();
         for index in given..self.hosts.len() {
             let host = &mut self.hosts[index];
             let is_forgotten = !named.remove(&host.address);
@@ -48,6 +40,32 @@ impl Client {
         for address in named {
             self.add_host(address);
         }
+    }
+
+    /// Returns the addresses that the hosts with a link name, apart from those of the hosts in the options.
+    fn named_addresses(&self) -> BTreeSet<String> {
+        let given = &self.hosts[..self.options.nodes.len()];
+        // A host in the options may advertise another spelling of its address.
+        let is_given = |node: NodeId, address: &String| {
+            let mut hosts = given.iter();
+            hosts.any(|host| host.id == Some(node) || host.address == *address)
+        };
+        let tellers = self.hosts.iter().filter(|host| host.has_link());
+        let named = tellers.flat_map(|host| &host.named);
+        let others = named.filter(|(node, address)| !is_given(*node, address));
+        others.map(|(_, address)| address.clone()).collect()
+    }
+
+    /// Handles a host that cannot be reached. Another address that is named for its id may then be a new one.
+    pub(super) fn look_elsewhere(&mut self, index: usize) {
+        if self.hosts[index].id.take().is_none() {
+            return;
+        }
+        let mut named = self.named_addresses();
+        for host in self.hosts.iter().filter(|host| !host.is_forgotten) {
+            named.remove(&host.address);
+        }
+        named.into_iter().for_each(|address| self.add_host(address));
     }
 
     /// Adds a host, in the place of a forgotten one if there is any.

@@ -32,10 +32,10 @@ const AVOIDED_FOR: u64 = 15;
 #[derive(Debug, Default)]
 pub(super) struct Host {
     pub(super) address: String,
-    /// The id in its last welcome.
+    /// The id in its last welcome, unless a connection has failed since.
     pub(super) id: Option<NodeId>,
-    /// The addresses that it has last named, apart from those in the options.
-    pub(super) named: Vec<String>,
+    /// The ports that it has last named.
+    pub(super) named: Vec<(NodeId, String)>,
     /// Whether it was learned, and no host names it any more.
     pub(super) is_forgotten: bool,
     shared: Option<LinkId>,
@@ -315,6 +315,11 @@ impl Client {
                     .note_attempt(link.server, true);
             }
         }
+        let attempts = Vec::from_iter(
+            link.attempts
+                .iter()
+                .map(|(number, attempt)| (attempt.request, *number)),
+        );
         if link.group.is_some() {
             let host = &mut self.hosts[link.server];
             host.shared.take_if(|shared| *shared == id);
@@ -322,13 +327,9 @@ impl Client {
                 || (link.terms.is_none() && matches!(failed.1, Cause::Broken(_)))
             {
                 host.avoided_until = self.now + self.options.patience.times(AVOIDED_FOR);
+                self.look_elsewhere(link.server);
             }
         }
-        let attempts = Vec::from_iter(
-            link.attempts
-                .iter()
-                .map(|(number, attempt)| (attempt.request, *number)),
-        );
         let queued = self.detach(id, |_| true);
         for (request, number) in attempts {
             if self.latest(request, number).is_some() {

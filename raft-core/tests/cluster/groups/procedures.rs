@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::groups::{GroupHosts, GroupsInput, Obstacle, Packet, Procedure, Report};
-use raft_core::{GroupId, NodeId, RequestId, Span};
+use raft_core::groups::{
+    GroupHosts, GroupsInput, GroupsOutput, Obstacle, Packet, Procedure, Report,
+};
+use raft_core::{GroupId, Input, NodeId, RequestId, Span};
 
 use super::world::{World, nodes};
 
@@ -261,7 +263,7 @@ fn a_balancing_passes_leadership_along_hosts_that_share_no_group() {
     let mut world = World::new(3).with_groups(4, &[1, 2]);
     for group in 5..=6 {
         world.create(2, group, &[2, 3]).unwrap();
-        world.tell(2, group, raft_core::Input::Campaign);
+        world.tell(2, group, Input::Campaign);
     }
     world.settle();
     assert_eq!(world.leaders_by_host(6), [4, 2, 0]);
@@ -318,6 +320,7 @@ fn a_host_may_not_stop_until_the_one_before_it_has_caught_up() {
     world.complete(1, Procedure::CheckStop(NodeId(2)));
     world.crash(3);
     world.write(1, 2, 7).unwrap();
+    world.run(1_000);
     world.hold(|work| work.host == 3 && work.writes() == Some(2));
     world.restart(3);
     let report = world.call(1, Procedure::CheckStop(NodeId(2))).unwrap();
@@ -336,4 +339,99 @@ fn a_call_waits_for_a_host_that_has_just_started_after_a_long_silence() {
     world.run(60_000);
     world.restart(3);
     world.complete(1, replace(3, 3));
+}
+
+/// Begins a procedure at the last host, and repeats it at the first while slow deletions make the former pause.
+fn overtake(world: &mut World, procedure: &Procedure) -> RequestId {
+    world.hold(|work| matches!(work.output, GroupsOutput::DeleteStore(_)));
+    let first = world.begin(world.hosts.len() as u64, procedure.clone());
+    world.run(600);
+    world.release();
+    world.complete(1, procedure.clone());
+    first
+}
+
+#[test]
+fn a_removal_that_was_repeated_spares_the_next_group() {
+    let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
+    let first = overtake(&mut world, &remove(1));
+    world.create(1, 1, &[1, 2, 3]).unwrap();
+    world.run(5_000);
+    assert_eq!(world.hosts_with(1), [1, 2, 3]);
+    assert_eq!(
+        world.ending(first).unwrap().unfinished,
+        [(GroupId(1), Obstacle::Superseded)]
+    );
+}
+
+#[test]
+fn a_move_that_was_repeated_does_not_undo_the_next_one() {
+    let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
+    overtake(&mut world, &set_hosts(1, &[1, 2, 4]));
+    world.complete(1, set_hosts(1, &[1, 2, 3]));
+    world.run(5_000);
+    assert_eq!(world.voters(1, 1), [1, 2, 3]);
+}
+
+#[test]
+fn a_group_is_not_reduced_to_a_replica_with_a_wrong_state() {
+    let mut world = World::with(3, |number, program| {
+        program.compare_interval = Span::from_millis(1_000);
+        program.is_faulty = number == 3;
+    });
+    world.create(1, 1, &[1, 2, 3]).unwrap();
+    world.run(3_000);
+    world.write(1, 1, 7).unwrap();
+    assert!(world.run_until(60_000, |world| world.replica(3, 1).is_wrong()));
+    let report = world.call(1, set_hosts(1, &[3])).unwrap();
+    assert_eq!(
+        report.unfinished,
+        [(GroupId(1), Obstacle::Unsound(NodeId(3)))]
+    );
+    assert_eq!(world.voters(1, 1), [1, 2, 3]);
+    world.complete(1, set_hosts(1, &[1, 2]));
+}
+
+#[test]
+fn a_drain_passes_over_a_host_without_room_and_drops_no_learner() {
+    let mut world = World::new(5).with_groups(4, &[1, 2, 3]);
+    world.host(4).program.lacks_space = true;
+    world.complete(1, drain(1, &[4, 5]));
+    assert_eq!(world.host(5).stores.len(), 4);
+
+    let mut hosts = GroupHosts::of_voters(nodes(&[2, 3, 5]));
+    hosts.learners = nodes(&[1]);
+    world.complete(
+        1,
+        Procedure::SetHosts(BTreeMap::from([(GroupId(1), hosts)])),
+    );
+    let report = world.call(1, drain(1, &[2, 3])).unwrap();
+    assert_eq!(report.unfinished, [(GroupId(1), Obstacle::NoSuccessor)]);
+}
+
+#[test]
+fn a_check_does_not_rely_on_answers_from_before_a_long_wait() {
+    let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
+    world.crash(4);
+    let request = world.begin(1, Procedure::CheckStop(NodeId(2)));
+    world.run(10);
+    world.crash(3);
+    assert_eq!(
+        world.ending(request).unwrap().unfinished,
+        [(GroupId(1), Obstacle::Needed(NodeId(2)))]
+    );
+}
+
+#[test]
+fn a_preferred_host_takes_its_leadership_back_only_if_it_does_not_stop() {
+    let world = World::with(3, |number, program| {
+        program.replica.priority = 1 + u32::from(number == 1)
+    });
+    let mut world = world.with_groups(3, &[1, 2, 3]);
+    world.run(20_000);
+    world.complete(1, Procedure::HandOver(Span(u64::MAX)));
+    let leads_again = |world: &World| world.leaders_by_host(3)[0] > 0;
+    assert!(!world.run_until(1_900, leads_again));
+    assert!(world.run_until(10_000, leads_again));
+    world.complete(2, Procedure::CheckStop(NodeId(2)));
 }

@@ -244,7 +244,10 @@ impl World {
                 assert!(self.ended.insert(request, *result).is_none());
             }
             GroupsOutput::Discard { group, .. } => {
-                let id = self.id(work.host, group.0);
+                // Two procedures may have ordered it.
+                let Some(id) = self.groups(work.host).id(group) else {
+                    return;
+                };
                 self.ask(work.host, |request| GroupsInput::Delete {
                     request,
                     id,

@@ -1,6 +1,7 @@
 //! The backup of all groups into a folder, and its restore.
 //!
-//! The folder has the list `groups.json`, which is written first, and a file `<group>.backup` for each group in it.
+//! The folder has the list `groups.json`, which is written first, and a file `<group>.backup` for each group in it. While a host does
+//! not answer, the list may lack groups, and is named `groups.partial.json`.
 //!
 //! Invariant: a file has its name only once it is complete, so a repeated call goes on where the last one has ended.
 
@@ -26,6 +27,7 @@ use crate::types::error::ClientError;
 use crate::types::host_error::HostError;
 
 const MANIFEST: &str = "groups.json";
+const PARTIAL_MANIFEST: &str = "groups.partial.json";
 const FORMAT: u32 = 1;
 /// The number of groups that are copied at the same time. A host takes only a few snapshots at once.
 const WORKERS: usize = 8;
@@ -60,7 +62,7 @@ impl RemoteHosts {
         let manifest = if folder.join(MANIFEST).exists() {
             Manifest::resume(folder)?
         } else {
-            Manifest::begin(folder, &listed.groups)?
+            Manifest::begin(folder, &listed)?
         };
         let save = |group| {
             let file = file_of(folder, group);
@@ -182,18 +184,25 @@ impl RemoteHosts {
 }
 
 impl Manifest {
-    /// Writes the list of the groups into a folder that is new or empty.
-    fn begin(folder: &Path, groups: &[GroupInfo]) -> Result<Self, AdminError> {
+    /// Writes the list of the groups into a folder that is new or empty, or has only a partial list.
+    fn begin(folder: &Path, listed: &Report) -> Result<Self, AdminError> {
         FileDisk::create_directory(folder).map_err(|error| unusable(folder, error))?;
         let mut entries = fs::read_dir(folder).map_err(|error| unusable(folder, error))?;
-        if entries.any(|entry| entry.is_ok_and(|entry| entry.file_name() != "lost+found")) {
+        let partial = folder.join(PARTIAL_MANIFEST);
+        let has_begun = partial.exists();
+        if !has_begun
+            && entries.any(|entry| entry.is_ok_and(|entry| entry.file_name() != "lost+found"))
+        {
             return Err(unusable(
                 folder,
                 "expected a new or empty folder, found files in it",
             ));
         }
         // A group with only blank stores has no contents yet.
-        let groups = groups.iter().filter(|info| info.cluster != ClusterId::NONE);
+        let groups = listed
+            .groups
+            .iter()
+            .filter(|info| info.cluster != ClusterId::NONE);
         let manifest = Self {
             format: FORMAT,
             id: u64::try_from(draw()? % (1 << 53))
@@ -203,11 +212,20 @@ impl Manifest {
                 .map(|info| (info.group, info.hosts.clone()))
                 .collect(),
         };
-        let path = folder.join(MANIFEST);
+        let path = match (listed.silent.is_empty(), has_begun) {
+            (true, _) => folder.join(MANIFEST),
+            (false, false) => partial.clone(),
+            (false, true) => return Ok(manifest),
+        };
         let write = || {
             let mut file = NewFile::create(&path)?;
             file.append(&serde_json::to_vec(&manifest)?)?;
-            file.publish()
+            file.publish()?;
+            if has_begun {
+                fs::remove_file(&partial)
+            } else {
+                Ok(())
+            }
         };
         write().map_err(|error| unusable(&path, error))?;
         Ok(manifest)
@@ -231,6 +249,12 @@ impl Manifest {
 
     fn read(folder: &Path) -> Result<Self, AdminError> {
         let path = folder.join(MANIFEST);
+        if !path.exists() && folder.join(PARTIAL_MANIFEST).exists() {
+            let cause = format!(
+                "this backup may lack groups, because a host did not answer; to use it anyway, rename {PARTIAL_MANIFEST} to {MANIFEST}"
+            );
+            return Err(unusable(folder, cause));
+        }
         let text = fs::read_to_string(&path).map_err(|error| unusable(&path, error))?;
         // An operator may have removed groups from the list in an editor.
         let manifest: Self =

@@ -25,8 +25,9 @@ const NO_GROUP: GroupId = GroupId(u64::MAX);
 /// The first and the longest pause between two requests.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// The size of a part of an upload.
-const PART_BYTES: u64 = 256 << 10;
+/// The size of a part of an upload. It is halved while the port refuses it, whose `request_bytes_max` may be lower.
+const PART_BYTES_MAX: u64 = 256 << 10;
+const PART_BYTES_MIN: usize = 1 << 10;
 /// The number of times that a job is begun. It may be the cause for which its hosts fail.
 const BEGINNINGS_MAX: u32 = 16;
 
@@ -56,6 +57,7 @@ impl JobClient {
         upload: Option<(&File, u64)>,
         progress: &mut dyn FnMut(&Report),
     ) -> Result<Outcome, AdminError> {
+        let mut part_bytes = PART_BYTES_MAX;
         for _ in 0..BEGINNINGS_MAX {
             let mut request = Request {
                 ticket: random().map_err(|_| HostError::from(ClientError::NoRandomness))?,
@@ -64,8 +66,16 @@ impl JobClient {
             };
             let mut pause = PAUSE_MIN;
             loop {
-                let part = read_part(upload, request.offset)?;
-                match self.ask(host, &request, &part)? {
+                let has_begun = request.job.is_none();
+                let part = read_part(upload.filter(|_| has_begun), request.offset, part_bytes)?;
+                let state = self.ask(host, &request, &part);
+                if matches!(state, Err(AdminError::Remote(RemoteError::Refused(_))))
+                    && part.len() > PART_BYTES_MIN
+                {
+                    part_bytes = part.len() as u64 / 2;
+                    continue;
+                }
+                match state? {
                     // A host gives a job up while this process is paused.
                     State::Unknown | State::Ended(Err(JobError::Obstacle(Obstacle::Cancelled))) => {
                         break;
@@ -146,11 +156,15 @@ pub(super) fn unexpected(expected: &str) -> AdminError {
 }
 
 /// Returns the part of an upload that begins at an offset.
-fn read_part(upload: Option<(&File, u64)>, offset: u64) -> Result<Vec<u8>, AdminError> {
+fn read_part(
+    upload: Option<(&File, u64)>,
+    offset: u64,
+    bytes_max: u64,
+) -> Result<Vec<u8>, AdminError> {
     let Some((file, length)) = upload else {
         return Ok(Vec::new());
     };
-    let size = length.saturating_sub(offset).min(PART_BYTES);
+    let size = length.saturating_sub(offset).min(bytes_max);
     let mut part = vec![0; usize::try_from(size).expect("a part fits into memory")];
     file.read_exact_at(&mut part, offset)
         .map_err(|error| AdminError::Failed(format!("cannot read the backup: {error}")))?;

@@ -34,7 +34,12 @@ const PARTS_MAX: usize = 4;
 const LAST_ANSWER: Duration = Duration::from_millis(2_000);
 
 #[derive(Default)]
-pub(super) struct Jobs(BTreeMap<u128, Running>);
+pub(super) struct Jobs {
+    /// The jobs that were asked for once, each with that time. A job begins with the second request: the first may be a late one,
+    /// of a client that has done the job elsewhere.
+    announced: BTreeMap<u128, (Job, Time)>,
+    running: BTreeMap<u128, Running>,
+}
 
 /// The port's side of a job.
 struct Running {
@@ -71,20 +76,32 @@ impl Jobs {
         request: Request,
         part: Bytes,
     ) -> State {
-        self.0.retain(|_, running| {
+        self.running.retain(|_, running| {
             let shared = lock(&running.shared);
             shared.result.is_none() || !shared.is_abandoned()
         });
+        self.announced
+            .retain(|_, (_, at)| clock::now() < *at + ABANDONED_AFTER);
         if let Some(job) = request
             .job
-            .filter(|_| !self.0.contains_key(&request.ticket))
+            .filter(|_| !self.running.contains_key(&request.ticket))
         {
-            match self.begin(host, job) {
-                Ok(running) => _ = self.0.insert(request.ticket, running),
+            if self.announced.len() + self.running.len() >= JOBS_MAX {
+                return State::Ended(Err(JobError::Obstacle(Obstacle::Busy)));
+            }
+            self.announced.insert(request.ticket, (job, clock::now()));
+            return State::Running {
+                progress: None,
+                received: 0,
+            };
+        }
+        if let Some((job, _)) = self.announced.remove(&request.ticket) {
+            match Running::begin(host, job) {
+                Ok(running) => _ = self.running.insert(request.ticket, running),
                 Err(error) => return State::Ended(Err(error)),
             }
         }
-        let Some(running) = self.0.get_mut(&request.ticket) else {
+        let Some(running) = self.running.get_mut(&request.ticket) else {
             return State::Unknown;
         };
         let length = part.len() as u64;
@@ -102,14 +119,13 @@ impl Jobs {
         };
         drop(shared);
         // A client that misses this answer begins the job again.
-        self.0.remove(&request.ticket);
+        self.running.remove(&request.ticket);
         State::Ended(result)
     }
+}
 
-    fn begin<S: Hosted>(&self, host: &HostHandle<S>, job: Job) -> Result<Running, JobError> {
-        if self.0.len() >= JOBS_MAX {
-            return Err(JobError::Obstacle(Obstacle::Busy));
-        }
+impl Running {
+    fn begin<S: Hosted>(host: &HostHandle<S>, job: Job) -> Result<Self, JobError> {
         let (upload, parts) = bounded(PARTS_MAX);
         let shared = Arc::new(Mutex::new(Shared {
             asked_at: clock::now(),
@@ -123,7 +139,7 @@ impl Jobs {
         };
         spawn("raft-admin", move || worker.run(job))
             .map_err(|error| JobError::Other(format!("cannot start a thread: {error}")))?;
-        Ok(Running {
+        Ok(Self {
             shared,
             upload,
             received: 0,

@@ -166,6 +166,7 @@ fn one_client_serves_other_groups_while_a_host_holds_the_requests_of_one() {
     });
     hosts.options.patience = 10 * PATIENCE;
     hosts.options.nodes.truncate(1);
+    hosts.options.follows_members = false;
     hosts.create(1, &[1, 2]);
     hosts.create(2, &[1]);
     for group in [1, 2] {

@@ -180,6 +180,7 @@ impl Hosts {
     fn client_of_first(&self, group: u64) -> Lists {
         let mut options = self.options(group);
         options.nodes.truncate(1);
+        options.follows_members = false;
         RemoteClient::new(options).unwrap()
     }
 }

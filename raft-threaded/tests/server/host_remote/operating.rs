@@ -12,7 +12,7 @@ use raft_core::{ClusterId, GroupId, NodeId, Span};
 use raft_threaded::{AdminError, HostAdmin, Password, RemoteError, RemoteHosts, init_host};
 
 use super::{Hosts, List, PATIENCE, push, start_host};
-use crate::support::eventually;
+use crate::support::{eventually, free_port};
 
 fn ids<const N: usize>(hosts: [u64; N]) -> Vec<NodeId> {
     hosts.map(NodeId).to_vec()
@@ -279,4 +279,55 @@ fn all_groups_are_restored_from_a_backup_that_was_interrupted() {
             .iter()
             .all(|info| info.stores == ids([2, 3, 4]))
     );
+}
+
+#[test]
+fn a_backup_without_a_host_counts_only_once_it_is_repeated_with_that_host() {
+    let mut hosts = Hosts::start(2, false);
+    hosts.create(1, &[1]);
+    hosts.create(2, &[2]);
+    let remote = hosts.administrator(1);
+    list(&remote.admin());
+    hosts.stop_last();
+    let folder = hosts.folder.path().join("backup");
+    let first = remote.backup_all(&folder, |_| {});
+    assert!(matches!(first, Err(AdminError::Incomplete(_))), "{first:?}");
+    let refused = remote
+        .restore_all(&folder, |_, former| former, |_| {})
+        .unwrap_err();
+    assert!(refused.to_string().contains("may lack groups"), "{refused}");
+    hosts.start_last();
+    list(&remote.admin());
+    assert_eq!(remote.backup_all(&folder, |_| {}).unwrap().finished, 2);
+    assert!(folder.join("2.backup").exists());
+}
+
+#[test]
+fn a_client_learns_the_new_port_of_a_host_that_it_was_given() {
+    let mut hosts = Hosts::start(2, false);
+    let remote = hosts.administrator(2);
+    for host in ids([1, 2]) {
+        remote.status(host).unwrap();
+    }
+    hosts.stop_last();
+    let port = &mut hosts.settings[1].1;
+    port.listen.set_port(free_port());
+    // It also has to take a backup that is larger than its largest request.
+    port.request_bytes_max = 2_000;
+    hosts.start_last();
+    remote.status(NodeId(2)).unwrap();
+
+    hosts.create(1, &[2]);
+    let mut session = hosts.hosts[1].client(GroupId(1)).unwrap().session(PATIENCE);
+    for _ in 0..250 {
+        session.propose(&Described(u64::MAX)).unwrap();
+    }
+    let folder = hosts.folder.path().join("backup");
+    remote.backup_all(&folder, |_| {}).unwrap();
+    assert!(fs::metadata(folder.join("1.backup")).unwrap().len() > 2_000);
+    remote.admin().remove_group(GroupId(1)).unwrap();
+    remote
+        .restore_all(&folder, |_, former| former, |_| {})
+        .unwrap();
+    assert_eq!(numbers(&hosts.administrator(1), 1).len(), 250);
 }
