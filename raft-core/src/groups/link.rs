@@ -127,6 +127,11 @@ impl Link {
         }
     }
 
+    /// Returns whether the other host is in the list of this one.
+    pub(super) fn is_listed(&self) -> bool {
+        self.ends == Time::NEVER
+    }
+
     pub(super) const fn is_up(&self) -> bool {
         self.up.is_some()
     }
@@ -172,7 +177,7 @@ impl Link {
         Pulse {
             stamp: self.sent,
             echo: self.echo,
-            is_listed: self.ends == Time::NEVER,
+            is_listed: self.is_listed(),
             changes,
         }
     }

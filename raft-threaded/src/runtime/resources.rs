@@ -122,6 +122,7 @@ impl Watch {
 #[derive(Debug, Default)]
 pub(crate) struct Resources {
     data: Option<PathBuf>,
+    segment_bytes: u64,
     latest: Arc<Mutex<Measured>>,
     /// Ends the thread when it is dropped.
     _in_use: Option<Sender<Infallible>>,
@@ -182,6 +183,7 @@ impl Resources {
         }
         Self {
             data: Some(data),
+            segment_bytes,
             latest,
             _in_use: Some(in_use),
         }
@@ -190,6 +192,15 @@ impl Resources {
     /// Returns the data folder, if there is one.
     pub(crate) fn data(&self) -> Option<&Path> {
         self.data.as_deref()
+    }
+
+    /// Returns whether another segment of the log did not fit at the latest measurement.
+    pub(crate) fn lacks_segment(&self) -> bool {
+        let latest = lock(&self.latest);
+        latest
+            .space
+            .as_ref()
+            .is_some_and(|space| space.free_bytes < self.segment_bytes)
     }
 
     /// Returns the space that the groups of a host took at the latest measurement.

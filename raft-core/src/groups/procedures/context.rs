@@ -34,6 +34,12 @@ impl Context<'_> {
         self.links.keys().copied().chain([self.node])
     }
 
+    /// Returns whether a host is gone for good: the operator has taken it off the list, and it does not answer.
+    pub(super) fn has_left(&self, host: NodeId) -> bool {
+        let link = self.links.get(&host);
+        host != self.node && link.is_none_or(|link| !link.is_listed() && !link.is_up())
+    }
+
     pub(super) fn check_known(&self, host: NodeId) -> Result<(), Obstacle> {
         if host == self.node || self.links.contains_key(&host) {
             Ok(())

@@ -88,6 +88,8 @@ pub struct Report {
     pub unfinished: Vec<(GroupId, Obstacle)>,
     /// The linked hosts that did not answer. They may have further groups, or stores that should have been deleted.
     pub silent: BTreeSet<NodeId>,
+    /// The hosts that have answered a [`Procedure::List`].
+    pub answered: BTreeSet<NodeId>,
     /// The result of [`Procedure::List`].
     pub groups: Vec<GroupInfo>,
 }
@@ -159,7 +161,7 @@ pub enum Obstacle {
     #[error("the members keep changing; another call may want other hosts for the group")]
     Contended,
     /// A later procedure sets the hosts of the group, or removes it.
-    #[error("a later call has taken the group over")]
+    #[error("another call, which began later or at the same time, has taken the group over")]
     Superseded,
     /// The state machines of too many of the wanted voters hang or are wrong.
     #[error(
@@ -172,7 +174,9 @@ pub enum Obstacle {
     )]
     NotTransferred(NodeId),
     /// The group would lose its majority without this host.
-    #[error("without host {0}, no majority of the voters is healthy, up to date and linked")]
+    #[error(
+        "without host {0}, no majority of the voters is healthy, up to date and linked; look at the troubles and the disks of the other hosts"
+    )]
     Needed(NodeId),
 }
 

@@ -47,6 +47,8 @@ pub(super) struct Inventory {
     /// The hosts that have answered, each with the hosts to which its links are up.
     pub(super) answered: BTreeMap<NodeId, Vec<NodeId>>,
     pub(super) silent: BTreeSet<NodeId>,
+    /// The hosts whose disks are full, whether or not a replica has noticed it.
+    pub(super) full: BTreeSet<NodeId>,
 }
 
 /// The stores of one group, by their hosts. Each was looked at at another moment.
@@ -105,6 +107,7 @@ impl Collector {
         let Some(cursor) = cursor.filter(|cursor| cursor.first == page.first) else {
             return;
         };
+        self.found.full.extend(page.is_disk_full.then_some(host));
         for (group, view) in page.views {
             let stores = self.found.groups.entry(group).or_default();
             stores.0.insert(host, view);
@@ -131,6 +134,7 @@ impl Collector {
         context: &mut Context<'_>,
     ) -> Result<Option<Inventory>, Obstacle> {
         let patience = context.timeouts(PATIENCE_TIMEOUTS);
+        self.awaited.retain(|host, _| !context.has_left(*host));
         for (&host, cursor) in &mut self.awaited {
             context.check_version(host)?;
             let link = context.links.get(&host);

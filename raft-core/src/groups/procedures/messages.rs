@@ -61,6 +61,7 @@ pub(crate) struct Page {
     pub(super) next: Option<GroupId>,
     /// The hosts to which its links are up.
     pub(super) linked: Vec<NodeId>,
+    pub(super) is_disk_full: bool,
 }
 
 /// What a host has of one group.

@@ -51,6 +51,7 @@ pub(super) struct Procedures {
     automatic: Automatic,
     /// Until when this host counts as stopping.
     leaves_until: Time,
+    is_disk_full: bool,
 }
 
 #[derive(Debug)]
@@ -88,6 +89,7 @@ impl Default for Procedures {
             due: Time::NEVER,
             automatic: Automatic::default(),
             leaves_until: Time(0),
+            is_disk_full: false,
         }
     }
 }
@@ -320,6 +322,7 @@ fn list(inventory: Inventory) -> Report {
         finished: groups.len(),
         unfinished: Vec::new(),
         groups: groups.map(|(group, stores)| stores.info(*group)).collect(),
+        answered: inventory.answered.into_keys().collect(),
         silent: inventory.silent,
     }
 }
@@ -331,6 +334,12 @@ impl<S: StateMachine> Groups<S> {
         let mut running = self.procedures.running.iter();
         let found = running.find(|running| running.request == Some(request));
         found.map(|running| &running.report)
+    }
+
+    /// Reports whether the disk is too full for the log to go on. Procedures then give this host no replica and no leadership, and
+    /// do not count on its votes. No driver has to report this, but an idle replica notices a full disk only when a write fails.
+    pub const fn set_disk_full(&mut self, is_full: bool) {
+        self.procedures.is_disk_full = is_full;
     }
 
     pub(super) fn begin_procedure(&mut self, request: Option<RequestId>, procedure: Procedure) {

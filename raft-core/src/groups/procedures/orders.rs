@@ -133,6 +133,7 @@ impl<S: StateMachine> Groups<S> {
             first,
             views,
             next: groups.first().copied(),
+            is_disk_full: self.procedures.is_disk_full,
             linked: linked.map(|(host, _)| host).collect(),
         }
     }
@@ -154,7 +155,9 @@ impl<S: StateMachine> Groups<S> {
         let status = node.status();
         let is_running = status.halted.is_none();
         let has_its_state = status.recovering.is_none() && status.restoring.is_none();
-        let is_healthy = status.disk == DiskHealth::Healthy && node.is_machine_sound();
+        let is_disk_full = status.disk == DiskHealth::Full || self.procedures.is_disk_full;
+        let is_healthy =
+            status.disk == DiskHealth::Healthy && !is_disk_full && node.is_machine_sound();
         View {
             store: Some(StoreState {
                 id: status.identity.member.store,
@@ -172,7 +175,7 @@ impl<S: StateMachine> Groups<S> {
             priority: node.options().priority,
             is_fit: is_running && has_its_state && is_healthy && !self.is_leaving(),
             is_machine_sound: node.is_machine_sound(),
-            is_disk_full: status.disk == DiskHealth::Full,
+            is_disk_full,
         }
     }
 }

@@ -18,7 +18,7 @@ use crate::versions::Versions;
 
 use super::interface::{GroupHosts, Obstacle};
 use super::inventory::{Inventory, Leader, Stores, hosts_of};
-use super::messages::{Membership, StoreState};
+use super::messages::{Membership, StoreState, View};
 
 /// The wanted state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,22 +142,34 @@ fn place(
     } else {
         Some(reconfigure(stores, leader, &target))
     };
-    match (step, unsound_majority(stores, &target)) {
-        (None, _) => check_members(stores),
-        (Some(_), Some(host)) => Ok(Step::Wait(Obstacle::Unsound(host))),
-        (Some(step), None) => Ok(step),
+    let Some(step) = step else {
+        return check_members(stores);
+    };
+    // The replicas that the step gives up may be the only usable ones.
+    if let Some(host) = needed_voter(stores, &target, |view| !view.is_machine_sound) {
+        return Ok(Step::Wait(Obstacle::Unsound(host)));
+    }
+    // A group that already depends on a full disk may try any way out.
+    let needed_full = |voters| needed_voter(stores, voters, |view| view.is_disk_full);
+    match (needed_full(present), needed_full(&target)) {
+        (None, Some(host)) => Err(Obstacle::NoSpace(host)),
+        (Some(_), _) | (_, None) => Ok(step),
     }
 }
 
-/// Returns one of the voters whose state machines hang or are wrong, if the others are no majority. The replicas that a step
-/// would give up may then be the only usable ones.
-fn unsound_majority(stores: &Stores, target: &Configuration) -> Option<NodeId> {
-    let is_unsound = |voter: &Member| {
-        let view = stores.at(voter.node).filter(|view| view.is_running());
-        view.is_some_and(|view| !view.is_machine_sound)
+/// Returns one of the sick voters, if the others are no majority.
+fn needed_voter(
+    stores: &Stores,
+    configuration: &Configuration,
+    is_sick: fn(&View) -> bool,
+) -> Option<NodeId> {
+    let is_sick = |voter: &Member| {
+        stores
+            .at(voter.node)
+            .is_some_and(|view| view.is_running() && is_sick(view))
     };
-    let unsound = target.voters.iter().find(|voter| is_unsound(voter))?;
-    (target.tally(|voter| Some(!is_unsound(&voter))) != Tally::Won).then_some(unsound.node)
+    let sick = configuration.voters.iter().find(|voter| is_sick(voter))?;
+    (configuration.tally(|voter| Some(!is_sick(&voter))) != Tally::Won).then_some(sick.node)
 }
 
 /// Checks that a group without a known leader can get one that this host reaches.

@@ -173,7 +173,10 @@ impl Relocation {
     fn decide(&mut self, inventory: &mut Inventory) -> Step {
         let stores = inventory.groups.remove(&self.group).unwrap_or_default();
         let full = stores.iter().filter(|(_, view)| view.is_disk_full);
-        self.full_disks = full.map(|(host, _)| host).collect();
+        self.full_disks = full
+            .map(|(host, _)| host)
+            .chain(inventory.full.iter().copied())
+            .collect();
         if let Some(leader) = stores.leader()
             && leader.view.configured() > self.configured
         {
@@ -207,6 +210,10 @@ impl Relocation {
                 Some(Obstacle::NoLeader)
             }
             Step::CreateStores(hosts) => {
+                if let Some(&host) = hosts.iter().find(|host| self.full_disks.contains(host)) {
+                    self.on_no_room(context.now, host, Obstacle::NoSpace(host));
+                    return Ok(Some(Obstacle::NoSpace(host)));
+                }
                 for host in &hosts {
                     context.sent.push((*host, Content::Prepare { call, group }));
                 }

@@ -95,6 +95,7 @@ fn lagging(status: &Status<'_>, election_timeout: Span) -> impl Iterator<Item = 
         // An idle leader gets no inputs, so its contacts are measured against the time of the last one.
         let is_silent = contact + election_timeout <= status.at();
         let keeps_up = disk == DiskHealth::Healthy && state == ProgressState::Replicate;
-        (is_silent || !keeps_up).then_some(peer.node)
+        // A leader goes on for a while to tell a former member of its removal.
+        (status.configuration.contains(peer) && (is_silent || !keeps_up)).then_some(peer.node)
     })
 }

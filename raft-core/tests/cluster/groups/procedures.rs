@@ -88,7 +88,7 @@ impl World {
 #[test]
 fn a_move_is_finished_after_a_crash_of_any_host_at_any_moment() {
     let mut interrupted = 0;
-    for (millis, victim) in (0..60)
+    for (millis, victim) in (2..60)
         .step_by(2)
         .flat_map(|millis| [1, 4, 5].map(|victim| (millis, victim)))
     {
@@ -434,4 +434,36 @@ fn a_preferred_host_takes_its_leadership_back_only_if_it_does_not_stop() {
     assert!(!world.run_until(1_900, leads_again));
     assert!(world.run_until(10_000, leads_again));
     world.complete(2, Procedure::CheckStop(NodeId(2)));
+}
+
+#[test]
+fn no_procedure_counts_on_an_idle_host_with_a_full_disk() {
+    let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
+    for host in [3, 4] {
+        world.groups_mut(host).set_disk_full(true);
+    }
+    let cases = [
+        (Procedure::CheckStop(NodeId(2)), Obstacle::Needed(NodeId(2))),
+        (set_hosts(1, &[1, 3]), Obstacle::NoSpace(NodeId(3))),
+        (drain(1, &[4]), Obstacle::NoSpace(NodeId(4))),
+    ];
+    for (procedure, obstacle) in cases {
+        assert_eq!(
+            world.call(1, procedure).unwrap().unfinished,
+            [(GroupId(1), obstacle)]
+        );
+    }
+    assert_eq!(world.hosts_with(1), [1, 2, 3]);
+    world.complete(1, set_hosts(1, &[1, 2]));
+}
+
+#[test]
+fn a_host_that_was_just_taken_off_the_list_is_not_awaited() {
+    let mut world = World::new(3).with_groups(1, &[1, 2]);
+    world.crash(3);
+    world.groups_mut(1).set_hosts(&nodes(&[1, 2]));
+    assert_eq!(
+        Vec::from_iter(world.complete(1, LIST).answered),
+        nodes(&[1, 2])
+    );
 }

@@ -5,7 +5,7 @@
 //!
 //! Invariant: a file has its name only once it is complete, so a repeated call goes on where the last one has ended.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -69,9 +69,9 @@ impl RemoteHosts {
             if file.exists() {
                 return Ok(());
             }
-            let info = found
-                .get(&group)
-                .ok_or("no host that answers has the group")?;
+            let info = found.get(&group).ok_or(
+                "no host that answers has the group; if it was removed, choose a new folder",
+            )?;
             self.back_up(info, &file)
         };
         let (mut report, failed) = in_parallel(manifest.groups.keys().copied(), save, progress);
@@ -102,10 +102,24 @@ impl RemoteHosts {
             BTreeMap::from_iter(groups.map(|(group, former)| (group, hosts(group, former))));
         // A silent host may have a group of an earlier attempt, which would get a twin.
         let listed = require_complete(self.admin().list()?)?;
-        let existing =
-            BTreeMap::from_iter(listed.groups.iter().map(|info| (info.group, info.cluster)));
+        let mut all_hosts = wanted.values().flat_map(GroupHosts::iter);
+        if let Some(host) = all_hosts.find(|host| !listed.answered.contains(host)) {
+            return Err(Obstacle::UnknownHost(host).into());
+        }
+        drop(all_hosts);
+        let existing = BTreeMap::from_iter(listed.groups.iter().map(|info| (info.group, info)));
+        let is_restored = |info: &GroupInfo| info.cluster.0 >> RANDOM_BITS == id.into();
+        for (group, info) in existing.iter().filter(|(_, info)| is_restored(info)) {
+            // A restore gives a group one voter and then all. With any other voters, an operator has moved it since.
+            if let Some(hosts) = wanted.get_mut(group)
+                && info.hosts.voters != Vec::from_iter(first_host(*group, &hosts.voters))
+                && BTreeSet::from_iter(&info.hosts.voters) != BTreeSet::from_iter(&hosts.voters)
+            {
+                hosts.clone_from(&info.hosts);
+            }
+        }
         let restore = |group| match existing.get(&group) {
-            Some(cluster) if cluster.0 >> RANDOM_BITS == id.into() => Ok(()),
+            Some(info) if is_restored(info) => Ok(()),
             Some(_) => Err(
                 "the group exists, and was not restored from this backup; remove it first"
                     .to_string(),
@@ -153,7 +167,7 @@ impl RemoteHosts {
         Err(error.to_string())
     }
 
-    /// Creates a group from its file on one of its voters. Each attempt chooses the same one, so two cannot both succeed.
+    /// Creates a group from its file on one of its voters.
     fn restore(
         &self,
         group: GroupId,
@@ -161,11 +175,7 @@ impl RemoteHosts {
         id: u64,
         path: &Path,
     ) -> Result<(), AdminError> {
-        let position = group
-            .0
-            .checked_rem(voters.len() as u64)
-            .ok_or(Obstacle::InvalidHosts)?;
-        let host = voters[usize::try_from(position).expect("a position in a list")];
+        let host = first_host(group, voters).ok_or(Obstacle::InvalidHosts)?;
         let file = File::open(path).map_err(|error| unusable(path, error))?;
         let bytes = file
             .metadata()
@@ -180,6 +190,7 @@ impl RemoteHosts {
         self.jobs()
             .follow(Some(host), &job, Some((&file, bytes)), &mut |_| {})
             .map(drop)
+            .map_err(|error| unusable(path, format_args!("on host {host}: {error}")))
     }
 }
 
@@ -309,6 +320,12 @@ fn in_parallel(
     });
     failed.sort();
     (report, failed)
+}
+
+/// Returns the voter that gets the file of a group. Each attempt chooses the same one, so two cannot both succeed.
+fn first_host(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
+    let position = group.0.checked_rem(voters.len() as u64)?;
+    voters.get(usize::try_from(position).ok()?).copied()
 }
 
 fn file_of(folder: &Path, group: GroupId) -> PathBuf {

@@ -410,6 +410,7 @@ impl<S: Hosted> AnyGroup for Replicas<S> {
             .begin_turn(io.now, self.setup.options.heartbeat_interval);
         self.run_timers(io);
         self.summary.tick(io.now);
+        self.groups.set_disk_full(io.resources.lacks_segment());
         self.take_calls(io)
     }
 

@@ -279,6 +279,14 @@ fn all_groups_are_restored_from_a_backup_that_was_interrupted() {
             .iter()
             .all(|info| info.stores == ids([2, 3, 4]))
     );
+
+    admin.set_group_hosts(GroupId(2), &ids([1, 2, 3])).unwrap();
+    restore().unwrap();
+    assert_eq!(list(&admin)[2].stores, ids([1, 2, 3]), "a later move stays");
+    admin.remove_group(GroupId(0)).unwrap();
+    let unknown = remote.restore_all(&folder, |_, _| GroupHosts::of_voters(ids([1, 9])), |_| {});
+    assert_eq!(unknown, Err(Obstacle::UnknownHost(NodeId(9)).into()));
+    assert_eq!(admin.group(GroupId(0)), Ok(None));
 }
 
 #[test]

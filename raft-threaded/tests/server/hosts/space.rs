@@ -265,3 +265,20 @@ fn shorten(file: &Path, bytes: u64) {
     let length = file.metadata().unwrap().len();
     file.set_len(length - bytes).unwrap();
 }
+
+#[test]
+fn a_host_may_not_stop_beside_an_idle_one_whose_disk_is_full() {
+    let Some(mounted) = own_file_system(SMALL_DISK) else {
+        return;
+    };
+    let mut hosts = Hosts::new(3);
+    hosts.move_to(3, &mounted);
+    let hosts = hosts.with_groups(1);
+    let admin = hosts.host(1).admin();
+    eventually("a host that may stop", || admin.check_stop(NodeId(2)).ok());
+    fill_file_system(&mounted);
+    eventually("a refusal", || admin.check_stop(NodeId(2)).err());
+    eventually("a full host that may stop", || {
+        admin.check_stop(NodeId(3)).ok()
+    });
+}
