@@ -147,18 +147,9 @@ impl<S: Machine> Judge<S> {
         })
     }
 
-    /// Returns the committed configurations that the present stores have written, by their indexes.
+    /// Returns the committed configurations that are not forgotten, by their indexes.
     pub(crate) fn committed_configurations(&self) -> BTreeMap<Index, &Configuration> {
-        let ghosts = self.ghosts.iter().filter(|ghost| !ghost.stranger);
-        let committed = ghosts.flat_map(Ghost::configurations).filter(|known| {
-            let found = self.committed.get(known.index);
-            found.map_or(known.index < self.committed.base(), |link| {
-                link == known.link
-            })
-        });
-        committed
-            .map(|known| (known.index, &*known.configuration))
-            .collect()
+        self.state.configurations().collect()
     }
 
     pub(crate) fn has_durable_entries(&self, node: NodeId) -> bool {

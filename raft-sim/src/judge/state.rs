@@ -74,6 +74,13 @@ impl<S: Machine> GhostState<S> {
         self.has_gap = true;
     }
 
+    /// Returns the configurations that are not forgotten, with their indexes. The latest one never is.
+    pub(super) fn configurations(&self) -> impl Iterator<Item = (Index, &Configuration)> {
+        self.configurations
+            .iter()
+            .map(|(index, configuration)| (*index, &**configuration))
+    }
+
     /// Returns the latest configuration at or below an index. `None` if it is the initial one, or forgotten.
     pub(super) fn configuration_at(&self, index: Index) -> Option<(Index, &Configuration)> {
         let mut known = self.configurations.iter().rev();

@@ -238,7 +238,7 @@ impl<S: Machine + 'static> Run<S> {
 
     /// Lets a host fail and return, at any step of the procedure that runs.
     fn interrupt(&mut self, draw: &mut Draw, host: NodeId) {
-        let longest = draw.pick(&[5 * MILLI, 50 * MILLI, 500 * MILLI, 2_000 * MILLI]);
+        let longest = draw.pick(&[1, 5 * MILLI, 50 * MILLI, 500 * MILLI, 2_000 * MILLI]);
         let at = self.cluster.now() + Span(draw.below(longest));
         if self.run_until(at, |run| !run.cluster.world.runs_procedures()) {
             return;

@@ -160,7 +160,7 @@ pub enum Obstacle {
     /// The members have changed again and again.
     #[error("the members keep changing; another call may want other hosts for the group")]
     Contended,
-    /// A later procedure sets the hosts of the group, or removes it.
+    /// A later procedure moves or removes the group, or empties one of its hosts.
     #[error("another call, which began later or at the same time, has taken the group over")]
     Superseded,
     /// The state machines of too many of the wanted voters hang or are wrong.

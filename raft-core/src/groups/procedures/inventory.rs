@@ -11,7 +11,7 @@ use crate::types::{ClusterId, GroupId, NodeId, Time};
 
 use super::context::Context;
 use super::interface::{GroupHosts, GroupInfo, Obstacle};
-use super::messages::{Leading, Order, Page, View};
+use super::messages::{Claim, Leading, Order, Page, View};
 
 /// Link timeouts for which an inventory waits for a page, and for a link that is new or has just gone down. That allows for a few
 /// lost messages, and for the restart of a host.
@@ -26,8 +26,7 @@ pub(super) const ALL_GROUPS: RangeInclusive<GroupId> = GroupId(0)..=GroupId(u64:
 pub(super) struct Collector {
     call: u64,
     last: GroupId,
-    /// Whether it takes its only group from older procedures.
-    claims: bool,
+    claim: Option<Claim>,
     awaited: BTreeMap<NodeId, Cursor>,
     found: Inventory,
 }
@@ -49,6 +48,8 @@ pub(super) struct Inventory {
     pub(super) silent: BTreeSet<NodeId>,
     /// The hosts whose disks are full, whether or not a replica has noticed it.
     pub(super) full: BTreeSet<NodeId>,
+    /// Whether a host has kept it waiting for a link timeout, in which the answers of the others have aged.
+    pub(super) has_aged: bool,
 }
 
 /// The stores of one group, by their hosts. Each was looked at at another moment.
@@ -70,11 +71,15 @@ impl Collector {
         Self::new(context, &hosts, groups)
     }
 
-    /// Begins an inventory of one group on all linked hosts.
-    pub(super) fn of_group(context: &mut Context<'_>, group: GroupId, claims: bool) -> Self {
+    /// Begins an inventory of all linked hosts, which also supersedes their older procedures.
+    pub(super) fn claiming(context: &mut Context<'_>, claim: Claim) -> Self {
+        let groups = match claim {
+            Claim::Group(group) => group..=group,
+            Claim::Host(_) => ALL_GROUPS,
+        };
         Self {
-            claims,
-            ..Self::of_all_hosts(context, group..=group)
+            claim: Some(claim),
+            ..Self::of_all_hosts(context, groups)
         }
     }
 
@@ -92,7 +97,7 @@ impl Collector {
             awaited: hosts.iter().map(|host| (*host, cursor())).collect(),
             call: context.new_call(),
             last: *groups.end(),
-            claims: false,
+            claim: None,
             found: Inventory::default(),
         }
     }
@@ -139,6 +144,7 @@ impl Collector {
             context.check_version(host)?;
             let link = context.links.get(&host);
             let alive_at = link.map_or(context.now, |link| link.heard.max(link.created));
+            self.found.has_aged |= context.now >= cursor.since + context.timeouts(1);
             let grace_ends = context.begun + context.timeouts(GRACE_TIMEOUTS);
             if context.has_reached(grace_ends.max(cursor.since.min(alive_at) + patience)) {
                 self.found.silent.insert(host);
@@ -149,7 +155,7 @@ impl Collector {
                     call: self.call,
                     first: cursor.first,
                     last: self.last,
-                    claim: self.claims.then(|| context.now - context.begun),
+                    claim: self.claim.map(|claim| (claim, context.now - context.begun)),
                 };
                 context.send(host, order);
             }

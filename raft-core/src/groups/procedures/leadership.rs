@@ -114,10 +114,10 @@ impl Passes {
                     let Some(inventory) = collector.poll(context)? else {
                         return Ok(false);
                     };
-                    if matches!(self.purpose, Purpose::CheckStop { .. })
-                        && !inventory.silent.is_empty()
-                    {
-                        // The answers have aged while it waited for the silent hosts.
+                    let is_check = matches!(self.purpose, Purpose::CheckStop { .. });
+                    if is_check && inventory.has_aged && self.fruitless + 1 < FRUITLESS_MAX {
+                        // A voter may have failed since it answered. Over links that are always slow, the last inventory has to do.
+                        self.fruitless += 1;
                         let answering = Vec::from_iter(inventory.answered.into_keys());
                         *collector = Collector::new(context, &answering, ALL_GROUPS);
                     } else if self.end_pass(context, &inventory, report)? {

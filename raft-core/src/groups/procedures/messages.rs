@@ -17,8 +17,8 @@ pub(crate) enum Order {
         call: u64,
         first: GroupId,
         last: GroupId,
-        /// The age of the procedure, if it sets the hosts of the group `first` or removes it. Older ones then give that group up.
-        claim: Option<Span>,
+        /// What the procedure takes from older ones, and its age.
+        claim: Option<(Claim, Span)>,
     },
     /// Asks a leader for a change. `expect` in it names the configuration.
     Reconfigure {
@@ -38,6 +38,15 @@ pub(crate) enum Order {
     },
     /// Deletes a store if it is still in this state.
     Discard { group: GroupId, store: StoreState },
+}
+
+/// The work that a procedure takes from older ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Claim {
+    /// All work on a group that it moves or removes.
+    Group(GroupId),
+    /// All work that may fill or empty a host that it drains or replaces.
+    Host(NodeId),
 }
 
 /// The answer to an [`Order`].

@@ -29,9 +29,9 @@ use crate::types::{GroupId, NodeId, RequestId, Span, Time};
 use self::automatic::Automatic;
 use self::context::Context;
 use self::interface::{GroupHosts, Obstacle, Procedure, Report};
-use self::inventory::{ALL_GROUPS, Collector, Inventory};
+use self::inventory::{Collector, Inventory};
 use self::leadership::{Passes, Purpose};
-use self::messages::{Answer, Page};
+use self::messages::{Answer, Claim, Page};
 use self::placement::Goal;
 use self::relocation::Relocation;
 use self::relocations::{Relocations, exchanges};
@@ -80,6 +80,8 @@ struct Exchange {
     to: Vec<NodeId>,
     lost: Option<NodeId>,
     wanted: BTreeMap<GroupId, Goal>,
+    /// What later procedures have claimed before this one knows its groups.
+    claims: BTreeSet<Claim>,
 }
 
 impl Default for Procedures {
@@ -109,28 +111,27 @@ impl Procedures {
         relocation.wants_store_on(host).then_some(relocation.group)
     }
 
-    /// Takes a group from the procedures that are older than one which claims it.
+    /// Takes work from the procedures that are older than one which claims it.
     ///
     /// A call succeeds only if all hosts have answered its inventory. So no copy of it, which a crashed caller may have left
     /// running, outlives its success and undoes the caller's next step. A late claim looks younger than it is, which costs only a repetition.
-    fn supersede(&mut self, now: Time, call: u64, group: GroupId, age: Span) {
-        for running in &mut self.running {
-            if running.begun + age >= now {
-                continue;
-            }
-            let had_group = match &mut running.stage {
-                Stage::Planning(_, exchange) => exchange.wanted.remove(&group).is_some(),
-                Stage::Relocating(relocations) => {
-                    relocations.owner_of(call).is_none() && relocations.give_up(group)
+    fn supersede(&mut self, now: Time, call: u64, claim: Claim, age: Span) {
+        for running in self
+            .running
+            .iter_mut()
+            .filter(|running| running.begun + age < now)
+        {
+            match &mut running.stage {
+                Stage::Planning(collector, exchange) if collector.call() != call => {
+                    exchange.claims.insert(claim);
                 }
-                Stage::New(_) | Stage::Listing(_) | Stage::Passes(_) => false,
-            };
-            if had_group {
-                running
-                    .report
-                    .unfinished
-                    .push((group, Obstacle::Superseded));
-                self.due = now;
+                Stage::Relocating(relocations) => {
+                    if relocations.owner_of(call).is_none() {
+                        relocations.give_up(claim, &mut running.report);
+                        self.due = now;
+                    }
+                }
+                Stage::New(_) | Stage::Listing(_) | Stage::Planning(..) | Stage::Passes(_) => {}
             }
         }
     }
@@ -209,12 +210,9 @@ impl Running {
                     };
                     let mut goals = exchanges(&inventory, exchange.from, &exchange.to);
                     goals.append(&mut exchange.wanted);
-                    for (superseded, _) in &report.unfinished {
-                        goals.remove(superseded);
-                    }
                     report.silent = inventory.silent;
                     report.silent.retain(|host| Some(*host) != exchange.lost);
-                    relocate(goals, exchange.lost, report)
+                    relocate(goals, exchange.lost, &exchange.claims, report)
                 }
                 Stage::Relocating(relocations) => return Ok(relocations.poll(context, report)),
                 Stage::Passes(passes) => return passes.poll(context, report),
@@ -242,7 +240,7 @@ fn first_stage(
             .iter()
             .try_for_each(|host| context.check_known(*host))?;
         Ok(Stage::Planning(
-            Collector::of_all_hosts(context, ALL_GROUPS),
+            Collector::claiming(context, Claim::Host(exchange.from)),
             exchange,
         ))
     };
@@ -251,10 +249,15 @@ fn first_stage(
             context,
             groups.clone(),
         ))),
-        Procedure::SetHosts(wanted) => Ok(relocate(goals_of(context, wanted)?, None, report)),
+        Procedure::SetHosts(wanted) => Ok(relocate(
+            goals_of(context, wanted)?,
+            None,
+            &BTreeSet::new(),
+            report,
+        )),
         Procedure::Remove(groups) => {
             let goals = groups.iter().map(|group| (*group, Goal::Removed));
-            Ok(relocate(goals.collect(), None, report))
+            Ok(relocate(goals.collect(), None, &BTreeSet::new(), report))
         }
         Procedure::Drain { from, to } => {
             context.check_known(*from)?;
@@ -267,6 +270,7 @@ fn first_stage(
                 to: others.into_iter().collect(),
                 lost: None,
                 wanted: BTreeMap::new(),
+                claims: BTreeSet::new(),
             };
             plan(context, exchange)
         }
@@ -276,6 +280,7 @@ fn first_stage(
                 to: Vec::from([*new]),
                 lost: Some(*old).filter(|old| old != new),
                 wanted: goals_of(context, wanted)?,
+                claims: BTreeSet::new(),
             };
             plan(context, exchange)
         }
@@ -310,9 +315,18 @@ fn goals_of(
     Ok(goals)
 }
 
-fn relocate(goals: BTreeMap<GroupId, Goal>, lost: Option<NodeId>, report: &mut Report) -> Stage {
-    report.total = goals.len() + report.unfinished.len();
-    Stage::Relocating(Relocations::new(goals, lost))
+fn relocate(
+    goals: BTreeMap<GroupId, Goal>,
+    lost: Option<NodeId>,
+    claims: &BTreeSet<Claim>,
+    report: &mut Report,
+) -> Stage {
+    report.total = goals.len();
+    let mut relocations = Relocations::new(goals, lost);
+    for claim in claims {
+        relocations.give_up(*claim, report);
+    }
+    Stage::Relocating(relocations)
 }
 
 fn list(inventory: Inventory) -> Report {

@@ -32,8 +32,8 @@ impl<S: StateMachine> Groups<S> {
                 last,
                 claim,
             } => {
-                if let Some(age) = claim {
-                    self.procedures.supersede(self.now, call, first, age);
+                if let Some((claim, age)) = claim {
+                    self.procedures.supersede(self.now, call, claim, age);
                 }
                 let page = self.page(call, first, last);
                 self.send(from, Content::Answer(Box::new(Answer::Page(page))));

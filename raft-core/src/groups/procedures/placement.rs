@@ -51,11 +51,25 @@ pub(super) enum Step {
 }
 
 impl Goal {
+    /// Returns whether it may put a replica on a host, or empties that host.
+    pub(super) fn involves(&self, host: NodeId) -> bool {
+        match self {
+            Self::Hosts(hosts) => hosts.iter().any(|wanted| wanted == host),
+            Self::Exchange { from, to } => *from == host || to.contains(&host),
+            Self::Removed => false,
+        }
+    }
+
     pub(super) fn next_step(&self, stores: &Stores, inventory: &Inventory) -> Step {
         let planned = match self {
             Self::Hosts(hosts) => place(stores, inventory, |_| Ok(hosts.clone())),
             Self::Exchange { from, to } => {
-                place(stores, inventory, |present| exchange(present, *from, to))
+                let has_room = |host: &NodeId| !inventory.full.contains(host);
+                let roomy = Vec::from_iter(to.iter().copied().filter(has_room));
+                place(stores, inventory, |present| {
+                    exchange(present.clone(), *from, &roomy)
+                        .or_else(|_| exchange(present, *from, to))
+                })
             }
             Self::Removed => Ok(discard(stores, |_| true).unwrap_or(Step::Done)),
         };
@@ -149,15 +163,17 @@ fn place(
     if let Some(host) = needed_voter(stores, &target, |view| !view.is_machine_sound) {
         return Ok(Step::Wait(Obstacle::Unsound(host)));
     }
-    // A group that already depends on a full disk may try any way out.
+    // A group that already depends on a full disk may try any way out that keeps its fit voters.
     let needed_full = |voters| needed_voter(stores, voters, |view| view.is_disk_full);
-    match (needed_full(present), needed_full(&target)) {
-        (None, Some(host)) => Err(Obstacle::NoSpace(host)),
-        (Some(_), _) | (_, None) => Ok(step),
+    let mut leaving = present.voters.difference(&target.voters);
+    let loses_fit = leaving.any(|voter| stores.at(voter.node).is_some_and(|view| view.is_fit));
+    match needed_full(&target) {
+        Some(host) if loses_fit || needed_full(present).is_none() => Err(Obstacle::NoSpace(host)),
+        Some(_) | None => Ok(step),
     }
 }
 
-/// Returns one of the sick voters, if the others are no majority.
+/// Returns one of the sick voters, if the others that run are no majority.
 fn needed_voter(
     stores: &Stores,
     configuration: &Configuration,
@@ -169,7 +185,9 @@ fn needed_voter(
             .is_some_and(|view| view.is_running() && is_sick(view))
     };
     let sick = configuration.voters.iter().find(|voter| is_sick(voter))?;
-    (configuration.tally(|voter| Some(!is_sick(&voter))) != Tally::Won).then_some(sick.node)
+    let runs = |voter: Member| stores.at(voter.node).is_some_and(View::is_running);
+    (configuration.tally(|voter| Some(runs(voter) && !is_sick(&voter))) != Tally::Won)
+        .then_some(sick.node)
 }
 
 /// Checks that a group without a known leader can get one that this host reaches.

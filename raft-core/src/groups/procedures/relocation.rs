@@ -14,7 +14,7 @@ use crate::types::{EntryId, GroupId, NodeId, Span, Time};
 use super::context::Context;
 use super::interface::Obstacle;
 use super::inventory::{Collector, Inventory};
-use super::messages::{Order, Page};
+use super::messages::{Claim, Order, Page};
 use super::placement::{Goal, Step};
 
 /// The configurations after which it gives up. An undisturbed change has four, and each new attempt adds as many.
@@ -134,9 +134,7 @@ impl Relocation {
             return Err(refusal);
         }
         if self.collector.is_none() && context.has_reached(self.resume_at) {
-            // Exchanges do not undo each other's work.
-            let claims = !matches!(self.goal, Goal::Exchange { .. });
-            self.collector = Some(Collector::of_group(context, self.group, claims));
+            self.collector = Some(Collector::claiming(context, Claim::Group(self.group)));
         }
         let Some(collector) = &mut self.collector else {
             return Ok(None);

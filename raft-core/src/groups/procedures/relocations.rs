@@ -11,6 +11,7 @@ use crate::types::{GroupId, NodeId};
 use super::context::Context;
 use super::interface::{Obstacle, Report};
 use super::inventory::{Inventory, Stores};
+use super::messages::Claim;
 use super::placement::Goal;
 use super::relocation::Relocation;
 
@@ -51,12 +52,28 @@ impl Relocations {
         self.open.iter_mut().find(|open| open.owns(call))
     }
 
-    /// Stops the work on a group, and returns whether there was any.
-    pub(super) fn give_up(&mut self, group: GroupId) -> bool {
-        let before = self.open.len() + self.crowded_out.len();
-        self.open.retain(|open| open.group != group);
-        self.crowded_out.retain(|(other, ..)| *other != group);
-        self.waiting.remove(&group).is_some() || self.open.len() + self.crowded_out.len() < before
+    /// Stops the work that a later procedure claims, and reports its groups as unfinished.
+    pub(super) fn give_up(&mut self, claim: Claim, report: &mut Report) {
+        let mut lost = Vec::new();
+        let mut keeps = |group: GroupId, goal: &Goal| {
+            let is_claimed = match claim {
+                Claim::Group(claimed) => claimed == group,
+                Claim::Host(host) => goal.involves(host),
+            };
+            lost.extend(is_claimed.then_some(group));
+            !is_claimed
+        };
+        self.open.retain(|open| keeps(open.group, &open.goal));
+        self.crowded_out
+            .retain(|(group, goal, _)| keeps(*group, goal));
+        match claim {
+            // There is such a claim for each step of each group, so it must not search.
+            Claim::Group(group) => lost.extend(self.waiting.remove(&group).map(|_| group)),
+            Claim::Host(_) => self.waiting.retain(|group, goal| keeps(*group, goal)),
+        }
+        report
+            .unfinished
+            .extend(lost.into_iter().map(|group| (group, Obstacle::Superseded)));
     }
 
     /// Goes on as far as possible, and returns whether all have ended.

@@ -7,7 +7,7 @@ use raft_core::groups::{
 };
 use raft_core::{GroupId, Input, NodeId, RequestId, Span};
 
-use super::world::{World, nodes};
+use super::world::{Work, World, nodes};
 
 const LIST: Procedure = Procedure::List(GroupId(0)..=GroupId(u64::MAX));
 
@@ -465,5 +465,148 @@ fn a_host_that_was_just_taken_off_the_list_is_not_awaited() {
     assert_eq!(
         Vec::from_iter(world.complete(1, LIST).answered),
         nodes(&[1, 2])
+    );
+}
+
+fn with_learners(voters: &[u64], learners: &[u64]) -> Procedure {
+    let mut hosts = GroupHosts::of_voters(nodes(voters));
+    hosts.learners = nodes(learners);
+    Procedure::SetHosts(BTreeMap::from([(GroupId(1), hosts)]))
+}
+
+fn is_page(work: &Work, from: u64, to: u64) -> bool {
+    work.host == from && work.touches(to) && format!("{:?}", work.packet()).contains("Page")
+}
+
+#[test]
+fn a_repeated_drain_does_not_undo_the_drain_back() {
+    let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
+    overtake(&mut world, &drain(3, &[4]));
+    world.complete(1, drain(4, &[3]));
+    assert_eq!(world.hosts_with(1), [1, 2, 3]);
+    world.run(5_000);
+    assert_eq!(world.hosts_with(1), [1, 2, 3]);
+}
+
+#[test]
+fn a_repeated_drain_does_not_undo_an_attach() {
+    let mut world = World::new(6).with_groups(1, &[1, 2, 3]);
+    overtake(&mut world, &drain(3, &[4, 5]));
+    world.attach(1, 1, 3).unwrap();
+    assert_eq!(world.hosts_with(1), [1, 2, 3, 4]);
+    world.run(5_000);
+    assert_eq!(world.hosts_with(1), [1, 2, 3, 4]);
+}
+
+#[test]
+fn a_left_move_does_not_refill_a_drained_host() {
+    let mut world = World::new(6).with_groups(1, &[1, 2, 3]);
+    world.hold(|work| matches!(work.output, GroupsOutput::DeleteStore(_)));
+    world.begin(6, set_hosts(1, &[1, 2, 4]));
+    world.run(600);
+    world.release();
+    world.complete(1, drain(4, &[5]));
+    assert_eq!(world.hosts_with(1), [1, 2, 5]);
+    world.run(5_000);
+    assert_eq!(world.hosts_with(1), [1, 2, 5]);
+}
+
+#[test]
+fn a_planning_drain_is_superseded() {
+    let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
+    world.lose(|work| is_page(work, 2, 5));
+    world.begin(5, drain(3, &[4]));
+    world.run(10);
+    world.heal();
+    world.complete(1, drain(3, &[4]));
+    world.complete(1, set_hosts(1, &[1, 2, 3]));
+    assert_eq!(world.hosts_with(1), [1, 2, 3]);
+    world.run(5_000);
+    assert_eq!(world.hosts_with(1), [1, 2, 3]);
+}
+
+#[test]
+fn a_group_is_not_reduced_to_its_full_replica() {
+    let mut world = World::new(2).with_groups(1, &[1, 2]);
+    world.groups_mut(2).set_disk_full(true);
+    let report = world.call(1, set_hosts(1, &[2])).unwrap();
+    assert_eq!(world.hosts_with(1), [1, 2], "{report}");
+}
+
+#[test]
+fn a_dead_voter_does_not_count_beside_a_full_one() {
+    let mut world = World::new(5).with_groups(1, &[1, 2, 3, 4, 5]);
+    world.crash(2);
+    world.run(5_000);
+    world.groups_mut(3).set_disk_full(true);
+    let report = world.call(1, set_hosts(1, &[1, 2, 3])).unwrap();
+    assert_eq!(world.hosts_with(1), [1, 2, 3, 4, 5], "{report}");
+}
+
+#[test]
+fn a_dead_voter_does_not_count_beside_a_wrong_one() {
+    let mut world = World::with(5, |number, program| {
+        program.compare_interval = Span::from_millis(1_000);
+        program.is_faulty = number == 3;
+    });
+    world.create(1, 1, &[1, 2, 3, 4, 5]).unwrap();
+    world.run(3_000);
+    world.write(1, 1, 7).unwrap();
+    assert!(world.run_until(60_000, |world| world.replica(3, 1).is_wrong()));
+    world.crash(2);
+    world.run(5_000);
+    let report = world.call(1, set_hosts(1, &[1, 2, 3])).unwrap();
+    assert_eq!(world.hosts_with(1), [1, 2, 3, 4, 5], "{report}");
+}
+
+#[test]
+fn a_drain_passes_over_a_full_learner() {
+    let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
+    world.complete(1, with_learners(&[1, 2, 3], &[4]));
+    world.groups_mut(4).set_disk_full(true);
+    world.complete(1, drain(1, &[4, 5]));
+    assert_eq!(world.voters(2, 1), [2, 3, 5]);
+}
+
+#[test]
+fn a_drain_with_a_full_learner_can_succeed() {
+    let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
+    world.complete(1, with_learners(&[1, 2, 3], &[4]));
+    world.groups_mut(3).set_disk_full(true);
+    world.groups_mut(4).set_disk_full(true);
+    let _ = world.call(1, drain(1, &[4, 5]));
+    world.complete(1, drain(1, &[4, 5]));
+}
+
+#[test]
+fn a_host_that_fills_during_the_catch_up_keeps_no_learner() {
+    let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
+    world.hold(|work| work.host == 4 && work.writes() == Some(1));
+    let request = world.begin(1, drain(3, &[4, 5]));
+    world.run(100);
+    world.groups_mut(4).set_disk_full(true);
+    assert!(world.run_until(1_000_000, |world| world.ended.contains_key(&request)));
+    let report = world.ending(request).unwrap();
+    assert_eq!(
+        world.hosts_with(1),
+        [1, 2, 5],
+        "{report} {:?}",
+        world.status(1, 1).configuration
+    );
+}
+
+#[test]
+fn a_check_does_not_rely_on_answers_from_before_a_slow_one() {
+    let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
+    world.lose(|work| is_page(work, 4, 1));
+    let request = world.begin(1, Procedure::CheckStop(NodeId(2)));
+    world.run(10);
+    world.crash(3);
+    world.run(1_500);
+    assert!(!world.linked(1).contains(&3));
+    world.heal();
+    assert_eq!(
+        world.ending(request).unwrap().unfinished,
+        [(GroupId(1), Obstacle::Needed(NodeId(2)))]
     );
 }

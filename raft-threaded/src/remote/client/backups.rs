@@ -5,7 +5,7 @@
 //!
 //! Invariant: a file has its name only once it is complete, so a repeated call goes on where the last one has ended.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -28,6 +28,8 @@ use crate::types::host_error::HostError;
 
 const MANIFEST: &str = "groups.json";
 const PARTIAL_MANIFEST: &str = "groups.partial.json";
+/// The name of a list that is about to replace the partial one.
+const NEXT_MANIFEST: &str = "groups.next.json";
 const FORMAT: u32 = 1;
 /// The number of groups that are copied at the same time. A host takes only a few snapshots at once.
 const WORKERS: usize = 8;
@@ -59,7 +61,8 @@ impl RemoteHosts {
     ) -> Result<Report, AdminError> {
         let listed = self.admin().list()?;
         let found = BTreeMap::from_iter(listed.groups.iter().map(|info| (info.group, info)));
-        let manifest = if folder.join(MANIFEST).exists() {
+        let has_all_groups = folder.join(MANIFEST).exists();
+        let manifest = if has_all_groups {
             Manifest::resume(folder)?
         } else {
             Manifest::begin(folder, &listed)?
@@ -78,7 +81,9 @@ impl RemoteHosts {
         if !failed.is_empty() {
             return Err(AdminError::Groups(failed));
         }
-        report.silent = listed.silent;
+        if !has_all_groups {
+            report.silent = listed.silent;
+        }
         require_complete(report)
     }
 
@@ -89,7 +94,7 @@ impl RemoteHosts {
     /// # Errors
     ///
     /// If a file is missing or damaged, or a group exists; remove it first. A group that was restored from this folder before is
-    /// kept as it is, with any later writes, so the call can be repeated.
+    /// kept with any later writes, and with its hosts once it has several voters. So the call can be repeated.
     pub fn restore_all(
         &self,
         folder: &Path,
@@ -102,20 +107,16 @@ impl RemoteHosts {
             BTreeMap::from_iter(groups.map(|(group, former)| (group, hosts(group, former))));
         // A silent host may have a group of an earlier attempt, which would get a twin.
         let listed = require_complete(self.admin().list()?)?;
-        let mut all_hosts = wanted.values().flat_map(GroupHosts::iter);
-        if let Some(host) = all_hosts.find(|host| !listed.answered.contains(host)) {
-            return Err(Obstacle::UnknownHost(host).into());
-        }
-        drop(all_hosts);
         let existing = BTreeMap::from_iter(listed.groups.iter().map(|info| (info.group, info)));
         let is_restored = |info: &GroupInfo| info.cluster.0 >> RANDOM_BITS == id.into();
-        for (group, info) in existing.iter().filter(|(_, info)| is_restored(info)) {
-            // A restore gives a group one voter and then all. With any other voters, an operator has moved it since.
-            if let Some(hosts) = wanted.get_mut(group)
-                && info.hosts.voters != Vec::from_iter(first_host(*group, &hosts.voters))
-                && BTreeSet::from_iter(&info.hosts.voters) != BTreeSet::from_iter(&hosts.voters)
-            {
+        for (group, hosts) in &mut wanted {
+            // A restore gives a group one voter, and then all of its members in one change. An operator may have moved it since.
+            let present = existing.get(group).filter(|info| is_restored(info));
+            if let Some(info) = present.filter(|info| info.hosts.voters.len() > 1) {
                 hosts.clone_from(&info.hosts);
+            }
+            if let Some(host) = hosts.iter().find(|host| !listed.answered.contains(host)) {
+                return Err(Obstacle::UnknownHost(host).into());
             }
         }
         let restore = |group| match existing.get(&group) {
@@ -214,31 +215,38 @@ impl Manifest {
             .groups
             .iter()
             .filter(|info| info.cluster != ClusterId::NONE);
+        let mut groups = BTreeMap::from_iter(groups.map(|info| (info.group, info.hosts.clone())));
+        if has_begun {
+            // The hosts of a group may be gone for good, and its file the only copy.
+            let earlier = Self::parse(&partial)?.groups.into_iter();
+            for (group, hosts) in earlier.filter(|(group, _)| file_of(folder, *group).exists()) {
+                groups.entry(group).or_insert(hosts);
+            }
+        }
+        let id = u64::try_from(draw()? % (1 << 53)).expect("it has 53 bits");
         let manifest = Self {
             format: FORMAT,
-            id: u64::try_from(draw()? % (1 << 53))
-                .expect("it has 53 bits")
-                .max(1),
-            groups: groups
-                .map(|info| (info.group, info.hosts.clone()))
-                .collect(),
+            id: id.max(1),
+            groups,
         };
-        let path = match (listed.silent.is_empty(), has_begun) {
-            (true, _) => folder.join(MANIFEST),
-            (false, false) => partial.clone(),
-            (false, true) => return Ok(manifest),
-        };
+        // The list has the partial name at any moment before it has the final one.
+        let next = folder.join(NEXT_MANIFEST);
         let write = || {
-            let mut file = NewFile::create(&path)?;
+            if next.exists() {
+                fs::remove_file(&next)?;
+            }
+            let mut file = NewFile::create(if has_begun { &next } else { &partial })?;
             file.append(&serde_json::to_vec(&manifest)?)?;
             file.publish()?;
             if has_begun {
-                fs::remove_file(&partial)
-            } else {
-                Ok(())
+                fs::rename(&next, &partial)?;
             }
+            if listed.silent.is_empty() {
+                fs::rename(&partial, folder.join(MANIFEST))?;
+            }
+            File::open(folder)?.sync_all()
         };
-        write().map_err(|error| unusable(&path, error))?;
+        write().map_err(|error| unusable(&partial, error))?;
         Ok(manifest)
     }
 
@@ -266,21 +274,22 @@ impl Manifest {
             );
             return Err(unusable(folder, cause));
         }
-        let text = fs::read_to_string(&path).map_err(|error| unusable(&path, error))?;
+        Self::parse(&path)
+    }
+
+    fn parse(path: &Path) -> Result<Self, AdminError> {
+        let text = fs::read_to_string(path).map_err(|error| unusable(path, error))?;
         // An operator may have removed groups from the list in an editor.
         let manifest: Self =
             serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
-                unusable(
-                    &path,
-                    format_args!("expected the list of a backup: {error}"),
-                )
+                unusable(path, format_args!("expected the list of a backup: {error}"))
             })?;
         if manifest.format != FORMAT || manifest.id == 0 {
             let Self { format, id, .. } = manifest;
             let cause = format!(
                 "expected format {FORMAT} and an id above 0, found format {format} and id {id}"
             );
-            return Err(unusable(&path, cause));
+            return Err(unusable(path, cause));
         }
         Ok(manifest)
     }
