@@ -17,7 +17,7 @@ use crate::world::Ending;
 
 /// The calls without faults within which a procedure has to succeed. A leader gives up a catch-up that is slower than its limit.
 const ATTEMPTS: u64 = 4;
-/// The changes of other procedures that one waits for, before it gives a group up.
+/// The number of other changes of a group for which a procedure may wait.
 const RIVALS: u64 = 16;
 /// The fewest voters that survive the loss of a host.
 const TOLERANT: u64 = 3;

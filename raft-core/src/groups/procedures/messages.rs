@@ -17,7 +17,7 @@ pub(crate) enum Order {
         call: u64,
         first: GroupId,
         last: GroupId,
-        /// What the procedure takes from older ones, and its age.
+        /// The claim of the procedure, and its age.
         claim: Option<(Claim, Span)>,
     },
     /// Asks a leader for a change. `expect` in it names the configuration.
@@ -73,7 +73,7 @@ pub(crate) struct Page {
     pub(super) is_disk_full: bool,
 }
 
-/// What a host has of one group.
+/// The state of one group on a host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct View {
     /// `None` while a store is being created or deleted, or may still be created with a ticket.
@@ -105,7 +105,7 @@ pub(crate) struct StoreState {
     pub(super) is_running: bool,
 }
 
-/// What only a leader knows.
+/// The state that only a leader has.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Leading {
     pub(super) term: Term,

@@ -80,7 +80,7 @@ struct Exchange {
     to: Vec<NodeId>,
     lost: Option<NodeId>,
     wanted: BTreeMap<GroupId, Goal>,
-    /// What later procedures have claimed before this one knows its groups.
+    /// The claims of later procedures that arrive before this one knows its groups.
     claims: BTreeSet<Claim>,
 }
 
