@@ -266,9 +266,14 @@ impl<S: Machine> Cluster<S> {
     /// Drains a host, and carries out its outputs. If it dies among those of one replica, that replica came last.
     pub(super) fn drain_host(&mut self, node: NodeId) {
         let at = self.local(node);
+        let serves_ports = self.worlds().any(|world| world.port_work.is_awaited());
         let Some(host) = &mut self.world.hosts[place(node)] else {
             return;
         };
+        // The position of a reply lasts only until the replica's next turn, and the outputs are carried out after all of them.
+        if let Some(batch) = host.batch.as_mut().filter(|_| serves_ports) {
+            batch.clear();
+        }
         let outputs = host.drain(at);
         let chores = take(&mut host.chores);
         self.check_new_stores(node, &outputs);

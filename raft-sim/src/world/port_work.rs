@@ -31,6 +31,12 @@ pub(crate) struct WorkDone<R> {
     pub(crate) response: Response<Witnessed<R>>,
 }
 
+impl<R> PortWork<R> {
+    pub(super) fn is_awaited(&self) -> bool {
+        !self.receipts.is_empty()
+    }
+}
+
 impl<R> Default for PortWork<R> {
     fn default() -> Self {
         Self {
