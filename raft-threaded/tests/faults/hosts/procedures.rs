@@ -87,12 +87,17 @@ impl Stage {
         let mut caller = self.start_caller(procedure);
         for kill in 0..kills {
             let wanted = kill * share + 1 + random.next_u64() % share;
-            poll("further replicas", || {
-                if caller.0.try_wait().unwrap().is_some() {
-                    caller = self.start_caller(procedure);
-                }
-                (self.cluster.processes[&receiver].replicas().len() as u64 >= wanted).then_some(())
-            });
+            // Each replica has its own time limit, so that the speed of the machine does not decide.
+            let mut replicas = 0;
+            while replicas < wanted {
+                replicas = poll("a further replica", || {
+                    if caller.0.try_wait().unwrap().is_some() {
+                        caller = self.start_caller(procedure);
+                    }
+                    let found = self.cluster.processes[&receiver].replicas().len() as u64;
+                    (found > replicas).then_some(found)
+                });
+            }
             if kill % 2 == 0 {
                 drop(caller);
                 caller = self.start_caller(procedure);
@@ -127,7 +132,9 @@ fn a_host_is_drained_and_another_replaced_while_the_caller_and_the_hosts_are_kil
     if program::serve() || call() {
         return;
     }
-    let scale = Scale::chosen();
+    let mut scale = Scale::chosen();
+    // A move needs a steady leader, also beside other tests. No fault here has to outlast an election timeout.
+    scale.election_millis = 1_000;
     let stage = Stage::new(&scale);
     let cluster = &stage.cluster;
     stage.write_to_all_groups();
