@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) const SETTINGS: &str = "RAFT_UPGRADE_SETTINGS";
 /// The time after which a request counts as failed.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-pub(super) const ADMIN_PASSWORD: &str = "sesame";
+pub(crate) const ADMIN_PASSWORD: &str = "sesame";
 /// The counter of [`Order::Add`]. Remote clients use other ones.
 pub(crate) const LOCAL_COUNTER: u64 = 0;
 
