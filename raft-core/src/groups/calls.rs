@@ -318,12 +318,17 @@ impl<S: StateMachine> Groups<S> {
 
     /// Ends the survey of a call, and the call itself, if they wait for nobody. Returns the questions that are open otherwise.
     fn advance_call(&mut self, number: u64) -> Vec<(NodeId, Content)> {
-        let Some(call) = self.calls.open.get_mut(&number) else {
+        let Some(group) = self.calls.open.get(&number).map(|call| call.group) else {
             return Vec::new();
         };
-        let group = call.group;
+        let here = self.cluster_here(group);
+        let call = self.calls.open.get_mut(&number).expect("it was just found");
         if let Some(survey) = call.open_survey() {
-            let awaited = survey.awaited(self.now, &self.links, &self.options);
+            let mut awaited = survey.awaited(self.now, &self.links, &self.options);
+            if awaited.is_empty() && survey.repeat(self.now) {
+                survey.add(self.node, here);
+                awaited = survey.awaited(self.now, &self.links, &self.options);
+            }
             if !awaited.is_empty() {
                 let question = Content::AskClusters {
                     call: number,

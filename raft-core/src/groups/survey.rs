@@ -1,5 +1,8 @@
 //! The question to all linked hosts whether a group id is in use, before a group is created with it.
 //!
+//! The hosts answer at different times. A group that moves meanwhile can be on none of them when it answers. So a survey that finds
+//! nothing asks again. A group escapes both rounds only if it leaves all of its hosts during each.
+//!
 //! Invariant: a survey that ends without an answer of some host has waited for it while it could still answer in time.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -17,8 +20,11 @@ const PATIENCE_TIMEOUTS: u64 = 8;
 
 #[derive(Debug)]
 pub(super) struct Survey {
+    /// When this round has begun, and the hosts that have answered in it.
     begun: Time,
     answered: BTreeSet<NodeId>,
+    /// The hosts that have answered in the first round, once the second one has begun. It waits for no others.
+    first_round: Option<BTreeSet<NodeId>>,
     /// The hosts that have a replica of the group, with its cluster.
     found: BTreeMap<NodeId, ClusterId>,
     /// When it has ended. Later answers do not count.
@@ -36,6 +42,7 @@ impl Survey {
         Self {
             begun: now,
             answered: BTreeSet::new(),
+            first_round: None,
             found: BTreeMap::new(),
             ended: None,
         }
@@ -46,6 +53,16 @@ impl Survey {
         if self.answered.insert(host) {
             self.found.extend(cluster.map(|cluster| (host, cluster)));
         }
+    }
+
+    /// Begins the second round if the first one has found nothing, and returns whether it does.
+    pub(super) fn repeat(&mut self, now: Time) -> bool {
+        let is_needed = self.first_round.is_none() && self.found.is_empty();
+        if is_needed {
+            self.begun = now;
+            self.first_round = Some(core::mem::take(&mut self.answered));
+        }
+        is_needed
     }
 
     /// Returns the hosts whose answers are missing and worth waiting for.
@@ -61,9 +78,11 @@ impl Survey {
             let is_new = now < link.created + patience;
             link.peer != Peer::Older && (link.is_up() || is_new) && now < self.begun + patience
         };
-        let missing = links
-            .iter()
-            .filter(|(host, _)| !self.answered.contains(host));
+        let is_missing = |host: &NodeId| {
+            let first_round = self.first_round.as_ref();
+            !self.answered.contains(host) && first_round.is_none_or(|first| first.contains(host))
+        };
+        let missing = links.iter().filter(|(host, _)| is_missing(host));
         let awaited = missing.filter(|(_, link)| options.requires_all_answers || may_answer(link));
         awaited.map(|(host, _)| *host).collect()
     }

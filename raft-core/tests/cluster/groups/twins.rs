@@ -77,6 +77,23 @@ fn lost_questions_are_repeated() {
     assert_eq!(world.result(request), exists_on(&world, 3));
 }
 
+/// Regression: the new host answered before the group arrived, and the old one after it had left.
+#[test]
+fn a_group_that_moves_between_the_answers_is_found() {
+    let mut world = World::new(3).with_groups(1, &[1]);
+    world.hold(|work| work.host == 3 && work.touches(1));
+    let request = world.begin_create(3, 1, &[1]);
+    world.run(10);
+    world.attach(1, 1, 2).unwrap();
+    world.detach(1, 1, 1).unwrap();
+    world.run(20);
+    world.delete(1, 1, false).unwrap();
+    assert!(!world.done.contains_key(&request));
+    world.release();
+    assert_eq!(world.result(request), exists_on(&world, 2));
+    assert!(world.hosts[&1].stores.is_empty());
+}
+
 #[test]
 fn hosts_that_return_while_a_creation_waits_are_asked() {
     let mut world = with_a_moved_group();
