@@ -212,7 +212,11 @@ impl Running {
                     goals.append(&mut exchange.wanted);
                     report.silent = inventory.silent;
                     report.silent.retain(|host| Some(*host) != exchange.lost);
-                    relocate(goals, exchange.lost, &exchange.claims, report)
+                    let mut relocations = Relocations::new(goals, exchange.lost, report);
+                    for claim in &exchange.claims {
+                        relocations.give_up(*claim, report);
+                    }
+                    Stage::Relocating(relocations)
                 }
                 Stage::Relocating(relocations) => return Ok(relocations.poll(context, report)),
                 Stage::Passes(passes) => return passes.poll(context, report),
@@ -249,15 +253,13 @@ fn first_stage(
             context,
             groups.clone(),
         ))),
-        Procedure::SetHosts(wanted) => Ok(relocate(
-            goals_of(context, wanted)?,
-            None,
-            &BTreeSet::new(),
-            report,
-        )),
+        Procedure::SetHosts(wanted) => {
+            let goals = goals_of(context, wanted)?;
+            Ok(Stage::Relocating(Relocations::new(goals, None, report)))
+        }
         Procedure::Remove(groups) => {
-            let goals = groups.iter().map(|group| (*group, Goal::Removed));
-            Ok(relocate(goals.collect(), None, &BTreeSet::new(), report))
+            let goals = groups.iter().map(|group| (*group, Goal::Removed)).collect();
+            Ok(Stage::Relocating(Relocations::new(goals, None, report)))
         }
         Procedure::Drain { from, to } => {
             context.check_known(*from)?;
@@ -313,20 +315,6 @@ fn goals_of(
         goals.insert(*group, Goal::Hosts(hosts.clone()));
     }
     Ok(goals)
-}
-
-fn relocate(
-    goals: BTreeMap<GroupId, Goal>,
-    lost: Option<NodeId>,
-    claims: &BTreeSet<Claim>,
-    report: &mut Report,
-) -> Stage {
-    report.total = goals.len();
-    let mut relocations = Relocations::new(goals, lost);
-    for claim in claims {
-        relocations.give_up(*claim, report);
-    }
-    Stage::Relocating(relocations)
 }
 
 fn list(inventory: Inventory) -> Report {

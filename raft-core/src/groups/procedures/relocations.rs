@@ -2,11 +2,11 @@
 //!
 //! Invariant: the groups follow from the stores that exist, so a repetition also finds what an interrupted call has left over.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use crate::membership::change::ChangeRefusal;
-use crate::types::{GroupId, NodeId};
+use crate::types::{GroupId, NodeId, Time};
 
 use super::context::Context;
 use super::interface::{Obstacle, Report};
@@ -21,6 +21,8 @@ const WINDOW_FACTOR_MIN: usize = 2;
 const WINDOW_FACTOR_MAX: usize = 8;
 /// Link timeouts within which a relocation counts as quick.
 const QUICK_TIMEOUTS: u64 = 8;
+/// The lone attempts that may fail in a row. A replica goes on fetching after its attempt has failed, so a lone one may wait, too.
+const LONE_FAILURES_MAX: u32 = 3;
 
 #[derive(Debug)]
 pub(super) struct Relocations {
@@ -29,21 +31,30 @@ pub(super) struct Relocations {
     /// The number by which quick relocations have raised the limit of open ones.
     raised_by: usize,
     /// The groups whose new replicas have not caught up beside others. They may only have waited for their turn, so each is tried
-    /// again alone, until one fails that way too.
-    crowded_out: Vec<(GroupId, Goal, Obstacle)>,
-    is_retrying: bool,
+    /// again alone. Their hosts receive the snapshots in this order.
+    crowded_out: VecDeque<(GroupId, Goal, Obstacle)>,
+    /// The lone attempts that have failed since the last success; `None` before the first attempt.
+    lone_failures: Option<u32>,
+    /// When it may end, once it has been superseded.
+    ends_at: Option<Time>,
     /// A host whose silence leaves nothing to do, because its disk is lost.
     lost: Option<NodeId>,
 }
 
 impl Relocations {
-    pub(super) const fn new(goals: BTreeMap<GroupId, Goal>, lost: Option<NodeId>) -> Self {
+    pub(super) fn new(
+        goals: BTreeMap<GroupId, Goal>,
+        lost: Option<NodeId>,
+        report: &mut Report,
+    ) -> Self {
+        report.total = goals.len();
         Self {
             waiting: goals,
             open: Vec::new(),
             raised_by: 0,
-            crowded_out: Vec::new(),
-            is_retrying: false,
+            crowded_out: VecDeque::new(),
+            lone_failures: None,
+            ends_at: None,
             lost,
         }
     }
@@ -90,13 +101,13 @@ impl Relocations {
                 self.open.push(Relocation::new(context, group, goal));
             }
             if self.open.is_empty()
-                && let Some((group, goal, _)) = self.crowded_out.pop()
+                && let Some((group, goal, _)) = self.crowded_out.pop_front()
             {
-                self.is_retrying = true;
+                self.lone_failures.get_or_insert(0);
                 self.open.push(Relocation::new(context, group, goal));
             }
             let Some(relocation) = self.open.get_mut(position) else {
-                return self.open.is_empty();
+                return self.open.is_empty() && self.may_end(context, report);
             };
             let result = relocation.poll(context);
             let is_quick = context.now <= relocation.begun + quick;
@@ -112,15 +123,19 @@ impl Relocations {
                     silent.retain(|host| Some(*host) != self.lost);
                     report.silent.append(&mut silent);
                     report.finished += 1;
+                    self.lone_failures = self.lone_failures.map(|_| 0);
                     self.raised_by =
                         (window_max - window_min).min(self.raised_by + usize::from(is_quick));
                 }
-                Err(obstacle @ Obstacle::Change(ChangeRefusal::NotCaughtUp(_)))
-                    if report.total > 1 =>
-                {
+                Err(
+                    obstacle
+                    @ (Obstacle::Change(ChangeRefusal::NotCaughtUp(_)) | Obstacle::Slow(_)),
+                ) if report.total > 1 => {
+                    let goal = relocation.goal.clone();
                     self.crowded_out
-                        .push((relocation.group, relocation.goal.clone(), obstacle));
-                    if self.is_retrying {
+                        .push_back((relocation.group, goal, obstacle));
+                    self.lone_failures = self.lone_failures.map(|failures| failures + 1);
+                    if self.lone_failures == Some(LONE_FAILURES_MAX) {
                         let failed = self.crowded_out.drain(..);
                         report
                             .unfinished
@@ -131,6 +146,17 @@ impl Relocations {
             }
             self.open.swap_remove(position);
         }
+    }
+
+    /// Delays the end of a superseded procedure until its own claims have arrived. They would supersede its repetition, whose claims
+    /// would supersede the next one, for as long as the caller repeats without a pause.
+    fn may_end(&mut self, context: &mut Context<'_>, report: &Report) -> bool {
+        let mut obstacles = report.unfinished.iter().map(|(_, obstacle)| *obstacle);
+        if !obstacles.any(|obstacle| obstacle == Obstacle::Superseded) {
+            return true;
+        }
+        let arrival = context.now + context.timeouts(1);
+        context.has_reached(*self.ends_at.get_or_insert(arrival))
     }
 }
 

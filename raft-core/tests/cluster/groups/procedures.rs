@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use raft_core::groups::{
     GroupHosts, GroupsInput, GroupsOutput, Obstacle, Packet, Procedure, Report,
 };
-use raft_core::{GroupId, Input, NodeId, RequestId, Span};
+use raft_core::{Body, GroupId, Input, NodeId, RequestId, Span};
 
-use super::world::{Work, World, nodes};
+use super::world::{Fate, Work, World, nodes};
 
 const LIST: Procedure = Procedure::List(GroupId(0)..=GroupId(u64::MAX));
 
@@ -371,6 +371,35 @@ fn a_move_that_was_repeated_does_not_undo_the_next_one() {
     world.complete(1, set_hosts(1, &[1, 2, 3]));
     world.run(5_000);
     assert_eq!(world.voters(1, 1), [1, 2, 3]);
+}
+
+/// Regression: the claims of each call were still under way when it ended, and superseded the next one.
+#[test]
+fn a_superseded_call_can_be_repeated_without_a_pause() {
+    let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
+    let procedure = set_hosts(1, &[1, 2, 4]);
+    world.set_rule(|work| Fate::After(vec![if work.packet().is_some() { 30 } else { 1 }]));
+    world.begin(1, procedure.clone());
+    world.run(15);
+    let first = world.call(2, procedure.clone()).unwrap();
+    assert_eq!(first.unfinished, [(GroupId(1), Obstacle::Superseded)]);
+    world.complete(1, procedure);
+}
+
+/// Regression: a group was tried again while the snapshots of all other failed attempts were ahead of its own.
+#[test]
+fn groups_that_wait_too_long_for_their_snapshots_are_moved_by_one_call() {
+    let world = World::with(4, |_, program| {
+        program.host.snapshots_received_max = 1;
+        program.replica.catch_up_timeout = Span::from_millis(1_000);
+        program.replica.catch_up_rounds = 1;
+    });
+    let mut world = world.with_groups(12, &[1, 2, 3]);
+    world.set_rule(|work| {
+        let is_slow = matches!(work.body(), Some(Body::SnapshotChunk { .. }));
+        Fate::After(vec![if is_slow { 800 } else { 1 }])
+    });
+    assert_eq!(world.complete(2, drain(1, &[4])).finished, 12);
 }
 
 #[test]
