@@ -15,6 +15,10 @@ use crate::types::{Member, NodeId, Time};
 use super::slot::{Place, Slot};
 use super::{Groups, GroupsOutput};
 
+/// The most holders for each permit, including those whose images pause. A pause may be the computation of a large image, so
+/// without a limit, a busy processor would cause more and more of them.
+const HOLDERS_PER_PERMIT: usize = 4;
+
 /// A limited number of permits. Replicas get them in the order of their requests, but first those whose source has none.
 #[derive(Debug)]
 pub(super) struct Permits {
@@ -30,6 +34,8 @@ struct Request {
     source: NodeId,
     /// Whether the state machine has slow calls, for which the snapshot may have to wait.
     is_slow: bool,
+    /// Whether its image writes nothing at present. Another replica may use the permit meanwhile.
+    is_paused: bool,
 }
 
 impl Permits {
@@ -56,14 +62,33 @@ impl Permits {
                 place,
                 source,
                 is_slow,
+                is_paused: false,
             }),
             None if self.is_held(place) => self.held.retain(|other| other.place != place),
             None => self.waiting.retain(|other| other.place != place),
         }
-        if self.held.len() >= self.most {
+        self.grant_next()
+    }
+
+    /// Records whether the image of a holder pauses. Returns the replica that gets a permit because of that.
+    fn set_paused(&mut self, place: Place, is_paused: bool) -> Option<Place> {
+        let holder = self.held.iter_mut().find(|held| held.place == place)?;
+        let was_paused = core::mem::replace(&mut holder.is_paused, is_paused);
+        if is_paused && !was_paused {
+            self.grant_next()
+        } else {
+            None
+        }
+    }
+
+    fn grant_next(&mut self) -> Option<Place> {
+        let working = || self.held.iter().filter(|held| !held.is_paused);
+        if working().count() >= self.most
+            || self.held.len() >= self.most.saturating_mul(HOLDERS_PER_PERMIT)
+        {
             return None;
         }
-        let slow = self.held.iter().filter(|held| held.is_slow).count();
+        let slow = working().filter(|held| held.is_slow).count();
         let is_allowed = |request: &Request| !request.is_slow || slow == 0 || slow + 1 < self.most;
         // The fetches from a slow source last longest, so it would soon have all permits.
         let is_unserved = |request: &Request| {
@@ -151,10 +176,21 @@ impl<S: StateMachine> Groups<S> {
         slot.replica.bar_snapshots(true);
         slot.permit_ends = Time::NEVER;
         let is_slow = self.now < slot.slow_until;
-        if let Some(next) = self
-            .taking
-            .set_wanted(place, takes.then_some(self.node), is_slow)
-        {
+        let source = takes.then_some(self.node);
+        let next = self.taking.set_wanted(place, source, is_slow);
+        self.allow_snapshot(next);
+    }
+
+    /// Lets another replica take a snapshot while the image of this one pauses.
+    #[cold]
+    pub(super) fn follow_image(&mut self, place: Place) {
+        let is_paused = self.slots[place].replica.is_image_paused();
+        let next = self.taking.set_paused(place, is_paused);
+        self.allow_snapshot(next);
+    }
+
+    fn allow_snapshot(&mut self, next: Option<Place>) {
+        if let Some(next) = next {
             let slot = &mut self.slots[next];
             slot.replica.bar_snapshots(false);
             slot.permit_ends = self.now + slot.replica.node().options().request_timeout;

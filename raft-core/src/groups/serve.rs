@@ -176,6 +176,9 @@ impl<S: StateMachine> Groups<S> {
         let takes = slot.replica.is_taking();
         let source = slot.source();
         self.set_permits(place, takes, source);
+        if takes {
+            self.follow_image(place);
+        }
         if self.slots[place].replica.is_in_slow_call() {
             self.note_slow_call(place);
         }

@@ -20,7 +20,7 @@ pub enum Trouble {
     Halted(HaltReason),
     /// Its state [differs from that of the majority](Replica::is_wrong).
     WrongState,
-    /// A call of its state machine [does not return](Replica::is_hanging), or [its image](Replica::snapshot_hangs) writes nothing.
+    /// A call of its state machine [does not return](Replica::is_hanging), or [its image](Replica::set_image_pause) writes nothing.
     MachineHangs,
     /// Its writes wait for space.
     DiskFull,

@@ -93,7 +93,9 @@ struct Taking {
     bytes: u64,
     /// Whether the state has been found to be wrong since.
     is_wrong: bool,
-    /// Whether the driver has reported that the image does not write itself.
+    /// Whether the image has written nothing for the last election timeout.
+    is_paused: bool,
+    /// Whether it has once written nothing for the request timeout.
     hangs: bool,
 }
 
@@ -271,12 +273,20 @@ impl<S: StateMachine> Replica<S> {
         matches!(self.watchdog, Watchdog::Running(_)) && self.snapshots.taking.is_none()
     }
 
-    /// Reports that the image of the snapshot in progress has written nothing for the request timeout, although the disk is ready. Its
-    /// host then gives its permit to another replica. No driver has to report this, and the snapshot may still succeed.
-    pub fn snapshot_hangs(&mut self) {
+    /// Reports for how long the image of the snapshot in progress has written nothing, although the disk is ready. After an election
+    /// timeout, its host lets another replica take a snapshot beside it. After the request timeout, it counts as hanging.
+    ///
+    /// No driver has to report this, and the snapshot may still succeed.
+    pub fn set_image_pause(&mut self, pause: Span) {
+        let options = self.node.options();
         if let Some(taking) = &mut self.snapshots.taking {
-            taking.hangs = true;
+            taking.is_paused = pause >= options.election_timeout;
+            taking.hangs |= pause >= options.request_timeout;
         }
+    }
+
+    pub(crate) fn is_image_paused(&self) -> bool {
+        self.snapshots.taking.is_some_and(|taking| taking.is_paused)
     }
 
     pub(crate) const fn image_hangs(&self) -> bool {
@@ -494,6 +504,7 @@ impl<S: StateMachine> Replica<S> {
             id: snapshot.id,
             bytes: self.snapshots.bytes,
             is_wrong: false,
+            is_paused: false,
             hangs: false,
         });
         self.snapshots.storing(snapshot.id);

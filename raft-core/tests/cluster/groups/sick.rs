@@ -139,6 +139,39 @@ fn a_hanging_task_loses_its_permit_and_its_late_image_waits_for_a_new_one() {
     world.reply(late).unwrap();
 }
 
+fn pause_image(world: &mut World, group: u64, pause: Span) {
+    world.request(1, group, |replica, _, _| replica.set_image_pause(pause));
+    world.run(10);
+}
+
+/// Regression: images that hung kept their permits for the request timeout, and the log refused the writes of all groups.
+#[test]
+fn an_image_that_pauses_lends_its_permit() {
+    let world = World::with(1, |_, program| program.host.snapshots_taken_max = 1);
+    let mut world = world.with_groups(6, &[1]);
+    let timeout = world.hosts[&1].program.replica.election_timeout;
+    world.hold(writes_image);
+    for group in 1..=6 {
+        snapshot(&mut world, 1, group);
+        world.run(1);
+    }
+    pause_image(&mut world, 1, Span(timeout.0 - 1));
+    assert_eq!(world.held.len(), 1);
+    pause_image(&mut world, 1, timeout);
+    assert_eq!(world.held.len(), 2);
+
+    pause_image(&mut world, 1, Span(0));
+    pause_image(&mut world, 2, timeout);
+    assert_eq!(world.held.len(), 2, "the first image writes again");
+    for group in [1, 3, 4] {
+        pause_image(&mut world, group, timeout);
+    }
+    assert_eq!(world.held.len(), 4, "a permit has at most four holders");
+    let hang = world.hosts[&1].program.replica.request_timeout;
+    pause_image(&mut world, 1, hang);
+    assert_eq!(world.held.len(), 5);
+}
+
 /// Regression: replicas that waited for their slow state machines had all permits, and the log refused the writes of the others.
 #[test]
 fn slow_state_machines_leave_a_permit_to_the_others() {

@@ -202,11 +202,14 @@ impl<S: Hosted> Replicas<S> {
         group.begin_export(io);
         let first_part = group.state.copies.pop();
         let reads = group.state.has_reads().then(|| group.replica.take_task());
-        let due = group
-            .state
-            .next_deadline()
-            .into_iter()
-            .fold(io.now + IDLE, Time::min);
+        // Other replicas wait for the permit of an image that pauses.
+        let interval = if active.lane.as_ref().is_some_and(|lane| lane.is_running()) {
+            IDLE.min(self.setup.options.heartbeat_interval)
+        } else {
+            IDLE
+        };
+        let deadline = group.state.next_deadline();
+        let due = deadline.into_iter().fold(io.now + interval, Time::min);
         if core::mem::take(&mut group.state.has_input) {
             self.groups.replica_mut(id);
         }
@@ -240,11 +243,10 @@ impl<S: Hosted> Replicas<S> {
                 continue;
             };
             let id = entry.id;
-            if let Some(lane) = &mut active.lane
-                && lane.hangs(io.now, self.setup.options.request_timeout)
+            if let Some(lane) = active.lane.as_mut().filter(|lane| lane.is_running())
                 && let Some(replica) = self.groups.replica_mut(id)
             {
-                replica.snapshot_hangs();
+                replica.set_image_pause(lane.pause(io.now));
             }
             let replica = self.groups.replica(id);
             let is_busy = replica.is_some_and(|it| it.is_calling() || it.receiving().is_some())

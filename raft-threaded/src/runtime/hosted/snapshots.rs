@@ -52,14 +52,16 @@ impl<I> Lane<I> {
         }
     }
 
-    /// Returns whether the job that runs has not used its disk for this time, so that it waits for the program's code. Call it at
-    /// intervals.
-    pub(super) fn hangs(&mut self, now: Time, patience: Span) -> bool {
-        let count = self.activity.at_rest().filter(|_| self.is_running);
+    pub(super) const fn is_running(&self) -> bool {
+        self.is_running
+    }
+
+    /// Returns for how long the job that runs has not used its disk, so that it waits for the program's code. Call it at intervals.
+    pub(super) fn pause(&mut self, now: Time) -> Span {
+        let count = self.activity.at_rest();
         let unchanged = self.resting.filter(|(before, _)| Some(*before) == count);
         self.resting = unchanged.or(count.map(|count| (count, now)));
-        self.resting
-            .is_some_and(|(_, since)| since + patience <= now)
+        self.resting.map_or(Span(0), |(_, since)| now - since)
     }
 
     pub(super) fn is_busy(&mut self, now: Time) -> bool {
