@@ -128,6 +128,16 @@ pub fn check_address(text: &str) -> Result<(), AddressError> {
     parse_address(text).map(drop).map_err(|_| AddressError)
 }
 
+/// Returns the address of a client port that a node has advertised. One that is only `:port` gets the name at which peers reach
+/// that node, if it is known.
+pub(crate) fn complete_address(advertised: &str, of_peers: Option<&String>) -> Option<String> {
+    if !advertised.starts_with(':') {
+        return Some(advertised.to_string());
+    }
+    let (name, _) = of_peers?.rsplit_once(':')?;
+    Some(format!("{name}{advertised}"))
+}
+
 /// Parses an address at which other nodes can connect to a node, and returns it as `host:port`.
 ///
 /// Spaces around the address, `tcp://` before it and a slash after it are dropped. IPv6 addresses get brackets. Port 0

@@ -310,7 +310,8 @@ fn in_parallel(
         let (results, finished) = unbounded();
         for _ in 0..WORKERS {
             let results = results.clone();
-            let (queued, work) = (&queued, &work);
+            let queued = &queued;
+            let work = &work;
             // The sending fails only if `progress` has panicked.
             scope.spawn(move || {
                 queued

@@ -6,7 +6,7 @@ use raft_core::replica::{Batch, EventLog, Filter, Position, Replica, StateMachin
 use raft_core::{ClusterId, Event, Input, NodeId, Options, RoleKind, Span, Time};
 
 use super::replies::Completion;
-use crate::types::address::parse_address;
+use crate::types::address::{complete_address, parse_address};
 
 /// Each member with the address of its client port, if that is known.
 type Members = Vec<(NodeId, Option<String>)>;
@@ -109,16 +109,12 @@ impl Publisher {
     }
 }
 
-/// Returns the members if they have changed. An address that is only `:port` gets the host at which peers reach the member.
+/// Returns the members if they have changed.
 fn take_members<S: StateMachine>(replica: &mut Replica<S>) -> Option<Members> {
     let members = replica.take_directory()?.into_iter();
     let peers = &replica.status().configuration.addresses;
     let complete = |member, address: String| {
-        let host = match address.starts_with(':') {
-            true => peers.get(&member)?.rsplit_once(':')?.0,
-            false => "",
-        };
-        parse_address(&format!("{host}{address}")).ok()
+        parse_address(&complete_address(&address, peers.get(&member))?).ok()
     };
     let members = members.map(|(member, at)| (member.node, at.and_then(|at| complete(member, at))));
     Some(members.collect())

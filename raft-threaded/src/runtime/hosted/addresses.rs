@@ -6,6 +6,7 @@ use raft_core::NodeId;
 
 use super::Replicas;
 use crate::runtime::group::Hosted;
+use crate::types::address::complete_address;
 
 /// Gets each new list of addresses.
 pub(crate) type Listener = Box<dyn Fn(Vec<(NodeId, String)>) + Send>;
@@ -26,11 +27,8 @@ impl<S: Hosted> Replicas<S> {
 
     pub(super) fn publish_addresses(&self) {
         let complete = |(host, address): (NodeId, &str)| {
-            if !address.starts_with(':') {
-                return Some((host, address.to_string()));
-            }
-            let (name, _) = self.addresses.of_peers.get(&host)?.rsplit_once(':')?;
-            Some((host, format!("{name}{address}")))
+            let of_peers = self.addresses.of_peers.get(&host);
+            Some((host, complete_address(address, of_peers)?))
         };
         for listener in &self.addresses.listeners {
             listener(

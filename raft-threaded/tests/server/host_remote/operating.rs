@@ -311,6 +311,50 @@ fn a_backup_without_a_host_counts_only_once_it_is_repeated_with_that_host() {
 }
 
 #[test]
+fn a_partial_backup_keeps_the_groups_of_a_host_that_is_lost_later() {
+    let mut hosts = Hosts::start(3, false);
+    hosts.create(1, &[1]);
+    hosts.create(2, &[2]);
+    let remote = hosts.administrator(1);
+    list(&remote.admin());
+    let folder = hosts.folder.path().join("backup");
+    for _ in 0..2 {
+        hosts.stop_last();
+        let result = remote.backup_all(&folder, |_| {});
+        assert!(
+            matches!(result, Err(AdminError::Incomplete(_))),
+            "{result:?}"
+        );
+    }
+    fs::rename(
+        folder.join("groups.partial.json"),
+        folder.join("groups.json"),
+    )
+    .unwrap();
+
+    let others = Hosts::start(1, false);
+    let remote = others.administrator(1);
+    let restored = remote.restore_all(&folder, |_, _| GroupHosts::of_voters(ids([1])), |_| {});
+    assert_eq!(restored.unwrap().finished, 2);
+}
+
+#[test]
+fn a_repeated_restore_gives_a_group_with_one_voter_its_other_hosts() {
+    let hosts = Hosts::start(3, false);
+    let remote = hosts.fill(1);
+    let folder = hosts.folder.path().join("backup");
+    remote.backup_all(&folder, |_| {}).unwrap();
+    remote.admin().remove_group(GroupId(0)).unwrap();
+    // An interrupted restore leaves the same state.
+    let alone = |_, _| GroupHosts::of_voters(ids([2]));
+    remote.restore_all(&folder, alone, |_| {}).unwrap();
+    remote
+        .restore_all(&folder, |_, former| former, |_| {})
+        .unwrap();
+    assert_eq!(list(&remote.admin())[0].hosts.voters, ids([1, 2, 3]));
+}
+
+#[test]
 fn a_client_learns_the_new_port_of_a_host_that_it_was_given() {
     let mut hosts = Hosts::start(2, false);
     let remote = hosts.administrator(2);
