@@ -27,6 +27,10 @@ const WINDOW: usize = 512;
 /// The link timeouts after which a call makes room for the next one, because it may wait for a host that is down.
 const WINDOW_TIMEOUTS: u64 = 4;
 
+/// The most rounds of questions in a call: a survey has two, and is renewed at most once. The number of a call is a multiple of
+/// this, and a question adds its round.
+const ROUNDS: u64 = 4;
+
 #[derive(Debug, Default)]
 pub(super) struct Calls {
     open: BTreeMap<u64, Call>,
@@ -230,7 +234,7 @@ impl<S: StateMachine> Groups<S> {
             return;
         };
         let survey = match purpose {
-            Purpose::Create | Purpose::CheckUnused => Some(self.new_survey(group)),
+            Purpose::Create | Purpose::CheckUnused => Some(self.new_survey(group, 0)),
             Purpose::Attach(_) | Purpose::Explain(_) => None,
         };
         self.open_call(Call {
@@ -244,7 +248,7 @@ impl<S: StateMachine> Groups<S> {
     }
 
     fn open_call(&mut self, call: Call) {
-        let number = self.random.next_u64();
+        let number = self.random.next_u64() / ROUNDS * ROUNDS;
         self.calls.open.insert(number, call);
         let leaves = self.now + self.options.link_timeout.times(WINDOW_TIMEOUTS);
         self.calls.in_window.insert(number, leaves);
@@ -252,8 +256,8 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// Begins a survey with the answer of this host.
-    fn new_survey(&self, group: GroupId) -> Survey {
-        let mut survey = Survey::new(self.now);
+    fn new_survey(&self, group: GroupId, round: u64) -> Survey {
+        let mut survey = Survey::new(self.now, round);
         survey.add(self.node, self.cluster_here(group));
         survey
     }
@@ -325,13 +329,13 @@ impl<S: StateMachine> Groups<S> {
         let call = self.calls.open.get_mut(&number).expect("it was just found");
         if let Some(survey) = call.open_survey() {
             let mut awaited = survey.awaited(self.now, &self.links, &self.options);
-            if awaited.is_empty() && survey.repeat(self.now) {
+            if awaited.is_empty() && survey.repeat(self.now, &self.links) {
                 survey.add(self.node, here);
                 awaited = survey.awaited(self.now, &self.links, &self.options);
             }
             if !awaited.is_empty() {
                 let question = Content::AskClusters {
-                    call: number,
+                    call: number + survey.round,
                     groups: Vec::from([(group, ClusterId::NONE)]),
                 };
                 return awaited
@@ -361,10 +365,13 @@ impl<S: StateMachine> Groups<S> {
     pub(super) fn note_survey(
         &mut self,
         host: NodeId,
-        number: u64,
+        question: u64,
         found: &[(GroupId, ClusterId)],
     ) {
-        let Some(survey) = self.calls.open.get_mut(&number).and_then(Call::open_survey) else {
+        let round = question % ROUNDS;
+        let number = question - round;
+        let survey = self.calls.open.get_mut(&number).and_then(Call::open_survey);
+        let Some(survey) = survey.filter(|survey| survey.round == round) else {
             return;
         };
         survey.add(host, found.first().map(|(_, cluster)| *cluster));
@@ -459,9 +466,9 @@ impl<S: StateMachine> Groups<S> {
         let Some(call) = self.calls.open.get(&number) else {
             return;
         };
-        let is_outdated = |survey: &Survey| survey.is_outdated(self.now, &self.options);
-        if call.survey.as_ref().is_some_and(is_outdated) {
-            let survey = Some(self.new_survey(call.group));
+        let is_outdated = |survey: &&Survey| survey.is_outdated(self.now, &self.options);
+        if let Some(outdated) = call.survey.as_ref().filter(is_outdated) {
+            let survey = Some(self.new_survey(call.group, outdated.round + 1));
             self.calls
                 .open
                 .entry(number)

@@ -23,8 +23,10 @@ pub(super) struct Survey {
     /// When this round has begun, and the hosts that have answered in it.
     begun: Time,
     answered: BTreeSet<NodeId>,
-    /// The hosts that have answered in the first round, once the second one has begun. It waits for no others.
-    first_round: Option<BTreeSet<NodeId>>,
+    /// The number of this round among those of its call. Questions carry it, so that a late answer counts for no later round.
+    pub(super) round: u64,
+    /// The hosts that were linked and silent in the first round, once the second one has begun. It does not wait for them again.
+    silent: Option<BTreeSet<NodeId>>,
     /// The hosts that have a replica of the group, with its cluster.
     found: BTreeMap<NodeId, ClusterId>,
     /// When it has ended. Later answers do not count.
@@ -38,11 +40,12 @@ fn patience(options: &GroupsOptions) -> Span {
 }
 
 impl Survey {
-    pub(super) const fn new(now: Time) -> Self {
+    pub(super) const fn new(now: Time, round: u64) -> Self {
         Self {
             begun: now,
             answered: BTreeSet::new(),
-            first_round: None,
+            round,
+            silent: None,
             found: BTreeMap::new(),
             ended: None,
         }
@@ -56,11 +59,17 @@ impl Survey {
     }
 
     /// Begins the second round if the first one has found nothing, and returns whether it does.
-    pub(super) fn repeat(&mut self, now: Time) -> bool {
-        let is_needed = self.first_round.is_none() && self.found.is_empty();
+    pub(super) fn repeat(&mut self, now: Time, links: &BTreeMap<NodeId, Link>) -> bool {
+        let is_needed = self.silent.is_none() && self.found.is_empty();
         if is_needed {
+            let linked = links.iter().filter(|(_, link)| link.is_up());
+            let silent = linked
+                .map(|(host, _)| *host)
+                .filter(|host| !self.answered.contains(host));
+            self.silent = Some(silent.collect());
+            self.answered.clear();
             self.begun = now;
-            self.first_round = Some(core::mem::take(&mut self.answered));
+            self.round += 1;
         }
         is_needed
     }
@@ -79,8 +88,8 @@ impl Survey {
             link.peer != Peer::Older && (link.is_up() || is_new) && now < self.begun + patience
         };
         let is_missing = |host: &NodeId| {
-            let first_round = self.first_round.as_ref();
-            !self.answered.contains(host) && first_round.is_none_or(|first| first.contains(host))
+            let silent = self.silent.as_ref();
+            !self.answered.contains(host) && silent.is_none_or(|silent| !silent.contains(host))
         };
         let missing = links.iter().filter(|(host, _)| is_missing(host));
         let awaited = missing.filter(|(_, link)| options.requires_all_answers || may_answer(link));

@@ -25,10 +25,13 @@ pub(super) const ALL_GROUPS: RangeInclusive<GroupId> = GroupId(0)..=GroupId(u64:
 #[derive(Debug)]
 pub(super) struct Collector {
     call: u64,
-    last: GroupId,
+    groups: RangeInclusive<GroupId>,
     claim: Option<Claim>,
     awaited: BTreeMap<NodeId, Cursor>,
     found: Inventory,
+    has_next_round: bool,
+    /// The groups that the first of two rounds has found.
+    earlier: BTreeMap<GroupId, Stores>,
 }
 
 /// The next page of one host.
@@ -96,10 +99,21 @@ impl Collector {
         Self {
             awaited: hosts.iter().map(|host| (*host, cursor())).collect(),
             call: context.new_call(),
-            last: *groups.end(),
+            groups,
             claim: None,
             found: Inventory::default(),
+            has_next_round: false,
+            earlier: BTreeMap::new(),
         }
+    }
+
+    /// Lets it ask all hosts a second time, after their first answers.
+    ///
+    /// A group that moves can be on none of its hosts when they answer, and an older procedure moves groups until the claim reaches
+    /// it. The second round sees the result of both.
+    pub(super) const fn twice(mut self) -> Self {
+        self.has_next_round = true;
+        self
     }
 
     pub(super) const fn call(&self) -> u64 {
@@ -154,7 +168,7 @@ impl Collector {
                 let order = Order::Inspect {
                     call: self.call,
                     first: cursor.first,
-                    last: self.last,
+                    last: *self.groups.end(),
                     claim: self.claim.map(|claim| (claim, context.now - context.begun)),
                 };
                 context.send(host, order);
@@ -165,7 +179,19 @@ impl Collector {
         if !self.awaited.is_empty() {
             return Ok(None);
         }
-        Ok(Some(core::mem::take(&mut self.found)))
+        let mut found = core::mem::take(&mut self.found);
+        if self.has_next_round {
+            *self = Self {
+                claim: self.claim,
+                earlier: found.groups,
+                ..Self::of_all_hosts(context, self.groups.clone())
+            };
+            return self.poll(context);
+        }
+        for (group, stores) in core::mem::take(&mut self.earlier) {
+            found.groups.entry(group).or_insert(stores);
+        }
+        Ok(Some(found))
     }
 }
 

@@ -42,6 +42,8 @@ pub(super) struct Passes {
     /// The least work that any pass has left, and the number of passes since.
     least_work: usize,
     fruitless: u32,
+    /// The inventories of this pass that were dropped, because their answers had aged.
+    aged: u32,
 }
 
 #[derive(Debug)]
@@ -68,6 +70,7 @@ impl Passes {
             remaining: Vec::new(),
             least_work: usize::MAX,
             fruitless: 0,
+            aged: 0,
         }
     }
 
@@ -108,6 +111,7 @@ impl Passes {
                     if !is_due {
                         return Ok(false);
                     }
+                    self.aged = 0;
                     self.stage = Stage::Collecting(self.purpose.collector(context));
                 }
                 Stage::Collecting(collector) => {
@@ -115,9 +119,9 @@ impl Passes {
                         return Ok(false);
                     };
                     let is_check = matches!(self.purpose, Purpose::CheckStop { .. });
-                    if is_check && inventory.has_aged && self.fruitless + 1 < FRUITLESS_MAX {
+                    if is_check && inventory.has_aged && self.aged + 1 < FRUITLESS_MAX {
                         // A voter may have failed since it answered. Over links that are always slow, the last inventory has to do.
-                        self.fruitless += 1;
+                        self.aged += 1;
                         let answering = Vec::from_iter(inventory.answered.into_keys());
                         *collector = Collector::new(context, &answering, ALL_GROUPS);
                     } else if self.end_pass(context, &inventory, report)? {

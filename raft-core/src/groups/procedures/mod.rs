@@ -244,15 +244,14 @@ fn first_stage(
             .iter()
             .try_for_each(|host| context.check_known(*host))?;
         Ok(Stage::Planning(
-            Collector::claiming(context, Claim::Host(exchange.from)),
+            Collector::claiming(context, Claim::Host(exchange.from)).twice(),
             exchange,
         ))
     };
     match procedure {
-        Procedure::List(groups) => Ok(Stage::Listing(Collector::of_all_hosts(
-            context,
-            groups.clone(),
-        ))),
+        Procedure::List(groups) => Ok(Stage::Listing(
+            Collector::of_all_hosts(context, groups.clone()).twice(),
+        )),
         Procedure::SetHosts(wanted) => {
             let goals = goals_of(context, wanted)?;
             Ok(Stage::Relocating(Relocations::new(goals, None, report)))

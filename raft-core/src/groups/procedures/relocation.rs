@@ -57,7 +57,7 @@ impl Relocation {
             call: context.new_call(),
             begun: context.now,
             deadline: context.now + context.options.call_timeout,
-            collector: None,
+            collector: Some(Collector::claiming(context, Claim::Group(group)).twice()),
             resume_at: context.now,
             pause: Span(0),
             creating: Vec::new(),

@@ -5,8 +5,10 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+use rand_core::Rng;
+
 use crate::membership::change::ChangeRefusal;
-use crate::types::{GroupId, NodeId, Time};
+use crate::types::{GroupId, NodeId, Span, Time};
 
 use super::context::Context;
 use super::interface::{Obstacle, Report};
@@ -33,8 +35,9 @@ pub(super) struct Relocations {
     /// The groups whose new replicas have not caught up beside others. They may only have waited for their turn, so each is tried
     /// again alone. Their hosts receive the snapshots in this order.
     crowded_out: VecDeque<(GroupId, Goal, Obstacle)>,
-    /// The lone attempts that have failed since the last success; `None` before the first attempt.
-    lone_failures: Option<u32>,
+    is_retrying: bool,
+    /// The lone attempts that have failed since the last success, by the host that was too slow.
+    lone_failures: BTreeMap<NodeId, u32>,
     /// When it may end, once it has been superseded.
     ends_at: Option<Time>,
     /// A host whose silence leaves nothing to do, because its disk is lost.
@@ -53,7 +56,8 @@ impl Relocations {
             open: Vec::new(),
             raised_by: 0,
             crowded_out: VecDeque::new(),
-            lone_failures: None,
+            is_retrying: false,
+            lone_failures: BTreeMap::new(),
             ends_at: None,
             lost,
         }
@@ -103,7 +107,7 @@ impl Relocations {
             if self.open.is_empty()
                 && let Some((group, goal, _)) = self.crowded_out.pop_front()
             {
-                self.lone_failures.get_or_insert(0);
+                self.is_retrying = true;
                 self.open.push(Relocation::new(context, group, goal));
             }
             let Some(relocation) = self.open.get_mut(position) else {
@@ -123,24 +127,15 @@ impl Relocations {
                     silent.retain(|host| Some(*host) != self.lost);
                     report.silent.append(&mut silent);
                     report.finished += 1;
-                    self.lone_failures = self.lone_failures.map(|_| 0);
+                    self.lone_failures.clear();
                     self.raised_by =
                         (window_max - window_min).min(self.raised_by + usize::from(is_quick));
                 }
-                Err(
-                    obstacle
-                    @ (Obstacle::Change(ChangeRefusal::NotCaughtUp(_)) | Obstacle::Slow(_)),
-                ) if report.total > 1 => {
+                Err(obstacle) if report.total > 1 && slow_host(obstacle).is_some() => {
                     let goal = relocation.goal.clone();
                     self.crowded_out
                         .push_back((relocation.group, goal, obstacle));
-                    self.lone_failures = self.lone_failures.map(|failures| failures + 1);
-                    if self.lone_failures == Some(LONE_FAILURES_MAX) {
-                        let failed = self.crowded_out.drain(..);
-                        report
-                            .unfinished
-                            .extend(failed.map(|(group, _, obstacle)| (group, obstacle)));
-                    }
+                    self.count_lone_failure(obstacle, report);
                 }
                 Err(obstacle) => report.unfinished.push((relocation.group, obstacle)),
             }
@@ -148,15 +143,46 @@ impl Relocations {
         }
     }
 
+    /// Gives up the groups that wait for a host, once too many lone attempts have failed because of it.
+    fn count_lone_failure(&mut self, obstacle: Obstacle, report: &mut Report) {
+        let Some(host) = slow_host(obstacle).filter(|_| self.is_retrying) else {
+            return;
+        };
+        let failures = self.lone_failures.entry(host).or_default();
+        *failures += 1;
+        if *failures >= LONE_FAILURES_MAX {
+            self.crowded_out.retain(|(group, _, obstacle)| {
+                let is_hopeless = slow_host(*obstacle) == Some(host);
+                report
+                    .unfinished
+                    .extend(is_hopeless.then_some((*group, *obstacle)));
+                !is_hopeless
+            });
+        }
+    }
+
     /// Delays the end of a superseded procedure until its own claims have arrived. They would supersede its repetition, whose claims
-    /// would supersede the next one, for as long as the caller repeats without a pause.
+    /// would supersede the next one, for as long as the caller repeats without a pause. A random part of the delay separates two
+    /// callers that have superseded each other.
     fn may_end(&mut self, context: &mut Context<'_>, report: &Report) -> bool {
         let mut obstacles = report.unfinished.iter().map(|(_, obstacle)| *obstacle);
         if !obstacles.any(|obstacle| obstacle == Obstacle::Superseded) {
             return true;
         }
-        let arrival = context.now + context.timeouts(1);
-        context.has_reached(*self.ends_at.get_or_insert(arrival))
+        let ends_at = *self.ends_at.get_or_insert_with(|| {
+            let timeout = context.timeouts(1);
+            context.now + timeout + Span(context.random.next_u64() % timeout.0)
+        });
+        context.has_reached(ends_at)
+    }
+}
+
+/// Returns the host whose new replica has not caught up, if that is the obstacle.
+const fn slow_host(obstacle: Obstacle) -> Option<NodeId> {
+    if let Obstacle::Change(ChangeRefusal::NotCaughtUp(host)) | Obstacle::Slow(host) = obstacle {
+        Some(host)
+    } else {
+        None
     }
 }
 

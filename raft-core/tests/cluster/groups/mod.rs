@@ -14,6 +14,7 @@ mod idle;
 mod links;
 mod membership;
 mod nodes;
+mod overlapping_procedures;
 mod packets;
 mod procedures;
 mod random;

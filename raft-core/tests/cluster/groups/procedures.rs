@@ -2,23 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raft_core::groups::{
-    GroupHosts, GroupsInput, GroupsOutput, Obstacle, Packet, Procedure, Report,
-};
+use raft_core::groups::{GroupHosts, GroupsInput, Obstacle, Packet, Procedure, Report};
 use raft_core::{Body, GroupId, Input, NodeId, RequestId, Span};
 
 use super::world::{Fate, Work, World, nodes};
 
-const LIST: Procedure = Procedure::List(GroupId(0)..=GroupId(u64::MAX));
+pub(super) const LIST: Procedure = Procedure::List(GroupId(0)..=GroupId(u64::MAX));
 
-fn set_hosts(group: u64, voters: &[u64]) -> Procedure {
+pub(super) fn set_hosts(group: u64, voters: &[u64]) -> Procedure {
     Procedure::SetHosts(BTreeMap::from([(
         GroupId(group),
         GroupHosts::of_voters(nodes(voters)),
     )]))
 }
 
-fn drain(from: u64, to: &[u64]) -> Procedure {
+pub(super) fn drain(from: u64, to: &[u64]) -> Procedure {
     Procedure::Drain {
         from: NodeId(from),
         to: nodes(to),
@@ -33,36 +31,36 @@ fn replace(old: u64, new: u64) -> Procedure {
     }
 }
 
-fn remove(group: u64) -> Procedure {
+pub(super) fn remove(group: u64) -> Procedure {
     Procedure::Remove(BTreeSet::from([GroupId(group)]))
 }
 
 impl World {
-    fn begin(&mut self, at: u64, procedure: Procedure) -> RequestId {
+    pub(super) fn begin(&mut self, at: u64, procedure: Procedure) -> RequestId {
         let procedure = Box::new(procedure);
         self.ask(at, |request| GroupsInput::Run { request, procedure })
     }
 
     #[track_caller]
-    fn ending(&mut self, request: RequestId) -> Result<Report, Obstacle> {
+    pub(super) fn ending(&mut self, request: RequestId) -> Result<Report, Obstacle> {
         assert!(self.run_until(200_000, |world| world.ended.contains_key(&request)));
         self.ended[&request].clone()
     }
 
     #[track_caller]
-    fn call(&mut self, at: u64, procedure: Procedure) -> Result<Report, Obstacle> {
+    pub(super) fn call(&mut self, at: u64, procedure: Procedure) -> Result<Report, Obstacle> {
         let request = self.begin(at, procedure);
         self.ending(request)
     }
 
     #[track_caller]
-    fn complete(&mut self, at: u64, procedure: Procedure) -> Report {
+    pub(super) fn complete(&mut self, at: u64, procedure: Procedure) -> Report {
         let report = self.call(at, procedure).unwrap();
         assert!(report.is_complete(), "{report}");
         report
     }
 
-    fn hosts_with(&self, group: u64) -> Vec<u64> {
+    pub(super) fn hosts_with(&self, group: u64) -> Vec<u64> {
         let hosts = self
             .hosts
             .iter()
@@ -341,65 +339,39 @@ fn a_call_waits_for_a_host_that_has_just_started_after_a_long_silence() {
     world.complete(1, replace(3, 3));
 }
 
-/// Begins a procedure at the last host, and repeats it at the first while slow deletions make the former pause.
-fn overtake(world: &mut World, procedure: &Procedure) -> RequestId {
-    world.hold(|work| matches!(work.output, GroupsOutput::DeleteStore(_)));
-    let first = world.begin(world.hosts.len() as u64, procedure.clone());
-    world.run(600);
-    world.release();
-    world.complete(1, procedure.clone());
-    first
-}
-
-#[test]
-fn a_removal_that_was_repeated_spares_the_next_group() {
-    let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
-    let first = overtake(&mut world, &remove(1));
-    world.create(1, 1, &[1, 2, 3]).unwrap();
-    world.run(5_000);
-    assert_eq!(world.hosts_with(1), [1, 2, 3]);
-    assert_eq!(
-        world.ending(first).unwrap().unfinished,
-        [(GroupId(1), Obstacle::Superseded)]
-    );
-}
-
-#[test]
-fn a_move_that_was_repeated_does_not_undo_the_next_one() {
-    let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
-    overtake(&mut world, &set_hosts(1, &[1, 2, 4]));
-    world.complete(1, set_hosts(1, &[1, 2, 3]));
-    world.run(5_000);
-    assert_eq!(world.voters(1, 1), [1, 2, 3]);
-}
-
-/// Regression: the claims of each call were still under way when it ended, and superseded the next one.
-#[test]
-fn a_superseded_call_can_be_repeated_without_a_pause() {
-    let mut world = World::new(4).with_groups(1, &[1, 2, 3]);
-    let procedure = set_hosts(1, &[1, 2, 4]);
-    world.set_rule(|work| Fate::After(vec![if work.packet().is_some() { 30 } else { 1 }]));
-    world.begin(1, procedure.clone());
-    world.run(15);
-    let first = world.call(2, procedure.clone()).unwrap();
-    assert_eq!(first.unfinished, [(GroupId(1), Obstacle::Superseded)]);
-    world.complete(1, procedure);
+/// Returns hosts that receive one snapshot at a time, with groups whose leaders wait a second for a new voter.
+fn with_little_patience(hosts: u64, groups: u64) -> World {
+    let world = World::with(hosts, |_, program| {
+        program.host.snapshots_received_max = 1;
+        program.replica.catch_up_timeout = Span::from_millis(1_000);
+        program.replica.catch_up_rounds = 1;
+    });
+    world.with_groups(groups, &[1, 2, 3])
 }
 
 /// Regression: a group was tried again while the snapshots of all other failed attempts were ahead of its own.
 #[test]
 fn groups_that_wait_too_long_for_their_snapshots_are_moved_by_one_call() {
-    let world = World::with(4, |_, program| {
-        program.host.snapshots_received_max = 1;
-        program.replica.catch_up_timeout = Span::from_millis(1_000);
-        program.replica.catch_up_rounds = 1;
-    });
-    let mut world = world.with_groups(12, &[1, 2, 3]);
+    let mut world = with_little_patience(4, 12);
     world.set_rule(|work| {
         let is_slow = matches!(work.body(), Some(Body::SnapshotChunk { .. }));
         Fate::After(vec![if is_slow { 800 } else { 1 }])
     });
     assert_eq!(world.complete(2, drain(1, &[4])).finished, 12);
+}
+
+#[test]
+fn a_host_that_never_catches_up_does_not_end_the_attempts_for_others() {
+    let mut world = with_little_patience(5, 15);
+    world.set_rule(|work| match work.body() {
+        Some(Body::SnapshotChunk { .. }) if work.touches(5) => Fate::After(vec![]),
+        Some(Body::SnapshotChunk { .. }) => Fate::After(vec![800]),
+        _ => Fate::After(vec![1]),
+    });
+    let hosts = |group| GroupHosts::of_voters(nodes(&[1, 2, if group <= 3 { 5 } else { 4 }]));
+    let all = (1..=15).map(|group| (GroupId(group), hosts(group)));
+    let report = world.call(2, Procedure::SetHosts(all.collect())).unwrap();
+    assert_eq!(report.finished, 12, "{:?}", report.unfinished);
 }
 
 #[test]
@@ -503,55 +475,8 @@ fn with_learners(voters: &[u64], learners: &[u64]) -> Procedure {
     Procedure::SetHosts(BTreeMap::from([(GroupId(1), hosts)]))
 }
 
-fn is_page(work: &Work, from: u64, to: u64) -> bool {
+pub(super) fn is_page(work: &Work, from: u64, to: u64) -> bool {
     work.host == from && work.touches(to) && format!("{:?}", work.packet()).contains("Page")
-}
-
-#[test]
-fn a_repeated_drain_does_not_undo_the_drain_back() {
-    let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
-    overtake(&mut world, &drain(3, &[4]));
-    world.complete(1, drain(4, &[3]));
-    assert_eq!(world.hosts_with(1), [1, 2, 3]);
-    world.run(5_000);
-    assert_eq!(world.hosts_with(1), [1, 2, 3]);
-}
-
-#[test]
-fn a_repeated_drain_does_not_undo_an_attach() {
-    let mut world = World::new(6).with_groups(1, &[1, 2, 3]);
-    overtake(&mut world, &drain(3, &[4, 5]));
-    world.attach(1, 1, 3).unwrap();
-    assert_eq!(world.hosts_with(1), [1, 2, 3, 4]);
-    world.run(5_000);
-    assert_eq!(world.hosts_with(1), [1, 2, 3, 4]);
-}
-
-#[test]
-fn a_left_move_does_not_refill_a_drained_host() {
-    let mut world = World::new(6).with_groups(1, &[1, 2, 3]);
-    world.hold(|work| matches!(work.output, GroupsOutput::DeleteStore(_)));
-    world.begin(6, set_hosts(1, &[1, 2, 4]));
-    world.run(600);
-    world.release();
-    world.complete(1, drain(4, &[5]));
-    assert_eq!(world.hosts_with(1), [1, 2, 5]);
-    world.run(5_000);
-    assert_eq!(world.hosts_with(1), [1, 2, 5]);
-}
-
-#[test]
-fn a_planning_drain_is_superseded() {
-    let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
-    world.lose(|work| is_page(work, 2, 5));
-    world.begin(5, drain(3, &[4]));
-    world.run(10);
-    world.heal();
-    world.complete(1, drain(3, &[4]));
-    world.complete(1, set_hosts(1, &[1, 2, 3]));
-    assert_eq!(world.hosts_with(1), [1, 2, 3]);
-    world.run(5_000);
-    assert_eq!(world.hosts_with(1), [1, 2, 3]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use raft_core::groups::{GroupsError, GroupsInput};
 use raft_core::{ClusterId, GroupId, Identity, Member, NodeId, Span, StorageId};
 
-use super::world::World;
+use super::world::{Fate, World};
 
 /// Returns four hosts. Group 1 was created on hosts 1 and 2, has a value, and has moved to hosts 3 and 4.
 fn with_a_moved_group() -> World {
@@ -77,6 +77,13 @@ fn lost_questions_are_repeated() {
     assert_eq!(world.result(request), exists_on(&world, 3));
 }
 
+fn move_from_first_to_second(world: &mut World) {
+    world.attach(1, 1, 2).unwrap();
+    world.detach(1, 1, 1).unwrap();
+    world.run(20);
+    world.delete(1, 1, false).unwrap();
+}
+
 /// Regression: the new host answered before the group arrived, and the old one after it had left.
 #[test]
 fn a_group_that_moves_between_the_answers_is_found() {
@@ -84,14 +91,51 @@ fn a_group_that_moves_between_the_answers_is_found() {
     world.hold(|work| work.host == 3 && work.touches(1));
     let request = world.begin_create(3, 1, &[1]);
     world.run(10);
-    world.attach(1, 1, 2).unwrap();
-    world.detach(1, 1, 1).unwrap();
-    world.run(20);
-    world.delete(1, 1, false).unwrap();
+    move_from_first_to_second(&mut world);
     assert!(!world.done.contains_key(&request));
     world.release();
     assert_eq!(world.result(request), exists_on(&world, 2));
     assert!(world.hosts[&1].stores.is_empty());
+}
+
+#[test]
+fn an_answer_of_the_first_round_does_not_count_for_the_second() {
+    let mut world = World::new(3).with_groups(1, &[1]);
+    world.hold(|work| {
+        let text = format!("{:?}", work.packet());
+        (work.host == 3 && work.touches(1) && text.contains("AskClusters"))
+            || (work.host == 2 && work.touches(3) && text.contains("OtherClusters"))
+    });
+    let request = world.begin_create(3, 1, &[1]);
+    // The question is repeated after a link timeout, so host 2 answers twice.
+    world.run(300);
+    move_from_first_to_second(&mut world);
+    world.set_rule(|work| {
+        let is_far = work.touches(2) && work.touches(3);
+        Fate::After(vec![if is_far { 20 } else { 1 }])
+    });
+    for sender in [3, 2] {
+        let held = Vec::from_iter(world.held.extract_if(.., |work| work.host == sender));
+        held.into_iter().for_each(|work| world.perform(work));
+        world.run(5);
+    }
+    assert_eq!(world.result(request), exists_on(&world, 2));
+}
+
+#[test]
+fn a_host_that_returns_during_the_second_round_is_asked() {
+    let mut world = with_a_moved_group();
+    [3, 4].into_iter().for_each(|host| world.crash(host));
+    world.run(3_000);
+    let request = world.begin_create(1, 1, &[1, 2]);
+    world.run(1);
+    // Host 2 has answered once, and then stalls.
+    world.hold(|work| work.host == 1 && work.touches(2) && !work.packet().unwrap().is_pulse());
+    world.run(10);
+    world.restart(3);
+    world.run(1_500);
+    world.release();
+    assert_eq!(world.result(request), exists_on(&world, 3));
 }
 
 #[test]

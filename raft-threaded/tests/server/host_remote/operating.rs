@@ -44,13 +44,14 @@ impl Hosts {
         RemoteHosts::new(options).unwrap()
     }
 
-    /// Creates groups on the first three hosts, each with its id as its first number.
+    /// Creates groups on the first three hosts, each with the last two digits of its id as its first number. A larger one could
+    /// be a planned panic of `List`.
     fn fill(&self, groups: u64) -> RemoteHosts {
         let remote = self.administrator(self.hosts.len());
         let placed = (0..groups).map(|group| (GroupId(group), ids([1, 2, 3])));
         remote.admin().create_all(placed).unwrap();
         for group in 0..groups {
-            push(&remote.group(GroupId(group)), group);
+            push(&remote.group(GroupId(group)), group % 100);
         }
         remote
     }
