@@ -107,7 +107,7 @@ impl Collector {
         }
     }
 
-    /// Lets it ask all hosts a second time, after their first answers.
+    /// Lets it ask the hosts a second time, after their first answers.
     ///
     /// A group that moves can be on none of its hosts when they answer, and an older procedure moves groups until the claim reaches
     /// it. The second round sees the result of both.
@@ -181,17 +181,27 @@ impl Collector {
         }
         let mut found = core::mem::take(&mut self.found);
         if self.has_next_round {
-            *self = Self {
-                claim: self.claim,
-                earlier: found.groups,
-                ..Self::of_all_hosts(context, self.groups.clone())
-            };
+            self.begin_next_round(context, found);
             return self.poll(context);
         }
         for (group, stores) in core::mem::take(&mut self.earlier) {
             found.groups.entry(group).or_insert(stores);
         }
         Ok(Some(found))
+    }
+
+    fn begin_next_round(&mut self, context: &mut Context<'_>, first: Inventory) {
+        // A silent host stays so: the claim would reach it only after the others have answered again.
+        let hosts = Vec::from_iter(context.hosts().filter(|host| !first.silent.contains(host)));
+        *self = Self {
+            claim: self.claim,
+            ..Self::new(context, &hosts, self.groups.clone())
+        };
+        self.found.silent = first.silent;
+        // Once a claim has stopped the moves of a group, its absence means that it was removed.
+        if self.claim.is_none() {
+            self.earlier = first.groups;
+        }
     }
 }
 

@@ -31,6 +31,8 @@ pub(super) struct Relocation {
     pub(super) begun: Time,
     deadline: Time,
     collector: Option<Collector>,
+    /// Whether all hosts have answered the last inventory, so that none runs an older procedure on this group.
+    has_claimed_all: bool,
     /// The time of the next inventory, and the pause before the one after it.
     resume_at: Time,
     pause: Span,
@@ -57,7 +59,8 @@ impl Relocation {
             call: context.new_call(),
             begun: context.now,
             deadline: context.now + context.options.call_timeout,
-            collector: Some(Collector::claiming(context, Claim::Group(group)).twice()),
+            collector: None,
+            has_claimed_all: false,
             resume_at: context.now,
             pause: Span(0),
             creating: Vec::new(),
@@ -134,7 +137,12 @@ impl Relocation {
             return Err(refusal);
         }
         if self.collector.is_none() && context.has_reached(self.resume_at) {
-            self.collector = Some(Collector::claiming(context, Claim::Group(self.group)));
+            let collector = Collector::claiming(context, Claim::Group(self.group));
+            self.collector = Some(if self.has_claimed_all {
+                collector
+            } else {
+                collector.twice()
+            });
         }
         let Some(collector) = &mut self.collector else {
             return Ok(None);
@@ -143,6 +151,7 @@ impl Relocation {
             return Ok(None);
         };
         self.collector = None;
+        self.has_claimed_all = inventory.silent.is_empty();
         let step = self.decide(&mut inventory);
         let Some(obstacle) = self.take_step(context, step)? else {
             return Ok(Some(inventory.silent));

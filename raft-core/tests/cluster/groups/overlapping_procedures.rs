@@ -98,8 +98,12 @@ fn a_planning_drain_is_superseded() {
     assert_eq!(world.hosts_with(1), [1, 2, 3]);
 }
 
+fn is_sent(work: &Work, from: u64, kind: &str) -> bool {
+    work.host == from && format!("{:?}", work.packet()).contains(kind)
+}
+
 fn is_inspect(work: &Work, from: u64, to: u64) -> bool {
-    work.host == from && work.touches(to) && format!("{:?}", work.packet()).contains("Inspect")
+    is_sent(work, from, "Inspect") && work.touches(to)
 }
 
 /// Regression: it planned from the answers that it had before the older move was stopped.
@@ -163,4 +167,49 @@ fn two_callers_that_supersede_each_other_succeed_by_repeating() {
     }
     assert_eq!(open, []);
     assert_eq!(world.hosts_with(1), [3, 4, 5]);
+}
+
+#[test]
+fn a_drain_does_not_succeed_if_its_claim_arrives_only_after_the_first_round() {
+    let mut world = World::new(6).with_groups(1, &[1, 2, 3]);
+    world.lose(|work| is_inspect(work, 1, 6) || is_sent(work, 6, "Prepare"));
+    world.begin(6, set_hosts(1, &[1, 2, 4]));
+    world.run(60);
+    let request = world.begin(1, drain(4, &[5]));
+    world.run(2_010);
+    world.heal();
+    assert!(!world.ending(request).unwrap().is_complete());
+}
+
+#[test]
+fn a_removal_whose_claim_arrives_after_the_first_round_leaves_nothing_if_it_succeeds() {
+    let mut world = World::new(4).with_groups(1, &[1]);
+    world.lose(|work| is_inspect(work, 3, 1) || is_sent(work, 1, "Prepare"));
+    world.begin(1, set_hosts(1, &[2]));
+    world.run(60);
+    let request = world.begin(3, remove(1));
+    world.run(2_010);
+    world.lose(|work| is_inspect(work, 3, 1));
+    world.run(600);
+    world.heal();
+    let report = world.ending(request).unwrap();
+    world.run(5_000);
+    assert!(!report.is_complete() || world.hosts_with(1).is_empty());
+}
+
+#[test]
+fn a_move_fails_and_creates_nothing_if_an_older_call_has_removed_its_group() {
+    for hosts in [[1, 2, 3], [1, 2, 4]] {
+        let mut world = World::new(5).with_groups(1, &[1, 2, 3]);
+        world.lose(|work| is_inspect(work, 1, 5));
+        let removal = world.begin(5, remove(1));
+        world.run(1);
+        let request = world.begin(1, set_hosts(1, &hosts));
+        world.run(100);
+        world.heal();
+        assert!(world.ending(removal).unwrap().is_complete());
+        let unfinished = world.ending(request).unwrap().unfinished;
+        assert_eq!(unfinished, [(GroupId(1), Obstacle::NoGroup)]);
+        assert!(world.hosts_with(1).is_empty());
+    }
 }

@@ -186,6 +186,17 @@ fn a_host_that_is_down_keeps_a_call_from_succeeding_unless_it_is_the_lost_one() 
     assert_eq!(world.voters(4, 2), [1, 2, 4]);
 }
 
+/// Regression: each round of an inventory waited for it again.
+#[test]
+fn a_host_that_sends_only_pulses_is_replaced_within_the_timeout() {
+    let world = World::with(4, |_, program| {
+        program.host.call_timeout = Span::from_millis(5_000)
+    });
+    let mut world = world.with_groups(1, &[1, 2, 3]);
+    world.lose(|work| work.host == 3 && work.packet().is_some_and(|packet| !packet.is_pulse()));
+    world.complete(1, replace(3, 4));
+}
+
 #[test]
 fn wrong_arguments_are_refused_with_the_cause() {
     let mut world = World::new(3).with_groups(1, &[1, 2, 3]);
